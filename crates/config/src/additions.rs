@@ -4,6 +4,7 @@
 //! key is a field of [`Additions`] at the path that it has in the file. The layers are merged as
 //! one table, which [`split`] then divides between the two types.
 
+use super::mqtt::Mqtt;
 use super::sign_on::WebOAuth;
 use super::websocket::{WebListener, WebStomp};
 use super::{Config, LdapTls, Secret};
@@ -24,6 +25,8 @@ pub struct Additions {
     pub auth: Auth,
     /// STOMP over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_stomp`.
     pub web_stomp: WebStomp,
+    /// MQTT, which is RabbitMQ's plugin `rabbitmq_mqtt`.
+    pub mqtt: Mqtt,
     /// MQTT over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_mqtt`.
     pub web_mqtt: WebListener,
 }
@@ -56,8 +59,11 @@ impl Additions {
     pub fn shown_with(&self, config: &Config) -> Result<Json, toml::ser::Error> {
         let mut masked = self.clone();
         masked.management.oauth.redact();
-        let secrets =
-            [&mut masked.web_stomp.listener.tls.password, &mut masked.web_mqtt.tls.password];
+        let secrets = [
+            &mut masked.web_stomp.listener.tls.password,
+            &mut masked.mqtt.anonymous_pass,
+            &mut masked.web_mqtt.tls.password,
+        ];
         for secret in secrets.into_iter().filter(|secret| !secret.0.is_empty()) {
             *secret = Secret("***".to_owned());
         }

@@ -8,6 +8,7 @@
 //! | [`environment`], [`layout`], `rabbitmq` | read RabbitMQ's variables and files |
 //! | [`erlang`] | parses Erlang terms |
 //! | [`plugins`] | RabbitMQ's plugins and their support |
+//! | [`mqtt`] | the settings of MQTT |
 //! | `protocols`, [`websocket`] | the listeners of the client protocols that are plugins in RabbitMQ |
 //! | [`data_location`], [`data_files`] | find the data directory, and name its contents |
 //! | [`formation`] | translates RabbitMQ's peer discovery |
@@ -38,6 +39,7 @@ pub mod formation;
 pub mod layout;
 pub mod load;
 mod model;
+pub mod mqtt;
 mod network;
 mod new_vhosts;
 mod oauth2;

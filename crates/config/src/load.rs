@@ -175,6 +175,7 @@ impl Merged {
         warnings.extend(plugins::warning(&plugins));
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
+        super::mqtt::validate(&config, &additions)?;
         super::websocket::validate(&config, &additions)?;
         warnings.extend(check_parts(&config, &additions)?);
         Ok(Validated { config, additions, warnings, unread_data: self.unread_data })

@@ -15,6 +15,7 @@ mod auth;
 mod bitnami;
 mod keys;
 mod lines;
+mod mqtt;
 mod new_vhosts;
 mod oauth2;
 mod settings;

@@ -7,6 +7,7 @@ mod level;
 pub(crate) mod listeners;
 mod messages;
 mod metadata;
+mod mqtt;
 pub(crate) mod old_volume;
 mod recovery;
 pub(crate) mod reload;
@@ -85,6 +86,8 @@ pub struct Server {
     maintenance: Arc<Maintenance>,
     displacement: Arc<Displacement>,
     links: LinkService,
+    /// Set if the broker has an MQTT listener.
+    mqtt: Option<Arc<leveret_protocol_mqtt::Hub>>,
     /// Set once the start has succeeded.
     history: Option<Arc<HistoryService>>,
     /// The stores are declared before `data_dir`, so that they close before its lock is released.
@@ -151,6 +154,13 @@ impl Server {
         // In-flight HTTP requests, such as health checks, are still answered. New ones are not.
         self.closing.send_replace(true);
         let closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.slots.wait_until_empty());
+        let closed = async {
+            let closed = closed.await;
+            if let Some(hub) = &self.mqtt {
+                mqtt::flush(hub).await;
+            }
+            closed
+        };
         let handed_over = async {
             if let Some(stopping) = &self.stopping {
                 stopping.transfer_raft_leadership().await;

@@ -6,10 +6,11 @@ use crate::checkout::Checkout;
 use crate::process;
 
 /// The fuzzers, each an example of the crate under test. Their argument is a duration in seconds.
-const PROGRAMS: [&str; 6] = [
+const PROGRAMS: [&str; 7] = [
     "fuzz_smoke",
     "fuzz_connections",
     "fuzz_frames",
+    "fuzz_mqtt",
     "fuzz_proxy_headers",
     "fuzz_tokens",
     "fuzz_terms",

@@ -105,7 +105,7 @@ fn files_are_read_in_any_encoding_and_letter_case() {
         (CONF, "\nDefault_Pass = Pé\nLOOPBACK_USERS.Anna = True\nlog.console.level = DEBUG"),
         (ADVANCED, "% é\n[{rabbit,\n[{heartbeat, 7}]}]."),
         (SCRIPT, "# é\nNODENAME=a@b\n\nnode_port=1"),
-        ("etc/rabbitmq/enabled_plugins", "% é\n[rabbitmq_mqtt]."),
+        ("etc/rabbitmq/enabled_plugins", "% é\n[rabbitmq_sharding]."),
     ];
     let encodings: [fn(&str) -> Vec<u8>; 4] = [
         |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
@@ -121,7 +121,7 @@ fn files_are_read_in_any_encoding_and_letter_case() {
         assert_eq!((&*auth.default_pass.0, &*auth.loopback_users[0]), ("Pé", "Anna"));
         assert_eq!((&*log.level, amqp.heartbeat), ("debug", 7));
         assert_eq!((&*node_name, &*amqp.listen[0]), ("a@b", "*:1"));
-        assert!(loaded.warnings.concat().contains("not available in leveret: rabbitmq_mqtt;"));
+        assert!(loaded.warnings.concat().contains("not available in leveret: rabbitmq_sharding;"));
     }
 }
 

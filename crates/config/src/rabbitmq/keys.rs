@@ -5,7 +5,7 @@ use super::auth::{self, AuthKeys};
 use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::websocket::{self, WebKeys};
-use super::{Translated, new_vhosts, sign_on};
+use super::{Translated, mqtt, new_vhosts, sign_on};
 use crate::load::{leaf, parse_variable, put};
 use crate::{additions, toml_error};
 use toml::{Table, Value};
@@ -132,7 +132,10 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
         parts.collect::<Vec<_>>().join(".")
     };
     let same = DIRECT.iter().map(|(key, _)| *key);
-    let tls = tls::patterns().chain(websocket::common_keys()).map(|pattern| filled(&pattern));
+    let tls = tls::patterns()
+        .chain(mqtt::common_keys())
+        .chain(websocket::common_keys())
+        .map(|pattern| filled(&pattern));
     let converted = CONVERTED.into_iter().chain(auth::KEYS).chain(oauth2::COMMON_KEYS);
     let converted = converted.chain(sign_on::COMMON_KEYS);
     tls.chain(same.chain(converted).chain(without_effect()).map(filled)).collect()
@@ -229,6 +232,9 @@ impl Translator {
             return Ok(true);
         }
         if self.web.add(&mut self.translated.table, &self.known, words, value)? {
+            return Ok(true);
+        }
+        if mqtt::add(&mut self.translated.table, &self.known, words, value)? {
             return Ok(true);
         }
         let key_path = words.join(".");

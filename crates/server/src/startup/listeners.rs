@@ -91,6 +91,14 @@ impl Server {
                     let serve = move |socket| listener.run(acceptor.clone(), socket);
                     self.serve_clients(socket, backlog, serve).map_err(failed)?
                 }
+                Role::Mqtt(settings) => {
+                    let (acceptor, hub) = (self.acceptor(tls, &context, &workers), self.mqtt_hub());
+                    let shared = protocols.entry(kind.service());
+                    let listener =
+                        shared.or_insert_with(|| settings(&self.live.additions, hub)).clone();
+                    let serve = move |socket| listener.run(acceptor.clone(), socket);
+                    self.serve_clients(socket, backlog, serve).map_err(failed)?
+                }
                 Role::Management => {
                     let socket = socket.listen(backlog).map_err(failed)?;
                     let proxies = Proxies::Management(self.live.config.subscribe());

@@ -4,15 +4,19 @@
 //! A further client protocol is a row with `Role::Protocol`, and another one for WebSocket. It
 //! shares the connection slots, the maintenance mode and the backlog of `[amqp]`.
 
+use super::mqtt;
 use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::tls::TlsService;
+use crate::config::websocket::WebService;
 use crate::net::listener::accept::Acceptor;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::tls::TlsSection;
 use leveret_engine::view::{BoxFuture, ListenerView};
 use leveret_protocol::Connection;
+use leveret_protocol_mqtt::Hub;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use tokio::net::TcpListener;
 
 /// The services, in the order in which they are bound and shown.
@@ -27,6 +31,24 @@ static SERVICES: &[Service] = &[
         names: ["amqp", "amqp/ssl"],
         schemes: ["amqp", "amqps"],
         tls: TlsSection::Of(TlsService::Amqp),
+    },
+    Service {
+        title: "MQTT",
+        role: Role::Mqtt(mqtt::listener),
+        addresses: |_, additions| [&additions.mqtt.listen, &additions.mqtt.tls_listen],
+        keys: ["mqtt.listen", "mqtt.tls_listen"],
+        names: ["mqtt", "mqtt/ssl"],
+        schemes: ["mqtt", "mqtts"],
+        tls: TlsSection::Of(TlsService::Amqp),
+    },
+    Service {
+        title: "Web MQTT",
+        role: Role::Mqtt(mqtt::web_listener),
+        addresses: |_, additions| [&additions.web_mqtt.listen, &additions.web_mqtt.tls_listen],
+        keys: ["web_mqtt.listen", "web_mqtt.tls_listen"],
+        names: ["http/web-mqtt", "https/web-mqtt"],
+        schemes: ["ws", "wss"],
+        tls: TlsSection::Web(WebService::Mqtt),
     },
     Service {
         title: "management",
@@ -70,6 +92,8 @@ pub(crate) enum Role {
     Clients(fn(Acceptor, TcpListener) -> BoxFuture<'static, ()>),
     /// They are clients of another protocol. The function is called once per service.
     Protocol(fn(&Additions) -> ProtocolListener),
+    /// Like `Protocol`, with the state that all MQTT services share.
+    Mqtt(fn(&Additions, Arc<Hub>) -> ProtocolListener),
     Management,
     Metrics,
 }

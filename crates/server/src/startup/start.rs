@@ -244,6 +244,7 @@ impl Server {
             maintenance,
             displacement: Arc::default(),
             links,
+            mqtt: None,
             history: None,
             storage,
             raft,

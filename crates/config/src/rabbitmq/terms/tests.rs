@@ -146,9 +146,9 @@ fn long_lists_keep_their_order() {
 #[test]
 fn unknown_settings_are_named_without_their_values() {
     let text =
-        r#"[{rabbit, [{fhc_read_buffering, false}]}, {rabbitmq_mqtt, [{default_pass, "x"}]}]."#;
+        r#"[{rabbit, [{fhc_read_buffering, false}]}, {rabbitmq_amqp1_0, [{default_pass, "x"}]}]."#;
     let warnings = load("advanced.config", text).unwrap().warnings;
-    let expected = "no effect in leveret: fhc_read_buffering, rabbitmq_mqtt.default_pass";
+    let expected = "no effect in leveret: fhc_read_buffering, rabbitmq_amqp1_0.default_pass";
     assert!(warnings.iter().any(|warning| warning.ends_with(expected)), "{warnings:?}");
 }
 

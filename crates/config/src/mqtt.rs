@@ -1,0 +1,141 @@
+//! The `[mqtt]` section.
+
+use super::additions::Additions;
+use super::tls::TlsService;
+use super::{ByteSize, Config, ConfigError, Network, Secret, network, values};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The largest packet that MQTT can express.
+const PACKET_BYTES_MAX: u64 = 268_435_460;
+
+/// MQTT's listeners over TCP, and the settings that also apply over WebSocket.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Mqtt {
+    /// Listen addresses without TLS, conventionally port 1883. If the key is unset and the plugin
+    /// `rabbitmq_mqtt` is enabled, that port opens on all interfaces.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub listen: Vec<String>,
+    /// Listen addresses with TLS, conventionally port 8883. They use the TLS settings of AMQP.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub tls_listen: Vec<String>,
+    /// Whether every connection must start with a PROXY protocol header, before TLS.
+    pub proxy_protocol: bool,
+    /// Addresses or networks that may send that header; other connections are closed. An empty list
+    /// trusts every address. Requires `mqtt.proxy_protocol`.
+    #[serde(deserialize_with = "network::list")]
+    #[schemars(with = "Vec<String>")]
+    pub trusted_proxies: Vec<Network>,
+    /// Maximum number of connections to these listeners; further ones are closed. 0 is unlimited.
+    pub max_connections: u32,
+    /// Vhost of the clients whose user name, certificate and port select none.
+    pub vhost: String,
+    /// Topic exchange through which all MQTT messages pass.
+    pub exchange: String,
+    /// Whether a client without credentials logs in as `mqtt.anonymous_user`.
+    pub allow_anonymous: bool,
+    /// User of the clients without credentials; `auth.loopback_users` applies. If it is empty, they
+    /// are refused.
+    pub anonymous_user: String,
+    /// Password of that user.
+    pub anonymous_pass: Secret,
+    /// Whether a client without credentials logs in with the name in its certificate.
+    pub ssl_cert_login: bool,
+    /// Whether a colon in a user name is an ordinary character instead of the end of a vhost.
+    pub ignore_colons_in_username: bool,
+    /// Whether a publish or subscription without permission closes the connection.
+    pub disconnect_on_unauthorized: bool,
+    /// Time in milliseconds within which a new connection must send its CONNECT.
+    pub login_timeout: u64,
+    /// Maximum number of unacknowledged deliveries per client, unless its Receive Maximum is lower.
+    pub prefetch: u16,
+    /// Number of topic aliases that a client may define.
+    pub topic_alias_maximum: u16,
+    /// Maximum time in seconds for which a session outlasts its connection; 4294967295 is forever.
+    pub max_session_expiry_interval_seconds: u32,
+    /// Type of new queues for persistent sessions and shared subscriptions: `classic`, `quorum`, or
+    /// `auto`, which is `quorum` in a cluster and `classic` on a standalone broker.
+    pub durable_queue_type: DurableQueueType,
+    /// Maximum size in bytes of a CONNECT packet.
+    pub max_packet_size_unauthenticated: ByteSize,
+    /// Maximum size in bytes of any later packet.
+    pub max_packet_size_authenticated: ByteSize,
+    /// Maximum number of sessions per vhost that are persistent or have shared subscriptions;
+    /// further ones are refused. 0 is unlimited.
+    pub max_sessions: u64,
+    /// Memory in bytes of a vhost's sessions and wills, without their queues, at which further ones
+    /// are refused. 0 is unlimited.
+    pub max_session_bytes: ByteSize,
+    /// Number of bindings in a vhost at which further subscriptions are refused. 0 is unlimited.
+    pub max_subscriptions: u64,
+    /// Maximum number of retained messages per vhost; further ones are refused. 0 is unlimited.
+    pub max_retained_messages: u64,
+    /// Maximum memory in bytes of a vhost's retained messages, on each node. 0 is unlimited.
+    pub max_retained_bytes: ByteSize,
+}
+
+/// The type of the queues that outlast an MQTT connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DurableQueueType {
+    Auto,
+    Classic,
+    Quorum,
+}
+
+impl Default for Mqtt {
+    fn default() -> Self {
+        Self {
+            listen: Vec::new(),
+            tls_listen: Vec::new(),
+            proxy_protocol: false,
+            trusted_proxies: Vec::new(),
+            max_connections: 0,
+            vhost: "/".to_owned(),
+            exchange: "amq.topic".to_owned(),
+            allow_anonymous: true,
+            anonymous_user: "guest".to_owned(),
+            anonymous_pass: Secret("guest".to_owned()),
+            ssl_cert_login: false,
+            ignore_colons_in_username: false,
+            disconnect_on_unauthorized: true,
+            login_timeout: 10_000,
+            prefetch: 128,
+            topic_alias_maximum: 16,
+            max_session_expiry_interval_seconds: 86_400,
+            durable_queue_type: DurableQueueType::Auto,
+            max_packet_size_unauthenticated: ByteSize(64 << 10),
+            max_packet_size_authenticated: ByteSize(16 << 20),
+            max_sessions: 100_000,
+            max_session_bytes: ByteSize(128 << 20),
+            max_subscriptions: 1_000_000,
+            max_retained_messages: 100_000,
+            max_retained_bytes: ByteSize(128 << 20),
+        }
+    }
+}
+
+/// Validates the section.
+pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), ConfigError> {
+    let mqtt = &additions.mqtt;
+    let is_size = |size: ByteSize| (1..=PACKET_BYTES_MAX).contains(&size.0);
+    let (sizes, proxies) = ("expected 1 to 268435460 bytes", "requires mqtt.proxy_protocol = true");
+    for (is_valid, key, reason) in [
+        ((1..=255).contains(&mqtt.exchange.len()), "mqtt.exchange", "expected an exchange name"),
+        (mqtt.prefetch > 0, "mqtt.prefetch", "expected 1 to 65535"),
+        (mqtt.login_timeout > 0, "mqtt.login_timeout", "expected at least 1 ms"),
+        (
+            is_size(mqtt.max_packet_size_unauthenticated),
+            "mqtt.max_packet_size_unauthenticated",
+            sizes,
+        ),
+        (is_size(mqtt.max_packet_size_authenticated), "mqtt.max_packet_size_authenticated", sizes),
+        (mqtt.trusted_proxies.is_empty() || mqtt.proxy_protocol, "mqtt.trusted_proxies", proxies),
+    ] {
+        if !is_valid {
+            return Err(ConfigError::Unusable { key, reason: reason.to_owned() });
+        }
+    }
+    if mqtt.tls_listen.is_empty() { Ok(()) } else { TlsService::Amqp.settings(config).validate() }
+}

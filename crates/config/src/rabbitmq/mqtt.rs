@@ -1,0 +1,82 @@
+//! Translates the keys of `rabbitmq.conf` that concern MQTT.
+
+use super::keys::{address, assign, expect_none, push};
+use crate::load::{leaf, put};
+use toml::{Table, Value};
+
+/// The keys below `mqtt` that keep their name. RabbitMQ lacks the last five.
+const SAME: [&str; 20] = [
+    "allow_anonymous",
+    "disconnect_on_unauthorized",
+    "durable_queue_type",
+    "exchange",
+    "ignore_colons_in_username",
+    "login_timeout",
+    "max_connections",
+    "max_packet_size_authenticated",
+    "max_packet_size_unauthenticated",
+    "max_session_expiry_interval_seconds",
+    "prefetch",
+    "proxy_protocol",
+    "ssl_cert_login",
+    "topic_alias_maximum",
+    "vhost",
+    "max_retained_bytes",
+    "max_retained_messages",
+    "max_session_bytes",
+    "max_sessions",
+    "max_subscriptions",
+];
+
+const EXPIRY: &str = "mqtt.max_session_expiry_interval_seconds";
+
+/// Returns the most common keys, as candidates for a spelling hint.
+pub(super) fn common_keys() -> impl Iterator<Item = String> {
+    let names = SAME.into_iter().chain(["listeners.ssl.$", "listeners.tcp.$"]);
+    names.map(|name| format!("mqtt.{name}"))
+}
+
+/// Adds a setting. Returns `false` if it is none of these keys.
+///
+/// # Errors
+/// Returns the reason why the value is invalid.
+pub(super) fn add(
+    table: &mut Table,
+    known: &Table,
+    words: &[&str],
+    value: &str,
+) -> Result<bool, String> {
+    let listen = |kind: &str| if kind == "ssl" { "mqtt.tls_listen" } else { "mqtt.listen" };
+    match words {
+        ["mqtt", "listeners", kind @ ("tcp" | "ssl")] => {
+            expect_none(value)?;
+            put(table, listen(kind), Value::Array(Vec::new()));
+        }
+        ["mqtt", "listeners", kind @ ("tcp" | "ssl"), _] => {
+            push(table, listen(kind), &address(value))
+        }
+        ["anonymous_login_user"] | ["mqtt", "default_user"] => {
+            let user = if matches!(value, "none" | "undefined") { "" } else { value };
+            put(table, "mqtt.anonymous_user", user.into());
+        }
+        ["anonymous_login_pass"] | ["mqtt", "default_pass"] => {
+            put(table, "mqtt.anonymous_pass", value.into());
+        }
+        ["mqtt", "max_session_expiry_interval_seconds"] if value == "infinity" => {
+            put(table, EXPIRY, u32::MAX.into());
+        }
+        // The older key, in milliseconds, sorts after the one that replaces it.
+        ["mqtt", "subscription_ttl"] if leaf(table, EXPIRY).is_some() => {}
+        ["mqtt", "subscription_ttl"] => {
+            let seconds = match value.parse::<u64>() {
+                Ok(ms) => u32::try_from(ms.div_ceil(1000)).unwrap_or(u32::MAX),
+                Err(_) if matches!(value, "undefined" | "infinity") => u32::MAX,
+                Err(_) => return Err("expected milliseconds or undefined".to_owned()),
+            };
+            put(table, EXPIRY, seconds.into());
+        }
+        ["mqtt", name] if SAME.contains(name) => assign(table, known, &words.join("."), value)?,
+        _ => return Ok(false),
+    }
+    Ok(true)
+}

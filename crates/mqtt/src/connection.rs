@@ -1,0 +1,426 @@
+//! One MQTT client: its input, timers and events, which it passes to its `Conversation`.
+
+mod conversation;
+mod deliveries;
+mod flights;
+mod framer;
+mod login;
+mod opening;
+mod plan;
+mod publishes;
+mod retained;
+mod saves;
+mod session;
+mod subscribe;
+mod subscriptions;
+mod turn;
+
+use std::sync::{Arc, LazyLock};
+
+use leveret_engine::{ConnectionId, Delivery, Table, Timestamp, Topology};
+use leveret_frontend::{
+    AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
+    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Peer, Protocol, Put, Watchers,
+};
+
+use self::conversation::{Conversation, Phase};
+use self::framer::{Cut, Framer};
+use self::session::WillFate;
+use self::turn::{Flow, Inquiry, Turn};
+use crate::codec::cursor::Cursor;
+use crate::codec::encode::put_disconnect;
+use crate::codec::{self, Packet, Version};
+use crate::fault::{Fault, Reason};
+use crate::hub::Hub;
+use crate::settings::Settings;
+use crate::topic::CLIENT_ID_BYTES_MAX;
+
+/// The server side of an MQTT connection. It refuses its client unless it is
+/// [configured](Self::configure).
+pub struct Connection {
+    client: ClientState,
+    hub: Arc<Hub>,
+    conversation: Conversation,
+    framer: Framer,
+    inquiry: Inquiry,
+    alarm: AlarmState,
+    version: Version,
+    is_web: bool,
+    is_input_paused: bool,
+    mechanism: &'static str,
+    keep_alive_s: u16,
+    connected_at: Timestamp,
+    /// When the client last sent anything, or could not be read.
+    heard_at: Timestamp,
+    now: Timestamp,
+}
+
+impl Connection {
+    /// Gives a connection over TCP the node's settings and stores.
+    pub fn configure(&mut self, hub: Arc<Hub>) {
+        self.hub = hub;
+    }
+
+    /// Like [`Self::configure`], for a connection over WebSocket.
+    pub fn configure_web(&mut self, hub: Arc<Hub>) {
+        (self.hub, self.is_web) = (hub, true);
+    }
+
+    #[inline]
+    fn split<'a, B>(
+        &'a mut self,
+        broker: &'a mut B,
+        out: &'a mut Output,
+    ) -> (&'a mut Conversation, Turn<'a, B>) {
+        let Self { client, hub, conversation, inquiry, version, now, .. } = self;
+        (conversation, Turn { client, inquiry, hub, broker, out, version: *version, now: *now })
+    }
+
+    /// Handles the packets at the start of `input`, and adds their bytes to `used`.
+    #[inline]
+    fn read<B: Broker>(
+        &mut self,
+        (framer, input, used): (&mut Framer, &[u8], &mut usize),
+        broker: &mut B,
+        out: &mut Output,
+    ) -> Result<(), Fault> {
+        while self.wants_read()
+            && !out.has_too_many_responses()
+            && self.client.budget.remaining() > 0
+        {
+            let is_new = self.conversation.phase() == Phase::New;
+            let Settings {
+                max_packet_size_unauthenticated: before,
+                max_packet_size_authenticated: after,
+                ..
+            } = self.hub.settings;
+            let (first, body, len) =
+                match framer.cut(&input[*used..], if is_new { before } else { after })? {
+                    Cut::Packet(first, body, len) => (first, body, len),
+                    Cut::Incomplete(len) => {
+                        *used += len;
+                        break;
+                    }
+                };
+            let flow = match is_new {
+                true => self.connect(first, body, broker, out).map(|()| Flow::Done)?,
+                false => self.handle(first, body, broker, out)?,
+            };
+            if flow == Flow::Done {
+                framer.consume();
+                *used += len;
+                self.client.counters.frames_received += 1;
+            } else {
+                framer.put_back(len);
+            }
+        }
+        Ok(())
+    }
+
+    fn connect<B: Broker>(
+        &mut self,
+        first: u8,
+        body: &[u8],
+        broker: &mut B,
+        out: &mut Output,
+    ) -> Result<(), Fault> {
+        let mut body = Cursor(body);
+        self.version = codec::decode_version(first, &mut body)?;
+        let connect = codec::decode_connect(self.version, body)?;
+        self.keep_alive_s = connect.keep_alive_s;
+        self.mechanism = login::mechanism(&connect, &self.split(broker, out).1);
+        let client_id = Some(connect.client_id).filter(|id| id.len() <= CLIENT_ID_BYTES_MAX);
+        self.client.client_id = client_id.map(Arc::from);
+        broker.identify(self.name(), self.info());
+        let (conversation, mut cx) = self.split(broker, out);
+        conversation.connect(&connect, &mut cx)
+    }
+
+    #[inline]
+    fn handle<B: Broker>(
+        &mut self,
+        first: u8,
+        body: &[u8],
+        broker: &mut B,
+        out: &mut Output,
+    ) -> Result<Flow, Fault> {
+        let packet = codec::decode(self.version, first, body)?;
+        if matches!(packet, Packet::Publish(_)) && self.alarm.on_publish().is_some() {
+            return Ok(Flow::Repeat);
+        }
+        let (conversation, mut cx) = self.split(broker, out);
+        conversation.handle(packet, &mut cx)
+    }
+
+    /// Ends every call: does the work that has become possible, or closes for an error.
+    #[inline]
+    fn finish<B: Broker>(
+        &mut self,
+        result: Result<Option<Answer>, Fault>,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        let (conversation, mut cx) = self.split(broker, out);
+        if let Err(fault) = result.and_then(|answer| conversation.advance(answer, &mut cx)) {
+            conversation.fail(fault, &mut cx);
+        }
+    }
+
+    fn stop<B: Broker>(
+        &mut self,
+        end: ConnectionEnd,
+        fate: WillFate,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        let (conversation, mut cx) = self.split(broker, out);
+        conversation.stop(end, fate, &mut cx);
+    }
+
+    /// Returns when the client has been silent for too long.
+    #[inline]
+    fn silence_deadline(&self) -> Option<Timestamp> {
+        match self.conversation.phase() {
+            Phase::New => Some(self.connected_at.plus(self.hub.settings.login_timeout_ms)),
+            // spec: 3.1.2.10, one and a half times the keep alive
+            Phase::Running if self.keep_alive_s > 0 => {
+                Some(self.heard_at.plus(u64::from(self.keep_alive_s) * 1500))
+            }
+            _ => None,
+        }
+    }
+
+    // rabbitmq: the protocol of a connection in the HTTP API
+    fn name(&self) -> &'static str {
+        let name = match self.version {
+            Version::V31 => "Web MQTT 3-1",
+            Version::V311 => "Web MQTT 3-1-1",
+            Version::V5 => "Web MQTT 5-0",
+        };
+        if self.is_web { name } else { name.trim_start_matches("Web ") }
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl Protocol for Connection {
+    const NAME: &'static str = "MQTT";
+
+    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
+        static UNCONFIGURED: LazyLock<Arc<Hub>> =
+            LazyLock::new(|| Hub::new(Settings::default(), 0));
+        Self {
+            client: ClientState::new(id, peer),
+            hub: Arc::clone(&UNCONFIGURED),
+            conversation: Conversation::new(config.max_message_size),
+            framer: Framer::default(),
+            inquiry: Inquiry::default(),
+            alarm: AlarmState::default(),
+            version: Version::V311,
+            is_web: false,
+            is_input_paused: false,
+            mechanism: "",
+            keep_alive_s: 0,
+            connected_at: now,
+            heard_at: now,
+            now,
+        }
+    }
+
+    fn receive<B: Broker>(
+        &mut self,
+        input: &[u8],
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) -> usize {
+        (self.now, self.heard_at) = (now, now);
+        let is_start =
+            self.conversation.phase() == Phase::New && self.client.counters.bytes_received == 0;
+        if is_start && input.first().is_some_and(|first| first >> 4 != codec::CONNECT) {
+            self.stop(ConnectionEnd::WrongProtocol, WillFate::Discard, broker, out);
+        }
+        self.client.budget.begin_turn();
+        let (mut framer, mut used) = (std::mem::take(&mut self.framer), 0);
+        let result = self.read((&mut framer, input, &mut used), broker, out);
+        self.framer = framer;
+        self.client.counters.bytes_received += used as u64;
+        self.finish(result.map(|()| None), broker, out);
+        used
+    }
+
+    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output) {
+        self.now = now;
+        let result = match event {
+            Event::Answer { answer: Answer::Noted, .. } => {
+                self.inquiry.poll();
+                self.conversation.check_claim(&self.client).map(|()| None)
+            }
+            Event::Answer { answer, .. } => Ok(Some(answer)),
+            Event::Settled(confirm) => {
+                self.conversation.on_confirm(&confirm, &mut self.client);
+                Ok(None)
+            }
+            Event::Cancelled { consumer, .. }
+                if self.conversation.deliveries().queue_of(consumer).is_some() =>
+            {
+                let text = "a queue of the session was deleted or is unavailable";
+                self.conversation
+                    .check_claim(&self.client)
+                    .and_then(|()| Err(Fault::new(Reason::UNSPECIFIED, text)))
+            }
+            Event::Alarm(Some(reason)) => return self.alarm.raise(reason),
+            Event::Alarm(None) => {
+                self.alarm.clear();
+                self.heard_at = now;
+                return;
+            }
+            Event::Close { text, .. } if broker.is_shutting_down() => {
+                Err(Fault::new(Reason::SHUTTING_DOWN, text))
+            }
+            Event::Close { text, .. } => Err(Fault::new(Reason::ADMINISTRATIVE_ACTION, text)),
+            Event::Cancelled { .. } | Event::Reply { .. } => return,
+        };
+        self.finish(result, broker, out);
+    }
+
+    /// An MQTT connection has no channel to publish on.
+    fn put<B: Broker>(&mut self, _: u16, _: &Put<'_>, _: Timestamp, _: &mut B, _: &mut Output) {}
+
+    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+        self.now = now;
+        if self.is_input_paused || !self.wants_read() {
+            self.heard_at = now;
+        }
+        if self.silence_deadline().is_some_and(|at| now >= at) {
+            let mut end = ConnectionEnd::HandshakeTimeout;
+            if self.conversation.phase() == Phase::Running {
+                put_disconnect(out.buf(), self.version, Reason::KEEP_ALIVE_TIMEOUT);
+                end = ConnectionEnd::HeartbeatTimeout { seconds: self.keep_alive_s };
+            }
+            self.stop(end, WillFate::Publish, broker, out);
+        }
+        if self.client.expire_decisions(now) {
+            self.conversation.clear_routes();
+        }
+        let is_running = self.conversation.phase() == Phase::Running;
+        let result = match is_running && self.client.token_deadline().is_some_and(|at| now >= at) {
+            true => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, "credential expired")),
+            false => Ok(None),
+        };
+        self.finish(result, broker, out);
+    }
+
+    fn batch_end(&mut self, _: &mut Output) {}
+
+    #[inline]
+    fn set_delivery_time(&mut self, now: Timestamp) {
+        self.now = now;
+    }
+
+    fn refresh_settings(&mut self, _: &Topology) {}
+
+    #[inline]
+    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
+        let (exchange, counters) =
+            (&*self.hub.settings.exchange, &mut self.client.counters.messages);
+        let found = self.conversation.recipient(exchange, self.version, counters, out, self.now);
+        found.is_some_and(|(deliveries, mut to)| deliveries.deliver(delivery, &mut to))
+    }
+
+    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
+        if let Some(queue) = self.conversation.deliveries().queue_of(delivery.consumer) {
+            self.client.tap_delivered(0, queue, delivery, watchers, broker);
+        }
+    }
+
+    fn is_traced(&self, topology: &Topology) -> bool {
+        self.client.is_traced(topology)
+    }
+
+    fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
+        self.now = now;
+        let is_silent = self.client.counters.bytes_received == 0;
+        let end = if is_silent { ConnectionEnd::HealthCheck } else { ConnectionEnd::SocketLost };
+        let mut unsent = Output::new();
+        let (conversation, mut cx) = self.split(broker, &mut unsent);
+        conversation.abort(end, &mut cx);
+    }
+
+    #[inline]
+    fn wants_read(&self) -> bool {
+        self.conversation.wants_packet() && !self.inquiry.is_pending() && !self.alarm.is_blocked()
+    }
+
+    #[inline]
+    fn has_deferred_input(&self) -> bool {
+        self.conversation.phase() == Phase::Running && self.conversation.has_work()
+    }
+
+    fn has_buffered_input(&self) -> bool {
+        self.conversation.must_drain()
+    }
+
+    fn set_input_paused(&mut self, paused: bool) {
+        self.is_input_paused = paused;
+    }
+
+    #[inline]
+    fn is_closed(&self) -> bool {
+        self.conversation.phase() == Phase::Closed
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Timestamp> {
+        let is_running = self.conversation.phase() == Phase::Running;
+        let access = [self.client.token_deadline(), self.client.decisions_deadline()];
+        let own = [self.silence_deadline(), self.conversation.deadline(self.now)];
+        own.into_iter().chain(access.into_iter().filter(|_| is_running)).flatten().min()
+    }
+
+    #[inline]
+    fn state(&self) -> ConnectionState {
+        match self.conversation.phase() {
+            Phase::New => ConnectionState::Starting,
+            Phase::Opening => ConnectionState::Opening,
+            Phase::Running => self.alarm.connection_state(),
+            Phase::Draining(..) => ConnectionState::Closing,
+            Phase::Closed => ConnectionState::Closed,
+        }
+    }
+
+    fn end(&self) -> ConnectionEnd {
+        self.conversation.end()
+    }
+
+    #[inline]
+    fn counters(&self) -> ConnectionCounters {
+        self.client.counters()
+    }
+
+    fn info(&self) -> ConnectionInfo {
+        let client_id = self.client.client_id.as_deref().filter(|id| !id.is_empty());
+        let property = |id: &str| ("client_id".to_owned(), id.into());
+        ConnectionInfo {
+            id: self.client.id,
+            peer: self.client.peer.address.clone(),
+            user: self.client.user_name.clone(),
+            vhost: self.client.vhost.clone(),
+            mechanism: self.mechanism,
+            client_properties: Table(client_id.map(|id| vec![property(id)]).unwrap_or_default()),
+            user_provided_name: client_id.map(str::to_owned),
+            state: self.state(),
+            channel_max: 0,
+            frame_max: 0,
+            heartbeat: self.keep_alive_s,
+            channels: 0,
+            connected_at: self.connected_at,
+            counters: self.counters(),
+        }
+    }
+
+    // rabbitmq: an MQTT connection has no channel
+    fn channel_infos(&mut self) -> Vec<ChannelInfo> {
+        self.conversation.flush_stats();
+        Vec::new()
+    }
+}

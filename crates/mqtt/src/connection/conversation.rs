@@ -1,0 +1,440 @@
+//! The state of a connection between its CONNECT and its end, and the handling of each packet.
+
+use leveret_codec::ReplyCode;
+use leveret_engine::{ChannelKey, Confirm, Settlement, Timestamp};
+use leveret_frontend::{Answer, Broker, ClientState, ConnectionEnd, MessageCounters, Output};
+
+use super::deliveries::{Deliveries, Recipient};
+use super::flights::Progress;
+use super::opening::{self, Opened, Opening};
+use super::plan::{Outcome, Parts, Plan};
+use super::publishes::{self, Publishes};
+use super::retained::Scans;
+use super::saves::Saves;
+use super::session::{Session, WillFate};
+use super::subscribe;
+use super::subscriptions::Subscriptions;
+use super::turn::{Flow, Turn};
+use crate::codec::encode::{PINGRESP, put_ack, put_disconnect, put_refusal};
+use crate::codec::{AckKind, Connect, Packet, Version, properties};
+use crate::fault::{Fault, Reason};
+use crate::limits::{DRAIN_MS, UNANSWERED_MAX};
+use crate::store::entry::Qos2State;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// No CONNECT has arrived.
+    New,
+    /// No CONNACK has been sent.
+    Opening,
+    Running,
+    /// The connection has ended for the client, and waits for the confirms of QoS 2 messages. The
+    /// next connection would otherwise route them again.
+    Draining(Timestamp, WillFate),
+    Closed,
+}
+
+pub(super) struct Conversation {
+    phase: Phase,
+    end: Option<Box<ConnectionEnd>>,
+    body_bytes_max: u64,
+    opening: Option<Box<Opening>>,
+    plan: Option<Box<Plan>>,
+    session: Option<Session>,
+    subscriptions: Subscriptions,
+    deliveries: Deliveries,
+    scans: Option<Box<Scans>>,
+    /// Absent until the client publishes or uses QoS 2.
+    exchanges: Option<Box<Exchanges>>,
+}
+
+struct Exchanges {
+    publishes: Publishes,
+    saves: Saves,
+}
+
+impl Conversation {
+    pub(super) fn new(body_bytes_max: u64) -> Self {
+        let (end, opening, plan, session, subscriptions, deliveries, scans, exchanges) =
+            Default::default();
+        let phase = Phase::New;
+        Self {
+            phase,
+            end,
+            body_bytes_max,
+            opening,
+            plan,
+            session,
+            subscriptions,
+            deliveries,
+            scans,
+            exchanges,
+        }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(super) fn end(&self) -> ConnectionEnd {
+        self.end.as_deref().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn deliveries(&self) -> &Deliveries {
+        &self.deliveries
+    }
+
+    #[inline]
+    pub(super) fn wants_packet(&self) -> bool {
+        let n_unanswered = |it: &Exchanges| it.publishes.n_unanswered() + it.saves.n_replies();
+        matches!(self.phase, Phase::New | Phase::Running)
+            && self.plan.is_none()
+            && self.exchanges.as_deref().is_none_or(|it| n_unanswered(it) < UNANSWERED_MAX)
+    }
+
+    /// Returns whether [`Self::advance`] has work without a further event.
+    #[inline]
+    pub(super) fn has_work(&self) -> bool {
+        self.deliveries.has_settles() || self.scans.as_ref().is_some_and(|scans| scans.can_step())
+    }
+
+    /// Returns whether a QoS 2 message of a persistent session awaits its confirm.
+    pub(super) fn must_drain(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::is_durable)
+            && self.exchanges.as_ref().is_some_and(|it| it.publishes.has_unconfirmed_qos2())
+    }
+
+    pub(super) fn deadline(&self, now: Timestamp) -> Option<Timestamp> {
+        if let Phase::Draining(until, _) = self.phase {
+            return Some(until);
+        }
+        let opening = self.opening.as_ref().map(|it| it.deadline(now));
+        let scans = self.scans.as_ref().and_then(|it| it.deadline());
+        [opening, self.plan.as_ref().map(|it| it.deadline()), scans].into_iter().flatten().min()
+    }
+
+    pub(super) fn connect<B: Broker>(
+        &mut self,
+        connect: &Connect<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<(), Fault> {
+        self.phase = Phase::Opening;
+        let most = cx.hub.settings.prefetch.max(1);
+        let asked = connect.properties.number(properties::RECEIVE_MAXIMUM);
+        let prefetch = asked.map_or(most, |asked| most.min(asked as u16));
+        self.deliveries.set_limits(prefetch, opening::packet_bytes_max(connect));
+        self.opening = Some(Box::new(Opening::start(connect, cx)?));
+        self.open(None, cx)
+    }
+
+    #[inline]
+    pub(super) fn handle<B: Broker>(
+        &mut self,
+        packet: Packet<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<Flow, Fault> {
+        let Some(session) = &mut self.session else { unreachable!("the connection is running") };
+        let Self { subscriptions, deliveries, scans, .. } = self;
+        let plan = match packet {
+            Packet::Publish(publish) => {
+                let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
+                let is_marked = subscriptions.has_no_local();
+                let mut parts = publishes::Context { session, saves: &mut it.saves, is_marked };
+                return it.publishes.publish(publish, &mut parts, cx);
+            }
+            Packet::Ack { kind, id, reason } => {
+                return self.on_ack(kind, id, reason, cx).map(|()| Flow::Done);
+            }
+            Packet::Ping => {
+                cx.out.buf().extend_from_slice(&PINGRESP);
+                return Ok(Flow::Done);
+            }
+            Packet::Disconnect { reason, session_expiry_s } => {
+                session_expiry_s.map(|seconds| session.set_expiry(seconds)).transpose()?;
+                let fate =
+                    if reason == Reason::SUCCESS { WillFate::Discard } else { WillFate::Publish };
+                let end = ConnectionEnd::ByClient { code: reason.0.into(), text: String::new() };
+                self.stop(end, fate, cx);
+                return Ok(Flow::Done);
+            }
+            Packet::Subscribe { id, filters } => {
+                let mut parts = Parts { session, subscriptions, deliveries, scans };
+                subscribe::subscribe(id, &filters, &mut parts, cx)
+            }
+            Packet::Unsubscribe { id, filters } => {
+                let mut parts = Parts { session, subscriptions, deliveries, scans };
+                Some(subscribe::unsubscribe(id, &filters, &mut parts, cx))
+            }
+        };
+        let Some(plan) = plan else { return Ok(Flow::Repeat) };
+        self.plan = Some(Box::new(plan));
+        self.run_plan(None, cx).map(|()| Flow::Done)
+    }
+
+    #[inline]
+    fn on_ack<B: Broker>(
+        &mut self,
+        kind: AckKind,
+        id: u16,
+        why: Reason,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<(), Fault> {
+        let (reply, has_changed) = if kind == AckKind::Release {
+            let is_known = self.exchanges.as_mut().is_some_and(|it| it.publishes.release(id));
+            (Some(AckKind::Complete), is_known)
+        } else {
+            match self.deliveries.flights.on_ack(kind, id, why)? {
+                Progress::None => return Ok(()),
+                Progress::Settled(place, how) => {
+                    cx.client.counters.messages.ack += u64::from(how == Settlement::Ack);
+                    self.deliveries.settle(place, how);
+                    return Ok(());
+                }
+                Progress::Received => (Some(AckKind::Release), true),
+                Progress::ReleasedBefore => (Some(AckKind::Release), false),
+                Progress::Completed => (None, true),
+            }
+        };
+        let saves = &mut Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max).saves;
+        let session = self.session.as_ref().filter(|_| has_changed);
+        let save = session.map_or(0, |session| saves.note_qos2_change(session));
+        reply.into_iter().for_each(|kind| saves.reply_after(save, kind, id));
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn on_confirm(&mut self, confirm: &Confirm, client: &mut ClientState) {
+        self.exchanges.iter_mut().for_each(|it| it.publishes.on_confirm(confirm, client));
+    }
+
+    /// Fails if another connection has taken the client id.
+    pub(super) fn check_claim(&self, client: &ClientState) -> Result<(), Fault> {
+        let is_open = matches!(self.phase, Phase::Opening | Phase::Running);
+        if is_open && self.session.as_ref().is_some_and(|it| it.is_taken_over(client.id)) {
+            return Err(Fault::new(Reason::TAKEN_OVER, "another connection has the client id"));
+        }
+        Ok(())
+    }
+
+    /// Goes on after input, an event or a timer. `answer` is that of the pending call.
+    #[inline]
+    pub(super) fn advance<B: Broker>(
+        &mut self,
+        answer: Option<Answer>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<(), Fault> {
+        match self.phase {
+            Phase::New | Phase::Closed => return Ok(()),
+            Phase::Draining(until, fate) => {
+                self.collect(cx);
+                if cx.now >= until || !self.must_drain() {
+                    self.release(fate, cx);
+                }
+                return Ok(());
+            }
+            Phase::Opening if self.opening.is_some() => self.open(answer, cx)?,
+            Phase::Opening | Phase::Running => self.run_plan(answer, cx)?,
+        }
+        if self.phase != Phase::Running {
+            return Ok(());
+        }
+        self.collect(cx);
+        self.acknowledge(cx)?;
+        let (exchange, counters) = (&*cx.hub.settings.exchange, &mut cx.client.counters.messages);
+        if let Some((deliveries, mut to)) =
+            self.recipient(exchange, cx.version, counters, cx.out, cx.now)
+        {
+            deliveries.send_waiting(&mut to);
+        }
+        self.deliveries.flush_settles(cx.broker);
+        if let (Some(scans), Some(session)) = (&mut self.scans, &self.session) {
+            scans.advance(session, self.deliveries.is_drained() && cx.out.is_empty(), cx)?;
+            self.scans.take_if(|scans| scans.is_finished() && self.plan.is_none());
+        }
+        Ok(())
+    }
+
+    /// Returns the deliveries with their recipient, while there is a session.
+    #[inline]
+    pub(super) fn recipient<'a>(
+        &'a mut self,
+        exchange: &'a str,
+        version: Version,
+        counters: &'a mut MessageCounters,
+        out: &'a mut Output,
+        now: Timestamp,
+    ) -> Option<(&'a mut Deliveries, Recipient<'a>)> {
+        let client_id = self.session.as_ref()?.client_id();
+        let (subscriptions, scans) = (&self.subscriptions, self.scans.as_deref_mut());
+        let to =
+            Recipient { subscriptions, scans, client_id, exchange, version, counters, out, now };
+        Some((&mut self.deliveries, to))
+    }
+
+    fn open<B: Broker>(
+        &mut self,
+        answer: Option<Answer>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<(), Fault> {
+        let Some(opening) = &mut self.opening else { unreachable!("the caller has checked") };
+        let mut opened =
+            Opened { session: &mut self.session, subscriptions: &mut self.subscriptions };
+        let Some(plan) = opening.advance(answer, &mut opened, cx)? else { return Ok(()) };
+        (self.opening, self.plan) = (None, Some(Box::new(plan)));
+        self.run_plan(None, cx)
+    }
+
+    #[inline]
+    fn run_plan<B: Broker>(
+        &mut self,
+        answer: Option<Answer>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<(), Fault> {
+        let (Some(plan), Some(session)) = (&mut self.plan, &mut self.session) else {
+            return Ok(());
+        };
+        let (subscriptions, deliveries) = (&mut self.subscriptions, &mut self.deliveries);
+        let mut parts = Parts { session, subscriptions, deliveries, scans: &mut self.scans };
+        if !plan.advance(answer, &mut parts, cx).inspect_err(|_| plan.refuse(cx.out))? {
+            return Ok(());
+        }
+        let Outcome { reply, scans, resumed, fault } = std::mem::take(&mut plan.outcome);
+        cx.out.buf().extend_from_slice(&reply);
+        (self.plan, self.phase) = (None, Phase::Running);
+        self.deliveries.start();
+        for filter in scans {
+            self.scans.get_or_insert_default().start(filter, session, cx);
+        }
+        if let Some(Qos2State { received, released, .. }) = resumed {
+            let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
+            it.publishes.restore(&received);
+            released.iter().for_each(|each| it.saves.reply_after(0, AckKind::Release, each.id));
+            self.deliveries.flights.restore(released);
+        }
+        fault.map_or(Ok(()), Err)
+    }
+
+    #[inline]
+    fn collect<B>(&mut self, cx: &mut Turn<'_, B>) {
+        if let (Some(it), Some(session)) = (self.exchanges.as_deref_mut(), &self.session) {
+            it.publishes.collect(session, &mut it.saves, cx.client);
+        }
+    }
+
+    /// Sends the acknowledgements whose state is durable.
+    #[inline]
+    fn acknowledge<B>(&mut self, cx: &mut Turn<'_, B>) -> Result<(), Fault> {
+        let (Some(it), Some(session)) = (self.exchanges.as_deref_mut(), &mut self.session) else {
+            return Ok(());
+        };
+        let Exchanges { publishes, saves } = it;
+        saves.advance(session, cx.now, || qos2_state(Some(publishes), &self.deliveries));
+        publishes.answer(saves, cx.version, cx.out)?;
+        while let Some((kind, id)) = saves.pop_reply() {
+            if kind == AckKind::Release
+                && let Some(place) = self.deliveries.flights.release(id)
+            {
+                cx.client.counters.messages.ack += 1;
+                self.deliveries.settle(place, Settlement::Ack);
+            }
+            put_ack(cx.out.buf(), cx.version, kind, id, Reason::SUCCESS);
+        }
+        Ok(())
+    }
+
+    /// Tells the client of an error, and ends the connection.
+    #[cold]
+    pub(super) fn fail<B: Broker>(&mut self, fault: Fault, cx: &mut Turn<'_, B>) {
+        let (Fault { reason, text }, buffer) = (fault, cx.out.buf());
+        let text = text.into_owned();
+        let (end, fate) = match self.phase {
+            Phase::Draining(..) | Phase::Closed => return,
+            Phase::New | Phase::Opening => {
+                put_refusal(buffer, cx.version, reason);
+                let user = self.opening.as_ref().and_then(|it| it.claimed_user());
+                let end = match user.map(str::to_owned) {
+                    Some(user) => ConnectionEnd::LoginRefused { user, reason: text },
+                    None => ConnectionEnd::Handshake(text),
+                };
+                (end, WillFate::Discard)
+            }
+            Phase::Running => {
+                put_disconnect(buffer, cx.version, reason);
+                let is_replaced = reason == Reason::TAKEN_OVER;
+                let end = ConnectionEnd::ByServer { code: ReplyCode(reason.0.into()), text };
+                (end, if is_replaced { WillFate::Successor } else { WillFate::Publish })
+            }
+        };
+        self.stop(end, fate, cx);
+    }
+
+    /// Ends the connection without a further packet.
+    pub(super) fn stop<B: Broker>(
+        &mut self,
+        end: ConnectionEnd,
+        fate: WillFate,
+        cx: &mut Turn<'_, B>,
+    ) {
+        self.end.get_or_insert_with(|| Box::new(end));
+        (self.opening, self.plan, self.scans) = (None, None, None);
+        self.collect(cx);
+        if self.must_drain() {
+            self.deliveries.pause();
+            self.phase = Phase::Draining(cx.now.plus(DRAIN_MS), fate);
+        } else {
+            self.release(fate, cx);
+        }
+    }
+
+    /// Handles the loss of the transport.
+    pub(super) fn abort<B: Broker>(&mut self, end: ConnectionEnd, cx: &mut Turn<'_, B>) {
+        self.end.get_or_insert_with(|| Box::new(end));
+        self.collect(cx);
+        let fate = match self.phase {
+            Phase::Draining(_, fate) => fate,
+            Phase::Running => WillFate::Publish,
+            Phase::New | Phase::Opening | Phase::Closed => WillFate::Discard,
+        };
+        self.release(fate, cx);
+    }
+
+    fn release<B: Broker>(&mut self, fate: WillFate, cx: &mut Turn<'_, B>) {
+        // Until the CONNACK, the QoS 2 state is that of the previous connection.
+        let was_running = !matches!(self.phase, Phase::New | Phase::Opening);
+        self.phase = Phase::Closed;
+        let publishes = self.exchanges.as_ref().map(|it| &it.publishes);
+        let qos2 = was_running.then(|| qos2_state(publishes, &self.deliveries));
+        self.deliveries.close(cx.client, cx.broker);
+        self.flush_stats();
+        if let Some(session) = self.session.take() {
+            session.leave(fate, qos2, cx);
+        }
+    }
+
+    pub(super) fn clear_routes(&mut self) {
+        self.exchanges.iter_mut().for_each(|it| it.publishes.producer.clear_routes());
+    }
+
+    pub(super) fn flush_stats(&mut self) {
+        self.exchanges.iter_mut().for_each(|it| it.publishes.producer.flush_stats());
+    }
+}
+
+impl Exchanges {
+    #[inline]
+    fn of<'a>(
+        slot: &'a mut Option<Box<Self>>,
+        client: &ClientState,
+        body_max: u64,
+    ) -> &'a mut Self {
+        slot.get_or_insert_with(|| {
+            let key = ChannelKey { number: 1, ..client.key() };
+            Box::new(Self { publishes: Publishes::new(key, body_max), saves: Saves::default() })
+        })
+    }
+}
+
+fn qos2_state(publishes: Option<&Publishes>, deliveries: &Deliveries) -> Qos2State {
+    let received = publishes.map(Publishes::stored).unwrap_or_default();
+    Qos2State { owner: None, received, released: deliveries.flights.released() }
+}

@@ -1,0 +1,287 @@
+//! The consumers of a connection, and the messages on their way to its client. Hot path.
+//!
+//! A consumer's prefetch is the client's window. The window covers all consumers and lasts until
+//! PUBCOMP, so messages can still have to wait here.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use leveret_engine::{
+    ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Settle, Settlement,
+    StreamRead, Table, Timestamp,
+};
+use leveret_frontend::{Broker, Call, ClientState, MessageCounters, Output};
+use smallvec::SmallVec;
+
+use super::flights::{Flights, Place};
+use super::retained::Scans;
+use super::subscriptions::{Grant, Subscriptions};
+use crate::codec::Version;
+use crate::message::digest;
+use crate::message::outbound::{Header, Stored};
+use crate::store::entry::Share;
+
+#[derive(Default)]
+pub(super) struct Deliveries {
+    sources: SmallVec<[Source; 1]>,
+    waiting: VecDeque<(Source, Delivery)>,
+    pub(super) flights: Flights,
+    /// The settlements that the node has not been given yet.
+    settles: Vec<(QueueId, Settle)>,
+    /// The most flights. It is 0 before the CONNACK and after the end.
+    window: usize,
+    prefetch: u16,
+    packet_bytes_max: usize,
+    properties: Vec<u8>,
+}
+
+#[derive(Clone)]
+struct Source {
+    queue: QueueId,
+    consumer: ConsumerId,
+    /// `None` for the session's queue.
+    share: Option<Arc<Share>>,
+    /// Whether its messages leave the queue when they are delivered, which limits them to QoS 0.
+    no_ack: bool,
+}
+
+/// The client as deliveries see it.
+pub(super) struct Recipient<'a> {
+    pub(super) subscriptions: &'a Subscriptions,
+    pub(super) scans: Option<&'a mut Scans>,
+    pub(super) client_id: &'a str,
+    pub(super) exchange: &'a str,
+    pub(super) version: Version,
+    pub(super) counters: &'a mut MessageCounters,
+    pub(super) out: &'a mut Output,
+    pub(super) now: Timestamp,
+}
+
+/// The fate of one message.
+enum Sent {
+    InFlight,
+    Done(Settlement),
+    /// It needs room in the window, or its packet id.
+    Later,
+}
+
+impl Deliveries {
+    pub(super) fn set_limits(&mut self, prefetch: u16, packet_bytes_max: usize) {
+        (self.prefetch, self.packet_bytes_max) = (prefetch, packet_bytes_max);
+    }
+
+    pub(super) fn start(&mut self) {
+        self.window = self.prefetch.into();
+    }
+
+    /// Sends nothing more. Only a persistent session does this, and all its consumers acknowledge.
+    pub(super) fn pause(&mut self) {
+        self.window = 0;
+    }
+
+    /// Returns whether the client has completed every message that it was given.
+    pub(super) fn is_drained(&self) -> bool {
+        self.waiting.is_empty() && self.flights.len() == 0
+    }
+
+    pub(super) fn is_own_no_ack(&self) -> bool {
+        self.find(None).is_some_and(|at| self.sources[at].no_ack)
+    }
+
+    pub(super) fn queue_of(&self, consumer: ConsumerId) -> Option<QueueId> {
+        self.sources.iter().find(|it| it.consumer == consumer).map(|it| it.queue)
+    }
+
+    /// Adds a consumer, and returns the call that starts it.
+    pub(super) fn consume(
+        &mut self,
+        queue: QueueId,
+        share: Option<Arc<Share>>,
+        no_ack: bool,
+        client: &ClientState,
+        broker: &mut impl Broker,
+    ) -> Call {
+        let consumer = broker.next_consumer_id();
+        self.sources.push(Source { queue, consumer, share, no_ack });
+        let spec = ConsumerSpec {
+            id: consumer,
+            channel: client.key(),
+            tag: "mqtt".into(),
+            no_ack,
+            exclusive: false,
+            prefetch: if no_ack { 0 } else { self.prefetch },
+            priority: 0,
+            channel_credit: None,
+            read: StreamRead::default(),
+            arguments: Table::new(),
+            user: client.user_name.clone(),
+        };
+        Call::Consume { queue, spec }
+    }
+
+    /// Returns the call that cancels the consumer of a shared filter, or of the session's queue.
+    pub(super) fn cancel(&self, share: Option<&str>) -> Call {
+        let Some(at) = self.find(share) else { unreachable!("a subscription has a consumer") };
+        let Source { queue, consumer, .. } = self.sources[at];
+        Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce }
+    }
+
+    /// Removes that consumer. Its `last` deliveries, and any for other consumers, are still sent.
+    pub(super) fn on_cancelled(&mut self, share: Option<&str>, last: Vec<Delivery>) {
+        for delivery in last {
+            let source = self.sources.iter().find(|it| it.consumer == delivery.consumer);
+            self.waiting.extend(source.map(|source| (source.clone(), delivery)));
+        }
+        let Some(at) = self.find(share) else { unreachable!("it was there when it was cancelled") };
+        self.sources.remove(at);
+    }
+
+    fn find(&self, share: Option<&str>) -> Option<usize> {
+        self.sources.iter().position(|it| it.share.as_ref().map(|it| &*it.filter) == share)
+    }
+
+    /// Sends messages, or keeps them until the window has room. `false` means an unknown consumer.
+    #[inline]
+    pub(super) fn deliver(&mut self, delivery: &Delivery, to: &mut Recipient<'_>) -> bool {
+        let source = self.sources.iter().find(|it| it.consumer == delivery.consumer);
+        let Some(source) = source.cloned() else { return false };
+        // Without a prefetch nothing bounds the messages that would wait.
+        let is_next = source.no_ack || self.waiting.is_empty() && self.window > 0;
+        let n_sent = if is_next { self.send_run(&source, delivery, to) } else { 0 };
+        if n_sent < delivery.n {
+            let mut rest = delivery.clone();
+            rest.skip(n_sent);
+            self.waiting.push_back((source, rest));
+        }
+        true
+    }
+
+    /// Sends the waiting messages that fit the window.
+    #[inline]
+    pub(super) fn send_waiting(&mut self, to: &mut Recipient<'_>) {
+        let start = to.out.total();
+        while self.window > 0
+            && let Some((source, mut delivery)) = self.waiting.pop_front()
+        {
+            let n_sent = self.send_run(&source, &delivery, to);
+            if n_sent < delivery.n {
+                delivery.skip(n_sent);
+                self.waiting.push_front((source, delivery));
+                break;
+            }
+        }
+        to.out.mark_deliveries(start);
+    }
+
+    /// Returns the number of messages that were dealt with.
+    #[inline]
+    fn send_run(&mut self, source: &Source, delivery: &Delivery, to: &mut Recipient<'_>) -> u32 {
+        let mut buffer = [0; _];
+        for n in 0..delivery.n {
+            let record = delivery.block.record(delivery.first + n);
+            let message = Stored::new(record, to.exchange, &mut buffer);
+            let position = delivery.first_seq.plus(n.into());
+            let place = Place { queue: source.queue, consumer: source.consumer, position };
+            match self.send(&message, source, place, delivery.redelivered, to) {
+                Sent::Later => return n,
+                Sent::Done(how) if !source.no_ack => self.settle(place, how),
+                Sent::Done(_) | Sent::InFlight => {}
+            }
+        }
+        delivery.n
+    }
+
+    #[inline]
+    fn send(
+        &mut self,
+        message: &Stored<'_>,
+        source: &Source,
+        place: Place,
+        is_redelivered: bool,
+        to: &mut Recipient<'_>,
+    ) -> Sent {
+        let is_own = source.share.is_none();
+        let digest = || digest(message.topic, message.record.body().bytes());
+        if is_redelivered && is_own && self.flights.take_received(place.position, digest) {
+            return Sent::Done(Settlement::Ack);
+        }
+        let grant = match &source.share {
+            Some(share) => Grant::shared(&share.filter, share.options, message),
+            None => to.subscriptions.grant(message, to.client_id),
+        };
+        let qos = grant.as_ref().filter(|_| !source.no_ack).map_or(0, |it| it.qos.min(message.qos));
+        let id = match qos {
+            0 => Some(0),
+            _ if self.flights.len() >= self.window => None,
+            _ if is_own => self.flights.own_id(place.position),
+            _ => self.flights.shared_id(),
+        };
+        let Some(id) = id else { return Sent::Later };
+        let is_current = !is_own || to.scans.as_mut().is_none_or(|scans| scans.admits(message));
+        let Some(grant) = grant.filter(|_| is_current) else { return Sent::Done(Settlement::Ack) };
+        let marks = message.marks;
+        let header = Header {
+            qos,
+            id,
+            is_dup: is_redelivered && qos > 0,
+            retain: marks.is_copy || grant.keeps_retain && marks.version.is_some(),
+            properties: (to.version == Version::V5)
+                .then(|| message.properties(&grant.ids, to.now, &mut self.properties)),
+        };
+        // spec: 3.1.2.11.4, a message above the client's maximum size is discarded
+        if !message.put(&header, self.packet_bytes_max, to.out) {
+            return Sent::Done(Settlement::Reject);
+        }
+        to.counters.deliver_bytes += message.record.body_len() as u64;
+        to.counters.redeliver += u64::from(is_redelivered);
+        if qos == 0 {
+            to.counters.deliver_no_ack += 1;
+            return Sent::Done(Settlement::Ack);
+        }
+        to.counters.deliver += 1;
+        self.flights.insert(id, qos, place, if qos == 2 { digest() } else { 0 });
+        Sent::InFlight
+    }
+
+    /// Notes a settlement. Adjacent ones are merged.
+    #[inline]
+    pub(super) fn settle(&mut self, place: Place, how: Settlement) {
+        let consumer = Some(place.consumer);
+        if let Some((_, last)) = self.settles.last_mut()
+            && (last.consumer, last.how, last.range.end()) == (consumer, how, place.position)
+        {
+            last.range.n += 1;
+            return;
+        }
+        let range = SeqRange { first: place.position, n: 1 };
+        self.settles.push((place.queue, Settle { consumer, range, how }));
+    }
+
+    pub(super) fn has_settles(&self) -> bool {
+        !self.settles.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn flush_settles(&mut self, broker: &mut impl Broker) {
+        self.settles.drain(..).for_each(|(queue, settle)| broker.settle(queue, settle));
+    }
+
+    /// Cancels the consumers, and returns their messages to the queues. MQTT clients lose their
+    /// connections routinely, so that does not count as a failed delivery.
+    pub(super) fn close(&mut self, client: &mut ClientState, broker: &mut impl Broker) {
+        self.flush_settles(broker);
+        for Source { queue, consumer, .. } in std::mem::take(&mut self.sources) {
+            let call = Call::Cancel { queue, consumer, hand_over: HandOver::WhenSettled };
+            client.call(client.key(), call, broker);
+        }
+        for place in self.flights.take_unsettled() {
+            self.settle(place, Settlement::Requeue);
+        }
+        for (source, delivery) in self.waiting.drain(..).filter(|(source, _)| !source.no_ack) {
+            let range = SeqRange { first: delivery.first_seq, n: delivery.n };
+            let (consumer, how) = (Some(source.consumer), Settlement::Requeue);
+            self.settles.push((source.queue, Settle { consumer, range, how }));
+        }
+        self.flush_settles(broker);
+    }
+}

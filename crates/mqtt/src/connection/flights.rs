@@ -1,0 +1,165 @@
+//! The deliveries with QoS 1 or 2 that a client has not completed, by packet id. Hot path.
+//!
+//! A message of the session's queue has an id that follows from its position, so a later connection
+//! resends it under the same id without any stored state.
+
+use foldhash::HashMap;
+use leveret_engine::{ConsumerId, QueueId, Seq, Settlement};
+
+use crate::codec::AckKind;
+use crate::fault::{Fault, Reason};
+use crate::store::entry::Released;
+
+/// The ids from 1 to this one belong to the session's queue, and the others to shared queues.
+const OWN_IDS: u16 = 32_768;
+
+/// The distance between the ids of equal positions in successive priorities.
+const IDS_PER_PRIORITY: u64 = 1_021;
+
+/// A delivered message in its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub(super) queue: QueueId,
+    pub(super) consumer: ConsumerId,
+    pub(super) position: Seq,
+}
+
+#[derive(Default)]
+pub(super) struct Flights {
+    by_id: HashMap<u16, Flight>,
+    last_shared_id: u16,
+    /// The messages that the client received before this connection, and that may still be queued.
+    received_earlier: Vec<Released>,
+}
+
+struct Flight {
+    stage: Stage,
+    place: Place,
+    digest: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    AwaitsAck,
+    AwaitsReceived,
+    /// The PUBREC is being saved. The message is still in its queue.
+    Saving,
+    AwaitsComplete,
+}
+
+/// The consequence of a PUBACK, PUBREC or PUBCOMP.
+pub(super) enum Progress {
+    None,
+    Settled(Place, Settlement),
+    /// The client has the message. Save that, and then call [`Flights::release`].
+    Received,
+    /// The PUBREL can be sent at once, because it was sent before or concerns no message.
+    ReleasedBefore,
+    Completed,
+}
+
+impl Flights {
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Returns the id for a message of the session's queue, or `None` while another one has it.
+    #[inline]
+    pub(super) fn own_id(&self, position: Seq) -> Option<u16> {
+        let spread = position.index() + u64::from(position.level()) * IDS_PER_PRIORITY;
+        Some((spread % u64::from(OWN_IDS)) as u16 + 1).filter(|id| !self.by_id.contains_key(id))
+    }
+
+    /// Returns a free id for a message of a shared queue.
+    pub(super) fn shared_id(&mut self) -> Option<u16> {
+        let next = self.last_shared_id.max(OWN_IDS).checked_add(1).unwrap_or(OWN_IDS + 1);
+        let mut ids = (next..=u16::MAX).chain(OWN_IDS + 1..next);
+        self.last_shared_id = ids.find(|id| !self.by_id.contains_key(id))?;
+        Some(self.last_shared_id)
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, id: u16, qos: u8, place: Place, digest: u32) {
+        let stage = if qos == 1 { Stage::AwaitsAck } else { Stage::AwaitsReceived };
+        let earlier = self.by_id.insert(id, Flight { stage, place, digest });
+        debug_assert!(earlier.is_none(), "packet id {id} is in use");
+    }
+
+    #[inline]
+    pub(super) fn on_ack(
+        &mut self,
+        kind: AckKind,
+        id: u16,
+        why: Reason,
+    ) -> Result<Progress, Fault> {
+        let Some(flight) = self.by_id.get_mut(&id) else {
+            let is_received = kind == AckKind::Received && !why.is_error();
+            return Ok(if is_received { Progress::ReleasedBefore } else { Progress::None });
+        };
+        let progress = match (kind, flight.stage) {
+            (AckKind::Ack, Stage::AwaitsAck) | (AckKind::Received, Stage::AwaitsReceived)
+                if why.is_error() =>
+            {
+                Progress::Settled(flight.place, Settlement::Reject)
+            }
+            (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(flight.place, Settlement::Ack),
+            (AckKind::Complete, Stage::AwaitsComplete) => Progress::Completed,
+            (AckKind::Received, Stage::AwaitsReceived) => {
+                flight.stage = Stage::Saving;
+                return Ok(Progress::Received);
+            }
+            (AckKind::Received, Stage::Saving) => return Ok(Progress::None),
+            (AckKind::Received, Stage::AwaitsComplete) => return Ok(Progress::ReleasedBefore),
+            _ => return Err(Fault::protocol("an acknowledgement does not fit its message's QoS")),
+        };
+        self.by_id.remove(&id);
+        Ok(progress)
+    }
+
+    /// Notes that a PUBREL is sent, and returns the message that can now leave its queue.
+    pub(super) fn release(&mut self, id: u16) -> Option<Place> {
+        let flight = self.by_id.get_mut(&id).filter(|it| it.stage == Stage::Saving)?;
+        flight.stage = Stage::AwaitsComplete;
+        Some(flight.place)
+    }
+
+    /// Returns the QoS 2 deliveries that must not be sent again, oldest first.
+    pub(super) fn released(&self) -> Vec<Released> {
+        let is_received = |it: &Flight| matches!(it.stage, Stage::Saving | Stage::AwaitsComplete);
+        let received = self.by_id.iter().filter(|(_, it)| is_received(it));
+        let stored = |(id, it): (&u16, &Flight)| Released {
+            id: *id,
+            position: it.place.position.0,
+            digest: it.digest,
+        };
+        let mut all: Vec<_> = received.map(stored).collect();
+        all.sort_unstable_by_key(|it| it.position);
+        all
+    }
+
+    pub(super) fn restore(&mut self, released: Vec<Released>) {
+        for Released { id, position, digest } in &released {
+            let (queue, consumer) = Default::default();
+            let place = Place { queue, consumer, position: Seq(*position) };
+            self.by_id.insert(*id, Flight { stage: Stage::AwaitsComplete, place, digest: *digest });
+        }
+        self.received_earlier = released;
+    }
+
+    /// Returns whether an earlier connection has delivered this message. A queue can reuse a
+    /// position after a crash, so the digest must agree too.
+    #[inline]
+    pub(super) fn take_received(&mut self, position: Seq, digest: impl Fn() -> u32) -> bool {
+        let is_same = |it: &Released| it.position == position.0 && it.digest == digest();
+        let at = self.received_earlier.iter().position(is_same);
+        at.map(|at| self.received_earlier.swap_remove(at)).is_some()
+    }
+
+    /// Removes all flights, and returns the messages that are still in their queues, in order.
+    pub(super) fn take_unsettled(&mut self) -> Vec<Place> {
+        let unsettled = self.by_id.drain().filter(|(_, it)| it.stage != Stage::AwaitsComplete);
+        let mut places: Vec<_> = unsettled.map(|(_, it)| it.place).collect();
+        places.sort_unstable();
+        places
+    }
+}

@@ -1,0 +1,312 @@
+//! The steps from a CONNECT to the plan that ends with its CONNACK: login, admission, and the
+//! takeover of the client id.
+
+use std::sync::Arc;
+
+use bytes::BufMut;
+use leveret_engine::names::{MQTT_STORE, server_named};
+use leveret_engine::{Command, Permission, QueueMeta, Timestamp};
+use leveret_frontend::{Access, Answer, Broker, Call};
+use tracing::warn;
+
+use super::login::{self, Login};
+use super::plan::{Plan, Step};
+use super::session::{Claim, Session, check_will};
+use super::subscribe;
+use super::subscriptions::Subscriptions;
+use super::turn::Turn;
+use crate::codec::encode::{self, put_binary};
+use crate::codec::{Connect, Version, properties};
+use crate::fault::{Fault, Reason};
+use crate::hub::SharedStore;
+use crate::limits::{OPEN_TIMEOUT_MS, TAKEOVER_WAIT_MS};
+use crate::store::entry::{Kind, SessionRecord, StoredMessage, Value, Will};
+use crate::store::journal::Ticket;
+use crate::topic::{self, CLIENT_ID_BYTES_MAX};
+
+pub(super) struct Opening {
+    stage: Stage,
+    client_id: Arc<str>,
+    is_id_assigned: bool,
+    is_clean_start: bool,
+    requested_expiry_s: u32,
+    packet_bytes_max: usize,
+    will: Option<Will>,
+    timeout_at: Timestamp,
+}
+
+enum Stage {
+    Login(Login),
+    Vhost,
+    Admission,
+    /// The store must be current before the previous session is read.
+    Reading(SharedStore, Option<Ticket>),
+    /// The previous connection gets some time to store its state.
+    Takeover {
+        ticket: Option<Ticket>,
+        until: Timestamp,
+        is_present: bool,
+    },
+}
+
+/// The parts of a connection that the opening creates.
+pub(super) struct Opened<'a> {
+    pub(super) session: &'a mut Option<Session>,
+    pub(super) subscriptions: &'a mut Subscriptions,
+}
+
+impl Opening {
+    pub(super) fn start<B: Broker>(
+        connect: &Connect<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<Self, Fault> {
+        let Connect { client_id, is_clean_start, properties: given, .. } = *connect;
+        if !cx.broker.supports_sections() {
+            let text = "MQTT needs feature level 2: upgrade all nodes, and do not limit the level \
+                        with cluster.feature_level_max";
+            return Err(Fault::new(Reason::UNAVAILABLE, text));
+        }
+        if given.contains(properties::AUTHENTICATION_METHOD) {
+            let text = "enhanced authentication is not supported";
+            return Err(Fault::new(Reason::BAD_AUTHENTICATION_METHOD, text));
+        }
+        if given.contains(properties::AUTHENTICATION_DATA) {
+            return Err(Fault::protocol("authentication data without a method"));
+        }
+        let may_be_empty =
+            cx.version == Version::V5 || cx.version == Version::V311 && is_clean_start;
+        if client_id.len() > CLIENT_ID_BYTES_MAX || client_id.is_empty() && !may_be_empty {
+            let text = format!("the client id must have 1 to {CLIENT_ID_BYTES_MAX} bytes");
+            return Err(Fault::new(Reason::INVALID_CLIENT_ID, text));
+        }
+        let requested_expiry_s = match cx.version {
+            Version::V5 => given.number(properties::SESSION_EXPIRY).unwrap_or(0),
+            _ if is_clean_start => 0,
+            _ => u32::MAX,
+        };
+        let will = connect.will.map(|message| Will {
+            topic: message.topic.into(),
+            message: StoredMessage::new(&message, None),
+            delay_s: message.properties.number(properties::WILL_DELAY).unwrap_or(0),
+            owner: cx.hub.owner(cx.broker),
+            due_at: None,
+        });
+        let is_id_assigned = client_id.is_empty();
+        let client_id: Arc<str> = match is_id_assigned {
+            true => server_named(cx.broker.random()).trim_start_matches("amq.gen-").into(),
+            false => client_id.into(),
+        };
+        cx.client.client_id = Some(Arc::clone(&client_id));
+        Ok(Self {
+            stage: Stage::Login(login::start(connect, cx)?),
+            client_id,
+            is_id_assigned,
+            is_clean_start,
+            requested_expiry_s,
+            packet_bytes_max: packet_bytes_max(connect),
+            will,
+            timeout_at: cx.now.plus(OPEN_TIMEOUT_MS),
+        })
+    }
+
+    /// Returns the name that the client has given, while its login is undecided or refused.
+    pub(super) fn claimed_user(&self) -> Option<&str> {
+        if let Stage::Login(login) = &self.stage { Some(&login.user) } else { None }
+    }
+
+    pub(super) fn deadline(&self, now: Timestamp) -> Timestamp {
+        match self.stage {
+            Stage::Takeover { until, .. } if until > now => until.min(self.timeout_at),
+            _ => self.timeout_at,
+        }
+    }
+
+    /// Goes as far as possible, and returns the plan once the client id belongs to this connection.
+    pub(super) fn advance<B: Broker>(
+        &mut self,
+        mut answer: Option<Answer>,
+        opened: &mut Opened<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<Option<Plan>, Fault> {
+        if cx.now >= self.timeout_at {
+            return Err(Fault::new(Reason::UNAVAILABLE, "timeout while opening the session"));
+        }
+        while !cx.inquiry.is_pending() {
+            self.stage = match &mut self.stage {
+                Stage::Login(login) => {
+                    let Some(result) = login.result.poll() else { break };
+                    let refused = |why| Fault::new(Reason::BAD_CREDENTIALS, format!("{why}"));
+                    cx.client.set_user(result.map_err(refused)?);
+                    cx.client.vhost = Arc::clone(&login.vhost);
+                    Stage::Vhost
+                }
+                Stage::Vhost => {
+                    let checked = Access::new(cx.client, &cx.broker.topology()).check_vhost();
+                    if cx.must_repeat_checks() {
+                        continue;
+                    }
+                    // The node keeps totals for the vhost of every connection.
+                    checked.inspect_err(|_| cx.client.vhost = Arc::default())?;
+                    let (vhost, user) = (cx.client.vhost.clone(), cx.client.user_name.clone());
+                    answer = cx.call(Call::Open { vhost, user });
+                    Stage::Admission
+                }
+                Stage::Admission => {
+                    let Some(Answer::Opened(result)) = answer.take() else { break };
+                    result?;
+                    read_store(cx)
+                }
+                Stage::Reading(store, ticket) => {
+                    if ticket.is_some_and(|it| !store.lock().journal.is_done(it)) {
+                        break;
+                    }
+                    let store = Arc::clone(store);
+                    let Some(next) = self.claim(store, opened, cx)? else { continue };
+                    next
+                }
+                Stage::Takeover { ticket, until, is_present } => {
+                    let Some(session) = opened.session else { unreachable!("it was claimed") };
+                    let is_clear =
+                        cx.now >= *until || session.has_no_predecessor(cx.hub, cx.broker);
+                    if !is_clear || ticket.is_some_and(|it| !session.is_done(it)) {
+                        break;
+                    }
+                    let is_present = *is_present;
+                    return self.plan(is_present, session, cx).map(Some);
+                }
+            };
+        }
+        Ok(None)
+    }
+
+    /// Checks the permissions, and takes the client id. Returns `None` if that must be repeated.
+    fn claim<B: Broker>(
+        &mut self,
+        store: SharedStore,
+        opened: &mut Opened<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<Option<Stage>, Fault> {
+        let entry = store.lock().get(Kind::Session, &self.client_id);
+        let previous = entry.as_ref().and_then(|(_, value)| match &**value {
+            Value::Session(record) => Some(record),
+            _ => None,
+        });
+        let queue = self.find_queue(cx).filter(|queue| queue.exclusive_owner.is_none());
+        let lasts = |it: &SessionRecord| {
+            it.expiry_s > 0
+                && it.ends_at().is_none_or(|at| at > cx.now)
+                && it.queue.is_none_or(|id| queue.as_ref().is_some_and(|queue| queue.id == id))
+        };
+        // A queue without a record comes from imported definitions.
+        let is_present = !self.is_clean_start && previous.map_or_else(|| queue.is_some(), lasts);
+        let shares =
+            previous.filter(|_| is_present).map(|it| it.shares.clone()).unwrap_or_default();
+        let (restored, will) = {
+            let topology = cx.broker.topology();
+            let restored = match &queue {
+                Some(queue) if !is_present => Access::new(cx.client, &topology)
+                    .check_queue(Permission::Configure, &queue.name)
+                    .map(|()| Subscriptions::default()),
+                _ => subscribe::restore(queue.as_deref(), &shares, cx.client, &topology, cx.hub),
+            };
+            let will =
+                self.will.as_ref().map(|will| check_will(will, cx.client, &topology, cx.hub));
+            (restored, will)
+        };
+        if cx.must_repeat_checks() {
+            return Ok(None);
+        }
+        *opened.subscriptions = restored?;
+        if let Some(Err(error)) = will {
+            warn!(%error, "the client's will is not permitted, and is ignored");
+            self.will = None;
+        }
+        let queue = queue.filter(|_| is_present);
+        let queue_lasts_s = queue.as_ref().and_then(|it| it.settings.expires).map(|ms| ms / 1000);
+        let max_s = u64::from(cx.hub.settings.max_session_expiry_s);
+        let claim = Claim {
+            client_id: Arc::clone(&self.client_id),
+            is_present,
+            requested_expiry_s: self.requested_expiry_s,
+            expiry_s_max: queue_lasts_s.map_or(max_s, |it| it.min(max_s)) as u32,
+            queue: queue.map(|queue| queue.id),
+            shares,
+            has_will: self.will.is_some(),
+        };
+        let (session, ticket) = Session::claim(claim, store, cx)?;
+        *opened.session = Some(session);
+        Ok(Some(Stage::Takeover { ticket, until: cx.now.plus(TAKEOVER_WAIT_MS), is_present }))
+    }
+
+    fn plan<B: Broker>(
+        &mut self,
+        is_present: bool,
+        session: &Session,
+        cx: &Turn<'_, B>,
+    ) -> Result<Plan, Fault> {
+        let connack = self.connack(is_present, session.expiry_s(), cx);
+        if connack.len() > self.packet_bytes_max {
+            let text = "the client's Maximum Packet Size does not admit a CONNACK";
+            return Err(Fault::new(Reason::PACKET_TOO_LARGE, text));
+        }
+        let mut plan = Plan::new(connack, cx.now);
+        match self.find_queue(cx) {
+            Some(queue) if session.queue() == Some(queue.id) => {
+                plan.push(Step::Consume { queue: queue.name.clone(), share: None, no_ack: false });
+            }
+            Some(queue) => plan.push(Step::Call(Call::Command(Command::DeleteQueue {
+                vhost: queue.vhost.clone(),
+                name: queue.name.clone(),
+                id: Some(queue.id),
+            }))),
+            None => {}
+        }
+        for share in session.shares() {
+            subscribe::join(share, false, &mut plan, cx);
+        }
+        plan.push(Step::Resume { is_present, will: self.will.take().map(Box::new) });
+        Ok(plan)
+    }
+
+    fn find_queue<B: Broker>(&self, cx: &Turn<'_, B>) -> Option<Arc<QueueMeta>> {
+        cx.broker
+            .topology()
+            .queue(&cx.client.vhost, &topic::session_queue(&self.client_id))
+            .cloned()
+    }
+
+    fn connack<B>(&self, is_present: bool, expiry_s: u32, cx: &Turn<'_, B>) -> Vec<u8> {
+        let (settings, mut all) = (&cx.hub.settings, Vec::new());
+        all.push(properties::TOPIC_ALIAS_MAXIMUM);
+        all.put_u16(settings.topic_alias_maximum);
+        all.push(properties::MAXIMUM_PACKET_SIZE);
+        all.put_u32(u32::try_from(settings.max_packet_size_authenticated).unwrap_or(u32::MAX));
+        if expiry_s != self.requested_expiry_s {
+            all.push(properties::SESSION_EXPIRY);
+            all.put_u32(expiry_s);
+        }
+        if self.is_id_assigned {
+            all.push(properties::ASSIGNED_CLIENT_ID);
+            put_binary(&mut all, self.client_id.as_bytes());
+        }
+        encode::connack(cx.version, is_present, &all)
+    }
+}
+
+/// Returns the size of the largest packet that a client accepts.
+pub(super) fn packet_bytes_max(connect: &Connect<'_>) -> usize {
+    connect.properties.number(properties::MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |n| n as usize)
+}
+
+/// On a standalone broker the store is current once it is loaded, or if it has never been written.
+fn read_store<B: Broker>(cx: &Turn<'_, B>) -> Stage {
+    let store = cx.hub.store(&cx.client.vhost);
+    let has_stream = cx.broker.topology().queue(&cx.client.vhost, MQTT_STORE).is_some();
+    let is_behind =
+        cx.broker.process().is_some() || has_stream && !store.lock().journal.has_synced();
+    let ticket = is_behind.then(|| {
+        let waker = cx.broker.waker(cx.client.key());
+        store.lock().journal.sync(Some(&waker))
+    });
+    Stage::Reading(store, ticket)
+}

@@ -1,0 +1,164 @@
+//! The requests to the node and the store that precede the answer to a CONNECT, SUBSCRIBE or
+//! UNSUBSCRIBE. They run one after another, and the connection is not read meanwhile.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use leveret_engine::{BrokerError, ResourceName, Timestamp};
+use leveret_frontend::{Answer, Broker, Call, Output};
+
+use super::deliveries::Deliveries;
+use super::retained::Scans;
+use super::session::Session;
+use super::subscriptions::Subscriptions;
+use super::turn::Turn;
+use crate::fault::{Fault, Reason};
+use crate::limits::OPEN_TIMEOUT_MS;
+use crate::store::entry::{Qos2State, Share, Will};
+use crate::store::journal::Ticket;
+
+pub(super) enum Step {
+    /// A declare or a topology command.
+    Call(Call),
+    /// Starts the consumer of a shared subscription, or without one that of the session's queue.
+    Consume { queue: Arc<str>, share: Option<Arc<Share>>, no_ack: bool },
+    /// Cancels such a consumer.
+    Cancel { share: Option<Arc<str>> },
+    /// Makes the session's entry durable.
+    Save,
+    /// Takes over the QoS 2 state, and makes the will durable.
+    Resume { is_present: bool, will: Option<Box<Will>> },
+}
+
+pub(super) struct Plan {
+    steps: VecDeque<Step>,
+    awaited: Option<Awaited>,
+    timeout_at: Timestamp,
+    /// The packet to send if a step fails.
+    refusal: Vec<u8>,
+    pub(super) outcome: Outcome,
+}
+
+enum Awaited {
+    Answer,
+    Cancellation(Option<Arc<str>>),
+    Store(Ticket),
+}
+
+/// The things to do once all steps have succeeded.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) reply: Vec<u8>,
+    /// The filters whose retained messages follow the reply.
+    pub(super) scans: Vec<Arc<str>>,
+    pub(super) resumed: Option<Qos2State>,
+    /// The error that closes the connection after the reply.
+    pub(super) fault: Option<Fault>,
+}
+
+/// The parts of a connection that a plan changes.
+pub(super) struct Parts<'a> {
+    pub(super) session: &'a mut Session,
+    pub(super) subscriptions: &'a mut Subscriptions,
+    pub(super) deliveries: &'a mut Deliveries,
+    pub(super) scans: &'a mut Option<Box<Scans>>,
+}
+
+impl Plan {
+    pub(super) fn new(reply: Vec<u8>, now: Timestamp) -> Self {
+        let (steps, awaited, refusal) = Default::default();
+        let outcome = Outcome { reply, ..Outcome::default() };
+        Self { steps, awaited, timeout_at: now.plus(OPEN_TIMEOUT_MS), refusal, outcome }
+    }
+
+    pub(super) fn push(&mut self, step: Step) {
+        self.steps.push_back(step);
+    }
+
+    pub(super) fn prepend(&mut self, steps: Vec<Step>) {
+        steps.into_iter().rev().for_each(|step| self.steps.push_front(step));
+    }
+
+    pub(super) fn set_replies(&mut self, reply: Vec<u8>, refusal: Vec<u8>) {
+        (self.outcome.reply, self.refusal) = (reply, refusal);
+    }
+
+    pub(super) fn scan_afterwards(&mut self, filter: Arc<str>) {
+        self.outcome.scans.push(filter);
+    }
+
+    pub(super) fn fail_afterwards(&mut self, fault: Fault) {
+        self.outcome.fault.get_or_insert(fault);
+    }
+
+    pub(super) fn deadline(&self) -> Timestamp {
+        self.timeout_at
+    }
+
+    pub(super) fn refuse(&self, out: &mut Output) {
+        out.buf().extend_from_slice(&self.refusal);
+    }
+
+    /// Runs steps until one has to wait. Returns whether all are complete.
+    pub(super) fn advance<B: Broker>(
+        &mut self,
+        mut answer: Option<Answer>,
+        parts: &mut Parts<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<bool, Fault> {
+        loop {
+            match (&self.awaited, answer.take()) {
+                (None, _) => {}
+                (Some(Awaited::Store(ticket)), _) if parts.session.is_done(*ticket) => {}
+                (Some(Awaited::Cancellation(share)), Some(Answer::Cancelled(last))) => {
+                    parts.deliveries.on_cancelled(share.as_deref(), last);
+                }
+                (Some(Awaited::Answer), Some(Answer::Applied(result))) => drop(result?),
+                (Some(Awaited::Answer), Some(Answer::Declared(result))) => drop(result?),
+                (Some(Awaited::Answer), Some(Answer::Consuming(result))) => result?,
+                _ if cx.now >= self.timeout_at => {
+                    let text = "timeout while waiting for the session's queue or the MQTT store";
+                    return Err(Fault::new(Reason::UNAVAILABLE, text));
+                }
+                _ => return Ok(false),
+            }
+            let Some(step) = self.steps.pop_front() else { return Ok(true) };
+            self.timeout_at = cx.now.plus(OPEN_TIMEOUT_MS);
+            (self.awaited, answer) = self.start(step, parts, cx)?;
+        }
+    }
+
+    fn start<B: Broker>(
+        &mut self,
+        step: Step,
+        Parts { session, deliveries, .. }: &mut Parts<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<(Option<Awaited>, Option<Answer>), Fault> {
+        Ok(match step {
+            Step::Call(call) => (Some(Awaited::Answer), cx.call(call)),
+            Step::Consume { queue: name, share, no_ack } => {
+                let queue = cx.broker.topology().queue(&cx.client.vhost, &name).map(|it| it.id);
+                let missing = || BrokerError::NotFound(ResourceName::queue(&cx.client.vhost, name));
+                let queue = queue.ok_or_else(missing)?;
+                if share.is_none() {
+                    session.set_queue(queue);
+                }
+                let call = deliveries.consume(queue, share, no_ack, cx.client, cx.broker);
+                (Some(Awaited::Answer), cx.call(call))
+            }
+            Step::Cancel { share } => {
+                let call = deliveries.cancel(share.as_deref());
+                (Some(Awaited::Cancellation(share)), cx.call(call))
+            }
+            Step::Save => {
+                session.save();
+                (Some(Awaited::Store(session.sync())), None)
+            }
+            Step::Resume { is_present, will } => {
+                let (resumed, ticket) = session.resume(is_present, will.map(|it| *it), cx.now);
+                self.outcome.resumed = resumed;
+                (ticket.map(Awaited::Store), None)
+            }
+        })
+    }
+}

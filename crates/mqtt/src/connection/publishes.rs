@@ -1,0 +1,284 @@
+//! The messages that a client publishes, and their acknowledgements. Hot path.
+//!
+//! A QoS 2 message is routed at its PUBLISH. Its packet id is saved only after its queues have
+//! confirmed it, so a crash between the two repeats the message and never loses it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use leveret_engine::{ChannelKey, Confirm};
+use leveret_frontend::{Broker, ClientState, Confirmation, Output, check_body_size};
+use tracing::warn;
+
+use super::saves::{SaveNumber, Saves};
+use super::session::Session;
+use super::turn::{Flow, Turn};
+use crate::codec::encode::put_ack;
+use crate::codec::{AckKind, Message, Publish, Version, properties};
+use crate::fault::{Fault, Reason};
+use crate::message::inbound::Producer;
+use crate::message::{Marks, digest};
+
+pub(super) struct Publishes {
+    pub(super) producer: Producer,
+    body_bytes_max: u64,
+    aliases: BTreeMap<u32, Arc<str>>,
+    /// The QoS 1 and 2 publishes without an answer. Their confirm tags are consecutive.
+    unanswered: VecDeque<Unanswered>,
+    /// The number of publishes that have left `unanswered`.
+    n_answered: u64,
+    /// The tag up to which all publishes have their confirm.
+    confirmed_upto: u64,
+    /// The QoS 2 messages that await PUBREL, by packet id.
+    received: BTreeMap<u16, Received>,
+    n_unconfirmed_qos2: usize,
+    has_warned: bool,
+}
+
+struct Unanswered {
+    id: u16,
+    qos: u8,
+    reason: Reason,
+    is_confirmed: bool,
+    /// Whether it was not routed, because it is refused or repeats a QoS 2 message.
+    is_skipped: bool,
+    save: SaveNumber,
+}
+
+struct Received {
+    digest: u32,
+    is_confirmed: bool,
+    /// Whether the client has already sent it again on this connection.
+    is_resent: bool,
+}
+
+/// The parts of the connection that a publish needs.
+pub(super) struct Context<'a> {
+    pub(super) session: &'a Session,
+    pub(super) saves: &'a mut Saves,
+    /// Whether the client has a subscription with No Local.
+    pub(super) is_marked: bool,
+}
+
+impl Publishes {
+    pub(super) fn new(key: ChannelKey, body_bytes_max: u64) -> Self {
+        Self {
+            producer: Producer::new(key),
+            body_bytes_max,
+            aliases: BTreeMap::new(),
+            unanswered: VecDeque::new(),
+            n_answered: 0,
+            confirmed_upto: 0,
+            received: BTreeMap::new(),
+            n_unconfirmed_qos2: 0,
+            has_warned: false,
+        }
+    }
+
+    pub(super) fn restore(&mut self, received: &[(u16, u32)]) {
+        let stored = |digest| Received { digest, is_confirmed: true, is_resent: false };
+        self.received.extend(received.iter().map(|(id, digest)| (*id, stored(*digest))));
+    }
+
+    /// Returns the QoS 2 messages that must not be routed again.
+    pub(super) fn stored(&self) -> Vec<(u16, u32)> {
+        let stored = self.received.iter().filter(|(_, it)| it.is_confirmed);
+        stored.map(|(id, it)| (*id, it.digest)).collect()
+    }
+
+    pub(super) fn n_unanswered(&self) -> usize {
+        self.unanswered.len()
+    }
+
+    pub(super) fn has_unconfirmed_qos2(&self) -> bool {
+        self.n_unconfirmed_qos2 > 0
+    }
+
+    #[inline]
+    pub(super) fn publish<B: Broker>(
+        &mut self,
+        publish: Publish<'_>,
+        parts: &mut Context<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<Flow, Fault> {
+        let Some(alias) = publish.message.properties.number(properties::TOPIC_ALIAS) else {
+            return self.accept(&publish, parts, cx);
+        };
+        if alias == 0 || alias > cx.hub.settings.topic_alias_maximum.into() {
+            return Err(Fault::new(Reason::INVALID_TOPIC_ALIAS, "the topic alias is out of range"));
+        }
+        let given = publish.message.topic;
+        if !given.is_empty() && self.aliases.get(&alias).is_none_or(|known| **known != *given) {
+            self.aliases.insert(alias, given.into());
+        }
+        let topic = self.aliases.get(&alias).cloned();
+        let topic = topic.ok_or_else(|| Fault::protocol("unknown topic alias"))?;
+        let message = Message { topic: &topic, ..publish.message };
+        self.accept(&Publish { message, ..publish }, parts, cx)
+    }
+
+    #[inline]
+    fn accept<B: Broker>(
+        &mut self,
+        publish: &Publish<'_>,
+        parts: &mut Context<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<Flow, Fault> {
+        let Publish { id, message: Message { qos, topic, payload, retain, .. }, .. } = *publish;
+        let digest = if qos == 2 { digest(topic.as_bytes(), payload) } else { 0 };
+        let is_repeat = qos == 2 && self.is_repeat(publish, digest)?;
+        let routed =
+            if is_repeat { Ok(Reason::SUCCESS) } else { self.route(&publish.message, parts, cx) };
+        let reason = match routed {
+            Ok(reason) => reason,
+            Err(_) if cx.must_repeat_checks() => return Ok(Flow::Repeat),
+            Err(fault) => self.refuse(fault, qos, cx)?,
+        };
+        cx.end_checks();
+        if qos == 0 {
+            return Ok(Flow::Done);
+        }
+        let is_new = !is_repeat && !reason.is_error();
+        if !is_new {
+            self.producer.skip_tag();
+        } else if qos == 2 {
+            // The first save tells a later connection to wait for this one.
+            parts.saves.note_qos2_change(parts.session);
+            self.n_unconfirmed_qos2 += 1;
+            self.received.insert(id, Received { digest, is_confirmed: false, is_resent: false });
+        }
+        let save = if retain && is_new { parts.saves.request() } else { 0 };
+        let (is_confirmed, is_skipped) = (false, !is_new);
+        self.unanswered.push_back(Unanswered { id, qos, reason, is_confirmed, is_skipped, save });
+        Ok(Flow::Done)
+    }
+
+    /// Another message with a known packet id comes from a client that has lost its state.
+    fn is_repeat(&mut self, publish: &Publish<'_>, digest: u32) -> Result<bool, Fault> {
+        let known = self.received.get_mut(&publish.id).filter(|known| known.digest == digest);
+        let Some(known) = known else { return Ok(false) };
+        // spec: 4.4, a client resends only after it has reconnected
+        if publish.is_dup && std::mem::replace(&mut known.is_resent, true) {
+            return Err(Fault::protocol("a QoS 2 message was resent twice on one connection"));
+        }
+        Ok(true)
+    }
+
+    #[inline]
+    fn route<B: Broker>(
+        &mut self,
+        message: &Message<'_>,
+        parts: &Context<'_>,
+        cx: &mut Turn<'_, B>,
+    ) -> Result<Reason, Fault> {
+        check_body_size(message.payload.len() as u64, self.body_bytes_max)?;
+        let store = parts.session.store();
+        let admit = || store.lock().admit_retained(message, &cx.hub.settings, cx.now);
+        let stamp = match message.retain.then(admit).transpose() {
+            Err(fault) if message.qos == 0 => {
+                self.warn_once(&fault, "a message is routed but not retained");
+                None
+            }
+            admitted => admitted?,
+        };
+        let publisher = parts.is_marked.then(|| parts.session.client_id().as_bytes());
+        let marks = Marks { version: stamp.map(|it| it.version), is_copy: false, publisher };
+        let reason = self.producer.publish(message, marks, cx.origin())?;
+        if let Some(stamp) = stamp {
+            store.lock().retain(message, stamp, cx.now);
+        }
+        Ok(reason)
+    }
+
+    /// Returns the reason code for a refused message if the connection can stay open. Before
+    /// MQTT 5 an acknowledgement cannot say no.
+    #[cold]
+    fn refuse<B>(&mut self, fault: Fault, qos: u8, cx: &Turn<'_, B>) -> Result<Reason, Fault> {
+        let is_tolerated = fault.reason == Reason::QUOTA_EXCEEDED
+            || fault.reason == Reason::NOT_AUTHORIZED
+                && !cx.hub.settings.disconnect_on_unauthorized;
+        if !is_tolerated || qos > 0 && cx.version != Version::V5 {
+            return Err(fault);
+        }
+        self.warn_once(&fault, "a message is refused");
+        Ok(fault.reason)
+    }
+
+    fn warn_once(&mut self, fault: &Fault, event: &str) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            warn!(reason = &*fault.text, "{event}; further ones of this connection are not logged");
+        }
+    }
+
+    /// Handles a PUBREL, and returns whether its packet id was known.
+    pub(super) fn release(&mut self, id: u16) -> bool {
+        self.received.remove(&id).is_some()
+    }
+
+    #[inline]
+    pub(super) fn on_confirm(&mut self, confirm: &Confirm, client: &mut ClientState) {
+        self.producer.on_confirm(confirm, client);
+    }
+
+    /// Notes the outcome of the publishes that all their queues have answered.
+    #[inline]
+    pub(super) fn collect(
+        &mut self,
+        session: &Session,
+        saves: &mut Saves,
+        client: &mut ClientState,
+    ) {
+        let Self { producer, unanswered, received, n_unconfirmed_qos2, .. } = self;
+        let (n_answered, upto) = (self.n_answered, &mut self.confirmed_upto);
+        producer.take_confirms(client, |confirmation| {
+            let (tags, is_stored) = match confirmation {
+                Confirmation::Ack { tag, multiple: true } => {
+                    (std::mem::replace(upto, tag).max(n_answered) + 1..=tag, true)
+                }
+                Confirmation::Ack { tag, .. } => (tag..=tag, true),
+                Confirmation::Nack { tag } => (tag..=tag, false),
+            };
+            for at in tags.map(|tag| (tag - n_answered - 1) as usize) {
+                let publish = &mut unanswered[at];
+                if std::mem::replace(&mut publish.is_confirmed, true) {
+                    continue;
+                }
+                let (id, is_first) = (publish.id, publish.qos == 2 && !publish.is_skipped);
+                *n_unconfirmed_qos2 -= usize::from(is_first);
+                if is_stored && is_first {
+                    received.entry(id).and_modify(|it| it.is_confirmed = true);
+                    publish.save = publish.save.max(saves.note_qos2_change(session));
+                } else if !is_stored {
+                    publish.reason = Reason::QUOTA_EXCEEDED;
+                }
+                if !is_stored && is_first {
+                    received.remove(&id);
+                    let repeats =
+                        unanswered.range_mut(at..).filter(|it| it.is_skipped && it.id == id);
+                    repeats.for_each(|it| it.reason = Reason::QUOTA_EXCEEDED);
+                }
+            }
+        });
+    }
+
+    /// Sends the acknowledgements that are ready, in the order of the publishes.
+    #[inline]
+    pub(super) fn answer(
+        &mut self,
+        saves: &Saves,
+        version: Version,
+        out: &mut Output,
+    ) -> Result<(), Fault> {
+        let is_ready = |it: &mut Unanswered| it.is_confirmed && saves.is_complete(it.save);
+        while let Some(Unanswered { id, qos, reason, .. }) = self.unanswered.pop_front_if(is_ready)
+        {
+            self.n_answered += 1;
+            if reason.is_error() && version != Version::V5 {
+                return Err(Fault::new(reason, "a queue has refused a message"));
+            }
+            let kind = if qos == 1 { AckKind::Ack } else { AckKind::Received };
+            put_ack(out.buf(), version, kind, id, reason);
+        }
+        Ok(())
+    }
+}

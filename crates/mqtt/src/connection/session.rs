@@ -1,0 +1,320 @@
+//! A connection's entries in the store: its claim to the client id, its session, its will and its
+//! QoS 2 state.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use leveret_engine::{BrokerError, ConnectionId, Permission, QueueId, Timestamp, Topology};
+use leveret_frontend::{Access, Broker, ClientState};
+use tracing::warn;
+
+use super::turn::Turn;
+use crate::fault::Fault;
+use crate::hub::{Hub, SharedStore};
+use crate::limits::TAKEOVER_WAIT_MS;
+use crate::settings::Settings;
+use crate::store::Store;
+use crate::store::entry::{
+    Kind, Owner, Qos2State, SessionRecord, SessionState, Share, Stamp, Value, Will,
+};
+use crate::store::journal::Ticket;
+use crate::topic;
+
+pub(super) struct Session {
+    client_id: Arc<str>,
+    store: SharedStore,
+    waker: Waker,
+    owner: Owner,
+    /// The stamp of the claim, or of the last change to the session's entry.
+    stamp: Stamp,
+    /// Whether the store has an entry for the session.
+    is_recorded: bool,
+    /// Whether its queue and QoS 2 state outlast the connection.
+    is_durable: bool,
+    expiry_s: u32,
+    /// The greatest expiry that a DISCONNECT may set; `None` if the CONNECT asked for none.
+    expiry_s_max: Option<u32>,
+    queue: Option<QueueId>,
+    shares: Vec<Share>,
+    will: Option<Stamp>,
+    qos2: Option<Stamp>,
+}
+
+/// The session that a CONNECT asks for.
+pub(super) struct Claim {
+    pub(super) client_id: Arc<str>,
+    /// Whether it continues the previous one, whose queue and shared subscriptions follow.
+    pub(super) is_present: bool,
+    pub(super) queue: Option<QueueId>,
+    pub(super) shares: Vec<Share>,
+    pub(super) requested_expiry_s: u32,
+    pub(super) expiry_s_max: u32,
+    pub(super) has_will: bool,
+}
+
+/// The fate of a will when its connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WillFate {
+    Discard,
+    Publish,
+    /// The next connection decides. If it fails before that, the will is published.
+    Successor,
+}
+
+impl Session {
+    /// Takes the client id from any other connection. The ticket is that of the writes, if any.
+    pub(super) fn claim<B: Broker>(
+        claim: Claim,
+        shared: SharedStore,
+        cx: &Turn<'_, B>,
+    ) -> Result<(Self, Option<Ticket>), Fault> {
+        let Claim { client_id, is_present, queue, shares, requested_expiry_s, .. } = claim;
+        let expiry_s = requested_expiry_s.min(claim.expiry_s_max);
+        let is_durable = is_present || expiry_s > 0;
+        let (waker, owner) = (cx.broker.waker(cx.client.key()), cx.hub.owner(cx.broker));
+        let will_owner = shared.lock().get(Kind::Will, &client_id).and_then(|(_, it)| it.owner());
+        let continues = is_present && will_owner.is_some_and(|it| cx.hub.is_running(it, cx.broker));
+        let mut store = shared.lock();
+        let is_known = store.get(Kind::Session, &client_id).is_some();
+        if !is_known && is_durable || claim.has_will {
+            check_room(&store, !is_known && is_durable, &cx.hub.settings)?;
+        }
+        let stamp = store.new_stamp(Kind::Session, &client_id, cx.now);
+        store.presences.claim(&client_id, cx.client.id, &waker, stamp);
+        let session = Self {
+            client_id,
+            store: Arc::clone(&shared),
+            waker,
+            owner,
+            stamp,
+            is_recorded: is_durable,
+            is_durable,
+            expiry_s,
+            expiry_s_max: (requested_expiry_s > 0).then_some(claim.expiry_s_max),
+            queue,
+            shares,
+            will: None,
+            qos2: None,
+        };
+        session.decide_will(&mut store, continues, cx.now);
+        // Other nodes learn of the claim even from a deletion.
+        let is_written = is_durable || is_known || owner.member.is_some();
+        if is_written {
+            let value = is_durable.then(|| session.record(SessionState::Connected(owner)));
+            store.write(Kind::Session, &session.client_id, stamp, value);
+        }
+        let ticket = is_written.then(|| store.journal.sync(Some(&session.waker)));
+        Ok((session, ticket))
+    }
+
+    /// Cancels the previous connection's will, or makes it due. As in Mosquitto, it is cancelled if
+    /// its delay has not passed, or if this connection `continues` a session that had a client.
+    fn decide_will(&self, store: &mut Store, continues: bool, now: Timestamp) {
+        let Some((_, value)) = store.get(Kind::Will, &self.client_id) else { return };
+        let Value::Will(will) = &*value else { return };
+        let value = match will.due_at {
+            Some(at) if at <= now => return,
+            None if will.delay_s == 0 && !continues => {
+                Some(Value::Will(Will { owner: self.owner, due_at: Some(now), ..will.clone() }))
+            }
+            _ => None,
+        };
+        let stamp = store.new_stamp(Kind::Will, &self.client_id, now);
+        store.write(Kind::Will, &self.client_id, stamp, value);
+    }
+
+    /// Returns whether the previous connection has stored its last state, and its will is out.
+    pub(super) fn has_no_predecessor(&self, hub: &Hub, broker: &impl Broker) -> bool {
+        let store = self.store.lock();
+        let is_clear = store.presences.is_alone(&self.client_id)
+            && store.get(Kind::Will, &self.client_id).is_none();
+        let writer = store.get(Kind::Qos2, &self.client_id).and_then(|(_, it)| it.owner());
+        drop(store);
+        is_clear && writer.is_none_or(|it| it == self.owner || !hub.is_running(it, broker))
+    }
+
+    /// Ends the takeover: stores the will, and returns the QoS 2 state if the session is present.
+    /// The ticket is that of the writes, if any.
+    pub(super) fn resume(
+        &mut self,
+        is_present: bool,
+        will: Option<Will>,
+        now: Timestamp,
+    ) -> (Option<Qos2State>, Option<Ticket>) {
+        let (mut store, id) = (self.store.lock(), &self.client_id);
+        store.presences.stop_waiting(id);
+        let mut resumed = None;
+        if let Some((_, value)) = store.get(Kind::Qos2, id) {
+            if let (Value::Qos2(state), true) = (&*value, is_present) {
+                resumed = Some(Qos2State { owner: Some(self.owner), ..state.clone() });
+            }
+            let stamp = store.new_stamp(Kind::Qos2, id, now);
+            store.write(Kind::Qos2, id, stamp, resumed.clone().map(Value::Qos2));
+            self.qos2 = Some(stamp);
+        }
+        if let Some(mut will) = will {
+            if self.expiry_s > 0 {
+                will.delay_s = will.delay_s.min(self.expiry_s);
+            }
+            let stamp = store.new_stamp(Kind::Will, id, now);
+            store.write(Kind::Will, id, stamp, Some(Value::Will(will)));
+            self.will = Some(stamp);
+        }
+        let is_written = self.will.is_some() || self.qos2.is_some();
+        (resumed, is_written.then(|| store.journal.sync(Some(&self.waker))))
+    }
+
+    pub(super) fn client_id(&self) -> &Arc<str> {
+        &self.client_id
+    }
+
+    pub(super) fn store(&self) -> &SharedStore {
+        &self.store
+    }
+
+    pub(super) fn is_durable(&self) -> bool {
+        self.is_durable
+    }
+
+    pub(super) fn expiry_s(&self) -> u32 {
+        self.expiry_s
+    }
+
+    /// Returns the session's queue, once it has one.
+    pub(super) fn queue(&self) -> Option<QueueId> {
+        self.queue
+    }
+
+    pub(super) fn set_queue(&mut self, queue: QueueId) {
+        self.queue = Some(queue);
+    }
+
+    pub(super) fn shares(&self) -> &[Share] {
+        &self.shares
+    }
+
+    /// Removes a shared subscription, and returns whether it existed.
+    pub(super) fn remove_share(&mut self, filter: &str) -> bool {
+        self.shares.extract_if(.., |share| *share.filter == *filter).count() > 0
+    }
+
+    pub(super) fn add_share(&mut self, share: Share) {
+        self.shares.push(share);
+    }
+
+    /// Checks that the store has room for another shared subscription.
+    pub(super) fn check_room(&self, settings: &Settings) -> Result<(), Fault> {
+        check_room(&self.store.lock(), !self.is_recorded, settings)
+    }
+
+    /// Applies the Session Expiry Interval of a DISCONNECT.
+    pub(super) fn set_expiry(&mut self, expiry_s: u32) -> Result<(), Fault> {
+        if expiry_s > 0 && self.expiry_s_max.is_none() {
+            return Err(Fault::protocol("DISCONNECT cannot make a session persistent"));
+        }
+        self.expiry_s = expiry_s.min(self.expiry_s_max.unwrap_or(0));
+        Ok(())
+    }
+
+    pub(super) fn is_taken_over(&self, connection: ConnectionId) -> bool {
+        !self.store.lock().presences.holds(&self.client_id, connection)
+    }
+
+    /// Returns a ticket for all writes so far. The connection is woken when it is done.
+    pub(super) fn sync(&self) -> Ticket {
+        self.store.lock().journal.sync(Some(&self.waker))
+    }
+
+    pub(super) fn is_done(&self, ticket: Ticket) -> bool {
+        self.store.lock().journal.is_done(ticket)
+    }
+
+    /// Writes the session's queue and shared subscriptions.
+    pub(super) fn save(&mut self) {
+        self.is_recorded = true;
+        self.write(Some(self.record(SessionState::Connected(self.owner))));
+    }
+
+    /// Writes the QoS 2 state, as one that this connection may still change.
+    pub(super) fn save_qos2(&mut self, state: Qos2State, now: Timestamp) {
+        self.write_qos2(Some(Qos2State { owner: Some(self.owner), ..state }), now);
+    }
+
+    /// Stores the end of the connection with its QoS 2 state, if any, and gives up the client id.
+    pub(super) fn leave<B: Broker>(
+        mut self,
+        fate: WillFate,
+        qos2: Option<Qos2State>,
+        cx: &Turn<'_, B>,
+    ) {
+        let has_state = qos2.as_ref().is_some_and(|it| *it != Qos2State::default());
+        if qos2.is_some() && (self.qos2.is_some() || self.is_durable && has_state) {
+            self.write_qos2(qos2.filter(|_| has_state), cx.now);
+        }
+        self.release_will(fate, cx);
+        if self.is_recorded {
+            let ended = SessionState::DisconnectedAt(cx.now);
+            self.write(self.is_durable.then(|| self.record(ended)));
+        }
+        self.store.lock().presences.leave(&self.client_id, cx.client.id);
+    }
+
+    fn release_will<B: Broker>(&self, fate: WillFate, cx: &Turn<'_, B>) {
+        let entry = self.store.lock().get(Kind::Will, &self.client_id);
+        let Some((stamp, value)) = entry.filter(|(stamp, _)| Some(*stamp) == self.will) else {
+            return;
+        };
+        let Value::Will(will) = &*value else { return };
+        // The permission of a token or a backend stands: neither can be asked any more.
+        let is_internal = cx.client.user.as_ref().is_some_and(|user| user.grant.is_none());
+        let is_permitted = || {
+            let checked = check_will(will, cx.client, &cx.broker.topology(), cx.hub);
+            checked.inspect_err(|error| warn!(%error, "the will is no longer permitted")).is_ok()
+        };
+        let wait_ms = if fate == WillFate::Successor { TAKEOVER_WAIT_MS } else { 0 };
+        let due_at = Some(cx.now.plus(wait_ms + u64::from(will.delay_s) * 1000));
+        let is_kept = fate != WillFate::Discard && (!is_internal || is_permitted());
+        let value = is_kept.then(|| Value::Will(Will { due_at, ..will.clone() }));
+        self.store.lock().write_after(Kind::Will, &self.client_id, stamp, value);
+    }
+
+    fn record(&self, state: SessionState) -> Value {
+        let (queue, shares) = (self.queue.filter(|_| self.is_durable), self.shares.clone());
+        Value::Session(SessionRecord { state, expiry_s: self.expiry_s, queue, shares })
+    }
+
+    fn write(&mut self, value: Option<Value>) {
+        self.stamp =
+            self.store.lock().write_after(Kind::Session, &self.client_id, self.stamp, value);
+    }
+
+    fn write_qos2(&mut self, state: Option<Qos2State>, now: Timestamp) {
+        let (mut store, id) = (self.store.lock(), &self.client_id);
+        let known = self.qos2.unwrap_or_else(|| store.new_stamp(Kind::Qos2, id, now));
+        self.qos2 = Some(store.write_after(Kind::Qos2, id, known, state.map(Value::Qos2)));
+    }
+}
+
+/// Checks that a client may publish its will.
+pub(super) fn check_will(
+    will: &Will,
+    client: &ClientState,
+    topology: &Topology,
+    hub: &Hub,
+) -> Result<(), BrokerError> {
+    let (access, exchange) = (Access::new(client, topology), &*hub.settings.exchange);
+    access.check_exchange(Permission::Write, exchange)?;
+    let key: Vec<_> = topic::key(will.topic.as_bytes()).collect();
+    access.check_topic_key(Permission::Write, exchange, &key)
+}
+
+fn check_room(store: &Store, is_new: bool, settings: &Settings) -> Result<(), Fault> {
+    let kinds = [Kind::Session, Kind::Will, Kind::Qos2].into_iter();
+    if is_new && store.index.usage(Kind::Session).n >= settings.max_sessions {
+        return Err(Fault::limit("mqtt.max_sessions"));
+    }
+    if kinds.map(|kind| store.index.usage(kind).bytes).sum::<u64>() >= settings.max_session_bytes {
+        return Err(Fault::limit("mqtt.max_session_bytes"));
+    }
+    Ok(())
+}

@@ -1,0 +1,370 @@
+//! Turns SUBSCRIBE and UNSUBSCRIBE into plans, and subscriptions into queues and bindings and back.
+// rabbitmq: MQTT subscription queues
+
+use std::sync::Arc;
+
+use leveret_engine::limits::TTL_MS_MAX;
+use leveret_engine::{
+    BindingSpec, BrokerError, Command, Destination, Permission, QueueDeclare, QueueKind, QueueMeta,
+    ResourceKind, Table, Topology, Value, names,
+};
+use leveret_frontend::{Access, Broker, Call, ClientState};
+use tracing::warn;
+
+use super::plan::{Parts, Plan, Step};
+use super::subscriptions::Subscriptions;
+use super::turn::Turn;
+use crate::codec::Options;
+use crate::codec::encode::{REMAINING_MAX, SUBACK, UNSUBACK, subscription_ack};
+use crate::fault::{Fault, Reason};
+use crate::hub::Hub;
+use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
+use crate::store::entry::Share;
+use crate::topic;
+
+/// The binding argument with the options of a persistent session's subscription.
+const OPTIONS: &str = "x-mqtt-subscription-opts";
+/// The binding argument with a filter that the binding key does not determine.
+const FILTER: &str = "x-mqtt-filter";
+
+/// Plans a SUBSCRIBE. Returns `None` if its permission checks must be repeated.
+pub(super) fn subscribe<B: Broker>(
+    id: u16,
+    filters: &[(&str, Options)],
+    parts: &mut Parts<'_>,
+    cx: &mut Turn<'_, B>,
+) -> Option<Plan> {
+    let own_queue = topic::session_queue(parts.session.client_id());
+    let (verdicts, n_bindings): (Vec<_>, _) = {
+        let topology = cx.broker.topology();
+        let check = |filter: &str| check(filter, &own_queue, cx.client, &topology, cx.hub);
+        let n_bindings = topology.vhost(&cx.client.vhost).map_or(0, |vhost| vhost.n_bindings());
+        (filters.iter().map(|(filter, _)| check(filter)).collect(), n_bindings as u64)
+    };
+    if cx.must_repeat_checks() {
+        return None;
+    }
+    let mut plan = Plan::new(Vec::new(), cx.now);
+    let (mut reasons, mut own_qos, mut refused) = (Vec::new(), None, None);
+    let mut room = cx.hub.settings.max_subscriptions.saturating_sub(n_bindings);
+    for (&(filter, options), verdict) in filters.iter().zip(verdicts) {
+        if let Err(fault) =
+            verdict.map_err(Fault::from).and_then(|()| admit(filter, &mut room, parts, cx))
+        {
+            reasons.push(fault.reason);
+            if fault.reason == Reason::NOT_AUTHORIZED && cx.hub.settings.disconnect_on_unauthorized
+            {
+                plan.fail_afterwards(fault);
+            } else {
+                refused = Some(fault);
+            }
+        } else if topic::shared_filter(filter).is_some() {
+            reasons.push(Reason(add_shared(filter, options, &mut plan, parts, cx)));
+        } else {
+            add(filter, options, &own_queue, &mut plan, parts, cx);
+            own_qos = own_qos.max(Some(options.qos));
+            reasons.push(Reason(options.qos));
+        }
+    }
+    if let Some(fault) = refused {
+        warn!(reason = &*fault.text, "a subscription is refused");
+    }
+    if let Some(qos) = own_qos {
+        plan.prepend(prepare_queue(own_queue, qos, parts, cx));
+    }
+    let failures = vec![Reason::UNSPECIFIED; reasons.len()];
+    let [reply, refusal] =
+        [reasons, failures].map(|it| subscription_ack(cx.version, SUBACK, id, &it));
+    plan.set_replies(reply, refusal);
+    Some(plan)
+}
+
+/// Plans an UNSUBSCRIBE. It needs no permission.
+pub(super) fn unsubscribe<B: Broker>(
+    id: u16,
+    filters: &[&str],
+    parts: &mut Parts<'_>,
+    cx: &Turn<'_, B>,
+) -> Plan {
+    let own_queue = topic::session_queue(parts.session.client_id());
+    let (mut plan, mut reasons) = (Plan::new(Vec::new(), cx.now), Vec::new());
+    for &filter in filters {
+        let mut existed = true;
+        if parts.session.remove_share(filter) {
+            plan.push(Step::Cancel { share: Some(filter.into()) });
+            plan.push(Step::Save);
+        } else if let Some(options) = parts.subscriptions.remove(filter) {
+            parts.scans.iter_mut().for_each(|scans| scans.cancel(filter));
+            unbind(filter, Some(options), &own_queue, &mut plan, parts, cx);
+        } else {
+            existed = false;
+        }
+        reasons.push(if existed { Reason::SUCCESS } else { Reason::NO_SUBSCRIPTION_EXISTED });
+    }
+    plan.set_replies(subscription_ack(cx.version, UNSUBACK, id, &reasons), Vec::new());
+    plan
+}
+
+/// Reads the subscriptions of a resumed session, and checks that its new user may have them.
+pub(super) fn restore(
+    queue: Option<&QueueMeta>,
+    shares: &[Share],
+    client: &ClientState,
+    topology: &Topology,
+    hub: &Hub,
+) -> Result<Subscriptions, BrokerError> {
+    let mut all = Subscriptions::default();
+    // Every check runs, so that one request to a backend covers them all.
+    let checks = shares.iter().map(|share| check(&share.filter, "", client, topology, hub));
+    let mut result = checks.fold(Ok(()), Result::and);
+    let Some((queue, vhost)) = queue.zip(topology.vhost(&client.vhost)) else {
+        return result.map(|()| all);
+    };
+    let access = Access::new(client, topology);
+    result = result.and(access.check_queue(Permission::Read, &queue.name));
+    let exchange = &hub.settings.exchange;
+    for binding in vhost.bindings_to_queue(&queue.name).filter(|it| it.source == *exchange) {
+        let filter = binding.arguments.get(FILTER).and_then(Value::as_str);
+        let filter: Arc<str> =
+            filter.map_or_else(|| topic::filter_of_key(&binding.key).into(), Arc::from);
+        let options = options_of(&binding.arguments);
+        let own = bindings(&filter, Some(options), &queue.name, client, hub);
+        let is_own =
+            own.iter().any(|it| it.key == binding.key && it.arguments == binding.arguments);
+        if let (false, Some(spec)) = (is_own, own.into_iter().next()) {
+            let spec = BindingSpec { key: binding.key, arguments: binding.arguments, ..spec };
+            all.inherited.push((Arc::clone(&filter), spec));
+        }
+        result = result.and(check_topic(&filter, &access, hub));
+        // A connection has ended between binding with new options and removing the old ones.
+        if let Some(other) = all.insert(&filter, options).filter(|it| *it != options) {
+            let stale = bindings(&filter, Some(other), &queue.name, client, hub);
+            all.inherited.extend(stale.into_iter().map(|spec| (Arc::clone(&filter), spec)));
+        }
+    }
+    result.map(|()| all)
+}
+
+/// Plans the consumer of a shared subscription, with its queue and bindings.
+pub(super) fn join<B: Broker>(share: &Share, no_ack: bool, plan: &mut Plan, cx: &Turn<'_, B>) {
+    let queue = topic::shared_queue(&share.filter);
+    let existing = cx.broker.topology().queue(&cx.client.vhost, &queue).map(|it| it.declaration());
+    let declare =
+        existing.map_or_else(|| durable_queue(&queue, cx), |it| QueueDeclare { id: None, ..it });
+    plan.push(Step::Call(Call::DeclareQueue(declare)));
+    let filter = topic::shared_filter(&share.filter).unwrap_or_default();
+    for spec in bindings(filter, None, &queue, cx.client, cx.hub) {
+        plan.push(Step::Call(Call::Command(Command::Bind(spec))));
+    }
+    plan.push(Step::Consume { queue, share: Some(Arc::new(share.clone())), no_ack });
+}
+
+/// Checks the permissions that declaring, binding and consuming would need.
+fn check(
+    filter: &str,
+    own_queue: &str,
+    client: &ClientState,
+    topology: &Topology,
+    hub: &Hub,
+) -> Result<(), BrokerError> {
+    let shared = topic::shared_filter(filter).map(|inner| (inner, topic::shared_queue(filter)));
+    let (filter, queue) =
+        shared.as_ref().map_or((filter, own_queue), |(inner, name)| (*inner, name));
+    let access = Access::new(client, topology);
+    names::check(ResourceKind::Queue, &client.vhost, queue)?;
+    for permission in [Permission::Configure, Permission::Write, Permission::Read] {
+        access.check_queue(permission, queue)?;
+    }
+    check_topic(filter, &access, hub)
+}
+
+fn check_topic(filter: &str, access: &Access<'_>, hub: &Hub) -> Result<(), BrokerError> {
+    let key: Vec<_> = topic::key(filter.as_bytes()).collect();
+    access.check_exchange(Permission::Read, &hub.settings.exchange)?;
+    access.check_topic_key(Permission::Read, &hub.settings.exchange, &key)?;
+    // The binding of a long filter is wider than the filter.
+    match topic::binding_keys(filter).first().filter(|bound| ***bound != *key) {
+        Some(bound) => access.check_topic_key(Permission::Read, &hub.settings.exchange, bound),
+        None => Ok(()),
+    }
+}
+
+/// Applies the limits to a subscription. `room` is that of the vhost.
+fn admit<B>(
+    filter: &str,
+    room: &mut u64,
+    parts: &Parts<'_>,
+    cx: &Turn<'_, B>,
+) -> Result<(), Fault> {
+    let shares = parts.session.shares();
+    if parts.subscriptions.contains(filter) || shares.iter().any(|it| *it.filter == *filter) {
+        return Ok(());
+    }
+    if parts.subscriptions.len() + shares.len() >= SESSION_SUBSCRIPTIONS_MAX {
+        return Err(Fault::new(Reason::QUOTA_EXCEEDED, "the session has too many subscriptions"));
+    }
+    if topic::shared_filter(filter).is_some() {
+        parts.session.check_room(&cx.hub.settings)?;
+    }
+    *room = room.checked_sub(1).ok_or_else(|| Fault::limit("mqtt.max_subscriptions"))?;
+    Ok(())
+}
+
+fn add<B: Broker>(
+    filter: &str,
+    options: Options,
+    queue: &Arc<str>,
+    plan: &mut Plan,
+    parts: &mut Parts<'_>,
+    cx: &Turn<'_, B>,
+) {
+    let is_durable = parts.session.is_durable();
+    let previous = parts.subscriptions.insert(filter, options);
+    for spec in bindings(filter, is_durable.then_some(options), queue, cx.client, cx.hub) {
+        parts.subscriptions.inherited.retain(|(_, inherited)| *inherited != spec);
+        plan.push(Step::Call(Call::Command(Command::Bind(spec))));
+    }
+    if let (Some(previous), true) = (previous, is_durable) {
+        unbind(filter, Some(previous).filter(|it| *it != options), queue, plan, parts, cx);
+    }
+    if options.retain_handling == 0 || options.retain_handling == 1 && previous.is_none() {
+        // The live messages count from the binding on.
+        parts.scans.get_or_insert_default();
+        plan.scan_afterwards(filter.into());
+    }
+}
+
+/// Returns the QoS that is granted. A message can pass to another member, so that is at most 1.
+fn add_shared<B: Broker>(
+    filter: &str,
+    options: Options,
+    plan: &mut Plan,
+    parts: &mut Parts<'_>,
+    cx: &Turn<'_, B>,
+) -> u8 {
+    let qos = options.qos.min(1);
+    let share = Share { filter: filter.into(), options: Options { qos, ..options } };
+    if parts.session.remove_share(filter) {
+        plan.push(Step::Cancel { share: Some(Arc::clone(&share.filter)) });
+    }
+    // A queue without a stored member would be deleted.
+    plan.push(Step::Save);
+    join(&share, qos == 0 && !parts.session.is_durable(), plan, cx);
+    parts.session.add_share(share);
+    qos
+}
+
+/// Plans to remove the inherited bindings of a filter, and those with these options.
+fn unbind<B: Broker>(
+    filter: &str,
+    options: Option<Options>,
+    queue: &Arc<str>,
+    plan: &mut Plan,
+    parts: &mut Parts<'_>,
+    cx: &Turn<'_, B>,
+) {
+    let is_durable = parts.session.is_durable();
+    let own =
+        options.map(|it| bindings(filter, is_durable.then_some(it), queue, cx.client, cx.hub));
+    let inherited = parts.subscriptions.inherited.extract_if(.., |(known, _)| **known == *filter);
+    for spec in own.into_iter().flatten().chain(inherited.map(|(_, spec)| spec)) {
+        plan.push(Step::Call(Call::Command(Command::Unbind(spec))));
+    }
+}
+
+/// Returns the steps that give the session a queue and a consumer that suits this QoS.
+fn prepare_queue<B: Broker>(
+    queue: Arc<str>,
+    qos: u8,
+    parts: &Parts<'_>,
+    cx: &Turn<'_, B>,
+) -> Vec<Step> {
+    let is_durable = parts.session.is_durable();
+    let (share, no_ack) = (None, qos == 0 && !is_durable);
+    if parts.session.queue().is_some() {
+        let must_ack = !no_ack && parts.deliveries.is_own_no_ack();
+        let steps = [Step::Cancel { share: None }, Step::Consume { queue, share, no_ack }];
+        return if must_ack { steps.into() } else { Vec::new() };
+    }
+    let mut declare = durable_queue(&queue, cx);
+    if is_durable {
+        // The next connection gets messages only once the previous one has returned its own.
+        declare.arguments.insert("x-single-active-consumer", true);
+    } else {
+        (declare.exclusive_owner, declare.arguments) = (Some(cx.client.id), Table::new());
+    }
+    let steps = [Step::Call(Call::DeclareQueue(declare)), Step::Consume { queue, share, no_ack }];
+    steps.into_iter().chain(is_durable.then_some(Step::Save)).collect()
+}
+
+fn durable_queue<B: Broker>(name: &Arc<str>, cx: &Turn<'_, B>) -> QueueDeclare {
+    let settings = &cx.hub.settings;
+    let usual = if cx.broker.process().is_some() { QueueKind::Quorum } else { QueueKind::Classic };
+    let kind = settings.durable_queue_type.unwrap_or(usual);
+    let mut arguments = Table::new();
+    // The keeper deletes the queue when its session ends; this is the longest that can take.
+    let expires_ms = u64::from(settings.max_session_expiry_s.max(1)) * 1000;
+    if expires_ms <= TTL_MS_MAX {
+        arguments.insert("x-expires", expires_ms as i64);
+    }
+    arguments.insert("x-queue-type", kind.name());
+    if kind == QueueKind::Quorum {
+        arguments.insert("x-delivery-limit", -1_i64);
+    }
+    QueueDeclare {
+        vhost: cx.client.vhost.clone(),
+        name: Arc::clone(name),
+        server_named: false,
+        durable: true,
+        exclusive_owner: None,
+        auto_delete: false,
+        arguments,
+        user: cx.client.user_name.clone(),
+        id: None,
+    }
+}
+
+/// Returns the bindings of a filter, with the options to store. Their arguments are sorted by name.
+fn bindings(
+    filter: &str,
+    options: Option<Options>,
+    queue: &Arc<str>,
+    client: &ClientState,
+    hub: &Hub,
+) -> Vec<BindingSpec> {
+    let mut arguments = Table::new();
+    if !topic::is_plain(filter) {
+        arguments.insert(FILTER, filter);
+    }
+    if let Some(options) = options {
+        let mut table = Table::new();
+        table.insert("id", i64::from(options.id));
+        table.insert("no-local", options.no_local);
+        table.insert("qos", i64::from(options.qos));
+        table.insert("retain-as-published", options.retain_as_published);
+        table.insert("retain-handling", i64::from(options.retain_handling));
+        arguments.insert(OPTIONS, Value::Table(table));
+    }
+    let spec = |key| BindingSpec {
+        vhost: client.vhost.clone(),
+        source: Arc::clone(&hub.settings.exchange),
+        destination: Destination::Queue(Arc::clone(queue)),
+        key,
+        arguments: arguments.clone(),
+    };
+    topic::binding_keys(filter).into_iter().map(spec).collect()
+}
+
+/// Reads the options in a binding's arguments. Without them it has QoS 1, like its queue.
+fn options_of(arguments: &Table) -> Options {
+    let get = |name| arguments.get(OPTIONS)?.as_table()?.get(name);
+    let number = |name, max: i64| get(name)?.as_i64().filter(|n| (0..=max).contains(n));
+    let flag = |name| get(name).and_then(Value::as_bool).unwrap_or(false);
+    Options {
+        qos: number("qos", 2).unwrap_or(1) as u8,
+        no_local: flag("no-local"),
+        retain_as_published: flag("retain-as-published"),
+        retain_handling: number("retain-handling", 2).unwrap_or(0) as u8,
+        id: number("id", REMAINING_MAX as i64).unwrap_or(0) as u32,
+    }
+}

@@ -1,0 +1,87 @@
+//! The state that the MQTT connections of a node share with each other and with its keeper.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::task::Waker;
+
+use leveret_frontend::Broker;
+use parking_lot::Mutex;
+
+use crate::settings::Settings;
+use crate::store::Store;
+use crate::store::entry::Owner;
+
+/// A store's lock is taken after the topology's, and the node is never called under it.
+pub(crate) type SharedStore = Arc<Mutex<Store>>;
+
+/// The settings and the stores of one node.
+pub struct Hub {
+    pub(crate) settings: Settings,
+    pub(crate) token: u64,
+    pub(crate) bell: Arc<Bell>,
+    stores: Mutex<BTreeMap<Arc<str>, SharedStore>>,
+}
+
+impl Hub {
+    /// Creates the state of a process. `token` is random, and tells it from all other processes.
+    #[must_use]
+    pub fn new(settings: Settings, token: u64) -> Arc<Self> {
+        let (bell, stores) = Default::default();
+        Arc::new(Self { settings, token, bell, stores })
+    }
+
+    /// Returns whether all writes to the stores are durable.
+    #[must_use]
+    pub fn is_flushed(&self) -> bool {
+        self.stores.lock().values().all(|store| store.lock().journal.is_idle())
+    }
+
+    pub(crate) fn store(&self, vhost: &Arc<str>) -> SharedStore {
+        let new = || Store::new(Arc::clone(vhost), self.token, Arc::clone(&self.bell));
+        let mut stores = self.stores.lock();
+        Arc::clone(stores.entry(Arc::clone(vhost)).or_insert_with(|| Arc::new(Mutex::new(new()))))
+    }
+
+    /// Drops the stores of the vhosts that fail the test.
+    pub(crate) fn retain_stores(&self, keep: impl Fn(&str) -> bool) {
+        self.stores.lock().retain(|vhost, _| keep(vhost));
+    }
+
+    /// Returns this process as the owner of entries.
+    pub(crate) fn owner(&self, broker: &impl Broker) -> Owner {
+        Owner::new(self.token, broker.process())
+    }
+
+    /// Returns whether a process may still have clients.
+    pub(crate) fn is_running(&self, owner: Owner, broker: &impl Broker) -> bool {
+        owner.token == self.token || owner.process().is_some_and(|it| broker.is_running(it))
+    }
+}
+
+/// Tells the keeper which vhosts have work for it.
+#[derive(Default)]
+pub(crate) struct Bell(Mutex<Calls>);
+
+#[derive(Default)]
+struct Calls {
+    vhosts: BTreeSet<Arc<str>>,
+    keeper: Option<Waker>,
+}
+
+impl Bell {
+    pub(crate) fn connect(&self, keeper: Waker) {
+        self.0.lock().keeper = Some(keeper);
+    }
+
+    pub(crate) fn ring(&self, vhost: &Arc<str>) {
+        let mut calls = self.0.lock();
+        if let Some(keeper) = calls.keeper.as_ref().filter(|_| calls.vhosts.is_empty()) {
+            keeper.wake_by_ref();
+        }
+        calls.vhosts.insert(Arc::clone(vhost));
+    }
+
+    pub(crate) fn take(&self) -> BTreeSet<Arc<str>> {
+        std::mem::take(&mut self.0.lock().vhosts)
+    }
+}

@@ -1,0 +1,278 @@
+//! The one client per node that works for the stores of all vhosts. It has no socket.
+
+mod janitor;
+mod log;
+mod wills;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leveret_engine::names::MQTT_STORE;
+use leveret_engine::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
+use leveret_frontend::{
+    Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionState, Event, Output, Peer, Protocol, Put, Watchers,
+};
+
+use self::janitor::Janitor;
+use self::log::Log;
+use self::wills::Wills;
+use crate::hub::{Hub, SharedStore};
+use crate::limits::POLL_MS;
+
+/// The channel numbers of a vhost's parts. The channels' incarnation numbers the vhost.
+const LOG: u16 = 1;
+const WILLS: u16 = 2;
+const JANITOR: u16 = 3;
+
+/// Replicates a node's stores, publishes wills and ends sessions. Without it, clients that need a
+/// store wait forever. It does nothing until [`Keeper::serve`] is called.
+pub struct Keeper {
+    id: ConnectionId,
+    hub: Option<Arc<Hub>>,
+    started_at: Timestamp,
+    shards: BTreeMap<u32, Shard>,
+    numbers: BTreeMap<Arc<str>, u32>,
+    n_shards_created: u32,
+    /// The shards that may have work.
+    stirred: BTreeSet<u32>,
+    is_called: bool,
+    /// When all shards are visited next.
+    poll_at: Timestamp,
+    /// The routing version at the last search for streams.
+    searched_at: Option<u64>,
+}
+
+/// The work for one vhost.
+struct Shard {
+    store: SharedStore,
+    log: Log,
+    wills: Wills,
+    janitor: Janitor,
+}
+
+impl Keeper {
+    /// Starts working for the stores of `hub`.
+    pub fn serve(&mut self, hub: Arc<Hub>) {
+        self.hub = Some(hub);
+    }
+
+    fn stir(&mut self, vhost: &Arc<str>, hub: &Hub) {
+        let number = *self.numbers.entry(Arc::clone(vhost)).or_insert_with(|| {
+            self.n_shards_created += 1;
+            self.n_shards_created
+        });
+        self.stirred.insert(number);
+        let key = |part| ChannelKey { connection: self.id, number: part, incarnation: number };
+        self.shards.entry(number).or_insert_with(|| {
+            let store = hub.store(vhost);
+            // Load the store now: it may have wills and sessions of an earlier process.
+            store.lock().journal.sync(None);
+            Shard {
+                log: Log::new(key(LOG), Arc::clone(vhost), hub.token, Arc::clone(&store)),
+                wills: Wills::new(key(WILLS), Arc::clone(vhost), Arc::clone(&store)),
+                janitor: Janitor::new(key(JANITOR), Arc::clone(vhost), Arc::clone(&store)),
+                store,
+            }
+        });
+    }
+
+    /// Follows the vhosts and streams that were created or deleted.
+    fn search(&mut self, hub: &Hub, topology: &Topology) {
+        hub.retain_stores(|vhost| topology.vhost(vhost).is_some());
+        for (_, number) in self.numbers.extract_if(.., |vhost, _| topology.vhost(vhost).is_none()) {
+            self.shards.remove(&number);
+        }
+        for vhost in topology.vhosts().filter(|vhost| vhost.queue(MQTT_STORE).is_some()) {
+            self.stir(vhost.name(), hub);
+        }
+    }
+
+    fn shard(&mut self, channel: ChannelKey) -> Option<&mut Shard> {
+        self.stirred.insert(channel.incarnation);
+        self.shards.get_mut(&channel.incarnation)
+    }
+}
+
+impl Shard {
+    /// Does the work that is possible, and returns when there is more.
+    fn advance(
+        &mut self,
+        hub: &Hub,
+        now: Timestamp,
+        broker: &mut impl Broker,
+    ) -> Option<Timestamp> {
+        let next_will_at = self.wills.advance(&hub.settings, now, broker);
+        self.log.advance(now, broker);
+        if self.janitor.has_work(hub, now, broker) {
+            if self.log.is_current(now) {
+                self.janitor.work(hub, now, broker);
+            } else {
+                self.store.lock().journal.sync(None);
+            }
+        }
+        next_will_at
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl Protocol for Keeper {
+    const NAME: &'static str = "MQTT store";
+
+    fn new(id: ConnectionId, _: Arc<ConnectionConfig>, _: Peer, now: Timestamp) -> Self {
+        Self {
+            id,
+            hub: None,
+            started_at: now,
+            shards: BTreeMap::new(),
+            numbers: BTreeMap::new(),
+            n_shards_created: 0,
+            stirred: BTreeSet::new(),
+            is_called: false,
+            poll_at: now,
+            searched_at: None,
+        }
+    }
+
+    fn receive<B: Broker>(
+        &mut self,
+        input: &[u8],
+        _: Timestamp,
+        _: &mut B,
+        _: &mut Output,
+    ) -> usize {
+        input.len()
+    }
+
+    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, _: &mut B, _: &mut Output) {
+        match event {
+            Event::Answer { channel, answer } => match (channel.number, self.shard(channel)) {
+                (LOG, Some(shard)) => shard.log.on_answer(answer, now),
+                _ => self.is_called = true,
+            },
+            Event::Settled(confirm) => {
+                match (confirm.channel.number, self.shard(confirm.channel)) {
+                    (LOG, Some(shard)) => shard.log.on_confirm(&confirm),
+                    (_, Some(shard)) => shard.wills.on_confirm(&confirm),
+                    (_, None) => {}
+                }
+            }
+            Event::Cancelled { channel, consumer } => {
+                self.shard(channel).into_iter().for_each(|shard| shard.log.on_cancelled(consumer));
+            }
+            // The stores are kept through alarms, maintenance and the first part of a shutdown.
+            Event::Reply { .. } | Event::Alarm(_) | Event::Close { .. } => {}
+        }
+    }
+
+    fn put<B: Broker>(&mut self, _: u16, _: &Put<'_>, _: Timestamp, _: &mut B, _: &mut Output) {}
+
+    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, _: &mut Output) {
+        self.is_called = false;
+        let Some(hub) = self.hub.clone() else { return self.stirred.clear() };
+        if now >= self.poll_at {
+            self.poll_at = now.plus(POLL_MS);
+            let version = broker.routing_version();
+            if self.searched_at.is_none() {
+                hub.bell.connect(
+                    broker.waker(ChannelKey { connection: self.id, ..ChannelKey::default() }),
+                );
+            }
+            if self.searched_at.replace(version) != Some(version) {
+                self.search(&hub, &broker.topology());
+            }
+            self.stirred.extend(self.shards.keys());
+        }
+        for vhost in hub.bell.take() {
+            if broker.topology().vhost(&vhost).is_some() {
+                self.stir(&vhost, &hub);
+            }
+        }
+        for number in std::mem::take(&mut self.stirred) {
+            let next_at = self.shards.get_mut(&number).and_then(|it| it.advance(&hub, now, broker));
+            self.poll_at = next_at.map_or(self.poll_at, |at| at.min(self.poll_at));
+        }
+    }
+
+    fn batch_end(&mut self, _: &mut Output) {}
+
+    fn set_delivery_time(&mut self, _: Timestamp) {}
+
+    fn refresh_settings(&mut self, _: &Topology) {}
+
+    fn deliver(&mut self, delivery: &Delivery, _: &mut Output) -> bool {
+        let mut shards = self.shards.iter_mut();
+        let found = shards.find(|(_, shard)| shard.log.consumer() == Some(delivery.consumer));
+        let Some((number, shard)) = found else { return false };
+        shard.log.apply(delivery);
+        self.stirred.insert(*number);
+        true
+    }
+
+    fn tap<B: Broker>(&self, _: &Delivery, _: Watchers, _: &mut B) {}
+
+    fn is_traced(&self, _: &Topology) -> bool {
+        false
+    }
+
+    fn closed<B: Broker>(&mut self, _: Timestamp, _: &mut B) {
+        self.hub = None;
+    }
+
+    fn wants_read(&self) -> bool {
+        true
+    }
+
+    fn has_deferred_input(&self) -> bool {
+        self.is_called || !self.stirred.is_empty()
+    }
+
+    fn has_buffered_input(&self) -> bool {
+        false
+    }
+
+    fn set_input_paused(&mut self, _: bool) {}
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    fn next_deadline(&self) -> Option<Timestamp> {
+        self.hub.as_ref().map(|_| self.poll_at)
+    }
+
+    fn state(&self) -> ConnectionState {
+        ConnectionState::Starting
+    }
+
+    fn end(&self) -> ConnectionEnd {
+        ConnectionEnd::Open
+    }
+
+    fn counters(&self) -> ConnectionCounters {
+        ConnectionCounters::default()
+    }
+
+    fn info(&self) -> ConnectionInfo {
+        ConnectionInfo {
+            id: self.id,
+            peer: Self::NAME.into(),
+            user: User::operator().name,
+            vhost: Arc::default(),
+            mechanism: "",
+            client_properties: Table::new(),
+            user_provided_name: None,
+            state: self.state(),
+            channel_max: 0,
+            frame_max: 0,
+            heartbeat: 0,
+            channels: 0,
+            connected_at: self.started_at,
+            counters: self.counters(),
+        }
+    }
+
+    fn channel_infos(&mut self) -> Vec<ChannelInfo> {
+        Vec::new()
+    }
+}

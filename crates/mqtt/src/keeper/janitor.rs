@@ -1,0 +1,130 @@
+//! The upkeep of one vhost's store: the clients of lost nodes, expired entries, and the queues of
+//! ended sessions and of shared subscriptions without members.
+//!
+//! Every node does this, and repeating a step is harmless. A node acts only on a current store.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_engine::{ChannelKey, QueueMeta, Timestamp};
+use leveret_frontend::{Broker, Call};
+
+use crate::hub::{Hub, SharedStore};
+use crate::limits::{DUTIES_PER_TURN, POLL_MS};
+use crate::store::entry::{Entry, Kind, Owner, SessionState, Stamp, Value};
+use crate::topic;
+
+/// The attempts to delete the queue of a shared subscription. One that has consumers all the same
+/// is left to its `x-expires`.
+const DELETE_ATTEMPTS: u8 = 5;
+
+pub(super) struct Janitor {
+    key: ChannelKey,
+    vhost: Arc<str>,
+    store: SharedStore,
+    /// The shared subscriptions without members, with the time and number of the next attempt.
+    vacated: BTreeMap<Arc<str>, (Timestamp, u8)>,
+}
+
+impl Janitor {
+    pub(super) fn new(key: ChannelKey, vhost: Arc<str>, store: SharedStore) -> Self {
+        Self { key, vhost, store, vacated: BTreeMap::new() }
+    }
+
+    pub(super) fn has_work(&self, hub: &Hub, now: Timestamp, broker: &impl Broker) -> bool {
+        let is_due = {
+            let index = &self.store.lock().index;
+            !index.vacated.is_empty() || index.expiries.next_at().is_some_and(|at| at <= now)
+        };
+        is_due
+            || self.vacated.values().any(|(at, _)| *at <= now)
+            || !self.lost_owners(hub, broker).is_empty()
+    }
+
+    /// Does a bounded part of the work.
+    pub(super) fn work(&mut self, hub: &Hub, now: Timestamp, broker: &mut impl Broker) {
+        for lost in self.lost_owners(hub, broker) {
+            self.adopt(lost, hub.owner(broker), now);
+        }
+        for _ in 0..DUTIES_PER_TURN {
+            let Some((kind, key)) = self.store.lock().index.expiries.pop_due(now) else { break };
+            self.expire(kind, &key, now, broker);
+        }
+        self.delete_vacated(now, broker);
+    }
+
+    fn lost_owners(&self, hub: &Hub, broker: &impl Broker) -> Vec<Owner> {
+        let mut owners: Vec<_> = self.store.lock().index.owners().collect();
+        owners.retain(|owner| !hub.is_running(*owner, broker));
+        owners
+    }
+
+    /// Treats the clients of a lost process as disconnected, and takes over their wills.
+    fn adopt(&self, lost: Owner, me: Owner, now: Timestamp) {
+        let mut store = self.store.lock();
+        for Entry { kind, key, stamp, value } in store.owned_by(lost) {
+            let mut value = value.map(Arc::unwrap_or_clone);
+            match &mut value {
+                Some(Value::Session(session)) => session.state = SessionState::DisconnectedAt(now),
+                Some(Value::Will(will)) => {
+                    will.owner = me;
+                    will.due_at.get_or_insert_with(|| now.plus(u64::from(will.delay_s) * 1000));
+                }
+                Some(Value::Qos2(state)) => state.owner = None,
+                Some(Value::Retained(_)) | None => unreachable!("such an entry has no owner"),
+            }
+            store.write_after(kind, &key, stamp, value);
+        }
+    }
+
+    fn expire(&self, kind: Kind, key: &Arc<str>, now: Timestamp, broker: &mut impl Broker) {
+        let Some((stamp, value)) = self.expired(kind, key, now) else { return };
+        if let Value::Session(session) = &*value {
+            let queue = session.queue.and_then(|id| broker.topology().queue_by_id(id).cloned());
+            // The session stays until its queue is gone, which would otherwise revive it.
+            if let Some(queue) = queue {
+                self.delete_if_unused(queue, broker);
+                let retry_at = now.plus(POLL_MS);
+                return self.store.lock().index.expiries.add(retry_at, kind, Arc::clone(key));
+            }
+        }
+        let mut store = self.store.lock();
+        if kind == Kind::Session
+            && store.get(kind, key).is_some_and(|(current, _)| current == stamp)
+            && let Some((known, _)) = store.get(Kind::Qos2, key)
+        {
+            store.write_after(Kind::Qos2, key, known, None);
+        }
+        store.write_after(kind, key, stamp, None);
+    }
+
+    fn expired(&self, kind: Kind, key: &str, now: Timestamp) -> Option<(Stamp, Arc<Value>)> {
+        let store = self.store.lock();
+        let is_due = |value: &Value| store.index.deadline(value).is_some_and(|at| at <= now);
+        store.get(kind, key).filter(|(_, value)| is_due(value))
+    }
+
+    fn delete_vacated(&mut self, now: Timestamp, broker: &mut impl Broker) {
+        let mut all = std::mem::take(&mut self.vacated);
+        let new = std::mem::take(&mut self.store.lock().index.vacated);
+        all.extend(new.into_iter().map(|filter| (filter, (now, 1))));
+        all.retain(|filter, (at, attempt)| {
+            if *at > now {
+                return true;
+            }
+            let name = topic::shared_queue(filter);
+            let queue = broker.topology().queue(&self.vhost, &name).cloned();
+            let has_members = self.store.lock().index.has_members(filter);
+            let Some(queue) = queue.filter(|_| !has_members) else { return false };
+            self.delete_if_unused(queue, broker);
+            (*at, *attempt) = (now.plus(POLL_MS), *attempt + 1);
+            *attempt <= DELETE_ATTEMPTS
+        });
+        self.vacated = all;
+    }
+
+    /// The result is not awaited: the caller looks again whether the queue exists.
+    fn delete_if_unused(&self, queue: Arc<QueueMeta>, broker: &mut impl Broker) {
+        broker.call(self.key, Call::DeleteQueue { queue, if_unused: true, if_empty: false });
+    }
+}

@@ -1,0 +1,358 @@
+//! Replicates one store through its vhost's internal stream: appends the local writes, applies all
+//! records, and compacts the stream.
+//!
+//! One batch is written at a time. It is complete when it is confirmed and its last record has been
+//! read back, so it also brings the store up to date.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leveret_engine::names::MQTT_STORE;
+use leveret_engine::record::sections::{Section, SectionKind, SectionsBuf};
+use leveret_engine::{
+    BrokerError, ChannelKey, Confirm, ConfirmOutcome, ConsumerId, ConsumerSpec, Delivery,
+    NewRecord, QueueDeclare, QueueId, SeqRange, Settle, Settlement, StreamOffset, StreamRead,
+    Table, Timestamp, User,
+};
+use leveret_frontend::{Answer, Broker, Call};
+use tracing::{error, warn};
+
+use crate::hub::SharedStore;
+use crate::limits::{COMPACTION_BYTES_MIN, POLL_MS};
+use crate::message::inbound::body_of;
+use crate::store::entry::{Entry, Kind, LogRecord};
+use crate::store::journal::Ticket;
+
+/// The version of the section that marks a record as a [`LogRecord`]. Clients cannot set sections.
+const SECTION_VERSION: u8 = 1;
+
+const PREFETCH: u16 = 8192;
+
+/// The bytes that a record counts besides its body.
+const RECORD_OVERHEAD: u64 = 64;
+
+/// The time after which a confirmed batch that was not read back is written again, in milliseconds.
+/// A compaction by another node may have removed it.
+const READ_BACK_MS: u64 = 5_000;
+
+pub(super) struct Log {
+    key: ChannelKey,
+    vhost: Arc<str>,
+    token: u64,
+    store: SharedStore,
+    stream: Option<QueueId>,
+    reader: Reader,
+    /// The offset of the next record to apply.
+    offset: u64,
+    /// The deliveries that the stream's prefetch still counts.
+    settles: Vec<Settle>,
+    /// The bytes read since the last compaction, and those that it wrote.
+    bytes: u64,
+    batch: Option<Batch>,
+    /// The number of records published, which is the confirm tag of the last one.
+    n_published: u64,
+    compaction: Compaction,
+    /// When the last complete batch was started.
+    synced_at: Option<Timestamp>,
+    /// The end of the pause after a failure.
+    retry_at: Timestamp,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    Detached,
+    Declaring,
+    Subscribing(ConsumerId),
+    Reading(ConsumerId),
+}
+
+struct Batch {
+    entries: Vec<Entry>,
+    ticket: Ticket,
+    /// The tag of its first record, which also numbers the batch.
+    first_tag: u64,
+    n_unconfirmed: u64,
+    is_refused: bool,
+    is_read: bool,
+    started_at: Timestamp,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Compaction {
+    Idle,
+    /// The entries are being written again, which makes the records before `offset` obsolete.
+    Rewriting {
+        offset: u64,
+        ticket: Ticket,
+    },
+    /// A record could not be decoded, and must not be removed.
+    Forbidden,
+}
+
+impl Log {
+    pub(super) fn new(key: ChannelKey, vhost: Arc<str>, token: u64, store: SharedStore) -> Self {
+        Self {
+            key,
+            vhost,
+            token,
+            store,
+            stream: None,
+            reader: Reader::Detached,
+            offset: 0,
+            settles: Vec::new(),
+            bytes: 0,
+            batch: None,
+            n_published: 0,
+            compaction: Compaction::Idle,
+            synced_at: None,
+            retry_at: Timestamp(0),
+        }
+    }
+
+    /// Returns whether the store lacks no write that was complete [`POLL_MS`] ago.
+    pub(super) fn is_current(&self, now: Timestamp) -> bool {
+        self.synced_at.is_some_and(|at| now.since(at) <= POLL_MS)
+    }
+
+    pub(super) fn consumer(&self) -> Option<ConsumerId> {
+        match self.reader {
+            Reader::Subscribing(id) | Reader::Reading(id) => Some(id),
+            Reader::Detached | Reader::Declaring => None,
+        }
+    }
+
+    /// Does all work that is possible now.
+    pub(super) fn advance(&mut self, now: Timestamp, broker: &mut impl Broker) {
+        let found = broker.topology().queue(&self.vhost, MQTT_STORE).map(|queue| queue.id);
+        if self.stream.is_some() && self.stream != found {
+            self.reset();
+        }
+        self.stream = found;
+        if let Some(stream) = self.stream {
+            self.settles.drain(..).for_each(|settle| broker.settle(stream, settle));
+            self.finish_batch(now);
+            self.compact(stream, now, broker);
+        }
+        while self.reader == Reader::Detached && now >= self.retry_at && self.attach(now, broker) {}
+        if let (Reader::Reading(_), Some(stream), None) = (self.reader, self.stream, &self.batch)
+            && now >= self.retry_at
+        {
+            self.start_batch(stream, now, broker);
+        }
+    }
+
+    /// Forgets the content of a stream that has been deleted.
+    fn reset(&mut self) {
+        let mut store = self.store.lock();
+        store.return_batch(self.batch.take().map(|batch| batch.entries).unwrap_or_default());
+        store.forget_before(u64::MAX);
+        (self.offset, self.bytes, self.synced_at) = (0, 0, None);
+        self.compaction = Compaction::Idle;
+        self.settles.clear();
+        if let Reader::Reading(_) = self.reader {
+            self.reader = Reader::Detached;
+        }
+    }
+
+    /// Reads the stream, or declares it if there is anything to write. Returns whether it called.
+    fn attach(&mut self, now: Timestamp, broker: &mut impl Broker) -> bool {
+        let (user, mut arguments) = (User::operator().name, Table::new());
+        let call = match self.stream {
+            None if self.store.lock().journal.is_idle() => return false,
+            None => {
+                self.reader = Reader::Declaring;
+                arguments.insert("x-queue-type", "stream");
+                arguments.insert("x-stream-max-segment-size-bytes", COMPACTION_BYTES_MIN as i64);
+                Call::DeclareQueue(QueueDeclare {
+                    vhost: Arc::clone(&self.vhost),
+                    name: MQTT_STORE.into(),
+                    server_named: true,
+                    durable: true,
+                    exclusive_owner: None,
+                    auto_delete: false,
+                    arguments,
+                    user,
+                    id: None,
+                })
+            }
+            Some(queue) => {
+                let id = broker.next_consumer_id();
+                self.reader = Reader::Subscribing(id);
+                arguments.insert("x-stream-offset", self.offset as i64);
+                let spec = ConsumerSpec {
+                    id,
+                    channel: self.key,
+                    tag: "mqtt-store".into(),
+                    no_ack: false,
+                    exclusive: false,
+                    prefetch: PREFETCH,
+                    priority: 0,
+                    channel_credit: None,
+                    read: StreamRead { from: StreamOffset::At(self.offset), filter: None },
+                    arguments,
+                    user,
+                };
+                Call::Consume { queue, spec }
+            }
+        };
+        if let Some(answer) = broker.call(self.key, call) {
+            self.on_answer(answer, now);
+        }
+        true
+    }
+
+    pub(super) fn on_answer(&mut self, answer: Answer, now: Timestamp) {
+        let result = match (answer, self.reader) {
+            (Answer::Declared(result), Reader::Declaring) => result.map(|declared| {
+                self.stream.get_or_insert(declared.queue.id);
+                Reader::Detached
+            }),
+            (Answer::Consuming(result), Reader::Subscribing(id)) => {
+                result.map(|()| Reader::Reading(id))
+            }
+            // The consumer was cancelled before its answer.
+            _ => return,
+        };
+        self.reader = result.unwrap_or_else(|error: BrokerError| {
+            warn!(vhost = &*self.vhost, %error, "cannot open the MQTT store; retrying");
+            self.retry_at = now.plus(POLL_MS);
+            Reader::Detached
+        });
+    }
+
+    pub(super) fn on_cancelled(&mut self, consumer: ConsumerId) {
+        if self.consumer() == Some(consumer) {
+            self.reader = Reader::Detached;
+        }
+    }
+
+    pub(super) fn on_confirm(&mut self, confirm: &Confirm) {
+        let Some(batch) = &mut self.batch else { return };
+        let end = confirm.first_tag + u64::from(confirm.n);
+        let n = end.saturating_sub(confirm.first_tag.max(batch.first_tag));
+        batch.n_unconfirmed = batch.n_unconfirmed.saturating_sub(n);
+        batch.is_refused |= n > 0 && confirm.outcome == ConfirmOutcome::Rejected;
+    }
+
+    /// Applies records of the stream.
+    pub(super) fn apply(&mut self, delivery: &Delivery) {
+        let Delivery { consumer, first, n, first_seq, .. } = *delivery;
+        for (at, offset) in (first..first + n).zip(first_seq.index()..) {
+            let record = delivery.block.record(at);
+            self.offset = offset + 1;
+            self.bytes += record.body_len() as u64 + RECORD_OVERHEAD;
+            if record.sections().get(SectionKind::MQTT_STORE).is_none() {
+                continue;
+            }
+            match postcard::from_bytes(record.body().bytes()) {
+                Ok(LogRecord::Entry(entry)) => self.store.lock().apply(entry, offset),
+                Ok(LogRecord::BatchEnd { writer, number }) => {
+                    if let Some(batch) = &mut self.batch {
+                        batch.is_read |= (writer, number) == (self.token, batch.first_tag);
+                    }
+                }
+                Ok(LogRecord::Compacted { offset }) => {
+                    self.store.lock().forget_before(offset);
+                    self.bytes = self.live_bytes();
+                }
+                Err(error) => {
+                    let vhost = &*self.vhost;
+                    error!(vhost, offset, %error, "cannot decode a record of the MQTT store");
+                    self.compaction = Compaction::Forbidden;
+                }
+            }
+        }
+        let (range, how) = (SeqRange { first: first_seq, n }, Settlement::Ack);
+        self.settles.push(Settle { consumer: Some(consumer), range, how });
+    }
+
+    fn start_batch(&mut self, stream: QueueId, now: Timestamp, broker: &mut impl Broker) {
+        let (entries, ticket) = {
+            let mut store = self.store.lock();
+            if store.journal.is_idle() {
+                return;
+            }
+            store.take_batch()
+        };
+        let first_tag = self.n_published + 1;
+        let end = LogRecord::BatchEnd { writer: self.token, number: first_tag };
+        broker.set_sections(sections(&[]).view());
+        for record in entries.iter().cloned().map(LogRecord::Entry).chain([end]) {
+            self.n_published += 1;
+            append(stream, &record, Some((self.key, self.n_published)), broker);
+        }
+        let n_unconfirmed = entries.len() as u64 + 1;
+        let (is_refused, is_read, started_at) = (false, false, now);
+        self.batch = Some(Batch {
+            entries,
+            ticket,
+            first_tag,
+            n_unconfirmed,
+            is_refused,
+            is_read,
+            started_at,
+        });
+    }
+
+    fn finish_batch(&mut self, now: Timestamp) {
+        let is_over = |it: &mut Batch| {
+            it.n_unconfirmed == 0
+                && (it.is_read || it.is_refused || now.since(it.started_at) > READ_BACK_MS)
+        };
+        let Some(batch) = self.batch.take_if(is_over) else { return };
+        if batch.is_read && !batch.is_refused {
+            self.store.lock().journal.complete(batch.ticket);
+            self.synced_at = Some(batch.started_at);
+        } else {
+            self.store.lock().return_batch(batch.entries);
+            self.retry_at = now.plus(POLL_MS / 2);
+        }
+    }
+
+    fn compact(&mut self, stream: QueueId, now: Timestamp, broker: &mut impl Broker) {
+        match self.compaction {
+            Compaction::Idle if self.is_current(now) && self.bytes > COMPACTION_BYTES_MIN => {
+                // The nodes have different thresholds, so that usually only one of them compacts.
+                let least = COMPACTION_BYTES_MIN + 2 * self.live_bytes();
+                if self.bytes > least + least / 64 * (self.token % 32) {
+                    let ticket = self.store.lock().rewrite_all(now);
+                    self.compaction = Compaction::Rewriting { offset: self.offset, ticket };
+                }
+            }
+            Compaction::Rewriting { offset, ticket }
+                if self.store.lock().journal.is_done(ticket) =>
+            {
+                // The stream's leader removes the records before the offset in the section.
+                broker.set_sections(sections(&offset.to_le_bytes()).view());
+                append(stream, &LogRecord::Compacted { offset }, None, broker);
+                (self.compaction, self.bytes) = (Compaction::Idle, self.live_bytes());
+            }
+            _ => {}
+        }
+    }
+
+    fn live_bytes(&self) -> u64 {
+        let store = self.store.lock();
+        Kind::ALL.into_iter().map(|kind| store.index.usage(kind).bytes).sum()
+    }
+}
+
+fn sections(content: &[u8]) -> SectionsBuf {
+    let section = Section { kind: SectionKind::MQTT_STORE, version: SECTION_VERSION, content };
+    SectionsBuf::new(&[section]).unwrap_or_else(|_| unreachable!("one short section is valid"))
+}
+
+fn append(
+    stream: QueueId,
+    record: &LogRecord,
+    confirm: Option<(ChannelKey, u64)>,
+    broker: &mut impl Broker,
+) {
+    let Ok(body) = postcard::to_allocvec(record).map(Bytes::from) else {
+        unreachable!("every record can be encoded");
+    };
+    let (address, properties, body) = (&[0, 0], &[0, 0], body_of(&body));
+    let record =
+        NewRecord { address, properties, persistent: true, priority: 0, expires_at: None, body };
+    broker.publish(stream, &record, confirm);
+}

@@ -1,0 +1,115 @@
+//! Publishes the wills of one vhost that are due on this node. A will stays in the store until its
+//! message is confirmed, so a crash repeats it rather than losing it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_engine::{ChannelKey, Confirm, Timestamp, User};
+use leveret_frontend::{Broker, ClientState, Confirmation, Peer};
+use tracing::warn;
+
+use crate::hub::SharedStore;
+use crate::limits::DUTIES_PER_TURN;
+use crate::message::Marks;
+use crate::message::inbound::{Origin, Producer};
+use crate::settings::Settings;
+use crate::store::entry::{Kind, Stamp, Value, Will};
+
+pub(super) struct Wills {
+    store: SharedStore,
+    /// An operator: the permission of a will's client was checked before it was stored.
+    client: ClientState,
+    producer: Producer,
+    n_confirmable: u64,
+    /// The client id and stamp of each will that awaits its confirm, by tag.
+    unconfirmed: BTreeMap<u64, (Arc<str>, Stamp)>,
+}
+
+impl Wills {
+    pub(super) fn new(key: ChannelKey, vhost: Arc<str>, store: SharedStore) -> Self {
+        let mut client = ClientState::new(key.connection, Peer::default());
+        client.vhost = vhost;
+        client.set_user(Arc::new(User::operator()));
+        let (producer, unconfirmed) = (Producer::new(key), BTreeMap::new());
+        Self { store, client, producer, n_confirmable: 0, unconfirmed }
+    }
+
+    pub(super) fn on_confirm(&mut self, confirm: &Confirm) {
+        self.producer.on_confirm(confirm, &mut self.client);
+    }
+
+    /// Publishes the wills that are due, and returns when the next one is.
+    pub(super) fn advance(
+        &mut self,
+        settings: &Settings,
+        now: Timestamp,
+        broker: &mut impl Broker,
+    ) -> Option<Timestamp> {
+        for _ in 0..DUTIES_PER_TURN {
+            let mut store = self.store.lock();
+            let Some((kind, client_id)) = store.index.wills.pop_due(now) else { break };
+            let Some((stamp, value)) = store.get(kind, &client_id) else { continue };
+            let Value::Will(will) = &*value else { continue };
+            drop(store);
+            if self.publish(&client_id, will, settings, now, broker) && will.message.qos > 0 {
+                self.n_confirmable += 1;
+                self.unconfirmed.insert(self.n_confirmable, (client_id, stamp));
+            } else {
+                self.store.lock().write_after(Kind::Will, &client_id, stamp, None);
+            }
+        }
+        self.remove_confirmed();
+        self.producer.flush_stats();
+        self.store.lock().index.wills.next_at()
+    }
+
+    /// Returns whether the will was admitted.
+    fn publish(
+        &mut self,
+        client_id: &str,
+        will: &Will,
+        settings: &Settings,
+        now: Timestamp,
+        broker: &mut impl Broker,
+    ) -> bool {
+        let (message, vhost) = (will.message.view(&will.topic), Arc::clone(&self.client.vhost));
+        let admitted =
+            message.retain.then(|| self.store.lock().admit_retained(&message, settings, now));
+        let stamp = admitted.transpose().unwrap_or_else(|fault| {
+            warn!(
+                vhost = &*vhost,
+                client_id,
+                reason = &*fault.text,
+                "an MQTT will is not retained"
+            );
+            None
+        });
+        let marks = Marks { version: stamp.map(|it| it.version), ..Marks::default() };
+        let origin = Origin { exchange: &settings.exchange, client: &mut self.client, broker, now };
+        if let Err(fault) = self.producer.publish(&message, marks, origin) {
+            warn!(vhost = &*vhost, client_id, reason = &*fault.text, "cannot publish an MQTT will");
+            return false;
+        }
+        if let Some(stamp) = stamp {
+            self.store.lock().retain(&message, stamp, now);
+        }
+        true
+    }
+
+    fn remove_confirmed(&mut self) {
+        let Self { store, client, producer, unconfirmed, .. } = self;
+        let vhost = Arc::clone(&client.vhost);
+        producer.take_confirms(client, |confirmation| {
+            let tags = match confirmation {
+                Confirmation::Ack { tag, multiple: true } => 0..=tag,
+                Confirmation::Ack { tag, .. } | Confirmation::Nack { tag } => tag..=tag,
+            };
+            for (_, (id, stamp)) in unconfirmed.extract_if(tags, |_, _| true) {
+                if let Confirmation::Nack { .. } = confirmation {
+                    warn!(vhost = &*vhost, client_id = &*id, "a queue has refused an MQTT will");
+                }
+                store.lock().write_after(Kind::Will, &id, stamp, None);
+            }
+        });
+    }
+}

@@ -1,0 +1,46 @@
+//! MQTT 3.1, 3.1.1 and 5, without IO. This crate is internal: its items are not a stable API.
+//!
+//! Messages pass through one topic exchange, and a session's subscriptions are the bindings of its
+//! queue. All other state (retained messages, sessions, wills and QoS 2 packet ids) is in one
+//! *store* per vhost. Each node has a copy in memory, which its [`Keeper`] replicates through an
+//! internal stream. See `docs/internals/decisions/030-mqtt-store.md`.
+//!
+//! ```text
+//! Connection ── publish, consume ──▶ exchange and queues
+//!     │ read, write
+//!     ▼
+//!   Store ◀── apply, take writes ── Keeper ◀──▶ stream ◀──▶ the keepers of other nodes
+//! ```
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `codec` | packets and their properties |
+//! | `topic` | topic names, filters and routing keys |
+//! | `message` | converts messages to records and back |
+//! | `store` | the state of one vhost |
+//! | `hub` | the stores and settings that a node's connections share |
+//! | `keeper` | replicates the stores, publishes wills and ends sessions |
+//! | `connection` | one client |
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+mod codec;
+mod connection;
+mod fault;
+mod hub;
+mod keeper;
+mod limits;
+mod message;
+mod settings;
+mod store;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod topic;
+
+pub use connection::Connection;
+pub use hub::Hub;
+pub use keeper::Keeper;
+pub use settings::Settings;

@@ -1,0 +1,65 @@
+//! The fixed limits and intervals, each with its reason. The configurable limits are in
+//! [`Settings`](crate::Settings).
+
+/// The separators in a topic or filter, as in Mosquitto. Each level is a node of the routing trie.
+pub(crate) const TOPIC_SEPARATORS_MAX: usize = 200;
+
+/// The subscriptions of one session. A delivery is compared with each of its wildcard filters.
+pub(crate) const SESSION_SUBSCRIPTIONS_MAX: usize = if cfg!(test) { 8 } else { 16_384 };
+
+/// The unanswered publishes at which a connection is no longer read. A client has no more ids.
+pub(crate) const UNANSWERED_MAX: usize = 65_535;
+
+/// An incomplete packet above this size is collected by the connection. The transport would copy it
+/// again with every read.
+pub(crate) const COLLECTED_BYTES_MIN: usize = 64 * 1024;
+
+/// The time from a CONNECT to its CONNACK, in milliseconds. It outlasts a failover.
+pub(crate) const OPEN_TIMEOUT_MS: u64 = 30_000;
+
+/// How long a new connection waits for the previous one with its client id, in milliseconds.
+pub(crate) const TAKEOVER_WAIT_MS: u64 = 5_000;
+
+/// How long a closing connection waits for the confirms of its QoS 2 publishes, in milliseconds.
+pub(crate) const DRAIN_MS: u64 = 3_000;
+
+/// The retained messages that one step copies to a subscriber's queue.
+pub(crate) const COPIES_PER_STEP: usize = 256;
+
+/// The same limit in bytes. The last message may exceed it.
+pub(crate) const COPY_BYTES_PER_STEP: u64 = 1024 * 1024;
+
+/// The topics that such a step compares with the filter, which bounds how long it locks the store.
+pub(crate) const TOPICS_PER_STEP: usize = 4096;
+
+/// The time after a subscription at which a cluster node looks again for retained messages, in
+/// milliseconds. Another node may have routed one before the binding, and stored it afterwards.
+pub(crate) const LATE_RETAINED_MS: u64 = 250;
+
+/// The topics whose live messages a connection remembers while it sends retained ones. Beyond it, a
+/// retained message can follow a newer live one.
+pub(crate) const LIVE_TOPICS_MAX: usize = 65_536;
+
+/// The entries of one write to a store's stream.
+pub(crate) const BATCH_ENTRIES_MAX: usize = 4096;
+
+/// The same limit in bytes. The last entry may exceed it.
+pub(crate) const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// The size below which a store's stream is not compacted.
+pub(crate) const COMPACTION_BYTES_MIN: u64 = if cfg!(test) { 4096 } else { 16 * 1024 * 1024 };
+
+/// How long a deletion survives compactions, in milliseconds. It must outlast the older writes that
+/// are still on their way.
+pub(crate) const TOMBSTONE_MS: u64 = 60_000;
+
+/// The interval at which a keeper looks for new stores and lost nodes and repeats failed requests,
+/// in milliseconds.
+pub(crate) const POLL_MS: u64 = 1_000;
+
+/// How long an ended session stays, in milliseconds, so that a last-moment reconnect on another
+/// node is known before its queue is deleted.
+pub(crate) const EXPIRY_GRACE_MS: u64 = 2_000;
+
+/// The wills and expiries that a keeper handles per vhost and turn.
+pub(crate) const DUTIES_PER_TURN: usize = 256;

@@ -1,0 +1,107 @@
+//! The stored form of an MQTT message. Hot path.
+//!
+//! A record has the address and properties that RabbitMQ's conversion gives. An extension section
+//! keeps what that conversion loses:
+//!
+//! ```text
+//! flags u8 | version u64, if retained | publisher, if given | topic, if given | MQTT 5 properties
+//! ```
+
+pub(crate) mod inbound;
+pub(crate) mod outbound;
+
+use bytes::BufMut;
+use leveret_engine::record::sections::{SectionKind, Sections};
+
+use crate::codec::cursor::Cursor;
+use crate::codec::encode::put_binary;
+use crate::codec::properties::{Ids, Properties};
+use crate::fault::{Fault, Reason};
+
+const SECTION_VERSION: u8 = 1;
+
+const QOS: u8 = 0x03;
+const RETAINED: u8 = 0x04;
+const COPY: u8 = 0x08;
+const EXPIRES: u8 = 0x10;
+const PUBLISHER: u8 = 0x20;
+const TOPIC: u8 = 0x40;
+
+/// The header for a Response Topic, as a routing key.
+const REPLY_TO_TOPIC: &str = "x-reply-to-topic";
+/// The header for Correlation Data that is not a short string.
+const CORRELATION_ID: &str = "x-correlation-id";
+
+/// The facts that the broker adds to a client's message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Marks<'a> {
+    /// The version in the store, if the message is retained.
+    pub(crate) version: Option<u64>,
+    /// Whether it is a retained message that is sent because of a new subscription.
+    pub(crate) is_copy: bool,
+    /// The publisher's client id, if it has a subscription with No Local.
+    pub(crate) publisher: Option<&'a [u8]>,
+}
+
+/// The content of a record's MQTT section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Section<'a> {
+    qos: u8,
+    /// Whether the message has an expiry interval.
+    expires: bool,
+    marks: Marks<'a>,
+    /// The topic, unless the routing key determines it.
+    topic: Option<&'a [u8]>,
+    properties: Properties<'a>,
+}
+
+impl<'a> Section<'a> {
+    /// Encodes the section into `out`, with the properties that reach subscribers.
+    #[inline]
+    fn encode<'o>(&self, out: &'o mut Vec<u8>) -> Result<Sections<'o>, Fault> {
+        let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+        let flags = self.qos
+            | bit(self.marks.version.is_some(), RETAINED)
+            | bit(self.marks.is_copy, COPY)
+            | bit(self.expires, EXPIRES)
+            | bit(self.marks.publisher.is_some(), PUBLISHER)
+            | bit(self.topic.is_some(), TOPIC);
+        out.clear();
+        out.extend_from_slice(&[SectionKind::MQTT.0, SECTION_VERSION, 0, 0, flags]);
+        if let Some(version) = self.marks.version {
+            out.put_u64(version);
+        }
+        for text in [self.marks.publisher, self.topic].into_iter().flatten() {
+            put_binary(out, text);
+        }
+        for property in self.properties.iter().filter(|it| Ids::FORWARDED.contains(it.id)) {
+            out.extend_from_slice(property.encoded);
+        }
+        let too_large =
+            || Fault::new(Reason::PACKET_TOO_LARGE, "the topic and properties exceed 64 KiB");
+        let len = u16::try_from(out.len() - 4).map_err(|_| too_large())?;
+        out[2..4].copy_from_slice(&len.to_le_bytes());
+        Sections::parse(out).map_err(|_| too_large())
+    }
+
+    /// Returns `None` for a message from another protocol.
+    #[inline]
+    fn decode(sections: Sections<'a>) -> Option<Self> {
+        let section = sections.get(SectionKind::MQTT).filter(|it| it.version == SECTION_VERSION)?;
+        let mut rest = Cursor(section.content);
+        let flags = rest.u8().ok()?;
+        let has = |bit: u8| flags & bit != 0;
+        let version =
+            has(RETAINED).then(|| rest.array().map(u64::from_be_bytes)).transpose().ok()?;
+        let publisher = has(PUBLISHER).then(|| rest.binary()).transpose().ok()?;
+        let topic = has(TOPIC).then(|| rest.binary()).transpose().ok()?;
+        let marks = Marks { version, is_copy: has(COPY), publisher };
+        let (qos, expires, properties) = (flags & QOS, has(EXPIRES), Properties(rest.0));
+        Some(Self { qos, expires, marks, topic, properties })
+    }
+}
+
+/// Returns a checksum that tells a repeated message from another one with the same packet id.
+pub(crate) fn digest(topic: &[u8], payload: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(topic), payload)
+}

@@ -1,0 +1,258 @@
+//! One node's copy of a vhost's retained messages, sessions, wills and QoS 2 state.
+//!
+//! It is a map in which the write with the greatest [`Stamp`] wins, so all copies converge in
+//! whatever order they learn of the writes. A local write takes effect at once, and is durable
+//! when a later [`Ticket`] is done.
+//!
+//! A *new* stamp beats everything that its writer knows. A stamp *after* another beats only that
+//! one, so an action on outdated knowledge, such as the expiry of a session that its client has
+//! just resumed elsewhere, has no effect.
+
+pub(crate) mod entry;
+pub(crate) mod index;
+pub(crate) mod journal;
+mod presence;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use leveret_engine::Timestamp;
+
+use self::entry::{Entry, Kind, Owner, Stamp, StoredMessage, Value};
+use self::index::Index;
+use self::journal::{Journal, Ticket};
+use self::presence::Presences;
+use crate::codec::Message;
+use crate::fault::Fault;
+use crate::hub::Bell;
+use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, TOMBSTONE_MS};
+use crate::message::inbound::expiry_ms;
+use crate::settings::Settings;
+
+/// The distance of a new stamp from the one that it replaces. The stamps after that one lie within.
+const NEW_STAMP_STEP: u64 = 256;
+
+/// The offset of a value that has not been read from the stream.
+const UNLOGGED: u64 = u64::MAX;
+
+pub(crate) struct Store {
+    /// The token of this process.
+    token: u64,
+    tables: [BTreeMap<Arc<str>, Slot>; Kind::ALL.len()],
+    /// The greatest version that this process has issued.
+    clock: u64,
+    /// The number of changes to retained messages.
+    n_retained_changes: u64,
+    pub(crate) index: Index,
+    pub(crate) journal: Journal,
+    pub(crate) presences: Presences,
+}
+
+/// The current state of one key.
+pub(crate) struct Slot {
+    pub(crate) stamp: Stamp,
+    pub(crate) value: Option<Arc<Value>>,
+    /// The number of changes to retained messages, up to and including this one.
+    pub(crate) change: u64,
+    /// The last offset in the stream that has this value.
+    offset: u64,
+    /// Whether the key is in the journal.
+    is_changed: bool,
+}
+
+impl Store {
+    pub(crate) fn new(vhost: Arc<str>, token: u64, bell: Arc<Bell>) -> Self {
+        let (tables, clock, n_retained_changes, presences) = Default::default();
+        let (index, journal) = (Index::new(token), Journal::new(vhost, bell));
+        Self { token, tables, clock, n_retained_changes, index, journal, presences }
+    }
+
+    /// Returns an entry, unless it is deleted.
+    pub(crate) fn get(&self, kind: Kind, key: &str) -> Option<(Stamp, Arc<Value>)> {
+        let slot = self.tables[kind as usize].get(key)?;
+        Some((slot.stamp, slot.value.clone()?))
+    }
+
+    /// Returns the retained messages from a topic on, including deleted ones.
+    pub(crate) fn retained_from(&self, from: &str) -> impl Iterator<Item = (&Arc<str>, &Slot)> {
+        self.tables[Kind::Retained as usize]
+            .range::<str, _>((Bound::Included(from), Bound::Unbounded))
+    }
+
+    pub(crate) fn n_retained_changes(&self) -> u64 {
+        self.n_retained_changes
+    }
+
+    /// Returns the entries that belong to a process.
+    pub(crate) fn owned_by(&self, owner: Owner) -> Vec<Entry> {
+        let kinds = [Kind::Session, Kind::Will, Kind::Qos2].into_iter();
+        let all =
+            kinds.flat_map(|kind| self.tables[kind as usize].iter().map(move |it| (kind, it)));
+        let is_owned = |slot: &Slot| slot.value.as_ref().and_then(|it| it.owner()) == Some(owner);
+        let owned = all.filter(|(_, (_, slot))| is_owned(slot));
+        owned.map(|(kind, (key, slot))| slot.entry(kind, Arc::clone(key))).collect()
+    }
+
+    /// Returns a stamp that beats every write of this key that is known or earlier.
+    pub(crate) fn new_stamp(&mut self, kind: Kind, key: &str, now: Timestamp) -> Stamp {
+        self.clock = (self.clock + 1).max(now.0 << Stamp::TIME_SHIFT);
+        let known = self.tables[kind as usize].get(key).map_or(0, |slot| slot.stamp.version);
+        self.clock = self.clock.max(known + NEW_STAMP_STEP);
+        Stamp { version: self.clock, writer: self.token }
+    }
+
+    /// Writes or deletes an entry, unless it has a greater stamp.
+    pub(crate) fn write(&mut self, kind: Kind, key: &Arc<str>, stamp: Stamp, value: Option<Value>) {
+        let entry = Entry { kind, key: Arc::clone(key), stamp, value: value.map(Arc::new) };
+        if self.merge(entry, UNLOGGED) {
+            self.mark_changed(kind, key);
+            // The keeper may be waiting for the stream, which must not delay a will.
+            if kind == Kind::Will {
+                self.journal.ring();
+            }
+        }
+    }
+
+    /// Like [`Self::write`] with the stamp after `known`, which it returns.
+    pub(crate) fn write_after(
+        &mut self,
+        kind: Kind,
+        key: &Arc<str>,
+        known: Stamp,
+        value: Option<Value>,
+    ) -> Stamp {
+        let stamp = Stamp { version: known.version + 1, writer: self.token };
+        self.write(kind, key, stamp, value);
+        stamp
+    }
+
+    /// Checks that the vhost has room to retain a message, and returns its stamp.
+    pub(crate) fn admit_retained(
+        &mut self,
+        message: &Message<'_>,
+        settings: &Settings,
+        now: Timestamp,
+    ) -> Result<Stamp, Fault> {
+        let usage = self.index.usage(Kind::Retained);
+        let replaced = self.get(Kind::Retained, message.topic);
+        let freed = replaced.map_or(0, |(_, value)| value.bytes(message.topic));
+        let added = entry::retained_bytes(message);
+        if !message.payload.is_empty() && added > freed {
+            if freed == 0 && usage.n >= settings.max_retained_messages {
+                return Err(Fault::limit("mqtt.max_retained_messages"));
+            }
+            if usage.bytes + added - freed > settings.max_retained_bytes {
+                return Err(Fault::limit("mqtt.max_retained_bytes"));
+            }
+        }
+        Ok(self.new_stamp(Kind::Retained, message.topic, now))
+    }
+
+    /// Retains a message, or removes that of its topic if its payload is empty.
+    pub(crate) fn retain(&mut self, message: &Message<'_>, stamp: Stamp, now: Timestamp) {
+        let expires_at = expiry_ms(message).map(|ms| now.plus(ms));
+        let value = (!message.payload.is_empty())
+            .then(|| Value::Retained(StoredMessage::new(message, expires_at)));
+        let known = self.tables[Kind::Retained as usize].get_key_value(message.topic);
+        let topic = known.map_or_else(|| message.topic.into(), |(topic, _)| Arc::clone(topic));
+        self.write(Kind::Retained, &topic, stamp, value);
+    }
+
+    /// Applies an entry at this offset of the stream.
+    pub(crate) fn apply(&mut self, entry: Entry, offset: u64) {
+        if entry.kind == Kind::Session {
+            self.presences.note_claim(&entry.key, entry.stamp);
+        }
+        self.merge(entry, offset);
+    }
+
+    /// Forgets the entries that occur in the stream only before `offset`.
+    pub(crate) fn forget_before(&mut self, offset: u64) {
+        for (kind, table) in Kind::ALL.into_iter().zip(&mut self.tables) {
+            let old = table.extract_if(.., |_, slot| slot.offset < offset && !slot.is_changed);
+            for (key, slot) in old {
+                slot.value.iter().for_each(|value| self.index.remove(kind, &key, value));
+            }
+        }
+    }
+
+    /// Schedules all entries to be written again, except old deletions.
+    pub(crate) fn rewrite_all(&mut self, now: Timestamp) -> Ticket {
+        let recent = now.0.saturating_sub(TOMBSTONE_MS) << Stamp::TIME_SHIFT;
+        for (kind, table) in Kind::ALL.into_iter().zip(&mut self.tables) {
+            for (key, slot) in table {
+                let matters = slot.value.is_some() || slot.stamp.version >= recent;
+                if matters && !std::mem::replace(&mut slot.is_changed, true) {
+                    self.journal.push(kind, Arc::clone(key));
+                }
+            }
+        }
+        self.journal.sync(None)
+    }
+
+    /// Takes the next entries to write, with the ticket that they complete.
+    pub(crate) fn take_batch(&mut self) -> (Vec<Entry>, Ticket) {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while entries.len() < BATCH_ENTRIES_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some((kind, key)) = self.journal.pop()
+        {
+            // A key of a failed batch can be in the journal twice.
+            let slot = self.tables[kind as usize].get_mut(&key).filter(|slot| slot.is_changed);
+            let Some(slot) = slot else { continue };
+            slot.is_changed = false;
+            bytes += slot.value.as_ref().map_or(0, |value| value.bytes(&key));
+            entries.push(slot.entry(kind, key));
+        }
+        (entries, self.journal.covered())
+    }
+
+    /// Schedules the entries of a batch that has failed to be written again.
+    pub(crate) fn return_batch(&mut self, entries: Vec<Entry>) {
+        for Entry { kind, key, .. } in entries {
+            if let Some(slot) = self.tables[kind as usize].get_mut(&key) {
+                slot.is_changed = true;
+                self.journal.push_again(kind, key);
+            }
+        }
+    }
+
+    fn mark_changed(&mut self, kind: Kind, key: &Arc<str>) {
+        if let Some(slot) = self.tables[kind as usize].get_mut(key)
+            && !std::mem::replace(&mut slot.is_changed, true)
+        {
+            self.journal.push(kind, Arc::clone(key));
+        }
+    }
+
+    /// Returns whether the entry has replaced the key's value.
+    fn merge(&mut self, Entry { kind, key, stamp, value }: Entry, offset: u64) -> bool {
+        let slot = self.tables[kind as usize].entry(Arc::clone(&key)).or_insert_with(Slot::empty);
+        if stamp == slot.stamp && offset != UNLOGGED {
+            slot.offset = offset;
+        }
+        if stamp <= slot.stamp {
+            return false;
+        }
+        slot.value.iter().for_each(|old| self.index.remove(kind, &key, old));
+        value.iter().for_each(|new| self.index.add(kind, &key, new));
+        if kind == Kind::Retained {
+            self.n_retained_changes += 1;
+        } else {
+            self.presences.note_change(&key);
+        }
+        *slot = Slot { stamp, value, change: self.n_retained_changes, offset, ..*slot };
+        true
+    }
+}
+
+impl Slot {
+    fn empty() -> Self {
+        Self { stamp: Stamp::default(), value: None, change: 0, offset: 0, is_changed: false }
+    }
+
+    fn entry(&self, kind: Kind, key: Arc<str>) -> Entry {
+        Entry { kind, key, stamp: self.stamp, value: self.value.clone() }
+    }
+}

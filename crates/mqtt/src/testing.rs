@@ -1,0 +1,231 @@
+//! A fake node with a keeper and clients in virtual time, for tests and fuzzing.
+
+use std::collections::BTreeMap;
+use std::io::IoSlice;
+use std::sync::Arc;
+
+use leveret_engine::{ChannelKey, ConnectionId, Timestamp};
+use leveret_frontend::testing::FakeNode;
+use leveret_frontend::{Answer, Event, Output, Peer, Protocol};
+
+use crate::codec::{self, encode};
+use crate::{Connection, Hub, Keeper, Settings};
+
+const KEEPER: ConnectionId = ConnectionId(u64::MAX);
+
+/// The rounds without any activity after which the world is at rest. The fake node has no wakers,
+/// so each round wakes everything.
+const QUIET_ROUNDS: u32 = 3;
+
+/// A standalone broker and its clients.
+pub struct World {
+    /// The node, which outlasts [`Self::crash`].
+    pub node: FakeNode,
+    hub: Arc<Hub>,
+    keeper: Keeper,
+    clients: BTreeMap<ConnectionId, Client>,
+    n_clients: u64,
+}
+
+struct Client {
+    connection: Connection,
+    unread: Vec<u8>,
+    out: Output,
+}
+
+/// Returns settings like the defaults.
+#[must_use]
+pub fn settings() -> Settings {
+    Settings {
+        vhost: "/".into(),
+        exchange: "amq.topic".into(),
+        anonymous: Some(("guest".into(), "guest".into())),
+        disconnect_on_unauthorized: true,
+        login_timeout_ms: 10_000,
+        prefetch: 16,
+        topic_alias_maximum: 16,
+        max_session_expiry_s: 86_400,
+        max_packet_size_unauthenticated: 1 << 16,
+        max_packet_size_authenticated: 1 << 20,
+        max_sessions: 1000,
+        max_session_bytes: 1 << 20,
+        max_subscriptions: 1000,
+        max_retained_messages: 10_000,
+        max_retained_bytes: 1 << 24,
+        ..Settings::default()
+    }
+}
+
+impl World {
+    /// Creates a broker without clients.
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        let node = FakeNode::new(Timestamp(1_000_000));
+        let hub = Hub::new(settings, 1);
+        Self { keeper: keeper(&hub, node.now), node, hub, clients: BTreeMap::new(), n_clients: 0 }
+    }
+
+    /// Replaces the process with another one. The clients' messages return to their queues, and
+    /// the store learns nothing of their end.
+    pub fn crash(&mut self) {
+        for (id, mut client) in std::mem::take(&mut self.clients) {
+            client.connection.closed(self.node.now, &mut self.node);
+            self.node.connection_gone(id);
+        }
+        self.hub = Hub::new(self.hub.settings.clone(), self.hub.token + 1);
+        self.keeper = keeper(&self.hub, self.node.now);
+        self.settle();
+    }
+
+    /// Opens a socket.
+    pub fn open(&mut self) -> ConnectionId {
+        self.n_clients += 1;
+        let (id, peer) = (ConnectionId(self.n_clients), Peer { loopback: true, ..Peer::default() });
+        let mut connection = Connection::new(id, Arc::default(), peer, self.node.now);
+        connection.configure(Arc::clone(&self.hub));
+        self.clients.insert(id, Client { connection, unread: Vec::new(), out: Output::new() });
+        id
+    }
+
+    /// Sends bytes, and runs the broker until it is at rest.
+    pub fn send(&mut self, id: ConnectionId, bytes: &[u8]) {
+        self.clients.entry(id).and_modify(|client| client.unread.extend_from_slice(bytes));
+        self.settle();
+    }
+
+    /// Takes the packets that a client has been sent.
+    ///
+    /// # Panics
+    /// If the output does not consist of whole packets.
+    pub fn packets(&mut self, id: ConnectionId) -> Vec<Vec<u8>> {
+        let mut bytes = Vec::new();
+        while let Some(Client { out, .. }) =
+            self.clients.get_mut(&id).filter(|it| !it.out.is_empty())
+        {
+            let mut slices = [IoSlice::new(&[])];
+            out.chunks(&mut slices);
+            let n = slices[0].len();
+            bytes.extend_from_slice(&slices[0]);
+            out.advance(n);
+        }
+        let mut packets = Vec::new();
+        while let Ok(Some(frame)) = codec::frame(&bytes) {
+            packets.push(bytes.drain(..frame.len).collect());
+        }
+        assert!(bytes.is_empty(), "{bytes:?} is not a packet");
+        packets
+    }
+
+    /// Returns whether the broker has closed a socket.
+    #[must_use]
+    pub fn is_closed(&self, id: ConnectionId) -> bool {
+        self.clients.get(&id).is_none_or(|client| client.connection.is_closed())
+    }
+
+    /// Closes a socket.
+    pub fn drop_socket(&mut self, id: ConnectionId) {
+        if let Some(mut client) = self.clients.remove(&id) {
+            client.connection.closed(self.node.now, &mut self.node);
+            self.node.connection_gone(id);
+        }
+        self.settle();
+    }
+
+    /// Lets time pass, in steps of at most a second.
+    pub fn pass(&mut self, ms: u64) {
+        let end = self.node.now.plus(ms);
+        while self.node.now < end {
+            self.node.now = end.min(self.node.now.plus(1000));
+            self.node.tick();
+            self.settle();
+        }
+    }
+
+    fn settle(&mut self) {
+        let mut n_quiet = 0;
+        while n_quiet < QUIET_ROUNDS {
+            n_quiet = if self.round() { 0 } else { n_quiet + 1 };
+        }
+    }
+
+    /// Returns whether anything has happened.
+    fn round(&mut self) -> bool {
+        let Self { node, keeper, clients, .. } = self;
+        let (now, mut unused, mut is_active) = (node.now, Output::new(), false);
+        for Client { connection, unread, out } in clients.values_mut() {
+            if connection.wants_read() && !unread.is_empty() {
+                let used = connection.receive(unread, now, node, out);
+                is_active |= unread.drain(..used).count() > 0;
+            }
+            let woken = Event::Answer { channel: ChannelKey::default(), answer: Answer::Noted };
+            connection.event(woken, now, node, out);
+            connection.tick(now, node, out);
+            node.flush();
+        }
+        keeper.tick(now, node, &mut unused);
+        node.flush();
+        while let Some((id, event)) = node.next_event() {
+            is_active = true;
+            match clients.get_mut(&id) {
+                Some(client) => client.connection.event(event, now, node, &mut client.out),
+                None if id == KEEPER => keeper.event(event, now, node, &mut unused),
+                None => {}
+            }
+        }
+        while let Some((id, queue, deliveries)) = node.next_deliveries() {
+            is_active = true;
+            for delivery in deliveries {
+                match clients.get_mut(&id) {
+                    Some(client) => {
+                        let is_taken = client.connection.deliver(&delivery, &mut client.out);
+                        if !is_taken {
+                            node.give_back(queue, &delivery);
+                        }
+                    }
+                    None => _ = keeper.deliver(&delivery, &mut unused),
+                }
+            }
+        }
+        is_active
+    }
+}
+
+fn keeper(hub: &Arc<Hub>, now: Timestamp) -> Keeper {
+    let mut keeper = Keeper::new(KEEPER, Arc::default(), Peer::default(), now);
+    keeper.serve(Arc::clone(hub));
+    keeper
+}
+
+/// Encodes a packet from its first byte and the parts of its body.
+#[must_use]
+pub fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
+    encode::packet(first, &parts.concat())
+}
+
+/// Encodes a string with its length.
+#[must_use]
+pub fn text(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode::put_binary(&mut bytes, text.as_bytes());
+    bytes
+}
+
+/// Feeds `data` to two successive connections. The first byte selects how it is split into reads.
+///
+/// # Panics
+/// If an invariant is violated, or the output does not consist of packets.
+pub fn fuzz_connection(data: &[u8]) {
+    let [choice, input @ ..] = data else { return };
+    let mut world = World::new(settings());
+    for _ in 0..2 {
+        let id = world.open();
+        for part in input.chunks(usize::from(*choice) + 1) {
+            world.send(id, part);
+        }
+        world.packets(id);
+        if choice & 1 == 0 {
+            world.drop_socket(id);
+        }
+    }
+    world.pass(6_000);
+}

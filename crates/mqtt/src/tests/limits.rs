@@ -1,0 +1,102 @@
+//! Limits and timeouts.
+
+use super::*;
+use crate::Settings;
+use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
+use crate::topic::CLIENT_ID_BYTES_MAX;
+
+const QUOTA_EXCEEDED: u8 = 0x97;
+
+#[test]
+fn retained_message_beyond_a_limit_is_refused_but_can_replace_or_delete() {
+    for limited in [
+        Settings { max_retained_messages: 1, ..settings() },
+        Settings { max_retained_bytes: 300, ..settings() },
+    ] {
+        let mut world = World::new(limited);
+        let client = world.clean("a");
+        let steps = [("a", "1"), ("b", "1"), ("a", "2"), ("a", ""), ("b", "1")];
+        let reasons =
+            steps.map(|(topic, body)| world.ask(client, &publish(0x33, topic, 1, body))[0][4]);
+        assert_eq!(reasons, [0x10, QUOTA_EXCEEDED, 0x10, 0x10, 0x10]);
+    }
+}
+
+#[test]
+fn session_beyond_a_limit_is_refused_but_clean_ones_are_not() {
+    for limited in [
+        Settings { max_sessions: 1, ..settings() },
+        Settings { max_session_bytes: 1, ..settings() },
+    ] {
+        let mut world = World::new(limited);
+        world.resume("a");
+        let (_, connack, _) = world.try_connect(&connect_packet("b", 0, PERSISTENT, &[]));
+        assert_eq!(connack, [0, QUOTA_EXCEEDED]);
+        world.clean("b");
+        assert!(world.resume("a").1);
+    }
+}
+
+#[test]
+fn subscription_beyond_a_limit_is_refused() {
+    for (max_subscriptions, n) in [(3, 3), (1000, SESSION_SUBSCRIPTIONS_MAX)] {
+        let mut world = World::new(Settings { max_subscriptions, ..settings() });
+        let client = world.clean("a");
+        (0..n).for_each(|n| assert_eq!(world.subscribe(client, &n.to_string(), 0).0, 0));
+        assert_eq!(world.subscribe(client, "more", 0).0, QUOTA_EXCEEDED);
+        assert_eq!(world.subscribe(client, "0", 1).0, 1);
+    }
+}
+
+#[test]
+fn oversized_packet_is_refused_at_its_header() {
+    let mut world = world();
+    let stranger = world.open();
+    world.send(stranger, &[0x10, 0x80, 0x80, 0x04]);
+    assert!(world.is_closed(stranger));
+    let client = world.clean("a");
+    assert_eq!(world.ask(client, &[0x30, 0x80, 0x80, 0x40]), [disconnect(0x95)]);
+}
+
+#[test]
+fn long_client_id_and_large_properties_are_refused() {
+    let (mut world, id) = (world(), "i".repeat(CLIENT_ID_BYTES_MAX));
+    let too_long = connect_packet(&format!("{id}i"), CLEAN, NO_PROPERTIES, &[]);
+    assert_eq!(world.try_connect(&too_long).1, [0, 0x85]);
+    let client = world.clean(&id);
+    assert_eq!(world.subscribe(client, "t", 0).0, 0);
+    let properties = [&[0x82, 0x80, 0x04, 0x03][..], &text(&"c".repeat(65_535))].concat();
+    assert_eq!(world.ask(client, &packet(0x30, &[&text("t"), &properties])), [disconnect(0x95)]);
+}
+
+#[test]
+fn silent_clients_are_closed() {
+    let mut world = world();
+    let stranger = world.open();
+    let connect = packet(0x10, &[&text("MQTT"), &[5, CLEAN, 0, 10, 0], &text("a")]);
+    let (client, ..) = world.try_connect(&connect);
+    world.pass(14_000);
+    assert_eq!((world.is_closed(stranger), world.is_closed(client)), (true, false));
+    world.pass(1_000);
+    assert_eq!(world.packets(client), [disconnect(0x8D)]);
+}
+
+#[test]
+fn unanswered_request_times_out() {
+    let mut world = world();
+    world.node.defer = true;
+    let client = world.open();
+    world.send(client, &connect_packet("a", CLEAN, NO_PROPERTIES, &[]));
+    world.pass(crate::limits::OPEN_TIMEOUT_MS);
+    assert_eq!(world.packets(client), [[0x20, 3, 0, 0x88, 0]]);
+}
+
+#[test]
+fn window_limits_the_deliveries_in_flight() {
+    let mut world = World::new(Settings { prefetch: 2, ..settings() });
+    let (client, sender) = (world.clean("a"), world.clean("b"));
+    world.subscribe(client, "t", 1);
+    world.send(sender, &[1, 2, 3].map(|id| publish(0x32, "t", id, "m")).concat());
+    assert_eq!(world.packets(client).len(), 2);
+    assert_eq!(world.ask(client, &ack(0x40, 2)), [publish(0x32, "t", 3, "m")]);
+}

@@ -1,0 +1,93 @@
+//! Sessions, QoS 2, wills and takeover, also through a crash.
+
+use super::*;
+
+const QUEUE: &str = "mqtt-subscription-aqos1";
+
+/// Returns a CONNECT with a will for the topic `w`.
+fn with_will(flags: u8, delay_s: u8) -> Vec<u8> {
+    let will = [&[5, 0x18, 0, 0, 0, delay_s][..], &text("w"), &text("gone")].concat();
+    connect_packet("a", flags | 0x0C, PERSISTENT, &will)
+}
+
+#[test]
+fn session_outlasts_a_crash_and_ends_with_its_queue() {
+    let mut world = world();
+    let (client, is_present, _) = world.resume("a");
+    world.subscribe(client, "v1.0/+", 1);
+    world.crash();
+    let sender = world.clean("b");
+    world.send(sender, &publish(0x32, "v1.0/1.2", 9, "m"));
+    world.pass(50_000);
+    let (client, is_resumed, packets) = world.resume("a");
+    assert_eq!((is_present, is_resumed), (false, true));
+    assert_eq!(packets, [publish(0x32, "v1.0/1.2", 1, "m")]);
+    world.drop_socket(client);
+    world.pass(59_000);
+    assert!(world.has_queue(QUEUE));
+    world.pass(7_000);
+    assert!(!world.has_queue(QUEUE) && !world.resume("a").1);
+}
+
+#[test]
+fn received_qos_2_message_is_not_routed_again_after_a_crash() {
+    let mut world = world();
+    let (watcher, ..) = world.resume("watcher");
+    world.subscribe(watcher, "t", 0);
+    world.drop_socket(watcher);
+    let (client, ..) = world.resume("a");
+    assert_eq!(world.ask(client, &publish(0x34, "t", 7, "one")), [ack(0x50, 7)]);
+    world.crash();
+    let (client, ..) = world.resume("a");
+    let again = [publish(0x3C, "t", 7, "one"), ack(0x62, 7)].concat();
+    assert_eq!(world.ask(client, &again), [ack(0x50, 7), ack(0x70, 7)]);
+    world.crash();
+    let (client, ..) = world.resume("a");
+    world.send(client, &publish(0x34, "t", 7, "one"));
+    assert_eq!(world.resume("watcher").2.len(), 2, "the id is free after its PUBCOMP");
+}
+
+#[test]
+fn qos_2_deliveries_continue_under_their_ids_after_a_crash() {
+    let mut world = world();
+    let (client, ..) = world.resume("a");
+    world.subscribe(client, "t", 2);
+    let sender = world.clean("b");
+    world.send(sender, &[publish(0x34, "t", 8, "one"), publish(0x34, "t", 9, "two")].concat());
+    assert_eq!(world.packets(client), [publish(0x34, "t", 1, "one"), publish(0x34, "t", 2, "two")]);
+    assert_eq!(world.ask(client, &ack(0x50, 1)), [ack(0x62, 1)]);
+    world.crash();
+    assert_eq!(world.resume("a").2, [ack(0x62, 1), publish(0x3C, "t", 2, "two")]);
+}
+
+#[test]
+fn will_of_a_lost_process_is_published_after_its_delay() {
+    let mut world = world();
+    world.try_connect(&with_will(0, 5));
+    world.crash();
+    let watcher = world.clean("watcher");
+    world.subscribe(watcher, "w", 0);
+    world.pass(4_000);
+    assert_eq!(world.packets(watcher), NOTHING);
+    world.pass(10_000);
+    assert_eq!(world.packets(watcher), [publish(0x30, "w", 0, "gone")]);
+    world.crash();
+    let watcher = world.clean("watcher");
+    world.subscribe(watcher, "w", 0);
+    world.pass(10_000);
+    assert_eq!(world.packets(watcher), NOTHING);
+}
+
+#[test]
+fn takeover_publishes_the_will_only_if_the_session_ends() {
+    for (flags, n_wills) in [(0, 0), (CLEAN, 1)] {
+        let mut world = world();
+        let watcher = world.clean("watcher");
+        world.subscribe(watcher, "w", 0);
+        let (first, ..) = world.try_connect(&with_will(0, 0));
+        world.try_connect(&connect_packet("a", flags, PERSISTENT, &[]));
+        assert_eq!((world.packets(first), world.is_closed(first)), (vec![disconnect(0x8E)], true));
+        world.pass(10_000);
+        assert_eq!(world.packets(watcher).len(), n_wills);
+    }
+}

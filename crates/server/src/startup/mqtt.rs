@@ -1,0 +1,138 @@
+//! Sets up MQTT: its settings, its listeners, and the task of its keeper.
+
+use super::Server;
+use crate::clock::Clock;
+use crate::config::ByteSize;
+use crate::config::additions::Additions;
+use crate::config::mqtt::{DurableQueueType, Mqtt};
+use crate::net::deadline::Deadline;
+use crate::net::listener::protocol::ProtocolListener;
+use crate::net::websocket::Framing;
+use crate::net::websocket::upgrade::Subprotocols;
+use crate::random::random;
+use leveret_engine::{QueueKind, User};
+use leveret_node::{ClientSession, Node};
+use leveret_protocol_mqtt::{Connection, Hub, Keeper, Settings};
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tracing::{error, warn};
+
+/// How long a shutdown waits for the last sessions and wills to be stored.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The interval at which it looks.
+const FLUSH_POLL: Duration = Duration::from_millis(5);
+
+impl Server {
+    /// Returns the state that the MQTT connections share. The first call starts its keeper.
+    pub(super) fn mqtt_hub(&mut self) -> Arc<Hub> {
+        let hub = self.mqtt.get_or_insert_with(|| {
+            let hub = Hub::new(settings(&self.live.additions.mqtt), u64::from_le_bytes(random()));
+            let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+            self.background.spawn(keep(node, clock, Arc::clone(&hub)));
+            hub
+        });
+        Arc::clone(hub)
+    }
+}
+
+pub(super) fn listener(additions: &Additions, hub: Arc<Hub>) -> ProtocolListener {
+    let mqtt = &additions.mqtt;
+    ProtocolListener::new(move |it: &mut Connection, _| it.configure(Arc::clone(&hub)))
+        .behind_proxies(mqtt.proxy_protocol, &mqtt.trusted_proxies)
+        .with_max_connections(mqtt.max_connections)
+}
+
+pub(super) fn web_listener(additions: &Additions, hub: Arc<Hub>) -> ProtocolListener {
+    let subprotocols =
+        Subprotocols { names: &["mqtt", "mqttv3.1"], is_required: true, framing: Framing::Stream };
+    ProtocolListener::new(move |it: &mut Connection, _| it.configure_web(Arc::clone(&hub)))
+        .over_websocket(&additions.web_mqtt, subprotocols)
+}
+
+/// Runs the keeper until the future is dropped.
+async fn keep(node: Arc<Node>, clock: Arc<Clock>, hub: Arc<Hub>) {
+    let mut session =
+        node.open_internal_session::<Keeper>(&Arc::new(User::operator()), clock.now());
+    session.hide();
+    session.protocol_mut().serve(hub);
+    let mut task = Box::new(KeeperTask { session, clock, timer: Deadline::default() });
+    poll_fn(|cx| {
+        if catch_unwind(AssertUnwindSafe(|| task.poll(cx))).is_err() {
+            // Clients would otherwise wait forever for their acknowledgements.
+            error!("panic in the MQTT store; stopping");
+            std::process::abort();
+        }
+        Poll::<()>::Pending
+    })
+    .await;
+}
+
+/// Waits until the stores have recorded the end of the last connections.
+pub(super) async fn flush(hub: &Hub) {
+    let flushed = async {
+        while !hub.is_flushed() {
+            tokio::time::sleep(FLUSH_POLL).await;
+        }
+    };
+    if tokio::time::timeout(FLUSH_TIMEOUT, flushed).await.is_err() {
+        warn!("the end of some MQTT connections is not stored; their wills may be published later");
+    }
+}
+
+struct KeeperTask {
+    session: ClientSession<Keeper>,
+    clock: Arc<Clock>,
+    timer: Deadline,
+}
+
+impl KeeperTask {
+    fn poll(&mut self, cx: &mut Context<'_>) {
+        let Self { session, clock, timer } = self;
+        session.run(clock.now(), cx.waker());
+        if session.has_work() || session.next_deadline().is_some_and(|at| timer.poll(at, clock, cx))
+        {
+            cx.waker().wake_by_ref();
+        }
+    }
+}
+
+impl Drop for KeeperTask {
+    fn drop(&mut self) {
+        self.session.disconnect(self.clock.now());
+    }
+}
+
+fn settings(mqtt: &Mqtt) -> Settings {
+    let limit = |n: u64| if n == 0 { u64::MAX } else { n };
+    let bytes = |size: ByteSize| size.0 as usize;
+    let allows_anonymous = mqtt.allow_anonymous && !mqtt.anonymous_user.is_empty();
+    let anonymous = (mqtt.anonymous_user.as_str().into(), mqtt.anonymous_pass.0.as_str().into());
+    Settings {
+        vhost: mqtt.vhost.as_str().into(),
+        exchange: mqtt.exchange.as_str().into(),
+        anonymous: allows_anonymous.then_some(anonymous),
+        ssl_cert_login: mqtt.ssl_cert_login,
+        ignore_colons_in_username: mqtt.ignore_colons_in_username,
+        disconnect_on_unauthorized: mqtt.disconnect_on_unauthorized,
+        login_timeout_ms: mqtt.login_timeout,
+        prefetch: mqtt.prefetch,
+        topic_alias_maximum: mqtt.topic_alias_maximum,
+        max_session_expiry_s: mqtt.max_session_expiry_interval_seconds,
+        durable_queue_type: match mqtt.durable_queue_type {
+            DurableQueueType::Auto => None,
+            DurableQueueType::Classic => Some(QueueKind::Classic),
+            DurableQueueType::Quorum => Some(QueueKind::Quorum),
+        },
+        max_packet_size_unauthenticated: bytes(mqtt.max_packet_size_unauthenticated),
+        max_packet_size_authenticated: bytes(mqtt.max_packet_size_authenticated),
+        max_sessions: limit(mqtt.max_sessions),
+        max_session_bytes: limit(mqtt.max_session_bytes.0),
+        max_subscriptions: limit(mqtt.max_subscriptions),
+        max_retained_messages: limit(mqtt.max_retained_messages),
+        max_retained_bytes: limit(mqtt.max_retained_bytes.0),
+    }
+}
