@@ -6,6 +6,7 @@
 
 use super::mqtt::Mqtt;
 use super::sign_on::WebOAuth;
+use super::stomp::Stomp;
 use super::websocket::{WebListener, WebStomp};
 use super::{Config, LdapTls, Secret};
 use schemars::JsonSchema;
@@ -23,6 +24,9 @@ pub struct Additions {
     pub ignore_rabbitmq_data: bool,
     pub management: Management,
     pub auth: Auth,
+    /// STOMP, which is RabbitMQ's plugin `rabbitmq_stomp`. Except for the listeners, its keys also
+    /// apply over WebSocket.
+    pub stomp: Stomp,
     /// STOMP over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_stomp`.
     pub web_stomp: WebStomp,
     /// MQTT, which is RabbitMQ's plugin `rabbitmq_mqtt`.
@@ -62,6 +66,7 @@ impl Additions {
         let secrets = [
             &mut masked.web_stomp.listener.tls.password,
             &mut masked.mqtt.anonymous_pass,
+            &mut masked.stomp.default_pass,
             &mut masked.web_mqtt.tls.password,
         ];
         for secret in secrets.into_iter().filter(|secret| !secret.0.is_empty()) {

@@ -51,6 +51,7 @@ pub mod reference;
 mod renamed;
 pub mod shovels;
 pub mod sign_on;
+pub mod stomp;
 pub mod tls;
 mod toml_error;
 pub mod topology;

@@ -1,7 +1,9 @@
-//! Collects the RabbitMQ plugins that a deployment enables, to name those that leveret lacks.
+//! Collects the RabbitMQ plugins that a deployment enables, to open the listeners of protocols and
+//! to name the plugins that leveret lacks.
 
 mod table;
 
+pub use super::protocols::opens_listener;
 pub use table::{Support, built_in, dependencies, support, with_dependencies};
 
 use super::ConfigError;

@@ -10,6 +10,12 @@ use toml::{Table, Value};
 const SECTIONS: [(&str, u16); 4] =
     [("mqtt", 1883), ("stomp", 61613), ("web_mqtt", 15675), ("web_stomp", 15674)];
 
+/// Returns whether a plugin is a protocol, which runs only while it is enabled.
+#[must_use]
+pub fn opens_listener(plugin: &str) -> bool {
+    SECTIONS.iter().any(|(section, _)| plugin.strip_prefix("rabbitmq_") == Some(section))
+}
+
 /// Gives the protocols of the `enabled` plugins their default address, unless `listen` is set.
 pub(super) fn open_default_listeners(table: &mut Table, enabled: &BTreeSet<String>) {
     let enabled = plugins::with_dependencies(enabled);
@@ -37,3 +43,6 @@ pub(super) fn is_of_closed_protocol(key: &str, table: &Table) -> bool {
         && !listens(section)
         && !listens(&format!("web_{section}"))
 }
+
+#[cfg(test)]
+mod tests;

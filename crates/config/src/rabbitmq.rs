@@ -21,6 +21,7 @@ mod oauth2;
 mod settings;
 mod shovels;
 mod sign_on;
+mod stomp;
 mod terms;
 mod tls;
 mod websocket;

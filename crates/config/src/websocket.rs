@@ -22,7 +22,8 @@ pub struct WebListener {
     /// URL path of the WebSocket; any other gets status 404.
     pub ws_path: String,
     /// Origins of the web pages that may connect, such as `https://app.example.com`; others get
-    /// status 403. An empty list allows all. Clients that are not browsers send no origin, and pass.
+    /// status 403. An empty list allows all. Clients that are not browsers send no origin, and
+    /// pass.
     #[serde(deserialize_with = "values::one_or_many")]
     pub allow_origins: Vec<String>,
     /// Whether every connection must start with a PROXY protocol header, before TLS.

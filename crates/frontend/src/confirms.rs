@@ -102,6 +102,10 @@ impl ConfirmTracker {
         self.outstanding.len()
     }
 
+    pub(crate) fn first_outstanding(&self) -> Option<u64> {
+        self.outstanding.lowest()
+    }
+
     /// Returns whether [`ConfirmTracker::flush`] has confirms to send.
     #[inline]
     pub(crate) fn is_dirty(&self) -> bool {

@@ -10,8 +10,8 @@
 //!                                            └→ Output → socket
 //! ```
 //!
-//! There are two implementations: `leveret_protocol::Connection` for AMQP 0-9-1, and
-//! [`InternalClient`] for requests from within the process.
+//! Each protocol crate has an implementation, such as `leveret_protocol::Connection` for AMQP
+//! 0-9-1, and [`InternalClient`] is one for requests from within the process.
 //! Messages are stored in AMQP 0-9-1 encoding; other protocols convert at the edge.
 //!
 //! An implementation of [`Protocol`] is built from these parts, so that permissions, limits, error

@@ -380,6 +380,13 @@ impl Publisher {
         self.confirms.as_ref().map_or(0, ConfirmTracker::outstanding)
     }
 
+    /// Returns the lowest tag among those publishes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_unconfirmed(&self) -> Option<u64> {
+        self.confirms.as_ref()?.first_outstanding()
+    }
+
     /// Applies a queue's response from [`Event::Settled`](crate::Event::Settled).
     #[inline]
     pub fn on_confirm(

@@ -341,6 +341,12 @@ impl Subscriber {
         self.outstanding.settle(tags, how, cx, |queue, all| prefetch.free(queue, by_tag, all))
     }
 
+    /// Returns whether a delivery waits for its settlement.
+    #[must_use]
+    pub fn is_unacked(&self, tag: u64) -> bool {
+        self.outstanding.is_unacked(tag)
+    }
+
     /// Requeues all unacknowledged deliveries that are not settled in an open transaction.
     // rabbitmq: recover
     pub fn recover<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {

@@ -3,7 +3,6 @@
 mod config;
 mod delegate;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -768,7 +767,7 @@ impl Registry for Node {
         fn deaths() -> Vec<DeathCount>;
         fn visibility_timeouts() -> u64;
         fn drops() -> Vec<DropTotal>;
-        fn vhost_totals() -> HashMap<Arc<str>, VhostTotals>;
+        fn vhost_totals() -> std::collections::HashMap<Arc<str>, VhostTotals>;
         fn timeline() -> Arc<leveret_engine::timeline::Inbox>;
         fn replica_log(id: QueueId, now: Timestamp) -> Option<ReplicaLogView>;
         fn queue_flow(id: QueueId) -> Option<QueueFlow>;

@@ -21,7 +21,7 @@ pub use leveret_config::{
 };
 pub(crate) use leveret_config::{
     LdapTls, additions, aliases, changes, data_files, data_location, definitions, files, formation,
-    mqtt, reference, tls, topology, vhost_defaults, websocket,
+    mqtt, reference, stomp, tls, topology, vhost_defaults, websocket,
 };
 
 // `leveret-config` does not depend on the cluster, so it repeats these limits.

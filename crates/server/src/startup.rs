@@ -16,6 +16,7 @@ pub(crate) mod services;
 mod settings;
 pub mod signals;
 mod start;
+mod stomp;
 mod timers;
 
 #[cfg(test)]

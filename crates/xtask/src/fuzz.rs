@@ -9,6 +9,7 @@ use crate::process;
 const PROGRAMS: [&str; 7] = [
     "fuzz_smoke",
     "fuzz_connections",
+    "fuzz_stomp",
     "fuzz_frames",
     "fuzz_mqtt",
     "fuzz_proxy_headers",

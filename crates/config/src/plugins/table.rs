@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 /// The support of a plugin's feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// The feature is always available.
+    /// The feature is available. Only the listener of a protocol has to be enabled.
     BuiltIn,
     /// The feature is absent, and no client depends on it. The text gives the alternative.
     Unneeded(&'static str),
@@ -67,7 +67,7 @@ const PLUGINS: [(&str, Support); 51] = [
     ("rabbitmq_shovel", BuiltIn),
     ("rabbitmq_shovel_management", BuiltIn),
     ("rabbitmq_shovel_prometheus", BuiltIn),
-    ("rabbitmq_stomp", OTHER_PROTOCOL),
+    ("rabbitmq_stomp", BuiltIn),
     ("rabbitmq_stream", STREAM),
     ("rabbitmq_stream_common", ADD_ON),
     ("rabbitmq_stream_management", STREAM),
@@ -78,7 +78,7 @@ const PLUGINS: [(&str, Support); 51] = [
     ("rabbitmq_web_dispatch", BuiltIn),
     ("rabbitmq_web_mqtt", BuiltIn),
     ("rabbitmq_web_mqtt_examples", ADD_ON),
-    ("rabbitmq_web_stomp", OTHER_PROTOCOL),
+    ("rabbitmq_web_stomp", BuiltIn),
     ("rabbitmq_web_stomp_examples", ADD_ON),
     ("sysmon_handler", Unneeded("it monitors the Erlang runtime")),
 ];

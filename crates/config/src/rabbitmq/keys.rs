@@ -5,7 +5,7 @@ use super::auth::{self, AuthKeys};
 use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::websocket::{self, WebKeys};
-use super::{Translated, mqtt, new_vhosts, sign_on};
+use super::{Translated, mqtt, new_vhosts, sign_on, stomp};
 use crate::load::{leaf, parse_variable, put};
 use crate::{additions, toml_error};
 use toml::{Table, Value};
@@ -135,6 +135,7 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
     let tls = tls::patterns()
         .chain(mqtt::common_keys())
         .chain(websocket::common_keys())
+        .chain(stomp::keys())
         .map(|pattern| filled(&pattern));
     let converted = CONVERTED.into_iter().chain(auth::KEYS).chain(oauth2::COMMON_KEYS);
     let converted = converted.chain(sign_on::COMMON_KEYS);
@@ -231,7 +232,8 @@ impl Translator {
         {
             return Ok(true);
         }
-        if self.web.add(&mut self.translated.table, &self.known, words, value)? {
+        let (table, known) = (&mut self.translated.table, &self.known);
+        if self.web.add(table, known, words, value)? || stomp::add(table, known, words, value)? {
             return Ok(true);
         }
         if mqtt::add(&mut self.translated.table, &self.known, words, value)? {

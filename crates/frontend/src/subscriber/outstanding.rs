@@ -103,6 +103,10 @@ impl Outstanding {
         self.unacked.len()
     }
 
+    pub(super) fn is_unacked(&self, tag: u64) -> bool {
+        self.unacked.contains(tag)
+    }
+
     pub(super) fn n_uncommitted(&self) -> u64 {
         self.staged.iter().flatten().map(|(run, _)| u64::from(run.n)).sum()
     }

@@ -51,6 +51,26 @@ static SERVICES: &[Service] = &[
         tls: TlsSection::Web(WebService::Mqtt),
     },
     Service {
+        title: "STOMP",
+        role: Role::Protocol(super::stomp::listener),
+        addresses: |_, added| [&added.stomp.listen, &added.stomp.tls_listen],
+        keys: ["stomp.listen", "stomp.tls_listen"],
+        names: ["stomp", "stomp/ssl"],
+        schemes: ["stomp", "stomp+ssl"],
+        tls: TlsSection::Of(TlsService::Amqp),
+    },
+    Service {
+        title: "Web STOMP",
+        role: Role::Protocol(super::stomp::web_listener),
+        addresses: |_, added| {
+            [&added.web_stomp.listener.listen, &added.web_stomp.listener.tls_listen]
+        },
+        keys: ["web_stomp.listen", "web_stomp.tls_listen"],
+        names: ["http/web-stomp", "https/web-stomp"],
+        schemes: ["ws", "wss"],
+        tls: TlsSection::Web(WebService::Stomp),
+    },
+    Service {
         title: "management",
         role: Role::Management,
         addresses: |config, _| [&config.management.listen, &config.management.tls_listen],

@@ -166,6 +166,7 @@ fn accounts(key: &[&str], term: &Term) -> Converted {
     };
     match (key, term) {
         (["loopback_users"], List(items)) if items.is_empty() => one("", "none"),
+        (["stomp", "default_user"], List(items)) if items.is_empty() => one("", ""),
         (["default_user_tags"], List(items)) if items.is_empty() => one("administrator", "false"),
         (["loopback_users" | "default_user_tags"], _) => members(),
         (["default_permissions"], _) => {

@@ -59,7 +59,8 @@ impl ProtocolListener {
         Self { serve: Arc::new(serve), proxies: Proxies::Never, places: None, endpoint: None }
     }
 
-    /// Requires a PROXY protocol header if `is_enabled`, and accepts it from the `trusted` networks.
+    /// Requires a PROXY protocol header if `is_enabled`, and accepts it from the `trusted`
+    /// networks.
     pub(crate) fn behind_proxies(mut self, is_enabled: bool, trusted: &[Network]) -> Self {
         self.proxies = if is_enabled { Proxies::Required(trusted.into()) } else { Proxies::Never };
         self

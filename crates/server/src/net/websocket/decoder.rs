@@ -72,7 +72,8 @@ impl Decoder {
         }
     }
 
-    /// Moves the unmasked payloads of data frames to the start of `bytes`, and returns their length.
+    /// Moves the unmasked payloads of data frames to the start of `bytes`, and returns their
+    /// length.
     pub(super) fn decode(&mut self, bytes: &mut [u8]) -> usize {
         let (mut at, mut n_kept) = (0, 0);
         while at < bytes.len() && self.end.is_none() {
@@ -120,7 +121,8 @@ impl Decoder {
         input.len()
     }
 
-    /// Handles a header or a whole control frame. Returns its length, or `None` if it is incomplete.
+    /// Handles a header or a whole control frame. Returns its length, or `None` if it is
+    /// incomplete.
     fn parse_head(&mut self, head: &[u8]) -> Result<Option<usize>, Fault> {
         let mut cursor = Cursor::new(head);
         let parsed =

@@ -1,0 +1,75 @@
+//! Tests of the sources that open a protocol's listeners, and of its keys in RabbitMQ's files.
+
+use crate::additions::Additions;
+use crate::files::Files;
+use crate::load::{Flags, merge_layers};
+
+/// Loads one file of RabbitMQ, with `plugins` enabled.
+fn load(name: &str, text: &str, plugins: &str) -> Result<Additions, String> {
+    let directory = std::env::temp_dir().join(format!("leveret-{}-{name}", std::process::id()));
+    std::fs::create_dir_all(&directory).unwrap();
+    let path = directory.join(name);
+    std::fs::write(&path, text).unwrap();
+    let variables = vec![("RABBITMQ_ENABLED_PLUGINS".to_owned(), plugins.to_owned())];
+    let merged = merge_layers(Some(&path), variables, &Flags::default(), None, &Files::default());
+    std::fs::remove_dir_all(directory).unwrap();
+    let validated = merged.and_then(|merged| merged.validate(|_, _| Ok(Vec::new())));
+    validated.map(|it| it.additions).map_err(|error| error.to_string())
+}
+
+#[test]
+fn only_a_plugin_or_an_address_opens_a_listener() {
+    for (text, plugins, expected) in [
+        ("stomp.default_user = a\nweb_stomp.ws_path = /x", "rabbitmq_management", ["", ""]),
+        ("", "rabbitmq_stomp", ["*:61613", ""]),
+        ("", "rabbitmq_web_stomp", ["*:61613", "*:15674"]),
+        (
+            "stomp.listeners.tcp = none\nweb_stomp.tcp.listener = none",
+            "rabbitmq_web_stomp",
+            ["", ""],
+        ),
+        (
+            "stomp.listeners.tcp.1 = ::1:7\nweb_stomp.tcp.ip = 10.0.0.1",
+            "none",
+            ["[::1]:7", "10.0.0.1:15674"],
+        ),
+    ] {
+        let loaded = load("opens.conf", text, plugins).unwrap();
+        assert_eq!(
+            [loaded.stomp.listen.concat(), loaded.web_stomp.listener.listen.concat()],
+            expected
+        );
+    }
+}
+
+#[test]
+fn erlang_terms_set_the_same_keys() {
+    let terms = r#"[{rabbitmq_stomp, [{tcp_listeners, [{"127.0.0.1", 7}]}, {max_frame_size, 5000},
+          {default_user, [{login, "a"}, {passcode, "b"}]}]},
+        {rabbitmq_web_stomp, [{allow_origins, ["https://a"]}, {ws_frame, binary}, {tcp_config, []},
+          {ssl_config, [{port, 8}, {certfile, "/c"}]}]}]."#;
+    let lines = "stomp.listeners.tcp.1 = 127.0.0.1:7\nstomp.max_frame_size = 5000
+        stomp.default_user = a\nstomp.default_pass = b\nweb_stomp.allow_origins.1 = https://a
+        web_stomp.ws_frame = binary\nweb_stomp.tcp.listener = none\nweb_stomp.ssl.port = 8
+        web_stomp.ssl.certfile = /c";
+    let loaded = load("same.config", terms, "rabbitmq_web_stomp").unwrap();
+    assert_eq!(loaded, load("same.conf", lines, "rabbitmq_web_stomp").unwrap());
+    let web = &loaded.web_stomp.listener;
+    assert_eq!(
+        (web.tls_listen.concat(), web.allow_origins.concat()),
+        ("*:8".into(), "https://a".into())
+    );
+    let closed = load("same.config", "[{rabbitmq_stomp, [{default_user, []}]}].", "none").unwrap();
+    assert_eq!(closed.stomp.default_user, "");
+}
+
+#[test]
+fn restriction_without_effect_stops_only_a_broker_that_listens() {
+    for line in ["stomp.tcp_listen_options.ip = 10.0.0.1", "web_stomp.ssl.eccs.1 = secp521r1"] {
+        assert!(load("restricts.conf", line, "none").is_ok(), "{line}");
+        let error = load("restricts.conf", line, "rabbitmq_web_stomp").unwrap_err();
+        assert!(error.contains("restrict access"), "{error}");
+    }
+    let harmless = "stomp.tcp_listen_options.nodelay = true\nweb_stomp.ws_opts.compress = true";
+    assert!(load("restricts.conf", harmless, "rabbitmq_web_stomp").is_ok());
+}

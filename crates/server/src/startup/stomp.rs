@@ -1,0 +1,56 @@
+//! Converts the configuration to the listeners of STOMP.
+
+use crate::config::additions::Additions;
+use crate::config::stomp::Stomp;
+use crate::config::websocket::MessageType;
+use crate::net::listener::protocol::ProtocolListener;
+use crate::net::websocket::upgrade::Subprotocols;
+use crate::net::websocket::{Encoding, Framing};
+use leveret_protocol_stomp::{Connection, Login, SUBPROTOCOLS, Settings, Transport, frame_len};
+use std::sync::Arc;
+
+pub(super) fn listener(additions: &Additions) -> ProtocolListener {
+    let stomp = &additions.stomp;
+    serving(additions)
+        .behind_proxies(stomp.proxy_protocol, &stomp.trusted_proxies)
+        .with_max_connections(stomp.max_connections)
+}
+
+pub(super) fn web_listener(additions: &Additions) -> ProtocolListener {
+    let encoding = match additions.web_stomp.ws_frame {
+        MessageType::Text => Encoding::Text,
+        MessageType::Binary => Encoding::Binary,
+    };
+    let framing = Framing::Frames(frame_len, encoding);
+    let subprotocols = Subprotocols { names: SUBPROTOCOLS, is_required: false, framing };
+    serving(additions).over_websocket(&additions.web_stomp.listener, subprotocols)
+}
+
+fn serving(additions: &Additions) -> ProtocolListener {
+    let settings = Arc::new(settings(&additions.stomp));
+    let uses_http_auth = additions.web_stomp.use_http_auth;
+    ProtocolListener::new(move |connection: &mut Connection, upgrade| {
+        let transport = upgrade.map_or(Transport::Tcp, |upgrade| {
+            let credentials = upgrade.credentials.filter(|_| uses_http_auth);
+            Transport::WebSocket(credentials.map(|(user, password)| Login { user, password }))
+        });
+        connection.configure(Arc::clone(&settings), transport);
+    })
+}
+
+fn settings(stomp: &Stomp) -> Settings {
+    let login =
+        Login { user: stomp.default_user.clone(), password: stomp.default_pass.0.clone().into() };
+    Settings {
+        default_vhost: stomp.default_vhost.as_str().into(),
+        default_login: Some(login).filter(|login| !login.user.is_empty()),
+        topic_exchange: stomp.default_topic_exchange.clone(),
+        logs_in_by_certificate: stomp.ssl_cert_login,
+        connects_implicitly: stomp.implicit_connect,
+        nack_requeues: stomp.default_nack_requeue,
+        hides_server: stomp.hide_server_info,
+        login_timeout_ms: stomp.login_timeout,
+        frame_bytes_max: stomp.max_frame_size.0 as usize,
+        initial_frame_bytes_max: stomp.max_frame_size_unauthenticated.0 as usize,
+    }
+}

@@ -1,0 +1,45 @@
+//! STOMP 1.0, 1.1 and 1.2 with RabbitMQ's destinations and headers, as a state machine without IO.
+//!
+//! A connection is one channel of the frontend. Messages are stored in AMQP 0-9-1 encoding.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
+//! | `handshake` | the CONNECT frame, the login and the vhost |
+//! | `session` | executes the frames of an open connection, in order |
+//! | `responses` | holds back receipts until the earlier messages are confirmed |
+//! | `subscriptions`, `transactions` | the state that those frames leave |
+//! | `destination`, `declare`, `message` | map destinations and headers onto the broker's terms |
+//! | `frame`, `writer` | the wire format |
+//!
+//! This crate is internal.
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+mod connection;
+mod declare;
+mod destination;
+mod fault;
+mod frame;
+mod handshake;
+mod heartbeat;
+mod limits;
+mod message;
+mod responses;
+mod session;
+mod settings;
+mod subscriptions;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod transactions;
+mod writer;
+
+pub use connection::Connection;
+pub use settings::{Login, Settings, Transport};
+pub use writer::frame_len;
+
+/// The WebSocket subprotocols, the preferred one first.
+pub const SUBPROTOCOLS: &[&str] = &["v12.stomp", "v11.stomp", "v10.stomp"];

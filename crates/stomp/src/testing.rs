@@ -1,0 +1,153 @@
+//! A test harness and the fuzzing entry point: one connection on a [`FakeNode`], in virtual time.
+
+use std::io::IoSlice;
+use std::sync::Arc;
+
+use leveret_engine::{ConnectionId, Timestamp};
+use leveret_frontend::testing::FakeNode;
+use leveret_frontend::{ConnectionConfig, Output, Peer, Protocol};
+
+use crate::{Connection, Settings, Transport, frame_len};
+
+/// The id of a harness's connection.
+pub const ID: ConnectionId = ConnectionId(1);
+
+/// A CONNECT frame of the node's user.
+pub const CONNECT: &str = "CONNECT\naccept-version:1.2\nlogin:guest\npasscode:guest\n\n\0";
+
+/// A node with the vhost `/` and the user `guest`, and a connection to it.
+#[derive(Debug)]
+pub struct World {
+    /// The node, which also holds the time.
+    pub node: FakeNode,
+    /// The connection under test.
+    pub connection: Connection,
+    /// Whether the node's events, such as confirms, are held back.
+    pub holds_events: bool,
+    out: Output,
+    unread: Vec<u8>,
+    received: Vec<u8>,
+}
+
+impl World {
+    /// Accepts a connection over loopback.
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        Self::with_peer(
+            settings,
+            Peer { address: "127.0.0.1:1".into(), loopback: true, ..Peer::default() },
+        )
+    }
+
+    /// Accepts a connection from `peer`.
+    #[must_use]
+    pub fn with_peer(settings: Settings, peer: Peer) -> Self {
+        let node = FakeNode::new(Timestamp(1_700_000_000_000));
+        let mut connection =
+            Connection::new(ID, Arc::new(ConnectionConfig::default()), peer, node.now);
+        connection.configure(Arc::new(settings), Transport::Tcp);
+        let (out, unread, received) = Default::default();
+        Self { node, connection, holds_events: false, out, unread, received }
+    }
+
+    /// Sends bytes, and runs until idle.
+    pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
+        self.unread.extend_from_slice(bytes.as_ref());
+        while self.step() {}
+    }
+
+    /// Advances the clock, stopping at every deadline.
+    pub fn pass(&mut self, ms: u64) {
+        let end = self.node.now.plus(ms);
+        while self.node.now < end {
+            let next = self.connection.next_deadline().into_iter().chain(self.node.next_deadline());
+            self.node.now = next.min().unwrap_or(end).clamp(self.node.now.plus(1), end);
+            self.node.tick();
+            self.connection.tick(self.node.now, &mut self.node, &mut self.out);
+            self.send([]);
+        }
+    }
+
+    /// Takes the frames and heart-beats that the client has received.
+    ///
+    /// # Panics
+    /// The output is not a sequence of frames.
+    pub fn take_frames(&mut self) -> Vec<String> {
+        let (received, mut frames) = (std::mem::take(&mut self.received), Vec::new());
+        let mut rest = &received[..];
+        while !rest.is_empty() {
+            let (frame, after) = rest.split_at(frame_len(rest));
+            let text = String::from_utf8_lossy(frame).into_owned();
+            let (head, _) = text.split_once("\n\n").unwrap_or_default();
+            let has_headers = head.lines().skip(1).all(|line| line.contains(':'));
+            let is_frame = text.ends_with("\0\n") && has_headers && !head.contains(['\0', '\r']);
+            assert!(is_frame || text == "\n", "{text:?}");
+            frames.push(text);
+            rest = after;
+        }
+        frames
+    }
+
+    /// Runs one turn. Returns whether anything happened.
+    fn step(&mut self) -> bool {
+        let Self { node, connection, out, .. } = self;
+        let mut is_active = connection.has_deferred_input();
+        if is_active {
+            connection.tick(node.now, node, out);
+        } else if !self.unread.is_empty() && connection.wants_read() {
+            let n_used = connection.receive(&self.unread, node.now, node, out);
+            assert_eq!(n_used, std::mem::take(&mut self.unread).len());
+            is_active = true;
+        }
+        node.flush();
+        while !self.holds_events
+            && let Some((_, event)) = node.next_event()
+        {
+            connection.event(event, node.now, node, out);
+            node.flush();
+            is_active = true;
+        }
+        connection.set_delivery_time(node.now);
+        while let Some((_, queue, deliveries)) = node.next_deliveries() {
+            for delivery in deliveries.iter().filter(|it| !connection.deliver(it, out)) {
+                node.give_back(queue, delivery);
+            }
+            is_active = true;
+        }
+        while !out.is_empty() {
+            let mut slices = [IoSlice::new(&[])];
+            out.chunks(&mut slices);
+            self.received.extend_from_slice(&slices[0]);
+            let n_written = slices[0].len();
+            out.advance(n_written);
+        }
+        is_active
+    }
+}
+
+/// Feeds `data` to a connection. The first byte selects whether it has logged in, whether the node
+/// answers late, and how the rest is split into reads.
+///
+/// # Panics
+/// An invariant is violated: the output does not parse, or a message stays unacknowledged.
+pub fn fuzz_connection(data: &[u8]) {
+    let [choice, input @ ..] = data else { return };
+    let mut world = World::new(Settings::default());
+    if choice & 3 != 0 {
+        world.send(CONNECT);
+    }
+    world.node.defer = choice & 4 != 0;
+    for part in input.chunks(usize::from(choice >> 3) * 4 + 1) {
+        world.send(part);
+        world.node.answer_calls(1);
+        world.pass(10);
+    }
+    world.node.defer = false;
+    world.node.answer_calls(world.node.n_deferred());
+    world.pass(40_000);
+    world.take_frames();
+    world.connection.closed(world.node.now, &mut world.node);
+    world.node.connection_gone(ID);
+    world.send([]);
+    assert!(world.node.contents().iter().all(|(_, _, n_unacked)| *n_unacked == 0));
+}

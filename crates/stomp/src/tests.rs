@@ -1,0 +1,427 @@
+//! Conversations with a connection on a fake node.
+
+use leveret_codec::{PropertiesWriter, Table, TableWriter, Value};
+use leveret_engine::{Body, Command, NewRecord, QueueDeclare};
+use leveret_frontend::{Broker as _, ConnectionEnd, Event, Peer, Protocol as _};
+
+use crate::limits::{
+    CLOSE_WAIT_MS, DRAIN_SILENCE_MS, HEAD_BYTES_MAX, HEADERS_MAX, PAUSED_HEARTBEAT_MS,
+    TRANSACTION_BYTES_MAX, WAITING_RESPONSE_BYTES_MAX,
+};
+use crate::testing::{CONNECT, ID, World};
+use crate::{Login, Settings};
+
+/// Builds a frame from its command and headers, separated by spaces.
+fn frame(head: &str, body: &str) -> String {
+    format!("{}\n\n{body}\0", head.replace(' ', "\n"))
+}
+
+fn header<'f>(frame: &'f str, name: &str) -> Option<&'f str> {
+    let mut lines = frame.split_once("\n\n")?.0.lines();
+    lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// Returns each frame's command with its receipt, its error message or its body.
+fn summary(frames: &[String]) -> Vec<String> {
+    let summarize = |frame: &String| {
+        let body = frame.split_once("\n\n").map(|(_, body)| body.trim_end_matches("\0\n"));
+        let what = header(frame, "message").or_else(|| header(frame, "receipt-id")).or(body);
+        format!("{} {}", frame.lines().next().unwrap(), what.unwrap_or_default()).trim().to_owned()
+    };
+    frames.iter().map(summarize).collect()
+}
+
+impl World {
+    fn connected() -> Self {
+        let mut world = Self::new(Settings::default());
+        world.send(CONNECT);
+        assert_eq!(world.said(), ["CONNECTED"]);
+        world
+    }
+
+    /// Sends frames with the body `x`, and returns the responses.
+    fn ask(&mut self, heads: &[&str]) -> Vec<String> {
+        self.send(heads.iter().map(|head| frame(head, "x")).collect::<String>());
+        self.take_frames()
+    }
+
+    fn said(&mut self) -> Vec<String> {
+        summary(&self.take_frames())
+    }
+
+    fn closes(&mut self) -> bool {
+        self.pass(DRAIN_SILENCE_MS);
+        self.connection.is_closed()
+    }
+
+    fn declare(&mut self, name: &str, arguments: &[(&str, Value)]) {
+        let arguments = arguments.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));
+        let declare = QueueDeclare {
+            vhost: "/".into(),
+            name: name.into(),
+            server_named: false,
+            durable: true,
+            exclusive_owner: None,
+            auto_delete: false,
+            arguments: Table(arguments.collect()),
+            user: "guest".into(),
+            id: None,
+        };
+        self.node.apply(&Command::DeclareQueue(declare)).unwrap();
+    }
+
+    fn declare_full(&mut self) {
+        self.declare(
+            "full",
+            &[("x-max-length", Value::Long(0)), ("x-overflow", "reject-publish".into())],
+        );
+    }
+
+    /// Returns the ready and the unacknowledged messages of a queue.
+    fn counts(&self, queue: &str) -> Option<(u64, u64)> {
+        self.node.contents().into_iter().find(|it| it.0 == queue).map(|it| (it.1, it.2))
+    }
+}
+
+#[test]
+fn connect_negotiates_the_version_and_the_heart_beats() {
+    for (offer, version) in
+        [("", "1.0"), ("accept-version:1.1,1.0 ", "1.1"), ("accept-version:1.2,2 ", "1.2")]
+    {
+        let head =
+            format!("STOMP {offer}login:guest passcode:guest host:mq.example heart-beat:10,2500");
+        let connected = World::new(Settings::default()).ask(&[&head]).remove(0);
+        assert_eq!(header(&connected, "version"), Some(version));
+        assert_eq!(header(&connected, "heart-beat"), Some("2000,1000"));
+    }
+}
+
+#[test]
+fn bad_first_frames_get_an_error_and_close() {
+    for (head, message) in [
+        ("CONNECT accept-version:2.0", "Version mismatch"),
+        ("CONNECT login:guest passcode:wrong", "Bad CONNECT"),
+        ("CONNECT", "Bad CONNECT"),
+        ("CONNECT login:guest passcode:guest host:/other", "Bad CONNECT"),
+        ("CONNECT heart-beat:soon", "Invalid header"),
+        ("SEND destination:/queue/q", "Illegal command"),
+        ("CONNECT content-length:70000", "Frame too large"),
+        ("\x16\x03\x01", "Malformed frame"),
+    ] {
+        let mut world = World::new(Settings::default());
+        assert_eq!(summary(&world.ask(&[head])), [format!("ERROR {message}")]);
+        assert!(world.closes(), "{head}");
+    }
+    let mut silent = World::new(Settings::default());
+    silent.pass(10_000);
+    assert_eq!(silent.connection.end(), ConnectionEnd::HandshakeTimeout);
+}
+
+#[test]
+fn anonymous_login_is_the_default_user_and_follows_loopback_users() {
+    let default_login = Some(Login { user: "guest".to_owned(), password: b"guest".into() });
+    let settings = Settings { default_login, connects_implicitly: true, ..Settings::default() };
+    let mut local = World::new(settings.clone());
+    assert_eq!(summary(&local.ask(&["SEND destination:q receipt:r"])), ["RECEIPT r"]);
+    let mut remote = World::with_peer(settings, Peer::default());
+    assert_eq!(summary(&remote.ask(&["CONNECT"])), ["ERROR Bad CONNECT"]);
+}
+
+#[test]
+fn frames_are_the_same_however_they_are_split_and_answered() {
+    let input = format!(
+        "{CONNECT}\r\nSUBSCRIBE\r\nid:s\r\ndestination:/topic/a.*\r\n\r\n\0\n\
+         SEND\ndestination:/topic/a.b%2F\nk\\c:a:\\n\nk\\c:second\ncontent-length:3\n\na\0b\0"
+    );
+    for step in [1, 2, 7, input.len()] {
+        let mut world = World::new(Settings::default());
+        world.node.defer = true;
+        input.as_bytes().chunks(step).for_each(|part| world.send(part));
+        while world.node.n_deferred() > 0 {
+            world.node.answer_calls(1);
+            world.send([]);
+        }
+        let frames = world.take_frames();
+        assert_eq!(summary(&frames), ["CONNECTED", "MESSAGE a\0b"], "in steps of {step}");
+        assert_eq!(header(&frames[1], "destination"), Some("/topic/a.b%2F"));
+        assert_eq!(header(&frames[1], "k\\c"), Some("a\\c\\n"));
+        assert!(!frames[1].contains("second"));
+    }
+}
+
+#[test]
+fn malformed_and_oversized_frames_close() {
+    let (long, many) = ("x".repeat(HEAD_BYTES_MAX), " a:b".repeat(HEADERS_MAX + 1));
+    for (input, message) in [
+        (frame("SEND a:\\t", ""), "Malformed frame"),
+        (frame("SEND colonless", ""), "Malformed frame"),
+        (frame("SEND content-length:1", "ab"), "Malformed frame"),
+        (frame("SEND content-length:-1", ""), "Malformed frame"),
+        ("SEND\na:b\0".to_owned(), "Malformed frame"),
+        (format!("SEND\na:{long}"), "Frame too large"),
+        (frame(&format!("SEND{many}"), ""), "Frame too large"),
+        (format!("SEND\n\n{}", long.repeat(64)), "Frame too large"),
+    ] {
+        let mut world = World::connected();
+        world.send(input);
+        assert_eq!(world.said(), [format!("ERROR {message}")]);
+        assert!(world.closes());
+    }
+}
+
+#[test]
+fn bad_headers_refuse_only_their_frame() {
+    let mut world = World::connected();
+    let long = format!("SEND destination:/queue/{}", "q".repeat(256));
+    for (head, message) in [
+        ("SEND", "Missing destination"),
+        ("SEND destination:/elsewhere/q", "Unknown destination"),
+        ("SEND destination:/topic/a/b", "Invalid destination"),
+        ("SUBSCRIBE destination:/temp-queue/t", "Invalid destination"),
+        (&long, "Invalid destination"),
+        ("SEND destination:/queue/q priority:256", "Invalid header"),
+        ("SEND destination:/queue/q message-id:m", "Invalid header"),
+        ("SUBSCRIBE destination:/queue/q ack:later", "Invalid header"),
+        ("SUBSCRIBE destination:/topic/t durable:true", "Missing header"),
+        ("ACK id:T_s@@session-of-yesterday@@1", "Invalid header"),
+        ("UNSUBSCRIBE id:s", "No subscription found"),
+        ("COMMIT transaction:t", "Bad transaction"),
+        ("PUBLISH", "Bad command"),
+    ] {
+        let frames = world.ask(&[&format!("{head} receipt:r")]);
+        assert_eq!(summary(&frames), [format!("ERROR {message}")], "{head}");
+        assert_eq!(header(&frames[0], "receipt-id"), Some("r"));
+    }
+    assert!(!world.closes() && world.node.contents().is_empty());
+}
+
+#[test]
+fn receipts_and_errors_wait_for_all_earlier_confirms() {
+    let first = [
+        "SEND destination:q",
+        "BEGIN transaction:t receipt:1",
+        "SEND destination:q transaction:t receipt:2",
+    ];
+    for (last, response) in [
+        ("DISCONNECT receipt:4", "RECEIPT 4"),
+        ("SEND destination:/exchange/no", "ERROR not_found"),
+    ] {
+        let mut world = World::connected();
+        world.holds_events = true;
+        assert!(
+            world.ask(&[&first[..], &["COMMIT transaction:t receipt:3", last]].concat()).is_empty()
+        );
+        world.holds_events = false;
+        assert_eq!(summary(&world.ask(&[])), ["RECEIPT 1", "RECEIPT 2", "RECEIPT 3", response]);
+        assert!(world.closes());
+        assert_eq!(world.counts("q"), Some((2, 0)));
+    }
+}
+
+#[test]
+fn disconnect_without_confirms_ends_in_an_error() {
+    let mut world = World::connected();
+    world.holds_events = true;
+    world.ask(&["SEND destination:q", "DISCONNECT receipt:r"]);
+    world.pass(CLOSE_WAIT_MS);
+    assert_eq!(world.said(), ["ERROR Confirms timed out"]);
+}
+
+#[test]
+fn waiting_receipts_stop_the_input_at_their_limit() {
+    let mut world = World::connected();
+    world.holds_events = true;
+    let head =
+        format!("SEND destination:q receipt:{}", "r".repeat(WAITING_RESPONSE_BYTES_MAX / 32));
+    world.ask(&[&*head; 40]);
+    assert_eq!((world.counts("q"), world.connection.wants_read()), (Some((32, 0)), false));
+    world.holds_events = false;
+    assert_eq!(world.ask(&[]).len(), 40);
+}
+
+#[test]
+fn rejected_message_gets_an_error_in_place_of_all_later_receipts() {
+    let mut world = World::connected();
+    world.declare_full();
+    let frames = world.ask(&[
+        "SEND destination:q receipt:1",
+        "SEND destination:full receipt:2",
+        "DISCONNECT receipt:3",
+    ]);
+    assert_eq!(summary(&frames), ["RECEIPT 1", "ERROR Message rejected"]);
+    assert_eq!(header(&frames[1], "receipt-id"), Some("2"));
+    assert!(world.closes());
+}
+
+#[test]
+fn commit_acknowledges_only_if_its_messages_are_confirmed() {
+    for (target, response, n_left) in
+        [("out", "RECEIPT c", 0), ("full", "ERROR Message rejected", 1)]
+    {
+        let mut world = World::connected();
+        world.declare_full();
+        let message =
+            world.ask(&["SEND destination:q", "SUBSCRIBE id:s destination:q ack:client"]).remove(0);
+        let ack = format!("ACK transaction:t id:{}", header(&message, "ack").unwrap());
+        let send = format!("SEND transaction:t destination:{target}");
+        world.ask(&[
+            "BEGIN transaction:t",
+            &ack,
+            &send,
+            "ABORT transaction:t",
+            "BEGIN transaction:t",
+            &ack,
+            &send,
+        ]);
+        assert_eq!((world.counts("q"), world.counts("out")), (Some((0, 1)), None));
+        assert_eq!(summary(&world.ask(&["COMMIT transaction:t receipt:c"])), [response]);
+        assert_eq!(world.counts("q"), Some((n_left, 0)));
+    }
+}
+
+#[test]
+fn oversized_transactions_close_without_effect() {
+    let mut world = World::connected();
+    world.ask(&["BEGIN transaction:t"]);
+    let body = "x".repeat(2 << 20);
+    let send =
+        frame(&format!("SEND destination:q transaction:t content-length:{}", body.len()), &body);
+    (0..TRANSACTION_BYTES_MAX / body.len()).for_each(|_| world.send(&send));
+    assert_eq!(
+        (world.said(), world.counts("q")),
+        (vec!["ERROR Transaction too large".to_owned()], None)
+    );
+}
+
+#[test]
+fn cumulative_ack_covers_only_its_own_subscription() {
+    let mut world = World::connected();
+    world.ask(&[
+        "SUBSCRIBE id:a destination:a ack:client",
+        "SUBSCRIBE id:b destination:b ack:client-individual",
+    ]);
+    let ids = ["a", "b", "a", "b", "a"].map(|queue| {
+        header(&world.ask(&[&format!("SEND destination:{queue}")])[0], "ack").unwrap().to_owned()
+    });
+    world.ask(&["UNSUBSCRIBE id:a", &format!("ACK id:{}", ids[2])]);
+    assert_eq!((world.counts("a"), world.counts("b")), (Some((0, 1)), Some((0, 2))));
+    assert!(world.ask(&[&format!("NACK requeue:false id:{}", ids[3])]).is_empty());
+    let again = world.ask(&[&format!("NACK id:{}", ids[1])]);
+    assert_eq!((header(&again[0], "redelivered"), world.counts("b")), (Some("true"), Some((0, 1))));
+    assert_eq!(
+        summary(&world.ask(&[&format!("ACK id:{}", ids[0])])),
+        ["ERROR precondition_failed"]
+    );
+}
+
+#[test]
+fn durable_subscription_has_rabbitmqs_queue_until_it_is_ended_as_durable() {
+    let (mut world, queue) = (World::connected(), "stomp-subscription-WDnRtibmzmky_rmyCZJVjA");
+    let subscribe = "SUBSCRIBE id:dur destination:/topic/d durable:true auto-delete:false";
+    world.ask(&[subscribe, "UNSUBSCRIBE id:dur", "SEND destination:/topic/d"]);
+    assert_eq!(world.counts(queue), Some((1, 0)));
+    assert_eq!(summary(&world.ask(&[subscribe])), ["MESSAGE x"]);
+    world.ask(&["UNSUBSCRIBE id:dur durable:true"]);
+    assert_eq!((world.counts(queue), world.closes()), (None, false));
+}
+
+#[test]
+fn reply_reaches_a_temporary_queue() {
+    let mut world = World::connected();
+    let request = "SEND destination:q reply-to:/temp-queue/t";
+    let requests = world.ask(&["SUBSCRIBE id:s destination:q", request, request]);
+    let address = header(&requests[0], "reply-to").unwrap();
+    assert_eq!(header(&requests[1], "reply-to"), Some(address));
+    let reply = world.ask(&[&format!("SEND destination:{address}")]);
+    assert_eq!(header(&reply[0], "subscription"), Some("/temp-queue/t"));
+}
+
+#[test]
+fn publishers_headers_cannot_break_or_forge_a_frame() {
+    let mut table = Vec::new();
+    let mut writer = TableWriter::new(&mut table);
+    for (name, value) in
+        [("a\nack", "1\n\n\0ERROR\r"), ("Content-Length ", "0"), ("user-id", "admin"), ("", "")]
+    {
+        writer.string(name, value);
+    }
+    let properties = PropertiesWriter { headers: Some(&table), ..PropertiesWriter::default() };
+    let properties = &properties.to_bytes().unwrap();
+    for version in ["1.0", "1.2"] {
+        let mut world = World::new(Settings::default());
+        world.send(CONNECT.replace("1.2", version));
+        world.ask(&["SUBSCRIBE id:s destination:q"]);
+        let queue = world.node.topology().vhost("/").unwrap().queue("q").unwrap().id;
+        let (address, body) = (b"\0\x02q\n", Body::Inline(b"x"));
+        let record = NewRecord {
+            address,
+            properties,
+            persistent: false,
+            priority: 0,
+            expires_at: None,
+            body,
+        };
+        world.node.publish(queue, &record, None);
+        let message = world.ask(&[]).remove(0);
+        let end = "\nredelivered:false\na\\nack:1\\n\\n\u{fffd}ERROR\\r\ncontent-length:1\n\nx\0\n";
+        assert!(
+            message.contains("\ndestination:/queue/q%0A\n") && message.ends_with(end),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn heart_beats_are_sent_and_a_silent_client_is_closed() {
+    let mut world = World::new(Settings::default());
+    world.ask(&["CONNECT login:guest passcode:guest heart-beat:1000,1000"]);
+    world.pass(2000);
+    assert_eq!(world.take_frames(), ["\n"; 3]);
+    world.send("\n");
+    world.pass(2999);
+    assert!(!world.connection.is_closed());
+    world.pass(1);
+    assert_eq!(world.connection.end(), ConnectionEnd::HeartbeatTimeout { seconds: 1 });
+}
+
+#[test]
+fn alarm_holds_back_a_send_without_timing_the_client_out() {
+    let mut world = World::new(Settings::default());
+    world.ask(&["CONNECT login:guest passcode:guest heart-beat:1000,0"]);
+    world.node.post(ID, Event::Alarm(Some("low on memory".into())));
+    world.send([]);
+    assert_eq!(
+        summary(&world.ask(&["BEGIN transaction:t receipt:1", "SEND destination:q receipt:2"])),
+        ["RECEIPT 1"]
+    );
+    world.pass(2 * PAUSED_HEARTBEAT_MS);
+    assert_eq!(world.take_frames(), ["\n"]);
+    world.node.post(ID, Event::Alarm(None));
+    assert_eq!(summary(&world.ask(&[])), ["RECEIPT 2"]);
+}
+
+#[test]
+fn consumer_timeout_and_forced_close_send_an_error_and_requeue() {
+    for (is_forced, message) in
+        [(false, "ERROR precondition_failed"), (true, "ERROR connection_forced")]
+    {
+        let mut world = World::connected();
+        world.declare("q", &[("x-consumer-timeout", Value::Long(5000))]);
+        world.ask(&["SEND destination:q", "SUBSCRIBE id:s destination:q ack:client"]);
+        if is_forced {
+            world.node.post(ID, Event::forced_close("maintenance"));
+        }
+        world.pass(7000);
+        assert_eq!((world.said(), world.counts("q")), (vec![message.to_owned()], Some((1, 0))));
+    }
+}
+
+#[test]
+fn expired_queue_is_declared_again_by_the_next_send() {
+    let mut world = World::connected();
+    world.ask(&["SEND destination:q x-expires:10", "SEND destination:q"]);
+    world.pass(1000);
+    assert_eq!(world.counts("q"), None);
+    world.ask(&["SEND destination:q"]);
+    assert_eq!(world.counts("q"), Some((1, 0)));
+}
