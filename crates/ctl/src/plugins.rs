@@ -28,8 +28,9 @@ type Names = BTreeSet<String>;
 
 /// Show which RabbitMQ plugins are built in, with the commands of rabbitmq-plugins.
 ///
-/// Each feature is either built in or unsupported. The list of enabled plugins only decides what
-/// `list` shows. If it is among RabbitMQ's files, the broker also warns about missing plugins.
+/// Each feature is either built in or unsupported. If the list of enabled plugins is among
+/// RabbitMQ's files, a starting broker opens the ports of the protocols in it, and warns about
+/// missing plugins.
 #[derive(Debug, Args)]
 pub struct PluginsArgs {
     #[command(subcommand)]
@@ -52,7 +53,8 @@ enum Verb {
         /// Plugin names, such as `rabbitmq_management`.
         plugins: Vec<String>,
     },
-    /// Remove plugins and their dependants from the list; built-in features stay available.
+    /// Remove plugins and their dependants from the list; built-in features other than protocols
+    /// stay available.
     Disable {
         /// Plugin names, such as `rabbitmq_management`.
         plugins: Vec<String>,
@@ -64,7 +66,8 @@ enum Verb {
     },
     /// Print the path of the list.
     Directories,
-    /// Exit with 0 if all the named plugins are built in, and otherwise with 69.
+    /// Exit with 0 if all the named plugins are built in, and the protocols among them are
+    /// enabled; otherwise with 69.
     IsEnabled {
         /// Plugin names, such as `rabbitmq_management`.
         plugins: Vec<String>,
@@ -183,7 +186,8 @@ fn at_least_one(arguments: &[String]) -> Result<Names, Failure> {
     Ok(names)
 }
 
-/// The health check. A node runs all built-in plugins, so only `--offline` consults the list.
+/// The health check. A node runs all built-in plugins but the protocols, so only those and
+/// `--offline` consult the list.
 // rabbitmq: rabbitmq-plugins is_enabled
 fn is_enabled(
     plugins: &Names,
@@ -195,9 +199,10 @@ fn is_enabled(
         1 => format!("{noun} {} is", join(names)),
         _ => format!("{noun}s {} are", join(names)),
     };
-    let (node, mut available) = (options.node(), enabled::built_in());
+    let enabled = Enabled::with_variables(file.read());
+    let (node, mut available) = (options.node(), enabled.running());
     if options.offline {
-        available = &available & &Enabled::with_variables(file.read()).all;
+        available = &available & &enabled.all;
     }
     let place = if options.offline { String::new() } else { format!(" on node {node}") };
     let missing = plugins - &available;

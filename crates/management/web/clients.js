@@ -19,6 +19,7 @@ export function connections(_names, query) {
     { title: "Virtual host", sort: "vhost", minor: true, cell: (c) => c.vhost },
     { title: "Node", sort: "node", minor: true, nodes: true, cell: (c) => c.node },
     { title: "State", sort: "state", cell: (c) => state(c.state) },
+    { title: "Protocol", sort: "protocol", minor: true, cell: (c) => c.protocol },
     { title: "TLS", sort: "ssl", minor: true, cell: (c) => (c.ssl ? "yes" : "no") },
     { title: "Client library", minor: true, cell: (c) => [c.client_properties?.product, c.client_properties?.version].filter(Boolean).join(" ") },
     { title: "Channels", sort: "channels", number: true, minor: true, cell: (c) => number(c.channels) },

@@ -33,6 +33,17 @@ probePathPrefix: ""
 # is then not created, so the file must have the users.
 definitionsSecret: ""
 
+# Further client protocols. With `tls.secretName`, each also gets its TLS port.
+protocols:
+  # Port 1883, and 8883 with TLS.
+  mqtt: false
+  # Port 61613, and 61614 with TLS.
+  stomp: false
+  # Port 15675, and 15676 with TLS.
+  webMqtt: false
+  # Port 15674, and 15673 with TLS.
+  webStomp: false
+
 tls:
   # A Secret with the keys tls.crt and tls.key. It opens AMQP over TLS on port 5671.
   secretName: ""

@@ -3,7 +3,7 @@
 
 use super::enabled::{EnabledFile, warn};
 use super::{Names, Options, Support, support};
-use leveret_config::plugins::with_dependencies;
+use leveret_config::plugins::{opens_listener, with_dependencies};
 
 /// A change of the list, with the plugins that the command names.
 pub(super) enum Change {
@@ -89,6 +89,9 @@ impl Change {
         let (Self::Enable(named) | Self::Disable(named) | Self::Set(named)) = self;
         let disables = matches!(self, Self::Disable(_));
         named.iter().filter_map(move |name| match support(name) {
+            Support::BuiltIn if opens_listener(name) => {
+                Some(format!("{name}: takes effect when the broker starts"))
+            }
             Support::BuiltIn => disables.then(|| format!("{name}: built in, stays available")),
             Support::Unneeded(advice) | Support::Missing(advice) => {
                 (!disables).then(|| format!("{name}: not supported by leveret, ignored; {advice}"))

@@ -42,16 +42,16 @@ impl EnabledFile {
         directory.lock().ok().map(|()| directory)
     }
 
-    /// Returns the listed plugins. Without a usable list, those are the built-in ones.
+    /// Returns the listed plugins. Without a usable list, those are the ones that always run.
     pub(super) fn read(&self) -> Names {
         self.try_read().unwrap_or_else(|error| {
             warn(&error);
-            built_in()
+            always_running()
         })
     }
 
     pub(super) fn try_read(&self) -> anyhow::Result<Names> {
-        let Some(path) = &self.path else { return Ok(built_in()) };
+        let Some(path) = &self.path else { return Ok(always_running()) };
         match std::fs::read(path) {
             Ok(bytes) => parse_enabled(&decode_text(&bytes))
                 .with_context(|| format!("{} is not a list of plugins", path.display())),
@@ -90,16 +90,25 @@ impl Enabled {
         let mut named = explicit.clone();
         for variable in ["RABBITMQ_ENABLED_PLUGINS", "RABBITMQ_PLUGINS"] {
             match std::env::var(variable).unwrap_or_default().as_str() {
-                "ALL" => named.extend(built_in()),
+                "ALL" => named.extend(always_running()),
                 list => named.extend(parse_names(list)),
             }
         }
         Self { explicit, all: plugins::with_dependencies(&named) }
     }
+
+    /// Returns the plugins that a broker with this list runs.
+    pub(super) fn running(&self) -> Names {
+        &always_running() | &(&built_in() & &self.all)
+    }
 }
 
 pub(super) fn built_in() -> Names {
     plugins::built_in().map(str::to_owned).collect()
+}
+
+fn always_running() -> Names {
+    built_in().into_iter().filter(|name| !plugins::opens_listener(name)).collect()
 }
 
 pub(super) fn warn(error: &anyhow::Error) {

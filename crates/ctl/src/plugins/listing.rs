@@ -30,6 +30,7 @@ struct Plugin {
     /// The letter in the text, and the word in JSON.
     state: (char, &'static str),
     support: Support,
+    is_running: bool,
 }
 
 impl ListOptions {
@@ -58,7 +59,7 @@ impl ListOptions {
         let width = plugins.iter().map(|plugin| plugin.name.len()).max().unwrap_or_default();
         for plugin in &plugins {
             let (name, version) = (&plugin.name, plugin.version());
-            let running = if plugin.support.is_built_in() { '*' } else { ' ' };
+            let running = if plugin.is_running { '*' } else { ' ' };
             let marks = format!("[{}{running}]", plugin.state.0);
             if self.minimal {
                 lines.push(name.clone());
@@ -86,7 +87,7 @@ impl ListOptions {
         } else {
             &enabled.all | &built_in()
         };
-        let mut plugins = Vec::new();
+        let (mut plugins, running) = (Vec::new(), enabled.running());
         for name in names {
             let state = if enabled.explicit.contains(&name) {
                 ('E', "enabled")
@@ -96,7 +97,12 @@ impl ListOptions {
                 (' ', "not_enabled")
             };
             if regex.is_match(&name).map_err(invalid)? {
-                plugins.push(Plugin { support: support(&name), name, state });
+                plugins.push(Plugin {
+                    support: support(&name),
+                    is_running: running.contains(&name),
+                    name,
+                    state,
+                });
             }
         }
         Ok(plugins)
@@ -111,7 +117,7 @@ impl ListOptions {
         let to_json = |plugin: &Plugin| {
             let mut fields = json!({"name": plugin.name});
             if !self.minimal {
-                let is_running = plugin.support.is_built_in();
+                let is_running = plugin.is_running;
                 fields["enabled"] = plugin.state.1.into();
                 fields["running"] = is_running.into();
                 fields["version"] = plugin.version().into();

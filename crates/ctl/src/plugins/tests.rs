@@ -155,6 +155,16 @@ fn is_enabled_passes_for_built_in_plugins() {
 }
 
 #[test]
+fn protocol_runs_only_while_it_is_enabled() {
+    let file = Scratch::new("protocol", "[].");
+    assert!(file.try_run("is_enabled rabbitmq_stomp").is_err());
+    assert!(file.run("list -s q_stomp").starts_with("[  ] rabbitmq_stomp"));
+    assert!(file.run("enable rabbitmq_web_stomp").ends_with("takes effect when the broker starts"));
+    assert!(file.run("list -s q_stomp").starts_with("[e*] rabbitmq_stomp"));
+    assert!(file.try_run("is_enabled rabbitmq_stomp").is_ok());
+}
+
+#[test]
 fn failures_have_rabbitmqs_exit_codes() {
     let file = Scratch::new("failures", "[rabbitmq_mqtt].");
     for (line, code, start) in [

@@ -36,7 +36,7 @@ const KNOWN: [(&str, &str); 7] = [
          peer_cert_issuer peer_cert_serial_number peer_cert_subject peer_cert_validity peer_host peer_port pid port \
          protocol recv_cnt recv_oct send_cnt send_oct send_pend ssl ssl_cipher ssl_hash ssl_key_exchange ssl_protocol \
          state timeout user vhost garbage_collection node recv_oct_details reductions reductions_details send_oct_details \
-         type user_provided_name user_who_performed_action",
+         type user_provided_name user_who_performed_action client_id conn_name session_id version",
     ),
     (
         "channels",

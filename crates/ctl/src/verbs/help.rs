@@ -136,6 +136,9 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
         "Connections",
         &[
             "list_connections",
+            "list_mqtt_connections",
+            "list_web_mqtt_connections",
+            "list_stomp_connections",
             "list_channels",
             "list_consumers",
             "close_connection",

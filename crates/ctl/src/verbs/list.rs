@@ -46,6 +46,23 @@ pub(super) enum ListVerb {
         /// peer_host peer_port state`].
         columns: Vec<String>,
     },
+    /// List the STOMP connections, including those over WebSocket.
+    ListStompConnections {
+        /// Columns to print: `version`, or those of `list_connections` [default: `session_id
+        /// conn_name`].
+        columns: Vec<String>,
+    },
+    /// List the MQTT connections that do not use WebSocket.
+    ListMqttConnections {
+        /// Columns to print: `version`, or those of `list_connections` [default: `client_id
+        /// conn_name`].
+        columns: Vec<String>,
+    },
+    /// List the MQTT connections over WebSocket.
+    ListWebMqttConnections {
+        /// Columns to print, as for `list_mqtt_connections`.
+        columns: Vec<String>,
+    },
     /// List the channels of all client connections.
     ListChannels {
         /// Columns to print, such as `vhost`, `confirm` or `prefetch_count` [default: `pid user
@@ -156,6 +173,23 @@ fn connection_pid(name: &str) -> String {
     name.replace(' ', "")
 }
 
+/// Keeps the connections whose protocol starts with one of `protocols`, and adds the columns that
+/// only rabbitmqctl has.
+fn adapt_connections(list: &mut Vec<Value>, protocols: &[&str]) {
+    let text =
+        |connection: &Value, key: &str| connection[key].as_str().unwrap_or_default().to_owned();
+    list.retain(|it| protocols.iter().any(|start| text(it, "protocol").starts_with(start)));
+    for connection in list {
+        let name = text(connection, "name");
+        connection["pid"] = json!(connection_pid(&name));
+        connection["conn_name"] = json!(name);
+        connection["version"] = json!(text(connection, "protocol").rsplit(' ').next());
+        for key in ["client_id", "session_id"] {
+            connection[key] = connection["client_properties"][key].clone();
+        }
+    }
+}
+
 /// Restores a connection name from the result of [`connection_pid`].
 pub(super) fn connection_name(given: &str) -> String {
     connection_pid(given).replace("->", " -> ")
@@ -191,6 +225,8 @@ const CONSUMERS: &[&str] = &[
     "arguments",
 ];
 const CONNECTIONS: &[&str] = &["user", "peer_host", "peer_port", "state"];
+const STOMP_CONNECTIONS: &[&str] = &["session_id", "conn_name"];
+const MQTT_CONNECTIONS: &[&str] = &["client_id", "conn_name"];
 const CHANNELS: &[&str] = &["pid=name", "user", "consumer_count", "messages_unacknowledged"];
 const PERMISSIONS: &[&str] = &["user", "configure", "write", "read"];
 const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
@@ -298,6 +334,14 @@ impl ListVerb {
             Self::ListConnections { columns } => {
                 global("connections", "connections".into(), resolve_columns(columns, CONNECTIONS))
             }
+            Self::ListStompConnections { columns } => {
+                let columns = resolve_columns(columns, STOMP_CONNECTIONS);
+                global("STOMP connections", "connections".into(), columns)
+            }
+            Self::ListMqttConnections { columns } | Self::ListWebMqttConnections { columns } => {
+                let columns = resolve_columns(columns, MQTT_CONNECTIONS);
+                global("MQTT connections", "connections".into(), columns)
+            }
             Self::ListChannels { columns } => {
                 global("channels", "channels".into(), resolve_columns(columns, CHANNELS))
             }
@@ -404,10 +448,10 @@ impl ListVerb {
             Self::ListBindings { .. } => {
                 list.iter_mut().for_each(|binding| binding["source_kind"] = json!("exchange"));
             }
-            Self::ListConnections { .. } => list.iter_mut().for_each(|connection| {
-                let name = connection["name"].as_str().unwrap_or_default();
-                connection["pid"] = json!(connection_pid(name));
-            }),
+            Self::ListConnections { .. } => adapt_connections(list, &[""]),
+            Self::ListStompConnections { .. } => adapt_connections(list, &["STOMP", "Web STOMP"]),
+            Self::ListMqttConnections { .. } => adapt_connections(list, &["MQTT"]),
+            Self::ListWebMqttConnections { .. } => adapt_connections(list, &["Web MQTT"]),
             Self::ListUnresponsiveQueues { .. } => list.retain(|queue| queue["state"] == "down"),
             _ => {}
         }

@@ -230,6 +230,14 @@ fn canonical(name: &str) -> &str {
     match name {
         "amqp091" | "amqp10" => "amqp",
         "amqps" | "amqp/tls" => "amqp/ssl",
+        "mqtt3.1" | "mqtt3.1.1" | "mqtt31" | "mqtt311" | "mqtt5" => "mqtt",
+        "mqtts" | "mqtt/tls" | "mqtt+ssl" | "mqtt+tls" => "mqtt/ssl",
+        "stomp1.0" | "stomp1.1" | "stomp1.2" | "stomp10" | "stomp11" | "stomp12" => "stomp",
+        "stomps" | "stomp/tls" | "stomp+ssl" | "stomp+tls" => "stomp/ssl",
+        "web-mqtt" | "web_mqtt" | "webmqtt" => "http/web-mqtt",
+        "web-mqtt/ssl" | "web-mqtt/tls" | "web_mqtt/ssl" | "web_mqtt/tls" => "https/web-mqtt",
+        "web-stomp" | "web_stomp" | "webstomp" => "http/web-stomp",
+        "web-stomp/ssl" | "web-stomp/tls" | "web_stomp/ssl" | "web_stomp/tls" => "https/web-stomp",
         "prometheus" => "http/prometheus",
         other => other,
     }

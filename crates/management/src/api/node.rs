@@ -176,9 +176,20 @@ fn exchange_types() -> Vec<Capability> {
     ordinary.chain([helper]).collect()
 }
 
-fn plugins() -> Vec<&'static str> {
+/// Returns the plugins that always run, and those of the protocols that have a listener.
+fn plugins(node: &dyn NodeView) -> Vec<&'static str> {
     let mut names: Vec<_> = PLUGINS.into_iter().chain(LINK_PLUGINS).collect();
+    for listener in node.listeners() {
+        names.extend_from_slice(match &*listener.protocol {
+            "mqtt" | "mqtt/ssl" => &["rabbitmq_mqtt"],
+            "stomp" | "stomp/ssl" => &["rabbitmq_stomp"],
+            "http/web-mqtt" | "https/web-mqtt" => &["rabbitmq_mqtt", "rabbitmq_web_mqtt"],
+            "http/web-stomp" | "https/web-stomp" => &["rabbitmq_stomp", "rabbitmq_web_stomp"],
+            _ => &[],
+        });
+    }
     names.sort_unstable();
+    names.dedup();
     names
 }
 
@@ -189,7 +200,7 @@ fn applications(node: &dyn NodeView) -> Vec<Application> {
         description: "leveret".to_owned(),
         version: node.product_version().to_owned(),
     };
-    ["rabbit"].into_iter().chain(plugins()).map(application).collect()
+    ["rabbit"].into_iter().chain(plugins(node)).map(application).collect()
 }
 
 fn listeners(node: &dyn NodeView) -> Vec<Listener> {
@@ -385,7 +396,7 @@ fn node(app: &App, query: &ListQuery) -> Node {
         ],
         applications: applications(node),
         contexts: contexts(node),
-        enabled_plugins: json::strings(plugins()),
+        enabled_plugins: json::strings(plugins(node)),
         net_ticktime: 60,
         metrics_gc_queue_length: gc_queue_lengths(),
         db_dir: node.data_dir(),

@@ -31,4 +31,7 @@ spec:
     {{- if .Values.tls.secretName }}
     - { name: amqps, port: 5671, targetPort: amqps }
     {{- end }}
+    {{- range $name, $port := include "leveret.protocolPorts" . | fromYaml }}
+    - { name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }} }
+    {{- end }}
     - { name: management, port: 15672, targetPort: management }

@@ -70,6 +70,9 @@ spec:
             {{- if .Values.tls.secretName }}
             - { name: amqps, containerPort: 5671 }
             {{- end }}
+            {{- range $protocol, $port := include "leveret.protocolPorts" . | fromYaml }}
+            - { name: {{ $protocol }}, containerPort: {{ $port }} }
+            {{- end }}
             - { name: management, containerPort: 15672 }
             - { name: metrics, containerPort: 15692 }
             - { name: cluster, containerPort: 25672 }
