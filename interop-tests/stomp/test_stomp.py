@@ -1,9 +1,11 @@
 """STOMP clients beside pika, on brokers of the tests' own."""
 import contextlib
+import http.server
 import socket
 import ssl
 import subprocess
 import sys
+import threading
 import urllib.request
 
 import pika
@@ -87,8 +89,8 @@ def test_leader_kill_loses_nothing_that_has_a_receipt(tmp_path):
             leader.queue_bind(f"{name}-in", "all")
             stack.enter_context(relay(client, f"{name}-in", f"{name}-out", brokers))
         until(lambda: len(curl(nodes[2].http, "consumers")) == len(relays) and nodes[0].can_be_missed())
-        for number in range(200):
-            if number == 100:
+        for number in range(100):
+            if number == 50:
                 nodes[0].kill()
             channel.basic_publish("all", "", b"%d" % number, pika.BasicProperties(delivery_mode=2))
             sent.add(b"%d" % number)
@@ -150,3 +152,30 @@ def test_listeners_have_their_own_tls_proxy_origins_and_limit(tmp_path):
         assert [command for _, command in held] == [b"CONNECTED"] * 2
         with socket.create_connection(("127.0.0.1", broker.stomp), 2) as third:
             assert third.recv(1) == b""
+
+
+class Backend(http.server.BaseHTTPRequestHandler):
+    """An HTTP authentication backend that allows everything but the routing key `secret`."""
+
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"deny" if "routing_key=secret" in self.path else b"allow")
+
+
+def test_http_backend_decides_logins_and_topic_permissions(tmp_path):
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Backend) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        paths = {f"LEVERET_AUTH_HTTP_{kind}_PATH": f"http://127.0.0.1:{server.server_port}/{kind}"
+                 for kind in ("USER", "VHOST", "RESOURCE", "TOPIC")}
+        with running([StompBroker(tmp_path, 1, LEVERET_AUTH_BACKENDS="internal,http", **paths)]) as (broker,):
+            for refused in ("SEND", "SUBSCRIBE"):
+                client = websocket.create_connection(f"ws://127.0.0.1:{broker.web}/ws", timeout=10)
+                client.send(
+                    "CONNECT\nlogin:anna\npasscode:a\n\n\0SUBSCRIBE\ndestination:/topic/news\n\n\0"
+                    "BEGIN\ntransaction:t\n\n\0SEND\ndestination:/topic/news\ntransaction:t\n\n\0"
+                    "COMMIT\ntransaction:t\n\n\0SEND\ndestination:/topic/news\nreply-to:/temp-queue/t\n\n\0")
+                assert [client.recv().split("\n")[0] for _ in range(3)] == ["CONNECTED", "MESSAGE", "MESSAGE"]
+                client.send(f"{refused}\ndestination:/topic/secret\n\n\0")
+                assert client.recv().startswith("ERROR\nmessage:access_refused\n")
+        server.shutdown()

@@ -41,7 +41,7 @@ fn configured(folder: &Folder, text: &str) -> Options {
 fn rabbitmq_conf_and_image_variables_configure_the_broker() {
     let folder = Folder::new("conf");
     let text = "default_user = file\ndefault_vhost = jobs\ndefault_user_tags.administrator = true\n\
-                default_permissions.read = ^only\ncluster_name = hares\nmqtt.vhost = x\n";
+                default_permissions.read = ^only\ncluster_name = hares\nstream.heartbeat = 1\n";
     let options = configured(&folder, text)
         .set("RABBITMQ_DEFAULT_USER", "anna")
         .set("RABBITMQ_DEFAULT_PASS", "hush");
@@ -50,7 +50,11 @@ fn rabbitmq_conf_and_image_variables_configure_the_broker() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "anna\t.*\t.*\t^only\n");
     assert!(!ctl_as("file:guest", &broker, &["list_vhosts"]).status.success());
     assert!(ctl(&folder, &["status"]).contains("Cluster name: hares"));
-    assert!(broker.log().contains("have no effect in leveret: mqtt.vhost"), "{}", broker.log());
+    assert!(
+        broker.log().contains("have no effect in leveret: stream.heartbeat"),
+        "{}",
+        broker.log()
+    );
 }
 
 #[test]

@@ -201,10 +201,10 @@ fn entrypoint_runs_leveret_and_rabbitmq_commands() {
     assert!(entrypoint(&["rabbitmq-server", "--help"]).contains("--amqp-listen"));
     assert!(entrypoint(&["rabbitmqctl", "help"]).contains("list_queues"));
     let enable = "rabbitmq-plugins enable --offline --enabled-plugins-file /dev/null \
-        rabbitmq_management rabbitmq_mqtt";
+        rabbitmq_management rabbitmq_sharding";
     let plugins = entrypoint(&enable.split(' ').collect::<Vec<_>>());
     assert!(plugins.contains("\n  rabbitmq_management\n"), "{plugins}");
-    assert!(plugins.contains("rabbitmq_mqtt: not supported by leveret"), "{plugins}");
+    assert!(plugins.contains("rabbitmq_sharding: not supported by leveret"), "{plugins}");
     assert_eq!(entrypoint(&["sh", "-c", "echo shell"]), "shell\n");
     assert!(entrypoint(&["rabbitmqadmin", "--help"]).contains("declare queue"));
     let help = entrypoint(&["--help"]);

@@ -107,7 +107,7 @@ fn files_of_a_directory_are_judged_together() {
     let (lines, report) = of_files(&[
         ("mq/rabbitmq.conf", conf),
         ("mq/defs.json", &format!("{:#}", definitions())),
-        ("mq/enabled_plugins", "[rabbitmq_management,rabbitmq_mqtt,rabbitmq_shovel]."),
+        ("mq/enabled_plugins", "[rabbitmq_management,rabbitmq_stream,rabbitmq_shovel]."),
         ("web/conf.d/site.conf", "server { listen 80; }"),
     ]);
     assert_has(&lines, &DEFINITIONS_FINDINGS);
@@ -116,7 +116,7 @@ fn files_of_a_directory_are_judged_together() {
         &[
             ("unsupported configuration", "channel_max_per_node (mq/rabbitmq.conf:2)"),
             ("unsupported definitions", "(mq/defs.json:"),
-            ("unsupported plugins", "rabbitmq_mqtt"),
+            ("unsupported plugins", "rabbitmq_stream"),
             ("works plugins", "rabbitmq_shovel"),
             ("differs cluster", "two nodes"),
             ("differs configuration", "no effect: hipe_compile"),
@@ -163,20 +163,20 @@ configs:\n  more: {file: ./custom.txt}";
 
 #[test]
 fn compose_service_may_have_several_merge_keys() {
-    let compose = "x-a: &a\n  image: rabbitmq\n  environment: [RABBITMQ_PLUGINS=rabbitmq_mqtt]
+    let compose = "x-a: &a\n  image: rabbitmq\n  environment: [RABBITMQ_PLUGINS=rabbitmq_stream]
 x-b: &b\n  environment: [RABBITMQ_PLUGINS=rabbitmq_stream]
 services:\n  mq:\n    <<: *a\n    <<: *b\n";
     let (lines, _) = of_files(&[("compose.yaml", compose)]);
     assert_has(&lines, &[("unsupported plugins", ": rabbitmq_stream")]);
-    assert!(!lines.contains("rabbitmq_mqtt"), "{lines}");
+    assert!(!lines.contains("rabbitmq_stream"), "{lines}");
 }
 
 #[test]
 fn env_file_that_expands_without_bound_is_not_read() {
-    let variables = format!("RABBITMQ_PLUGINS=rabbitmq_mqtt\nA=a\n{}", "A=$A$A\n".repeat(64));
+    let variables = format!("RABBITMQ_PLUGINS=rabbitmq_stream\nA=a\n{}", "A=$A$A\n".repeat(64));
     let compose = "services:\n  mq: {image: rabbitmq, env_file: mq.env}";
     let (lines, _) = of_files(&[("compose.yaml", compose), ("mq.env", &variables)]);
-    assert!(!lines.contains("rabbitmq_mqtt"), "{lines}");
+    assert!(!lines.contains("rabbitmq_stream"), "{lines}");
 }
 
 #[test]
@@ -256,8 +256,8 @@ fn configuration_management_is_warned_of_the_package_and_the_service() {
         assert_eq!(["the package", "the service"].map(|it| lines.contains(it)), expected, "{text}");
     }
     let (lines, _) =
-        of_files(&[("a.pp", "rabbitmq_plugin { 'rabbitmq_mqtt': ensure => present }")]);
-    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_mqtt")]);
+        of_files(&[("a.pp", "rabbitmq_plugin { 'rabbitmq_stream': ensure => present }")]);
+    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_stream")]);
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn exit_code_tells_findings_from_failures() {
     for (path, text, flags, code) in [
         ("rabbitmq.conf", "hipe_compile = true", &[][..], 0),
         ("rabbitmq.conf", "hipe_compile = true", &["--strict"], 1),
-        (".env", "RABBITMQ_PLUGINS=rabbitmq_mqtt", &["--format", "json"], 1),
+        (".env", "RABBITMQ_PLUGINS=rabbitmq_stream", &["--format", "json"], 1),
         ("rabbitmq-test.config", "[{rabbit, [{channel_max_per_node, 1}]}].", &[], 1),
         ("rabbitmq.conf", "trust_store.a = b\nleveret.ignore_unsupported = trust_store.*", &[], 0),
         ("compose.yml", "rabbitmq: [", &[], NOT_EXAMINED),
@@ -348,14 +348,30 @@ fn every_argument_without_effect_has_a_finding() {
     assert!(names.len() > 5 && names.iter().all(is_known), "{names:?}");
 }
 
-/// Answers as a RabbitMQ with two nodes, whose second page of connections has an MQTT client.
+#[test]
+fn mqtt_and_stomp_do_not_block_a_switch() {
+    let (lines, report) = of_files(&[
+        (
+            "mq/rabbitmq.conf",
+            "stomp.default_user = web\nweb_stomp.ws_path = /stomp\nmqtt.vhost = v",
+        ),
+        (
+            "mq/enabled_plugins",
+            "[rabbitmq_mqtt,rabbitmq_stomp,rabbitmq_web_mqtt,rabbitmq_web_stomp].",
+        ),
+    ]);
+    assert_has(&lines, &[("works plugins", "rabbitmq_mqtt")]);
+    assert_eq!(report.count(Status::Unsupported), 0, "{lines}");
+}
+
+/// Answers as a RabbitMQ with two nodes, whose second page of connections has an AMQP 1.0 client.
 async fn mock(
     Query(query): Query<BTreeMap<String, String>>,
     request: Request,
 ) -> (StatusCode, String) {
     assert_eq!(request.method(), "GET");
     let page = |n_pages, item| json!({"page_count": n_pages, "items": [item]});
-    let node = json!({"enabled_plugins": ["rabbitmq_mqtt", "my_plugin"]});
+    let node = json!({"enabled_plugins": ["rabbitmq_stream", "my_plugin"]});
     let body = match (request.uri().path(), query.get("page").map(String::as_str)) {
         ("/api/overview" | "/viewer/api/overview", _) => json!({"management_version": "4.2.5"}),
         ("/api/definitions", _) => definitions(),
@@ -363,7 +379,7 @@ async fn mock(
         ("/api/connections", Some("1")) => {
             page(2, json!({"protocol": "AMQP 0-9-1", "user": "a", "ssl_protocol": "tlsv1.1"}))
         }
-        ("/api/connections", Some("2")) => page(2, json!({"protocol": "MQTT 5.0", "user": "b"})),
+        ("/api/connections", Some("2")) => page(2, json!({"protocol": "AMQP 1.0", "user": "b"})),
         ("/api/queues", Some("1")) => {
             page(1, json!({"name": "s", "type": "stream", "messages": 1}))
         }
@@ -393,10 +409,10 @@ fn running_broker_is_read_in_pages() {
     assert_has(
         &lines,
         &[
-            ("unsupported protocols: clients use MQTT 5.0", "user b"),
+            ("unsupported protocols: clients use AMQP 1.0", "user b"),
             ("unsupported tls", "user a"),
             ("unsupported plugins", "my_plugin"),
-            ("differs plugins", "rabbitmq_mqtt"),
+            ("differs plugins", "rabbitmq_stream"),
             ("differs cluster", "two nodes"),
             ("differs messages", "streams"),
         ],

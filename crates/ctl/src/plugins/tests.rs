@@ -108,27 +108,30 @@ Offline change; changes will take effect at broker restart.";
         ("enable --online rabbitmq_shovel", "  rabbitmq_shovel\n\nstarted 1 plugins."),
         ("set rabbitmq_event_exchange", "...\nstarted 1 plugins and stopped 3 plugins."),
         ("set rabbitmq_event_exchange", "...\nnothing to do."),
-        ("disable rabbitmq_mqtt", "...\nPlugin configuration unchanged."),
+        ("disable rabbitmq_sharding", "...\nPlugin configuration unchanged."),
         ("disable rabbitmq_event_exchange", "rabbitmq_event_exchange: built in, stays available"),
     ] {
         let output = file.run(line);
         assert!(output.ends_with(end), "{line}: {output}");
     }
-    assert!(file.run("enable rabbitmq_mqtt").contains("rabbitmq_mqtt: not supported by leveret"));
+    assert!(
+        file.run("enable rabbitmq_sharding")
+            .contains("rabbitmq_sharding: not supported by leveret")
+    );
 }
 
 #[test]
 fn list_separates_explicit_implicit_and_built_in_plugins() {
-    let file = Scratch::new("list", "[rabbitmq_management_agent,rabbitmq_mqtt].");
-    let explicit = "rabbitmq_management_agent\nrabbitmq_mqtt";
+    let file = Scratch::new("list", "[rabbitmq_management_agent,rabbitmq_sharding].");
+    let explicit = "rabbitmq_management_agent\nrabbitmq_sharding";
     let banner = "Listing plugins with pattern \".*\" ...";
     assert_eq!(file.run("list -E -m"), format!("{banner}\n{explicit}"));
     assert_eq!(file.run("-q -m list -e"), format!("{explicit}\nrabbitmq_web_dispatch"));
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(
-        file.run("list -s (mqtt|shovel|dispatch)$"),
+        file.run("list -s (sharding|shovel|dispatch)$"),
         format!(
-            "[E ] rabbitmq_mqtt         unsupported\n\
+            "[E ] rabbitmq_sharding     unsupported\n\
              [ *] rabbitmq_shovel       {version}\n\
              [e*] rabbitmq_web_dispatch {version}"
         )
@@ -166,9 +169,13 @@ fn protocol_runs_only_while_it_is_enabled() {
 
 #[test]
 fn failures_have_rabbitmqs_exit_codes() {
-    let file = Scratch::new("failures", "[rabbitmq_mqtt].");
+    let file = Scratch::new("failures", "[rabbitmq_sharding].");
     for (line, code, start) in [
-        ("is_enabled rabbitmq_mqtt rabbitmq_shovel", 69, "Plugin rabbitmq_mqtt is not enabled on"),
+        (
+            "is_enabled rabbitmq_sharding rabbitmq_shovel",
+            69,
+            "Plugin rabbitmq_sharding is not enabled on",
+        ),
         ("is_enabled --offline rabbitmq_shovel", 69, "Plugin rabbitmq_shovel is not enabled. "),
         ("is_enabled", 64, "not enough arguments"),
         ("enable", 64, "not enough arguments"),

@@ -45,7 +45,7 @@ items:
 - kind: ConfigMap
   metadata: {name: conf, namespace: other}
   data: {main: heartbeat = often}
-- {kind: ConfigMap, metadata: {name: env}, data: {ENABLED_PLUGINS: rabbitmq_mqtt}}
+- {kind: ConfigMap, metadata: {name: env}, data: {ENABLED_PLUGINS: rabbitmq_stream}}
 - kind: Secret
   metadata: {name: app}
   data: {d: eyJ2aG9zdHMiOlt7Im5hbWUiOiJhIn0seyJuYW1lIjoiYiJ9XX0=}
@@ -63,7 +63,7 @@ fn stateful_set_gets_its_variables_files_probes_and_volumes() {
         &lines,
         &[
             ("unsupported configuration", "channel_max_per_node (RABBITMQ_SERVER_ADDITIONAL"),
-            ("unsupported plugins", "rabbitmq_mqtt"),
+            ("unsupported plugins", "rabbitmq_stream"),
             ("unsupported commands: `rabbitmq-diagnostics maybe_stuck`", "StatefulSet mq in input"),
             ("unsupported commands: `rabbitmqctl eval`", "StatefulSet mq"),
             ("differs configuration", "hipe_compile"),
@@ -163,7 +163,7 @@ fn cluster_of_the_operator_is_examined_with_its_override() {
 
 const VALUES: &str = "auth: {password: s3cret}
 replicaCount: 3
-extraPlugins: rabbitmq_mqtt rabbitmq_shovel
+extraPlugins: rabbitmq_stream rabbitmq_shovel
 loadDefinition: {enabled: true, existingSecret: defs}
 extraSecrets:
   defs: {load_definition.json: '{\"vhosts\": [{\"name\": \"a\"}]}'}
@@ -187,7 +187,7 @@ fn values_are_found_alone_as_a_dependency_and_in_a_release() {
             &lines,
             &[
                 ("unsupported configuration", "extraConfiguration.conf:5)"),
-                ("unsupported plugins", ": rabbitmq_mqtt"),
+                ("unsupported plugins", ": rabbitmq_stream"),
                 ("differs data", "values.yaml"),
                 ("differs image", "Bitnami"),
                 ("works cluster", "3 nodes"),
@@ -206,7 +206,7 @@ fn values_of_other_charts_are_read() {
         "rabbitmqUsername: a\nrabbitmqMQTTPlugin: {enabled: yes}\nextraConfig: hipe_compile = true",
     ] {
         let (lines, _) = of_files(&[("rabbitmq-values.yaml", text)]);
-        assert_has(&lines, &[("unsupported plugins", "mqtt"), ("differs configuration", "hipe")]);
+        assert_has(&lines, &[("works plugins", "mqtt"), ("differs configuration", "hipe")]);
         assert!(!lines.contains("Bitnami"), "{lines}");
     }
 }
