@@ -18,7 +18,11 @@ fn all_down(seed: u64, needs_snapshot: bool) -> (World, QueueId) {
     publish(&mut world, queue, 0..10);
     world.crash(2, 0);
     world.run_until("the follower is out of sync", |world| world.in_sync(queue).len() == 2);
-    publish(&mut world, queue, 10..100);
+    // A follower compacts its log only while it writes, and only the ops that it knows to be
+    // committed. A single round can reach it before any of its ops are.
+    for first in (10..100).step_by(10) {
+        publish(&mut world, queue, first..first + 10);
+    }
     world.crash(1, 0);
     Publisher::connect(&world, 0, queue).publish(&mut world, [999]);
     world.run_until("no majority", |world| world.in_sync(queue) == [0]);
