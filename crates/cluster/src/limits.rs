@@ -44,6 +44,11 @@ pub struct Limits {
     /// further replica there. The other queues wait, those with the fewest replicas first.
     #[doc(hidden)]
     pub copies_per_node: usize,
+    /// Each rebuild of replicas reads the checkpoints of all queues. The next one waits a
+    /// millisecond for this many queues, so that the scans take a bounded share of the writer's
+    /// time.
+    #[doc(hidden)]
+    pub queues_per_rebuild_pause_ms: usize,
     /// The most entries of the transient topology that one step sends, merges or rechecks, and the
     /// most removals in one batch. A queue's bindings are installed and removed with the queue.
     #[doc(hidden)]
@@ -115,6 +120,7 @@ impl Limits {
         snapshot_in_flight_bytes: 64 << 20,
         handover_ranges: 4096,
         copies_per_node: 64,
+        queues_per_rebuild_pause_ms: 50,
         transient_entries_per_step: 1024,
         transient_page_bytes: 256 << 10,
         transient_deferred_entries: 256 << 10,

@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_cluster::limits::Limits;
 use leveret_cluster::replication::FatalError;
 use leveret_engine::{QueueId, Timestamp};
 use parking_lot::Mutex;
 
 use crate::state::{Armed, Generation, IdMap, NodeState, QueueCell, Timer, count_visits};
-
-/// Each rebuild reads the checkpoints of all queues. The next one waits a millisecond for this many
-/// queues, so that the scans take a bounded share of the writer's time.
-const QUEUES_PER_PAUSE_MS: usize = 50;
 
 /// The tasks that wait for the store's writer.
 pub(crate) struct StoreTasks {
@@ -132,7 +129,7 @@ impl StoreTasks {
         if !due.is_empty() {
             let n_queues = self.state.queues().len();
             count_visits(n_queues);
-            let pause_ms = (n_queues / QUEUES_PER_PAUSE_MS) as u64;
+            let pause_ms = (n_queues / Limits::get().queues_per_rebuild_pause_ms) as u64;
             self.rebuilds_from.store(now.plus(pause_ms).0, Ordering::Relaxed);
         }
         due

@@ -140,7 +140,16 @@ fn failover_and_rejoin_are_linear() {
 
 #[test]
 fn policy_change_that_copies_every_queue_is_linear() {
-    assert_linear(Many::unreplicated, Many::mirror);
+    assert_linear(Many::unreplicated, |many| {
+        // The pause between two rebuilds keeps their scans linear. By default it is shorter than an
+        // fsync for so few queues, and has no effect.
+        let small = Limits::get();
+        Limits::set(|limits| {
+            *limits = small;
+            limits.queues_per_rebuild_pause_ms = 5;
+        });
+        many.mirror();
+    });
 }
 
 #[test]
