@@ -317,6 +317,7 @@ impl Frame {
         match postcard::take_from_bytes::<Self>(payload) {
             Ok((frame, [])) if frame.kind() == kind => {
                 frame.fits(version)?;
+                transfer::check(&frame)?;
                 Ok(Some((frame, u32::from_be_bytes([s, t, u, x]), HEADER_BYTES + n)))
             }
             _ => Err(WireError::Malformed(kind)),

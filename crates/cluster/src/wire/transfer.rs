@@ -129,6 +129,15 @@ pub(super) fn is_transfer(bytes: &[u8]) -> bool {
     bytes.starts_with(PREFIX)
 }
 
+/// Refuses a frame with an unreadable [`Transfer`], which closes its connection like any other
+/// malformed frame. Skipping it could lose the summary that opens the connection.
+pub(super) fn check(frame: &Frame) -> Result<(), WireError> {
+    match frame {
+        Frame::Agreement(bytes) if is_transfer(bytes) => Transfer::decode(bytes).map(drop),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the size of an entry in a page.
 #[must_use]
 pub fn encoded_bytes(entry: &Entry) -> usize {
@@ -139,6 +148,7 @@ pub fn encoded_bytes(entry: &Entry) -> usize {
 #[cfg(test)]
 mod tests {
     use super::super::samples::transfers;
+    use super::super::{OPAQUE_KIND, PAYLOAD_BYTES_MAX};
     use super::*;
     use crate::metadata::FeatureLevel;
 
@@ -151,6 +161,21 @@ mod tests {
             assert_eq!(Transfer::decode(&bytes), Ok(message));
             assert!((0..bytes.len()).all(|n| Transfer::decode(&bytes[..n]).is_err()));
             assert!(Transfer::decode(&[&bytes[..], &[0]].concat()).is_err());
+        }
+    }
+
+    #[test]
+    fn frame_with_an_unreadable_message_is_malformed() {
+        let decode = |frame: &Frame| {
+            let mut bytes = Vec::new();
+            frame.encode(0, &mut bytes).unwrap();
+            Frame::decode(&bytes, PAYLOAD_BYTES_MAX).map(|read| read.unwrap().0)
+        };
+        for frame in transfers().iter().map(Transfer::to_frame) {
+            assert_eq!(decode(&frame).as_ref(), Ok(&frame));
+            let Frame::Agreement(bytes) = frame else { panic!("{frame:?}") };
+            let truncated = Frame::Agreement(bytes[..bytes.len() - 1].into());
+            assert_eq!(decode(&truncated), Err(WireError::Malformed(OPAQUE_KIND)));
         }
     }
 }

@@ -130,7 +130,7 @@ impl TransientSync {
         let Some(me) = self.peers.membership() else { return };
         let Transfer { from, incarnation, to, body } = match Transfer::decode(&bytes) {
             Ok(message) => message,
-            // Nothing that depends on the message is acknowledged.
+            // The transport has refused malformed transfers, so these bytes are something else.
             Err(error) => return tracing::error!(node = %via, %error, "unreadable peer message"),
         };
         if to != me.node {
