@@ -93,7 +93,7 @@ pub(crate) struct Settle {
 pub(crate) struct Subscriptions {
     by_tag: BTreeMap<Arc<str>, Subscription>,
     /// The ascending delivery tags that a cumulative ACK may cover. They outlive their
-    /// subscription.
+    /// subscription, until another one takes its id.
     unsettled: BTreeMap<Arc<str>, VecDeque<Range<u64>>>,
 }
 
@@ -103,6 +103,8 @@ impl Subscriptions {
     }
 
     pub(crate) fn insert(&mut self, tag: Arc<str>, subscription: Subscription) {
+        // An ACK must not cover the deliveries of an ended subscription that had the same id.
+        self.unsettled.remove(&tag);
         let earlier = self.by_tag.insert(tag, subscription);
         assert!(earlier.is_none(), "a subscription's id is used twice");
     }

@@ -315,6 +315,16 @@ fn cumulative_ack_covers_only_its_own_subscription() {
 }
 
 #[test]
+fn cumulative_ack_spares_an_ended_subscription_with_the_same_id() {
+    let mut world = World::connected();
+    world.ask(&["SEND destination:a", "SUBSCRIBE id:s destination:a ack:client"]);
+    world.ask(&["UNSUBSCRIBE id:s", "SUBSCRIBE id:s destination:b ack:client"]);
+    let message = world.ask(&["SEND destination:b"]).remove(0);
+    world.ask(&[&format!("ACK id:{}", header(&message, "ack").unwrap())]);
+    assert_eq!((world.counts("a"), world.counts("b")), (Some((0, 1)), Some((0, 0))));
+}
+
+#[test]
 fn durable_subscription_has_rabbitmqs_queue_until_it_is_ended_as_durable() {
     let (mut world, queue) = (World::connected(), "stomp-subscription-WDnRtibmzmky_rmyCZJVjA");
     let subscribe = "SUBSCRIBE id:dur destination:/topic/d durable:true auto-delete:false";
