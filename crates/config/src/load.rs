@@ -176,7 +176,7 @@ impl Merged {
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
         super::mqtt::validate(&config, &additions)?;
-        additions.stomp.validate(&config)?;
+        additions.stomp.validate(&config, &additions.web_stomp.listener)?;
         super::websocket::validate(&config, &additions)?;
         warnings.extend(check_parts(&config, &additions)?);
         Ok(Validated { config, additions, warnings, unread_data: self.unread_data })

@@ -1,6 +1,7 @@
 //! The `[stomp]` section.
 
 use super::tls::TlsService;
+use super::websocket::WebListener;
 use super::{ByteSize, Config, ConfigError, Network, Secret, network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -78,7 +79,11 @@ impl Default for Stomp {
 }
 
 impl Stomp {
-    pub(super) fn validate(&self, config: &Config) -> Result<(), ConfigError> {
+    /// Validates the section, unless STOMP listens neither here nor in `web`.
+    pub(super) fn validate(&self, config: &Config, web: &WebListener) -> Result<(), ConfigError> {
+        if self.listen.is_empty() && self.tls_listen.is_empty() && !web.is_open() {
+            return Ok(());
+        }
         let unusable =
             |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
         if !self.trusted_proxies.is_empty() && !self.proxy_protocol {
@@ -86,6 +91,9 @@ impl Stomp {
         }
         if !(1..=255).contains(&self.default_topic_exchange.len()) {
             return unusable("stomp.default_topic_exchange", "must be a name of 1 to 255 bytes");
+        }
+        if self.login_timeout == 0 {
+            return unusable("stomp.login_timeout", "must be a number of milliseconds above 0");
         }
         for (key, size) in [
             ("stomp.max_frame_size", self.max_frame_size),

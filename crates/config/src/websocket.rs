@@ -56,6 +56,13 @@ impl Default for WebListener {
     }
 }
 
+impl WebListener {
+    /// Returns whether the section has an address.
+    pub(super) fn is_open(&self) -> bool {
+        !self.listen.is_empty() || !self.tls_listen.is_empty()
+    }
+}
+
 /// The `[web_stomp]` section.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -116,7 +123,7 @@ pub fn tls_settings<'a>(
     })
 }
 
-/// Validates both sections.
+/// Validates the sections that have an address.
 pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), ConfigError> {
     let unusable =
         |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
@@ -125,6 +132,9 @@ pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), Con
         (WebService::Mqtt, "web_mqtt.ws_path", "web_mqtt.trusted_proxies"),
     ] {
         let section = service.section(additions);
+        if !section.is_open() {
+            continue;
+        }
         if !section.ws_path.starts_with('/') || section.ws_path.contains(['?', '#', ' ']) {
             return unusable(path_key, "expected a path such as /ws");
         }

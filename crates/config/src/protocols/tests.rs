@@ -73,3 +73,17 @@ fn restriction_without_effect_stops_only_a_broker_that_listens() {
     let harmless = "stomp.tcp_listen_options.nodelay = true\nweb_stomp.ws_opts.compress = true";
     assert!(load("restricts.conf", harmless, "rabbitmq_web_stomp").is_ok());
 }
+
+#[test]
+fn unusable_value_stops_only_a_broker_that_listens() {
+    for (key, value) in [
+        ("stomp.max_frame_size", "1073741824"),
+        ("stomp.login_timeout", "0"),
+        ("web_stomp.ws_path", "ws"),
+    ] {
+        let line = format!("{key} = {value}");
+        assert!(load("unusable.conf", &line, "none").is_ok(), "{line}");
+        let error = load("unusable.conf", &line, "rabbitmq_web_stomp").unwrap_err();
+        assert!(error.contains(key), "{error}");
+    }
+}
