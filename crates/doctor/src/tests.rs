@@ -163,12 +163,12 @@ configs:\n  more: {file: ./custom.txt}";
 
 #[test]
 fn compose_service_may_have_several_merge_keys() {
-    let compose = "x-a: &a\n  image: rabbitmq\n  environment: [RABBITMQ_PLUGINS=rabbitmq_stream]
+    let compose = "x-a: &a\n  image: rabbitmq\n  environment: [RABBITMQ_PLUGINS=rabbitmq_mqtt]
 x-b: &b\n  environment: [RABBITMQ_PLUGINS=rabbitmq_stream]
 services:\n  mq:\n    <<: *a\n    <<: *b\n";
     let (lines, _) = of_files(&[("compose.yaml", compose)]);
     assert_has(&lines, &[("unsupported plugins", ": rabbitmq_stream")]);
-    assert!(!lines.contains("rabbitmq_stream"), "{lines}");
+    assert!(!lines.contains("rabbitmq_mqtt"), "{lines}");
 }
 
 #[test]
