@@ -41,25 +41,25 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 
 {{/* The ports of the enabled protocols, as a YAML map from name to number. */}}
 {{- define "leveret.protocolPorts" -}}
-{{- if .Values.protocols.mqtt }}
+{{- if (.Values.protocols).mqtt }}
 mqtt: 1883
 {{- if .Values.tls.secretName }}
 mqtt-tls: 8883
 {{- end }}
 {{- end }}
-{{- if .Values.protocols.stomp }}
+{{- if (.Values.protocols).stomp }}
 stomp: 61613
 {{- if .Values.tls.secretName }}
 stomp-tls: 61614
 {{- end }}
 {{- end }}
-{{- if .Values.protocols.webMqtt }}
+{{- if (.Values.protocols).webMqtt }}
 web-mqtt: 15675
 {{- if .Values.tls.secretName }}
 web-mqtt-tls: 15676
 {{- end }}
 {{- end }}
-{{- if .Values.protocols.webStomp }}
+{{- if (.Values.protocols).webStomp }}
 web-stomp: 15674
 {{- if .Values.tls.secretName }}
 web-stomp-tls: 15673

@@ -16,25 +16,25 @@ data:
     ssl_options.certfile = /etc/leveret/tls/tls.crt
     ssl_options.keyfile = /etc/leveret/tls/tls.key
     {{- end }}
-    {{- if .Values.protocols.mqtt }}
+    {{- if (.Values.protocols).mqtt }}
     mqtt.listeners.tcp.default = 1883
     {{- if .Values.tls.secretName }}
     mqtt.listeners.ssl.default = 8883
     {{- end }}
     {{- end }}
-    {{- if .Values.protocols.stomp }}
+    {{- if (.Values.protocols).stomp }}
     stomp.listeners.tcp.default = 61613
     {{- if .Values.tls.secretName }}
     stomp.listeners.ssl.default = 61614
     {{- end }}
     {{- end }}
-    {{- if .Values.protocols.webMqtt }}
+    {{- if (.Values.protocols).webMqtt }}
     web_mqtt.tcp.port = 15675
     {{- if .Values.tls.secretName }}
     web_mqtt.ssl.port = 15676
     {{- end }}
     {{- end }}
-    {{- if .Values.protocols.webStomp }}
+    {{- if (.Values.protocols).webStomp }}
     web_stomp.tcp.port = 15674
     {{- if .Values.tls.secretName }}
     web_stomp.ssl.port = 15673
