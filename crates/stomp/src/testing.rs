@@ -108,8 +108,10 @@ impl World {
             is_active = true;
         }
         connection.set_delivery_time(node.now);
-        while let Some((_, queue, deliveries)) = node.next_deliveries() {
+        if let Some((_, queue, deliveries)) = node.next_deliveries() {
             for delivery in deliveries.iter().filter(|it| !connection.deliver(it, out)) {
+                // The queue would offer them again and again while a cancellation is deferred.
+                node.answer_calls(node.n_deferred());
                 node.give_back(queue, delivery);
             }
             is_active = true;

@@ -420,6 +420,7 @@ fn consumer_timeout_and_forced_close_send_an_error_and_requeue() {
         world.ask(&["SEND destination:q", "SUBSCRIBE id:s destination:q ack:client"]);
         if is_forced {
             world.node.post(ID, Event::forced_close("maintenance"));
+            world.send([]);
         }
         world.pass(7000);
         assert_eq!((world.said(), world.counts("q")), (vec![message.to_owned()], Some((1, 0))));
