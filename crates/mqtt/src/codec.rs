@@ -94,6 +94,9 @@ pub(crate) struct Frame {
 /// Reads the fixed header at the start of `input`. Returns `None` if it is incomplete.
 #[inline]
 pub(crate) fn frame(input: &[u8]) -> Result<Option<Frame>, Fault> {
+    if input.first().is_some_and(|first| first >> 4 == 0) {
+        return Err(Fault::malformed("packet type 0 is reserved"));
+    }
     let length = cursor::varint(input.get(1..).unwrap_or_default())?;
     Ok(length.map(|(value, n)| Frame { header_len: 1 + n, len: 1 + n + value as usize }))
 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 
+use leveret_engine::Topology;
+use leveret_engine::names::MQTT_STORE;
 use leveret_frontend::Broker;
 use parking_lot::Mutex;
 
@@ -36,10 +38,21 @@ impl Hub {
         self.stores.lock().values().all(|store| store.lock().journal.is_idle())
     }
 
-    pub(crate) fn store(&self, vhost: &Arc<str>) -> SharedStore {
-        let new = || Store::new(Arc::clone(vhost), self.token, Arc::clone(&self.bell));
+    /// Returns a vhost's store. One whose stream has been deleted is retired and replaced, so that
+    /// nothing of it reaches a later vhost with the same name.
+    pub(crate) fn store(&self, vhost: &Arc<str>, topology: &Topology) -> SharedStore {
+        let new = || {
+            let store = Store::new(Arc::clone(vhost), self.token, Arc::clone(&self.bell));
+            Arc::new(Mutex::new(store))
+        };
+        let stream = topology.queue(vhost, MQTT_STORE).map(|queue| queue.id);
         let mut stores = self.stores.lock();
-        Arc::clone(stores.entry(Arc::clone(vhost)).or_insert_with(|| Arc::new(Mutex::new(new()))))
+        let store = stores.entry(Arc::clone(vhost)).or_insert_with(new);
+        if store.lock().stream.is_some_and(|known| Some(known) != stream) {
+            std::mem::replace(store, new()).lock().retire();
+        }
+        store.lock().stream = stream;
+        Arc::clone(store)
     }
 
     /// Drops the stores of the vhosts that fail the test.

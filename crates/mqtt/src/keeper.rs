@@ -45,6 +45,7 @@ pub struct Keeper {
 
 /// The work for one vhost.
 struct Shard {
+    vhost: Arc<str>,
     store: SharedStore,
     log: Log,
     wills: Wills,
@@ -57,7 +58,7 @@ impl Keeper {
         self.hub = Some(hub);
     }
 
-    fn stir(&mut self, vhost: &Arc<str>, hub: &Hub) {
+    fn stir(&mut self, vhost: &Arc<str>, hub: &Hub, topology: &Topology) {
         let number = *self.numbers.entry(Arc::clone(vhost)).or_insert_with(|| {
             self.n_shards_created += 1;
             self.n_shards_created
@@ -65,10 +66,11 @@ impl Keeper {
         self.stirred.insert(number);
         let key = |part| ChannelKey { connection: self.id, number: part, incarnation: number };
         self.shards.entry(number).or_insert_with(|| {
-            let store = hub.store(vhost);
+            let store = hub.store(vhost, topology);
             // Load the store now: it may have wills and sessions of an earlier process.
             store.lock().journal.sync(None);
             Shard {
+                vhost: Arc::clone(vhost),
                 log: Log::new(key(LOG), Arc::clone(vhost), hub.token, Arc::clone(&store)),
                 wills: Wills::new(key(WILLS), Arc::clone(vhost), Arc::clone(&store)),
                 janitor: Janitor::new(key(JANITOR), Arc::clone(vhost), Arc::clone(&store)),
@@ -84,7 +86,22 @@ impl Keeper {
             self.shards.remove(&number);
         }
         for vhost in topology.vhosts().filter(|vhost| vhost.queue(MQTT_STORE).is_some()) {
-            self.stir(vhost.name(), hub);
+            self.stir(vhost.name(), hub, topology);
+        }
+    }
+
+    /// Drops a shard whose stream has been deleted, and starts its successor if there is work.
+    fn drop_if_retired(&mut self, number: u32, hub: &Hub, topology: &Topology) {
+        let Some(shard) = self.shards.get(&number) else { return };
+        let (vhost, store) = (Arc::clone(&shard.vhost), hub.store(&shard.vhost, topology));
+        if Arc::ptr_eq(&store, &shard.store) {
+            return;
+        }
+        self.shards.remove(&number);
+        self.numbers.remove(&vhost);
+        let is_idle = store.lock().journal.is_idle();
+        if !is_idle || topology.queue(&vhost, MQTT_STORE).is_some() {
+            self.stir(&vhost, hub, topology);
         }
     }
 
@@ -184,11 +201,13 @@ impl Protocol for Keeper {
             self.stirred.extend(self.shards.keys());
         }
         for vhost in hub.bell.take() {
-            if broker.topology().vhost(&vhost).is_some() {
-                self.stir(&vhost, &hub);
+            let topology = broker.topology();
+            if topology.vhost(&vhost).is_some() {
+                self.stir(&vhost, &hub, &topology);
             }
         }
         for number in std::mem::take(&mut self.stirred) {
+            self.drop_if_retired(number, &hub, &broker.topology());
             let next_at = self.shards.get_mut(&number).and_then(|it| it.advance(&hub, now, broker));
             self.poll_at = next_at.map_or(self.poll_at, |at| at.min(self.poll_at));
         }

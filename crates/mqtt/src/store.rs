@@ -17,14 +17,14 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use leveret_engine::Timestamp;
+use leveret_engine::{QueueId, Timestamp};
 
 use self::entry::{Entry, Kind, Owner, Stamp, StoredMessage, Value};
 use self::index::Index;
 use self::journal::{Journal, Ticket};
 use self::presence::Presences;
 use crate::codec::Message;
-use crate::fault::Fault;
+use crate::fault::{Fault, Reason};
 use crate::hub::Bell;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, TOMBSTONE_MS};
 use crate::message::inbound::expiry_ms;
@@ -44,6 +44,9 @@ pub(crate) struct Store {
     clock: u64,
     /// The number of changes to retained messages.
     n_retained_changes: u64,
+    /// The stream that replicates it, once that exists.
+    pub(crate) stream: Option<QueueId>,
+    is_retired: bool,
     pub(crate) index: Index,
     pub(crate) journal: Journal,
     pub(crate) presences: Presences,
@@ -65,7 +68,33 @@ impl Store {
     pub(crate) fn new(vhost: Arc<str>, token: u64, bell: Arc<Bell>) -> Self {
         let (tables, clock, n_retained_changes, presences) = Default::default();
         let (index, journal) = (Index::new(token), Journal::new(vhost, bell));
-        Self { token, tables, clock, n_retained_changes, index, journal, presences }
+        let (stream, is_retired) = (None, false);
+        Self {
+            token,
+            tables,
+            clock,
+            n_retained_changes,
+            stream,
+            is_retired,
+            index,
+            journal,
+            presences,
+        }
+    }
+
+    /// Ends the replication, and wakes the connections so that they close.
+    pub(crate) fn retire(&mut self) {
+        self.is_retired = true;
+        self.presences.wake_all();
+        self.journal.wake_all();
+    }
+
+    /// Fails if the store is retired.
+    pub(crate) fn check_live(&self) -> Result<(), Fault> {
+        match self.is_retired {
+            true => Err(Fault::new(Reason::UNSPECIFIED, "the vhost's MQTT store was deleted")),
+            false => Ok(()),
+        }
     }
 
     /// Returns an entry, unless it is deleted.

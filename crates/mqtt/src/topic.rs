@@ -112,7 +112,7 @@ fn match_levels<'a>(
 
 /// Returns the text with which all topics that match a filter begin.
 pub(crate) fn literal_prefix(filter: &str) -> &str {
-    let before = filter.split(['+', '#']).next().unwrap_or_default();
+    let Some((before, _)) = filter.split_once(['+', '#']) else { return filter };
     before.strip_suffix('/').unwrap_or(before)
 }
 

@@ -207,13 +207,10 @@ impl Conversation {
         self.exchanges.iter_mut().for_each(|it| it.publishes.on_confirm(confirm, client));
     }
 
-    /// Fails if another connection has taken the client id.
+    /// Fails if another connection has taken the client id, or the store is gone.
     pub(super) fn check_claim(&self, client: &ClientState) -> Result<(), Fault> {
         let is_open = matches!(self.phase, Phase::Opening | Phase::Running);
-        if is_open && self.session.as_ref().is_some_and(|it| it.is_taken_over(client.id)) {
-            return Err(Fault::new(Reason::TAKEN_OVER, "another connection has the client id"));
-        }
-        Ok(())
+        self.session.as_ref().filter(|_| is_open).map_or(Ok(()), |it| it.check_claim(client.id))
     }
 
     /// Goes on after input, an event or a timer. `answer` is that of the pending call.

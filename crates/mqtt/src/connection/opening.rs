@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
-use leveret_engine::names::{MQTT_STORE, server_named};
+use leveret_engine::names::server_named;
 use leveret_engine::{Command, Permission, QueueMeta, Timestamp};
 use leveret_frontend::{Access, Answer, Broker, Call};
 use tracing::warn;
@@ -157,6 +157,7 @@ impl Opening {
                     read_store(cx)
                 }
                 Stage::Reading(store, ticket) => {
+                    store.lock().check_live()?;
                     if ticket.is_some_and(|it| !store.lock().journal.is_done(it)) {
                         break;
                     }
@@ -300,8 +301,8 @@ pub(super) fn packet_bytes_max(connect: &Connect<'_>) -> usize {
 
 /// On a standalone broker the store is current once it is loaded, or if it has never been written.
 fn read_store<B: Broker>(cx: &Turn<'_, B>) -> Stage {
-    let store = cx.hub.store(&cx.client.vhost);
-    let has_stream = cx.broker.topology().queue(&cx.client.vhost, MQTT_STORE).is_some();
+    let store = cx.hub.store(&cx.client.vhost, &cx.broker.topology());
+    let has_stream = store.lock().stream.is_some();
     let is_behind =
         cx.broker.process().is_some() || has_stream && !store.lock().journal.has_synced();
     let ticket = is_behind.then(|| {

@@ -9,7 +9,7 @@ use leveret_frontend::{Access, Broker, ClientState};
 use tracing::warn;
 
 use super::turn::Turn;
-use crate::fault::Fault;
+use crate::fault::{Fault, Reason};
 use crate::hub::{Hub, SharedStore};
 use crate::limits::TAKEOVER_WAIT_MS;
 use crate::settings::Settings;
@@ -75,6 +75,7 @@ impl Session {
         let will_owner = shared.lock().get(Kind::Will, &client_id).and_then(|(_, it)| it.owner());
         let continues = is_present && will_owner.is_some_and(|it| cx.hub.is_running(it, cx.broker));
         let mut store = shared.lock();
+        store.check_live()?;
         let is_known = store.get(Kind::Session, &client_id).is_some();
         if !is_known && is_durable || claim.has_will {
             check_room(&store, !is_known && is_durable, &cx.hub.settings)?;
@@ -216,8 +217,12 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn is_taken_over(&self, connection: ConnectionId) -> bool {
-        !self.store.lock().presences.holds(&self.client_id, connection)
+    pub(super) fn check_claim(&self, connection: ConnectionId) -> Result<(), Fault> {
+        let store = self.store.lock();
+        if !store.presences.holds(&self.client_id, connection) {
+            return Err(Fault::new(Reason::TAKEN_OVER, "another connection has the client id"));
+        }
+        store.check_live()
     }
 
     /// Returns a ticket for all writes so far. The connection is woken when it is done.

@@ -123,11 +123,7 @@ impl Log {
 
     /// Does all work that is possible now.
     pub(super) fn advance(&mut self, now: Timestamp, broker: &mut impl Broker) {
-        let found = broker.topology().queue(&self.vhost, MQTT_STORE).map(|queue| queue.id);
-        if self.stream.is_some() && self.stream != found {
-            self.reset();
-        }
-        self.stream = found;
+        self.stream = self.store.lock().stream;
         if let Some(stream) = self.stream {
             self.settles.drain(..).for_each(|settle| broker.settle(stream, settle));
             self.finish_batch(now);
@@ -138,19 +134,6 @@ impl Log {
             && now >= self.retry_at
         {
             self.start_batch(stream, now, broker);
-        }
-    }
-
-    /// Forgets the content of a stream that has been deleted.
-    fn reset(&mut self) {
-        let mut store = self.store.lock();
-        store.return_batch(self.batch.take().map(|batch| batch.entries).unwrap_or_default());
-        store.forget_before(u64::MAX);
-        (self.offset, self.bytes, self.synced_at) = (0, 0, None);
-        self.compaction = Compaction::Idle;
-        self.settles.clear();
-        if let Reader::Reading(_) = self.reader {
-            self.reader = Reader::Detached;
         }
     }
 

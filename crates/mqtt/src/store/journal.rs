@@ -61,6 +61,10 @@ impl Journal {
         }
     }
 
+    pub(super) fn wake_all(&mut self) {
+        self.waiters.drain(..).for_each(|(_, waker)| waker.wake());
+    }
+
     /// Calls the keeper.
     pub(super) fn ring(&self) {
         self.bell.ring(&self.vhost);

@@ -79,6 +79,10 @@ impl Presences {
         }
     }
 
+    pub(super) fn wake_all(&self) {
+        self.0.values().flat_map(|it| &it.holder).for_each(|it| it.waker.wake_by_ref());
+    }
+
     pub(super) fn note_change(&self, id: &str) {
         let holder = self.0.get(id).and_then(|it| it.holder.as_ref());
         if let Some(holder) = holder.filter(|it| it.is_waiting) {

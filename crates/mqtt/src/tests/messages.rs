@@ -49,6 +49,14 @@ fn large_packet_is_collected_and_waits_for_an_alarm() {
 }
 
 #[test]
+fn retained_topic_may_end_in_a_separator() {
+    let mut world = world();
+    let (client, message) = (world.clean("a"), publish(0x31, "t/", 0, "m"));
+    world.send(client, &[publish(0x31, "t", 0, "other"), message.clone()].concat());
+    assert_eq!(world.subscribe(client, "t/", 0).1, [message]);
+}
+
+#[test]
 fn wildcard_finds_all_retained_messages_in_steps() {
     let mut world = world();
     let client = world.clean("a");

@@ -30,6 +30,18 @@ fn session_outlasts_a_crash_and_ends_with_its_queue() {
 }
 
 #[test]
+fn nothing_outlasts_a_deleted_store() {
+    let mut world = world();
+    let (client, ..) = world.try_connect(&with_will(0, 0));
+    world.send(client, &publish(0x33, "t", 1, "m"));
+    let (vhost, name) = ("/".into(), leveret_engine::names::MQTT_STORE.into());
+    world.node.apply(&leveret_engine::Command::DeleteQueue { vhost, name, id: None }).unwrap();
+    let (next, is_present, _) = world.resume("a");
+    assert!(world.is_closed(client) && !is_present);
+    assert_eq!(world.subscribe(next, "#", 0).1, NOTHING);
+}
+
+#[test]
 fn received_qos_2_message_is_not_routed_again_after_a_crash() {
     let mut world = world();
     let (watcher, ..) = world.resume("watcher");
