@@ -5,7 +5,7 @@ use super::remote::{Account, RemoteBackend};
 use crate::Clock;
 use leveret_config::AuthCache;
 use leveret_engine::Timestamp;
-use leveret_engine::auth::{AccessCheck, Authorizer, Subject, Unavailable};
+use leveret_engine::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
 use leveret_engine::view::BoxFuture;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -29,6 +29,7 @@ pub(super) struct Cache {
 struct CachedAuthorizer {
     authorizer: Arc<dyn Authorizer>,
     checks: Arc<Table<bool>>,
+    client_id: Option<Arc<str>>,
 }
 
 /// Cached responses of one kind.
@@ -63,15 +64,17 @@ impl RemoteBackend for Cache {
         &'a self,
         name: &'a str,
         password: Option<&'a [u8]>,
+        client: Option<&'a LoginClient>,
     ) -> BoxFuture<'a, Result<Option<Account>, Unavailable>> {
         Box::pin(async move {
-            let key = key(&format!("{name:?} {password:?}"));
+            let key = key(&format!("{name:?} {password:?} {client:?}"));
             if let Some(account) = self.logins.get(&key) {
                 return Ok(account);
             }
-            let account = self.backend.log_in(name, password).await?.map(|account| {
+            let account = self.backend.log_in(name, password, client).await?.map(|account| {
                 let (authorizer, checks) = (account.authorizer, Arc::clone(&self.checks));
-                let authorizer = Arc::new(CachedAuthorizer { authorizer, checks });
+                let client_id = client.map(|it| Arc::clone(&it.id));
+                let authorizer = Arc::new(CachedAuthorizer { authorizer, checks, client_id });
                 Account { tags: account.tags, authorizer }
             });
             if account.is_some() || self.logins.caches_refusals {
@@ -95,7 +98,8 @@ impl Authorizer for CachedAuthorizer {
         Box::pin(async move {
             // A backend sees the address only in a vhost check.
             let ip = matches!(check, AccessCheck::Vhost(_)).then_some(&subject.ip);
-            let key = key(&format!("{:?} {:?} {ip:?} {check:?}", subject.name, subject.tags));
+            let asker = (&subject.name, &subject.tags, ip, &self.client_id);
+            let key = key(&format!("{asker:?} {check:?}"));
             if let Some(allowed) = self.checks.get(&key) {
                 return Ok(allowed);
             }

@@ -15,8 +15,8 @@ use crate::{http, ldap, unusable};
 use leveret_config::{Auth, BackendKind, ConfigError, LdapTls};
 use leveret_engine::AuthError;
 use leveret_engine::auth::{
-    AuthBackends, Authorizer, Credentials, InternalUsers, LoginRequest, LoginResult, Subject,
-    TokenError, Unavailable, User,
+    AuthBackends, Authorizer, Credentials, InternalUsers, LoginClient, LoginRequest, LoginResult,
+    Subject, TokenError, Unavailable, User,
 };
 use leveret_engine::view::BoxFuture;
 use std::sync::Arc;
@@ -136,10 +136,19 @@ impl AuthBackends for Chain {
         login: &'a LoginRequest<'a>,
         internal: &'a dyn InternalUsers,
     ) -> BoxFuture<'a, LoginResult> {
+        self.log_in_client(login, None, internal)
+    }
+
+    fn log_in_client<'a>(
+        &'a self,
+        login: &'a LoginRequest<'a>,
+        client: Option<&'a LoginClient>,
+        internal: &'a dyn InternalUsers,
+    ) -> BoxFuture<'a, LoginResult> {
         Box::pin(async move {
             let mut reason = Refusal::NotApplicable;
             for entry in &self.entries {
-                match entry.log_in(login, internal).await {
+                match entry.log_in(login, client, internal).await {
                     Ok(user) => return Ok(user),
                     Err(refusal) if refusal.precedence() > reason.precedence() => reason = refusal,
                     Err(_) => {}
@@ -158,9 +167,10 @@ impl Entry {
     async fn log_in(
         &self,
         login: &LoginRequest<'_>,
+        client: Option<&LoginClient>,
         internal: &dyn InternalUsers,
     ) -> Result<Arc<User>, Refusal> {
-        let user = self.authn.admit(login, internal).await?.into_user(&[]);
+        let user = self.authn.admit(login, client, internal).await?.into_user(&[]);
         let Some(authz) = &self.authz else { return Ok(user) };
         // The internal backend authorises by name. The others check the credentials again.
         let proof = match authz {
@@ -168,7 +178,7 @@ impl Entry {
             Backend::OAuth2(_) | Backend::Remote(_) => login.proof,
         };
         let login = LoginRequest { user: &user.name, proof, ..*login };
-        let mut admitted = authz.admit(&login, internal).await?;
+        let mut admitted = authz.admit(&login, client, internal).await?;
         if let (Backend::Remote(backend), Admitted::Remote(subject, _)) = (authz, &mut admitted)
             && !backend.authorizes_tags()
         {
@@ -185,6 +195,7 @@ impl Backend {
     async fn admit(
         &self,
         login: &LoginRequest<'_>,
+        client: Option<&LoginClient>,
         internal: &dyn InternalUsers,
     ) -> Result<Admitted, Refusal> {
         let password = match login.proof {
@@ -208,7 +219,7 @@ impl Backend {
                 Ok(Admitted::Local(Arc::new(user)))
             }
             Self::Remote(backend) => {
-                let account = backend.log_in(login.user, password).await;
+                let account = backend.log_in(login.user, password, client).await;
                 let account = account.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::Denied)?;
                 let (name, ip) = (login.user.into(), login.ip().into());
                 Ok(Admitted::Remote(Subject { name, tags: account.tags, ip }, account.authorizer))

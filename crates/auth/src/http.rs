@@ -9,7 +9,7 @@ use leveret_client::http::{
 };
 use leveret_config::{ConfigError, HttpAuth};
 use leveret_engine::ResourceKind;
-use leveret_engine::auth::{AccessCheck, Authorizer, Subject, Unavailable};
+use leveret_engine::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
 use leveret_engine::view::BoxFuture;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -111,6 +111,7 @@ impl RemoteBackend for HttpBackend {
         &'a self,
         name: &'a str,
         password: Option<&'a [u8]>,
+        client: Option<&'a LoginClient>,
     ) -> BoxFuture<'a, Result<Option<Account>, Unavailable>> {
         Box::pin(async move {
             let service = &self.0;
@@ -120,8 +121,13 @@ impl RemoteBackend for HttpBackend {
                 Some(Err(_)) => return Ok(None),
                 None => {}
             }
+            if let Some(LoginClient { id, vhost }) = client {
+                fields.extend([("vhost", &**vhost), ("client_id", &**id)]);
+            }
             let tags = service.ask(Question::Login, &service.endpoints.user, name, &fields).await?;
-            Ok(tags.map(|tags| Account { tags, authorizer: Arc::<Service>::clone(service) }))
+            let client_id = client.map(|it| Arc::clone(&it.id));
+            let checker = Checker { service: Arc::clone(service), client_id };
+            Ok(tags.map(|tags| Account { tags, authorizer: Arc::new(checker) }))
         })
     }
 
@@ -130,7 +136,13 @@ impl RemoteBackend for HttpBackend {
     }
 }
 
-impl Authorizer for Service {
+/// Asks for the permissions of one login.
+struct Checker {
+    service: Arc<Service>,
+    client_id: Option<Arc<str>>,
+}
+
+impl Authorizer for Checker {
     fn allows<'a>(
         &'a self,
         subject: &'a Subject,
@@ -139,16 +151,17 @@ impl Authorizer for Service {
         Box::pin(async move {
             let (user, tags, wanted) = (&*subject.name, subject.tags.join(" "), permission(check));
             let mut fields: Vec<(&str, &str)> = vec![("username", user)];
+            let (endpoints, mut id_field) = (&self.service.endpoints, "client_id");
             let url = match check {
                 AccessCheck::Vhost(vhost) => {
                     fields.extend([("vhost", &**vhost), ("ip", &*subject.ip), ("tags", &*tags)]);
-                    &self.endpoints.vhost
+                    &endpoints.vhost
                 }
                 AccessCheck::Resource { vhost, kind, name, .. } => {
                     let kind = if *kind == ResourceKind::Queue { "queue" } else { "exchange" };
                     fields.extend([("vhost", &**vhost), ("resource", kind), ("name", &**name)]);
                     fields.extend([("permission", &*wanted), ("tags", &*tags)]);
-                    &self.endpoints.resource
+                    &endpoints.resource
                 }
                 AccessCheck::Topic { vhost, exchange, key, .. } => {
                     fields.extend([
@@ -165,10 +178,12 @@ impl Authorizer for Service {
                         ("variable_map.username", user),
                         ("variable_map.vhost", &**vhost),
                     ]);
-                    &self.endpoints.topic
+                    id_field = "variable_map.client_id";
+                    &endpoints.topic
                 }
             };
-            Ok(self.ask(Question::Permission, url, user, &fields).await?.is_some())
+            fields.extend(self.client_id.as_deref().map(|id| (id_field, id)));
+            Ok(self.service.ask(Question::Permission, url, user, &fields).await?.is_some())
         })
     }
 }

@@ -21,7 +21,7 @@ use super::remote::{Account, RemoteBackend};
 use super::unusable;
 use ldap3::Scope;
 use leveret_config::{ConfigError, LdapAuth, LdapBind, LdapTls};
-use leveret_engine::auth::{AccessCheck, Authorizer, Subject, Unavailable};
+use leveret_engine::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
 use leveret_engine::view::BoxFuture;
 use std::sync::Arc;
 use tracing::warn;
@@ -197,6 +197,7 @@ impl RemoteBackend for LdapBackend {
         &'a self,
         name: &'a str,
         password: Option<&'a [u8]>,
+        _client: Option<&'a LoginClient>,
     ) -> BoxFuture<'a, Result<Option<Account>, Unavailable>> {
         Box::pin(async move {
             let Ok(password) = password.map(str::from_utf8).transpose() else { return Ok(None) };

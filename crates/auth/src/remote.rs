@@ -2,7 +2,7 @@
 
 use super::unusable;
 use leveret_config::{BackendTls, ConfigError, Verify};
-use leveret_engine::auth::{Authorizer, Unavailable};
+use leveret_engine::auth::{Authorizer, LoginClient, Unavailable};
 use leveret_engine::view::BoxFuture;
 use leveret_tls::{IdentityFiles, Trust};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ pub(super) trait RemoteBackend: Send + Sync {
         &'a self,
         name: &'a str,
         password: Option<&'a [u8]>,
+        client: Option<&'a LoginClient>,
     ) -> BoxFuture<'a, Result<Option<Account>, Unavailable>>;
 
     /// Returns whether the backend contributes its tags when it only authorises.

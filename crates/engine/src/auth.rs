@@ -11,7 +11,7 @@ mod token;
 mod user;
 
 pub use crate::renamed::auth::*;
-pub use backend::{AuthBackends, InternalUsers, LoginError, LoginResult, Unavailable};
+pub use backend::{AuthBackends, InternalUsers, LoginClient, LoginError, LoginResult, Unavailable};
 pub use decisions::{AccessCheck, Authorizer, Decisions, Subject};
 pub use grant::Grant;
 pub use login::{Credentials, LoginCounts, LoginProtocol, LoginRequest};

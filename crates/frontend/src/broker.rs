@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_codec::ReplyCode;
-use leveret_engine::auth::{LoginRequest, LoginResult};
+use leveret_engine::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::ExchangeCounters;
@@ -57,6 +57,17 @@ pub trait Broker {
         now: Timestamp,
     ) -> BoxFuture<'static, LoginResult> {
         Box::pin(std::future::ready(self.log_in(login, now).map_err(Into::into)))
+    }
+
+    /// Like [`authenticate`](Broker::authenticate), for a client that has an id.
+    #[doc(hidden)]
+    fn authenticate_client(
+        &self,
+        login: &LoginRequest<'_>,
+        _client: LoginClient,
+        now: Timestamp,
+    ) -> BoxFuture<'static, LoginResult> {
+        self.authenticate(login, now)
     }
 
     /// Names the connection's protocol with its version, such as `Web STOMP 1.2`, in place of

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use leveret_engine::auth::{
-    AuthBackends, Credentials, HashAlgorithm, InternalUsers, LoginCounts, LoginError,
+    AuthBackends, Credentials, HashAlgorithm, InternalUsers, LoginClient, LoginCounts, LoginError,
     LoginProtocol, LoginRequest, LoginResult, PasswordHash, TokenValidator,
 };
 use leveret_engine::view::{AMQP_0_9_1, BoxFuture, ProtocolLogins, family};
@@ -69,6 +69,7 @@ struct Counts {
 struct Attempt<'a> {
     login: &'a LoginRequest<'a>,
     protocol: &'static str,
+    client: Option<&'a LoginClient>,
 }
 
 impl Logins {
@@ -145,7 +146,7 @@ impl Authenticator {
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> BoxFuture<'static, LoginResult> {
-        self.authenticate_over(AMQP_0_9_1, login, now)
+        self.authenticate_over(AMQP_0_9_1, login, None, now)
     }
 
     /// Like [`Self::authenticate`], and counts a client's login under the protocol `name`.
@@ -153,6 +154,7 @@ impl Authenticator {
         self: &Arc<Self>,
         name: &'static str,
         login: &LoginRequest<'_>,
+        client: Option<LoginClient>,
         now: Timestamp,
     ) -> BoxFuture<'static, LoginResult> {
         let password = match login.proof {
@@ -169,7 +171,8 @@ impl Authenticator {
                 Some(chain) => &*chain.backends,
                 None => &built_in,
             };
-            this.attempt(backends, Attempt { login: &login, protocol: name }, now).await
+            let attempt = Attempt { login: &login, protocol: name, client: client.as_ref() };
+            this.attempt(backends, attempt, now).await
         })
     }
 
@@ -184,7 +187,8 @@ impl Authenticator {
         now: Timestamp,
     ) -> Result<Arc<User>, AuthError> {
         let built_in = self.built_in(now);
-        let attempt = pin!(self.attempt(&built_in, Attempt { login, protocol: AMQP_0_9_1 }, now));
+        let attempt = Attempt { login, protocol: AMQP_0_9_1, client: None };
+        let attempt = pin!(self.attempt(&built_in, attempt, now));
         match attempt.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Ok(user)) => Ok(user),
             Poll::Ready(Err(LoginError::Refused(error))) => Err(error),
@@ -265,7 +269,7 @@ impl Authenticator {
         now: Timestamp,
     ) -> LoginResult {
         let (login, key) = (attempt.login, self.check_limit(attempt, now)?);
-        let result = backends.log_in(login, self).await.and_then(|user| {
+        let result = backends.log_in_client(login, attempt.client, self).await.and_then(|user| {
             let peer = PeerAddress { loopback: login.loopback };
             self.state.topology().read().check_loopback(&user, peer)?;
             Ok(user)
@@ -329,7 +333,7 @@ mod tests {
         let key = logins.failures.key(login.ip(), user);
         logins
             .record(
-                Attempt { login: &login, protocol: AMQP_0_9_1 },
+                Attempt { login: &login, protocol: AMQP_0_9_1, client: None },
                 key,
                 result,
                 Timestamp(1_000_000),

@@ -35,6 +35,7 @@ impl RemoteBackend for Fake {
         &'a self,
         _: &'a str,
         password: Option<&'a [u8]>,
+        _: Option<&'a LoginClient>,
     ) -> BoxFuture<'a, Result<Option<Account>, Unavailable>> {
         self.n_logins.fetch_add(1, Ordering::Relaxed);
         let account =

@@ -15,6 +15,27 @@ pub trait AuthBackends: Send + Sync {
         login: &'a LoginRequest<'a>,
         internal: &'a dyn InternalUsers,
     ) -> BoxFuture<'a, LoginResult>;
+
+    /// Like [`Self::log_in`], for backends that also want to know the client.
+    #[doc(hidden)]
+    fn log_in_client<'a>(
+        &'a self,
+        login: &'a LoginRequest<'a>,
+        _client: Option<&'a LoginClient>,
+        internal: &'a dyn InternalUsers,
+    ) -> BoxFuture<'a, LoginResult> {
+        self.log_in(login, internal)
+    }
+}
+
+/// What an MQTT client names together with its credentials.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct LoginClient {
+    /// The client id.
+    pub id: Arc<str>,
+    /// The vhost.
+    pub vhost: Arc<str>,
 }
 
 /// The users that the broker stores.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use leveret_engine::Topology;
-use leveret_engine::auth::{Credentials, LoginRequest, LoginResult};
+use leveret_engine::auth::{Credentials, LoginClient, LoginRequest, LoginResult};
 use leveret_frontend::{Broker, Deferred};
 
 use super::turn::Turn;
@@ -57,10 +57,13 @@ pub(super) fn start<B: Broker>(connect: &Connect<'_>, cx: &Turn<'_, B>) -> Resul
         }
     };
     let request = LoginRequest { proof, ..cx.client.peer.log_in(user, &[]) };
-    let result = cx.broker.authenticate(&request, cx.now);
+    let vhost = vhost.unwrap_or_else(|| Arc::clone(&settings.vhost));
+    let id = cx.client.client_id.clone().unwrap_or_default();
+    let client = LoginClient { id, vhost: Arc::clone(&vhost) };
+    let result = cx.broker.authenticate_client(&request, client, cx.now);
     Ok(Login {
         user: user.to_owned(),
-        vhost: vhost.unwrap_or_else(|| Arc::clone(&settings.vhost)),
+        vhost,
         result: Deferred::new(result, cx.broker.waker(cx.client.key())),
     })
 }

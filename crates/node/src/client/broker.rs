@@ -9,7 +9,7 @@ use std::task::{Poll, Wake, Waker};
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
-use leveret_engine::auth::{LoginRequest, LoginResult};
+use leveret_engine::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::storage::ops::OpIndex;
@@ -352,7 +352,16 @@ impl Broker for NodeBroker<'_, '_> {
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> BoxFuture<'static, LoginResult> {
-        self.services.auth.authenticate_over(self.handle.protocol(), login, now)
+        self.services.auth.authenticate_over(self.handle.protocol(), login, None, now)
+    }
+
+    fn authenticate_client(
+        &self,
+        login: &LoginRequest<'_>,
+        client: LoginClient,
+        now: Timestamp,
+    ) -> BoxFuture<'static, LoginResult> {
+        self.services.auth.authenticate_over(self.handle.protocol(), login, Some(client), now)
     }
 
     fn identify(&mut self, protocol: &'static str, info: leveret_frontend::ConnectionInfo) {
