@@ -11,6 +11,9 @@ const MARK_WIDTH = 8;
 const PEAKS_FROM = 3600;
 const AROUND_MIN_MS = 600000;
 
+// Live samples and stored peaks are taken at different moments, so a peak may exceed the samples by this factor.
+const PEAK_TOLERANCE = 2;
+
 // Label, age and step in seconds. The steps are those at which the broker retains samples.
 const RANGES = [["Last minute", 60, 5], ["Last 10 minutes", 600, 5], ["Last hour", 3600, 60], ["Last 8 hours", 28800, 600], ["Last day", 86400, 600], ["Last week", 604800, 3600]];
 const RANGE_KEY = "leveret-chart-range";
@@ -71,12 +74,16 @@ function plot(series, data, history, isStored) {
     if (details && !isStored && !details(data) && kept.every((point) => !point[stored])) return [];
     const recent = onlyPeaks ? [] : live[n];
     const limit = recent[0]?.[0] ?? to;
+    const earlier = kept.filter((point) => point.timestamp < limit && typeof point[stored] === "number");
+    // The peak of the step in which the samples begin may be one of them. Drawn before them, it would look like a collapse.
+    const last = earlier.at(-1);
+    const isSampled = last?.timestamp + stepMs > limit && recent.some(([time, value]) => time <= last.timestamp + stepMs + step * 1000 && value * PEAK_TOLERANCE >= last[stored]);
     // A peak holds for its whole step.
-    const peaks = kept.filter((point) => point.timestamp < limit && typeof point[stored] === "number").flatMap((point, at, all) => [
+    const peaks = (isSampled ? earlier.slice(0, -1) : earlier).flatMap((point, at, all) => [
       [Math.max(from, point.timestamp), point[stored], at > 0 && point.timestamp > all[at - 1].timestamp + stepMs],
       [Math.min(limit, point.timestamp + stepMs), point[stored]],
     ]);
-    return [...peaks, ...recent.map(([time, value], at) => [time, value, at === 0 && time > peaks.at(-1)?.[0]])];
+    return [...peaks, ...recent.map(([time, value], at) => [time, value, at === 0 && (isSampled ? last.timestamp : time) > peaks.at(-1)?.[0]])];
   });
   const incomplete = kept.filter(({ partial }) => partial).map(({ timestamp }) => [Math.max(from, timestamp), Math.min(to, timestamp + stepMs)]);
   return { lines, from, to, incomplete };
