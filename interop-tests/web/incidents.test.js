@@ -116,7 +116,7 @@ async function walk(page, name, steps) {
   });
   const clicks = () => page.evaluate(() => window.clicks);
   await steps(async (...sights) => {
-    for (const sight of sights) await sight.waitFor();
+    for (const sight of sights) await sight.first().waitFor();
     await picture(page, `incident-${name}-${await clicks()}`);
   });
   const count = await clicks();
@@ -134,7 +134,7 @@ const findLostOrder = (page) => walk(page, 'lost', async (see) => {
   assert.strictEqual(await rows(page, 'near miss').count(), 1);
 });
 
-/** Returns the row of the top publisher. */
+/** Opens a growing queue, and returns the row of its top publisher. */
 async function findPublisher(page, see, queue, culprit) {
   const growing = rows(panel(page, 'Longest queues'), queue, 'growing by');
   await see(growing);

@@ -17,6 +17,7 @@ test('a consumer that never acks is found from the overview, and released', () =
   await picture(page, 'stuck-overview');
   await row.getByRole('link', { name: 'jobs' }).click();
   await (await unfold(page, 'Unacknowledged messages')).getByText('<b>job 2</b>').waitFor();
+  assert.strictEqual(await page.getByRole('heading', { level: 2 }).first().innerText(), 'Progress of consumers');
   await picture(page, 'stuck-queue');
   await button(page, 'Release').click();
   await status(page, 'Released 3 messages.');

@@ -3,11 +3,14 @@
 import { get, path } from "./api.js";
 import { box, h, number, pairs, table, tag } from "./dom.js";
 import { dateTime } from "./message.js";
+import { clientLink } from "./queues.js";
 import { exchangeLabel, exchangeLink, href, linkTo } from "./route.js";
 import { selectedVhost, session } from "./session.js";
 
 /** A delayed message exchange keeps its messages in a queue of this prefix, which has no page. */
 const DELAYED = "amq.delayed.";
+/** The longest range of the timeline, in seconds. */
+const TIMELINE_AGE = 2678400;
 
 /**
  * @param {string} vhost
@@ -36,12 +39,18 @@ export const identity = ({ exchange, routing_key: key, message_id: id, correlati
 function publisher({ publisher: client, app_id: app, user_id: user }) {
   if (client === null) return [app === null ? null : h("div", {}, `app_id ${app}`), user === null ? null : h("div", {}, `user_id ${user}`)];
   const { connection, client_name: name } = client;
-  return [connection === null ? null : linkTo(name ?? connection, "connections", connection), soft(`user ${client.user}`), name === null ? null : soft(connection)];
+  return [connection === null ? null : clientLink(connection, name), soft(`user ${client.user}`)];
 }
 
 function routeTestLink({ vhost, name }, { routing_key: key, headers }) {
   const query = new URLSearchParams({ routing_key: key, ...(headers && { headers: JSON.stringify(headers) }) });
   return h("a", { class: "link", href: `${href("exchanges", vhost, name || "amq.default")}?${query}` }, "Test this route");
+}
+
+function reason({ name, reason: label, explanation }) {
+  const hasAuthor = ["purged", "queue_deleted"].includes(label) && !name.startsWith(DELAYED);
+  const timeline = `${href("timeline")}?${new URLSearchParams({ search: name, age: TIMELINE_AGE })}`;
+  return [tag(label, "warn"), soft(explanation), hasAuthor ? h("a", { class: "link", href: timeline }, "Look in the timeline") : null];
 }
 
 function describe({ group, message }) {
@@ -56,7 +65,7 @@ export function dropTable() {
   const rows = table([
     { title: "Dropped by", cell: once(({ vhost, kind, name }) => placeLink(vhost, kind, name)) },
     { title: "Time", cell: ({ group, message }) => h("time", {}, dateTime(message?.time ?? group.last)) },
-    { title: "Reason", cell: once(({ reason, explanation }) => [tag(reason, "warn"), soft(explanation)]) },
+    { title: "Reason", cell: once(reason) },
     { title: "Total", number: true, cell: once(({ count, not_kept: rest }) => [number(count), rest > 0 ? soft(`${number(rest)} only counted`) : null]) },
     { title: "Message", cell: describe },
     { title: "Publisher", cell: ({ message }) => (message ? publisher(message) : null) },

@@ -1,7 +1,7 @@
 // Where a message went: the search of all queues for an ID, and the recent drops.
 
 import { get, path } from "./api.js";
-import { box, form, h, plural, table, tag } from "./dom.js";
+import { box, h, plural, table, tag } from "./dom.js";
 import { dropTable, identity, placeLink } from "./drops.js";
 import { dateTime } from "./message.js";
 import { heading, href, remember } from "./route.js";
@@ -17,22 +17,27 @@ const STATES = { dead_letter: "pending dead letter", moving: "being moved" };
  * @param {(id: string) => void} search
  * @returns {HTMLElement}
  */
-const searchForm = (id, search) => form([{ name: "id", label: "Message ID or correlation ID", value: id, required: true }], "Find message", (values) => search(values.id));
+function searchForm(id, search) {
+  const input = h("input", { type: "search", value: id, required: true, placeholder: "Message or correlation ID", "aria-label": "Message ID or correlation ID" });
+  const onsubmit = (event) => { event.preventDefault(); search(input.value); };
+  return h("form", { class: "find", role: "search", onsubmit }, input, h("button", { type: "submit" }, "Find message"));
+}
 
-/** @returns {import("./route.js").View} the overview's search box and latest drops */
-export function missingPanel() {
+/** @returns {HTMLElement} the overview's search box */
+export const messageSearch = () => searchForm("", (id) => { location.hash = `${href("messages")}?${new URLSearchParams({ id })}`; });
+
+/** @returns {import("./route.js").View} the overview's panel; hidden while there are no drops */
+export function recentDrops() {
   const drops = dropTable();
-  const latest = h("div");
-  const all = h("a", { class: "link", href: href("messages") }, "All recent drops");
-  const search = (id) => { location.hash = `${href("messages")}?${new URLSearchParams({ id })}`; };
+  const node = box(["Recently dropped ", h("a", { class: "link", href: href("messages") }, "Show all")], drops.node);
+  node.hidden = true;
   async function update() {
     // A node of an earlier release lacks the route.
-    const answer = await get(`${scoped("leveret/drops")}?groups=4&messages=1`).catch(() => null);
+    const answer = await get(`${scoped("leveret/drops")}?groups=3&messages=1`).catch(() => null);
     drops.show(answer?.groups ?? []);
-    if (!answer?.groups.length) latest.replaceChildren();
-    else if (!all.isConnected) latest.append(h("p", {}, all), drops.node);
+    node.hidden = !answer?.groups.length;
   }
-  return { node: box("Where did my message go?", searchForm("", search), latest), update };
+  return { node, update };
 }
 
 /**

@@ -4,7 +4,7 @@ import { get } from "./api.js";
 import { lengths, range, rates } from "./chart.js";
 import { box, h, number, rate, stat, table, tag } from "./dom.js";
 import { linkProblems } from "./link-problems.js";
-import { missingPanel } from "./missing.js";
+import { messageSearch, recentDrops } from "./missing.js";
 import { pastOf } from "./past.js";
 import { nobodyConsumes, queueLink, queueRate, stateTag } from "./queues.js";
 import { heading } from "./route.js";
@@ -50,24 +50,22 @@ export function view() {
     { title: "Bound to", cell: (l) => l.ip_address },
     { title: "Port", number: true, cell: (l) => l.port },
   ], { empty: "This requires the monitoring tag." });
-  const missing = missingPanel();
+  const drops = recentDrops();
   const listening = h("section", { class: "box flush" }, listeners.node);
+  // What is wrong now comes first, then the present figures, then the past.
   const node = h("div", {},
-    h("div", { class: "head" }, heading("Overview", vhost), version), stats, links.node, stuck.node,
+    h("div", { class: "head" }, heading("Overview", vhost), version, h("span", { class: "grow" }), messageSearch()), stats, links.node, stuck.node,
     h("div", { class: "row" }, waiting.node, traffic.node),
     box("Longest queues", h("div", { class: "box flush" }, longest.node)),
-    recent.node,
-    missing.node,
+    drops.node, recent.node,
     h("div", { class: "row" }, odd.node, h("section", { class: "box" }, h("h2", {}, "Listening ports"), listening)));
-  async function update() {
+  async function updateFigures() {
     const [cluster, one, page, connections, past] = await Promise.all([
       get(vhost === null ? `overview?${range()}` : "overview"),
       vhost === null ? null : vhostWithSamples(vhost),
       get(`${scoped("queues")}?page=1&page_size=8&sort=messages&sort_reverse=true&columns=name,vhost,type,state,messages_details.rate,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate`),
       vhost === null ? null : get(`${scoped("connections")}?page=1&page_size=1&columns=name`),
-      pastOf({ vhost }), recent.update(),
-      missing.update(),
-      links.update(),
+      pastOf({ vhost }),
     ]);
     const all = one ?? cluster;
     const [totals, objects, messages] = [all.queue_totals ?? all, all.object_totals ?? { connections: connections?.total_count }, all.message_stats ?? {}];
@@ -82,7 +80,9 @@ export function view() {
     for (const chart of [waiting, traffic, odd]) chart.update(all, past);
     longest.show(page.items);
     listeners.show(cluster.listeners ?? []);
-    await stuck.update();
+  }
+  async function update() {
+    await Promise.all([updateFigures(), ...[links, stuck, drops, recent].map((panel) => panel.update())]);
   }
   return { node, update };
 }

@@ -76,9 +76,9 @@ export function view([vhost, name], _query, refresh) {
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
       h("span", { class: "buttons" }, browse, holders.button, purge, remove)),
-    stats, links.node, findings, holders.node, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node, federation.node,
+    stats, links.node, findings, holders.urgent, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
+    holders.usual, box("Consumers", h("div", { class: "box flush" }, consumers.node)), federation.node,
     tail, getting, publish, moving,
-    box("Consumers", h("div", { class: "box flush" }, consumers.node)),
     box("Bindings", bindings.node), bind, box("Details", about));
   async function update() {
     const pendingPast = pastOf({ vhost, queue: name });
@@ -93,7 +93,7 @@ export function view([vhost, name], _query, refresh) {
       queue.messages_delayed > 0 ? figure("Delayed", queue.messages_delayed) : "", queue.messages_dlx > 0 ? figure("Pending dead letters", queue.messages_dlx) : "",
       figure("Total", queue.messages), figure("Consumers", queue.consumers), figure("Message body bytes", queue.message_bytes, bytes), figure("Memory", queue.memory, bytes));
     findings.replaceChildren(...(explanation?.findings ?? []).filter(({ cause }) => !(isStream && cause === "no_consumer"))
-      .map(({ problem, advice }) => h("div", { class: "cause" }, problem, " ", h("span", { class: "soft" }, advice))));
+      .map(({ problem, advice }) => h("div", { class: "cause" }, problem, " ", h("span", { class: "soft" }, withCommands(advice)))));
     const route = deadLetterRoute(queue);
     about.replaceChildren(facts([
       ["Type", queue.type], ["State", queue.state], ["Leader", queue.node], [queue.slave_nodes ? "Mirrors" : "Followers", placed(queue)],
@@ -113,6 +113,9 @@ export function view([vhost, name], _query, refresh) {
   }
   return { node, update };
 }
+
+// The broker's advice has its commands between backticks.
+const withCommands = (advice) => advice.split(/`([^`]+)`/).map((part, n) => (n % 2 ? h("code", { class: "mono" }, part) : part));
 
 // Where the copies of a queue are, and which of them have everything.
 function placed(queue) {

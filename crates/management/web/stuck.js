@@ -21,8 +21,10 @@ export function stuckPanel() {
     { title: "Cause", minor: true, cell: (row) => tag(row.cause.replaceAll("_", " "), row.cause === "paused" ? "warn" : "bad") },
     { title: "Problem", cell: (row) => row.problem },
   ]);
+  list.node.classList.add("problems");
   const more = h("span", { class: "soft" });
   const node = box(["Stuck and paused queues ", more], h("div", { class: "box flush" }, list.node));
+  node.classList.add("attention");
   node.hidden = true;
   async function update() {
     const vhost = selectedVhost();
@@ -57,7 +59,8 @@ function pauseButton(vhost, name, refresh) {
  * @param {string} vhost
  * @param {string} name
  * @param {() => void} refresh
- * @returns {{ node: HTMLElement, button: HTMLElement, update: (queue: object) => Promise<void> }} who holds a queue's messages, and its pause button
+ * @returns {{ urgent: HTMLElement, usual: HTMLElement, button: HTMLElement, update: (queue: object) => Promise<void> }} who holds a queue's
+ * messages, shown in `urgent` while a holder needs attention and otherwise in `usual`; and the queue's pause button
  */
 export function holdersBox(vhost, name, refresh) {
   const here = `leveret/queues/${path(vhost, name)}`;
@@ -98,6 +101,7 @@ export function holdersBox(vhost, name, refresh) {
   const [moreConsumers, moreMessages] = [h("span", { class: "soft" }), h("span", { class: "soft" })];
   const progress = box(["Progress of consumers ", moreConsumers], h("div", { class: "box flush" }, consumers.node));
   const held = fold("Unacknowledged messages", moreMessages, h("div", { class: "box flush" }, messages.node));
+  const [urgent, usual] = [h("div"), h("div", {}, progress, held)];
   progress.hidden = held.hidden = true;
   held.addEventListener("toggle", () => held.open && refresh());
   async function update(queue) {
@@ -106,13 +110,18 @@ export function holdersBox(vhost, name, refresh) {
     if (holders === null) return;
     pause.show(queue, can.configure);
     mayRelease = can.read && queue.type !== "stream";
-    held.hidden = !can.read || queue.exclusive || !(held.open || queue.messages_unacknowledged > 0);
+    const isIdle = holders.consumers.every((holder) => holder.state === "idle");
+    held.hidden = !can.read || queue.exclusive || (isIdle && !held.open && !queue.messages_unacknowledged);
     const unacked = held.open && !held.hidden ? await get(`${here}/unacked`) : null;
-    progress.hidden = holders.consumers.every((holder) => holder.state === "idle");
+    progress.hidden = isIdle;
+    const isUrgent = holders.consumers.some(({ state }) => !["idle", "working"].includes(state));
+    progress.classList.toggle("attention", isUrgent);
+    const place = isUrgent ? urgent : usual;
+    if (progress.parentNode !== place) place.append(progress, held);
     moreConsumers.textContent = omittedNote(holders.omitted);
     consumers.show(progress.hidden ? [] : holders.consumers.filter((holder) => holder.ack_required));
     moreMessages.textContent = omittedNote(unacked?.omitted);
     messages.show(unacked?.messages ?? []);
   }
-  return { node: h("div", {}, progress, held), button: pause.node, update };
+  return { urgent, usual, button: pause.node, update };
 }

@@ -3,6 +3,7 @@
 import { get } from "./api.js";
 import { around, lengths, rates, resources } from "./chart.js";
 import { box, h, number, rate, table, tag } from "./dom.js";
+import { dateTime } from "./message.js";
 import { parameters } from "./past.js";
 import { heading, linkTo, remember } from "./route.js";
 import { may, selectedVhost } from "./session.js";
@@ -28,7 +29,7 @@ function objects({ event, vhost, names, count }) {
 
 function eventTable(empty) {
   const events = table([
-    { title: "Time", cell: (e) => h("a", { href: around(e.timestamp), title: "Show the time around this event" }, dayAndTime(e.timestamp)) },
+    { title: "Time", cell: (e) => h("a", { href: around(e.timestamp), title: "Show the time around this event" }, dateTime(e.timestamp)) },
     { title: "Event", cell: (e) => tag(e.event, e.warning ? "bad" : "") },
     { title: "What", cell: (e) => [e.event.startsWith("alarm.") ? "" : objects(e), " ", h("span", { class: "soft" }, e.detail)] },
     { title: "By", cell: (e) => (e.user === "rmq-cli" ? "local command line" : e.user ?? "") },
