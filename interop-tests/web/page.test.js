@@ -228,7 +228,7 @@ test('on a small screen everything is there without scrolling sideways', () => w
     for (const link of await page.getByRole('navigation').getByRole('link').all()) {
       const place = (await link.getAttribute('data-place')) || 'overview';
       await link.click();
-      await page.locator('main').locator('td, .block, p').first().waitFor();
+      await page.locator('main').locator('td, .block, p').filter({ visible: true }).first().waitFor();
       const wide = await page.locator('html, main, main *').evaluateAll((all) => all.filter((one) => one.scrollWidth > one.clientWidth && getComputedStyle(one).overflowX !== 'visible').length);
       assert.strictEqual(wide, 0, place);
       await picture(page, `${place}-small`);
