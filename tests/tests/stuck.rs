@@ -105,7 +105,7 @@ fn release_needs_permission_and_force_where_messages_may_be_dropped() {
 }
 
 #[test]
-fn release_is_refused_while_the_dead_letter_exchange_is_missing() {
+fn release_that_may_drop_messages_needs_force() {
     let Some(node) = Node::new(1, SECRET) else { return };
     let declaration = r#"{"arguments":{"x-message-ttl":600000,"x-dead-letter-exchange":"dlx"}}"#;
     let mut client = fill(&node, declaration, 1);
@@ -113,7 +113,23 @@ fn release_is_refused_while_the_dead_letter_exchange_is_missing() {
     let release = format!("{QUEUE}/consumers/{}/release", first_holder(&node, 1).id);
     assert_eq!(node.http().request("POST", &release, "").0, 400);
     assert_eq!(node.http().request("PUT", "/api/exchanges/%2F/dlx", r#"{"type":"fanout"}"#).0, 201);
-    assert_eq!(node.http().request("POST", &release, ""), (200, json!({"released": 1})));
+    assert_eq!(node.http().request("POST", &release, "").0, 400, "the exchange has no binding");
+    let forced = node.http().request("POST", &format!("{release}?force=true"), "");
+    assert_eq!(forced, (200, json!({"released": 1})));
+}
+
+#[test]
+fn acks_in_an_open_transaction_count_as_held_and_prevent_a_release() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    let mut client = fill(&node, "{}", 2);
+    client.call(1, tx::Select {});
+    client.consume(1, "q", "hanging", false);
+    let [tag, _] = [(); 2].map(|()| client.next_message(1).delivery_tag);
+    client.ack(1, tag, false);
+    client.declare(1, "after-the-ack");
+    let release = format!("{QUEUE}/consumers/{}/release", first_holder(&node, 2).id);
+    let (status, refusal) = node.http().request("POST", &release, "");
+    assert!(status == 400 && refusal.to_string().contains("open transaction"), "{refusal}");
 }
 
 #[test]

@@ -254,6 +254,24 @@ impl State {
         let response = self.cluster.ask(node, request.to_peer_request(caller, false, body)).await;
         response.map(relay).map_err(|error| ApiError::unavailable(error.to_string()))
     }
+
+    /// Like [`Self::forward`], for a route that 0.2.0 lacks and a queue that this node has found.
+    pub(crate) async fn forward_to_leader(
+        &self,
+        node: &str,
+        caller: &Caller,
+        request: &ApiRequest,
+    ) -> Result<Response, ApiError> {
+        let response = self.cluster.ask(node, request.to_peer_request(caller, false, vec![])).await;
+        let response = response.map_err(|error| ApiError::unavailable(error.to_string()))?;
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        if response.status == 404 && body["error"] != "not_found" {
+            return Err(ApiError::unavailable(format!(
+                "the queue's leader {node} runs an older release, or has just deleted the queue"
+            )));
+        }
+        Ok(relay(response))
+    }
 }
 
 fn relay(response: PeerResponse) -> Response {

@@ -55,5 +55,5 @@ impl MissingNodes {
 fn describe(names: &BTreeSet<String>) -> String {
     let verb = if names.len() == 1 { "is" } else { "are" };
     let names = names.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-    format!("the figures are incomplete: {names} {verb} down or unreachable")
+    format!("the figures are incomplete: {names} {verb} down, unreachable or on an older release")
 }

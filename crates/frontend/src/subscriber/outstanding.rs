@@ -253,12 +253,18 @@ impl Outstanding {
 
     /// Requeues the deliveries of a holder for an operator, and returns their number. That is no
     /// failed delivery, whatever the queue's limits count.
+    ///
+    /// Releases nothing if an open transaction has settled one of them: the client may still commit
+    /// it, and a queue that keeps the order would wait for it.
     pub(super) fn release<B: Broker>(
         &mut self,
         source: Source,
         cx: &mut SubscribeContext<'_, B>,
         mut free: impl FreeCredit,
     ) -> u64 {
+        if self.staged.iter().flatten().any(|(run, _)| source_of(run) == source) {
+            return 0;
+        }
         let runs =
             Vec::from_iter(self.unacked.iter().filter(|it| source_of(it) == source).copied());
         let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return 0 };
@@ -287,9 +293,12 @@ impl Outstanding {
         let known = running.chain(gets).filter(is_wanted);
         let mut all: BTreeMap<_, _> = known.map(|it| (it, HolderView::default())).collect();
         let mut oldest_tags = BTreeMap::new();
-        for run in self.unacked.iter().filter(|run| is_wanted(&source_of(run))) {
+        // The queue waits for a delivery until its transaction commits.
+        let staged = self.staged.iter().flatten().map(|(run, _)| run);
+        for run in staged.chain(self.unacked.iter()).filter(|run| is_wanted(&source_of(run))) {
             let view = all.entry(source_of(run)).or_default();
-            oldest_tags.entry(source_of(run)).or_insert(run.first);
+            let oldest_tag = oldest_tags.entry(source_of(run)).or_insert(run.first);
+            *oldest_tag = run.first.min(*oldest_tag);
             view.n_unacked += u64::from(run.n);
             let listed = (0..run.n.into()).take(survey.n_deliveries - view.deliveries.len());
             view.deliveries.extend(listed.map(|n: u64| HeldDelivery {

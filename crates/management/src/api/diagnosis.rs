@@ -107,7 +107,7 @@ pub(super) async fn explanation(
 }
 
 /// Returns whether a queue names a dead-letter exchange that does not exist.
-pub(super) fn is_dead_letter_exchange_missing(app: &App, queue: &QueueMeta) -> bool {
+fn is_dead_letter_exchange_missing(app: &App, queue: &QueueMeta) -> bool {
     let Some(target) = &queue.settings.dead_letter else { return false };
     app.read(|topology| topology.exchange(&queue.vhost, &target.exchange).is_none())
 }

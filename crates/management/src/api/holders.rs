@@ -1,7 +1,6 @@
 //! Routes below `/leveret/queues/V/Q` that show who holds a queue's unacknowledged messages, and
 //! release them: `consumers` and `unacked`. Each node reports the holders among its own clients.
 
-use super::diagnosis::is_dead_letter_exchange_missing;
 use super::{ApiResult, App, connections, messages, queues, reply};
 use crate::aggregate::{ApiRequest, PeerResults};
 use crate::caller::Caller;
@@ -155,7 +154,7 @@ pub(super) async fn unacked(
         return Err(ApiError::bad_request(reason));
     }
     if let Some(node) = queues::remote_leader(&app, &queue).filter(|_| !request.local_only) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+        return app.forward_to_leader(&node, &caller, &request).await;
     }
     let own = survey(&app, &caller, Survey { queue: Some(queue.id), n_deliveries: count });
     let (mut own, mut peers) = tokio::join!(own, app.gather(&caller, &request));
@@ -227,7 +226,7 @@ pub(super) async fn release(
     if !request.local_only {
         queues::check_leader(&app, &queue)?;
         if let Some(node) = queues::remote_leader(&app, &queue) {
-            return app.forward(&node, &caller, &request, Vec::new()).await;
+            return app.forward_to_leader(&node, &caller, &request).await;
         }
     }
     let gone = || ApiError::missing(format!("queue '{name}' has no consumer with the id '{id}'"));
@@ -248,6 +247,12 @@ pub(super) async fn release(
     }
     let holders = app.propose.holders().ok_or_else(gone)?;
     let released = holders.release(queue.id, holder_id).await.ok_or_else(silent)?;
+    if released == 0 && holder.unacked > 0 {
+        return Err(ApiError::bad_request(
+            "nothing was released: the consumer has settled its messages just now, or in an open \
+             transaction, which only closing its connection ends",
+        ));
+    }
     reply(Released { released })
 }
 
@@ -259,9 +264,9 @@ fn check_room(app: &App, queue: &QueueMeta, n: u64) -> Result<(), ApiError> {
         || settings
             .max_length_bytes
             .is_some_and(|max| counts.ready_bytes + counts.unacked_bytes > max);
+    // With the other strategy, each message's route decides whether its dead letter is kept.
     let keeps_dead_letters = settings.dead_letter.is_some()
-        && (settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
-            || !is_dead_letter_exchange_missing(app, queue));
+        && settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce;
     let limit = match settings.message_ttl {
         _ if n == 0 || keeps_dead_letters => return Ok(()),
         _ if overflows && settings.overflow == Overflow::DropHead => "length limit",
@@ -269,7 +274,7 @@ fn check_room(app: &App, queue: &QueueMeta, n: u64) -> Result<(), ApiError> {
         None => return Ok(()),
     };
     Err(ApiError::bad_request(format!(
-        "the queue's {limit} may drop the released messages, and no dead-letter exchange exists \
-         for it; change that, or force the release"
+        "the queue's {limit} may drop the released messages, and only at-least-once \
+         dead-lettering is sure to keep them; check their dead-letter route, and force the release"
     )))
 }

@@ -18,7 +18,7 @@ pub(super) async fn pause(
 ) -> ApiResult {
     let queue = find_pausable(&app, &caller, &vhost, &name).await?;
     if let Some(node) = sole_keeper(&app, &queue)? {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+        return app.forward_to_leader(&node, &caller, &request).await;
     }
     let pause = Pause { by: Arc::clone(caller.name()), at: app.propose.now() };
     app.propose(&caller, PauseSpec::command(&queue, Some(pause.clone()))).await?;
@@ -34,7 +34,7 @@ pub(super) async fn resume(
 ) -> ApiResult {
     let queue = find_pausable(&app, &caller, &vhost, &name).await?;
     if let Some(node) = sole_keeper(&app, &queue)? {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+        return app.forward_to_leader(&node, &caller, &request).await;
     }
     app.propose(&caller, PauseSpec::command(&queue, None)).await?;
     no_content()

@@ -111,7 +111,8 @@ pub(crate) fn add_findings(explanation: &mut Explanation, holders: &[Holder]) {
 /// While the queue `has_loop`, every holder that requeues is a suspect.
 fn finding(holder: &Holder, has_loop: bool) -> Option<Finding> {
     let (name, id) = (name(holder), &holder.id);
-    let release = format!("`leveret queue release QUEUE {id}` requeues its messages for others");
+    let release =
+        format!("`leveret queue release QUEUE {id}` requeues its messages (not in a stream)");
     let oldest = period(holder.oldest_delivery_age_ms.unwrap_or(0));
     let unacked = count(holder.unacked, "unacknowledged message");
     Some(match &*holder.state {
@@ -134,7 +135,8 @@ fn finding(holder: &Holder, has_loop: bool) -> Option<Finding> {
             let (requeues, acks) = (holder.requeue_rate, holder.ack_rate);
             Cause::ConsumerRequeuing.finding(
                 format!("{name} requeues {requeues:.1} messages/s, and acknowledges {acks:.1}/s."),
-                "Look for the error in that application's log.",
+                "Look for the error in that application's log. If the queue has a visibility \
+                 timeout, the consumer may hang instead: each timeout counts as a requeue.",
             )
         }
         _ => return None,
