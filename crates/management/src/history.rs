@@ -12,12 +12,12 @@ mod timeline;
 mod tests;
 
 pub(crate) use charts::{ChartQuery, Scope};
+pub use leveret_api::TimelineEntry;
 pub use period::Period;
 pub(crate) use period::{Figures, ROWS_MAX, Reading, Row};
 pub(crate) use timeline::Timeline;
 
 use charts::Charts;
-use leveret_api::TimelineEntry;
 use leveret_engine::Timestamp;
 use leveret_engine::timeline::Inbox;
 use serde::{Deserialize, Serialize};

@@ -19,6 +19,9 @@ use tracing::{info, warn};
 /// The first line, with the version of the format.
 const HEADER: &[u8] = b"leveret history 1\n";
 
+/// The start of the first line in every version.
+const HEADER_START: &[u8] = b"leveret history ";
+
 /// The file is rewritten at twice the size of its current records, plus this many bytes.
 const SLACK_BYTES: u64 = 1 << 20;
 
@@ -95,8 +98,7 @@ impl HistoryFile {
                 set_aside = is_kept.then(|| aside.display().to_string()),
                 "the history file is damaged or of another version; continuing with its intact records"
             );
-            // A damaged line may have recorded the stop.
-            contents = Contents::default();
+            contents = Contents { run: contents.run, ..Contents::default() };
         }
         let records = archive.changes_since(0);
         let Contents { run, len, n_lines, .. } = contents;
@@ -203,8 +205,8 @@ fn read(path: &Path, archive: &Archive, now: Timestamp, found: &mut Contents) ->
         file.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', line)
     };
     let mut offset = next_line(&mut line)? as u64;
-    if line != HEADER {
-        found.is_damaged = true;
+    found.is_damaged = line != HEADER;
+    if found.is_damaged && line.starts_with(HEADER_START) {
         return Ok(());
     }
     found.len = offset;
@@ -214,7 +216,10 @@ fn read(path: &Path, archive: &Archive, now: Timestamp, found: &mut Contents) ->
             Some(Line::Run(run)) => found.run = Some(run),
             Some(Line::Record(record)) => batch.push(record),
             None => {
-                found.is_damaged |= line.ends_with(b"\n");
+                if line.ends_with(b"\n") {
+                    // The line may have recorded the stop.
+                    (found.is_damaged, found.run) = (true, None);
+                }
                 continue;
             }
         }
@@ -286,13 +291,19 @@ mod tests {
 
     #[test]
     fn damaged_or_newer_file_is_set_aside_and_intact_records_stay() {
-        for (from, to, n_left) in [("removed 22", "removed 23", 2), ("history 1", "history 2", 0)] {
+        let stopped = Some(Run::stopped(NOW));
+        for (from, to, last_run, n_left) in [
+            ("removed 22", "removed 23", stopped, 2),
+            ("leveret history", "?everet history", stopped, 3),
+            ("\"is_stopped\":true", "\"is_stopped\":tru?", None, 3),
+            ("history 1", "history 2", None, 0),
+        ] {
             let (tree, path) = filled();
             let damaged = fs::read_to_string(&path).unwrap().replace(from, to);
             fs::write(&path, &damaged).unwrap();
             let (mut file, archive, run) = open(&tree);
             file.save(&archive, Run::alive(NOW));
-            assert_eq!((run, open(&tree).1.changes_since(0).len()), (None, n_left));
+            assert_eq!((run, open(&tree).1.changes_since(0).len()), (last_run, n_left));
             assert_eq!(fs::read_to_string(path.with_extension("damaged")).unwrap(), damaged);
         }
     }

@@ -41,6 +41,13 @@ impl AlarmEvents {
         self.webhook.subscribe()
     }
 
+    /// Takes over the alarms that the previous process has reported as set, so that their end is
+    /// reported too. `set_at` returns the start of such an alarm for a resource.
+    pub(crate) fn resume(&mut self, set_at: impl Fn(&str) -> Option<Timestamp>) {
+        let resume = |resource| Some(Reported { set_at: set_at(resource)?, off_since: None });
+        self.reported = ["memory", "disk"].map(resume);
+    }
+
     /// Takes the result of one check.
     pub(crate) fn observe(
         &mut self,
@@ -97,6 +104,20 @@ impl AlarmEvents {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn alarm_that_ended_with_a_restart_is_reported_as_cleared() {
+        let inbox = Arc::new(Inbox::default());
+        let mut events = AlarmEvents::new("a", Arc::clone(&inbox));
+        events.resume(|resource| (resource == "disk").then_some(Timestamp(0)));
+        let readings = Readings { memory_used: 0, disk_free: None, descriptors_used: 0 };
+        for now in [9_000, 9_000 + CLEAR_AFTER_MS] {
+            let thresholds = Thresholds { memory: 0, disk: 0 };
+            events.observe(Alarms::default(), (&readings, thresholds), Timestamp(now));
+        }
+        let [note] = &inbox.take(Timestamp(0))[..] else { panic!("one event is expected") };
+        assert_eq!(note.detail, "the disk alarm on node a ended after 9 s");
+    }
 
     #[test]
     fn flapping_alarm_is_reported_once() {

@@ -37,6 +37,7 @@ use axum::Router;
 use leveret_auth::Chain;
 use leveret_auth::oauth2::Keys;
 use leveret_ctl::control_api::AppState;
+use leveret_engine::Timestamp;
 use leveret_engine::view::Registry as _;
 use leveret_management::{PasswordHasher, State};
 use std::path::PathBuf;
@@ -149,7 +150,7 @@ impl Server {
 
         // Start the background tasks and import the definitions.
         server.set_backends(backends, &config, integrations.tokens.clone());
-        let alarms = AlarmEvents::new(&config.node_name, server.node.timeline());
+        let mut alarms = AlarmEvents::new(&config.node_name, server.node.timeline());
         server.start_integrations(integrations, &alarms);
         server.start_lease_watch();
         let state = server.management_state(&config);
@@ -161,6 +162,10 @@ impl Server {
         })?;
         let history =
             HistoryService::open(server.data_dir.path(), &state, &server.node, &server.clock);
+        alarms.resume(|resource| {
+            let last = history.last_alarm_event(resource)?;
+            (last.event == "alarm.set").then_some(Timestamp(last.timestamp))
+        });
         server.start_timers(&state, alarms);
 
         // Serve peers, clients and local commands.
