@@ -4,7 +4,7 @@
 use leveret_api::{Holder, HolderList, StuckList, UnackedList, read};
 use leveret_tests::node::{Node, SECRET, cluster};
 use leveret_tests::series::metrics;
-use leveret_tests::{Client, Outgoing, TIMEOUT, eventually};
+use leveret_tests::{Client, Outgoing, TIMEOUT, eventually, tx};
 use serde_json::json;
 
 const QUEUE: &str = "/api/leveret/queues/%2F/q";

@@ -111,8 +111,11 @@ pub(crate) fn add_findings(explanation: &mut Explanation, holders: &[Holder]) {
 /// While the queue `has_loop`, every holder that requeues is a suspect.
 fn finding(holder: &Holder, has_loop: bool) -> Option<Finding> {
     let (name, id) = (name(holder), &holder.id);
+    // Only a name that needs no quoting is safe to paste into a shell.
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    let queue = Some(&*holder.queue.name).filter(|it| it.chars().all(is_plain)).unwrap_or("QUEUE");
     let release =
-        format!("`leveret queue release QUEUE {id}` requeues its messages (not in a stream)");
+        format!("`leveret queue release {queue} {id}` requeues its messages (not in a stream)");
     let oldest = period(holder.oldest_delivery_age_ms.unwrap_or(0));
     let unacked = count(holder.unacked, "unacknowledged message");
     Some(match &*holder.state {
@@ -129,7 +132,7 @@ fn finding(holder: &Holder, has_loop: bool) -> Option<Finding> {
         ),
         OVERDUE => Cause::DeliveryOverdue.finding(
             format!("{name} has held a message for {oldest}, while it acknowledged later ones."),
-            format!("Find it with `leveret queue unacked QUEUE`; {release}."),
+            format!("Find it with `leveret queue unacked {queue}`; {release}."),
         ),
         state if state == REQUEUING || has_loop && holder.requeue_rate > 0.0 => {
             let (requeues, acks) = (holder.requeue_rate, holder.ack_rate);
