@@ -52,7 +52,7 @@ def test_anonymous_clients_must_be_local(folder):
 def test_a_certificate_selects_the_user_and_the_vhost(folder):
     pem, key, port = str(folder / "both.pem"), str(folder / "both.key"), free_port()
     subprocess.run([
-        "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=device",
+        "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=device:guest",
         "-addext", "subjectAltName=DNS:localhost", "-addext", "basicConstraints=critical,CA:FALSE", "-keyout", key, "-out", pem,
     ], check=True, capture_output=True)
     config = folder / "tls.conf"
@@ -61,15 +61,15 @@ def test_a_certificate_selects_the_user_and_the_vhost(folder):
         ssl_options.verify = verify_peer\nssl_cert_login_from = common_name""")
     with running([MqttBroker(folder, 12, LEVERET_CONFIG=str(config))]) as (broker,):
         curl(broker.http, "vhosts/plant", "PUT")
-        curl(broker.http, "users/device", "PUT", {"password_hash": "", "tags": ""})
-        curl(broker.http, "permissions/plant/device", "PUT", {"configure": ".*", "write": ".*", "read": ".*"})
-        curl(broker.http, "global-parameters/mqtt_default_vhosts", "PUT", {"value": {"device": "plant"}})
+        curl(broker.http, "users/device:guest", "PUT", {"password_hash": "", "tags": ""})
+        curl(broker.http, "permissions/plant/device:guest", "PUT", {"configure": ".*", "write": ".*", "read": ".*"})
+        curl(broker.http, "global-parameters/mqtt_default_vhosts", "PUT", {"value": {"device:guest": "plant"}})
         context = ssl.create_default_context(cafile=pem)
         context.load_cert_chain(pem, key)
         with context.wrap_socket(dial(port), server_hostname="localhost") as link:
             assert log_in(link, "a") == ACCEPTED
             (shown,) = until(lambda: curl(broker.http, "connections"))
-            assert (shown["user"], shown["vhost"], shown["ssl"]) == ("device", "plant", True)
+            assert (shown["user"], shown["vhost"], shown["ssl"]) == ("device:guest", "plant", True)
 
 
 def test_a_token_ends_its_connection_when_it_expires(folder):

@@ -19,6 +19,7 @@ use self::log::Log;
 use self::wills::Wills;
 use crate::hub::{Hub, SharedStore};
 use crate::limits::POLL_MS;
+use crate::store::journal::Ticket;
 
 /// The channel numbers of a vhost's parts. The channels' incarnation numbers the vhost.
 const LOG: u16 = 1;
@@ -50,6 +51,8 @@ struct Shard {
     log: Log,
     wills: Wills,
     janitor: Janitor,
+    /// The ticket that the janitor waits for, and when it was issued.
+    inspection: Option<(Ticket, Timestamp)>,
 }
 
 impl Keeper {
@@ -74,6 +77,7 @@ impl Keeper {
                 log: Log::new(key(LOG), Arc::clone(vhost), hub.token, Arc::clone(&store)),
                 wills: Wills::new(key(WILLS), Arc::clone(vhost), Arc::clone(&store)),
                 janitor: Janitor::new(key(JANITOR), Arc::clone(vhost), Arc::clone(&store)),
+                inspection: None,
                 store,
             }
         });
@@ -121,11 +125,17 @@ impl Shard {
     ) -> Option<Timestamp> {
         let next_will_at = self.wills.advance(&hub.settings, now, broker);
         self.log.advance(now, broker);
-        if self.janitor.has_work(hub, now, broker) {
-            if self.log.is_current(now) {
-                self.janitor.work(hub, now, broker);
-            } else {
-                self.store.lock().journal.sync(None);
+        if !self.janitor.has_work(hub, now, broker) {
+            self.inspection = None;
+            return next_will_at;
+        }
+        let done = self.inspection.take_if(|(it, _)| self.store.lock().journal.is_done(*it));
+        match done {
+            Some((_, known_until)) => self.janitor.work(hub, known_until, broker),
+            None => {
+                _ = self
+                    .inspection
+                    .get_or_insert_with(|| (self.store.lock().journal.sync(None), now))
             }
         }
         next_will_at

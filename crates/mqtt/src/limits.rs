@@ -7,6 +7,31 @@ pub(crate) const TOPIC_SEPARATORS_MAX: usize = 200;
 /// The subscriptions of one session. A delivery is compared with each of its wildcard filters.
 pub(crate) const SESSION_SUBSCRIPTIONS_MAX: usize = if cfg!(test) { 8 } else { 16_384 };
 
+/// The shared subscriptions of one session. Each has a queue, and all are in the session's entry.
+pub(crate) const SESSION_SHARES_MAX: usize = if cfg!(test) { 4 } else { 64 };
+
+/// The bytes of a filter, which its connection and its bindings keep.
+pub(crate) const FILTER_BYTES_MAX: usize = 1024;
+
+/// The QoS 2 messages awaiting PUBREL from which a session needs room in `max_session_bytes`.
+pub(crate) const QOS2_UNCHECKED_MAX: usize = if cfg!(test) { 4 } else { 256 };
+
+/// The delay of a will whose session ends with its connection, in seconds. The specification allows
+/// none, but Mosquitto's clients expect it.
+pub(crate) const SESSIONLESS_WILL_DELAY_S_MAX: u32 = 60;
+
+/// The first pause before a refused will is published again, in milliseconds. It then doubles.
+pub(crate) const WILL_RETRY_MS: u64 = 5_000;
+
+/// How long that goes on, in milliseconds. Each attempt repeats the will in the other queues.
+pub(crate) const WILL_RETRIES_MS: u64 = 60_000;
+
+/// The memory of a vhost's deleted retained messages at which no new topic is retained.
+pub(crate) const TOMBSTONE_BYTES_MAX: u64 = if cfg!(test) { 8192 } else { 64 * 1024 * 1024 };
+
+/// The interval at which the old ones are forgotten, in milliseconds.
+pub(crate) const SWEEP_MS: u64 = 10_000;
+
 /// The unanswered publishes at which a connection is no longer read. A client has no more ids.
 pub(crate) const UNANSWERED_MAX: usize = 65_535;
 
@@ -32,8 +57,8 @@ pub(crate) const COPY_BYTES_PER_STEP: u64 = 1024 * 1024;
 /// The topics that such a step compares with the filter, which bounds how long it locks the store.
 pub(crate) const TOPICS_PER_STEP: usize = 4096;
 
-/// The time after a subscription at which a cluster node looks again for retained messages, in
-/// milliseconds. Another node may have routed one before the binding, and stored it afterwards.
+/// The time after a subscription at which a connection looks again for retained messages, in
+/// milliseconds. A publisher may have routed one before the binding, and stored it afterwards.
 pub(crate) const LATE_RETAINED_MS: u64 = 250;
 
 /// The topics whose live messages a connection remembers while it sends retained ones. Beyond it, a

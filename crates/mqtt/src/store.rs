@@ -26,7 +26,7 @@ use self::presence::Presences;
 use crate::codec::Message;
 use crate::fault::{Fault, Reason};
 use crate::hub::Bell;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, TOMBSTONE_MS};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, TOMBSTONE_BYTES_MAX, TOMBSTONE_MS};
 use crate::message::inbound::expiry_ms;
 use crate::settings::Settings;
 
@@ -44,6 +44,8 @@ pub(crate) struct Store {
     clock: u64,
     /// The number of changes to retained messages.
     n_retained_changes: u64,
+    /// The memory of the deleted retained messages.
+    tombstone_bytes: u64,
     /// The stream that replicates it, once that exists.
     pub(crate) stream: Option<QueueId>,
     is_retired: bool,
@@ -53,6 +55,7 @@ pub(crate) struct Store {
 }
 
 /// The current state of one key.
+#[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) stamp: Stamp,
     pub(crate) value: Option<Arc<Value>>,
@@ -62,18 +65,21 @@ pub(crate) struct Slot {
     offset: u64,
     /// Whether the key is in the journal.
     is_changed: bool,
+    /// Whether a client of this process has published it as a retained message.
+    is_published_here: bool,
 }
 
 impl Store {
     pub(crate) fn new(vhost: Arc<str>, token: u64, bell: Arc<Bell>) -> Self {
         let (tables, clock, n_retained_changes, presences) = Default::default();
         let (index, journal) = (Index::new(token), Journal::new(vhost, bell));
-        let (stream, is_retired) = (None, false);
+        let (stream, is_retired, tombstone_bytes) = (None, false, 0);
         Self {
             token,
             tables,
             clock,
             n_retained_changes,
+            tombstone_bytes,
             stream,
             is_retired,
             index,
@@ -163,6 +169,12 @@ impl Store {
         settings: &Settings,
         now: Timestamp,
     ) -> Result<Stamp, Fault> {
+        if self.tombstone_bytes >= TOMBSTONE_BYTES_MAX
+            && !self.tables[Kind::Retained as usize].contains_key(message.topic)
+        {
+            let text = "too many retained messages were deleted in the last minute";
+            return Err(Fault::new(Reason::QUOTA_EXCEEDED, text));
+        }
         let usage = self.index.usage(Kind::Retained);
         let replaced = self.get(Kind::Retained, message.topic);
         let freed = replaced.map_or(0, |(_, value)| value.bytes(message.topic));
@@ -186,6 +198,8 @@ impl Store {
         let known = self.tables[Kind::Retained as usize].get_key_value(message.topic);
         let topic = known.map_or_else(|| message.topic.into(), |(topic, _)| Arc::clone(topic));
         self.write(Kind::Retained, &topic, stamp, value);
+        let slot = self.tables[Kind::Retained as usize].get_mut(&topic);
+        slot.into_iter().for_each(|slot| slot.is_published_here |= slot.stamp == stamp);
     }
 
     /// Applies an entry at this offset of the stream.
@@ -193,7 +207,33 @@ impl Store {
         if entry.kind == Kind::Session {
             self.presences.note_claim(&entry.key, entry.stamp);
         }
+        // A client's write that is not in the stream yet is the later one, whatever the clocks say.
+        if let Some(slot) = self.tables[entry.kind as usize].get_mut(&entry.key)
+            && slot.is_published_here
+            && slot.offset == UNLOGGED
+            && slot.stamp < entry.stamp
+        {
+            slot.stamp.version = entry.stamp.version + NEW_STAMP_STEP;
+            return self.mark_changed(entry.kind, &entry.key);
+        }
         self.merge(entry, offset);
+    }
+
+    /// Returns the bytes that a compaction would write.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        let live = Kind::ALL.into_iter().map(|kind| self.index.usage(kind).bytes);
+        live.sum::<u64>() + self.tombstone_bytes
+    }
+
+    /// Forgets the retained messages that were deleted long ago, if that is worth a search.
+    pub(crate) fn sweep(&mut self, now: Timestamp) {
+        if self.tombstone_bytes < TOMBSTONE_BYTES_MAX / 16 {
+            return;
+        }
+        let is_old =
+            |slot: &Slot| !slot.matters(now) && !slot.is_changed && slot.offset != UNLOGGED;
+        let old = self.tables[Kind::Retained as usize].extract_if(.., |_, slot| is_old(slot));
+        self.tombstone_bytes -= old.map(|(key, _)| entry::tombstone_bytes(&key)).sum::<u64>();
     }
 
     /// Forgets the entries that occur in the stream only before `offset`.
@@ -202,17 +242,16 @@ impl Store {
             let old = table.extract_if(.., |_, slot| slot.offset < offset && !slot.is_changed);
             for (key, slot) in old {
                 slot.value.iter().for_each(|value| self.index.remove(kind, &key, value));
+                self.tombstone_bytes -= slot.tombstone_bytes(kind, &key);
             }
         }
     }
 
     /// Schedules all entries to be written again, except old deletions.
     pub(crate) fn rewrite_all(&mut self, now: Timestamp) -> Ticket {
-        let recent = now.0.saturating_sub(TOMBSTONE_MS) << Stamp::TIME_SHIFT;
         for (kind, table) in Kind::ALL.into_iter().zip(&mut self.tables) {
             for (key, slot) in table {
-                let matters = slot.value.is_some() || slot.stamp.version >= recent;
-                if matters && !std::mem::replace(&mut slot.is_changed, true) {
+                if slot.matters(now) && !std::mem::replace(&mut slot.is_changed, true) {
                     self.journal.push(kind, Arc::clone(key));
                 }
             }
@@ -257,7 +296,7 @@ impl Store {
 
     /// Returns whether the entry has replaced the key's value.
     fn merge(&mut self, Entry { kind, key, stamp, value }: Entry, offset: u64) -> bool {
-        let slot = self.tables[kind as usize].entry(Arc::clone(&key)).or_insert_with(Slot::empty);
+        let slot = self.tables[kind as usize].entry(Arc::clone(&key)).or_default();
         if stamp == slot.stamp && offset != UNLOGGED {
             slot.offset = offset;
         }
@@ -271,14 +310,25 @@ impl Store {
         } else {
             self.presences.note_change(&key);
         }
-        *slot = Slot { stamp, value, change: self.n_retained_changes, offset, ..*slot };
+        self.tombstone_bytes -= slot.tombstone_bytes(kind, &key);
+        let change = self.n_retained_changes;
+        *slot = Slot { stamp, value, change, offset, is_published_here: false, ..*slot };
+        self.tombstone_bytes += slot.tombstone_bytes(kind, &key);
         true
     }
 }
 
 impl Slot {
-    fn empty() -> Self {
-        Self { stamp: Stamp::default(), value: None, change: 0, offset: 0, is_changed: false }
+    /// Returns whether it has a value, or was deleted recently.
+    fn matters(&self, now: Timestamp) -> bool {
+        let recent = now.0.saturating_sub(TOMBSTONE_MS) << Stamp::TIME_SHIFT;
+        self.value.is_some() || self.stamp.version >= recent
+    }
+
+    /// Returns its memory if it is a deleted retained message, and otherwise 0.
+    fn tombstone_bytes(&self, kind: Kind, key: &str) -> u64 {
+        let is_deleted = self.value.is_none() && self.stamp != Stamp::default();
+        if kind == Kind::Retained && is_deleted { entry::tombstone_bytes(key) } else { 0 }
     }
 
     fn entry(&self, kind: Kind, key: Arc<str>) -> Entry {

@@ -1,5 +1,6 @@
 //! Conversations with a fake node, in MQTT 5.
 
+mod faults;
 mod limits;
 mod messages;
 mod sessions;

@@ -55,6 +55,9 @@ pub(super) fn add(
         ["mqtt", "listeners", kind @ ("tcp" | "ssl"), _] => {
             push(table, listen(kind), &address(value))
         }
+        // These older keys sort after the ones that replace them.
+        ["mqtt", "default_user"] if leaf(table, "mqtt.anonymous_user").is_some() => {}
+        ["mqtt", "default_pass"] if leaf(table, "mqtt.anonymous_pass").is_some() => {}
         ["anonymous_login_user"] | ["mqtt", "default_user"] => {
             let user = if matches!(value, "none" | "undefined") { "" } else { value };
             put(table, "mqtt.anonymous_user", user.into());

@@ -322,7 +322,7 @@ fn mqtt_listens_only_when_asked_and_enforces_its_restrictions() {
     assert!(mqtt("mqtt.ssl_cert_client_id_from = distinguished_name").unwrap().listen.is_empty());
     let listener = "mqtt.listeners.tcp.default = 1884\n";
     let text = "mqtt.allow_anonymous = false\nanonymous_login_user = none
-        mqtt.subscription_ttl = 1500\nmqtt.max_connections = infinity";
+        mqtt.default_user = old\nmqtt.subscription_ttl = 1500\nmqtt.max_connections = infinity";
     let read = mqtt(&format!("{listener}{text}")).unwrap();
     assert_eq!((&*read.listen[0], read.allow_anonymous), ("*:1884", false));
     assert_eq!((&*read.anonymous_user, read.max_session_expiry_interval_seconds), ("", 2));

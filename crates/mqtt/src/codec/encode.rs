@@ -74,6 +74,8 @@ pub(crate) fn put_refusal(out: &mut impl BufMut, version: Version, reason: Reaso
 /// Appends a DISCONNECT, which servers send only in MQTT 5.
 pub(crate) fn put_disconnect(out: &mut impl BufMut, version: Version, reason: Reason) {
     if version == Version::V5 {
+        // That code exists only for a CONNACK.
+        let reason = if reason == Reason::UNAVAILABLE { Reason::UNSPECIFIED } else { reason };
         out.put_slice(&[0xE0, 1, reason.0]);
     }
 }

@@ -95,7 +95,9 @@ impl Conversation {
     /// Returns whether [`Self::advance`] has work without a further event.
     #[inline]
     pub(super) fn has_work(&self) -> bool {
-        self.deliveries.has_settles() || self.scans.as_ref().is_some_and(|scans| scans.can_step())
+        self.deliveries.has_settles()
+            || self.deliveries.flights.has_work()
+            || self.scans.as_ref().is_some_and(|scans| scans.can_step())
     }
 
     /// Returns whether a QoS 2 message of a persistent session awaits its confirm.
@@ -243,6 +245,14 @@ impl Conversation {
         {
             deliveries.send_waiting(&mut to);
         }
+        if let Some(session) = self.session.as_ref().filter(|_| self.deliveries.flights.has_work())
+        {
+            let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
+            for id in self.deliveries.flights.take_work(|| it.saves.note_qos2_change(session)) {
+                it.saves.reply_after(0, AckKind::Release, id);
+            }
+            self.acknowledge(cx)?;
+        }
         self.deliveries.flush_settles(cx.broker);
         if let (Some(scans), Some(session)) = (&mut self.scans, &self.session) {
             scans.advance(session, self.deliveries.is_drained() && cx.out.is_empty(), cx)?;
@@ -298,15 +308,15 @@ impl Conversation {
         let Outcome { reply, scans, resumed, fault } = std::mem::take(&mut plan.outcome);
         cx.out.buf().extend_from_slice(&reply);
         (self.plan, self.phase) = (None, Phase::Running);
-        self.deliveries.start();
+        self.deliveries.start(session.is_durable());
         for filter in scans {
             self.scans.get_or_insert_default().start(filter, session, cx);
         }
-        if let Some(Qos2State { received, released, .. }) = resumed {
+        if let Some(Qos2State { received, released, reserved, .. }) = resumed {
             let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
             it.publishes.restore(&received);
             released.iter().for_each(|each| it.saves.reply_after(0, AckKind::Release, each.id));
-            self.deliveries.flights.restore(released);
+            self.deliveries.flights.restore(released, reserved);
         }
         fault.map_or(Ok(()), Err)
     }
@@ -326,6 +336,7 @@ impl Conversation {
         };
         let Exchanges { publishes, saves } = it;
         saves.advance(session, cx.now, || qos2_state(Some(publishes), &self.deliveries));
+        self.deliveries.flights.note_saved(saves.last_complete());
         publishes.answer(saves, cx.version, cx.out)?;
         while let Some((kind, id)) = saves.pop_reply() {
             if kind == AckKind::Release
@@ -433,5 +444,6 @@ impl Exchanges {
 
 fn qos2_state(publishes: Option<&Publishes>, deliveries: &Deliveries) -> Qos2State {
     let received = publishes.map(Publishes::stored).unwrap_or_default();
-    Qos2State { owner: None, received, released: deliveries.flights.released() }
+    let (released, reserved) = (deliveries.flights.released(), deliveries.flights.reserved());
+    Qos2State { owner: None, received, released, reserved }
 }

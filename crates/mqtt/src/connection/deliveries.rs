@@ -19,7 +19,7 @@ use super::subscriptions::{Grant, Subscriptions};
 use crate::codec::Version;
 use crate::message::digest;
 use crate::message::outbound::{Header, Stored};
-use crate::store::entry::Share;
+use crate::store::entry::{Released, Share};
 
 #[derive(Default)]
 pub(super) struct Deliveries {
@@ -31,6 +31,8 @@ pub(super) struct Deliveries {
     /// The most flights. It is 0 before the CONNACK and after the end.
     window: usize,
     prefetch: u16,
+    /// Whether the session outlasts the connection.
+    is_durable: bool,
     packet_bytes_max: usize,
     properties: Vec<u8>,
 }
@@ -70,8 +72,8 @@ impl Deliveries {
         (self.prefetch, self.packet_bytes_max) = (prefetch, packet_bytes_max);
     }
 
-    pub(super) fn start(&mut self) {
-        self.window = self.prefetch.into();
+    pub(super) fn start(&mut self, is_durable: bool) {
+        (self.window, self.is_durable) = (self.prefetch.into(), is_durable);
     }
 
     /// Sends nothing more. Only a persistent session does this, and all its consumers acknowledge.
@@ -120,10 +122,9 @@ impl Deliveries {
     }
 
     /// Returns the call that cancels the consumer of a shared filter, or of the session's queue.
-    pub(super) fn cancel(&self, share: Option<&str>) -> Call {
-        let Some(at) = self.find(share) else { unreachable!("a subscription has a consumer") };
-        let Source { queue, consumer, .. } = self.sources[at];
-        Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce }
+    pub(super) fn cancel(&self, share: Option<&str>) -> Option<Call> {
+        let Source { queue, consumer, .. } = self.sources[self.find(share)?];
+        Some(Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce })
     }
 
     /// Removes that consumer. Its `last` deliveries, and any for other consumers, are still sent.
@@ -171,6 +172,26 @@ impl Deliveries {
             }
         }
         to.out.mark_deliveries(start);
+        if self.flights.has_work() {
+            self.reserve_ahead(to);
+        }
+    }
+
+    /// Reserves the ids of all waiting QoS 2 messages.
+    #[cold]
+    fn reserve_ahead(&mut self, to: &Recipient<'_>) {
+        let mut buffer = [0; _];
+        for (_, delivery) in self.waiting.iter().filter(|(source, _)| source.share.is_none()) {
+            for n in 0..delivery.n {
+                let record = delivery.block.record(delivery.first + n);
+                let message = Stored::new(record, to.exchange, &mut buffer);
+                let grant = to.subscriptions.grant(&message, to.client_id);
+                if grant.is_some_and(|it| it.qos.min(message.qos) == 2) {
+                    let digest = || digest(message.topic, message.record.body().bytes());
+                    self.flights.reserve_ahead(delivery.first_seq.plus(n.into()), digest);
+                }
+            }
+        }
     }
 
     /// Returns the number of messages that were dealt with.
@@ -184,7 +205,12 @@ impl Deliveries {
             let place = Place { queue: source.queue, consumer: source.consumer, position };
             match self.send(&message, source, place, delivery.redelivered, to) {
                 Sent::Later => return n,
-                Sent::Done(how) if !source.no_ack => self.settle(place, how),
+                Sent::Done(how) if !source.no_ack => {
+                    if source.share.is_none() {
+                        self.flights.unreserve(position);
+                    }
+                    self.settle(place, how);
+                }
                 Sent::Done(_) | Sent::InFlight => {}
             }
         }
@@ -217,6 +243,11 @@ impl Deliveries {
             _ => self.flights.shared_id(),
         };
         let Some(id) = id else { return Sent::Later };
+        let digest = if qos == 2 { digest() } else { 0 };
+        let reservation = Released { id, position: place.position.0, digest };
+        if qos == 2 && self.is_durable && !self.flights.reserve(reservation, is_redelivered) {
+            return Sent::Later;
+        }
         let is_current = !is_own || to.scans.as_mut().is_none_or(|scans| scans.admits(message));
         let Some(grant) = grant.filter(|_| is_current) else { return Sent::Done(Settlement::Ack) };
         let marks = message.marks;
@@ -239,7 +270,7 @@ impl Deliveries {
             return Sent::Done(Settlement::Ack);
         }
         to.counters.deliver += 1;
-        self.flights.insert(id, qos, place, if qos == 2 { digest() } else { 0 });
+        self.flights.insert(id, qos, place, digest);
         Sent::InFlight
     }
 

@@ -1,11 +1,16 @@
 //! The deliveries with QoS 1 or 2 that a client has not completed, by packet id. Hot path.
 //!
 //! A message of the session's queue has an id that follows from its position, so a later connection
-//! resends it under the same id without any stored state.
+//! resends it under the same id.
+//!
+//! A client discards a QoS 2 message whose id it still holds. So a persistent session *reserves*
+//! the id in the store before the PUBLISH, and an id whose message does not come back is released
+//! before another message gets it.
 
 use foldhash::HashMap;
 use leveret_engine::{ConsumerId, QueueId, Seq, Settlement};
 
+use super::saves::SaveNumber;
 use crate::codec::AckKind;
 use crate::fault::{Fault, Reason};
 use crate::store::entry::Released;
@@ -30,12 +35,62 @@ pub(super) struct Flights {
     last_shared_id: u16,
     /// The messages that the client received before this connection, and that may still be queued.
     received_earlier: Vec<Released>,
+    /// Absent until a persistent session gets a QoS 2 message.
+    reservations: Option<Box<Reservations>>,
+}
+
+#[derive(Default)]
+struct Reservations {
+    by_id: HashMap<u16, Reservation>,
+    /// Whether some are of an earlier connection, and whether some need a save.
+    has_inherited: bool,
+    has_unsaved: bool,
+    /// The last complete save.
+    saved: SaveNumber,
+    /// The ids that need a PUBREL, because their messages are gone.
+    abandoned: Vec<u16>,
+}
+
+struct Reservation {
+    message: Released,
+    /// The save that stores it, once that is requested.
+    save: Option<SaveNumber>,
+    is_inherited: bool,
+}
+
+impl Reservations {
+    fn add(&mut self, message: Released) {
+        self.has_unsaved = true;
+        self.by_id.insert(message.id, Reservation { message, save: None, is_inherited: false });
+    }
+
+    /// Turns the chosen reservations into flights that await PUBCOMP.
+    fn abandon(
+        &mut self,
+        flights: &mut HashMap<u16, Flight>,
+        is_gone: impl Fn(&Reservation) -> bool,
+    ) {
+        let gone = self.by_id.extract_if(|id, it| is_gone(it) && !flights.contains_key(id));
+        for id in gone.map(|(id, _)| id).collect::<Vec<_>>() {
+            // No message has that position, so none is taken for received.
+            flights.insert(id, Flight::completing(u64::MAX, 0));
+            self.abandoned.push(id);
+        }
+    }
 }
 
 struct Flight {
     stage: Stage,
     place: Place,
     digest: u32,
+}
+
+impl Flight {
+    fn completing(position: u64, digest: u32) -> Self {
+        let (queue, consumer) = Default::default();
+        let place = Place { queue, consumer, position: Seq(position) };
+        Self { stage: Stage::AwaitsComplete, place, digest }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +125,67 @@ impl Flights {
         Some((spread % u64::from(OWN_IDS)) as u16 + 1).filter(|id| !self.by_id.contains_key(id))
     }
 
+    /// Reserves the id of the next QoS 2 message, and returns whether it can be sent.
+    pub(super) fn reserve(&mut self, message: Released, is_redelivered: bool) -> bool {
+        let all = self.reservations.get_or_insert_default();
+        // The messages that return to a queue precede its new ones.
+        if !is_redelivered && std::mem::take(&mut all.has_inherited) {
+            all.abandon(&mut self.by_id, |it| it.is_inherited);
+        }
+        match all.by_id.get_mut(&message.id) {
+            Some(known) if known.message == message && (is_redelivered || !known.is_inherited) => {
+                known.is_inherited = false;
+                return known.save.is_some_and(|save| save <= all.saved);
+            }
+            Some(_) => all.abandon(&mut self.by_id, |it| it.message.id == message.id),
+            None if self.by_id.contains_key(&message.id) => {}
+            None => all.add(message),
+        }
+        false
+    }
+
+    /// Reserves the id of a later message if it is free, so that one save covers many.
+    pub(super) fn reserve_ahead(&mut self, position: Seq, digest: impl FnOnce() -> u32) {
+        if let (Some(id), Some(all)) = (self.own_id(position), &mut self.reservations)
+            && !all.by_id.contains_key(&id)
+        {
+            all.add(Released { id, position: position.0, digest: digest() });
+        }
+    }
+
+    /// Drops the reservation of a message that has left its queue without being sent.
+    #[inline]
+    pub(super) fn unreserve(&mut self, position: Seq) {
+        if let Some(all) = &mut self.reservations {
+            all.by_id.retain(|_, it| it.is_inherited || it.message.position != position.0);
+        }
+    }
+
+    /// Returns whether [`Self::take_work`] has any.
+    #[inline]
+    pub(super) fn has_work(&self) -> bool {
+        self.reservations.as_ref().is_some_and(|it| it.has_unsaved || !it.abandoned.is_empty())
+    }
+
+    /// Requests a save for the new reservations, and returns the ids that need a PUBREL.
+    pub(super) fn take_work(&mut self, request: impl FnOnce() -> SaveNumber) -> Vec<u16> {
+        let Some(all) = &mut self.reservations else { return Vec::new() };
+        if std::mem::take(&mut all.has_unsaved) {
+            let save = request();
+            all.by_id.values_mut().for_each(|it| _ = it.save.get_or_insert(save));
+        }
+        std::mem::take(&mut all.abandoned)
+    }
+
+    #[inline]
+    pub(super) fn note_saved(&mut self, save: SaveNumber) {
+        self.reservations.iter_mut().for_each(|all| all.saved = save);
+    }
+
+    pub(super) fn reserved(&self) -> Vec<Released> {
+        self.reservations.iter().flat_map(|all| all.by_id.values()).map(|it| it.message).collect()
+    }
+
     /// Returns a free id for a message of a shared queue.
     pub(super) fn shared_id(&mut self) -> Option<u16> {
         let next = self.last_shared_id.max(OWN_IDS).checked_add(1).unwrap_or(OWN_IDS + 1);
@@ -96,6 +212,9 @@ impl Flights {
             let is_received = kind == AckKind::Received && !why.is_error();
             return Ok(if is_received { Progress::ReleasedBefore } else { Progress::None });
         };
+        if let (AckKind::Received, Stage::AwaitsReceived) = (kind, flight.stage) {
+            self.reservations.iter_mut().for_each(|all| _ = all.by_id.remove(&id));
+        }
         let progress = match (kind, flight.stage) {
             (AckKind::Ack, Stage::AwaitsAck) | (AckKind::Received, Stage::AwaitsReceived)
                 if why.is_error() =>
@@ -137,11 +256,15 @@ impl Flights {
         all
     }
 
-    pub(super) fn restore(&mut self, released: Vec<Released>) {
+    pub(super) fn restore(&mut self, released: Vec<Released>, reserved: Vec<Released>) {
         for Released { id, position, digest } in &released {
-            let (queue, consumer) = Default::default();
-            let place = Place { queue, consumer, position: Seq(*position) };
-            self.by_id.insert(*id, Flight { stage: Stage::AwaitsComplete, place, digest: *digest });
+            self.by_id.insert(*id, Flight::completing(*position, *digest));
+        }
+        for message in reserved {
+            let all = self.reservations.get_or_insert_default();
+            all.has_inherited = true;
+            all.by_id
+                .insert(message.id, Reservation { message, save: Some(0), is_inherited: true });
         }
         self.received_earlier = released;
     }

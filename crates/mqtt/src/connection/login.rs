@@ -44,16 +44,17 @@ pub(super) fn start<B: Broker>(connect: &Connect<'_>, cx: &Turn<'_, B>) -> Resul
         (None, Some((user, password))) => (&**user, Credentials::Password(password.as_bytes())),
         (None, None) => return Err(refused("anonymous clients are not allowed")),
     };
-    let parts = name.rsplit_once(':').filter(|_| !settings.ignore_colons_in_username);
+    // No password would prove the user in the last part of a certificate's name.
+    let may_split =
+        matches!(proof, Credentials::Password(_)) && !settings.ignore_colons_in_username;
+    let parts = name.rsplit_once(':').filter(|_| may_split);
     let (named, user) = parts.map_or((None, name), |(vhost, user)| (Some(vhost.into()), user));
     let vhost = {
         let topology = cx.broker.topology();
         let of_port = mapped(&topology, PORT_VHOSTS, &cx.broker.local_port().to_string());
         match proof {
             Credentials::Password(_) => named.or(of_port),
-            Credentials::Certificate => {
-                mapped(&topology, CERTIFICATE_VHOSTS, name).or(of_port).or(named)
-            }
+            Credentials::Certificate => mapped(&topology, CERTIFICATE_VHOSTS, name).or(of_port),
         }
     };
     let request = LoginRequest { proof, ..cx.client.peer.log_in(user, &[]) };

@@ -204,11 +204,17 @@ impl Opening {
             previous.filter(|_| is_present).map(|it| it.shares.clone()).unwrap_or_default();
         let (restored, will) = {
             let topology = cx.broker.topology();
-            let restored = match &queue {
-                Some(queue) if !is_present => Access::new(cx.client, &topology)
-                    .check_queue(Permission::Configure, &queue.name)
-                    .map(|()| Subscriptions::default()),
-                _ => subscribe::restore(queue.as_deref(), &shares, cx.client, &topology, cx.hub),
+            let restored = if is_present {
+                subscribe::restore(queue.as_deref(), &shares, cx.client, &topology, cx.hub)
+            } else {
+                // Ending the previous session can delete each of its queues.
+                let shared = previous.iter().flat_map(|it| &it.shares);
+                let names = shared.map(|share| topic::shared_queue(&share.filter));
+                let access = Access::new(cx.client, &topology);
+                let checks = names
+                    .chain(queue.iter().map(|queue| Arc::clone(&queue.name)))
+                    .map(|name| access.check_queue(Permission::Configure, &name));
+                checks.fold(Ok(()), Result::and).map(|()| Subscriptions::default())
             };
             let will =
                 self.will.as_ref().map(|will| check_will(will, cx.client, &topology, cx.hub));
@@ -263,7 +269,7 @@ impl Opening {
             None => {}
         }
         for share in session.shares() {
-            subscribe::join(share, false, &mut plan, cx);
+            subscribe::join(share, false, None, &mut plan, cx);
         }
         plan.push(Step::Resume { is_present, will: self.will.take().map(Box::new) });
         Ok(plan)

@@ -6,23 +6,29 @@ use std::sync::Arc;
 
 use leveret_engine::{BrokerError, ResourceName, Timestamp};
 use leveret_frontend::{Answer, Broker, Call, Output};
+use tracing::warn;
 
 use super::deliveries::Deliveries;
 use super::retained::Scans;
 use super::session::Session;
 use super::subscriptions::Subscriptions;
 use super::turn::Turn;
+use crate::codec::Version;
 use crate::fault::{Fault, Reason};
 use crate::limits::OPEN_TIMEOUT_MS;
 use crate::store::entry::{Qos2State, Share, Will};
 use crate::store::journal::Ticket;
+use crate::topic;
 
 pub(super) enum Step {
     /// A declare or a topology command.
     Call(Call),
     /// Starts the consumer of a shared subscription, or without one that of the session's queue.
     Consume { queue: Arc<str>, share: Option<Arc<Share>>, no_ack: bool },
-    /// Cancels such a consumer.
+    /// Begins the steps of a shared subscription, which end with its `Consume`. `reason_at` is the
+    /// distance of its reason code from the end of the SUBACK; a CONNECT has none.
+    Join { filter: Arc<str>, reason_at: Option<usize> },
+    /// Cancels a consumer.
     Cancel { share: Option<Arc<str>> },
     /// Makes the session's entry durable.
     Save,
@@ -33,6 +39,8 @@ pub(super) enum Step {
 pub(super) struct Plan {
     steps: VecDeque<Step>,
     awaited: Option<Awaited>,
+    /// The content of the current [`Step::Join`].
+    joining: Option<(Arc<str>, Option<usize>)>,
     timeout_at: Timestamp,
     /// The packet to send if a step fails.
     refusal: Vec<u8>,
@@ -66,9 +74,9 @@ pub(super) struct Parts<'a> {
 
 impl Plan {
     pub(super) fn new(reply: Vec<u8>, now: Timestamp) -> Self {
-        let (steps, awaited, refusal) = Default::default();
+        let (steps, awaited, joining, refusal) = Default::default();
         let outcome = Outcome { reply, ..Outcome::default() };
-        Self { steps, awaited, timeout_at: now.plus(OPEN_TIMEOUT_MS), refusal, outcome }
+        Self { steps, awaited, joining, timeout_at: now.plus(OPEN_TIMEOUT_MS), refusal, outcome }
     }
 
     pub(super) fn push(&mut self, step: Step) {
@@ -113,8 +121,13 @@ impl Plan {
                 (Some(Awaited::Cancellation(share)), Some(Answer::Cancelled(last))) => {
                     parts.deliveries.on_cancelled(share.as_deref(), last);
                 }
-                (Some(Awaited::Answer), Some(Answer::Applied(result))) => drop(result?),
-                (Some(Awaited::Answer), Some(Answer::Declared(result))) => drop(result?),
+                (
+                    Some(Awaited::Answer),
+                    Some(Answer::Applied(Err(error)) | Answer::Declared(Err(error))),
+                ) => {
+                    self.recover(error, parts.session, cx)?;
+                }
+                (Some(Awaited::Answer), Some(Answer::Applied(_) | Answer::Declared(_))) => {}
                 (Some(Awaited::Answer), Some(Answer::Consuming(result))) => result?,
                 _ if cx.now >= self.timeout_at => {
                     let text = "timeout while waiting for the session's queue or the MQTT store";
@@ -128,6 +141,35 @@ impl Plan {
         }
     }
 
+    /// Goes on after a failed step of a shared subscription, which would otherwise fail every later
+    /// CONNECT. One that has no queue is given up.
+    fn recover<B: Broker>(
+        &mut self,
+        error: BrokerError,
+        session: &mut Session,
+        cx: &Turn<'_, B>,
+    ) -> Result<(), Fault> {
+        let Some((filter, reason_at)) = self.joining.clone() else { return Err(error.into()) };
+        if cx.broker.topology().queue(&cx.client.vhost, &topic::shared_queue(&filter)).is_some() {
+            if reason_at.is_some() {
+                return Err(error.into());
+            }
+            warn!(%error, filter = &*filter, "cannot renew a shared subscription");
+            return Ok(());
+        }
+        warn!(%error, filter = &*filter, "a shared subscription is refused");
+        session.remove_share(&filter);
+        while self.steps.pop_front().is_some_and(|step| !matches!(step, Step::Consume { .. })) {}
+        self.steps.push_front(Step::Save);
+        self.joining = None;
+        if let Some(at) = reason_at.map(|at| self.outcome.reply.len() - at) {
+            let is_v5 = cx.version == Version::V5;
+            self.outcome.reply[at] =
+                if is_v5 { Reason::QUOTA_EXCEEDED } else { Reason::UNSPECIFIED }.0;
+        }
+        Ok(())
+    }
+
     fn start<B: Broker>(
         &mut self,
         step: Step,
@@ -136,7 +178,12 @@ impl Plan {
     ) -> Result<(Option<Awaited>, Option<Answer>), Fault> {
         Ok(match step {
             Step::Call(call) => (Some(Awaited::Answer), cx.call(call)),
+            Step::Join { filter, reason_at } => {
+                self.joining = Some((filter, reason_at));
+                (None, None)
+            }
             Step::Consume { queue: name, share, no_ack } => {
+                self.joining = None;
                 let queue = cx.broker.topology().queue(&cx.client.vhost, &name).map(|it| it.id);
                 let missing = || BrokerError::NotFound(ResourceName::queue(&cx.client.vhost, name));
                 let queue = queue.ok_or_else(missing)?;
@@ -146,10 +193,10 @@ impl Plan {
                 let call = deliveries.consume(queue, share, no_ack, cx.client, cx.broker);
                 (Some(Awaited::Answer), cx.call(call))
             }
-            Step::Cancel { share } => {
-                let call = deliveries.cancel(share.as_deref());
-                (Some(Awaited::Cancellation(share)), cx.call(call))
-            }
+            Step::Cancel { share } => match deliveries.cancel(share.as_deref()) {
+                Some(call) => (Some(Awaited::Cancellation(share)), cx.call(call)),
+                None => (None, None),
+            },
             Step::Save => {
                 session.save();
                 (Some(Awaited::Store(session.sync())), None)

@@ -16,6 +16,7 @@ use super::turn::{Flow, Turn};
 use crate::codec::encode::put_ack;
 use crate::codec::{AckKind, Message, Publish, Version, properties};
 use crate::fault::{Fault, Reason};
+use crate::limits::QOS2_UNCHECKED_MAX;
 use crate::message::inbound::Producer;
 use crate::message::{Marks, digest};
 
@@ -172,6 +173,12 @@ impl Publishes {
         cx: &mut Turn<'_, B>,
     ) -> Result<Reason, Fault> {
         check_body_size(message.payload.len() as u64, self.body_bytes_max)?;
+        if message.qos == 2
+            && self.received.len() >= QOS2_UNCHECKED_MAX
+            && parts.session.is_durable()
+        {
+            parts.session.check_room(&cx.hub.settings)?;
+        }
         let store = parts.session.store();
         let admit = || store.lock().admit_retained(message, &cx.hub.settings, cx.now);
         let stamp = match message.retain.then(admit).transpose() {

@@ -25,7 +25,7 @@ use crate::topic;
 #[derive(Default)]
 pub(super) struct Scans {
     ready: VecDeque<Scan>,
-    /// The second passes of a cluster node, each with the time at which it is due.
+    /// The second passes, each with the time at which it is due.
     late: VecDeque<(Timestamp, Scan)>,
     /// The ticket that the second passes wait for, and when it was issued.
     sync: Option<(Ticket, Timestamp)>,
@@ -58,11 +58,9 @@ impl Scans {
     ) {
         self.cancel(&filter);
         let from: Arc<str> = topic::literal_prefix(&filter).into();
-        if cx.broker.process().is_some() {
-            let since = Some(session.store().lock().n_retained_changes());
-            let scan = Scan { filter: Arc::clone(&filter), from: Arc::clone(&from), since };
-            self.late.push_back((cx.now.plus(LATE_RETAINED_MS), scan));
-        }
+        let since = Some(session.store().lock().n_retained_changes());
+        let scan = Scan { filter: Arc::clone(&filter), from: Arc::clone(&from), since };
+        self.late.push_back((cx.now.plus(LATE_RETAINED_MS), scan));
         self.ready.push_back(Scan { filter, from, since: None });
     }
 
@@ -107,7 +105,7 @@ impl Scans {
         is_drained: bool,
         cx: &mut Turn<'_, B>,
     ) -> Result<(), Fault> {
-        self.start_late_passes(session, cx.now);
+        self.start_late_passes(session, cx.broker.process().is_some(), cx.now);
         if self.n_queued > 0 && cx.now >= self.check_at {
             self.check_at = cx.now.plus(POLL_MS);
             // A length limit, an expiry or a purge has removed the copies.
@@ -126,7 +124,10 @@ impl Scans {
         Ok(())
     }
 
-    fn start_late_passes(&mut self, session: &Session, now: Timestamp) {
+    fn start_late_passes(&mut self, session: &Session, is_clustered: bool, now: Timestamp) {
+        if !is_clustered {
+            self.sync = Some((Ticket::default(), now));
+        }
         if let Some((_, issued_at)) = self.sync.take_if(|(ticket, _)| session.is_done(*ticket)) {
             let n_changes = Some(session.store().lock().n_retained_changes());
             while let Some((_, scan)) = self.late.pop_front_if(|(at, _)| *at <= issued_at) {

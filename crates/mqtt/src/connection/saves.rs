@@ -37,7 +37,11 @@ impl Saves {
     }
 
     pub(super) fn is_complete(&self, save: SaveNumber) -> bool {
-        save + u64::from(self.ticket.is_some()) <= self.n_started
+        save <= self.last_complete()
+    }
+
+    pub(super) fn last_complete(&self) -> SaveNumber {
+        self.n_started - u64::from(self.ticket.is_some())
     }
 
     pub(super) fn reply_after(&mut self, save: SaveNumber, kind: AckKind, id: u16) {

@@ -11,7 +11,7 @@ use tracing::warn;
 use super::turn::Turn;
 use crate::fault::{Fault, Reason};
 use crate::hub::{Hub, SharedStore};
-use crate::limits::TAKEOVER_WAIT_MS;
+use crate::limits::{SESSIONLESS_WILL_DELAY_S_MAX, TAKEOVER_WAIT_MS};
 use crate::settings::Settings;
 use crate::store::Store;
 use crate::store::entry::{
@@ -114,7 +114,7 @@ impl Session {
         let Some((_, value)) = store.get(Kind::Will, &self.client_id) else { return };
         let Value::Will(will) = &*value else { return };
         let value = match will.due_at {
-            Some(at) if at <= now => return,
+            Some(at) if at <= now || will.delay_s == 0 => return,
             None if will.delay_s == 0 && !continues => {
                 Some(Value::Will(Will { owner: self.owner, due_at: Some(now), ..will.clone() }))
             }
@@ -154,9 +154,8 @@ impl Session {
             self.qos2 = Some(stamp);
         }
         if let Some(mut will) = will {
-            if self.expiry_s > 0 {
-                will.delay_s = will.delay_s.min(self.expiry_s);
-            }
+            let most = if self.expiry_s > 0 { self.expiry_s } else { SESSIONLESS_WILL_DELAY_S_MAX };
+            will.delay_s = will.delay_s.min(most);
             let stamp = store.new_stamp(Kind::Will, id, now);
             store.write(Kind::Will, id, stamp, Some(Value::Will(will)));
             self.will = Some(stamp);
@@ -203,7 +202,7 @@ impl Session {
         self.shares.push(share);
     }
 
-    /// Checks that the store has room for another shared subscription.
+    /// Checks that the store has room for the session to grow.
     pub(super) fn check_room(&self, settings: &Settings) -> Result<(), Fault> {
         check_room(&self.store.lock(), !self.is_recorded, settings)
     }

@@ -18,7 +18,7 @@ use crate::codec::Options;
 use crate::codec::encode::{REMAINING_MAX, SUBACK, UNSUBACK, subscription_ack};
 use crate::fault::{Fault, Reason};
 use crate::hub::Hub;
-use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
+use crate::limits::{FILTER_BYTES_MAX, SESSION_SHARES_MAX, SESSION_SUBSCRIPTIONS_MAX};
 use crate::store::entry::Share;
 use crate::topic;
 
@@ -46,6 +46,7 @@ pub(super) fn subscribe<B: Broker>(
     }
     let mut plan = Plan::new(Vec::new(), cx.now);
     let (mut reasons, mut own_qos, mut refused) = (Vec::new(), None, None);
+    let mut has_shares = false;
     let mut room = cx.hub.settings.max_subscriptions.saturating_sub(n_bindings);
     for (&(filter, options), verdict) in filters.iter().zip(verdicts) {
         if let Err(fault) =
@@ -59,7 +60,9 @@ pub(super) fn subscribe<B: Broker>(
                 refused = Some(fault);
             }
         } else if topic::shared_filter(filter).is_some() {
-            reasons.push(Reason(add_shared(filter, options, &mut plan, parts, cx)));
+            let reason_at = filters.len() - reasons.len();
+            reasons.push(Reason(add_shared(filter, options, reason_at, &mut plan, parts, cx)));
+            has_shares = true;
         } else {
             add(filter, options, &own_queue, &mut plan, parts, cx);
             own_qos = own_qos.max(Some(options.qos));
@@ -68,6 +71,10 @@ pub(super) fn subscribe<B: Broker>(
     }
     if let Some(fault) = refused {
         warn!(reason = &*fault.text, "a subscription is refused");
+    }
+    if has_shares {
+        // A queue without a stored member would be deleted.
+        plan.prepend(vec![Step::Save]);
     }
     if let Some(qos) = own_qos {
         plan.prepend(prepare_queue(own_queue, qos, parts, cx));
@@ -88,11 +95,11 @@ pub(super) fn unsubscribe<B: Broker>(
 ) -> Plan {
     let own_queue = topic::session_queue(parts.session.client_id());
     let (mut plan, mut reasons) = (Plan::new(Vec::new(), cx.now), Vec::new());
+    let n_shares = parts.session.shares().len();
     for &filter in filters {
         let mut existed = true;
         if parts.session.remove_share(filter) {
             plan.push(Step::Cancel { share: Some(filter.into()) });
-            plan.push(Step::Save);
         } else if let Some(options) = parts.subscriptions.remove(filter) {
             parts.scans.iter_mut().for_each(|scans| scans.cancel(filter));
             unbind(filter, Some(options), &own_queue, &mut plan, parts, cx);
@@ -100,6 +107,9 @@ pub(super) fn unsubscribe<B: Broker>(
             existed = false;
         }
         reasons.push(if existed { Reason::SUCCESS } else { Reason::NO_SUBSCRIPTION_EXISTED });
+    }
+    if parts.session.shares().len() < n_shares {
+        plan.push(Step::Save);
     }
     plan.set_replies(subscription_ack(cx.version, UNSUBACK, id, &reasons), Vec::new());
     plan
@@ -146,7 +156,14 @@ pub(super) fn restore(
 }
 
 /// Plans the consumer of a shared subscription, with its queue and bindings.
-pub(super) fn join<B: Broker>(share: &Share, no_ack: bool, plan: &mut Plan, cx: &Turn<'_, B>) {
+pub(super) fn join<B: Broker>(
+    share: &Share,
+    no_ack: bool,
+    reason_at: Option<usize>,
+    plan: &mut Plan,
+    cx: &Turn<'_, B>,
+) {
+    plan.push(Step::Join { filter: Arc::clone(&share.filter), reason_at });
     let queue = topic::shared_queue(&share.filter);
     let existing = cx.broker.topology().queue(&cx.client.vhost, &queue).map(|it| it.declaration());
     let declare =
@@ -203,7 +220,14 @@ fn admit<B>(
     if parts.subscriptions.len() + shares.len() >= SESSION_SUBSCRIPTIONS_MAX {
         return Err(Fault::new(Reason::QUOTA_EXCEEDED, "the session has too many subscriptions"));
     }
+    if filter.len() > FILTER_BYTES_MAX {
+        return Err(Fault::new(Reason::QUOTA_EXCEEDED, "the filter is too long"));
+    }
     if topic::shared_filter(filter).is_some() {
+        if shares.len() >= SESSION_SHARES_MAX {
+            let text = "the session has too many shared subscriptions";
+            return Err(Fault::new(Reason::QUOTA_EXCEEDED, text));
+        }
         parts.session.check_room(&cx.hub.settings)?;
     }
     *room = room.checked_sub(1).ok_or_else(|| Fault::limit("mqtt.max_subscriptions"))?;
@@ -238,6 +262,7 @@ fn add<B: Broker>(
 fn add_shared<B: Broker>(
     filter: &str,
     options: Options,
+    reason_at: usize,
     plan: &mut Plan,
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
@@ -247,9 +272,7 @@ fn add_shared<B: Broker>(
     if parts.session.remove_share(filter) {
         plan.push(Step::Cancel { share: Some(Arc::clone(&share.filter)) });
     }
-    // A queue without a stored member would be deleted.
-    plan.push(Step::Save);
-    join(&share, qos == 0 && !parts.session.is_durable(), plan, cx);
+    join(&share, qos == 0 && !parts.session.is_durable(), Some(reason_at), plan, cx);
     parts.session.add_share(share);
     qos
 }

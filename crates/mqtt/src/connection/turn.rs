@@ -44,7 +44,8 @@ pub(super) enum Flow {
 
 impl<B: Broker> Turn<'_, B> {
     /// Call this after permission checks, and before their operation has any effect. Returns
-    /// whether they must be repeated, once no inquiry is pending, because a backend had to be asked.
+    /// whether they must be repeated, once no inquiry is pending, because a backend had to be
+    /// asked.
     pub(super) fn must_repeat_checks(&mut self) -> bool {
         let Some(question) = self.client.inquire(self.client.key(), self.broker) else {
             self.end_checks();

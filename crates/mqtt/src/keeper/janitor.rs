@@ -41,7 +41,7 @@ impl Janitor {
             || !self.lost_owners(hub, broker).is_empty()
     }
 
-    /// Does a bounded part of the work.
+    /// Does a bounded part of the work that was due at `now`, up to which the store is current.
     pub(super) fn work(&mut self, hub: &Hub, now: Timestamp, broker: &mut impl Broker) {
         for lost in self.lost_owners(hub, broker) {
             self.adopt(lost, hub.owner(broker), now);
@@ -68,7 +68,10 @@ impl Janitor {
                 Some(Value::Session(session)) => session.state = SessionState::DisconnectedAt(now),
                 Some(Value::Will(will)) => {
                     will.owner = me;
-                    will.due_at.get_or_insert_with(|| now.plus(u64::from(will.delay_s) * 1000));
+                    let due_at = will.due_at.unwrap_or(now.plus(u64::from(will.delay_s) * 1000));
+                    // The other nodes adopt it too. By then they have agreed on one owner.
+                    let agreed_at = now.plus(if lost.member.is_some() { POLL_MS } else { 0 });
+                    will.due_at = Some(due_at.max(agreed_at));
                 }
                 Some(Value::Qos2(state)) => state.owner = None,
                 Some(Value::Retained(_)) | None => unreachable!("such an entry has no owner"),

@@ -18,9 +18,9 @@ use leveret_frontend::{Answer, Broker, Call};
 use tracing::{error, warn};
 
 use crate::hub::SharedStore;
-use crate::limits::{COMPACTION_BYTES_MIN, POLL_MS};
+use crate::limits::{COMPACTION_BYTES_MIN, POLL_MS, SWEEP_MS};
 use crate::message::inbound::body_of;
-use crate::store::entry::{Entry, Kind, LogRecord};
+use crate::store::entry::{Entry, LogRecord};
 use crate::store::journal::Ticket;
 
 /// The version of the section that marks a record as a [`LogRecord`]. Clients cannot set sections.
@@ -52,8 +52,11 @@ pub(super) struct Log {
     /// The number of records published, which is the confirm tag of the last one.
     n_published: u64,
     compaction: Compaction,
-    /// When the last complete batch was started.
-    synced_at: Option<Timestamp>,
+    /// Whether the store has every entry that was written before `offset`.
+    is_complete: bool,
+    /// Whether a record could not be decoded. No ticket is then done any more.
+    is_unreadable: bool,
+    sweep_at: Timestamp,
     /// The end of the pause after a failure.
     retry_at: Timestamp,
 }
@@ -74,6 +77,8 @@ struct Batch {
     n_unconfirmed: u64,
     is_refused: bool,
     is_read: bool,
+    /// Whether a compaction has removed unread records. Their entries may follow this batch.
+    is_overtaken: bool,
     started_at: Timestamp,
 }
 
@@ -85,8 +90,6 @@ enum Compaction {
         offset: u64,
         ticket: Ticket,
     },
-    /// A record could not be decoded, and must not be removed.
-    Forbidden,
 }
 
 impl Log {
@@ -104,14 +107,11 @@ impl Log {
             batch: None,
             n_published: 0,
             compaction: Compaction::Idle,
-            synced_at: None,
+            is_complete: false,
+            is_unreadable: false,
+            sweep_at: Timestamp(0),
             retry_at: Timestamp(0),
         }
-    }
-
-    /// Returns whether the store lacks no write that was complete [`POLL_MS`] ago.
-    pub(super) fn is_current(&self, now: Timestamp) -> bool {
-        self.synced_at.is_some_and(|at| now.since(at) <= POLL_MS)
     }
 
     pub(super) fn consumer(&self) -> Option<ConsumerId> {
@@ -123,7 +123,14 @@ impl Log {
 
     /// Does all work that is possible now.
     pub(super) fn advance(&mut self, now: Timestamp, broker: &mut impl Broker) {
+        if self.is_unreadable {
+            return;
+        }
         self.stream = self.store.lock().stream;
+        if self.is_complete && now >= self.sweep_at {
+            self.sweep_at = now.plus(SWEEP_MS);
+            self.store.lock().sweep(now);
+        }
         if let Some(stream) = self.stream {
             self.settles.drain(..).for_each(|settle| broker.settle(stream, settle));
             self.finish_batch(now);
@@ -220,14 +227,20 @@ impl Log {
     /// Applies records of the stream.
     pub(super) fn apply(&mut self, delivery: &Delivery) {
         let Delivery { consumer, first, n, first_seq, .. } = *delivery;
+        if first_seq.index() > self.offset {
+            self.is_complete = false;
+            self.batch.iter_mut().for_each(|batch| batch.is_overtaken = true);
+        }
         for (at, offset) in (first..first + n).zip(first_seq.index()..) {
             let record = delivery.block.record(at);
             self.offset = offset + 1;
             self.bytes += record.body_len() as u64 + RECORD_OVERHEAD;
-            if record.sections().get(SectionKind::MQTT_STORE).is_none() {
-                continue;
-            }
-            match postcard::from_bytes(record.body().bytes()) {
+            let Some(section) = record.sections().get(SectionKind::MQTT_STORE) else { continue };
+            let decoded = match section.version {
+                SECTION_VERSION => postcard::from_bytes(record.body().bytes()),
+                _ => Err(postcard::Error::DeserializeBadEncoding),
+            };
+            match decoded {
                 Ok(LogRecord::Entry(entry)) => self.store.lock().apply(entry, offset),
                 Ok(LogRecord::BatchEnd { writer, number }) => {
                     if let Some(batch) = &mut self.batch {
@@ -236,12 +249,12 @@ impl Log {
                 }
                 Ok(LogRecord::Compacted { offset }) => {
                     self.store.lock().forget_before(offset);
-                    self.bytes = self.live_bytes();
+                    self.bytes = self.store.lock().live_bytes();
                 }
                 Err(error) => {
                     let vhost = &*self.vhost;
-                    error!(vhost, offset, %error, "cannot decode a record of the MQTT store");
-                    self.compaction = Compaction::Forbidden;
+                    error!(vhost, offset, %error, "cannot decode the MQTT store; it is unavailable");
+                    self.is_unreadable = true;
                 }
             }
         }
@@ -273,6 +286,7 @@ impl Log {
             n_unconfirmed,
             is_refused,
             is_read,
+            is_overtaken: false,
             started_at,
         });
     }
@@ -280,12 +294,17 @@ impl Log {
     fn finish_batch(&mut self, now: Timestamp) {
         let is_over = |it: &mut Batch| {
             it.n_unconfirmed == 0
-                && (it.is_read || it.is_refused || now.since(it.started_at) > READ_BACK_MS)
+                && (it.is_read
+                    || it.is_overtaken
+                    || it.is_refused
+                    || now.since(it.started_at) > READ_BACK_MS)
         };
         let Some(batch) = self.batch.take_if(is_over) else { return };
-        if batch.is_read && !batch.is_refused {
+        if batch.is_overtaken && !batch.is_refused {
+            self.store.lock().return_batch(batch.entries);
+        } else if batch.is_read && !batch.is_refused {
             self.store.lock().journal.complete(batch.ticket);
-            self.synced_at = Some(batch.started_at);
+            self.is_complete = true;
         } else {
             self.store.lock().return_batch(batch.entries);
             self.retry_at = now.plus(POLL_MS / 2);
@@ -294,9 +313,9 @@ impl Log {
 
     fn compact(&mut self, stream: QueueId, now: Timestamp, broker: &mut impl Broker) {
         match self.compaction {
-            Compaction::Idle if self.is_current(now) && self.bytes > COMPACTION_BYTES_MIN => {
+            Compaction::Idle if self.is_complete && self.bytes > COMPACTION_BYTES_MIN => {
                 // The nodes have different thresholds, so that usually only one of them compacts.
-                let least = COMPACTION_BYTES_MIN + 2 * self.live_bytes();
+                let least = COMPACTION_BYTES_MIN + 2 * self.store.lock().live_bytes();
                 if self.bytes > least + least / 64 * (self.token % 32) {
                     let ticket = self.store.lock().rewrite_all(now);
                     self.compaction = Compaction::Rewriting { offset: self.offset, ticket };
@@ -308,15 +327,10 @@ impl Log {
                 // The stream's leader removes the records before the offset in the section.
                 broker.set_sections(sections(&offset.to_le_bytes()).view());
                 append(stream, &LogRecord::Compacted { offset }, None, broker);
-                (self.compaction, self.bytes) = (Compaction::Idle, self.live_bytes());
+                (self.compaction, self.bytes) = (Compaction::Idle, self.store.lock().live_bytes());
             }
             _ => {}
         }
-    }
-
-    fn live_bytes(&self) -> u64 {
-        let store = self.store.lock();
-        Kind::ALL.into_iter().map(|kind| store.index.usage(kind).bytes).sum()
     }
 }
 

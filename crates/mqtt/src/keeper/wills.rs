@@ -9,7 +9,7 @@ use leveret_frontend::{Broker, ClientState, Confirmation, Peer};
 use tracing::warn;
 
 use crate::hub::SharedStore;
-use crate::limits::DUTIES_PER_TURN;
+use crate::limits::{DUTIES_PER_TURN, WILL_RETRIES_MS, WILL_RETRY_MS};
 use crate::message::Marks;
 use crate::message::inbound::{Origin, Producer};
 use crate::settings::Settings;
@@ -50,15 +50,21 @@ impl Wills {
             let Some((kind, client_id)) = store.index.wills.pop_due(now) else { break };
             let Some((stamp, value)) = store.get(kind, &client_id) else { continue };
             let Value::Will(will) = &*value else { continue };
+            // A retry may find the will of a later connection.
+            if store.index.deadline(&value).is_none_or(|at| at > now) {
+                continue;
+            }
             drop(store);
-            if self.publish(&client_id, will, settings, now, broker) && will.message.qos > 0 {
+            if !self.publish(&client_id, will, settings, now, broker) {
+                retry(&self.store, client_id, stamp, now);
+            } else if will.message.qos > 0 {
                 self.n_confirmable += 1;
                 self.unconfirmed.insert(self.n_confirmable, (client_id, stamp));
             } else {
                 self.store.lock().write_after(Kind::Will, &client_id, stamp, None);
             }
         }
-        self.remove_confirmed();
+        self.remove_confirmed(now);
         self.producer.flush_stats();
         self.store.lock().index.wills.next_at()
     }
@@ -96,7 +102,7 @@ impl Wills {
         true
     }
 
-    fn remove_confirmed(&mut self) {
+    fn remove_confirmed(&mut self, now: Timestamp) {
         let Self { store, client, producer, unconfirmed, .. } = self;
         let vhost = Arc::clone(&client.vhost);
         producer.take_confirms(client, |confirmation| {
@@ -107,9 +113,25 @@ impl Wills {
             for (_, (id, stamp)) in unconfirmed.extract_if(tags, |_, _| true) {
                 if let Confirmation::Nack { .. } = confirmation {
                     warn!(vhost = &*vhost, client_id = &*id, "a queue has refused an MQTT will");
+                    retry(store, id, stamp, now);
+                } else {
+                    store.lock().write_after(Kind::Will, &id, stamp, None);
                 }
-                store.lock().write_after(Kind::Will, &id, stamp, None);
             }
         });
+    }
+}
+
+/// Schedules a refused will again, or gives it up.
+fn retry(store: &SharedStore, client_id: Arc<str>, stamp: Stamp, now: Timestamp) {
+    let mut store = store.lock();
+    let entry = store.get(Kind::Will, &client_id).filter(|(current, _)| *current == stamp);
+    let Some(due_at) = entry.and_then(|(_, value)| store.index.deadline(&value)) else { return };
+    let late_ms = now.since(due_at);
+    if late_ms < WILL_RETRIES_MS {
+        store.index.wills.add(now.plus(late_ms.max(WILL_RETRY_MS)), Kind::Will, client_id);
+    } else {
+        warn!(client_id = &*client_id, "an MQTT will is dropped after repeated refusals");
+        store.write_after(Kind::Will, &client_id, stamp, None);
     }
 }

@@ -142,6 +142,8 @@ pub(crate) struct Qos2State {
     pub(crate) received: Vec<(u16, u32)>,
     /// The deliveries that the client has received, and that await PUBCOMP.
     pub(crate) released: Vec<Released>,
+    /// The deliveries that the client may have received, and that await PUBREC.
+    pub(crate) reserved: Vec<Released>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -170,7 +172,10 @@ impl Value {
             Self::Session(session) => {
                 session.shares.iter().map(|it| size_of::<Share>() + it.filter.len()).sum()
             }
-            Self::Qos2(state) => size_of_val(&*state.received) + size_of_val(&*state.released),
+            Self::Qos2(state) => {
+                let n_deliveries = state.released.len() + state.reserved.len();
+                size_of_val(&*state.received) + n_deliveries * size_of::<Released>()
+            }
         };
         (ENTRY_OVERHEAD + key.len() + content) as u64
     }
@@ -180,6 +185,11 @@ impl Value {
 pub(super) fn retained_bytes(message: &Message<'_>) -> u64 {
     let Message { topic, properties, payload, .. } = message;
     (ENTRY_OVERHEAD + topic.len() + properties.0.len() + payload.len()) as u64
+}
+
+/// Returns the approximate memory of a deleted entry, in bytes.
+pub(super) fn tombstone_bytes(key: &str) -> u64 {
+    (ENTRY_OVERHEAD + key.len()) as u64
 }
 
 /// One write. A value of `None` deletes the entry.
