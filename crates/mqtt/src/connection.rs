@@ -18,9 +18,11 @@ mod turn;
 use std::sync::{Arc, LazyLock};
 
 use leveret_engine::{ConnectionId, Delivery, Table, Timestamp, Topology};
+use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Peer, Protocol, Put, Watchers,
+    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Peer, Protocol, Put, Subscriber,
+    Watchers,
 };
 
 use self::conversation::{Conversation, Phase};
@@ -416,6 +418,16 @@ impl Protocol for Connection {
             connected_at: self.connected_at,
             counters: self.counters(),
         }
+    }
+
+    /// A delivery cannot be taken back while its client holds the packet id.
+    fn visit_subscribers<B: Broker>(
+        &mut self,
+        _: Timestamp,
+        _: &mut B,
+        _: &mut Output,
+        _: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
     }
 
     // rabbitmq: an MQTT connection has no channel

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use leveret_engine::names::MQTT_STORE;
 use leveret_engine::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
+use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Output, Peer, Protocol, Put, Watchers,
+    ConnectionState, Event, Output, Peer, Protocol, Put, Subscriber, Watchers,
 };
 
 use self::janitor::Janitor;
@@ -299,6 +300,16 @@ impl Protocol for Keeper {
             connected_at: self.started_at,
             counters: self.counters(),
         }
+    }
+
+    /// A keeper settles every delivery at once.
+    fn visit_subscribers<B: Broker>(
+        &mut self,
+        _: Timestamp,
+        _: &mut B,
+        _: &mut Output,
+        _: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

@@ -131,7 +131,8 @@ pub(super) fn restore(
         return result.map(|()| all);
     };
     let access = Access::new(client, topology);
-    result = result.and(access.check_queue(Permission::Read, &queue.name));
+    let may_consume = access.check_queue(Permission::Read, &queue.name);
+    result = result.and(may_consume);
     let exchange = &hub.settings.exchange;
     for binding in vhost.bindings_to_queue(&queue.name).filter(|it| it.source == *exchange) {
         let filter = binding.arguments.get(FILTER).and_then(Value::as_str);
@@ -145,7 +146,8 @@ pub(super) fn restore(
             let spec = BindingSpec { key: binding.key, arguments: binding.arguments, ..spec };
             all.inherited.push((Arc::clone(&filter), spec));
         }
-        result = result.and(check_topic(&filter, &access, hub));
+        let may_read = check_topic(&filter, &access, hub);
+        result = result.and(may_read);
         // A connection has ended between binding with new options and removing the old ones.
         if let Some(other) = all.insert(&filter, options).filter(|it| *it != options) {
             let stale = bindings(&filter, Some(other), &queue.name, client, hub);

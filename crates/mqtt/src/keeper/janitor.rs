@@ -68,7 +68,8 @@ impl Janitor {
                 Some(Value::Session(session)) => session.state = SessionState::DisconnectedAt(now),
                 Some(Value::Will(will)) => {
                     will.owner = me;
-                    let due_at = will.due_at.unwrap_or(now.plus(u64::from(will.delay_s) * 1000));
+                    let due_at =
+                        will.due_at.unwrap_or_else(|| now.plus(u64::from(will.delay_s) * 1000));
                     // The other nodes adopt it too. By then they have agreed on one owner.
                     let agreed_at = now.plus(if lost.member.is_some() { POLL_MS } else { 0 });
                     will.due_at = Some(due_at.max(agreed_at));
