@@ -23,8 +23,8 @@ pub(crate) const SESSIONLESS_WILL_DELAY_S_MAX: u32 = 60;
 /// The first pause before a refused will is published again, in milliseconds. It then doubles.
 pub(crate) const WILL_RETRY_MS: u64 = 5_000;
 
-/// How long that goes on, in milliseconds. Each attempt repeats the will in the other queues.
-pub(crate) const WILL_RETRIES_MS: u64 = 60_000;
+/// The longest such pause, in milliseconds.
+pub(crate) const WILL_RETRY_MS_MAX: u64 = 3_600_000;
 
 /// The memory of a vhost's deleted retained messages at which no new topic is retained.
 pub(crate) const TOMBSTONE_BYTES_MAX: u64 = if cfg!(test) { 8192 } else { 64 * 1024 * 1024 };

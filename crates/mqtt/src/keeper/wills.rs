@@ -9,7 +9,7 @@ use leveret_frontend::{Broker, ClientState, Confirmation, Peer};
 use tracing::warn;
 
 use crate::hub::SharedStore;
-use crate::limits::{DUTIES_PER_TURN, WILL_RETRIES_MS, WILL_RETRY_MS};
+use crate::limits::{DUTIES_PER_TURN, WILL_RETRY_MS, WILL_RETRY_MS_MAX};
 use crate::message::Marks;
 use crate::message::inbound::{Origin, Producer};
 use crate::settings::Settings;
@@ -122,16 +122,12 @@ impl Wills {
     }
 }
 
-/// Schedules a refused will again, or gives it up.
+/// Schedules a refused will again. The pause doubles, because each attempt also repeats the will
+/// in the queues that accept it.
 fn retry(store: &SharedStore, client_id: Arc<str>, stamp: Stamp, now: Timestamp) {
     let mut store = store.lock();
     let entry = store.get(Kind::Will, &client_id).filter(|(current, _)| *current == stamp);
     let Some(due_at) = entry.and_then(|(_, value)| store.index.deadline(&value)) else { return };
-    let late_ms = now.since(due_at);
-    if late_ms < WILL_RETRIES_MS {
-        store.index.wills.add(now.plus(late_ms.max(WILL_RETRY_MS)), Kind::Will, client_id);
-    } else {
-        warn!(client_id = &*client_id, "an MQTT will is dropped after repeated refusals");
-        store.write_after(Kind::Will, &client_id, stamp, None);
-    }
+    let pause_ms = now.since(due_at).clamp(WILL_RETRY_MS, WILL_RETRY_MS_MAX);
+    store.index.wills.add(now.plus(pause_ms), Kind::Will, client_id);
 }
