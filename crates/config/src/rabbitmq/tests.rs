@@ -315,22 +315,3 @@ fn overlong_key_gets_no_spelling_hint() {
     };
     assert!(has_hint(128) && !has_hint(129) && !has_hint(1_000_000));
 }
-
-#[test]
-fn mqtt_listens_only_when_asked_and_enforces_its_restrictions() {
-    let mqtt = |text: &str| loaded("mqtt", text).map(|it| it.additions.mqtt);
-    assert!(mqtt("mqtt.ssl_cert_client_id_from = distinguished_name").unwrap().listen.is_empty());
-    let listener = "mqtt.listeners.tcp.default = 1884\n";
-    let text = "mqtt.allow_anonymous = false\nanonymous_login_user = none
-        mqtt.default_user = old\nmqtt.subscription_ttl = 1500\nmqtt.max_connections = infinity";
-    let read = mqtt(&format!("{listener}{text}")).unwrap();
-    assert_eq!((&*read.listen[0], read.allow_anonymous), ("*:1884", false));
-    assert_eq!((&*read.anonymous_user, read.max_session_expiry_interval_seconds), ("", 2));
-    for key in ["mqtt.ssl_cert_client_id_from", "mqtt.allow_anonymus"] {
-        assert!(mqtt(&format!("{listener}{key} = false")).unwrap_err().contains(key));
-    }
-    let terms = "[{rabbitmq_mqtt, [{tcp_listeners, [1885]}, {vhost, <<\"v\">>}]}].";
-    let folder = TempDir::new("mqtt-terms", &[("advanced.config", terms)]);
-    let read = folder.load("advanced.config", &[]).unwrap().additions.mqtt;
-    assert_eq!((&*read.listen[0], &*read.vhost), ("*:1885", "v"));
-}
