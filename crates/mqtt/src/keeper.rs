@@ -124,6 +124,8 @@ impl Shard {
         now: Timestamp,
         broker: &mut impl Broker,
     ) -> Option<Timestamp> {
+        // The log completes the ticket that the wills wait for, and then takes their writes.
+        self.log.advance(now, broker);
         let next_will_at = self.wills.advance(&hub.settings, now, broker);
         self.log.advance(now, broker);
         if !self.janitor.has_work(hub, now, broker) {

@@ -156,6 +156,9 @@ impl Session {
         if let Some(mut will) = will {
             let most = if self.expiry_s > 0 { self.expiry_s } else { SESSIONLESS_WILL_DELAY_S_MAX };
             will.delay_s = will.delay_s.min(most);
+            if store.get(Kind::Will, id).is_some() {
+                warn!(client_id = &**id, "an MQTT will replaces one that is still refused");
+            }
             let stamp = store.new_stamp(Kind::Will, id, now);
             store.write(Kind::Will, id, stamp, Some(Value::Will(will)));
             self.will = Some(stamp);

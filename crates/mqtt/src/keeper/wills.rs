@@ -14,6 +14,7 @@ use crate::message::Marks;
 use crate::message::inbound::{Origin, Producer};
 use crate::settings::Settings;
 use crate::store::entry::{Kind, Stamp, Value, Will};
+use crate::store::journal::Ticket;
 
 pub(super) struct Wills {
     store: SharedStore,
@@ -23,6 +24,8 @@ pub(super) struct Wills {
     n_confirmable: u64,
     /// The client id and stamp of each will that awaits its confirm, by tag.
     unconfirmed: BTreeMap<u64, (Arc<str>, Stamp)>,
+    /// The ticket that the due wills wait for in a cluster, and when it was issued.
+    sync: Option<(Ticket, Timestamp)>,
 }
 
 impl Wills {
@@ -31,7 +34,7 @@ impl Wills {
         client.vhost = vhost;
         client.set_user(Arc::new(User::operator()));
         let (producer, unconfirmed) = (Producer::new(key), BTreeMap::new());
-        Self { store, client, producer, n_confirmable: 0, unconfirmed }
+        Self { store, client, producer, n_confirmable: 0, unconfirmed, sync: None }
     }
 
     pub(super) fn on_confirm(&mut self, confirm: &Confirm) {
@@ -39,15 +42,45 @@ impl Wills {
     }
 
     /// Publishes the wills that are due, and returns when the next one is.
+    ///
+    /// In a cluster it first brings the store up to date: while this node was paused or cut off,
+    /// another may have published the will, and its client may be back.
     pub(super) fn advance(
         &mut self,
         settings: &Settings,
         now: Timestamp,
         broker: &mut impl Broker,
     ) -> Option<Timestamp> {
+        let is_clustered = broker.process().is_some();
+        if !is_clustered {
+            self.publish_due(now, settings, now, broker);
+        } else if let Some((_, known_until)) =
+            self.sync.take_if(|(ticket, _)| self.store.lock().journal.is_done(*ticket))
+        {
+            self.publish_due(known_until, settings, now, broker);
+        }
+        self.remove_confirmed(now);
+        self.producer.flush_stats();
+        let mut store = self.store.lock();
+        let next_at = store.index.wills.next_at()?;
+        if is_clustered && next_at <= now {
+            self.sync.get_or_insert_with(|| (store.journal.sync(None), now));
+            return None;
+        }
+        Some(next_at)
+    }
+
+    /// Publishes a bounded number of the wills that were due at `until`.
+    fn publish_due(
+        &mut self,
+        until: Timestamp,
+        settings: &Settings,
+        now: Timestamp,
+        broker: &mut impl Broker,
+    ) {
         for _ in 0..DUTIES_PER_TURN {
             let mut store = self.store.lock();
-            let Some((kind, client_id)) = store.index.wills.pop_due(now) else { break };
+            let Some((kind, client_id)) = store.index.wills.pop_due(until) else { break };
             let Some((stamp, value)) = store.get(kind, &client_id) else { continue };
             let Value::Will(will) = &*value else { continue };
             // A retry may find the will of a later connection.
@@ -64,9 +97,6 @@ impl Wills {
                 self.store.lock().write_after(Kind::Will, &client_id, stamp, None);
             }
         }
-        self.remove_confirmed(now);
-        self.producer.flush_stats();
-        self.store.lock().index.wills.next_at()
     }
 
     /// Returns whether the will was admitted.
