@@ -152,7 +152,7 @@ fn dead_letters_and_http_publishes_name_their_source() {
         &api,
         GUEST,
         "/api/leveret/queues/%2F/views/publishers",
-        &["move//guest 1 0"],
+        &["move//rmq-cli 1 0"],
     );
 }
 

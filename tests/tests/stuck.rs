@@ -76,7 +76,9 @@ fn released_messages_of_a_remote_consumer_go_to_another_and_its_late_ack_is_igno
     hung.ack(1, tags[1], false);
     assert_eq!(hung.next_message(1).number(), 2, "the late ack shows that it is alive");
     wait_for_explanation(&nodes[2], "0 messages ready, 2 unacknowledged");
-    assert!(ctl(&nodes[1], &["list_unacked", "q"]).contains("-get"));
+    eventually("the holder of basic.get is listed", TIMEOUT, || {
+        ctl(&nodes[1], &["list_unacked", "q"]).contains("-get").then_some(())
+    });
 }
 
 #[test]
@@ -121,12 +123,14 @@ fn release_that_may_drop_messages_needs_force() {
 #[test]
 fn acks_in_an_open_transaction_count_as_held_and_prevent_a_release() {
     let Some(node) = Node::new(1, SECRET) else { return };
-    let mut client = fill(&node, "{}", 2);
-    client.call(1, tx::Select {});
-    client.consume(1, "q", "hanging", false);
-    let [tag, _] = [(); 2].map(|()| client.next_message(1).delivery_tag);
-    client.ack(1, tag, false);
-    client.declare(1, "after-the-ack");
+    drop(fill(&node, "{}", 2));
+    let mut client = Client::connect(node.broker());
+    client.open(2);
+    client.call(2, tx::Select {});
+    client.consume(2, "q", "hanging", false);
+    let [tag, _] = [(); 2].map(|()| client.next_message(2).delivery_tag);
+    client.ack(2, tag, false);
+    client.declare(2, "after-the-ack");
     let release = format!("{QUEUE}/consumers/{}/release", first_holder(&node, 2).id);
     let (status, refusal) = node.http().request("POST", &release, "");
     assert!(status == 400 && refusal.to_string().contains("open transaction"), "{refusal}");

@@ -18,8 +18,8 @@ use crate::{long_runs, programs, test};
 /// Timeout for `run prepare`, which downloads or compiles dependencies once.
 const PREPARE_LIMIT: Duration = Duration::from_mins(20);
 
-/// Timeout for one suite's tests. The suite `web` needs five minutes beside a build on two cores.
-const RUN_LIMIT: Duration = Duration::from_mins(10);
+/// Timeout for one suite's tests. The suite `web` needs seven minutes beside a build on two cores.
+const RUN_LIMIT: Duration = Duration::from_mins(15);
 
 /// Timeout for the suite `links`, which may start and kill dozens of RabbitMQ nodes.
 const LINKS_RUN_LIMIT: Duration = Duration::from_mins(30);

@@ -55,7 +55,7 @@ pub(super) struct StuckArgs {
     all_vhosts: bool,
 }
 
-/// Show each consumer's unacknowledged messages, ack rate, last ack and oldest delivery.
+/// Show each consumer's unacked messages, ack rate and oldest delivery.
 ///
 /// Channels that hold messages from basic.get are listed too.
 #[derive(Debug, clap::Args)]
@@ -91,7 +91,9 @@ pub(super) struct ReleaseArgs {
     force: bool,
 }
 
-/// Stop a queue's deliveries until it is resumed, also across restarts. Publishing goes on.
+/// Stop a queue's deliveries until it is resumed.
+///
+/// The pause lasts through restarts. Publishing goes on.
 #[derive(Debug, clap::Args)]
 pub(super) struct PauseArgs {
     /// Name of the queue.
