@@ -228,6 +228,8 @@ const CONNECTIONS: &[&str] = &["user", "peer_host", "peer_port", "state"];
 const STOMP_CONNECTIONS: &[&str] = &["session_id", "conn_name"];
 const MQTT_CONNECTIONS: &[&str] = &["client_id", "conn_name"];
 const CHANNELS: &[&str] = &["pid=name", "user", "consumer_count", "messages_unacknowledged"];
+const FLAGS: &[&str] = &["name", "state"];
+const LIMITS: &[&str] = &["vhost", "limits=value"];
 const PERMISSIONS: &[&str] = &["user", "configure", "write", "read"];
 const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
 
@@ -310,6 +312,7 @@ impl ListVerb {
             path: format!("/api/{resource}"),
             columns,
         };
+        let clients = |what, columns| global(what, "connections".into(), columns);
         match self {
             Self::ListQueues { columns, .. } => {
                 in_vhost("queues", "queues", resolve_columns(columns, QUEUES))
@@ -332,15 +335,13 @@ impl ListVerb {
                     .titled(format!("Listing consumers in vhost {vhost}"))
             }
             Self::ListConnections { columns } => {
-                global("connections", "connections".into(), resolve_columns(columns, CONNECTIONS))
+                clients("connections", resolve_columns(columns, CONNECTIONS))
             }
             Self::ListStompConnections { columns } => {
-                let columns = resolve_columns(columns, STOMP_CONNECTIONS);
-                global("STOMP connections", "connections".into(), columns)
+                clients("STOMP connections", resolve_columns(columns, STOMP_CONNECTIONS))
             }
             Self::ListMqttConnections { columns } | Self::ListWebMqttConnections { columns } => {
-                let columns = resolve_columns(columns, MQTT_CONNECTIONS);
-                global("MQTT connections", "connections".into(), columns)
+                clients("MQTT connections", resolve_columns(columns, MQTT_CONNECTIONS))
             }
             Self::ListChannels { columns } => {
                 global("channels", "channels".into(), resolve_columns(columns, CHANNELS))
@@ -349,21 +350,20 @@ impl ListVerb {
                 global("vhosts", "vhosts".into(), resolve_columns(columns, &["name"]))
             }
             Self::ListUsers => global("users", "users".into(), vec!["user=name", "tags"]),
-            Self::ListPermissions => Listing {
-                title: format!("Listing permissions for vhost \"{vhost}\""),
-                path: format!("/api/vhosts/{v}/permissions"),
-                columns: PERMISSIONS.to_vec(),
-            },
+            Self::ListPermissions => {
+                let what = format!("permissions for vhost \"{vhost}\"");
+                global(&what, format!("vhosts/{v}/permissions"), PERMISSIONS.to_vec())
+            }
             Self::ListUserPermissions { user } => global(
                 &format!("permissions for user \"{user}\""),
                 format!("users/{}/permissions", path_segment(user)),
                 vec!["vhost", "configure", "write", "read"],
             ),
-            Self::ListTopicPermissions => Listing {
-                title: format!("Listing topic permissions for vhost \"{vhost}\""),
-                path: format!("/api/vhosts/{v}/topic-permissions"),
-                columns: vec!["user", "exchange", "write", "read"],
-            },
+            Self::ListTopicPermissions => global(
+                &format!("topic permissions for vhost \"{vhost}\""),
+                format!("vhosts/{v}/topic-permissions"),
+                vec!["user", "exchange", "write", "read"],
+            ),
             Self::ListUserTopicPermissions { user } => global(
                 &format!("topic permissions for user \"{user}\""),
                 format!("users/{}/topic-permissions", path_segment(user)),
@@ -383,18 +383,13 @@ impl ListVerb {
                 global("global runtime parameters", "global-parameters".into(), columns)
             }
             Self::ListFeatureFlags { columns } => {
-                let columns = resolve_columns(columns, &["name", "state"]);
-                global("feature flags", "feature-flags".into(), columns)
+                global("feature flags", "feature-flags".into(), resolve_columns(columns, FLAGS))
             }
             Self::ListVhostLimits { all: true } => {
-                let columns = vec!["vhost", "limits=value"];
-                global("limits for all vhosts", "vhost-limits".into(), columns)
+                global("limits for all vhosts", "vhost-limits".into(), LIMITS.to_vec())
             }
-            Self::ListVhostLimits { .. } => Listing {
-                title: format!("Listing limits for vhost \"{vhost}\""),
-                path: format!("/api/vhost-limits/{v}"),
-                columns: vec!["vhost", "limits=value"],
-            },
+            Self::ListVhostLimits { .. } => in_vhost("", "vhost-limits", LIMITS.to_vec())
+                .titled(format!("Listing limits for vhost \"{vhost}\"")),
             Self::ListUserLimits { all: true, .. } => {
                 global("limits for all users", "user-limits".into(), vec!["user", "limits=value"])
             }
