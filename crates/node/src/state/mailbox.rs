@@ -60,8 +60,8 @@ impl Retry {
 /// An operator's request about a connection's deliveries, with the receiver of its answer. It is
 /// dropped unanswered if the connection closes first.
 pub(crate) enum Errand {
-    Survey(Survey, Box<dyn FnOnce(Vec<HolderView>) + Send>),
-    Release(QueueId, HolderId, Box<dyn FnOnce(u64) + Send>),
+    Survey(Survey, Box<dyn FnOnce(Vec<HolderView>) + Send + Sync>),
+    Release(QueueId, HolderId, Box<dyn FnOnce(u64) + Send + Sync>),
 }
 
 /// The most errands that wait for one connection. Further ones are dropped unanswered.

@@ -24,7 +24,7 @@ impl HolderDesk<'_> {
     pub fn survey(
         &self,
         survey: Survey,
-        answer: impl FnOnce(Vec<HolderView>) + Clone + Send + 'static,
+        answer: impl FnOnce(Vec<HolderView>) + Clone + Send + Sync + 'static,
     ) {
         for handle in self.state.connections().all() {
             let details = handle.details();
@@ -41,7 +41,7 @@ impl HolderDesk<'_> {
         &self,
         queue: QueueId,
         holder: HolderId,
-        answer: impl FnOnce(u64) + Send + 'static,
+        answer: impl FnOnce(u64) + Send + Sync + 'static,
     ) {
         if let Some(handle) = self.state.connections().get(holder.connection) {
             handle.mailbox.ask(Errand::Release(queue, holder, Box::new(answer)));
