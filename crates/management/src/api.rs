@@ -40,7 +40,8 @@ use crate::audit;
 use crate::caller::{Caller, check_exists, read};
 use crate::error::ApiError;
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request};
 use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn, map_response};
@@ -131,6 +132,14 @@ async fn check_path_encoding(request: Request, next: Next) -> Response {
         return ApiError::not_found().into_response();
     }
     next.run(request).await
+}
+
+/// A request's query parameters, or the reason why they are invalid.
+type MaybeQuery<T> = Result<Query<T>, QueryRejection>;
+
+/// Returns the parameters, or a 400 error in the API's format.
+fn parse_query<T>(query: MaybeQuery<T>) -> Result<T, ApiError> {
+    query.map(|Query(query)| query).map_err(|error| ApiError::bad_request(error.body_text()))
 }
 
 /// Returns a 200 response with a JSON body.

@@ -1,13 +1,12 @@
 //! Routes below `/leveret/queues/V/Q` that show who holds a queue's unacknowledged messages, and
 //! release them: `consumers` and `unacked`. Each node reports the holders among its own clients.
 
-use super::{ApiResult, App, connections, messages, queues, reply};
+use super::{ApiResult, App, MaybeQuery, connections, messages, parse_query, queues, reply};
 use crate::aggregate::{ApiRequest, PeerResults};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::explain::holders::{assess, excuse_reader, mark_stuck};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use leveret_api::{Holder, HolderList, QueueName, Released, UnackedList, UnackedMessage, read};
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
@@ -44,10 +43,6 @@ pub(super) struct ReleaseQuery {
     /// If `true`, releases the messages even if the queue's TTL or length limit may drop them.
     #[serde(default)]
     force: bool,
-}
-
-pub(super) fn parse<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, ApiError> {
-    query.map(|Query(query)| query).map_err(|error| ApiError::bad_request(error.body_text()))
 }
 
 pub(super) async fn list(
@@ -144,10 +139,10 @@ pub(super) async fn unacked(
     Path((vhost, name)): Path<(String, String)>,
     request: ApiRequest,
     caller: Caller,
-    query: Result<Query<UnackedQuery>, QueryRejection>,
+    query: MaybeQuery<UnackedQuery>,
 ) -> ApiResult {
     let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
-    let UnackedQuery { count, consumer } = parse(query)?;
+    let UnackedQuery { count, consumer } = parse_query(query)?;
     let count = count.unwrap_or(MESSAGES_DEFAULT);
     if !(1..=MESSAGES_MAX).contains(&count) {
         let reason = format!("count must be between 1 and {MESSAGES_MAX}, got {count}");
@@ -215,11 +210,11 @@ pub(super) async fn release(
     Path((vhost, name, id)): Path<(String, String, String)>,
     request: ApiRequest,
     caller: Caller,
-    query: Result<Query<ReleaseQuery>, QueryRejection>,
+    query: MaybeQuery<ReleaseQuery>,
 ) -> ApiResult {
     let queue = queues::find(&app, &caller, &vhost, &name)?;
     caller.authorize(|| queues::check(&app, &caller, &vhost, &name, Permission::Read)).await?;
-    let ReleaseQuery { force } = parse(query)?;
+    let ReleaseQuery { force } = parse_query(query)?;
     if queue.kind == QueueKind::Stream {
         return Err(ApiError::bad_request("a stream's readers keep no messages from each other"));
     }

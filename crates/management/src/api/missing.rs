@@ -6,22 +6,14 @@ mod holders;
 pub(super) mod route_test;
 pub(super) mod search;
 
-use super::App;
+use super::{App, MaybeQuery, parse_query};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use axum::extract::Query;
-use axum::extract::rejection::QueryRejection;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
 use leveret_engine::view::Whereabouts;
 use std::convert::identity;
 use std::sync::Arc;
-
-type MaybeQuery<T> = Result<Query<T>, QueryRejection>;
-
-fn parse_query<T>(query: MaybeQuery<T>) -> Result<T, ApiError> {
-    query.map(|Query(query)| query).map_err(|error| ApiError::bad_request(error.body_text()))
-}
 
 fn find_whereabouts(app: &App) -> Result<Arc<dyn Whereabouts>, ApiError> {
     let missing = || ApiError::bad_request("this broker cannot look for messages");

@@ -1,14 +1,13 @@
 //! `/leveret/stuck-queues`: the queues that are paused, or whose consumers make no progress.
 
 use super::holders::{self, HOLDERS_MAX, truncate};
-use super::{ApiResult, App, reply};
+use super::{ApiResult, App, MaybeQuery, parse_query, reply};
 use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::explain::holders::{add_findings, mark_stuck, matters};
 use crate::explain::{Explanation, Finding, troubles};
 use crate::list::LISTING;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use leveret_api::{Holder, StuckList, StuckQueue, read, to_json};
 use leveret_engine::QueueMeta;
 use leveret_engine::command::Pause;
@@ -34,9 +33,9 @@ pub(super) async fn list(
     State(app): State<App>,
     request: ApiRequest,
     caller: Caller,
-    query: Result<Query<StuckQuery>, QueryRejection>,
+    query: MaybeQuery<StuckQuery>,
 ) -> ApiResult {
-    let StuckQuery { vhost: wanted } = holders::parse(query)?;
+    let StuckQuery { vhost: wanted } = parse_query(query)?;
     let is_wanted = |vhost: &str| wanted.as_deref().is_none_or(|wanted| wanted == vhost);
     let own = holders::survey(&app, &caller, Survey::default());
     let (own, mut peers) = tokio::join!(own, app.gather(&caller, &request));

@@ -13,15 +13,14 @@ mod summary;
 use self::filter::Filter;
 use self::summary::Summary;
 use super::messages::{self, Encoding, FETCH_BYTES, FETCHED, compressed};
-use super::{ApiResult, App, queues};
+use super::{ApiResult, App, parse_query, queues};
 use crate::aggregate::ApiRequest;
 use crate::budget::{Reservation, Workers};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::write_json;
 use axum::body::Bytes;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
@@ -87,11 +86,7 @@ pub(super) struct ScanQuery {
     lossless: bool,
 }
 
-type MaybeQuery = Result<Query<ScanQuery>, QueryRejection>;
-
-fn parse_query(query: MaybeQuery) -> Result<ScanQuery, ApiError> {
-    query.map(|Query(query)| query).map_err(|error| ApiError::bad_request(error.body_text()))
-}
+type MaybeQuery = super::MaybeQuery<ScanQuery>;
 
 pub(super) async fn browse(
     State(app): State<App>,
