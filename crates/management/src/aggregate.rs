@@ -251,8 +251,7 @@ impl State {
         request: &ApiRequest,
         body: Vec<u8>,
     ) -> Result<Response, ApiError> {
-        let response = self.cluster.ask(node, request.to_peer_request(caller, false, body)).await;
-        response.map(relay).map_err(|error| ApiError::unavailable(error.to_string()))
+        self.ask_one(node, caller, request, body).await.map(relay)
     }
 
     /// Like [`Self::forward`], for a route that 0.2.0 lacks and a queue that this node has found.
@@ -262,8 +261,7 @@ impl State {
         caller: &Caller,
         request: &ApiRequest,
     ) -> Result<Response, ApiError> {
-        let response = self.cluster.ask(node, request.to_peer_request(caller, false, vec![])).await;
-        let response = response.map_err(|error| ApiError::unavailable(error.to_string()))?;
+        let response = self.ask_one(node, caller, request, Vec::new()).await?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         if response.status == 404 && body["error"] != "not_found" {
             return Err(ApiError::unavailable(format!(
@@ -271,6 +269,17 @@ impl State {
             )));
         }
         Ok(relay(response))
+    }
+
+    async fn ask_one(
+        &self,
+        node: &str,
+        caller: &Caller,
+        request: &ApiRequest,
+        body: Vec<u8>,
+    ) -> Result<PeerResponse, ApiError> {
+        let response = self.cluster.ask(node, request.to_peer_request(caller, false, body)).await;
+        response.map_err(|error| ApiError::unavailable(error.to_string()))
     }
 }
 

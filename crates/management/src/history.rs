@@ -71,6 +71,15 @@ impl Archive {
         changes
     }
 
+    /// Returns the latest of the wanted events.
+    #[doc(hidden)]
+    pub fn last_event(
+        &self,
+        is_wanted: impl Fn(&TimelineEntry) -> bool,
+    ) -> Option<Arc<TimelineEntry>> {
+        self.lock().timeline.last(is_wanted)
+    }
+
     /// Sets the number of nodes that should contribute to the cluster's figures.
     pub fn set_cluster_size(&self, n_nodes: usize) {
         self.lock().n_nodes = n_nodes;

@@ -12,7 +12,7 @@ use file::{HistoryFile, Run};
 use leveret_engine::Timestamp;
 use leveret_engine::timeline::{Audience, Inbox, Note};
 use leveret_engine::view::Registry as _;
-use leveret_management::history::{Archive, Record, TimelineEntry};
+use leveret_management::history::{Archive, TimelineEntry};
 use leveret_management::{SAMPLE_INTERVAL, State};
 use leveret_node::Node;
 use parking_lot::Mutex;
@@ -74,16 +74,10 @@ impl HistoryService {
 
     /// Returns the last event about this node's alarm for `resource`.
     pub(crate) fn last_alarm_event(&self, resource: &str) -> Option<Arc<TimelineEntry>> {
-        let records = self.state.samples.archive().changes_since(0).into_iter();
-        let events = records.filter_map(|(_, record)| match record {
-            Record::Event(entry) => Some(entry),
-            Record::Period(_) => None,
-        });
         let node = Some(self.state.node.name());
-        events
-            .filter(|it| it.event.starts_with("alarm.") && it.node.as_deref() == node)
-            .filter(|it| it.names == [resource])
-            .max_by_key(|it| it.last_timestamp)
+        self.state.samples.archive().last_event(|it| {
+            it.event.starts_with("alarm.") && it.node.as_deref() == node && it.names == [resource]
+        })
     }
 
     /// Returns the route by which peers send their history.

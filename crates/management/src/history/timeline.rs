@@ -63,6 +63,16 @@ impl Timeline {
         changed.map(|(version, entry)| (*version, Record::Event(Arc::clone(entry))))
     }
 
+    /// Returns the latest of the wanted entries.
+    pub(super) fn last(
+        &self,
+        is_wanted: impl Fn(&TimelineEntry) -> bool,
+    ) -> Option<Arc<TimelineEntry>> {
+        let wanted = self.entries.values().filter(|(_, entry)| is_wanted(entry));
+        let last = wanted.max_by_key(|(version, entry)| (entry.last_timestamp, *version));
+        last.map(|(_, entry)| Arc::clone(entry))
+    }
+
     /// Enforces the limits, if an entry was added.
     pub(super) fn prune(&mut self, now: Timestamp) {
         if !std::mem::take(&mut self.has_grown) {

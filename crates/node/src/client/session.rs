@@ -246,7 +246,7 @@ impl<P: Protocol> ClientSession<P> {
     /// alarms, and is not closed with the others.
     #[doc(hidden)]
     pub fn hide(&self) {
-        self.services.state.connections().hide(self.handle.id);
+        self.services.state.connections().hide(&self.handle);
     }
 
     /// Returns the protocol state machine.

@@ -39,6 +39,8 @@ pub(crate) struct ConnectionHandle {
     polls_transient: AtomicBool,
     /// Whether it is a link that publishes nacked messages again.
     retries: AtomicBool,
+    /// Whether it works for the broker itself. It is then found only by id.
+    is_hidden: AtomicBool,
     /// Written by the connection's task at the end of a turn, and read by other tasks.
     report: Mutex<Report>,
 }
@@ -131,6 +133,7 @@ impl ConnectionHandle {
             proxied: Mutex::default(),
             polls_transient: AtomicBool::new(false),
             retries: AtomicBool::new(false),
+            is_hidden: AtomicBool::new(false),
             report: Mutex::default(),
         }
     }
@@ -256,8 +259,7 @@ impl ConnectionHandle {
 #[derive(Default)]
 pub(crate) struct ConnectionTable {
     handles: RwLock<IdMap<ConnectionId, Arc<ConnectionHandle>>>,
-    /// The connections that work for the broker itself. They are found only by id.
-    hidden: Mutex<BTreeSet<ConnectionId>>,
+    n_hidden: AtomicUsize,
     is_shutting_down: AtomicBool,
 }
 
@@ -267,12 +269,16 @@ impl ConnectionTable {
     }
 
     pub(crate) fn remove(&self, id: ConnectionId) {
-        self.hidden.lock().remove(&id);
-        self.handles.write().remove(&id);
+        let removed = self.handles.write().remove(&id);
+        if removed.is_some_and(|handle| handle.is_hidden.load(Ordering::Relaxed)) {
+            self.n_hidden.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 
-    pub(crate) fn hide(&self, id: ConnectionId) {
-        self.hidden.lock().insert(id);
+    pub(crate) fn hide(&self, handle: &ConnectionHandle) {
+        if !handle.is_hidden.swap(true, Ordering::Relaxed) {
+            self.n_hidden.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Runs `work` on the connection if it still exists.
@@ -289,13 +295,12 @@ impl ConnectionTable {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<ConnectionHandle>> {
-        let hidden = self.hidden.lock().clone();
-        self.handles.read().values().filter(|it| !hidden.contains(&it.id)).cloned().collect()
+        let handles = self.handles.read();
+        handles.values().filter(|it| !it.is_hidden.load(Ordering::Relaxed)).cloned().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        let n_hidden = self.hidden.lock().len();
-        self.handles.read().len().saturating_sub(n_hidden)
+        self.handles.read().len().saturating_sub(self.n_hidden.load(Ordering::Relaxed))
     }
 
     /// Closes the connections that match `predicate` with reply code 320 and `text`.
