@@ -20,7 +20,7 @@ use crate::replication::{
     Effects, NextPart, NotLeader, OpLog, ProducerState, PublishSet, RecoveredReplica, Replica,
     SnapshotRead, WriteTicket,
 };
-use crate::transport::{CallError, CallHandler, FrameHandler, Stream, StreamHandler, Transport};
+use crate::transport::{CallError, CallHandler, Stream, StreamHandler, Transport};
 use crate::wire::AuthProof;
 use crate::{RaftConsensus, RaftStatus};
 
@@ -73,10 +73,117 @@ pub(crate) mod root {
 
 /// Re-exported from [`crate::transport`].
 pub(crate) mod transport {
+    pub use super::frames::{FrameHandler, FrameHandler as Frames};
     pub use crate::transport::{
-        CallHandler as Calls, FrameHandler as Frames, HandshakeError as GreetError,
-        StreamHandler as Streams, TlsWrapper as Wrap, call_as_non_member as ask_stranger,
+        CallHandler as Calls, HandshakeError as GreetError, StreamHandler as Streams,
+        TlsWrapper as Wrap, call_as_non_member as ask_stranger,
     };
+}
+
+/// The released interface of frame connections, which knows only [`Frame`](crate::wire::Frame).
+pub(crate) mod frames {
+    use std::sync::Arc;
+    use std::task::Waker;
+
+    use crate::ids::{Incarnation, NodeId};
+    use crate::transport::{PeerFrameHandler, Transport};
+    use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame, version_of};
+
+    /// Supplies the outgoing frames and receives the incoming ones.
+    pub trait FrameHandler: Send + Sync {
+        /// Returns the frames to send, in order for each node. `waker` is woken when there are more.
+        fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)>;
+
+        /// Like [`FrameHandler::take`], but holds back the frames for nodes whose connections are full
+        /// (backpressure). The transport calls it again when they have room. The default holds nothing
+        /// back.
+        fn take_for(
+            &self,
+            waker: &Waker,
+            _has_room: &dyn Fn(NodeId) -> bool,
+        ) -> Vec<(NodeId, Frame)> {
+            self.take(waker)
+        }
+
+        /// Receives a frame. The frames of one node arrive in order.
+        fn frame(&self, from: NodeId, frame: Frame);
+
+        /// Reports that the inbound connection from a node has closed.
+        fn silent(&self, node: NodeId);
+
+        /// Reports that the outbound connection to a node is established.
+        fn up(&self, node: NodeId, incarnation: Incarnation);
+
+        /// Reports that the outbound connection to a node has closed. Frames sent since
+        /// [`FrameHandler::up`] may be lost.
+        fn down(&self, node: NodeId);
+    }
+
+    impl Transport {
+        /// Starts to exchange frames, once this process has registered.
+        pub fn start_frames(
+            self: &Arc<Self>,
+            incarnation: Incarnation,
+            frames: Arc<dyn FrameHandler>,
+        ) {
+            self.start_peer_frames(incarnation, Arc::new(Adapter(frames)));
+        }
+    }
+
+    impl PeerFrame {
+        /// Converts the frame for a released function. One of a later level is encoded, and becomes
+        /// opaque bytes.
+        #[must_use]
+        #[expect(clippy::expect_used, reason = "senders bound their frames")]
+        pub fn into_released(self) -> Frame {
+            if let Self::Basic(frame) = self {
+                return frame;
+            }
+            let mut bytes = Vec::new();
+            self.encode_as(self.min_version(), 0, &mut bytes)
+                .expect("a frame within the size limit");
+            Frame::Agreement(bytes.into())
+        }
+
+        /// Reverses [`Self::into_released`].
+        #[must_use]
+        pub fn from_released(frame: Frame) -> Self {
+            let Frame::Agreement(bytes) = &frame else { return frame.into() };
+            match Self::decode_as(version_of(bytes), bytes, PAYLOAD_BYTES_MAX) {
+                Ok(Some((Self::Basic(_), ..)) | None) | Err(_) => frame.into(),
+                Ok(Some((later, ..))) => later,
+            }
+        }
+    }
+
+    pub(crate) struct Adapter(pub(crate) Arc<dyn FrameHandler>);
+
+    impl PeerFrameHandler for Adapter {
+        fn take_for(
+            &self,
+            waker: &Waker,
+            has_room: &dyn Fn(NodeId) -> bool,
+        ) -> Vec<(NodeId, PeerFrame)> {
+            let frames = self.0.take_for(waker, has_room).into_iter();
+            frames.map(|(to, frame)| (to, PeerFrame::from_released(frame))).collect()
+        }
+
+        fn frame(&self, from: NodeId, frame: PeerFrame) {
+            self.0.frame(from, frame.into_released());
+        }
+
+        fn silent(&self, node: NodeId) {
+            self.0.silent(node);
+        }
+
+        fn up(&self, node: NodeId, incarnation: Incarnation) {
+            self.0.up(node, incarnation);
+        }
+
+        fn down(&self, node: NodeId) {
+            self.0.down(node);
+        }
+    }
 }
 
 /// Re-exported from [`crate::replication::stored`].
@@ -267,7 +374,11 @@ impl Transport {
     /// Deprecated alias.
     #[deprecated(note = "renamed to `start_frames`")]
     #[inline]
-    pub fn exchange(self: &Arc<Self>, incarnation: Incarnation, handler: Arc<dyn FrameHandler>) {
+    pub fn exchange(
+        self: &Arc<Self>,
+        incarnation: Incarnation,
+        handler: Arc<dyn frames::FrameHandler>,
+    ) {
         self.start_frames(incarnation, handler);
     }
 

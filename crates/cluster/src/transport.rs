@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! Transport::call        ──► peer task ──► socket ──► listener ──► CallHandler::call
-//! FrameHandler::take     ──► peer task ──► socket ──► listener ──► FrameHandler::frame
+//! PeerFrameHandler       ──► peer task ──► socket ──► listener ──► PeerFrameHandler::frame
 //! Transport::open_stream ────────────────► socket ──► listener ──► StreamHandler::serve
 //! ```
 
@@ -51,7 +51,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use self::handshake::{ConnectionKind, PeerMismatch};
 use self::peer::{Peer, Reachability};
 use crate::ids::{Incarnation, NodeId};
-use crate::wire::{ClusterId, Frame, HandshakeRefusal, Hello, Nonce, VERSION, VERSION_MAX};
+use crate::wire::{
+    ClusterId, Frame, HandshakeRefusal, Hello, Nonce, PeerFrame, VERSION, VERSION_MAX,
+};
 
 pub use crate::renamed::transport::*;
 pub use calls::CallError;
@@ -123,19 +125,19 @@ pub trait CallHandler: Send + Sync {
 }
 
 /// Supplies the outgoing frames and receives the incoming ones.
-pub trait FrameHandler: Send + Sync {
+#[doc(hidden)]
+pub trait PeerFrameHandler: Send + Sync {
     /// Returns the frames to send, in order for each node. `waker` is woken when there are more.
-    fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)>;
-
-    /// Like [`FrameHandler::take`], but holds back the frames for nodes whose connections are full
-    /// (backpressure). The transport calls it again when they have room. The default holds nothing
-    /// back.
-    fn take_for(&self, waker: &Waker, _has_room: &dyn Fn(NodeId) -> bool) -> Vec<(NodeId, Frame)> {
-        self.take(waker)
-    }
+    /// Holds back the frames for nodes whose connections are full (backpressure); the transport
+    /// calls it again when they have room.
+    fn take_for(
+        &self,
+        waker: &Waker,
+        has_room: &dyn Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, PeerFrame)>;
 
     /// Receives a frame. The frames of one node arrive in order.
-    fn frame(&self, from: NodeId, frame: Frame);
+    fn frame(&self, from: NodeId, frame: PeerFrame);
 
     /// Reports that the inbound connection from a node has closed.
     fn silent(&self, node: NodeId);
@@ -144,7 +146,7 @@ pub trait FrameHandler: Send + Sync {
     fn up(&self, node: NodeId, incarnation: Incarnation);
 
     /// Reports that the outbound connection to a node has closed. Frames sent since
-    /// [`FrameHandler::up`] may be lost.
+    /// [`PeerFrameHandler::up`] may be lost.
     fn down(&self, node: NodeId);
 }
 
@@ -186,7 +188,7 @@ pub struct Transport {
     /// Whether [`Transport::shutdown`] has begun.
     is_shut_down: AtomicBool,
     calls: OnceLock<Arc<dyn CallHandler>>,
-    frames: OnceLock<Arc<dyn FrameHandler>>,
+    frames: OnceLock<Arc<dyn PeerFrameHandler>>,
     streams: OnceLock<Arc<dyn StreamHandler>>,
     control: OnceLock<Arc<dyn StreamHandler>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
@@ -320,7 +322,12 @@ impl Transport {
     }
 
     /// Starts to exchange frames, once this process has registered.
-    pub fn start_frames(self: &Arc<Self>, incarnation: Incarnation, frames: Arc<dyn FrameHandler>) {
+    #[doc(hidden)]
+    pub fn start_peer_frames(
+        self: &Arc<Self>,
+        incarnation: Incarnation,
+        frames: Arc<dyn PeerFrameHandler>,
+    ) {
         // Lock first. Otherwise a peer that is added concurrently would get two frame connections,
         // which would keep replacing each other.
         let mut peers = self.peers.lock();

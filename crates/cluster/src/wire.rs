@@ -12,6 +12,7 @@
 mod auth;
 pub mod dedup;
 mod handshake;
+mod open;
 pub mod proxy;
 pub mod routing;
 #[cfg(any(test, feature = "testing"))]
@@ -30,6 +31,8 @@ use std::sync::Arc;
 
 pub use auth::{AuthProof, Nonce, Side};
 pub use handshake::{CLOCK_SKEW_MAX_MS, ClusterId, HandshakeRefusal, Hello};
+#[doc(hidden)]
+pub use open::PeerFrame;
 pub use versions::{VERSION, VERSION_MAX};
 
 /// The largest payload: RabbitMQ's maximum message size of 128 MiB, plus 1 MiB of overhead.
@@ -39,11 +42,8 @@ pub const PAYLOAD_BYTES_MAX: usize = (128 << 20) + (1 << 20);
 /// The largest payload from a peer that has not authenticated yet.
 pub const HANDSHAKE_BYTES_MAX: usize = 1 << 10;
 
-/// The highest frame kind. Kinds start at 1.
+/// The highest kind of a [`Frame`]. Kinds start at 1.
 const KINDS: u8 = 18;
-
-/// The kind of the frame that carries opaque bytes.
-const OPAQUE_KIND: u8 = 11;
 
 /// The size of a frame header.
 pub const HEADER_BYTES: usize = 16;
@@ -82,8 +82,7 @@ pub enum Frame {
     Tell(proxy::ProxyEvent),
     /// The sender's transient topology, at feature level 0.
     Transient(proxy::TransientUpdate),
-    /// An encoded Raft request or response. From feature level 2, a frame connection also carries
-    /// the transfer of the transient topology in it.
+    /// An encoded Raft request or response.
     Agreement(OpaqueBytes),
     /// Events that the sender has reported to operators, so that no other node needs to.
     Notified(Vec<TimedEvent>),
@@ -206,7 +205,7 @@ impl Frame {
             Self::Ask(..) => 8,
             Self::Tell(_) => 9,
             Self::Transient(_) => 10,
-            Self::Agreement(_) => OPAQUE_KIND,
+            Self::Agreement(_) => 11,
             Self::Notified(_) => 12,
             Self::Alarm(_) => 13,
             Self::Knows { .. } => 14,
@@ -215,12 +214,6 @@ impl Frame {
             Self::Dedup(_) => 17,
             Self::Routing(_) => 18,
         }
-    }
-
-    /// Returns the header version of a frame kind on a connection of `version`. Handshake frames
-    /// use 0.
-    fn header_version(kind: u8, version: u16) -> u16 {
-        if kind <= 3 { 0 } else { version }
     }
 
     /// Checks that a connection of `version` can carry the frame.
@@ -247,26 +240,7 @@ impl Frame {
     /// [`WireError::TooLarge`] and [`WireError::NeedsVersion`]; `out` is then unchanged.
     pub fn encode_as(&self, version: u16, stream: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
         self.fits(version)?;
-        let (start, kind) = (out.len(), self.kind());
-        out.extend_from_slice(&[0; HEADER_BYTES]);
-        let written = postcard::to_extend(self, std::mem::take(out));
-        *out = written.map_err(|_| WireError::Malformed(kind))?;
-        let bytes = out.len() - start - HEADER_BYTES;
-        let limit = if kind <= 3 { HANDSHAKE_BYTES_MAX } else { PAYLOAD_BYTES_MAX };
-        if bytes > limit {
-            out.truncate(start);
-            return Err(WireError::TooLarge { bytes, limit });
-        }
-        let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
-        let [v, w] = Self::header_version(kind, version).to_be_bytes();
-        let [s, t, u, x] = stream.to_be_bytes();
-        let head = [a, b, c, d, kind, 0, v, w, s, t, u, x];
-        let (header, payload) = out[start..].split_at_mut(HEADER_BYTES);
-        let (fields, sum) = header.split_at_mut(head.len());
-        fields.copy_from_slice(&head);
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&head), payload);
-        sum.copy_from_slice(&crc.to_be_bytes());
-        Ok(())
+        put_frame(self.kind(), self, version, stream, out)
     }
 
     /// Decodes the first frame of `bytes`, in any version that this build supports. Returns the
@@ -276,11 +250,7 @@ impl Frame {
     /// # Errors
     /// [`WireError`].
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Option<(Self, u32, usize)>, WireError> {
-        let version = match bytes.first_chunk::<HEADER_BYTES>() {
-            Some(&[_, _, _, _, _, _, v, w, ..]) => u16::from_be_bytes([v, w]),
-            None => return Ok(None),
-        };
-        Self::decode_as(version.clamp(VERSION, VERSION_MAX), bytes, limit)
+        Self::decode_as(version_of(bytes), bytes, limit)
     }
 
     /// Like [`Frame::decode`], for a connection that has negotiated `version`: a frame of another
@@ -293,15 +263,86 @@ impl Frame {
         bytes: &[u8],
         limit: usize,
     ) -> Result<Option<(Self, u32, usize)>, WireError> {
+        let Some(envelope) = Envelope::read(KINDS, version, bytes, limit)? else { return Ok(None) };
+        Ok(Some((Self::from_envelope(&envelope, version)?, envelope.stream, envelope.len())))
+    }
+
+    fn from_envelope(envelope: &Envelope<'_>, version: u16) -> Result<Self, WireError> {
+        let frame = envelope.decode(Self::kind)?;
+        frame.fits(version)?;
+        Ok(frame)
+    }
+}
+
+/// Returns the header version of a frame kind on a connection of `version`. Handshake frames use 0.
+fn header_version(kind: u8, version: u16) -> u16 {
+    if kind <= 3 { 0 } else { version }
+}
+
+/// Returns the supported version that is nearest to the one in the first header of `bytes`.
+pub(crate) fn version_of(bytes: &[u8]) -> u16 {
+    match bytes.first_chunk::<HEADER_BYTES>() {
+        Some(&[_, _, _, _, _, _, v, w, ..]) => {
+            u16::from_be_bytes([v, w]).clamp(VERSION, VERSION_MAX)
+        }
+        None => VERSION,
+    }
+}
+
+/// Appends a header and its payload to `out`.
+fn put_frame(
+    kind: u8,
+    payload: &impl Serialize,
+    version: u16,
+    stream: u32,
+    out: &mut Vec<u8>,
+) -> Result<(), WireError> {
+    let start = out.len();
+    out.extend_from_slice(&[0; HEADER_BYTES]);
+    let written = postcard::to_extend(payload, std::mem::take(out));
+    *out = written.map_err(|_| WireError::Malformed(kind))?;
+    let bytes = out.len() - start - HEADER_BYTES;
+    let limit = if kind <= 3 { HANDSHAKE_BYTES_MAX } else { PAYLOAD_BYTES_MAX };
+    if bytes > limit {
+        out.truncate(start);
+        return Err(WireError::TooLarge { bytes, limit });
+    }
+    let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
+    let [v, w] = header_version(kind, version).to_be_bytes();
+    let [s, t, u, x] = stream.to_be_bytes();
+    let head = [a, b, c, d, kind, 0, v, w, s, t, u, x];
+    let (header, payload) = out[start..].split_at_mut(HEADER_BYTES);
+    let (fields, sum) = header.split_at_mut(head.len());
+    fields.copy_from_slice(&head);
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&head), payload);
+    sum.copy_from_slice(&crc.to_be_bytes());
+    Ok(())
+}
+
+/// A complete frame whose header and checksum are valid.
+struct Envelope<'a> {
+    kind: u8,
+    stream: u32,
+    payload: &'a [u8],
+}
+
+impl<'a> Envelope<'a> {
+    /// Reads the first frame of `bytes`. `kinds` is the highest kind that is accepted.
+    fn read(
+        kinds: u8,
+        version: u16,
+        bytes: &'a [u8],
+        limit: usize,
+    ) -> Result<Option<Self>, WireError> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
         let [a, b, c, d, kind, _, v, w, s, t, u, x, sum @ ..] = *header;
         let found = u16::from_be_bytes([v, w]);
-        if !(1..=KINDS).contains(&kind) {
+        if !(1..=kinds).contains(&kind) {
             return Err(WireError::Kind(kind));
         }
-        if found != Self::header_version(kind, version) {
+        if found != header_version(kind, version) {
             return Err(WireError::Version(found));
         }
         let n = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
@@ -314,13 +355,18 @@ impl Frame {
         if crc != u32::from_be_bytes(sum) {
             return Err(WireError::Checksum);
         }
-        match postcard::take_from_bytes::<Self>(payload) {
-            Ok((frame, [])) if frame.kind() == kind => {
-                frame.fits(version)?;
-                transfer::check(&frame)?;
-                Ok(Some((frame, u32::from_be_bytes([s, t, u, x]), HEADER_BYTES + n)))
-            }
-            _ => Err(WireError::Malformed(kind)),
+        Ok(Some(Self { kind, stream: u32::from_be_bytes([s, t, u, x]), payload }))
+    }
+
+    fn len(&self) -> usize {
+        HEADER_BYTES + self.payload.len()
+    }
+
+    /// Decodes the payload, which must be exactly one value of the header's kind.
+    fn decode<T: Deserialize<'a>>(&self, kind_of: impl Fn(&T) -> u8) -> Result<T, WireError> {
+        match postcard::take_from_bytes(self.payload) {
+            Ok((frame, [])) if kind_of(&frame) == self.kind => Ok(frame),
+            _ => Err(WireError::Malformed(self.kind)),
         }
     }
 }
@@ -332,10 +378,12 @@ impl Frame {
 /// If a frame does not.
 #[cfg(any(test, feature = "testing"))]
 pub fn fuzz_frames(mut bytes: &[u8]) {
-    while let Ok(Some((frame, stream, n))) = Frame::decode(bytes, PAYLOAD_BYTES_MAX) {
+    let decode = |bytes: &[u8]| PeerFrame::decode_as(version_of(bytes), bytes, PAYLOAD_BYTES_MAX);
+    while let Ok(Some((frame, stream, n))) = decode(bytes) {
         let mut again = Vec::new();
-        assert_eq!(frame.encode(stream, &mut again), Ok(()), "a decoded frame must encode");
-        let (read, ..) = Frame::decode(&again, PAYLOAD_BYTES_MAX)
+        let encoded = frame.encode_as(frame.min_version(), stream, &mut again);
+        assert_eq!(encoded, Ok(()), "a decoded frame must encode");
+        let (read, ..) = decode(&again)
             .ok()
             .flatten()
             .unwrap_or_else(|| panic!("an encoded frame must decode: {frame:?}"));

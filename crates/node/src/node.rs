@@ -9,7 +9,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
-use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{
     ApplyResult, ClusterCallback, DurableState, LogCommand, MetadataEntry, ProposalCallback,
     ProposalResult, StateMachine, StateSnapshot, TopologyOutcome,
@@ -607,18 +607,15 @@ impl Node {
         self.replicas.resume_after_lapse(previous, now);
     }
 
-    /// Takes the frames to send, in order per peer. `waker` is woken when there are more.
-    pub fn take_frames(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
-        self.take_frames_for(waker, &|_| true)
-    }
-
-    /// Like [`Node::take_frames`], but leaves the frames of peers whose connection has no room,
-    /// which applies backpressure to their senders. Call [`Node::resume_senders`] afterwards.
-    pub fn take_frames_for(
+    /// Takes the frames to send, in order per peer. `waker` is woken when there are more. Leaves
+    /// the frames of peers whose connection has no room, which applies backpressure to their
+    /// senders. Call [`Node::resume_senders`] afterwards.
+    #[doc(hidden)]
+    pub fn take_peer_frames(
         &self,
         waker: &Waker,
         has_room: &dyn Fn(NodeId) -> bool,
-    ) -> Vec<(NodeId, Frame)> {
+    ) -> Vec<(NodeId, PeerFrame)> {
         self.state.peers().send_queues().take(waker, has_room)
     }
 
@@ -637,9 +634,14 @@ impl Node {
 
     /// Handles a frame from an authenticated peer, in the order of sending. Frames for Raft and for
     /// the transport do not come here.
-    pub fn receive_frame(&self, from: NodeId, frame: Frame, now: Timestamp) {
+    #[doc(hidden)]
+    pub fn receive_peer_frame(&self, from: NodeId, frame: PeerFrame, now: Timestamp) {
         self.state.peers().note_heard(now);
         let transient = self.applier.transient();
+        let frame = match frame {
+            PeerFrame::Basic(frame) => frame,
+            PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
+        };
         match frame {
             Frame::Copies(messages) => self.replicas.receive_messages(from, messages, now),
             Frame::Alter(change) => self.proposer.propose_isr_change(change, now),
@@ -647,7 +649,6 @@ impl Node {
             Frame::Tell(event) => self.origin.handle_event(from, event, now),
             Frame::Transient(update) => transient.receive_legacy_commands(from, update, now),
             Frame::Routing(message) => transient.receive_routing(from, message, now),
-            Frame::Agreement(bytes) => transient.receive_transfer(from, bytes, now),
             Frame::Notified(events) => self.cluster_events.receive_sent_events(&events),
             Frame::Alarm(reason) => self.alarms.receive_alarm(from, reason, now),
             Frame::Dedup(message) => self.dedup.sharing().receive(from, message, now),

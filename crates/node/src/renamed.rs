@@ -4,7 +4,7 @@ use std::task::Waker;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::ClusterCommand;
-use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{ClusterCallback, ProposalCallback, ProposalResult};
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::{Command, Timestamp, TopologyCommand};
@@ -112,6 +112,28 @@ impl Node {
     #[deprecated(note = "renamed to `reset_login_counts`")]
     pub fn forget_login_counts(&self) {
         self.reset_login_counts();
+    }
+
+    /// Takes the frames to send, in order per peer. `waker` is woken when there are more.
+    pub fn take_frames(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
+        self.take_frames_for(waker, &|_| true)
+    }
+
+    /// Like [`Node::take_frames`], but leaves the frames of peers whose connection has no room,
+    /// which applies backpressure to their senders. Call [`Node::resume_senders`] afterwards.
+    pub fn take_frames_for(
+        &self,
+        waker: &Waker,
+        has_room: &dyn Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, Frame)> {
+        let frames = self.take_peer_frames(waker, has_room).into_iter();
+        frames.map(|(to, frame)| (to, frame.into_released())).collect()
+    }
+
+    /// Handles a frame from an authenticated peer, in the order of sending. Frames for Raft and for
+    /// the transport do not come here.
+    pub fn receive_frame(&self, from: NodeId, frame: Frame, now: Timestamp) {
+        self.receive_peer_frame(from, PeerFrame::from_released(frame), now);
     }
 
     /// The old name of [`Node::receive_frame`].

@@ -21,8 +21,8 @@ thread_local! {
 /// Runs `work`, and then sends the frames that it has queued from the calling thread, unless they
 /// are large or their connection is busy. It never waits for a socket.
 ///
-/// The caller must hold no lock that [`FrameHandler::take_for`](super::FrameHandler::take_for)
-/// needs, and `work` must be brief, because the frames of other threads may wait for it too.
+/// The caller must hold no lock that the frame handler's `take_for` needs, and `work` must be
+/// brief, because the frames of other threads may wait for it too.
 pub fn send_frames_after(work: impl FnOnce()) {
     /// Restores the outer scope, and leaves the frames to the task if `work` panics.
     struct Scope(Option<Vec<Arc<Distributor>>>);

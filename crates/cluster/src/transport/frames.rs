@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use tracing::error;
 
-use super::FrameHandler;
+use super::PeerFrameHandler;
 use super::handshake::Connection;
 use super::outbox::{Batch, Outbox};
 use super::stream::{StreamError, write};
 use super::watchdog::{Watchdog, probe_timer};
 use crate::ids::{Incarnation, NodeId};
-use crate::wire::{Frame, PAYLOAD_BYTES_MAX};
+use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
 
 /// The number of frames and replication messages after which the receiver yields its thread.
 const RECEIVE_STEP: usize = 1024;
@@ -70,7 +70,7 @@ pub(super) async fn send(
 /// behind other frames, it repeats the last acknowledgement. `on_heard` is called with each one.
 pub(super) async fn receive(
     connection: Connection,
-    frames: Arc<dyn FrameHandler>,
+    frames: Arc<dyn PeerFrameHandler>,
     on_heard: impl Fn() + Send,
 ) -> StreamError {
     let (version, from) = (connection.version(), connection.theirs.node);
@@ -81,14 +81,14 @@ pub(super) async fn receive(
         let must_ack = tokio::select! {
             biased;
             _ = probe.tick() => reader.take_progress(),
-            read = reader.next(PAYLOAD_BYTES_MAX) => match read {
-                Ok((Frame::Heartbeat { number, .. }, _)) => {
+            read = reader.next_peer_frame(PAYLOAD_BYTES_MAX) => match read {
+                Ok((PeerFrame::Basic(Frame::Heartbeat { number, .. }), _)) => {
                     heard = number;
                     reader.take_progress();
                     true
                 }
                 Ok((frame, _)) => {
-                    n_handled += if let Frame::Copies(all) = &frame { all.len() } else { 1 };
+                    n_handled += frame.n_messages();
                     guard.frames.frame(from, frame);
                     false
                 }
@@ -109,10 +109,10 @@ pub(super) async fn receive(
     }
 }
 
-/// Calls [`FrameHandler::silent`] when dropped, including when the task is aborted.
+/// Calls [`PeerFrameHandler::silent`] when dropped, including when the task is aborted.
 struct ReceiveGuard<'a> {
     from: NodeId,
-    frames: &'a dyn FrameHandler,
+    frames: &'a dyn PeerFrameHandler,
 }
 
 impl Drop for ReceiveGuard<'_> {

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tracing::Span;
 
 use super::stream::Writer;
-use crate::wire::Frame;
+use crate::wire::{Frame, PeerFrame};
 
 /// The queued bytes per peer at which no more frames are taken until they are written. A peer that
 /// stops reading is disconnected by the watchdog.
@@ -45,7 +45,7 @@ struct Inner {
     writer: Option<Writer>,
     /// The rest of a direct write. It precedes `frames`.
     bytes: Vec<u8>,
-    frames: Vec<Frame>,
+    frames: Vec<PeerFrame>,
     /// The approximate size of `frames`.
     frame_bytes: usize,
     /// Whether the connection's task has something to write or flush.
@@ -59,7 +59,7 @@ pub(super) struct Batch {
     pub(super) writer: Writer,
     /// Encoded bytes, which precede `frames`.
     pub(super) bytes: Vec<u8>,
-    pub(super) frames: Vec<Frame>,
+    pub(super) frames: Vec<PeerFrame>,
 }
 
 impl Outbox {
@@ -90,14 +90,14 @@ impl Outbox {
     }
 
     /// Writes or queues frames. A closed outbox drops them.
-    pub(super) fn send(&self, frames: impl IntoIterator<Item = Frame>) {
+    pub(super) fn send(&self, frames: impl IntoIterator<Item = impl Into<PeerFrame>>) {
         let mut inner = self.inner.lock();
         if inner.span.is_none() {
             return;
         }
         for frame in frames {
-            let n_messages = if let Frame::Copies(all) = &frame { all.len() } else { 1 };
-            inner.frame_bytes += n_messages * OVERHEAD_BYTES + frame.payload_bytes();
+            let frame: PeerFrame = frame.into();
+            inner.frame_bytes += frame.n_messages() * OVERHEAD_BYTES + frame.payload_bytes();
             inner.frames.push(frame);
         }
         let needs_task = inner.len() >= SMALL_BYTES || !inner.write_directly();
@@ -111,7 +111,7 @@ impl Outbox {
     /// Queues a keepalive, for the connection's task to take next.
     pub(super) fn push_keepalive(&self, frame: Frame) {
         let mut inner = self.inner.lock();
-        inner.frames.push(frame);
+        inner.frames.push(frame.into());
         inner.is_due = true;
     }
 

@@ -13,7 +13,7 @@ use super::calls::{self, PendingCall, QUEUED_CALLS_MAX};
 use super::handshake::{self, ConnectionKind, HandshakeError};
 use super::outbox::Outbox;
 use super::watchdog::PROGRESS_VERSION;
-use super::{FrameHandler, Transport, frames, span};
+use super::{PeerFrameHandler, Transport, frames, span};
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::HandshakeRefusal::SetBack;
 
@@ -266,7 +266,7 @@ impl Dialer {
         }
     }
 
-    async fn run_frames(self, outbox: Arc<Outbox>, to: Arc<dyn FrameHandler>) {
+    async fn run_frames(self, outbox: Arc<Outbox>, to: Arc<dyn PeerFrameHandler>) {
         loop {
             match self.connect(ConnectionKind::Frames).await {
                 None => return,
@@ -293,12 +293,12 @@ impl Dialer {
     }
 }
 
-/// Closes the outbox and calls [`FrameHandler::down`] when dropped, including when the task is
+/// Closes the outbox and calls [`PeerFrameHandler::down`] when dropped, including when the task is
 /// aborted.
 struct ConnectionGuard<'a> {
     node: NodeId,
     outbox: &'a Outbox,
-    frames: &'a dyn FrameHandler,
+    frames: &'a dyn PeerFrameHandler,
 }
 
 impl Drop for ConnectionGuard<'_> {

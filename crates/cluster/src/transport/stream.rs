@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::Stream;
-use crate::wire::{Frame, VERSION, WireError};
+use crate::wire::{Frame, PeerFrame, VERSION, WireError};
 
 /// The most bytes per read.
 const READ_BYTES: usize = 64 << 10;
@@ -78,9 +78,24 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Reads the next frame and its stream id. A payload above `limit` is an error. This method is
     /// cancel safe.
     pub(super) async fn next(&mut self, limit: usize) -> Result<(Frame, u32), StreamError> {
+        self.next_with(|version, bytes| Frame::decode_as(version, bytes, limit)).await
+    }
+
+    /// Like [`Self::next`], on a frame connection.
+    pub(super) async fn next_peer_frame(
+        &mut self,
+        limit: usize,
+    ) -> Result<(PeerFrame, u32), StreamError> {
+        self.next_with(|version, bytes| PeerFrame::decode_as(version, bytes, limit)).await
+    }
+
+    async fn next_with<F>(
+        &mut self,
+        decode: impl Fn(u16, &[u8]) -> Result<Option<(F, u32, usize)>, WireError>,
+    ) -> Result<(F, u32), StreamError> {
         loop {
             let unread = &self.buffer[self.decoded..];
-            if let Some((frame, stream, n)) = Frame::decode_as(self.version, unread, limit)? {
+            if let Some((frame, stream, n)) = decode(self.version, unread)? {
                 self.decoded += n;
                 return Ok((frame, stream));
             }

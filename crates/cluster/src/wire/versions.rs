@@ -2,11 +2,10 @@
 //!
 //! Every version can carry the frames of the versions before it, with the same payload bytes.
 
-use super::Frame;
 use super::dedup::DedupMessage;
 use super::proxy::{ProxyEvent, ProxyRequest, ProxyResponse, SettleAction};
 use super::routing::Body;
-use super::transfer::is_transfer;
+use super::{Frame, PeerFrame};
 use crate::metadata::FeatureLevel;
 use crate::replication::ReplicaMessage;
 
@@ -44,7 +43,6 @@ impl Frame {
     #[must_use]
     pub fn min_version(&self) -> u16 {
         match self {
-            Self::Agreement(bytes) if is_transfer(bytes) => VERSION_5,
             Self::Hello(_)
             | Self::Proof(_)
             | Self::Refused(_)
@@ -62,6 +60,16 @@ impl Frame {
             Self::Tell(event) => of_event(event),
             Self::Dedup(message) => of_dedup(message),
             Self::Routing(routing) => of_routing(&routing.body),
+        }
+    }
+}
+
+impl PeerFrame {
+    /// Like [`Frame::min_version`].
+    pub(crate) fn min_version(&self) -> u16 {
+        match self {
+            Self::Basic(frame) => frame.min_version(),
+            Self::Transfer(_) => VERSION_5,
         }
     }
 }

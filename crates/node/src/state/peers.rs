@@ -15,10 +15,10 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::{
     ClusterCommand, ClusterReply, FeatureLevel, Metadata, MetadataChanges, MetadataError,
 };
-use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::transfer::{Transfer, TransferBody};
+use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::command::Change;
 use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
@@ -214,8 +214,8 @@ impl Peers {
     }
 
     /// Sends a frame if the peer is connected. Delivery is not guaranteed.
-    pub(crate) fn send_frame(&self, to: NodeId, frame: Frame) {
-        self.send_queues.send(to, frame);
+    pub(crate) fn send_frame(&self, to: NodeId, frame: impl Into<PeerFrame>) {
+        self.send_queues.send(to, frame.into());
     }
 
     /// Returns the location of a queue's leader. Takes no lock on a standalone node.
@@ -317,18 +317,18 @@ impl Peers {
         let Some(me) = self.membership() else { return };
         let body = body.for_level(self.feature_level());
         let message = Routing { from: me.node, incarnation: me.incarnation, to, body };
-        self.send_or_relay(to, Frame::Routing(message));
+        self.send_or_relay(to, Frame::Routing(message).into());
     }
 
     /// Sends a message that needs feature level 2.
     pub(crate) fn send_transfer(&self, to: NodeId, body: TransferBody) {
         let Some(me) = self.membership() else { return };
         let message = Transfer { from: me.node, incarnation: me.incarnation, to, body };
-        self.send_or_relay(to, message.to_frame());
+        self.send_or_relay(to, message.into());
     }
 
     /// Sends a frame to a node, or through all other peers if it has no connection.
-    fn send_or_relay(&self, to: NodeId, frame: Frame) {
+    fn send_or_relay(&self, to: NodeId, frame: PeerFrame) {
         if self.reaches(to) {
             return self.send_frame(to, frame);
         }

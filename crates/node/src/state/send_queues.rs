@@ -15,8 +15,8 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::ReplicaMessage;
-use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::routing::{Body, Routing};
+use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::{ConsumerId, QueueId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -71,7 +71,7 @@ pub(crate) struct Inner {
 
 #[derive(Default)]
 struct SendQueue {
-    frames: Vec<Frame>,
+    frames: Vec<PeerFrame>,
     bytes: usize,
     /// The payload of the last frame in `frames`.
     last_bytes: usize,
@@ -79,7 +79,7 @@ struct SendQueue {
     waiters: VecDeque<Waiter>,
     /// The senders in `waiters`.
     senders: HashSet<Sender>,
-    parked: IdMap<QueueId, Vec<Frame>>,
+    parked: IdMap<QueueId, Vec<PeerFrame>>,
 }
 
 impl SendQueue {
@@ -89,18 +89,21 @@ impl SendQueue {
 
     /// Queues a frame. Consecutive small replication frames are merged, whatever their queues, and
     /// so are consecutive acknowledgements of transient changes.
-    fn push(&mut self, frame: Frame) {
+    fn push(&mut self, frame: PeerFrame) {
+        use PeerFrame::Basic;
         let (bytes, limits) = (frame.payload_bytes(), Limits::get());
         self.bytes += OVERHEAD_BYTES + bytes;
         match (self.frames.last_mut(), frame) {
-            (Some(Frame::Copies(last)), Frame::Copies(messages))
+            (Some(Basic(Frame::Copies(last))), Basic(Frame::Copies(messages)))
                 if last.len() + messages.len() <= limits.frame_messages
                     && self.last_bytes + bytes <= limits.append_bytes.min(limits.frame_bytes) =>
             {
                 last.extend(messages);
                 self.last_bytes += bytes;
             }
-            (Some(Frame::Routing(last)), Frame::Routing(next)) if supersedes(&next, last) => {
+            (Some(Basic(Frame::Routing(last))), Basic(Frame::Routing(next)))
+                if supersedes(&next, last) =>
+            {
                 *last = next;
                 self.bytes -= OVERHEAD_BYTES;
             }
@@ -152,7 +155,7 @@ impl SendQueues {
     }
 
     /// Queues a frame regardless of the budget.
-    pub(crate) fn send(&self, to: NodeId, frame: Frame) {
+    pub(crate) fn send(&self, to: NodeId, frame: PeerFrame) {
         let mut inner = self.inner.lock();
         if let Some(peer) = inner.up.get_mut(&to) {
             peer.push(frame);
@@ -181,7 +184,7 @@ impl SendQueues {
         queue: QueueId,
         messages: Vec<ReplicaMessage>,
     ) {
-        let frame = Frame::Copies(messages);
+        let frame = PeerFrame::from(Frame::Copies(messages));
         let mut inner = self.inner.lock();
         let Some(peer) = inner.up.get_mut(&to) else { return };
         if let Some(parked) = peer.parked.get_mut(&queue) {
@@ -218,7 +221,7 @@ impl SendQueues {
             publisher.unconfirmed.add(bytes);
             peer.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
         }
-        peer.push(frame);
+        peer.push(frame.into());
         wake(inner);
     }
 
@@ -228,7 +231,7 @@ impl SendQueues {
         &self,
         waker: &Waker,
         has_room: &dyn Fn(NodeId) -> bool,
-    ) -> Vec<(NodeId, Frame)> {
+    ) -> Vec<(NodeId, PeerFrame)> {
         let mut inner = self.inner.lock();
         if !inner.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
             inner.waker = Some(waker.clone());

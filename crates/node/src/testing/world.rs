@@ -19,7 +19,7 @@ use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
 use leveret_cluster::liveness::{Controller, LEASE_MS};
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, Metadata, NodeRole};
 use leveret_cluster::replication::ReplicaMessage;
-use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueId, Table, Timestamp};
@@ -121,7 +121,7 @@ enum Event {
         from: usize,
         to: usize,
         path: u32,
-        frame: Box<Frame>,
+        frame: Box<PeerFrame>,
     },
     /// The connection from `of` to `to` is established.
     Up {
@@ -192,8 +192,8 @@ fn policy(prefix: &str, definition: &[(&str, ParameterValue)]) -> Command {
     })
 }
 
-fn snapshot_part_bytes(frame: &Frame) -> usize {
-    let Frame::Copies(messages) = frame else { return 0 };
+fn snapshot_part_bytes(frame: &PeerFrame) -> usize {
+    let PeerFrame::Basic(Frame::Copies(messages)) = frame else { return 0 };
     let part = |message: &ReplicaMessage| match message {
         ReplicaMessage::Part(part) => part.state.len(),
         _ => 0,
@@ -575,7 +575,7 @@ impl World {
                 if self.network.arrives(from, to, path) {
                     let id = self.machines[from].id;
                     if let Some(node) = self.node(to) {
-                        node.receive_frame(id, *frame, now);
+                        node.receive_peer_frame(id, *frame, now);
                     }
                 }
             }
@@ -722,14 +722,14 @@ impl World {
         let Some(node) = self.node(of) else { return false };
         let machine = |id| self.machines.iter().position(|machine| machine.id == id);
         let has_room = |to| machine(to).is_none_or(|to| self.has_room(of, to));
-        let frames = node.take_frames_for(Waker::noop(), &has_room);
+        let frames = node.take_peer_frames(Waker::noop(), &has_room);
         node.resume_senders(self.time_of(of));
         let (has_frames, mut bytes, mut burst) = (!frames.is_empty(), Vec::new(), (of, 0));
         for (to, mut frame) in frames {
             let Some(to) = self.machines.iter().position(|machine| machine.id == to) else {
                 continue;
             };
-            if let (Some((_, rewrite)), Frame::Copies(messages)) =
+            if let (Some((_, rewrite)), PeerFrame::Basic(Frame::Copies(messages))) =
                 (self.rewrite.filter(|(of, _)| *of == to), &mut frame)
             {
                 messages.iter_mut().for_each(rewrite);

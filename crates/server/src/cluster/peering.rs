@@ -3,8 +3,8 @@
 use crate::clock::Clock;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::ids::{Incarnation, NodeId};
-use leveret_cluster::transport::FrameHandler;
-use leveret_cluster::wire::Frame;
+use leveret_cluster::transport::PeerFrameHandler;
+use leveret_cluster::wire::PeerFrame;
 use leveret_engine::Timestamp;
 use leveret_node::Node;
 use std::sync::Arc;
@@ -59,19 +59,19 @@ pub(crate) struct PeerHandler {
     pub(crate) clock: Arc<Clock>,
 }
 
-impl FrameHandler for PeerHandler {
-    fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
-        self.take_for(waker, &|_| true)
-    }
-
-    fn take_for(&self, waker: &Waker, has_room: &dyn Fn(NodeId) -> bool) -> Vec<(NodeId, Frame)> {
-        let frames = self.node.take_frames_for(waker, has_room);
+impl PeerFrameHandler for PeerHandler {
+    fn take_for(
+        &self,
+        waker: &Waker,
+        has_room: &dyn Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, PeerFrame)> {
+        let frames = self.node.take_peer_frames(waker, has_room);
         self.node.resume_senders(self.clock.now());
         frames
     }
 
-    fn frame(&self, from: NodeId, frame: Frame) {
-        self.node.receive_frame(from, frame, self.clock.now());
+    fn frame(&self, from: NodeId, frame: PeerFrame) {
+        self.node.receive_peer_frame(from, frame, self.clock.now());
     }
 
     fn up(&self, node: NodeId, incarnation: Incarnation) {

@@ -72,7 +72,7 @@ pub(super) async fn recover(
     let storage = messages::start(data_dir, &store, &node, clock, &budget)?;
     if let (Some(cluster), Some(incarnation)) = (&cluster, incarnation) {
         let handler = PeerHandler { node: Arc::clone(&node), clock: Arc::clone(clock) };
-        cluster.transport.start_frames(incarnation, Arc::new(handler));
+        cluster.transport.start_peer_frames(incarnation, Arc::new(handler));
     }
     Ok(RecoveredNode { storage, node, raft, store, cluster })
 }

@@ -9,8 +9,8 @@ use tokio::io::{AsyncRead as _, DuplexStream, ReadBuf};
 use super::*;
 use crate::wire::VERSION;
 
-fn opaque_frame(len: usize) -> Frame {
-    Frame::Agreement(vec![7; len].into())
+fn opaque_frame(len: usize) -> PeerFrame {
+    Frame::Agreement(vec![7; len].into()).into()
 }
 
 /// Returns an idle outbox whose socket buffers `room` bytes, and the socket's other end.
@@ -28,7 +28,7 @@ fn received(far: &mut DuplexStream) -> Vec<u8> {
     read.filled().to_vec()
 }
 
-fn encoded(frames: &[Frame]) -> Vec<u8> {
+fn encoded(frames: &[PeerFrame]) -> Vec<u8> {
     let mut bytes = Vec::new();
     frames.iter().for_each(|frame| frame.encode_as(VERSION, 0, &mut bytes).unwrap());
     bytes

@@ -85,7 +85,7 @@ async fn send_large_frame(bytes_max: usize) -> Result<Event, StreamError> {
     let (outbox, (mailbox, mut events)) = (Outbox::default(), Mailbox::new());
     outbox.open(VERSION_MAX, Span::none());
     outbox.send([large_frame()]);
-    tokio::spawn(frames::receive(far, mailbox, || ()));
+    tokio::spawn(frames::receive(far, Arc::new(crate::renamed::frames::Adapter(mailbox)), || ()));
     tokio::select! {
         Err(ended) = frames::send(near, &outbox) => Err(ended),
         event = timeout(LONG, events.recv()) => Ok(event.unwrap().unwrap()),

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::routing::{Body, Delta, FullSet, LogPosition, Routing, VersionVector};
 use leveret_cluster::wire::transfer::{Summary, Transfer, TransferBody};
-use leveret_cluster::wire::{Frame, OpaqueBytes};
 use leveret_engine::Timestamp;
 
 use super::registry::{Member, Registry};
@@ -126,19 +126,15 @@ impl TransientSync {
     }
 
     /// Handles or relays a message of feature level 2 that arrived on the connection from `via`.
-    pub(crate) fn receive_transfer(&self, via: NodeId, bytes: OpaqueBytes, now: Timestamp) {
+    pub(crate) fn receive_transfer(&self, via: NodeId, message: Transfer, now: Timestamp) {
         let Some(me) = self.peers.membership() else { return };
-        let Transfer { from, incarnation, to, body } = match Transfer::decode(&bytes) {
-            Ok(message) => message,
-            // The transport has refused malformed transfers, so these bytes are something else.
-            Err(error) => return tracing::error!(node = %via, %error, "unreadable peer message"),
-        };
-        if to != me.node {
-            if from == via {
-                self.peers.send_frame(to, Frame::Agreement(bytes));
+        if message.to != me.node {
+            if message.from == via {
+                self.peers.send_frame(message.to, message);
             }
             return;
         }
+        let Transfer { from, incarnation, body, .. } = message;
         let opens_link = matches!(&body, TransferBody::Summary(it) if it.opens_link) && from == via;
         if self.transients.lock().registry.is_replicated() {
             self.handle_transfer((from, incarnation), body, now);
