@@ -6,7 +6,7 @@ use crate::checkout::Checkout;
 use crate::process;
 
 /// The fuzzers, each an example of the crate under test. Their argument is a duration in seconds.
-const PROGRAMS: [&str; 8] = [
+const PROGRAMS: [&str; 9] = [
     "fuzz_smoke",
     "fuzz_connections",
     "fuzz_stomp",
@@ -15,6 +15,7 @@ const PROGRAMS: [&str; 8] = [
     "fuzz_proxy_headers",
     "fuzz_tokens",
     "fuzz_terms",
+    "fuzz_expressions",
 ];
 
 #[derive(Args)]

@@ -21,6 +21,7 @@ const CONFIG: &str = "leveret-config";
 const CTL: &str = "leveret-ctl";
 const DOCTOR: &str = "leveret-doctor";
 const ENGINE: &str = "leveret-engine";
+const EXPRESSION: &str = "leveret-expression";
 const FRONTEND: &str = "leveret-frontend";
 const GIT_COMMIT: &str = "leveret-git-commit";
 const LINKS: &str = "leveret-links";
@@ -37,6 +38,7 @@ const LAYERS: &[Layer] = &[
     Layer { package: CODEC, may_use: &[], reason: "the codec is independent of broker state" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer { package: TEXT, may_use: &[], reason: "every edge may use these functions" },
+    Layer { package: EXPRESSION, may_use: &[], reason: "a filter sees a message through a trait" },
     Layer { package: TLS, may_use: &[], reason: "every user of TLS passes it plain options" },
     Layer { package: API, may_use: &[], reason: "the broker and its tools share only the JSON" },
     Layer {
@@ -71,7 +73,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: PROTOCOL,
-        may_use: &[FRONTEND, ENGINE, CODEC],
+        may_use: &[FRONTEND, ENGINE, CODEC, EXPRESSION],
         reason: "connections and channels see queues only through the engine",
     },
     Layer {
