@@ -12,6 +12,7 @@ struct Layer {
     reason: &'static str,
 }
 
+const AMQP10: &str = "leveret-amqp10";
 const API: &str = "leveret-api";
 const AUTH: &str = "leveret-auth";
 const CLIENT: &str = "leveret-client";
@@ -36,6 +37,7 @@ const TLS: &str = "leveret-tls";
 
 const LAYERS: &[Layer] = &[
     Layer { package: CODEC, may_use: &[], reason: "the codec is independent of broker state" },
+    Layer { package: AMQP10, may_use: &[CODEC], reason: "the wire format knows no broker state" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer { package: TEXT, may_use: &[], reason: "every edge may use these functions" },
     Layer { package: EXPRESSION, may_use: &[], reason: "a filter sees a message through a trait" },
@@ -73,7 +75,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: PROTOCOL,
-        may_use: &[FRONTEND, ENGINE, CODEC, EXPRESSION],
+        may_use: &[FRONTEND, ENGINE, AMQP10, CODEC, EXPRESSION],
         reason: "connections and channels see queues only through the engine",
     },
     Layer {

@@ -1,0 +1,249 @@
+//! Converts the parts of a record to an AMQP 1.0 message. It cannot fail. Hot path.
+
+use super::edits::{Edits, write_sent};
+use super::keys::Keys;
+use super::section::Section;
+use super::to_basic::ToBasic;
+use super::values::{string_or_binary, ttl};
+use super::{Basic, ENCODED_TYPE, PERSISTENT, from_basic, release};
+use crate::message::{ANNOTATIONS, DELIVERY_ANNOTATIONS, EncodedHead, decode_tail, put_entries};
+use crate::types::code;
+use crate::{Head, Header, Value, Writer, put_data_head};
+
+const EXCHANGE_ANNOTATION: &str = "x-exchange";
+const ROUTING_KEY_ANNOTATION: &str = "x-routing-key";
+
+/// The parts of a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stored<'a> {
+    /// The encoded 0-9-1 properties, as a consumer would get them.
+    pub properties: &'a [u8],
+    /// The body.
+    pub body: &'a [u8],
+    /// The content of the section with [`SECTION_KIND`](crate::SECTION_KIND), if it has
+    /// [`SECTION_VERSION`](crate::SECTION_VERSION).
+    pub section: Option<&'a [u8]>,
+    /// The exchange that the message was published to.
+    pub exchange: &'a [u8],
+    /// The routing key that it was published with.
+    pub routing_key: &'a [u8],
+}
+
+/// The facts of one delivery.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Additions<'a> {
+    /// The header's `delivery-count`.
+    pub delivery_count: u32,
+    /// The header's `first-acquirer`.
+    pub first_acquirer: bool,
+    /// Leaves out the annotations `x-exchange` and `x-routing-key`.
+    pub omit_route: bool,
+    /// The delivery annotations.
+    pub delivery_annotations: &'a [(&'a str, Value<'a>)],
+    /// Message annotations to add or replace.
+    pub annotations: &'a [(&'a str, Value<'a>)],
+    /// Application properties to add or replace, which changes the bare message.
+    pub application_properties: &'a [(&'a str, Value<'a>)],
+}
+
+/// An encoded message in three parts, so that its body need not be copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Payload<'a> {
+    /// The bytes before `body`.
+    pub prefix: &'a [u8],
+    /// All of the record's body; or nothing, if several data sections have put it into `prefix`.
+    pub body: &'a [u8],
+    /// The bytes after `body`.
+    pub suffix: &'a [u8],
+}
+
+impl<'a> Payload<'a> {
+    /// Returns the parts in order.
+    #[inline]
+    #[must_use]
+    pub fn parts(&self) -> [&'a [u8]; 3] {
+        [self.prefix, self.body, self.suffix]
+    }
+
+    /// Returns the size of the message.
+    #[inline]
+    #[must_use]
+    pub fn n_bytes(&self) -> usize {
+        self.prefix.len() + self.body.len() + self.suffix.len()
+    }
+}
+
+/// Converts records to messages, and keeps its buffers from one to the next.
+#[derive(Debug, Default)]
+pub struct Outbound {
+    prefix: Vec<u8>,
+    to_basic: ToBasic,
+    address: String,
+}
+
+/// The sections that a record's body becomes.
+enum Shape<'a> {
+    /// One data section.
+    Data,
+    /// The body is encoded sections already.
+    Encoded,
+    /// The data sections and footer that the publisher sent.
+    Sent(Section<'a>),
+}
+
+impl Outbound {
+    /// Converts a record.
+    ///
+    /// The header and the annotations follow the record's current properties. The bare message and
+    /// the footer are those that an AMQP 1.0 publisher sent, except for fields that were edited
+    /// since. A malformed section is ignored.
+    #[inline]
+    pub fn convert<'a>(
+        &'a mut self,
+        stored: &Stored<'a>,
+        additions: &Additions<'_>,
+    ) -> Payload<'a> {
+        let (mut body, mut suffix) = (stored.body, &[][..]);
+        match self.put_head(stored, additions) {
+            Shape::Data => put_data_head(&mut self.prefix, body.len()),
+            Shape::Encoded => {}
+            Shape::Sent(section) => {
+                let is_split = section.data_heads().nth(1).is_some();
+                for (head, len) in section.data_heads() {
+                    self.prefix.extend_from_slice(head);
+                    if is_split {
+                        let payload;
+                        (payload, body) = body.split_at(len);
+                        self.prefix.extend_from_slice(payload);
+                    }
+                }
+                suffix = section.footer;
+            }
+        }
+        Payload { prefix: &self.prefix, body, suffix }
+    }
+
+    /// Returns the fields of a record as a consumer would see them, for filters and rules.
+    pub fn head(&mut self, stored: &Stored<'_>) -> Head<'_> {
+        self.put_head(stored, &Additions::default());
+        let mut head = Head::default();
+        let decoded = head.take(&mut &self.prefix[..], &mut EncodedHead::default());
+        debug_assert_eq!(decoded, Ok(()), "converted sections are valid");
+        head
+    }
+
+    /// Frees the buffers that a large message has grown. Call it after a batch of messages.
+    pub fn release(&mut self) {
+        release(&mut self.prefix);
+        self.to_basic.release();
+    }
+
+    /// Replaces `prefix` with the sections before the body.
+    fn put_head<'a>(&mut self, stored: &Stored<'a>, additions: &Additions<'_>) -> Shape<'a> {
+        let mut basic = from_basic::parse(stored.properties);
+        let section = stored.section.and_then(|it| Section::decode(it, stored.properties));
+        let shape = match section {
+            Some(section) if section.fits(stored.body) => Shape::Sent(section),
+            _ if basic.type_ == Some(ENCODED_TYPE) && decode_tail(stored.body).is_ok() => {
+                basic.type_ = None;
+                Shape::Encoded
+            }
+            _ => Shape::Data,
+        };
+
+        let out = &mut self.prefix;
+        out.clear();
+        put_header(out, &basic, additions);
+        if !additions.delivery_annotations.is_empty() {
+            put_entries(out, DELIVERY_ANNOTATIONS, |map| {
+                additions.delivery_annotations.iter().for_each(|(key, it)| map.entry(key, *it));
+            });
+        }
+
+        let extra = additions.application_properties;
+        if let Some(section) = section.filter(|it| it.is_current && extra.is_empty()) {
+            let sent = section.annotations();
+            put_annotations(out, stored, additions, sent.is_empty(), |map, seen| {
+                write_sent(map, seen, sent.iter(), |_, _| true);
+            });
+            out.extend_from_slice(section.bare_head());
+        } else if let Some((sent, encoded)) = section.and_then(|section| section.head()) {
+            let before = self.to_basic.convert(&sent);
+            // The type of an encoded body hides that of the annotations.
+            let type_ = if matches!(shape, Shape::Encoded) { before.type_ } else { basic.type_ };
+            let now = Basic { type_, ..basic };
+            let edits = Edits::new(&sent, &before, &now);
+            put_annotations(out, stored, additions, false, |map, seen| {
+                edits.write_annotations(map, seen);
+            });
+            edits.put_bare_head(out, &encoded, extra, &mut self.address);
+        } else {
+            let has_none = basic.headers.is_none() && basic.type_.is_none();
+            put_annotations(out, stored, additions, has_none, |map, seen| {
+                from_basic::write_annotations(map, seen, &basic, |_| true);
+            });
+            from_basic::put_bare_head(out, &basic, extra, &mut self.address);
+        }
+        shape
+    }
+}
+
+#[inline]
+fn put_header(out: &mut Vec<u8>, basic: &Basic<'_>, additions: &Additions<'_>) {
+    use code::{DESCRIBED, FALSE, LIST8, NULL, TRUE, UINT0, ULONG8};
+    let header = Header {
+        durable: basic.delivery_mode == Some(PERSISTENT),
+        priority: basic.priority,
+        ttl: basic.expiration.and_then(ttl),
+        first_acquirer: additions.first_acquirer,
+        delivery_count: additions.delivery_count,
+    };
+    if let Header { priority: None, ttl: None, delivery_count: 0, .. } = header {
+        let [durable, first] =
+            [header.durable, header.first_acquirer].map(|it| if it { TRUE } else { FALSE });
+        let code = Header::CODE as u8;
+        let bytes = [DESCRIBED, ULONG8, code, LIST8, 6, 5, durable, NULL, NULL, first, UINT0];
+        out.extend_from_slice(&bytes);
+    } else {
+        header.write(&mut Writer::new(out));
+    }
+}
+
+/// Appends the annotations: the caller's, the route, and then those of the message that `fill`
+/// writes if they are new. `has_none` says that it would write nothing.
+#[inline]
+fn put_annotations<'a>(
+    out: &mut Vec<u8>,
+    stored: &Stored<'_>,
+    additions: &Additions<'a>,
+    has_none: bool,
+    fill: impl FnOnce(&mut Writer<'_>, &mut Keys<'a>),
+) {
+    let route =
+        [(EXCHANGE_ANNOTATION, stored.exchange), (ROUTING_KEY_ANNOTATION, stored.routing_key)];
+    let write_name = |map: &mut Writer<'_>, key: &str, name: &[u8]| {
+        map.symbol(key);
+        match string_or_binary(name) {
+            Value::String(name) => map.string(name),
+            _ => map.binary(name),
+        }
+    };
+    put_entries(out, ANNOTATIONS, |map| {
+        if has_none && additions.annotations.is_empty() {
+            if !additions.omit_route {
+                route.into_iter().for_each(|(key, name)| write_name(map, key, name));
+            }
+            return;
+        }
+        let mut seen = Keys::default();
+        for (key, value) in additions.annotations.iter().filter(|(key, _)| seen.add(*key)) {
+            map.entry(key, *value);
+        }
+        for (key, name) in route {
+            if !additions.omit_route && seen.add(key) {
+                write_name(map, key, name);
+            }
+        }
+        fill(map, &mut seen);
+    });
+}
