@@ -79,17 +79,31 @@ impl EnabledFile {
 pub(super) struct Enabled {
     /// Those in the file.
     pub(super) explicit: Names,
-    /// Those in the file or in a variable, and their dependencies.
+    /// Those that the file and the variables enable, and their dependencies.
     pub(super) all: Names,
 }
 
 impl Enabled {
-    /// Adds the plugins of RabbitMQ's and Bitnami's variables. They are implicit, because
-    /// `disable` cannot remove them.
+    /// Applies the variables as the broker does: RabbitMQ's replaces the file, and Bitnami's adds
+    /// to it. Their plugins are implicit, because `disable` cannot remove them.
     pub(super) fn with_variables(explicit: Names) -> Self {
-        let mut named = explicit.clone();
-        for variable in ["RABBITMQ_ENABLED_PLUGINS", "RABBITMQ_PLUGINS"] {
-            match std::env::var(variable).unwrap_or_default().as_str() {
+        let variable = |name| std::env::var(name).ok().filter(|list| !list.is_empty());
+        Self::with_lists(
+            explicit,
+            variable("RABBITMQ_ENABLED_PLUGINS"),
+            variable("RABBITMQ_PLUGINS"),
+        )
+    }
+
+    pub(super) fn with_lists(
+        explicit: Names,
+        replacing: Option<String>,
+        added: Option<String>,
+    ) -> Self {
+        let is_replaced = replacing.as_ref().is_some_and(|list| list != "ALL");
+        let mut named = if is_replaced { Names::new() } else { explicit.clone() };
+        for list in replacing.into_iter().chain(added) {
+            match list.as_str() {
                 "ALL" => named.extend(always_running()),
                 list => named.extend(parse_names(list)),
             }

@@ -158,6 +158,19 @@ fn is_enabled_passes_for_built_in_plugins() {
 }
 
 #[test]
+fn rabbitmqs_variable_replaces_the_file() {
+    let runs_mqtt = |replacing: Option<&str>, added: Option<&str>| {
+        let (file, owned) =
+            (["rabbitmq_mqtt".to_owned()].into(), |it: Option<&str>| it.map(str::to_owned));
+        let enabled = Enabled::with_lists(file, owned(replacing), owned(added));
+        enabled.running().contains("rabbitmq_mqtt")
+    };
+    assert!(runs_mqtt(None, Some("rabbitmq_stomp")) && runs_mqtt(Some("ALL"), None));
+    assert!(!runs_mqtt(Some("rabbitmq_stomp"), None));
+    assert!(runs_mqtt(Some("rabbitmq_stomp"), Some("rabbitmq_mqtt")));
+}
+
+#[test]
 fn protocol_runs_only_while_it_is_enabled() {
     let file = Scratch::new("protocol", "[].");
     assert!(file.try_run("is_enabled rabbitmq_stomp").is_err());
