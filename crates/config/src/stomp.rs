@@ -53,6 +53,9 @@ pub struct Stomp {
     pub max_frame_size: ByteSize,
     /// Maximum size in bytes of a frame before the login.
     pub max_frame_size_unauthenticated: ByteSize,
+    /// Maximum size in bytes of a vhost's open transactions on each node; the connection that
+    /// exceeds it gets an ERROR and is closed. 0 is unlimited.
+    pub max_transaction_bytes: ByteSize,
 }
 
 impl Default for Stomp {
@@ -74,6 +77,7 @@ impl Default for Stomp {
             login_timeout: 10_000,
             max_frame_size: ByteSize(4 * 1024 * 1024),
             max_frame_size_unauthenticated: ByteSize(64 * 1024),
+            max_transaction_bytes: ByteSize(256 * 1024 * 1024),
         }
     }
 }

@@ -9,6 +9,7 @@
 //! | `session` | executes the frames of an open connection, in order |
 //! | `responses` | holds back receipts until the earlier messages are confirmed |
 //! | `subscriptions`, `transactions` | the state that those frames leave |
+//! | `usage` | the memory of each vhost's transactions |
 //! | `destination`, `declare`, `message` | map destinations and headers onto the broker's terms |
 //! | `frame`, `writer` | the wire format |
 //!
@@ -35,10 +36,12 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod usage;
 mod writer;
 
 pub use connection::Connection;
 pub use settings::{Login, Settings, Transport};
+pub use usage::TransactionUsage;
 pub use writer::frame_len;
 
 /// The WebSocket subprotocols, the preferred one first.

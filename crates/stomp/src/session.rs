@@ -31,6 +31,7 @@ use crate::message::PropertiesEncoder;
 use crate::responses::{Response, Responses};
 use crate::subscriptions::{self, AckMode, Settle, Subscription, Subscriptions};
 use crate::transactions::Transactions;
+use crate::usage::Charge;
 
 /// The number of the connection's channel.
 pub(crate) const CHANNEL: u16 = 1;
@@ -82,6 +83,10 @@ enum Op {
     /// Waits until all publishes are confirmed.
     AwaitConfirms,
     Settle(Settle),
+    /// Ends a COMMIT, whose frames count against the vhost until then.
+    Uncharge {
+        _charge: Charge,
+    },
     Topology(Box<TopologyRequest>),
     Subscribe(Box<NewSubscription>),
     Unsubscribe(Arc<str>),
@@ -192,20 +197,21 @@ impl Session {
             (b"SEND", Some(id)) => {
                 // The transaction must not commit without this message.
                 let checked = self.check_send(frame, cx).map_err(Fault::into_fatal);
-                let added =
-                    checked.and_then(|()| self.transactions.add_send(id, frame.to_stored()));
+                let added = checked.and_then(|()| {
+                    self.transactions.add_send(id, frame.to_stored(), &cx.terms.settings)
+                });
                 // Its receipt is due when the message is confirmed.
                 added.map(|()| receipt = None)
             }
             (b"ACK" | b"NACK", id) => {
                 self.subscriptions.parse_settle(frame, cx.terms).and_then(|settle| match id {
-                    Some(id) => self.transactions.add_settle(id, settle),
+                    Some(id) => self.transactions.add_settle(id, settle, &cx.terms.settings),
                     None => self.settle(&settle, cx),
                 })
             }
             (b"SUBSCRIBE", _) => self.plan_subscribe(frame, cx),
             (b"UNSUBSCRIBE", _) => self.plan_unsubscribe(frame),
-            (b"BEGIN", _) => self.transactions.begin(frame),
+            (b"BEGIN", _) => self.transactions.begin(frame, &cx.client.vhost, &cx.terms.settings),
             (b"COMMIT", _) => self.plan_commit(frame),
             (b"ABORT", _) => self.transactions.take(frame).map(drop),
             (b"DISCONNECT", _) => {
@@ -277,6 +283,7 @@ impl Session {
             }
             Op::AwaitConfirms => return self.collect_confirms(cx.client),
             Op::Settle(settle) => return self.settle(settle, cx),
+            Op::Uncharge { .. } => return Ok(()),
             Op::Receipt(id) => {
                 self.responses.push(Response::Receipt(id.clone()));
                 return Ok(());
@@ -467,6 +474,7 @@ impl Session {
         }
         self.ops.extend((!transaction.settles.is_empty()).then_some(Op::AwaitConfirms));
         self.ops.extend(transaction.settles.into_iter().map(Op::Settle));
+        self.ops.push_back(Op::Uncharge { _charge: transaction.charge });
         Ok(())
     }
 

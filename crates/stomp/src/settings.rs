@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::usage::TransactionUsage;
+
 /// The settings that all STOMP connections share.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -26,6 +28,10 @@ pub struct Settings {
     pub frame_bytes_max: usize,
     /// The largest frame before the login.
     pub initial_frame_bytes_max: usize,
+    /// The most bytes in the open transactions of one vhost.
+    pub vhost_transaction_bytes_max: usize,
+    /// Those bytes.
+    pub transaction_usage: Arc<TransactionUsage>,
 }
 
 /// RabbitMQ's defaults, but without an anonymous login.
@@ -42,6 +48,8 @@ impl Default for Settings {
             login_timeout_ms: 10_000,
             frame_bytes_max: 4 * 1024 * 1024,
             initial_frame_bytes_max: 64 * 1024,
+            vhost_transaction_bytes_max: 256 * 1024 * 1024,
+            transaction_usage: Arc::default(),
         }
     }
 }

@@ -294,6 +294,25 @@ fn oversized_transactions_close_without_effect() {
 }
 
 #[test]
+fn transactions_of_a_vhost_share_a_limit_until_they_end() {
+    let settings = Settings { vhost_transaction_bytes_max: 500, ..Settings::default() };
+    let begin = || {
+        let mut world = World::new(settings.clone());
+        world.send(CONNECT);
+        world.take_frames();
+        let said =
+            summary(&world.ask(&["BEGIN transaction:t", "SEND destination:q transaction:t"]));
+        (world, said)
+    };
+    for end in ["COMMIT transaction:t", "ABORT transaction:t", "DISCONNECT"] {
+        let (mut first, said) = begin();
+        assert_eq!((said, begin().1), (vec![], vec!["ERROR Transaction too large".to_owned()]));
+        first.ask(&[end]);
+        assert!(begin().1.is_empty(), "{end}");
+    }
+}
+
+#[test]
 fn cumulative_ack_covers_only_its_own_subscription() {
     let mut world = World::connected();
     world.ask(&[

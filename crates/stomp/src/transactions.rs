@@ -1,17 +1,20 @@
 //! The open transactions of a connection. Their frames have no effect before the COMMIT.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, StoredFrame};
 use crate::limits::{ITEM_BYTES, TRANSACTION_BYTES_MAX};
+use crate::settings::Settings;
 use crate::subscriptions::Settle;
+use crate::usage::Charge;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Transaction {
     pub(crate) sends: Vec<StoredFrame>,
     pub(crate) settles: Vec<Settle>,
-    n_bytes: usize,
+    pub(crate) charge: Charge,
 }
 
 #[derive(Debug, Default)]
@@ -22,29 +25,41 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    pub(crate) fn begin(&mut self, frame: Frame<'_>) -> Outcome {
+    pub(crate) fn begin(
+        &mut self,
+        frame: Frame<'_>,
+        vhost: &Arc<str>,
+        settings: &Settings,
+    ) -> Outcome {
         let id = id_of(frame)?;
         if self.open.contains_key(&id) {
             return Err(Fault::refuse("Bad transaction", "The transaction has already begun"));
         }
-        self.open.insert(id.clone(), Transaction::default());
-        self.charge(&id, id.len()).map(drop)
+        let charge = Charge::new(&settings.transaction_usage, vhost);
+        self.open
+            .insert(id.clone(), Transaction { sends: Vec::new(), settles: Vec::new(), charge });
+        self.charge(&id, id.len(), settings).map(drop)
     }
 
     /// Removes the transaction of a COMMIT or ABORT.
     pub(crate) fn take(&mut self, frame: Frame<'_>) -> Outcome<Transaction> {
         let transaction = self.open.remove(&id_of(frame)?).ok_or_else(unknown)?;
-        self.n_bytes -= transaction.n_bytes;
+        self.n_bytes -= transaction.charge.n_bytes();
         Ok(transaction)
     }
 
-    pub(crate) fn add_send(&mut self, id: &[u8], frame: StoredFrame) -> Outcome {
-        self.charge(id, frame.n_bytes())?.sends.push(frame);
+    pub(crate) fn add_send(
+        &mut self,
+        id: &[u8],
+        frame: StoredFrame,
+        settings: &Settings,
+    ) -> Outcome {
+        self.charge(id, frame.n_bytes(), settings)?.sends.push(frame);
         Ok(())
     }
 
-    pub(crate) fn add_settle(&mut self, id: &[u8], settle: Settle) -> Outcome {
-        self.charge(id, settle.consumer.len())?.settles.push(settle);
+    pub(crate) fn add_settle(&mut self, id: &[u8], settle: Settle, settings: &Settings) -> Outcome {
+        self.charge(id, settle.consumer.len(), settings)?.settles.push(settle);
         Ok(())
     }
 
@@ -55,13 +70,22 @@ impl Transactions {
         counts.reduce(|(a, b), (c, d)| (a + c, b + d))
     }
 
-    fn charge(&mut self, id: &[u8], content_bytes: usize) -> Outcome<&mut Transaction> {
+    fn charge(
+        &mut self,
+        id: &[u8],
+        content_bytes: usize,
+        settings: &Settings,
+    ) -> Outcome<&mut Transaction> {
         let transaction = self.open.get_mut(id).ok_or_else(unknown)?;
-        transaction.n_bytes += ITEM_BYTES + content_bytes;
+        let vhost_bytes = transaction.charge.add(ITEM_BYTES + content_bytes);
         self.n_bytes += ITEM_BYTES + content_bytes;
         if self.n_bytes > TRANSACTION_BYTES_MAX {
             let detail =
                 format!("Open transactions may hold at most {TRANSACTION_BYTES_MAX} bytes");
+            return Err(Fault::fatal("Transaction too large", detail));
+        }
+        if vhost_bytes > settings.vhost_transaction_bytes_max {
+            let detail = "The vhost's open transactions have reached stomp.max_transaction_bytes";
             return Err(Fault::fatal("Transaction too large", detail));
         }
         Ok(transaction)

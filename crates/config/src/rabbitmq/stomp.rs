@@ -5,7 +5,7 @@ use crate::load::put;
 use toml::{Table, Value};
 
 /// The keys below `stomp` that keep their name.
-const SAME: [&str; 13] = [
+const SAME: [&str; 14] = [
     "default_nack_requeue",
     "default_pass",
     "default_topic_exchange",
@@ -17,6 +17,7 @@ const SAME: [&str; 13] = [
     "max_connections",
     "max_frame_size",
     "max_frame_size_unauthenticated",
+    "max_transaction_bytes",
     "proxy_protocol",
     "ssl_cert_login",
 ];

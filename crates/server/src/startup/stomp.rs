@@ -6,8 +6,13 @@ use crate::config::websocket::MessageType;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::websocket::upgrade::Subprotocols;
 use crate::net::websocket::{Encoding, Framing};
-use leveret_protocol_stomp::{Connection, Login, SUBPROTOCOLS, Settings, Transport, frame_len};
-use std::sync::Arc;
+use leveret_protocol_stomp::{
+    Connection, Login, SUBPROTOCOLS, Settings, TransactionUsage, Transport, frame_len,
+};
+use std::sync::{Arc, LazyLock};
+
+/// Shared by the listeners over TCP and over WebSocket.
+static TRANSACTION_USAGE: LazyLock<Arc<TransactionUsage>> = LazyLock::new(Arc::default);
 
 pub(super) fn listener(additions: &Additions) -> ProtocolListener {
     let stomp = &additions.stomp;
@@ -52,5 +57,10 @@ fn settings(stomp: &Stomp) -> Settings {
         login_timeout_ms: stomp.login_timeout,
         frame_bytes_max: stomp.max_frame_size.0 as usize,
         initial_frame_bytes_max: stomp.max_frame_size_unauthenticated.0 as usize,
+        vhost_transaction_bytes_max: match stomp.max_transaction_bytes.0 {
+            0 => usize::MAX,
+            bytes => bytes as usize,
+        },
+        transaction_usage: Arc::clone(&TRANSACTION_USAGE),
     }
 }
