@@ -14,7 +14,7 @@ import pytest
 from clients import TIMEOUT_S, Client, MqttBroker
 from nodes import curl, free_port, running, until
 
-ACCEPTED, UNAVAILABLE, BAD_CREDENTIALS, NOT_AUTHORIZED = 0, 3, 4, 5
+ACCEPTED, BAD_CLIENT_ID, UNAVAILABLE, BAD_CREDENTIALS, NOT_AUTHORIZED = 0, 2, 3, 4, 5
 
 
 def field(text):
@@ -49,7 +49,7 @@ def test_anonymous_clients_must_be_local(folder):
                 assert log_in(link, "a") in codes
 
 
-def test_a_certificate_selects_the_user_and_the_vhost(folder):
+def test_a_certificate_selects_the_user_the_vhost_and_the_client_id(folder):
     pem, key, port = str(folder / "both.pem"), str(folder / "both.key"), free_port()
     subprocess.run([
         "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=device:guest",
@@ -58,7 +58,8 @@ def test_a_certificate_selects_the_user_and_the_vhost(folder):
     config = folder / "tls.conf"
     config.write_text(f"""mqtt.listeners.ssl.default = 127.0.0.1:{port}\nmqtt.ssl_cert_login = true
         ssl_options.certfile = {pem}\nssl_options.keyfile = {key}\nssl_options.cacertfile = {pem}
-        ssl_options.verify = verify_peer\nssl_cert_login_from = common_name""")
+        ssl_options.verify = verify_peer\nssl_cert_login_from = common_name
+        mqtt.ssl_cert_client_id_from = subject_alternative_name""")
     with running([MqttBroker(folder, 12, LEVERET_CONFIG=str(config))]) as (broker,):
         curl(broker.http, "vhosts/plant", "PUT")
         curl(broker.http, "users/device:guest", "PUT", {"password_hash": "", "tags": ""})
@@ -67,9 +68,11 @@ def test_a_certificate_selects_the_user_and_the_vhost(folder):
         context = ssl.create_default_context(cafile=pem)
         context.load_cert_chain(pem, key)
         with context.wrap_socket(dial(port), server_hostname="localhost") as link:
-            assert log_in(link, "a") == ACCEPTED
+            assert log_in(link, "localhost") == ACCEPTED
             (shown,) = until(lambda: curl(broker.http, "connections"))
             assert (shown["user"], shown["vhost"], shown["ssl"]) == ("device:guest", "plant", True)
+        with context.wrap_socket(dial(port), server_hostname="localhost") as link:
+            assert log_in(link, "a") == BAD_CLIENT_ID
 
 
 def test_a_token_ends_its_connection_when_it_expires(folder):

@@ -1,4 +1,6 @@
 """Sessions, retained messages, wills and takeover on three nodes. The tests share one cluster, in this order."""
+import signal
+import socket
 import time
 
 from clients import TIMEOUT_S, Client
@@ -65,6 +67,31 @@ def test_a_leader_kill_loses_no_acknowledged_mqtt_message_and_no_will(nodes):
     assert wills == {("wills/now", b"gone"), ("wills/later", b"gone")}
     victim.start()
     victim.await_service()
+
+
+def test_a_node_that_was_paused_publishes_no_will_of_a_client_that_is_back(nodes):
+    until(lambda: all(node.can_be_missed() for node in nodes))
+    paused, *others = sorted(nodes, key=lambda node: node.name == leader(nodes[0], "amq.mqtt.store"))
+    watcher = Client(others[1], "status-watcher", EXPIRY_S)
+    watcher.subscribe("status/+")
+    first = Client(paused, "device", will=("status/device", 0))
+    paused.process.send_signal(signal.SIGSTOP)
+    try:
+        assert watcher.receive() == ("status/device", b"gone")
+        first.paho.socket().shutdown(socket.SHUT_RDWR)
+        second = Client(others[0], "device", will=("status/device", 0))
+        second.publish("status/device", "back", retain=True)
+        while watcher.receive() != ("status/device", b"back"):
+            pass
+    finally:
+        paused.process.send_signal(signal.SIGCONT)
+    paused.await_service()
+    # A node publishes its wills in order, so a stale one would precede this one.
+    Client(paused, "last", will=("status/last", 0)).paho.socket().shutdown(socket.SHUT_RDWR)
+    assert watcher.receive() == ("status/last", b"gone")
+    reader = Client(paused, "status-reader")
+    reader.subscribe("status/device")
+    assert reader.receive() == ("status/device", b"back")
 
 
 def test_sessions_and_retained_messages_survive_a_restart_of_all_nodes(nodes):

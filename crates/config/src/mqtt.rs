@@ -2,7 +2,7 @@
 
 use super::additions::Additions;
 use super::tls::TlsService;
-use super::{ByteSize, Config, ConfigError, Network, Secret, network, values};
+use super::{ByteSize, Config, ConfigError, Network, SanType, Secret, network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +42,13 @@ pub struct Mqtt {
     pub anonymous_pass: Secret,
     /// Whether a client without credentials logs in with the name in its certificate.
     pub ssl_cert_login: bool,
+    /// Part of a client's certificate that its client id must equal: `none`, `distinguished_name`,
+    /// `common_name` or `subject_alternative_name`. Clients without a certificate are not checked.
+    pub ssl_cert_client_id_from: ClientIdFrom,
+    /// Type of that subject alternative name: `dns`, `ip`, `email`, `uri` or `other_name`.
+    pub ssl_cert_login_san_type: SanType,
+    /// Its position among the certificate's names of that type, starting at 0.
+    pub ssl_cert_login_san_index: usize,
     /// Whether a colon in a user name is an ordinary character instead of the end of a vhost.
     pub ignore_colons_in_username: bool,
     /// Whether a publish or subscription without permission closes the connection.
@@ -61,6 +68,9 @@ pub struct Mqtt {
     pub max_packet_size_unauthenticated: ByteSize,
     /// Maximum size in bytes of any later packet.
     pub max_packet_size_authenticated: ByteSize,
+    /// Number of messages that may wait for a slow client with a clean session; beyond it, those
+    /// with QoS 0 are dropped. 0 is unlimited.
+    pub max_qos0_backlog: u64,
     /// Maximum number of sessions per vhost that are persistent or have shared subscriptions;
     /// further ones are refused. 0 is unlimited.
     pub max_sessions: u64,
@@ -84,6 +94,17 @@ pub enum DurableQueueType {
     Quorum,
 }
 
+/// The part of a client's certificate that names its client id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientIdFrom {
+    None,
+    DistinguishedName,
+    CommonName,
+    #[serde(alias = "subject_alt_name")]
+    SubjectAlternativeName,
+}
+
 impl Default for Mqtt {
     fn default() -> Self {
         Self {
@@ -98,6 +119,9 @@ impl Default for Mqtt {
             anonymous_user: "guest".to_owned(),
             anonymous_pass: Secret("guest".to_owned()),
             ssl_cert_login: false,
+            ssl_cert_client_id_from: ClientIdFrom::None,
+            ssl_cert_login_san_type: SanType::Dns,
+            ssl_cert_login_san_index: 0,
             ignore_colons_in_username: false,
             disconnect_on_unauthorized: true,
             login_timeout: 10_000,
@@ -107,6 +131,7 @@ impl Default for Mqtt {
             durable_queue_type: DurableQueueType::Auto,
             max_packet_size_unauthenticated: ByteSize(64 << 10),
             max_packet_size_authenticated: ByteSize(16 << 20),
+            max_qos0_backlog: 100_000,
             max_sessions: 100_000,
             max_session_bytes: ByteSize(128 << 20),
             max_subscriptions: 1_000_000,

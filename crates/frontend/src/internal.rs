@@ -36,7 +36,7 @@ use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
 use crate::output::Output;
-use crate::protocol::{Protocol, Put};
+use crate::protocol::{OwnHolders, Protocol, Put};
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use channel::{Channel, Context, Publishing};
 use lane::Lane;
@@ -738,6 +738,10 @@ impl Protocol for InternalClient {
             connected_at: self.connected_at,
             counters: self.counters(),
         }
+    }
+
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
+        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

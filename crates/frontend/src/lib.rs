@@ -77,6 +77,8 @@ pub use info::{
 };
 pub use internal::InternalClient;
 pub use output::Output;
+#[doc(hidden)]
+pub use protocol::OwnHolders;
 pub use protocol::{Protocol, Put};
 #[doc(hidden)]
 pub use publisher::TopicKeys;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_engine::view::holders::{HolderId, HolderView, Survey};
 use leveret_engine::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
@@ -127,7 +128,8 @@ pub trait Protocol: Sized {
     fn info(&self) -> ConnectionInfo;
 
     /// Returns a snapshot of each channel, ordered by number. Also adds the channels' pending
-    /// counts to the shared exchange counters.
+    /// counts to the shared exchange counters. A protocol without channels may report its
+    /// activity as channel 0, which is not listed.
     fn channel_infos(&mut self) -> Vec<ChannelInfo>;
 
     /// Passes the subscriber of each channel to `visit`, for an operator who examines or releases
@@ -141,6 +143,22 @@ pub trait Protocol: Sized {
         _visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
     }
+
+    /// Returns the deliveries that the protocol tracks without a [`Subscriber`], if it does.
+    #[doc(hidden)]
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
+        None
+    }
+}
+
+/// An operator's access to the deliveries of a protocol; see [`Protocol::own_holders`].
+#[doc(hidden)]
+pub trait OwnHolders {
+    /// Like [`Subscriber::holders`].
+    fn survey(&self, survey: Survey, now: Timestamp) -> Vec<HolderView>;
+
+    /// Like [`Subscriber::release`]. The settlements are [deferred](Protocol::has_deferred_input).
+    fn release(&mut self, queue: QueueId, holder: HolderId) -> u64;
 }
 
 /// A message that the broker itself publishes directly to a queue; see [`Protocol::put`].

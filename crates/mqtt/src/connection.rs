@@ -1,9 +1,11 @@
 //! One MQTT client: its input, timers and events, which it passes to its `Conversation`.
 
+mod backlog;
 mod conversation;
 mod deliveries;
 mod flights;
 mod framer;
+mod holders;
 mod login;
 mod opening;
 mod plan;
@@ -17,12 +19,13 @@ mod turn;
 
 use std::sync::{Arc, LazyLock};
 
-use leveret_engine::{ConnectionId, Delivery, Table, Timestamp, Topology};
+use leveret_engine::view::holders::{HolderId, HolderView, Survey};
+use leveret_engine::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology};
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Peer, Protocol, Put, Subscriber,
-    Watchers,
+    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, OwnHolders, Peer, Protocol, Put,
+    Subscriber, Watchers,
 };
 
 use self::conversation::{Conversation, Phase};
@@ -50,6 +53,8 @@ pub struct Connection {
     is_web: bool,
     is_input_paused: bool,
     mechanism: &'static str,
+    /// The only client id that the client's certificate allows.
+    certified_id: Option<Box<str>>,
     keep_alive_s: u16,
     connected_at: Timestamp,
     /// When the client last sent anything, or could not be read.
@@ -66,6 +71,11 @@ impl Connection {
     /// Like [`Self::configure`], for a connection over WebSocket.
     pub fn configure_web(&mut self, hub: Arc<Hub>) {
         (self.hub, self.is_web) = (hub, true);
+    }
+
+    /// Refuses any client id but the one in the client's certificate, and all if that is empty.
+    pub fn require_client_id(&mut self, certified: String) {
+        self.certified_id = Some(certified.into());
     }
 
     #[inline]
@@ -134,6 +144,12 @@ impl Connection {
         let client_id = Some(connect.client_id).filter(|id| id.len() <= CLIENT_ID_BYTES_MAX);
         self.client.client_id = client_id.map(Arc::from);
         broker.identify(self.name(), self.info());
+        if let Some(id) = self.certified_id.take()
+            && (id.is_empty() || *id != *connect.client_id)
+        {
+            let text = format!("the client id differs from the name in the certificate, {id:?}");
+            return Err(Fault::new(Reason::INVALID_CLIENT_ID, text));
+        }
         let (conversation, mut cx) = self.split(broker, out);
         conversation.connect(&connect, &mut cx)
     }
@@ -221,6 +237,7 @@ impl Protocol for Connection {
             is_web: false,
             is_input_paused: false,
             mechanism: "",
+            certified_id: None,
             keep_alive_s: 0,
             connected_at: now,
             heard_at: now,
@@ -420,7 +437,7 @@ impl Protocol for Connection {
         }
     }
 
-    /// A delivery cannot be taken back while its client holds the packet id.
+    /// Deliveries are tracked by packet id instead; see [`Self::own_holders`].
     fn visit_subscribers<B: Broker>(
         &mut self,
         _: Timestamp,
@@ -430,9 +447,22 @@ impl Protocol for Connection {
     ) {
     }
 
-    // rabbitmq: an MQTT connection has no channel
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
+        Some(self)
+    }
+
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {
-        self.conversation.flush_stats();
-        Vec::new()
+        self.conversation.info(&self.client).map(|info| vec![info]).unwrap_or_default()
+    }
+}
+
+impl OwnHolders for Connection {
+    fn survey(&self, survey: Survey, now: Timestamp) -> Vec<HolderView> {
+        self.conversation.deliveries().survey(survey, &self.client, now)
+    }
+
+    fn release(&mut self, queue: QueueId, holder: HolderId) -> u64 {
+        let consumer = holder.consumer.filter(|_| self.conversation.phase() == Phase::Running);
+        consumer.map_or(0, |consumer| self.conversation.deliveries_mut().release(queue, consumer))
     }
 }

@@ -12,7 +12,7 @@ use leveret_engine::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topol
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Output, Peer, Protocol, Put, Subscriber, Watchers,
+    ConnectionState, Event, Output, OwnHolders, Peer, Protocol, Put, Subscriber, Watchers,
 };
 
 use self::janitor::Janitor;
@@ -60,6 +60,16 @@ impl Keeper {
     /// Starts working for the stores of `hub`.
     pub fn serve(&mut self, hub: Arc<Hub>) {
         self.hub = Some(hub);
+    }
+
+    /// Returns the channel, the stream and the consumer of the only store.
+    #[cfg(test)]
+    pub(crate) fn reader(
+        &self,
+    ) -> (ChannelKey, leveret_engine::QueueId, leveret_engine::ConsumerId) {
+        let (number, shard) = self.shards.first_key_value().unwrap();
+        let channel = ChannelKey { connection: self.id, number: LOG, incarnation: *number };
+        (channel, shard.store.lock().stream.unwrap(), shard.log.consumer().unwrap())
     }
 
     fn stir(&mut self, vhost: &Arc<str>, hub: &Hub, topology: &Topology) {
@@ -312,6 +322,10 @@ impl Protocol for Keeper {
         _: &mut Output,
         _: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
+    }
+
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
+        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

@@ -48,6 +48,9 @@ pub(crate) const TAKEOVER_WAIT_MS: u64 = 5_000;
 /// How long a closing connection waits for the confirms of its QoS 2 publishes, in milliseconds.
 pub(crate) const DRAIN_MS: u64 = 3_000;
 
+/// The unwritten output from which a clean session watches the length of its queue.
+pub(crate) const BACKED_UP_BYTES: usize = 64 * 1024;
+
 /// The retained messages that one step copies to a subscriber's queue.
 pub(crate) const COPIES_PER_STEP: usize = 256;
 
@@ -74,8 +77,8 @@ pub(crate) const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The size below which a store's stream is not compacted.
 pub(crate) const COMPACTION_BYTES_MIN: u64 = if cfg!(test) { 4096 } else { 16 * 1024 * 1024 };
 
-/// How long a deletion survives compactions, in milliseconds. It must outlast the older writes that
-/// are still on their way.
+/// How long a deletion survives compactions, in milliseconds. It must outlast the difference of
+/// the nodes' clocks.
 pub(crate) const TOMBSTONE_MS: u64 = 60_000;
 
 /// The interval at which a keeper looks for new stores and lost nodes and repeats failed requests,

@@ -24,6 +24,7 @@ pub struct Settings {
     pub durable_queue_type: Option<QueueKind>,
     pub max_packet_size_unauthenticated: usize,
     pub max_packet_size_authenticated: usize,
+    pub max_qos0_backlog: u64,
     pub max_sessions: u64,
     pub max_session_bytes: u64,
     pub max_subscriptions: u64,

@@ -49,6 +49,8 @@ pub(crate) struct Store {
     /// The stream that replicates it, once that exists.
     pub(crate) stream: Option<QueueId>,
     is_retired: bool,
+    /// How often local writes were given up. The connections that made them must not go on.
+    n_discards: u64,
     pub(crate) index: Index,
     pub(crate) journal: Journal,
     pub(crate) presences: Presences,
@@ -63,6 +65,8 @@ pub(crate) struct Slot {
     pub(crate) change: u64,
     /// The last offset in the stream that has this value.
     offset: u64,
+    /// The last offset in the stream that has this key.
+    key_offset: u64,
     /// Whether the key is in the journal.
     is_changed: bool,
     /// Whether a client of this process has published it as a retained message.
@@ -82,6 +86,7 @@ impl Store {
             tombstone_bytes,
             stream,
             is_retired,
+            n_discards: 0,
             index,
             journal,
             presences,
@@ -101,6 +106,10 @@ impl Store {
             true => Err(Fault::new(Reason::UNSPECIFIED, "the vhost's MQTT store was deleted")),
             false => Ok(()),
         }
+    }
+
+    pub(crate) fn n_discards(&self) -> u64 {
+        self.n_discards
     }
 
     /// Returns an entry, unless it is deleted.
@@ -203,16 +212,19 @@ impl Store {
     }
 
     /// Applies an entry at this offset of the stream.
-    pub(crate) fn apply(&mut self, entry: Entry, offset: u64) {
+    pub(crate) fn apply(&mut self, entry: Entry, offset: u64, now: Timestamp) {
         if entry.kind == Kind::Session {
             self.presences.note_claim(&entry.key, entry.stamp);
         }
-        // A client's write that is not in the stream yet is the later one, whatever the clocks say.
+        // A client's write that is not in the stream yet is the later one, whatever the clocks say,
+        // unless it has waited for longer than they can differ.
         if let Some(slot) = self.tables[entry.kind as usize].get_mut(&entry.key)
             && slot.is_published_here
             && slot.offset == UNLOGGED
             && slot.stamp < entry.stamp
+            && slot.is_recent(now)
         {
+            slot.key_offset = offset;
             slot.stamp.version = entry.stamp.version + NEW_STAMP_STEP;
             return self.mark_changed(entry.kind, &entry.key);
         }
@@ -225,26 +237,49 @@ impl Store {
         live.sum::<u64>() + self.tombstone_bytes
     }
 
-    /// Forgets the retained messages that were deleted long ago, if that is worth a search.
-    pub(crate) fn sweep(&mut self, now: Timestamp) {
-        if self.tombstone_bytes < TOMBSTONE_BYTES_MAX / 16 {
+    /// Returns whether enough retained messages are deleted for [`Self::sweep`] to search.
+    pub(crate) fn wants_sweep(&self) -> bool {
+        self.tombstone_bytes >= TOMBSTONE_BYTES_MAX / 16
+    }
+
+    /// Forgets the retained messages that were deleted long ago, and before the fence at `offset`.
+    pub(crate) fn sweep(&mut self, offset: u64, now: Timestamp) {
+        if !self.wants_sweep() {
             return;
         }
-        let is_old =
-            |slot: &Slot| !slot.matters(now) && !slot.is_changed && slot.offset != UNLOGGED;
+        let is_old = |slot: &Slot| !slot.matters(now) && !slot.is_changed && slot.offset < offset;
         let old = self.tables[Kind::Retained as usize].extract_if(.., |_, slot| is_old(slot));
         self.tombstone_bytes -= old.map(|(key, _)| entry::tombstone_bytes(&key)).sum::<u64>();
     }
 
     /// Forgets the entries that occur in the stream only before `offset`.
     pub(crate) fn forget_before(&mut self, offset: u64) {
+        self.forget(|slot| slot.offset < offset);
+    }
+
+    /// Gives up the local writes that a deletion before `offset` may have beaten, after a compaction
+    /// has removed those records unread. The connections are closed, and acknowledge nothing more.
+    pub(crate) fn discard_outdated(&mut self, offset: u64, now: Timestamp) -> usize {
+        let is_unknown = |slot: &Slot| slot.offset == UNLOGGED && slot.key_offset < offset;
+        let n =
+            self.forget(|slot| is_unknown(slot) && slot.value.is_some() && !slot.is_recent(now));
+        if n > 0 {
+            self.n_discards += 1;
+            self.presences.wake_all();
+        }
+        n
+    }
+
+    fn forget(&mut self, is_obsolete: impl Fn(&Slot) -> bool) -> usize {
+        let mut n = 0;
         for (kind, table) in Kind::ALL.into_iter().zip(&mut self.tables) {
-            let old = table.extract_if(.., |_, slot| slot.offset < offset && !slot.is_changed);
-            for (key, slot) in old {
+            for (key, slot) in table.extract_if(.., |_, slot| is_obsolete(slot)) {
                 slot.value.iter().for_each(|value| self.index.remove(kind, &key, value));
                 self.tombstone_bytes -= slot.tombstone_bytes(kind, &key);
+                n += 1;
             }
         }
+        n
     }
 
     /// Schedules all entries to be written again, except old deletions.
@@ -297,8 +332,11 @@ impl Store {
     /// Returns whether the entry has replaced the key's value.
     fn merge(&mut self, Entry { kind, key, stamp, value }: Entry, offset: u64) -> bool {
         let slot = self.tables[kind as usize].entry(Arc::clone(&key)).or_default();
-        if stamp == slot.stamp && offset != UNLOGGED {
-            slot.offset = offset;
+        if offset != UNLOGGED {
+            slot.key_offset = offset;
+            if stamp == slot.stamp {
+                slot.offset = offset;
+            }
         }
         if stamp <= slot.stamp {
             return false;
@@ -321,8 +359,12 @@ impl Store {
 impl Slot {
     /// Returns whether it has a value, or was deleted recently.
     fn matters(&self, now: Timestamp) -> bool {
-        let recent = now.0.saturating_sub(TOMBSTONE_MS) << Stamp::TIME_SHIFT;
-        self.value.is_some() || self.stamp.version >= recent
+        self.value.is_some() || self.is_recent(now)
+    }
+
+    /// Returns whether every deletion that beats its stamp is still known.
+    fn is_recent(&self, now: Timestamp) -> bool {
+        self.stamp.version >= now.0.saturating_sub(TOMBSTONE_MS) << Stamp::TIME_SHIFT
     }
 
     /// Returns its memory if it is a deleted retained message, and otherwise 0.

@@ -21,7 +21,7 @@ const QUIET_ROUNDS: u32 = 3;
 pub struct World {
     /// The node, which outlasts [`Self::crash`].
     pub node: FakeNode,
-    hub: Arc<Hub>,
+    pub(crate) hub: Arc<Hub>,
     keeper: Keeper,
     clients: BTreeMap<ConnectionId, Client>,
     n_clients: u64,
@@ -47,6 +47,7 @@ pub fn settings() -> Settings {
         max_session_expiry_s: 86_400,
         max_packet_size_unauthenticated: 1 << 16,
         max_packet_size_authenticated: 1 << 20,
+        max_qos0_backlog: 100_000,
         max_sessions: 1000,
         max_session_bytes: 1 << 20,
         max_subscriptions: 1000,
@@ -75,6 +76,37 @@ impl World {
         self.hub = Hub::new(self.hub.settings.clone(), self.hub.token + 1);
         self.keeper = keeper(&self.hub, self.node.now);
         self.settle();
+    }
+
+    /// Runs another process in place of this one, which is cut off and learns nothing meanwhile.
+    #[cfg(test)]
+    pub(crate) fn while_cut_off(&mut self, work: impl FnOnce(&mut Self)) {
+        let hub = Hub::new(self.hub.settings.clone(), self.hub.token + 100);
+        let other = keeper(&hub, self.node.now);
+        self.cancel_keeper();
+        let own =
+            (std::mem::replace(&mut self.hub, hub), std::mem::replace(&mut self.keeper, other));
+        work(self);
+        self.cancel_keeper();
+        (self.hub, self.keeper) = own;
+        self.settle();
+    }
+
+    /// Cancels the keeper's consumer, as the loss of its peer connection does.
+    #[cfg(test)]
+    fn cancel_keeper(&mut self) {
+        use leveret_frontend::{Broker, Call};
+        let (channel, queue, consumer) = self.keeper.reader();
+        let hand_over = leveret_engine::HandOver::AtOnce;
+        self.node.call(channel, Call::Cancel { queue, consumer, hand_over });
+        let (event, now) = (Event::Cancelled { channel, consumer }, self.node.now);
+        self.keeper.event(event, now, &mut self.node, &mut Output::new());
+    }
+
+    /// Returns an open connection.
+    #[cfg(test)]
+    pub(crate) fn connection(&mut self, id: ConnectionId) -> &mut Connection {
+        &mut self.clients.get_mut(&id).unwrap().connection
     }
 
     /// Opens a socket.

@@ -3,6 +3,8 @@
 mod faults;
 mod limits;
 mod messages;
+mod operators;
+mod partitions;
 mod sessions;
 
 use leveret_engine::ConnectionId;

@@ -2,6 +2,7 @@
 
 mod connections;
 mod deaths;
+mod deliveries;
 mod drops;
 mod exchanges;
 mod publishers;
@@ -17,6 +18,7 @@ use leveret_engine::Timestamp;
 
 use self::connections::ConnectionTotals;
 use self::deaths::DeathCounters;
+use self::deliveries::DeliveriesByProtocol;
 use self::drops::DropLog;
 use self::exchanges::ExchangeStats;
 use self::publishers::PublisherTable;
@@ -35,6 +37,7 @@ pub use self::stages::distribution;
 pub(crate) struct Stats {
     connections: Arc<ConnectionTotals>,
     deaths: Arc<DeathCounters>,
+    deliveries: DeliveriesByProtocol,
     drops: Arc<DropLog>,
     exchanges: Arc<ExchangeStats>,
     publishers: PublisherTable,
@@ -56,6 +59,7 @@ impl Stats {
         Arc::new(Self {
             connections,
             deaths,
+            deliveries: DeliveriesByProtocol::default(),
             drops,
             exchanges,
             publishers: PublisherTable::default(),
@@ -72,6 +76,10 @@ impl Stats {
 
     pub(crate) fn deaths(&self) -> &DeathCounters {
         &self.deaths
+    }
+
+    pub(crate) fn deliveries(&self) -> &DeliveriesByProtocol {
+        &self.deliveries
     }
 
     pub(crate) fn drops(&self) -> &DropLog {

@@ -8,7 +8,7 @@ mod name;
 mod replicas;
 mod traffic;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use leveret_engine::auth::LoginCounts;
@@ -28,7 +28,7 @@ use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
 use self::traffic::TrafficView;
 use crate::auth::Authenticator;
-use crate::state::{ConnectionHandle, NodeState, Peers, add_delivered};
+use crate::state::{ConnectionHandle, DeliveredByKind, NodeState, Peers, add_delivered};
 use crate::stats::{Counters, Stats};
 
 pub use self::admin::Peeked;
@@ -59,6 +59,29 @@ impl NodeViews {
             auth: Arc::clone(auth),
             traffic: TrafficView::new(state, stats),
         })
+    }
+
+    /// Returns the deliveries and the consumers of [`Registry::totals`] by protocol.
+    fn deliveries_by_protocol(
+        &self,
+    ) -> (BTreeMap<&'static str, DeliveredByKind>, HashMap<&'static str, u64>) {
+        let (cells, deleted) = self.state.queues().all_and_deleted();
+        let (mut delivered, mut connections) = (deleted.delivered, Vec::new());
+        deleted.closing.values().for_each(|cell| add_delivered(&mut delivered, &cell.queue.lock()));
+        for cell in cells {
+            let is_led = self.peers.leads(cell.id);
+            let queue = cell.queue.lock();
+            add_delivered(&mut delivered, &queue);
+            if is_led {
+                connections.extend(queue.consumers().map(|it| it.spec.channel.connection));
+            }
+        }
+        let mut consumers = HashMap::new();
+        for id in connections {
+            let protocol = self.state.connections().with(id, ConnectionHandle::other_protocol);
+            *consumers.entry(protocol.flatten().unwrap_or(AMQP_0_9_1)).or_default() += 1;
+        }
+        (self.stats.deliveries().divide(&delivered), consumers)
     }
 }
 
@@ -123,7 +146,7 @@ impl Registry for NodeViews {
         let all: Vec<_> = handles.iter().filter_map(|handle| handle.details()).collect();
         // Reserve once: memory freed by repeated growth would stay resident for a while.
         let mut channels = Vec::with_capacity(all.iter().map(|it| it.channels.len()).sum());
-        channels.extend(all.iter().flat_map(|details| &details.channels).map(channel_view));
+        channels.extend(all.iter().flat_map(|details| details.listed_channels()).map(channel_view));
         channels
     }
 
@@ -220,7 +243,7 @@ impl Registry for NodeViews {
         let topology = self.state.topology().read();
         let channels = all_details.iter().flat_map(|details| {
             let vhost = &details.connection.vhost;
-            details.channels.iter().map(|channel| flows(channel, vhost, &topology))
+            details.listed_channels().map(|channel| flows(channel, vhost, &topology))
         });
         channels.collect()
     }
@@ -297,11 +320,14 @@ impl Registry for NodeViews {
             *publishers.entry(without_transport(handle.protocol())).or_default() +=
                 channels.filter(|channel| channel.counters.publish > 0).count() as u64;
         }
+        let (delivered, consumers) = self.deliveries_by_protocol();
         let mut all = self.stats.connections().protocol_counters();
         all.entry(AMQP_0_9_1).or_default();
         let totals = all.into_iter().map(|(name, counters)| ProtocolTotals {
             name,
             publishers: publishers.get(name).copied().unwrap_or(0),
+            consumers: consumers.get(name).copied().unwrap_or(0),
+            delivered: delivered.get(name).copied().unwrap_or_default(),
             messages: message_stats(&counters),
             published_bytes: counters.publish_bytes,
             published_sizes: counters.publish_sizes,

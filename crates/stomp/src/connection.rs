@@ -13,8 +13,8 @@ use leveret_engine::{ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{Consumers, Input, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
     AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, ErrorReply, Event, Mechanism, Output, Peer,
-    Protocol, Put, Watchers,
+    ConnectionEnd, ConnectionInfo, ConnectionState, ErrorReply, Event, Mechanism, Output,
+    OwnHolders, Peer, Protocol, Put, Watchers,
 };
 
 use crate::fault::{Fault, Outcome};
@@ -599,6 +599,10 @@ impl Protocol for Connection {
         let (session, mut cx) = self.split(broker, now);
         session.visit_subscriber(&mut cx, visit);
         self.finish_turn(now, broker, out);
+    }
+
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
+        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

@@ -98,6 +98,11 @@ fn mqtt_listens_only_when_asked_and_enforces_its_restrictions() {
     let read = mqtt(&format!("{listener}{text}")).unwrap();
     assert_eq!((&*read.listen[0], read.allow_anonymous), ("*:1884", false));
     assert_eq!((&*read.anonymous_user, read.max_session_expiry_interval_seconds), ("", 2));
+    let text =
+        "mqtt.ssl_cert_client_id_from = subject_alt_name\nmqtt.ssl_cert_login_san_type = uri";
+    let read = mqtt(&format!("{listener}{text}")).unwrap();
+    assert_eq!(read.ssl_cert_client_id_from, crate::mqtt::ClientIdFrom::SubjectAlternativeName);
+    assert_eq!(read.ssl_cert_login_san_type, crate::SanType::Uri);
     for key in ["mqtt.ssl_cert_client_id_from", "mqtt.allow_anonymus"] {
         assert!(mqtt(&format!("{listener}{key} = false")).unwrap_err().contains(key));
     }

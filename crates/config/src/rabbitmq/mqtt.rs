@@ -4,8 +4,8 @@ use super::keys::{address, assign, expect_none, push};
 use crate::load::{leaf, put};
 use toml::{Table, Value};
 
-/// The keys below `mqtt` that keep their name. RabbitMQ lacks the last five.
-const SAME: [&str; 20] = [
+/// The keys below `mqtt` that keep their name. RabbitMQ lacks the last six.
+const SAME: [&str; 24] = [
     "allow_anonymous",
     "disconnect_on_unauthorized",
     "durable_queue_type",
@@ -18,9 +18,13 @@ const SAME: [&str; 20] = [
     "max_session_expiry_interval_seconds",
     "prefetch",
     "proxy_protocol",
+    "ssl_cert_client_id_from",
     "ssl_cert_login",
+    "ssl_cert_login_san_index",
+    "ssl_cert_login_san_type",
     "topic_alias_maximum",
     "vhost",
+    "max_qos0_backlog",
     "max_retained_bytes",
     "max_retained_messages",
     "max_session_bytes",

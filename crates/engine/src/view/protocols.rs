@@ -4,6 +4,7 @@
 
 use super::{MESSAGE_SIZE_BOUNDS, MessageStats, Registry, Totals};
 use crate::auth::{LoginCounts, LoginProtocol};
+use crate::settings::QueueKind;
 
 /// The name of the protocol that every node serves.
 pub const AMQP_0_9_1: &str = "AMQP 0-9-1";
@@ -55,13 +56,17 @@ impl ProtocolLogins {
     }
 }
 
-/// The publishes of one protocol's connections, including closed ones.
+/// The messages of one protocol's connections, including closed ones.
 #[derive(Clone, Debug)]
 pub struct ProtocolTotals {
     /// The protocol's name, such as [`AMQP_0_9_1`].
     pub name: &'static str,
     /// The open channels that have published.
     pub publishers: u64,
+    /// Its part of [`Totals::consumers`].
+    pub consumers: u64,
+    /// Its part of [`Totals::delivered`].
+    pub delivered: [MessageStats; QueueKind::ALL.len()],
     /// As in [`Totals::messages`].
     pub messages: MessageStats,
     /// As in [`Totals::published_bytes`].
@@ -73,10 +78,19 @@ pub struct ProtocolTotals {
 impl ProtocolTotals {
     /// Returns the totals of a registry whose only protocol is AMQP 0-9-1.
     pub(super) fn of_amqp(registry: &(impl Registry + ?Sized)) -> Self {
-        let Totals { messages, published_bytes, published_sizes, .. } = registry.totals();
+        let Totals { consumers, delivered, messages, published_bytes, published_sizes, .. } =
+            registry.totals();
         let channels = registry.channels();
         let publishers = channels.iter().filter(|channel| channel.stats.publish > 0).count() as u64;
-        Self { name: AMQP_0_9_1, publishers, messages, published_bytes, published_sizes }
+        Self {
+            name: AMQP_0_9_1,
+            publishers,
+            consumers,
+            delivered,
+            messages,
+            published_bytes,
+            published_sizes,
+        }
     }
 }
 

@@ -244,8 +244,8 @@ pub(super) async fn release(
     let released = holders.release(queue.id, holder_id).await.ok_or_else(silent)?;
     if released == 0 && holder.unacked > 0 {
         return Err(ApiError::bad_request(
-            "nothing was released: the consumer has settled its messages just now, or in an open \
-             transaction, which only closing its connection ends",
+            "nothing was released: the consumer has settled its messages just now, or holds them in \
+             an open transaction or with MQTT's QoS 2, which only closing its connection ends",
         ));
     }
     reply(Released { released })

@@ -6,11 +6,8 @@ use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
 use crate::State;
 use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
-use leveret_engine::view::{Distribution, MessageStats, ProtocolTotals, Totals};
+use leveret_engine::view::{AMQP_0_9_1, Distribution, MessageStats, ProtocolTotals, Totals};
 use leveret_engine::{DeathCount, DeathReason};
-
-/// The `protocol` label of deliveries and consumers. Queues count those, and know no protocol.
-const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 
 const PUBLISHED: [Metric<MessageStats>; 6] = [
     Metric::counter(
@@ -95,11 +92,11 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     let (all_labels, messages): (Vec<_>, Vec<_>) =
         protocols.iter().map(|it| (of_protocol(it), it.messages)).unzip();
     scrape.objects(&PUBLISHED, &messages, Some(&all_labels));
-    delivered(totals, scrape);
+    delivered(&protocols, totals, scrape);
     dead_letters(&state.registry.deaths(), scrape);
     let publishers = protocols.iter().map(|it| (of_protocol(it), it.publishers));
     scrape.series(Kind::Gauge, "global_publishers", "Current number of publishers", publishers);
-    let consumers = [(labels(&[PROTOCOL]), totals.consumers)];
+    let consumers = protocols.iter().map(|it| (of_protocol(it), it.consumers));
     scrape.series(Kind::Gauge, "global_consumers", "Current number of consumers", consumers);
     let sizes: Vec<_> = protocols.iter().map(message_sizes).collect();
     let series: Vec<_> = all_labels.into_iter().zip(&sizes).collect();
@@ -127,12 +124,18 @@ fn message_sizes(totals: &ProtocolTotals) -> Distribution {
     }
 }
 
-fn delivered(totals: &Totals, scrape: &mut Scrape) {
+fn delivered(protocols: &[ProtocolTotals], totals: &Totals, scrape: &mut Scrape) {
     // rabbitmq: direct reply-to consumers count under this queue type
     let replies = MessageStats { deliver_no_ack: totals.replies, ..MessageStats::default() };
-    let kinds = QueueKind::ALL.map(QueueKind::module).into_iter().chain(["rabbit_volatile_queue"]);
-    let all: Vec<_> = totals.delivered.into_iter().chain([replies]).collect();
-    let labels: Vec<_> = kinds.map(|kind| labels(&[PROTOCOL, ("queue_type", kind)])).collect();
+    let rows = protocols.iter().flat_map(|it| {
+        let kinds = QueueKind::ALL.map(QueueKind::module).into_iter().zip(it.delivered);
+        kinds.map(|(kind, stats)| (it.name, kind, stats))
+    });
+    let labelled = |(name, kind, stats)| {
+        (labels(&[("protocol", &protocol_label(name)), ("queue_type", kind)]), stats)
+    };
+    let (labels, all): (Vec<_>, Vec<_>) =
+        rows.chain([(AMQP_0_9_1, "rabbit_volatile_queue", replies)]).map(labelled).unzip();
     scrape.objects(&DELIVERED, &all, Some(&labels));
 }
 
@@ -210,6 +213,6 @@ mod tests {
     #[test]
     fn protocol_labels_are_those_of_rabbitmq() {
         let names = ["AMQP 0-9-1", "AMQP 1.0", "MQTT 3.1.1", "STOMP"];
-        assert_eq!(names.map(protocol_label), [PROTOCOL.1, "amqp10", "mqtt311", "stomp"]);
+        assert_eq!(names.map(protocol_label), ["amqp091", "amqp10", "mqtt311", "stomp"]);
     }
 }

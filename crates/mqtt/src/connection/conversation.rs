@@ -2,8 +2,11 @@
 
 use leveret_codec::ReplyCode;
 use leveret_engine::{ChannelKey, Confirm, Settlement, Timestamp};
-use leveret_frontend::{Answer, Broker, ClientState, ConnectionEnd, MessageCounters, Output};
+use leveret_frontend::{
+    Answer, Broker, ChannelInfo, ClientState, ConnectionEnd, MessageCounters, Output,
+};
 
+use super::backlog::Reader;
 use super::deliveries::{Deliveries, Recipient};
 use super::flights::Progress;
 use super::opening::{self, Opened, Opening};
@@ -84,6 +87,10 @@ impl Conversation {
         &self.deliveries
     }
 
+    pub(super) fn deliveries_mut(&mut self) -> &mut Deliveries {
+        &mut self.deliveries
+    }
+
     #[inline]
     pub(super) fn wants_packet(&self) -> bool {
         let n_unanswered = |it: &Exchanges| it.publishes.n_unanswered() + it.saves.n_replies();
@@ -112,7 +119,11 @@ impl Conversation {
         }
         let opening = self.opening.as_ref().map(|it| it.deadline(now));
         let scans = self.scans.as_ref().and_then(|it| it.deadline());
-        [opening, self.plan.as_ref().map(|it| it.deadline()), scans].into_iter().flatten().min()
+        let backlog = self.deliveries.backlog.deadline().filter(|_| self.phase == Phase::Running);
+        [opening, self.plan.as_ref().map(|it| it.deadline()), scans, backlog]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn connect<B: Broker>(
@@ -185,10 +196,12 @@ impl Conversation {
             let is_known = self.exchanges.as_mut().is_some_and(|it| it.publishes.release(id));
             (Some(AckKind::Complete), is_known)
         } else {
+            self.deliveries.holders.wake();
             match self.deliveries.flights.on_ack(kind, id, why)? {
                 Progress::None => return Ok(()),
                 Progress::Settled(place, how) => {
                     cx.client.counters.messages.ack += u64::from(how == Settlement::Ack);
+                    self.deliveries.holders.note_ack(place, cx.now);
                     self.deliveries.settle(place, how);
                     return Ok(());
                 }
@@ -219,9 +232,10 @@ impl Conversation {
     #[inline]
     pub(super) fn advance<B: Broker>(
         &mut self,
-        answer: Option<Answer>,
+        mut answer: Option<Answer>,
         cx: &mut Turn<'_, B>,
     ) -> Result<(), Fault> {
+        let counts = answer.take_if(|it| matches!(it, Answer::Counts(_) | Answer::Purged(_)));
         match self.phase {
             Phase::New | Phase::Closed => return Ok(()),
             Phase::Draining(until, fate) => {
@@ -236,6 +250,9 @@ impl Conversation {
         }
         if self.phase != Phase::Running {
             return Ok(());
+        }
+        if counts.is_some() || self.deliveries.backlog.deadline().is_some_and(|at| at <= cx.now) {
+            self.limit_backlog(counts, cx);
         }
         self.collect(cx);
         self.acknowledge(cx)?;
@@ -259,6 +276,15 @@ impl Conversation {
             self.scans.take_if(|scans| scans.is_finished() && self.plan.is_none());
         }
         Ok(())
+    }
+
+    #[cold]
+    fn limit_backlog<B: Broker>(&mut self, counts: Option<Answer>, cx: &mut Turn<'_, B>) {
+        let is_qos0_only = self.deliveries.is_own_no_ack() && self.plan.is_none();
+        let is_blocked = !cx.out.is_empty() || !is_qos0_only && self.deliveries.is_window_full();
+        let queue = self.session.as_ref().filter(|it| !it.is_durable()).and_then(Session::queue);
+        let reader = queue.map(|queue| Reader { queue, is_qos0_only, is_blocked });
+        self.deliveries.backlog.advance(counts, reader, cx);
     }
 
     /// Returns the deliveries with their recipient, while there is a session.
@@ -343,6 +369,7 @@ impl Conversation {
                 && let Some(place) = self.deliveries.flights.release(id)
             {
                 cx.client.counters.messages.ack += 1;
+                self.deliveries.holders.note_ack(place, cx.now);
                 self.deliveries.settle(place, Settlement::Ack);
             }
             put_ack(cx.out.buf(), cx.version, kind, id, Reason::SUCCESS);
@@ -413,7 +440,7 @@ impl Conversation {
         let publishes = self.exchanges.as_ref().map(|it| &it.publishes);
         let qos2 = was_running.then(|| qos2_state(publishes, &self.deliveries));
         self.deliveries.close(cx.client, cx.broker);
-        self.flush_stats();
+        self.exchanges.iter_mut().for_each(|it| it.publishes.producer.close(cx.client, cx.broker));
         if let Some(session) = self.session.take() {
             session.leave(fate, qos2, cx);
         }
@@ -423,8 +450,29 @@ impl Conversation {
         self.exchanges.iter_mut().for_each(|it| it.publishes.producer.clear_routes());
     }
 
-    pub(super) fn flush_stats(&mut self) {
-        self.exchanges.iter_mut().for_each(|it| it.publishes.producer.flush_stats());
+    /// Returns the client's activity as the channel 0, if it has any. Flushes its counters.
+    pub(super) fn info(&mut self, client: &ClientState) -> Option<ChannelInfo> {
+        let consumers = self.deliveries.consumers();
+        if consumers.is_empty() && self.exchanges.is_none() && self.deliveries.is_drained() {
+            return None;
+        }
+        let publishes = self.exchanges.as_mut().map(|it| &mut it.publishes);
+        let unconfirmed = publishes.as_ref().map_or(0, |it| it.n_unanswered() as u64);
+        Some(ChannelInfo {
+            key: client.key(),
+            consumers,
+            unacked: self.deliveries.n_unacked(),
+            unconfirmed,
+            uncommitted: 0,
+            uncommitted_acks: 0,
+            prefetch: 0,
+            global_prefetch: 0,
+            confirm: true,
+            transactional: false,
+            waiting: self.plan.is_some(),
+            counters: client.counters.messages,
+            flows: publishes.map(|it| it.producer.flows()).unwrap_or_default(),
+        })
     }
 }
 

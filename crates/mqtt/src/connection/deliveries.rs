@@ -3,29 +3,38 @@
 //! A consumer's prefetch is the client's window. The window covers all consumers and lasts until
 //! PUBCOMP, so messages can still have to wait here.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use leveret_engine::view::holders::{HeldDelivery, HolderId, HolderView, Survey};
 use leveret_engine::{
     ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Settle, Settlement,
     StreamRead, Table, Timestamp,
 };
-use leveret_frontend::{Broker, Call, ClientState, MessageCounters, Output};
+use leveret_frontend::{Broker, Call, ClientState, ConsumerInfo, MessageCounters, Output};
 use smallvec::SmallVec;
 
+use super::backlog::Backlog;
 use super::flights::{Flights, Place};
+use super::holders::Holders;
 use super::retained::Scans;
 use super::subscriptions::{Grant, Subscriptions};
 use crate::codec::Version;
+use crate::limits::BACKED_UP_BYTES;
 use crate::message::digest;
 use crate::message::outbound::{Header, Stored};
 use crate::store::entry::{Released, Share};
+
+// rabbitmq: the tag of an MQTT client's consumers
+const TAG: &str = "mqtt";
 
 #[derive(Default)]
 pub(super) struct Deliveries {
     sources: SmallVec<[Source; 1]>,
     waiting: VecDeque<(Source, Delivery)>,
     pub(super) flights: Flights,
+    pub(super) holders: Holders,
+    pub(super) backlog: Backlog,
     /// The settlements that the node has not been given yet.
     settles: Vec<(QueueId, Settle)>,
     /// The most flights. It is 0 before the CONNACK and after the end.
@@ -86,6 +95,10 @@ impl Deliveries {
         self.waiting.is_empty() && self.flights.len() == 0
     }
 
+    pub(super) fn is_window_full(&self) -> bool {
+        self.flights.len() >= self.window
+    }
+
     pub(super) fn is_own_no_ack(&self) -> bool {
         self.find(None).is_some_and(|at| self.sources[at].no_ack)
     }
@@ -97,7 +110,7 @@ impl Deliveries {
     /// Adds a consumer, and returns the call that starts it.
     pub(super) fn consume(
         &mut self,
-        queue: QueueId,
+        (queue, queue_name): (QueueId, Arc<str>),
         share: Option<Arc<Share>>,
         no_ack: bool,
         client: &ClientState,
@@ -105,10 +118,11 @@ impl Deliveries {
     ) -> Call {
         let consumer = broker.next_consumer_id();
         self.sources.push(Source { queue, consumer, share, no_ack });
+        self.holders.add(consumer, queue_name);
         let spec = ConsumerSpec {
             id: consumer,
             channel: client.key(),
-            tag: "mqtt".into(),
+            tag: TAG.into(),
             no_ack,
             exclusive: false,
             prefetch: if no_ack { 0 } else { self.prefetch },
@@ -134,7 +148,7 @@ impl Deliveries {
             self.waiting.extend(source.map(|source| (source.clone(), delivery)));
         }
         let Some(at) = self.find(share) else { unreachable!("it was there when it was cancelled") };
-        self.sources.remove(at);
+        self.holders.remove(self.sources.remove(at).consumer);
     }
 
     fn find(&self, share: Option<&str>) -> Option<usize> {
@@ -149,6 +163,9 @@ impl Deliveries {
         // Without a prefetch nothing bounds the messages that would wait.
         let is_next = source.no_ack || self.waiting.is_empty() && self.window > 0;
         let n_sent = if is_next { self.send_run(&source, delivery, to) } else { 0 };
+        if (to.out.len() >= BACKED_UP_BYTES || self.is_window_full()) && !self.is_durable {
+            self.backlog.watch(to.now);
+        }
         if n_sent < delivery.n {
             let mut rest = delivery.clone();
             rest.skip(n_sent);
@@ -202,7 +219,8 @@ impl Deliveries {
             let record = delivery.block.record(delivery.first + n);
             let message = Stored::new(record, to.exchange, &mut buffer);
             let position = delivery.first_seq.plus(n.into());
-            let place = Place { queue: source.queue, consumer: source.consumer, position };
+            let place =
+                Place { queue: source.queue, consumer: source.consumer, position, sent_at: to.now };
             match self.send(&message, source, place, delivery.redelivered, to) {
                 Sent::Later => return n,
                 Sent::Done(how) if !source.no_ack => {
@@ -238,7 +256,7 @@ impl Deliveries {
         let qos = grant.as_ref().filter(|_| !source.no_ack).map_or(0, |it| it.qos.min(message.qos));
         let id = match qos {
             0 => Some(0),
-            _ if self.flights.len() >= self.window => None,
+            _ if self.is_window_full() => None,
             _ if is_own => self.flights.own_id(place.position),
             _ => self.flights.shared_id(),
         };
@@ -247,6 +265,9 @@ impl Deliveries {
         let reservation = Released { id, position: place.position.0, digest };
         if qos == 2 && self.is_durable && !self.flights.reserve(reservation, is_redelivered) {
             return Sent::Later;
+        }
+        if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
+            return Sent::Done(Settlement::Ack);
         }
         let is_current = !is_own || to.scans.as_mut().is_none_or(|scans| scans.admits(message));
         let Some(grant) = grant.filter(|_| is_current) else { return Sent::Done(Settlement::Ack) };
@@ -294,7 +315,99 @@ impl Deliveries {
 
     #[inline]
     pub(super) fn flush_settles(&mut self, broker: &mut impl Broker) {
+        self.holders.flush_rests(broker);
         self.settles.drain(..).for_each(|(queue, settle)| broker.settle(queue, settle));
+    }
+
+    /// Returns the number of messages that the queues count as unacknowledged.
+    pub(super) fn n_unacked(&self) -> u64 {
+        let waiting = self.waiting.iter().filter(|(source, _)| !source.no_ack);
+        self.flights.unsettled().count() as u64
+            + waiting.map(|(_, it)| u64::from(it.n)).sum::<u64>()
+    }
+
+    pub(super) fn consumers(&self) -> Vec<ConsumerInfo> {
+        let info = |&Source { queue, consumer, no_ack, .. }: &Source| ConsumerInfo {
+            id: consumer,
+            tag: TAG.into(),
+            queue,
+            queue_name: self.holders.queue_name(consumer),
+            no_ack,
+            exclusive: false,
+            prefetch: if no_ack { 0 } else { self.prefetch },
+            arguments: Table::new(),
+        };
+        self.sources.iter().map(info).collect()
+    }
+
+    /// Returns the consumers, and the cancelled ones that hold messages. A delivery's tag is its
+    /// packet id. One that waits for the window has the tag 0, and the time of the last one sent.
+    pub(super) fn survey(
+        &self,
+        survey: Survey,
+        client: &ClientState,
+        now: Timestamp,
+    ) -> Vec<HolderView> {
+        let mut all = BTreeMap::new();
+        for ConsumerInfo { id, tag, queue, no_ack, prefetch, .. } in self.consumers() {
+            all.insert(
+                (queue, id),
+                HolderView { tag: Some(tag), no_ack, prefetch, ..HolderView::default() },
+            );
+        }
+        let mut held: Vec<_> = self.flights.unsettled().collect();
+        held.sort_unstable_by_key(|(_, place)| (place.sent_at, place.position));
+        let sent_at = held.last().map_or(now, |(_, place)| place.sent_at);
+        for (Source { queue, consumer, .. }, delivery) in
+            self.waiting.iter().filter(|(it, _)| !it.no_ack)
+        {
+            let positions = (0..delivery.n).map(|n| delivery.first_seq.plus(n.into()));
+            held.extend(positions.map(|position| {
+                (0, Place { queue: *queue, consumer: *consumer, position, sent_at })
+            }));
+        }
+        for (id, Place { queue, consumer, position, sent_at: at }) in held {
+            let view = all.entry((queue, consumer)).or_default();
+            view.n_unacked += 1;
+            view.oldest.get_or_insert(at);
+            if view.deliveries.len() < survey.n_deliveries {
+                view.deliveries.push(HeldDelivery { tag: id.into(), position, at });
+            }
+        }
+        all.retain(|(queue, _), _| survey.queue.is_none_or(|wanted| wanted == *queue));
+        let complete = |((queue, consumer), view)| {
+            let id = HolderId { connection: client.id, channel: 0, consumer: Some(consumer) };
+            let mut view = HolderView { id, queue, user: Arc::clone(&client.user_name), ..view };
+            self.holders.add_progress(&mut view, consumer, now);
+            view
+        };
+        all.into_iter().map(complete).collect()
+    }
+
+    /// Requeues the messages of a consumer for an operator, and returns their number.
+    pub(super) fn release(&mut self, queue: QueueId, consumer: ConsumerId) -> u64 {
+        let Some(places) = self.flights.requeue(queue, consumer) else { return 0 };
+        let n_before = self.n_unacked() + places.len() as u64;
+        places.into_iter().for_each(|place| self.settle(place, Settlement::Requeue));
+        self.requeue_waiting(|source| (source.queue, source.consumer) == (queue, consumer));
+        let n = n_before - self.n_unacked();
+        // Without a flight no answer would end the rest.
+        if n > 0 && self.flights.len() > 0 {
+            self.holders.rest(queue, consumer);
+        }
+        n
+    }
+
+    fn requeue_waiting(&mut self, is_chosen: impl Fn(&Source) -> bool) {
+        self.waiting.retain(|(source, delivery)| {
+            if source.no_ack || !is_chosen(source) {
+                return true;
+            }
+            let range = SeqRange { first: delivery.first_seq, n: delivery.n };
+            let (consumer, how) = (Some(source.consumer), Settlement::Requeue);
+            self.settles.push((source.queue, Settle { consumer, range, how }));
+            false
+        });
     }
 
     /// Cancels the consumers, and returns their messages to the queues. MQTT clients lose their
@@ -308,11 +421,8 @@ impl Deliveries {
         for place in self.flights.take_unsettled() {
             self.settle(place, Settlement::Requeue);
         }
-        for (source, delivery) in self.waiting.drain(..).filter(|(source, _)| !source.no_ack) {
-            let range = SeqRange { first: delivery.first_seq, n: delivery.n };
-            let (consumer, how) = (Some(source.consumer), Settlement::Requeue);
-            self.settles.push((source.queue, Settle { consumer, range, how }));
-        }
+        self.requeue_waiting(|_| true);
+        self.waiting.clear();
         self.flush_settles(broker);
     }
 }

@@ -8,7 +8,7 @@
 //! before another message gets it.
 
 use foldhash::HashMap;
-use leveret_engine::{ConsumerId, QueueId, Seq, Settlement};
+use leveret_engine::{ConsumerId, QueueId, Seq, Settlement, Timestamp};
 
 use super::saves::SaveNumber;
 use crate::codec::AckKind;
@@ -27,6 +27,7 @@ pub(super) struct Place {
     pub(super) queue: QueueId,
     pub(super) consumer: ConsumerId,
     pub(super) position: Seq,
+    pub(super) sent_at: Timestamp,
 }
 
 #[derive(Default)]
@@ -86,9 +87,13 @@ struct Flight {
 }
 
 impl Flight {
+    fn is_unsettled(&self) -> bool {
+        !matches!(self.stage, Stage::Requeued | Stage::AwaitsComplete)
+    }
+
     fn completing(position: u64, digest: u32) -> Self {
-        let (queue, consumer) = Default::default();
-        let place = Place { queue, consumer, position: Seq(position) };
+        let (queue, consumer, sent_at) = Default::default();
+        let place = Place { queue, consumer, position: Seq(position), sent_at };
         Self { stage: Stage::AwaitsComplete, place, digest }
     }
 }
@@ -96,6 +101,8 @@ impl Flight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     AwaitsAck,
+    /// An operator has requeued the message. Its PUBACK only frees the id.
+    Requeued,
     AwaitsReceived,
     /// The PUBREC is being saved. The message is still in its queue.
     Saving,
@@ -222,6 +229,7 @@ impl Flights {
                 Progress::Settled(flight.place, Settlement::Reject)
             }
             (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(flight.place, Settlement::Ack),
+            (AckKind::Ack, Stage::Requeued) => Progress::None,
             (AckKind::Complete, Stage::AwaitsComplete) => Progress::Completed,
             (AckKind::Received, Stage::AwaitsReceived) => {
                 flight.stage = Stage::Saving;
@@ -280,9 +288,29 @@ impl Flights {
 
     /// Removes all flights, and returns the messages that are still in their queues, in order.
     pub(super) fn take_unsettled(&mut self) -> Vec<Place> {
-        let unsettled = self.by_id.drain().filter(|(_, it)| it.stage != Stage::AwaitsComplete);
-        let mut places: Vec<_> = unsettled.map(|(_, it)| it.place).collect();
+        let mut places: Vec<_> = self.unsettled().map(|(_, place)| place).collect();
+        self.by_id.clear();
         places.sort_unstable();
         places
+    }
+
+    /// Returns the packet ids and places of the messages that are still in their queues.
+    pub(super) fn unsettled(&self) -> impl Iterator<Item = (u16, Place)> {
+        self.by_id.iter().filter(|(_, it)| it.is_unsettled()).map(|(id, it)| (*id, it.place))
+    }
+
+    /// Gives up the messages of a consumer, and returns them in order. Returns `None` if one has
+    /// QoS 2, which the client would then get twice.
+    pub(super) fn requeue(&mut self, queue: QueueId, consumer: ConsumerId) -> Option<Vec<Place>> {
+        let is_held = |it: &&mut Flight| {
+            it.is_unsettled() && (it.place.queue, it.place.consumer) == (queue, consumer)
+        };
+        let mut held: Vec<_> = self.by_id.values_mut().filter(is_held).collect();
+        if held.iter().any(|it| it.stage != Stage::AwaitsAck) {
+            return None;
+        }
+        held.sort_unstable_by_key(|it| it.place);
+        held.iter_mut().for_each(|it| it.stage = Stage::Requeued);
+        Some(held.iter().map(|it| it.place).collect())
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_engine::{BrokerError, ResourceName, Timestamp};
+use leveret_engine::{BrokerError, QueueMeta, ResourceName, Timestamp};
 use leveret_frontend::{Answer, Broker, Call, Output};
 use tracing::warn;
 
@@ -28,6 +28,9 @@ pub(super) enum Step {
     /// Begins the steps of a shared subscription, which end with its `Consume`. `reason_at` is the
     /// distance of its reason code from the end of the SUBACK; a CONNECT has none.
     Join { filter: Arc<str>, reason_at: Option<usize> },
+    /// Deletes the queue that the last member of a shared subscription has left behind, with the
+    /// messages that were published to nobody. It follows a `Save`, which makes the store current.
+    Clear { filter: Arc<str>, queue: Arc<QueueMeta> },
     /// Cancels a consumer.
     Cancel { share: Option<Arc<str>> },
     /// Makes the session's entry durable.
@@ -127,7 +130,11 @@ impl Plan {
                 ) => {
                     self.recover(error, parts.session, cx)?;
                 }
-                (Some(Awaited::Answer), Some(Answer::Applied(_) | Answer::Declared(_))) => {}
+                // A deletion is refused if another member has come first.
+                (
+                    Some(Awaited::Answer),
+                    Some(Answer::Applied(_) | Answer::Declared(_) | Answer::Deleted(_)),
+                ) => {}
                 (Some(Awaited::Answer), Some(Answer::Consuming(result))) => result?,
                 _ if cx.now >= self.timeout_at => {
                     let text = "timeout while waiting for the session's queue or the MQTT store";
@@ -185,12 +192,21 @@ impl Plan {
             Step::Consume { queue: name, share, no_ack } => {
                 self.joining = None;
                 let queue = cx.broker.topology().queue(&cx.client.vhost, &name).map(|it| it.id);
-                let missing = || BrokerError::NotFound(ResourceName::queue(&cx.client.vhost, name));
+                let missing = || {
+                    BrokerError::NotFound(ResourceName::queue(&cx.client.vhost, Arc::clone(&name)))
+                };
                 let queue = queue.ok_or_else(missing)?;
                 if share.is_none() {
                     session.set_queue(queue);
                 }
-                let call = deliveries.consume(queue, share, no_ack, cx.client, cx.broker);
+                let call = deliveries.consume((queue, name), share, no_ack, cx.client, cx.broker);
+                (Some(Awaited::Answer), cx.call(call))
+            }
+            Step::Clear { filter, queue } => {
+                if session.store().lock().index.n_members(&filter) > 1 {
+                    return Ok((None, None));
+                }
+                let call = Call::DeleteQueue { queue, if_unused: true, if_empty: false };
                 (Some(Awaited::Answer), cx.call(call))
             }
             Step::Cancel { share } => match deliveries.cancel(share.as_deref()) {

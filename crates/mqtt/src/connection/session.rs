@@ -25,6 +25,8 @@ pub(super) struct Session {
     store: SharedStore,
     waker: Waker,
     owner: Owner,
+    /// [`Store::n_discards`] at the claim.
+    n_discards: u64,
     /// The stamp of the claim, or of the last change to the session's entry.
     stamp: Stamp,
     /// Whether the store has an entry for the session.
@@ -87,6 +89,7 @@ impl Session {
             store: Arc::clone(&shared),
             waker,
             owner,
+            n_discards: store.n_discards(),
             stamp,
             is_recorded: is_durable,
             is_durable,
@@ -156,15 +159,27 @@ impl Session {
         if let Some(mut will) = will {
             let most = if self.expiry_s > 0 { self.expiry_s } else { SESSIONLESS_WILL_DELAY_S_MAX };
             will.delay_s = will.delay_s.min(most);
-            if store.get(Kind::Will, id).is_some() {
-                warn!(client_id = &**id, "an MQTT will replaces one that is still refused");
-            }
+            self.set_will_aside(&mut store, now);
             let stamp = store.new_stamp(Kind::Will, id, now);
             store.write(Kind::Will, id, stamp, Some(Value::Will(will)));
             self.will = Some(stamp);
         }
         let is_written = self.will.is_some() || self.qos2.is_some();
         (resumed, is_written.then(|| store.journal.sync(Some(&self.waker))))
+    }
+
+    /// Moves a will that is still refused to a key of its own. It is no longer retained, which
+    /// would replace the state that its client publishes now.
+    fn set_will_aside(&self, store: &mut Store, now: Timestamp) {
+        let Some((known, value)) = store.get(Kind::Will, &self.client_id) else { return };
+        let Value::Will(mut will) = Arc::unwrap_or_clone(value) else {
+            unreachable!("the entry is a will");
+        };
+        (will.owner, will.message.retain) = (self.owner, false);
+        will.due_at.get_or_insert(now);
+        let key = Will::key_aside(&self.client_id, known);
+        let stamp = store.new_stamp(Kind::Will, &key, now);
+        store.write(Kind::Will, &key, stamp, Some(Value::Will(will)));
     }
 
     pub(super) fn client_id(&self) -> &Arc<str> {
@@ -224,6 +239,12 @@ impl Session {
         if !store.presences.holds(&self.client_id, connection) {
             return Err(Fault::new(Reason::TAKEN_OVER, "another connection has the client id"));
         }
+        if store.n_discards() != self.n_discards {
+            return Err(Fault::new(
+                Reason::UNSPECIFIED,
+                "this node was cut off from the MQTT store",
+            ));
+        }
         store.check_live()
     }
 
@@ -233,7 +254,8 @@ impl Session {
     }
 
     pub(super) fn is_done(&self, ticket: Ticket) -> bool {
-        self.store.lock().journal.is_done(ticket)
+        let store = self.store.lock();
+        store.journal.is_done(ticket) && store.n_discards() == self.n_discards
     }
 
     /// Writes the session's queue and shared subscriptions.
@@ -255,11 +277,17 @@ impl Session {
         cx: &Turn<'_, B>,
     ) {
         let has_state = qos2.as_ref().is_some_and(|it| *it != Qos2State::default());
-        if qos2.is_some() && (self.qos2.is_some() || self.is_durable && has_state) {
+        // Another node may have ended the session so long ago that the deletion is forgotten.
+        let has = |kind| self.store.lock().get(kind, &self.client_id).is_some();
+        let is_recorded = self.is_recorded && has(Kind::Session);
+        if qos2.is_some()
+            && (self.qos2.is_some() && has(Kind::Qos2)
+                || is_recorded && self.is_durable && has_state)
+        {
             self.write_qos2(qos2.filter(|_| has_state), cx.now);
         }
         self.release_will(fate, cx);
-        if self.is_recorded {
+        if is_recorded {
             let ended = SessionState::DisconnectedAt(cx.now);
             self.write(self.is_durable.then(|| self.record(ended)));
         }

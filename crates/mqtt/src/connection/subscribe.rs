@@ -274,6 +274,12 @@ fn add_shared<B: Broker>(
     if parts.session.remove_share(filter) {
         plan.push(Step::Cancel { share: Some(Arc::clone(&share.filter)) });
     }
+    let is_leftover = parts.session.store().lock().index.leftovers.contains(filter);
+    if is_leftover {
+        let queue =
+            cx.broker.topology().queue(&cx.client.vhost, &topic::shared_queue(filter)).cloned();
+        queue.into_iter().for_each(|queue| plan.push(Step::Clear { filter: filter.into(), queue }));
+    }
     join(&share, qos == 0 && !parts.session.is_durable(), Some(reason_at), plan, cx);
     parts.session.add_share(share);
     qos

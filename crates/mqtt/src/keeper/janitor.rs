@@ -118,11 +118,14 @@ impl Janitor {
             }
             let name = topic::shared_queue(filter);
             let queue = broker.topology().queue(&self.vhost, &name).cloned();
-            let has_members = self.store.lock().index.has_members(filter);
-            let Some(queue) = queue.filter(|_| !has_members) else { return false };
+            let has_members = self.store.lock().index.n_members(filter) > 0;
+            let Some(queue) = queue.filter(|_| !has_members && *attempt <= DELETE_ATTEMPTS) else {
+                self.store.lock().index.leftovers.remove(filter);
+                return false;
+            };
             self.delete_if_unused(queue, broker);
             (*at, *attempt) = (now.plus(POLL_MS), *attempt + 1);
-            *attempt <= DELETE_ATTEMPTS
+            true
         });
         self.vacated = all;
     }

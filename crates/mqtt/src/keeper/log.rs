@@ -3,6 +3,9 @@
 //!
 //! One batch is written at a time. It is complete when it is confirmed and its last record has been
 //! read back, so it also brings the store up to date.
+//!
+//! A batch can reach the stream very late, when the deletions that beat it are forgotten. So they
+//! are forgotten only before a [fence](LogRecord::Fence), which voids such a batch on every node.
 
 use std::sync::Arc;
 
@@ -44,6 +47,17 @@ pub(super) struct Log {
     reader: Reader,
     /// The offset of the next record to apply.
     offset: u64,
+    /// The least base of an entry that counts.
+    least_base: u64,
+    /// The offset of the fence that was read since the last turn.
+    new_fence: Option<u64>,
+    /// When the next fence may be written.
+    fence_at: Timestamp,
+    /// The offset after records that were removed unread, until the rest has been read. No entry is
+    /// written meanwhile.
+    gap_end: Option<u64>,
+    /// The time of the last turn.
+    now: Timestamp,
     /// The deliveries that the stream's prefetch still counts.
     settles: Vec<Settle>,
     /// The bytes read since the last compaction, and those that it wrote.
@@ -77,7 +91,7 @@ struct Batch {
     n_unconfirmed: u64,
     is_refused: bool,
     is_read: bool,
-    /// Whether a compaction has removed unread records. Their entries may follow this batch.
+    /// Whether a fence has voided it, or a compaction has removed unread records.
     is_overtaken: bool,
     started_at: Timestamp,
 }
@@ -102,6 +116,11 @@ impl Log {
             stream: None,
             reader: Reader::Detached,
             offset: 0,
+            least_base: 0,
+            new_fence: None,
+            fence_at: Timestamp(0),
+            gap_end: None,
+            now: Timestamp(0),
             settles: Vec::new(),
             bytes: 0,
             batch: None,
@@ -126,11 +145,7 @@ impl Log {
         if self.is_unreadable {
             return;
         }
-        self.stream = self.store.lock().stream;
-        if self.is_complete && now >= self.sweep_at {
-            self.sweep_at = now.plus(SWEEP_MS);
-            self.store.lock().sweep(now);
-        }
+        (self.stream, self.now) = (self.store.lock().stream, now);
         if let Some(stream) = self.stream {
             self.settles.drain(..).for_each(|settle| broker.settle(stream, settle));
             self.finish_batch(now);
@@ -228,8 +243,9 @@ impl Log {
     pub(super) fn apply(&mut self, delivery: &Delivery) {
         let Delivery { consumer, first, n, first_seq, .. } = *delivery;
         if first_seq.index() > self.offset {
-            self.is_complete = false;
-            self.batch.iter_mut().for_each(|batch| batch.is_overtaken = true);
+            (self.is_complete, self.gap_end) = (false, Some(first_seq.index()));
+            // The missing records may have had a fence.
+            self.void_before(first_seq.index());
         }
         for (at, offset) in (first..first + n).zip(first_seq.index()..) {
             let record = delivery.block.record(at);
@@ -241,16 +257,20 @@ impl Log {
                 _ => Err(postcard::Error::DeserializeBadEncoding),
             };
             match decoded {
-                Ok(LogRecord::Entry(entry)) => self.store.lock().apply(entry, offset),
+                Ok(LogRecord::Entry { base, .. }) if base < self.least_base => {}
+                Ok(LogRecord::Entry { entry, .. }) => {
+                    self.store.lock().apply(entry, offset, self.now)
+                }
+                Ok(LogRecord::Fence) => {
+                    self.new_fence = Some(offset);
+                    self.void_before(offset + 1);
+                }
                 Ok(LogRecord::BatchEnd { writer, number }) => {
                     if let Some(batch) = &mut self.batch {
                         batch.is_read |= (writer, number) == (self.token, batch.first_tag);
                     }
                 }
-                Ok(LogRecord::Compacted { offset }) => {
-                    self.store.lock().forget_before(offset);
-                    self.bytes = self.store.lock().live_bytes();
-                }
+                Ok(LogRecord::Compacted { offset }) => self.on_compacted(offset),
                 Err(error) => {
                     let vhost = &*self.vhost;
                     error!(vhost, offset, %error, "cannot decode the MQTT store; it is unavailable");
@@ -262,8 +282,30 @@ impl Log {
         self.settles.push(Settle { consumer: Some(consumer), range, how });
     }
 
+    fn void_before(&mut self, base: u64) {
+        self.least_base = base;
+        self.batch.iter_mut().for_each(|batch| batch.is_overtaken = true);
+    }
+
+    fn on_compacted(&mut self, offset: u64) {
+        let mut store = self.store.lock();
+        store.forget_before(offset);
+        if self.gap_end.is_some_and(|end| end <= offset) {
+            let n = store.discard_outdated(offset, self.now);
+            if n > 0 {
+                warn!(
+                    vhost = &*self.vhost,
+                    n, "this node was cut off; its outdated MQTT writes are refused"
+                );
+            }
+        }
+        self.bytes = store.live_bytes();
+    }
+
     fn start_batch(&mut self, stream: QueueId, now: Timestamp, broker: &mut impl Broker) {
-        let (entries, ticket) = {
+        let (entries, ticket) = if self.gap_end.is_some() {
+            (Vec::new(), Ticket::default())
+        } else {
             let mut store = self.store.lock();
             if store.journal.is_idle() {
                 return;
@@ -273,7 +315,9 @@ impl Log {
         let first_tag = self.n_published + 1;
         let end = LogRecord::BatchEnd { writer: self.token, number: first_tag };
         broker.set_sections(sections(&[]).view());
-        for record in entries.iter().cloned().map(LogRecord::Entry).chain([end]) {
+        let base = self.offset;
+        let records = entries.iter().cloned().map(|entry| LogRecord::Entry { entry, base });
+        for record in records.chain([end]) {
             self.n_published += 1;
             append(stream, &record, Some((self.key, self.n_published)), broker);
         }
@@ -304,7 +348,7 @@ impl Log {
             self.store.lock().return_batch(batch.entries);
         } else if batch.is_read && !batch.is_refused {
             self.store.lock().journal.complete(batch.ticket);
-            self.is_complete = true;
+            (self.is_complete, self.gap_end) = (true, None);
         } else {
             self.store.lock().return_batch(batch.entries);
             self.retry_at = now.plus(POLL_MS / 2);
@@ -312,24 +356,37 @@ impl Log {
     }
 
     fn compact(&mut self, stream: QueueId, now: Timestamp, broker: &mut impl Broker) {
-        match self.compaction {
-            Compaction::Idle if self.is_complete && self.bytes > COMPACTION_BYTES_MIN => {
-                // The nodes have different thresholds, so that usually only one of them compacts.
-                let least = COMPACTION_BYTES_MIN + 2 * self.store.lock().live_bytes();
-                if self.bytes > least + least / 64 * (self.token % 32) {
-                    let ticket = self.store.lock().rewrite_all(now);
-                    self.compaction = Compaction::Rewriting { offset: self.offset, ticket };
-                }
-            }
-            Compaction::Rewriting { offset, ticket }
-                if self.store.lock().journal.is_done(ticket) =>
-            {
-                // The stream's leader removes the records before the offset in the section.
-                broker.set_sections(sections(&offset.to_le_bytes()).view());
-                append(stream, &LogRecord::Compacted { offset }, None, broker);
-                (self.compaction, self.bytes) = (Compaction::Idle, self.store.lock().live_bytes());
-            }
-            _ => {}
+        let fence = self.new_fence.take();
+        if !self.is_complete {
+            return;
+        }
+        fence.into_iter().for_each(|offset| self.store.lock().sweep(offset, now));
+        let is_due = self.compaction == Compaction::Idle && self.is_oversized();
+        let wants_sweep = now >= self.sweep_at && self.store.lock().wants_sweep();
+        if let Some(offset) = fence.filter(|_| is_due) {
+            let ticket = self.store.lock().rewrite_all(now);
+            self.compaction = Compaction::Rewriting { offset, ticket };
+        } else if (is_due || wants_sweep) && now >= self.fence_at {
+            (self.fence_at, self.sweep_at) = (now.plus(POLL_MS), now.plus(SWEEP_MS));
+            broker.set_sections(sections(&[]).view());
+            append(stream, &LogRecord::Fence, None, broker);
+        }
+        if let Compaction::Rewriting { offset, ticket } = self.compaction
+            && self.store.lock().journal.is_done(ticket)
+        {
+            // The stream's leader removes the records before the offset in the section.
+            broker.set_sections(sections(&offset.to_le_bytes()).view());
+            append(stream, &LogRecord::Compacted { offset }, None, broker);
+            (self.compaction, self.fence_at) = (Compaction::Idle, now);
+            self.bytes = self.store.lock().live_bytes();
+        }
+    }
+
+    fn is_oversized(&self) -> bool {
+        self.bytes > COMPACTION_BYTES_MIN && {
+            // The nodes have different thresholds, so that usually only one of them compacts.
+            let least = COMPACTION_BYTES_MIN + 2 * self.store.lock().live_bytes();
+            self.bytes > least + least / 64 * (self.token % 32)
         }
     }
 }

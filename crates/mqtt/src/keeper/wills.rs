@@ -88,7 +88,7 @@ impl Wills {
                 continue;
             }
             drop(store);
-            if !self.publish(&client_id, will, settings, now, broker) {
+            if !self.publish(Will::client_id(&client_id), will, settings, now, broker) {
                 retry(&self.store, client_id, stamp, now);
             } else if will.message.qos > 0 {
                 self.n_confirmable += 1;
@@ -142,7 +142,8 @@ impl Wills {
             };
             for (_, (id, stamp)) in unconfirmed.extract_if(tags, |_, _| true) {
                 if let Confirmation::Nack { .. } = confirmation {
-                    warn!(vhost = &*vhost, client_id = &*id, "a queue has refused an MQTT will");
+                    let client_id = Will::client_id(&id);
+                    warn!(vhost = &*vhost, client_id, "a queue has refused an MQTT will");
                     retry(store, id, stamp, now);
                 } else {
                     store.lock().write_after(Kind::Will, &id, stamp, None);

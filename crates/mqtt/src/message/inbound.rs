@@ -9,8 +9,8 @@ use leveret_engine::limits::TTL_MS_MAX;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use leveret_frontend::{
-    Broker, ChannelStats, ClientState, Confirmation, PublishContext, PublishHooks, Publisher,
-    TopicKeys,
+    Broker, ChannelStats, ClientState, Confirmation, FlowsInfo, PublishContext, PublishHooks,
+    Publisher, TopicKeys,
 };
 use smallvec::SmallVec;
 
@@ -99,6 +99,17 @@ impl Producer {
     /// Adds the counts so far to the exchange's counters.
     pub(crate) fn flush_stats(&mut self) {
         self.stats.flush();
+    }
+
+    /// Like [`Self::flush_stats`], and returns the counts.
+    pub(crate) fn flows(&mut self) -> FlowsInfo {
+        self.stats.flush();
+        self.stats.info()
+    }
+
+    /// Hands the final counts to the node.
+    pub(crate) fn close(&mut self, client: &ClientState, broker: &mut impl Broker) {
+        self.stats.close(client.key(), client, broker);
     }
 }
 

@@ -133,6 +133,17 @@ pub(crate) struct Will {
     pub(crate) due_at: Option<Timestamp>,
 }
 
+impl Will {
+    /// Returns the key of a will that has made way for its client's next. No client id has a NUL.
+    pub(crate) fn key_aside(client_id: &str, stamp: Stamp) -> Arc<str> {
+        format!("{client_id}\0{}", stamp.version).into()
+    }
+
+    pub(crate) fn client_id(key: &str) -> &str {
+        key.split_once('\0').map_or(key, |(client_id, _)| client_id)
+    }
+}
+
 /// The QoS 2 exchanges of a session that must not be repeated.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Qos2State {
@@ -204,14 +215,13 @@ pub(crate) struct Entry {
 /// The body of a record in a store's stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LogRecord {
-    Entry(Entry),
+    /// `base` is the offset up to which its writer had read the stream.
+    Entry { entry: Entry, base: u64 },
+    /// Voids the later entries whose writers had not read it. The deletions before it can then be
+    /// forgotten, because every write that counts was made in knowledge of them.
+    Fence,
     /// Ends a batch. Its writer has then read everything that was written before the batch.
-    BatchEnd {
-        writer: u64,
-        number: u64,
-    },
+    BatchEnd { writer: u64, number: u64 },
     /// Every entry that still matters was written again from this offset on.
-    Compacted {
-        offset: u64,
-    },
+    Compacted { offset: u64 },
 }

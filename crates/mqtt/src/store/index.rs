@@ -29,6 +29,8 @@ pub(crate) struct Index {
     members: BTreeMap<Arc<str>, u64>,
     /// The shared subscriptions that have lost their last member.
     pub(crate) vacated: BTreeSet<Arc<str>>,
+    /// The same, until their queues are deleted.
+    pub(crate) leftovers: BTreeSet<Arc<str>>,
 }
 
 /// Keys by the time at which the keeper must look at them.
@@ -63,8 +65,8 @@ impl Index {
         self.owners.keys().copied()
     }
 
-    pub(crate) fn has_members(&self, shared_filter: &str) -> bool {
-        self.members.contains_key(shared_filter)
+    pub(crate) fn n_members(&self, shared_filter: &str) -> u64 {
+        self.members.get(shared_filter).copied().unwrap_or(0)
     }
 
     /// Returns when the keeper must act on an entry.
@@ -91,6 +93,7 @@ impl Index {
         for filter in shared_filters(value) {
             *self.members.entry(Arc::clone(filter)).or_default() += 1;
             self.vacated.remove(filter);
+            self.leftovers.remove(filter);
         }
     }
 
@@ -106,6 +109,7 @@ impl Index {
         for filter in shared_filters(value) {
             if count_down(&mut self.members, filter) {
                 self.vacated.insert(Arc::clone(filter));
+                self.leftovers.insert(Arc::clone(filter));
             }
         }
     }

@@ -57,13 +57,7 @@ fn discarding_a_shared_subscription_needs_its_permission() {
     assert!(world.has_queue("mqtt-subscription-$share/g/t-shared"));
 }
 
-#[test]
-fn will_has_a_bounded_delay_and_waits_for_its_exchange() {
-    let mut world = World::new(Settings { exchange: "late".into(), ..settings() });
-    let will = [&[5, 0x18, 0xFF, 0, 0, 0][..], &text("w"), &text("gone")].concat();
-    let (client, ..) = world.try_connect(&connect_packet("a", CLEAN | 0x0C, NO_PROPERTIES, &will));
-    world.drop_socket(client);
-    world.pass(62_000);
+fn declare_late_exchange(world: &mut World) {
     let exchange = ExchangeDeclare {
         vhost: "/".into(),
         name: "late".into(),
@@ -75,10 +69,54 @@ fn will_has_a_bounded_delay_and_waits_for_its_exchange() {
         user: "guest".into(),
     };
     world.node.apply(&Command::DeclareExchange(exchange)).unwrap();
+}
+
+#[test]
+fn will_has_a_bounded_delay_and_waits_for_its_exchange() {
+    let mut world = World::new(Settings { exchange: "late".into(), ..settings() });
+    let will = [&[5, 0x18, 0xFF, 0, 0, 0][..], &text("w"), &text("gone")].concat();
+    let (client, ..) = world.try_connect(&connect_packet("a", CLEAN | 0x0C, NO_PROPERTIES, &will));
+    world.drop_socket(client);
+    world.pass(62_000);
+    declare_late_exchange(&mut world);
     let watcher = world.clean("watcher");
     world.subscribe(watcher, "w", 0);
     world.pass(20_000);
     assert_eq!(world.packets(watcher), [publish(0x30, "w", 0, "gone")]);
+}
+
+#[test]
+fn refused_will_is_not_replaced_by_the_next_of_its_client() {
+    let mut world = World::new(Settings { exchange: "late".into(), ..settings() });
+    for payload in ["first", "second"] {
+        let will = [NO_PROPERTIES, &text("w"), &text(payload)].concat();
+        let client = world.open();
+        world.send(client, &connect_packet("a", CLEAN | 0x0C, NO_PROPERTIES, &will));
+        world.pass(crate::limits::TAKEOVER_WAIT_MS);
+        assert_eq!(world.packets(client)[0][..4], [0x20, 11, 0, 0]);
+        world.drop_socket(client);
+    }
+    world.crash();
+    declare_late_exchange(&mut world);
+    let watcher = world.clean("watcher");
+    world.subscribe(watcher, "w", 0);
+    world.pass(30_000);
+    let mut wills = world.packets(watcher);
+    wills.sort();
+    assert_eq!(wills, ["first", "second"].map(|payload| publish(0x30, "w", 0, payload)));
+}
+
+#[test]
+fn new_member_gets_nothing_that_was_published_while_its_group_had_none() {
+    let mut world = world();
+    let client = world.clean("a");
+    world.subscribe(client, "$share/g/t", 1);
+    let leave = packet(0xA2, &[&[0, 2, 0], &text("$share/g/t")]);
+    let join = packet(0x82, &[&[0, 3, 0], &text("$share/g/t"), &[1]]);
+    let answers = world.ask(client, &[leave, publish(0x30, "t", 0, "stray"), join].concat());
+    assert_eq!(answers, [[0xB0, 4, 0, 2, 0, 0], [0x90, 4, 0, 3, 0, 1]]);
+    world.pass(10_000);
+    assert_eq!(world.ask(client, &publish(0x30, "t", 0, "m")), [publish(0x30, "t", 0, "m")]);
 }
 
 #[test]
@@ -107,7 +145,7 @@ fn retained_write_beats_an_earlier_one_of_a_faster_clock() {
     let stamp = store.admit_retained(&stored.view("t"), &settings(), now).unwrap();
     store.retain(&stored.view("t"), stamp, now);
     let ahead = Stamp { version: stamp.version * 2, writer: 2 };
-    store.apply(Entry { kind: Kind::Retained, key: "t".into(), stamp: ahead, value: None }, 0);
+    store.apply(Entry { kind: Kind::Retained, key: "t".into(), stamp: ahead, value: None }, 0, now);
     assert!(matches!(&store.take_batch().0[..], [it] if it.stamp > ahead && it.value.is_some()));
 }
 

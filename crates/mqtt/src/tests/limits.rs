@@ -100,3 +100,35 @@ fn window_limits_the_deliveries_in_flight() {
     assert_eq!(world.packets(client).len(), 2);
     assert_eq!(world.ask(client, &ack(0x40, 2)), [publish(0x32, "t", 3, "m")]);
 }
+
+#[test]
+fn slow_clean_session_loses_only_qos_0_messages_beyond_its_backlog() {
+    for (is_clean, expected) in [(true, 1 + 1 + 2), (false, 1 + 6)] {
+        let mut world = World::new(Settings { prefetch: 1, max_qos0_backlog: 2, ..settings() });
+        let client = if is_clean { world.clean("a") } else { world.resume("a").0 };
+        let sender = world.clean("b");
+        world.subscribe(client, "t", 1);
+        let firsts = [0x32, 0x30, 0x30, 0x30, 0x32, 0x30, 0x30];
+        world.send(sender, &firsts.map(|first| publish(first, "t", 1, "m")).concat());
+        world.pass(2_000);
+        world.send(client, &ack(0x40, 1));
+        world.send(client, &ack(0x40, 5));
+        let sent = world.packets(client);
+        assert_eq!((sent.len(), sent.iter().filter(|it| it[0] == 0x32).count()), (expected, 2));
+    }
+}
+
+#[test]
+fn client_id_must_be_the_one_in_the_certificate() {
+    let mut world = world();
+    for (certified, given, reason) in
+        [("a", "a", 0), ("a", "b", 0x85), ("a", "", 0x85), ("", "", 0x85)]
+    {
+        let client = world.open();
+        world.connection(client).require_client_id(certified.to_owned());
+        assert_eq!(
+            world.ask(client, &connect_packet(given, CLEAN, NO_PROPERTIES, &[]))[0][3],
+            reason
+        );
+    }
+}

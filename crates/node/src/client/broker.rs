@@ -67,6 +67,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
     /// queue, so a client that acks and then publishes has credit for the next message.
     pub(crate) fn flush(&mut self) {
         for batch in self.batches.batches() {
+            count_acks(self.services, self.handle, batch);
             flush_publishes(self.services, self.handle, self.turn, batch);
         }
         self.batches.flush_settled(|batch| flush_settles(self.services, self.turn, batch));
@@ -698,6 +699,18 @@ fn source_of(handle: &ConnectionHandle) -> Source {
     let details = handle.details();
     let sender = details.as_ref().map(|it| Sender::of(&it.connection));
     sender.unwrap_or_else(|| Sender::client("", "", "", None)).source.into_owned()
+}
+
+/// Counts the acks of a batch under the client's protocol, if this node's queue will count them.
+#[inline]
+fn count_acks(services: &ClientServices, client: &ConnectionHandle, batch: &QueueBatch) {
+    if let Some(protocol) = client.other_protocol()
+        && !batch.settles.is_empty()
+        && services.peers.leads(batch.cell.id)
+    {
+        let kind = batch.cell.queue.lock().settings().kind();
+        services.stats.deliveries().add_acks(protocol, kind, &batch.settles);
+    }
 }
 
 #[inline]

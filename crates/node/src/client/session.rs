@@ -181,6 +181,11 @@ impl<P: Protocol> ClientSession<P> {
     fn run_errands(&mut self, now: Timestamp) {
         for errand in std::mem::take(&mut self.mail.errands) {
             let (mut holders, mut n_released) = (Vec::new(), 0);
+            match (self.connection.own_holders(), &errand) {
+                (None, _) => {}
+                (Some(own), Errand::Survey(survey, _)) => holders = own.survey(*survey, now),
+                (Some(own), Errand::Release(queue, id, _)) => n_released = own.release(*queue, *id),
+            }
             self.turn(now, |connection, broker, out| {
                 connection.visit_subscribers(now, broker, out, |subscriber, cx| match errand {
                     Errand::Survey(survey, _) => holders.extend(subscriber.holders(survey, cx)),
@@ -463,7 +468,7 @@ impl<P: Protocol> ClientSession<P> {
             Watchers { firehose: self.traced.1, traces: self.services.stats.spans().sampler() };
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
-        let start = self.out.total();
+        let (start, protocol) = (self.out.total(), self.handle.other_protocol());
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         // Serve each consumer once, so that the client can process this output while more is
         // encoded.
@@ -485,7 +490,12 @@ impl<P: Protocol> ClientSession<P> {
             let more = match &entry.source {
                 Source::Queue(cell) => {
                     self.services.executor.with_queue(cell, &mut turn, |queue, fx| {
-                        queue.take_in_order(entry.consumer, budget, now, taken, fx)
+                        let counted = protocol.map(|name| (name, *queue.stats()));
+                        let more = queue.take_in_order(entry.consumer, budget, now, taken, fx);
+                        if let Some((name, before)) = counted {
+                            self.services.stats.deliveries().add_taken(name, queue, &before);
+                        }
+                        more
                     })
                 }
                 Source::Proxy(consumer) => {

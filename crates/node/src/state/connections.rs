@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::queue::Attempt;
-use leveret_engine::view::TlsView;
+use leveret_engine::view::{AMQP_0_9_1, TlsView, without_transport};
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp, link};
 use leveret_frontend::{
     ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Event, Protocol,
@@ -25,6 +25,8 @@ pub(crate) struct ConnectionHandle {
     pub(crate) id: ConnectionId,
     /// The [`Protocol::NAME`].
     protocol: &'static str,
+    /// Whether that is AMQP 0-9-1.
+    is_amqp: bool,
     /// The name with the version that the client has chosen, if the protocol has several.
     version: OnceLock<&'static str>,
     pub(crate) mailbox: Mailbox,
@@ -102,6 +104,11 @@ pub(crate) struct ConnectionDetails {
 }
 
 impl ConnectionDetails {
+    /// Returns the channels without number 0, which stands for a protocol that has none.
+    pub(crate) fn listed_channels(&self) -> impl Iterator<Item = &ChannelInfo> {
+        self.channels.iter().filter(|channel| channel.key.number != 0)
+    }
+
     pub(crate) fn channel(&self, key: ChannelKey) -> Option<&ChannelInfo> {
         let at = self.channels.binary_search_by_key(&key.number, |it| it.key.number).ok()?;
         Some(&self.channels[at]).filter(|channel| channel.key == key)
@@ -125,6 +132,7 @@ impl ConnectionHandle {
         Self {
             id,
             protocol,
+            is_amqp: protocol == AMQP_0_9_1,
             version: OnceLock::new(),
             mailbox: Mailbox::default(),
             endpoints,
@@ -141,6 +149,13 @@ impl ConnectionHandle {
     /// Returns the name of the connection's protocol, with its version once that is known.
     pub(crate) fn protocol(&self) -> &'static str {
         self.version.get().copied().unwrap_or(self.protocol)
+    }
+
+    /// Returns the protocol under which a client's deliveries count, unless it is AMQP 0-9-1.
+    #[inline]
+    pub(crate) fn other_protocol(&self) -> Option<&'static str> {
+        let is_other = !self.is_amqp && !self.is_hidden.load(Ordering::Relaxed);
+        is_other.then(|| without_transport(self.protocol()))
     }
 
     /// Records the protocol's name and the details of a connection that has no channel yet.

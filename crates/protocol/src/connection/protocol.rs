@@ -6,7 +6,7 @@ use leveret_engine::{ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Output, Peer, Protocol, Put, Watchers,
+    ConnectionState, Event, Output, OwnHolders, Peer, Protocol, Put, Watchers,
 };
 
 use crate::connection::Connection;
@@ -129,6 +129,10 @@ impl Protocol for Connection {
 
     fn info(&self) -> ConnectionInfo {
         Self::info(self)
+    }
+
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
+        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

@@ -28,6 +28,7 @@ use tokio_rustls::rustls::ServerConnection;
 
 pub(crate) use acceptors::{Acceptors, ClientAcceptor, ClientTls, TlsSection};
 pub use certificate::PeerCertificate;
+pub(crate) use certificate::alternative_name;
 pub use leveret_tls::TlsError;
 
 /// The details of a TLS session, for the management API and SASL EXTERNAL.

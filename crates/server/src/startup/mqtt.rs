@@ -4,9 +4,10 @@ use super::Server;
 use crate::clock::Clock;
 use crate::config::ByteSize;
 use crate::config::additions::Additions;
-use crate::config::mqtt::{DurableQueueType, Mqtt};
+use crate::config::mqtt::{ClientIdFrom, DurableQueueType, Mqtt};
 use crate::net::deadline::Deadline;
 use crate::net::listener::protocol::ProtocolListener;
+use crate::net::tls::{PeerCertificate, alternative_name};
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
 use crate::random::random;
@@ -41,7 +42,7 @@ impl Server {
 
 pub(super) fn listener(additions: &Additions, hub: Arc<Hub>) -> ProtocolListener {
     let mqtt = &additions.mqtt;
-    ProtocolListener::new(move |it: &mut Connection, _| it.configure(Arc::clone(&hub)))
+    serving(mqtt, hub, Connection::configure)
         .behind_proxies(mqtt.proxy_protocol, &mqtt.trusted_proxies)
         .with_max_connections(mqtt.max_connections)
 }
@@ -49,8 +50,32 @@ pub(super) fn listener(additions: &Additions, hub: Arc<Hub>) -> ProtocolListener
 pub(super) fn web_listener(additions: &Additions, hub: Arc<Hub>) -> ProtocolListener {
     let subprotocols =
         Subprotocols { names: &["mqtt", "mqttv3.1"], is_required: true, framing: Framing::Stream };
-    ProtocolListener::new(move |it: &mut Connection, _| it.configure_web(Arc::clone(&hub)))
+    serving(&additions.mqtt, hub, Connection::configure_web)
         .over_websocket(&additions.web_mqtt, subprotocols)
+}
+
+fn serving(
+    mqtt: &Mqtt,
+    hub: Arc<Hub>,
+    configure: fn(&mut Connection, Arc<Hub>),
+) -> ProtocolListener {
+    let (from, kind, index) =
+        (mqtt.ssl_cert_client_id_from, mqtt.ssl_cert_login_san_type, mqtt.ssl_cert_login_san_index);
+    ProtocolListener::with_certificate(move |connection: &mut Connection, _, certificate| {
+        configure(connection, Arc::clone(&hub));
+        let name = match (from, certificate) {
+            // rabbitmq: a client without a certificate chooses its id
+            (ClientIdFrom::None, _) | (_, None) => return,
+            (ClientIdFrom::DistinguishedName, Some(der)) => {
+                PeerCertificate::read(der).map(|it| it.subject)
+            }
+            (ClientIdFrom::CommonName, Some(der)) => {
+                PeerCertificate::read(der).and_then(|it| it.common_name)
+            }
+            (ClientIdFrom::SubjectAlternativeName, Some(der)) => alternative_name(der, kind, index),
+        };
+        connection.require_client_id(name.unwrap_or_default());
+    })
 }
 
 /// Runs the keeper until the future is dropped.
@@ -129,6 +154,7 @@ fn settings(mqtt: &Mqtt) -> Settings {
         },
         max_packet_size_unauthenticated: bytes(mqtt.max_packet_size_unauthenticated),
         max_packet_size_authenticated: bytes(mqtt.max_packet_size_authenticated),
+        max_qos0_backlog: limit(mqtt.max_qos0_backlog),
         max_sessions: limit(mqtt.max_sessions),
         max_session_bytes: limit(mqtt.max_session_bytes.0),
         max_subscriptions: limit(mqtt.max_subscriptions),

@@ -32,6 +32,8 @@ struct Client {
     peer: Peer,
     /// `None` without WebSocket.
     upgrade: Option<Upgrade>,
+    /// The client's verified certificate, in DER.
+    certificate: Option<Box<[u8]>>,
 }
 
 /// The settings that all listeners of one service share, with and without TLS.
@@ -50,10 +52,18 @@ impl ProtocolListener {
     pub(crate) fn new<P: Protocol + Send + 'static>(
         configure: impl Fn(&mut P, Option<Upgrade>) + Clone + Send + Sync + 'static,
     ) -> Self {
+        Self::with_certificate(move |it: &mut P, upgrade, _| configure(it, upgrade))
+    }
+
+    /// Like [`Self::new`]. `configure` is also passed the client's verified certificate, in DER.
+    pub(crate) fn with_certificate<P: Protocol + Send + 'static>(
+        configure: impl Fn(&mut P, Option<Upgrade>, Option<&[u8]>) + Clone + Send + Sync + 'static,
+    ) -> Self {
         let serve = move |client: Client, context| -> BoxFuture<'static, ()> {
-            let (Client { stream, peer, upgrade }, configure) = (client, configure.clone());
+            let (Client { stream, peer, upgrade, certificate }, configure) =
+                (client, configure.clone());
             Box::pin(serve_configured(stream, peer, context, move |it: &mut P| {
-                configure(it, upgrade)
+                configure(it, upgrade, certificate.as_deref());
             }))
         };
         Self { serve: Arc::new(serve), proxies: Proxies::Never, places: None, endpoint: None }
@@ -136,14 +146,27 @@ async fn shake_hands(
     tls: Option<ClientAcceptor>,
     endpoint: Option<Arc<Endpoint>>,
 ) -> Option<Client> {
+    let mut certificate = None;
     let stream: Box<dyn Transport> = match tls {
-        Some(tls) => Box::new(accept_tls(stream, &mut peer, tls).await?),
+        Some(tls) => {
+            let stream = accept_tls(stream, &mut peer, tls).await?;
+            let own = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            certificate = own.map(|der| der.to_vec().into_boxed_slice());
+            Box::new(stream)
+        }
         None => Box::new(stream),
     };
-    let Some(endpoint) = endpoint else { return Some(Client { stream, peer, upgrade: None }) };
+    let Some(endpoint) = endpoint else {
+        return Some(Client { stream, peer, upgrade: None, certificate });
+    };
     let error = match endpoint.accept(stream).await {
         Ok((socket, upgrade)) => {
-            return Some(Client { stream: Box::new(socket), peer, upgrade: Some(upgrade) });
+            return Some(Client {
+                stream: Box::new(socket),
+                peer,
+                upgrade: Some(upgrade),
+                certificate,
+            });
         }
         Err(error) => error,
     };

@@ -35,7 +35,7 @@ impl PeerCertificate {
 }
 
 /// Returns the subject alternative name at `index` among those of one type.
-pub(super) fn alternative_name(der: &[u8], kind: SanType, index: usize) -> Option<String> {
+pub(crate) fn alternative_name(der: &[u8], kind: SanType, index: usize) -> Option<String> {
     let kind = match kind {
         SanType::Dns => NameKind::Dns,
         SanType::Ip => NameKind::Ip,

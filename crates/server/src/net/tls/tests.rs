@@ -196,7 +196,7 @@ async fn certificate_from_untrusted_ca_is_rejected() {
 fn each_type_of_alternative_name_is_a_login() {
     use crate::config::SanType::{Dns, Email, Ip, OtherName, Uri};
     let der = rustls::pki_types::CertificateDer::from_pem_slice(ALL_NAMES.as_bytes()).unwrap();
-    let name = |kind| certificate::alternative_name(&der, kind, 0).unwrap();
+    let name = |kind| alternative_name(&der, kind, 0).unwrap();
     let expected = ["a.b", "10.1.2.3", "e@x", "spiffe://a/b", "upn@example.com"];
     assert_eq!([Dns, Ip, Email, Uri, OtherName].map(name), expected);
 }

@@ -1,0 +1,60 @@
+//! An operator's view of a client's deliveries, and their release.
+
+use leveret_engine::view::holders::{HolderView, Survey};
+use leveret_frontend::{OwnHolders, Protocol};
+
+use super::*;
+
+impl World {
+    fn holder(&mut self, id: ConnectionId) -> HolderView {
+        let now = self.node.now;
+        self.connection(id).survey(Survey { queue: None, n_deliveries: 9 }, now).remove(0)
+    }
+
+    fn release(&mut self, id: ConnectionId) -> u64 {
+        let holder = self.holder(id);
+        let n = self.connection(id).release(holder.queue, holder.id);
+        self.send(id, &[]);
+        n
+    }
+}
+
+#[test]
+fn survey_shows_the_deliveries_and_acks_of_a_client() {
+    let mut world = world();
+    let (client, sender, sent_at) = (world.clean("a"), world.clean("b"), world.node.now);
+    world.subscribe(client, "t", 1);
+    world.send(sender, &publish(0x32, "t", 1, "m"));
+    world.pass(2_000);
+    world.send(sender, &publish(0x32, "t", 2, "m"));
+    world.send(client, &ack(0x40, 2));
+    let holder = world.holder(client);
+    assert_eq!((holder.n_unacked, holder.oldest, holder.deliveries[0].tag), (1, Some(sent_at), 1));
+    assert_eq!((holder.progress.n_acked, holder.is_oldest_overtaken), (1, true));
+    assert_eq!(world.connection(client).channel_infos()[0].unacked, 1);
+    assert_eq!(world.connection(sender).channel_infos()[0].flows.routed[0].2, 2);
+}
+
+#[test]
+fn released_member_loses_its_message_to_another_and_rests_until_it_answers() {
+    let mut world = world();
+    let (stuck, other, sender) = (world.clean("a"), world.clean("b"), world.clean("c"));
+    world.subscribe(stuck, "$share/g/t", 1);
+    world.send(sender, &publish(0x32, "t", 1, "m"));
+    assert_eq!(world.packets(stuck), [publish(0x32, "t", 32_769, "m")]);
+    assert_eq!(world.release(stuck), 1);
+    assert!(world.holder(stuck).is_released);
+    world.subscribe(other, "$share/g/t", 1);
+    world.send(stuck, &ack(0x40, 32_769));
+    assert_eq!([stuck, other].map(|id| world.holder(id).n_unacked), [0, 1]);
+    assert!(!world.holder(stuck).is_released && !world.is_closed(stuck));
+}
+
+#[test]
+fn qos_2_deliveries_are_not_released() {
+    let mut world = world();
+    let (client, sender) = (world.clean("a"), world.clean("b"));
+    world.subscribe(client, "t", 2);
+    world.send(sender, &publish(0x34, "t", 1, "m"));
+    assert_eq!((world.release(client), world.holder(client).n_unacked), (0, 1));
+}
