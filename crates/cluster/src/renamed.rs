@@ -91,12 +91,13 @@ pub(crate) mod frames {
 
     /// Supplies the outgoing frames and receives the incoming ones.
     pub trait FrameHandler: Send + Sync {
-        /// Returns the frames to send, in order for each node. `waker` is woken when there are more.
+        /// Returns the frames to send, in order for each node. `waker` is woken when there are
+        /// more.
         fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)>;
 
-        /// Like [`FrameHandler::take`], but holds back the frames for nodes whose connections are full
-        /// (backpressure). The transport calls it again when they have room. The default holds nothing
-        /// back.
+        /// Like [`FrameHandler::take`], but holds back the frames for nodes whose connections are
+        /// full (backpressure). The transport calls it again when they have room. The default holds
+        /// nothing back.
         fn take_for(
             &self,
             waker: &Waker,

@@ -257,8 +257,9 @@ impl Store {
         self.forget(|slot| slot.offset < offset);
     }
 
-    /// Gives up the local writes that a deletion before `offset` may have beaten, after a compaction
-    /// has removed those records unread. The connections are closed, and acknowledge nothing more.
+    /// Gives up the local writes that a deletion before `offset` may have beaten, after a
+    /// compaction has removed those records unread. The connections are closed, and acknowledge
+    /// nothing more.
     pub(crate) fn discard_outdated(&mut self, offset: u64, now: Timestamp) -> usize {
         let is_unknown = |slot: &Slot| slot.offset == UNLOGGED && slot.key_offset < offset;
         let n =
