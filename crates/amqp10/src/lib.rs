@@ -65,6 +65,10 @@ mod outcome;
 mod performative;
 mod sasl;
 mod terminus;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 mod types;
 
 pub use composite::{Symbols, descriptor_code};

@@ -1,8 +1,8 @@
 //! The sections of a message. Hot path.
 //!
 //! ```text
-//! | header | delivery annotations | annotations | properties | application properties | body | footer |
-//!                                               |<------------- bare message --------------->|
+//! message       | header | delivery annotations | annotations | bare message | footer |
+//! bare message  | properties | application properties | body |
 //! ```
 //!
 //! Only the body is mandatory: data sections, sequence sections, or one value section.
@@ -234,7 +234,7 @@ impl<'a> Properties<'a> {
         })
     }
 
-    /// Appends the section without its trailing nulls, as most clients write it, unless it is empty.
+    /// Appends the section without its trailing nulls, as most clients do, unless it is empty.
     pub(crate) fn put_section(&self, out: &mut impl Buffer) {
         let (start, mut n_fields) = (out.len(), 0);
         Writer::new(out).described(Self::CODE, |out| {

@@ -1,7 +1,7 @@
 //! The content of a record's extension section for AMQP 1.0. Hot path.
 //!
 //! ```text
-//! | checksum u32 | body checksum u32 | 3 lengths u16 | annotations | bare head | footer | data heads |
+//! | 2 checksums u32 | 3 lengths u16 | annotations | bare head | footer | data heads |
 //! ```
 //!
 //! `docs/internals/storage.md` describes the fields.
