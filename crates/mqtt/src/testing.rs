@@ -121,8 +121,13 @@ impl World {
 
     /// Sends bytes, and runs the broker until it is at rest.
     pub fn send(&mut self, id: ConnectionId, bytes: &[u8]) {
-        self.clients.entry(id).and_modify(|client| client.unread.extend_from_slice(bytes));
+        self.write(id, bytes);
         self.settle();
+    }
+
+    /// Sends bytes that the broker reads when it next runs.
+    pub(crate) fn write(&mut self, id: ConnectionId, bytes: &[u8]) {
+        self.clients.entry(id).and_modify(|client| client.unread.extend_from_slice(bytes));
     }
 
     /// Takes the packets that a client has been sent.

@@ -109,12 +109,12 @@ fn refused_will_is_not_replaced_by_the_next_of_its_client() {
 #[test]
 fn new_member_gets_nothing_that_was_published_while_its_group_had_none() {
     let mut world = world();
-    let client = world.clean("a");
-    world.subscribe(client, "$share/g/t", 1);
-    let leave = packet(0xA2, &[&[0, 2, 0], &text("$share/g/t")]);
+    let (last, client) = (world.clean("a"), world.clean("b"));
+    world.subscribe(last, "$share/g/t", 1);
+    world.write(last, &disconnect(0));
     let join = packet(0x82, &[&[0, 3, 0], &text("$share/g/t"), &[1]]);
-    let answers = world.ask(client, &[leave, publish(0x30, "t", 0, "stray"), join].concat());
-    assert_eq!(answers, [[0xB0, 4, 0, 2, 0, 0], [0x90, 4, 0, 3, 0, 1]]);
+    let answers = world.ask(client, &[publish(0x30, "t", 0, "stray"), join].concat());
+    assert_eq!(answers, [[0x90, 4, 0, 3, 0, 1]]);
     world.pass(10_000);
     assert_eq!(world.ask(client, &publish(0x30, "t", 0, "m")), [publish(0x30, "t", 0, "m")]);
 }
