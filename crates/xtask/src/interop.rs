@@ -1,9 +1,12 @@
 //! `cargo xtask interop`: runs third-party client tests against a temporary or external broker.
 //!
-//! Each suite is a directory of `interop-tests/` with an executable `run`.
+//! Each suite is a directory of `interop-tests/` with an executable `run`. The suites mostly wait,
+//! so they run side by side, in lanes that share neither a broker nor ports.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -23,6 +26,18 @@ const RUN_LIMIT: Duration = Duration::from_mins(15);
 
 /// Timeout for the suite `links`, which may start and kill dozens of RabbitMQ nodes.
 const LINKS_RUN_LIMIT: Duration = Duration::from_mins(30);
+
+/// Number of suites that run at the same time. More would compete for two cores, and time out.
+const N_LANES: u16 = 2;
+
+/// These suites start first, so that the lanes end at about the same time.
+const LONGEST: [&str; 4] = ["web", "links", "failover", "guide"];
+
+/// Names the ports that a suite may give to brokers of its own, as `FIRST-LAST`.
+const PORTS_VARIABLE: &str = "LEVERET_TEST_PORTS";
+
+/// The default of [`PORTS_VARIABLE`], below the ports that the system gives to connections.
+const DEFAULT_PORTS: &str = "16000-24999";
 
 /// Number of log lines shown for a failed suite.
 const LOG_LINES: usize = 80;
@@ -46,24 +61,49 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     let programs = choose(&checkout.root().join("interop-tests"), options)?;
     let scratch = checkout.scratch("interop")?;
     prepare(&programs, &scratch)?;
-    let mut broker = match &options.against {
-        Some(_) => None,
-        None => Some(Broker::start(checkout, &scratch)?),
-    };
-    let address = match (&broker, &options.against) {
-        (Some(broker), _) => broker.address().clone(),
-        (None, Some(amqp)) => Address::parse(amqp, options.management_port)?,
-        (None, None) => bail!("neither a broker to start nor one to use"),
-    };
-    let (sum, failed) = run_all(&programs, &address, &scratch)?;
+    let n_lanes = if options.against.is_some() || programs.len() == 1 { 1 } else { N_LANES };
+    let ports = std::env::var(PORTS_VARIABLE).unwrap_or_else(|_| DEFAULT_PORTS.to_owned());
+    let (mut lanes, mut brokers) = (Vec::new(), Vec::new());
+    for ports in split_ports(&ports, n_lanes)? {
+        let address = if let Some(amqp) = &options.against {
+            Address::parse(amqp, options.management_port)?
+        } else {
+            let folder = scratch.join(format!("lane-{}", lanes.len() + 1));
+            std::fs::create_dir_all(&folder)?;
+            let broker = Broker::start(checkout, &folder)?;
+            let address = broker.address().clone();
+            brokers.push(broker);
+            address
+        };
+        lanes.push(Lane { address, ports });
+    }
+    let (sum, failed) = run_all(&programs, &lanes, &scratch)?;
     println!("{sum}");
-    if let Some(broker) = &mut broker {
+    for broker in &mut brokers {
         broker.check_alive()?;
     }
     if !failed.is_empty() {
         bail!("failed: {}; the logs are in {}", failed.join(", "), scratch.display());
     }
     Ok(())
+}
+
+/// The broker and the ports that one suite at a time has to itself.
+struct Lane {
+    address: Address,
+    ports: RangeInclusive<u16>,
+}
+
+/// Divides the range `FIRST-LAST` into equal parts.
+fn split_ports(range: &str, n_parts: u16) -> anyhow::Result<Vec<RangeInclusive<u16>>> {
+    let split = || {
+        let (first, last) = range.split_once('-')?;
+        let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+        let size = last.checked_sub(first)?.checked_add(1)? / n_parts;
+        let span = size.checked_sub(1)?;
+        Some((0..n_parts).map(|n| first + n * size).map(|start| start..=start + span).collect())
+    };
+    split().with_context(|| format!("{PORTS_VARIABLE} is `{range}`, not a range FIRST-LAST"))
 }
 
 /// One suite of `interop-tests/`.
@@ -107,6 +147,8 @@ fn choose(folder: &Path, options: &Options) -> anyhow::Result<Vec<Suite>> {
         bail!("there is no interop test `{unknown}`; there are: {}", known.join(", "));
     }
     programs.retain(|program| names.is_empty() || names.contains(&program.name));
+    let rank = |name: &str| LONGEST.iter().position(|long| *long == name).unwrap_or(LONGEST.len());
+    programs.sort_by_key(|program| rank(&program.name));
     if programs.is_empty() {
         bail!("{} holds no test", folder.display());
     }
@@ -127,42 +169,56 @@ fn prepare(programs: &[Suite], scratch: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs each suite in the next free lane. Returns the counts and the names of the failed suites.
 fn run_all(
     programs: &[Suite],
-    address: &Address,
+    lanes: &[Lane],
     scratch: &Path,
 ) -> anyhow::Result<(Tally, Vec<String>)> {
-    let mut sum = Tally::default();
-    let mut failed = Vec::new();
-    for (index, program) in programs.iter().enumerate() {
-        let started = Instant::now();
-        let log = scratch.join(format!("{}.log", program.name));
-        let (tally, problem) = run_one(program, address, &log)?;
-        sum += tally;
-        println!(
-            "interop {}/{} {}: {tally} ({:.1} s){}",
-            index + 1,
-            programs.len(),
-            program.name,
-            started.elapsed().as_secs_f64(),
-            problem.as_deref().map(|text| format!(" - {text}")).unwrap_or_default()
-        );
-        if problem.is_some() {
-            print_log_tail(&log);
-            failed.push(program.name.clone());
+    let next = AtomicUsize::new(0);
+    let take = || programs.get(next.fetch_add(1, Ordering::Relaxed));
+    let log_of = |program: &Suite| scratch.join(format!("{}.log", program.name));
+    let (report, reports) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        for lane in lanes {
+            let report = report.clone();
+            scope.spawn(move || {
+                while let Some(program) = take() {
+                    let started = Instant::now();
+                    let result = run_one(program, lane, &log_of(program));
+                    if report.send((program, result, started.elapsed())).is_err() {
+                        // An error has ended the run.
+                        break;
+                    }
+                }
+            });
         }
-    }
-    Ok((sum, failed))
+        drop(report);
+        let (mut sum, mut failed) = (Tally::default(), Vec::new());
+        for (index, (program, result, time)) in reports.into_iter().enumerate() {
+            let (tally, problem) = result?;
+            sum += tally;
+            println!(
+                "interop {}/{} {}: {tally} ({:.1} s){}",
+                index + 1,
+                programs.len(),
+                program.name,
+                time.as_secs_f64(),
+                problem.as_deref().map(|text| format!(" - {text}")).unwrap_or_default()
+            );
+            if problem.is_some() {
+                print_log_tail(&log_of(program));
+                failed.push(program.name.clone());
+            }
+        }
+        Ok((sum, failed))
+    })
 }
 
 /// Runs one suite. Returns its counts and, if it failed, the reason.
-fn run_one(
-    program: &Suite,
-    address: &Address,
-    log: &Path,
-) -> anyhow::Result<(Tally, Option<String>)> {
+fn run_one(program: &Suite, lane: &Lane, log: &Path) -> anyhow::Result<(Tally, Option<String>)> {
     let limit = program.run_limit();
-    let ended = process::logged(&mut command(program, address), log, limit)?;
+    let ended = process::logged(&mut command(program, lane), log, limit)?;
     let output = std::fs::read(log).with_context(|| format!("{} is gone", log.display()))?;
     let output = String::from_utf8_lossy(&output);
     let omissions = test::left_out(&output);
@@ -187,10 +243,11 @@ fn run_one(
     Ok((tally, problem))
 }
 
-fn command(suite: &Suite, address: &Address) -> Command {
-    let Address { host, amqp, management, program } = address;
+fn command(suite: &Suite, lane: &Lane) -> Command {
+    let Address { host, amqp, management, program } = &lane.address;
     let mut command = suite.command();
     command
+        .env(PORTS_VARIABLE, format!("{}-{}", lane.ports.start(), lane.ports.end()))
         .env("AMQP_HOST", host)
         .env("AMQP_PORT", amqp.to_string())
         .env("AMQP_URL", format!("amqp://guest:guest@{host}:{amqp}/%2F"))
@@ -207,5 +264,43 @@ pub(crate) fn print_log_tail(log: &Path) {
     let lines: Vec<&str> = text.lines().collect();
     for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
         println!("    {line}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lanes_get_ports_of_their_own() {
+        assert_eq!(split_ports(DEFAULT_PORTS, 2).unwrap(), [16000..=20499, 20500..=24999]);
+        assert_eq!(split_ports("65533-65535", 1).unwrap(), [65533..=65535]);
+        for range in ["", "7", "9-8", "8-8", "1-65536"] {
+            assert!(split_ports(range, 2).is_err(), "{range}");
+        }
+    }
+
+    #[test]
+    fn suites_run_side_by_side_and_each_once() {
+        let scratch = std::env::temp_dir().join(format!("leveret-lanes-{}", std::process::id()));
+        std::fs::create_dir_all(&scratch).unwrap();
+        // A suite passes only once both lanes have started one.
+        let script = r#"#!/bin/sh
+            cd "$(dirname "$0")" && touch "$LEVERET_TEST_PORTS"
+            timeout 30 sh -c 'until [ -e 1-1 ] && [ -e 2-2 ]; do sleep 0.01; done' && echo 1 passed
+        "#;
+        let passing = scratch.join("run");
+        // A child writes the file: a fork of another test could keep it open, and so unexecutable.
+        let write = ["-c", r#"echo "$1" > "$0" && chmod +x "$0""#];
+        assert!(
+            Command::new("sh").args(write).arg(&passing).arg(script).status().unwrap().success()
+        );
+        let suites = [("a", passing.clone()), ("b", "false".into()), ("c", passing)]
+            .map(|(name, run)| Suite { name: name.to_owned(), run, with_long_runs: true });
+        let address = Address::parse("127.0.0.1:1", 1).unwrap();
+        let lanes = [1, 2].map(|port| Lane { address: address.clone(), ports: port..=port });
+        let outcome = run_all(&suites, &lanes, &scratch).unwrap();
+        std::fs::remove_dir_all(&scratch).unwrap();
+        assert_eq!(outcome, (Tally { passed: 2, failed: 1 }, vec!["b".to_owned()]));
     }
 }
