@@ -39,6 +39,8 @@ protocols:
   mqtt: false
   # Port 61613, and 61614 with TLS.
   stomp: false
+  # AMQP 1.0 over WebSocket: port 15678, and 15677 with TLS.
+  webAmqp: false
   # Port 15675, and 15676 with TLS.
   webMqtt: false
   # Port 15674, and 15673 with TLS.

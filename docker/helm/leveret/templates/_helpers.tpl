@@ -53,6 +53,12 @@ stomp: 61613
 stomp-tls: 61614
 {{- end }}
 {{- end }}
+{{- if (.Values.protocols).webAmqp }}
+web-amqp: 15678
+{{- if .Values.tls.secretName }}
+web-amqp-tls: 15677
+{{- end }}
+{{- end }}
 {{- if (.Values.protocols).webMqtt }}
 web-mqtt: 15675
 {{- if .Values.tls.secretName }}

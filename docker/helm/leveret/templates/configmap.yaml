@@ -28,6 +28,12 @@ data:
     stomp.listeners.ssl.default = 61614
     {{- end }}
     {{- end }}
+    {{- if (.Values.protocols).webAmqp }}
+    web_amqp.tcp.port = 15678
+    {{- if .Values.tls.secretName }}
+    web_amqp.ssl.port = 15677
+    {{- end }}
+    {{- end }}
     {{- if (.Values.protocols).webMqtt }}
     web_mqtt.tcp.port = 15675
     {{- if .Values.tls.secretName }}
