@@ -53,6 +53,9 @@ pub struct Connection {
     pub peer_cert_issuer: Option<String>,
     pub peer_cert_validity: Option<String>,
     pub peer_cert_serial_number: Option<String>,
+    /// The client's container id. Only in AMQP 1.0, whose sessions count as `channels`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_id: Option<String>,
     /// The name that the client gave the connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_provided_name: Option<String>,
@@ -141,7 +144,8 @@ pub struct QueueName {
     pub vhost: String,
 }
 
-/// The channel of a consumer. It has only `number` and `user` if its node does not answer.
+/// The channel of a consumer. It has only `number` and `user` if its node does not answer. The
+/// session of an AMQP 1.0 link has no `name`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ChannelDetails {

@@ -12,6 +12,7 @@
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
+mod amqp10;
 mod clients;
 mod common;
 pub mod control;
@@ -34,6 +35,7 @@ mod users;
 mod vhosts;
 mod workbench;
 
+pub use amqp10::*;
 pub use clients::*;
 pub use common::*;
 pub use definitions::*;

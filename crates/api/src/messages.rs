@@ -91,6 +91,9 @@ pub struct ImportedMessage {
     pub properties: String,
     /// In base64.
     pub payload: String,
+    /// The `sections_base64` of an exported message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sections: Option<String>,
 }
 
 /// The result of an import.
@@ -102,6 +105,9 @@ pub struct Imported {
     /// The largest request, in the response to an empty list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_bytes_max: Option<u64>,
+    /// `true` in the response to an empty list. A broker without it ignores `sections`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reads_sections: Option<bool>,
 }
 
 /// A pending message of a delayed message exchange.

@@ -1,6 +1,6 @@
 //! Browsing, replaying and redriving the messages of a queue.
 
-use crate::{Message, Object};
+use crate::{Amqp10Message, Message, Object};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -63,6 +63,13 @@ pub struct BrowsedMessage {
     /// The AMQP encoding of the properties, in an export and with `lossless`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub properties_base64: Option<String>,
+    /// The parts of an AMQP 1.0 or MQTT message that its other fields lack, in the broker's own
+    /// encoding. Only in an export and with `lossless`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sections_base64: Option<String>,
+    /// Present if the AMQP 1.0 form has more than the other fields show. Absent in an export.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub amqp10: Option<Amqp10Message>,
 }
 
 /// The first time that a message was dead-lettered.

@@ -9,6 +9,7 @@ mod access;
 mod connection;
 mod interrupt;
 mod requeue;
+mod sections;
 mod sink;
 mod source;
 mod stream;
@@ -25,6 +26,7 @@ use leveret_api::{Definitions, ExchangeDefinition, Overview, Queue, read, read_l
 use leveret_client::Uri;
 use leveret_client::http::Method;
 use requeue::Requeuer;
+use sections::SectionCheck;
 use serde_json::Value;
 use sink::{BATCH_BYTES, Sink};
 use source::{Next, Source};
@@ -54,6 +56,10 @@ pub struct MigrateArgs {
     /// Move only the messages of this virtual host [default: all virtual hosts].
     #[arg(short = 'p', long, value_name = "VHOST")]
     vhost: Option<String>,
+    /// Also move messages of AMQP 1.0 and MQTT, without the parts that AMQP 0-9-1 lacks, such as
+    /// the subject [default: refuse their queues].
+    #[arg(long)]
+    without_sections: bool,
 }
 
 impl MigrateArgs {
@@ -192,13 +198,17 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
             incomplete.push(format!("{vhost}: the old broker has no such vhost"));
         }
     }
+    let check =
+        if args.without_sections { SectionCheck::NONE } else { SectionCheck::of(from).await? };
     let interrupt = Interrupt::listen().context("cannot handle signals")?;
     let (mut n_moved, mut has_copies) = (0, false);
     for queue in &queues {
         let (vhost, name) = (&*queue.vhost, &*queue.name);
         let mut outcome = Outcome::default();
         let endpoint = Endpoint { uri: uri.with_vhost(vhost), trust: &args.target };
-        if let Err(error) = move_queue(&endpoint, queue, &interrupt, &mut outcome).await {
+        if let Err(error) = check.run(queue, &interrupt).await {
+            outcome.problems.push(format!("{error:#}"));
+        } else if let Err(error) = move_queue(&endpoint, queue, &interrupt, &mut outcome).await {
             outcome.problems.insert(0, access::explain(&error, &endpoint.uri, &args.target).await);
         } else if queue.kind == "stream" {
             // Its consumers take no messages away.

@@ -13,6 +13,7 @@
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `missing` | `leveret message`: searching a vhost, recent drops, the route test |
 //! | `traffic` | top publishers and live tails |
+//! | `sessions` | the sessions and links of an AMQP 1.0 connection |
 //! | `deliveries` | stuck consumers, unacknowledged messages, pausing a queue |
 //! | `publish_file` | restoring exported messages |
 //! | `node`, `health`, `status`, `memory`, `report` | node status and health checks |
@@ -55,6 +56,7 @@ mod report;
 mod request;
 mod resources;
 mod selection;
+mod sessions;
 mod status;
 mod table;
 mod traffic;
@@ -169,6 +171,8 @@ enum Verb {
     Replica(replicas::ReplicaVerb),
     #[command(flatten)]
     Traffic(traffic::TrafficVerb),
+    #[command(flatten)]
+    Session(sessions::SessionVerb),
     #[command(flatten)]
     Delivery(deliveries::DeliveryVerb),
     #[command(flatten)]
@@ -334,6 +338,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::List(verb) => verb.run(&args.options).await,
                 Verb::Resource(verb) => verb.run(&args.options).await,
                 Verb::Replica(verb) => verb.run(&args.options).await,
+                Verb::Session(verb) => verb.run(&args.options).await,
                 Verb::Traffic(verb) => verb.run(&args.options).await,
                 Verb::Delivery(verb) => verb.run(&args.options).await,
                 Verb::User(verb) => verb.run(&args.options).await,

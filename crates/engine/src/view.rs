@@ -11,6 +11,8 @@ mod links;
 mod protocols;
 mod redrive;
 #[doc(hidden)]
+pub mod sessions;
+#[doc(hidden)]
 pub mod traffic;
 mod whereabouts;
 mod workbench;
@@ -23,6 +25,7 @@ use crate::error::{AuthError, BrokerError};
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId};
 use crate::queue::latency::Stage;
 use crate::queue::stats::{QueueCounts, QueueResidence, QueueStats};
+use crate::record::sections::SectionsBuf;
 pub use crate::renamed::view::*;
 use crate::settings::QueueKind;
 use crate::time::Timestamp;
@@ -341,6 +344,20 @@ pub trait Proposer: Send + Sync {
         queue: &'a str,
         messages: Vec<PutMessage>,
     ) -> BoxFuture<'a, Result<(), AdminError>>;
+    /// Like [`Self::put`], for messages with extension sections. The default refuses those.
+    #[doc(hidden)]
+    fn put_extended<'a>(
+        &'a self,
+        vhost: &'a str,
+        queue: &'a str,
+        messages: Vec<(PutMessage, SectionsBuf)>,
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
+        if messages.iter().all(|(_, sections)| sections.view().is_empty()) {
+            return self.put(vhost, queue, messages.into_iter().map(|(it, _)| it).collect());
+        }
+        let text = "this broker cannot store extension sections".to_owned();
+        Box::pin(std::future::ready(Err(AdminError { code: 406, text })))
+    }
     /// Returns the maximum message body size in bytes, or 0 if it is unknown.
     fn message_bytes_max(&self) -> usize {
         0
@@ -359,6 +376,11 @@ pub trait Proposer: Send + Sync {
     /// Returns the view of unacknowledged deliveries, if the broker has one.
     #[doc(hidden)]
     fn holders(&self) -> Option<&dyn holders::Holders> {
+        None
+    }
+    /// Returns the view of AMQP 1.0 connections, if the broker has one.
+    #[doc(hidden)]
+    fn sessions(&self) -> Option<&dyn sessions::Sessions> {
         None
     }
 

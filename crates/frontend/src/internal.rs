@@ -717,6 +717,10 @@ impl Protocol for InternalClient {
         self.client.counters()
     }
 
+    fn container(&self) -> Option<&dyn crate::Container> {
+        None
+    }
+
     fn info(&self) -> ConnectionInfo {
         let link = self.link.as_deref();
         let has_login = link.is_some_and(|link| link.login.is_some());

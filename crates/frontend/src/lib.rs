@@ -78,7 +78,7 @@ pub use info::{
 pub use internal::InternalClient;
 pub use output::Output;
 #[doc(hidden)]
-pub use protocol::OwnHolders;
+pub use protocol::{Container, OwnHolders};
 pub use protocol::{Protocol, Put};
 #[doc(hidden)]
 pub use publisher::TopicKeys;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
+use leveret_engine::view::sessions::SessionView;
 use leveret_engine::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
@@ -124,6 +125,13 @@ pub trait Protocol: Sized {
     /// it must be cheap.
     fn counters(&self) -> ConnectionCounters;
 
+    /// Returns the connection as an AMQP 1.0 container, if it is one. Its channels then stand for
+    /// sessions or links, and are not listed.
+    #[doc(hidden)]
+    fn container(&self) -> Option<&dyn Container> {
+        None
+    }
+
     /// Returns a snapshot of the connection for the management API.
     fn info(&self) -> ConnectionInfo;
 
@@ -149,6 +157,16 @@ pub trait Protocol: Sized {
     fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
         None
     }
+}
+
+/// An operator's view of an AMQP 1.0 connection; see [`Protocol::container`].
+#[doc(hidden)]
+pub trait Container {
+    /// Returns the container id of the client's `open`; empty before that.
+    fn id(&self) -> Arc<str>;
+
+    /// Returns a snapshot of each session, ordered by channel.
+    fn sessions(&self) -> Vec<SessionView>;
 }
 
 /// An operator's access to the deliveries of a protocol; see [`Protocol::own_holders`].

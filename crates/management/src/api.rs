@@ -26,6 +26,7 @@ mod queues;
 mod redrives;
 mod replicas;
 mod routes;
+mod sessions;
 mod stats;
 mod status;
 mod stuck;
@@ -65,8 +66,8 @@ type ApiResult = Result<Response, ApiError>;
 
 pub(crate) use definitions::import_bytes as import_definitions;
 pub use definitions::{DefinitionNote, dry_run_definitions, examine_definitions};
-pub use messages::message_json;
 pub use messages::saved::SavedMessage;
+pub use messages::{extended_message_json, message_json};
 pub use node::PLUGINS;
 pub use parameters::redact_parameters;
 pub use policies::WARNING;

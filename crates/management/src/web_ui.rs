@@ -35,6 +35,7 @@ const FILES: &[(&str, &str, &str)] = &files![
     ("/web/icon.svg", "image/svg+xml", "icon.svg"),
     ("/web/style.css", "text/css; charset=utf-8", "style.css"),
     ("/web/access.js", SCRIPT, "access.js"),
+    ("/web/amqp10.js", SCRIPT, "amqp10.js"),
     ("/web/api.js", SCRIPT, "api.js"),
     ("/web/app.js", SCRIPT, "app.js"),
     ("/web/bindings.js", SCRIPT, "bindings.js"),

@@ -3,7 +3,7 @@
 import { get, path } from "./api.js";
 import { range, rates } from "./chart.js";
 import { box, facts, h, number, pairs, stat, table } from "./dom.js";
-import { channelLink, queueLink } from "./queues.js";
+import { channelLink, clientLink, queueLink } from "./queues.js";
 import { heading, linkTo } from "./route.js";
 
 /**
@@ -12,7 +12,9 @@ import { heading, linkTo } from "./route.js";
  */
 export function consumerTable(first) {
   // A user without the monitoring tag does not get the names of other users' channels.
-  const channel = ({ channel_details: details = {} }) => (details.name ? channelLink(details.name, details.user_provided_name) : details.user);
+  // An AMQP 1.0 link has only a connection.
+  const connection = (details) => (details.connection_name ? clientLink(details.connection_name, details.user_provided_name) : details.user);
+  const channel = ({ channel_details: details = {} }) => (details.name ? channelLink(details.name, details.user_provided_name) : connection(details));
   return table([
     first === "channel" ? { title: "Channel", cell: channel } : { title: "Queue", cell: ({ queue }) => queueLink(queue.vhost, queue.name) },
     { title: "Consumer tag", minor: true, cell: (consumer) => h("span", { class: "mono" }, consumer.consumer_tag) },

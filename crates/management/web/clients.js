@@ -1,5 +1,6 @@
 // Connections and channels of clients.
 
+import { sessionTables } from "./amqp10.js";
 import { ask, find, get, path } from "./api.js";
 import { consumersOf, prefetch } from "./channel.js";
 import { dataRates, range } from "./chart.js";
@@ -39,26 +40,32 @@ export function connection([name]) {
   };
   const about = h("div");
   const list = table(channelColumns, { empty: "No channels." });
+  const channelBox = box("Channels", h("div", { class: "box flush" }, list.node));
+  const sessions = sessionTables();
+  const lanes = h("div");
   const close = danger("Close", question, async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Connection closed."; });
   withhold(close);
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/connections" }, "Connections"), title, h("span", { class: "grow" }), close),
-    h("div", { class: "row" }, box("Details", about), traffic.node), box("Channels", h("div", { class: "box flush" }, list.node)), box("Client", library));
+    h("div", { class: "row" }, box("Details", about), traffic.node), lanes, box("Client", library));
   async function update() {
     const [c, channels] = await Promise.all([get(`connections/${path(name)}?${range()}`), get(`connections/${path(name)}/channels`)]);
     const { capabilities, ...client } = c.client_properties ?? {};
+    const hasSessions = c.container_id !== undefined;
+    if (hasSessions) sessions.show(c.vhost, await get(`connections/${path(name)}/sessions`));
+    if (!lanes.firstChild) lanes.append(hasSessions ? sessions.node : channelBox);
     title.replaceChildren(heading(c.user_provided_name || name, c.vhost));
     close.hidden = !may("administrator") && c.user !== session.name;
     traffic.update(c);
     about.replaceChildren(facts([
       ["Addresses", name], ["User", c.user], ["Node", c.node], ["State", state(c.state)], ["Protocol", c.protocol], ["SASL mechanism", c.auth_mechanism],
-      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", dateTime(c.connected_at)], ["Heartbeat", c.timeout ? `${c.timeout} s` : "disabled"],
+      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", dateTime(c.connected_at)], [hasSessions ? "Idle timeout" : "Heartbeat", c.timeout ? `${c.timeout} s` : "disabled"],
       ["Frame max", `${number(c.frame_max)} bytes`], ["Channel limit", number(c.channel_max)], ["From client", bytes(c.recv_oct)], ["To client", bytes(c.send_oct)],
-      ["Consumes from", await consumed(channels)],
+      hasSessions ? ["Container ID", c.container_id] : ["Consumes from", await consumed(channels)],
     ]));
     library.replaceChildren(facts([
       ["Client properties", pairs(client)],
-      ["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name))],
+      ...(hasSessions ? [] : [["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name))]]),
     ]));
     list.show(channels);
   }

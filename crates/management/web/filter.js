@@ -1,5 +1,6 @@
 // The workbench's filter: its form, its query string in the page's address, and its JSON for the API.
 
+import { AMQP10_PROPERTIES } from "./amqp10.js";
 import { form, h } from "./dom.js";
 import { PROPERTIES } from "./publish.js";
 
@@ -77,7 +78,7 @@ function seconds(label, text) {
 function conditionRow(kind, [name, value]) {
   const { label, example } = NAMED[kind];
   const key = kind === "properties"
-    ? h("select", {}, [...new Set([name || "message_id", ...PROPERTIES])].map((property) => h("option", {}, property)))
+    ? h("select", {}, [...new Set([name || "message_id", ...PROPERTIES, ...AMQP10_PROPERTIES])].map((property) => h("option", {}, property)))
     : h("input", { value: name, required: true, placeholder: example });
   const row = h("div", { class: "condition", "data-kind": kind },
     h("label", { class: "field" }, label, key), h("label", { class: "field" }, "Equals", h("input", { value: value ?? "", placeholder: "any value" })),

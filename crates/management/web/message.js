@@ -1,5 +1,6 @@
 // Shows one message: why it was dead-lettered, its properties and headers, and its payload.
 
+import { sectionFacts } from "./amqp10.js";
 import { facts, h, number, pairs, plural, tag } from "./dom.js";
 import { indent, isObject } from "./json.js";
 import { exchangeLabel, linkTo } from "./route.js";
@@ -15,6 +16,7 @@ import { exchangeLabel, linkTo } from "./route.js";
  * @property {"string" | "base64"} payload_encoding
  * @property {number} payload_bytes the size before truncation
  * @property {{ text: string, truncated: boolean }} [decompressed] the text of a gzip or deflate body
+ * @property {Record<string, any>} [amqp10] the sections of an AMQP 1.0 message, and its decoded `body`
  */
 
 const REASONS = new Map([
@@ -43,13 +45,16 @@ export function messageView(vhost, message) {
   const hasTimeline = Array.isArray(deaths) && deaths.length > 0 && deaths.every(isObject);
   const entries = Object.entries(all ?? {});
   const isFolded = ([name]) => hasTimeline && DEATH_HEADER.test(name);
+  const plain = [["Properties", pairs(properties)], ["Headers", pairs(Object.fromEntries(entries.filter((entry) => !isFolded(entry))))]];
+  const sections = message.amqp10 && sectionFacts(message.amqp10, (name) => hasTimeline && (name === "x-opt-deaths" || DEATH_HEADER.test(name)));
   return h("div", { class: "message" },
     h("div", {},
       hasTimeline ? timeline(vhost, all) : null,
       facts([
         ["Exchange", exchangeLabel(message.exchange)], ["Routing key", message.routing_key], ["Redelivered", message.redelivered ? "yes" : "no"],
-        ["Properties", pairs(properties)], ["Headers", pairs(Object.fromEntries(entries.filter((entry) => !isFolded(entry))))],
+        ...(sections ? [["Format", "AMQP 1.0"], ...sections] : plain),
       ]),
+      sections ? h("details", { class: "raw" }, h("summary", { class: "soft" }, "As AMQP 0-9-1 consumers get it"), facts(plain)) : null,
       hasTimeline ? rawHeaders(Object.fromEntries(entries.filter(isFolded))) : null),
     payloadView(message));
 }
@@ -112,15 +117,16 @@ export function readPayload(message) {
 function payloadView(message) {
   const { text, isBase64, nBytes } = readPayload(message);
   const isWhole = nBytes === message.payload_bytes;
-  const { decompressed } = message;
+  const decoded = message.amqp10?.body;
+  const readable = decoded ?? message.decompressed;
   const indented = isWhole && !isBase64 ? indent(text) : null;
-  const formatted = decompressed ? indent(decompressed.text) ?? decompressed.text : indented;
+  const formatted = readable ? indent(readable.text) ?? readable.text : indented;
   const body = h("div", { class: "payload mono", tabindex: 0 }, formatted ?? text);
   const raw = h("input", { type: "checkbox", onchange: () => { body.textContent = raw.checked ? text : formatted; } });
   return h("div", {},
     h("div", { class: "line" },
-      h("span", { class: "soft" }, `Payload: ${plural(message.payload_bytes, "byte")}${isBase64 && !decompressed ? ", base64" : ""}`),
-      decompressed ? tag(decompressed.truncated ? "decompressed, start only" : "decompressed") : null,
+      h("span", { class: "soft" }, `Payload: ${plural(message.payload_bytes, "byte")}${isBase64 && !readable ? ", base64" : ""}`),
+      readable ? tag(`${decoded ? `AMQP ${decoded.type}` : "decompressed"}${readable.truncated ? ", start only" : ""}`) : null,
       isWhole ? null : tag(`truncated to ${number(nBytes)} bytes`, "warn"),
       h("span", { class: "grow" }), formatted ? h("label", { class: "check soft" }, raw, "raw") : null),
     body);

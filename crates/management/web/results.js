@@ -12,6 +12,17 @@ const SELECTED_MAX = 1000;
 /** An expanded row shows this much of a payload; the editor and the export have all of it. */
 const SHOWN_BYTES = 1_000_000;
 
+/**
+ * @param {QueuedMessage} message
+ * @returns {Array<Node | string | null>} the start of its payload, in the most readable form
+ */
+function preview(message) {
+  if (message.amqp10?.body) return [tag(message.amqp10.body.type), message.amqp10.body.text];
+  if (message.decompressed) return [tag("decompressed"), message.decompressed.text];
+  const { text, isBase64 } = readPayload(message);
+  return [isBase64 ? tag("base64") : null, text];
+}
+
 export class ResultList {
   /** @type {Set<string>} the IDs of the selected messages */
   selected = new Set();
@@ -80,14 +91,13 @@ export class ResultList {
    */
   #row(message) {
     const { id, time, death, properties, dead_letter_reason: cause, delayed_until: due } = message;
-    const { text, isBase64 } = readPayload(message);
     const body = h("div");
     const details = h("details", { ontoggle: () => details.open && this.#expand(message, body) },
       h("summary", { class: "cells" },
         h("span", { class: "soft" }, time === null ? "" : dateTime(time)),
         h("span", { class: "link" }, properties.message_id ?? (message.offset === undefined ? "(none)" : `offset ${message.offset}`)),
         h("span", {}, death ? [death.queue, " ", tag(death.reason)] : message.routing_key, cause ? tag(cause, "warn") : null, due ? tag(`delayed until ${dateTime(due)}`) : null),
-        h("span", { class: "mono" }, message.decompressed ? [tag("decompressed"), message.decompressed.text] : [isBase64 ? tag("base64") : null, text])),
+        h("span", { class: "mono" }, preview(message))),
       body);
     const box = h("input", { type: "checkbox", value: id, "aria-label": `Select ${properties.message_id ?? "message"}`, onchange: () => this.#select([id], box.checked) });
     return h("div", { class: "result" }, box, details);
@@ -119,7 +129,7 @@ export class ResultList {
     const edit = () => tell(async () => editor.replaceChildren(replayForm(resource, source, await this.#fetch(listed), replayed)));
     if (mayReplay()) editor.append(h("button", { type: "button", onclick: edit }, "Edit and replay"));
     await tell(async () => {
-      const message = listed.truncated ? await this.#fetch(listed, `?truncate=${SHOWN_BYTES}`) : listed;
+      const message = listed.truncated || listed.amqp10?.body?.truncated ? await this.#fetch(listed, `?truncate=${SHOWN_BYTES}`) : listed;
       body.replaceChildren(messageView(source.vhost, message), editor);
     }, (text) => body.replaceChildren(h("p", { class: "problem" }, text)));
   }

@@ -416,6 +416,10 @@ impl Protocol for Connection {
         self.client.counters()
     }
 
+    fn container(&self) -> Option<&dyn leveret_frontend::Container> {
+        None
+    }
+
     fn info(&self) -> ConnectionInfo {
         let client_id = self.client.client_id.as_deref().filter(|id| !id.is_empty());
         let property = |id: &str| ("client_id".to_owned(), id.into());

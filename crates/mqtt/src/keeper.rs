@@ -295,6 +295,10 @@ impl Protocol for Keeper {
         ConnectionCounters::default()
     }
 
+    fn container(&self) -> Option<&dyn leveret_frontend::Container> {
+        None
+    }
+
     fn info(&self) -> ConnectionInfo {
         ConnectionInfo {
             id: self.id,

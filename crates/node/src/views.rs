@@ -6,6 +6,7 @@ mod browser;
 mod holders;
 mod name;
 mod replicas;
+mod sessions;
 mod traffic;
 
 use std::collections::{BTreeMap, HashMap};
@@ -36,6 +37,7 @@ pub(crate) use self::admin::{QueueAdmin, admin_message};
 pub use self::browser::QueueBrowser;
 pub use self::holders::HolderDesk;
 pub(crate) use self::name::{NamedConfig, cluster_name};
+pub use self::sessions::SessionDesk;
 
 /// The node as the management API reads it.
 pub(crate) struct NodeViews {

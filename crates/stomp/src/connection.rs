@@ -565,6 +565,10 @@ impl Protocol for Connection {
         self.client.counters()
     }
 
+    fn container(&self) -> Option<&dyn leveret_frontend::Container> {
+        None
+    }
+
     fn info(&self) -> ConnectionInfo {
         let mut client_properties = Table::new();
         client_properties.insert("product", "STOMP client");

@@ -51,6 +51,7 @@ impl Message {
     /// Encodes the message for leveret's HTTP API.
     pub(super) fn to_api(&self) -> ImportedMessage {
         ImportedMessage {
+            sections: None,
             exchange: self.exchange.clone(),
             routing_key: self.routing_key.clone(),
             properties: STANDARD.encode(&self.properties),

@@ -136,6 +136,9 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
         "Connections",
         &[
             "list_connections",
+            "list_amqp10_connections",
+            "list_amqp10_sessions",
+            "list_amqp10_links",
             "list_mqtt_connections",
             "list_web_mqtt_connections",
             "list_stomp_connections",

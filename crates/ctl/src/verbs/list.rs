@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 /// Verbs that list objects. Columns may have their rabbitmqctl or management API names.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
-#[expect(clippy::enum_variant_names, reason = "they are rabbitmqctl's names")]
 pub(super) enum ListVerb {
     /// List the queues of a virtual host.
     ListQueues {
@@ -42,8 +41,13 @@ pub(super) enum ListVerb {
     },
     /// List the client connections of all virtual hosts.
     ListConnections {
-        /// Columns to print, such as `name`, `pid`, `vhost`, `channels` or `ssl` [default: `user
-        /// peer_host peer_port state`].
+        /// Columns to print, such as `name`, `pid`, `vhost`, `channels`, `container_id` or `ssl`
+        /// [default: `user peer_host peer_port state`].
+        columns: Vec<String>,
+    },
+    /// List the AMQP 1.0 connections, including those over WebSocket.
+    ListAmqp10Connections {
+        /// Columns to print: `container_id`, or others of `list_connections` [default: pid].
         columns: Vec<String>,
     },
     /// List the STOMP connections, including those over WebSocket.
@@ -229,6 +233,7 @@ const STOMP_CONNECTIONS: &[&str] = &["session_id", "conn_name"];
 const MQTT_CONNECTIONS: &[&str] = &["client_id", "conn_name"];
 const CHANNELS: &[&str] = &["pid=name", "user", "consumer_count", "messages_unacknowledged"];
 const FLAGS: &[&str] = &["name", "state"];
+const NAMED: &[&str] = &["name", "value"];
 const LIMITS: &[&str] = &["vhost", "limits=value"];
 const PERMISSIONS: &[&str] = &["user", "configure", "write", "read"];
 const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
@@ -312,7 +317,9 @@ impl ListVerb {
             path: format!("/api/{resource}"),
             columns,
         };
-        let clients = |what, columns| global(what, "connections".into(), columns);
+        let clients = |what, columns: &'a [String], defaults: &[&'a str]| {
+            global(what, "connections".into(), resolve_columns(columns, defaults))
+        };
         match self {
             Self::ListQueues { columns, .. } => {
                 in_vhost("queues", "queues", resolve_columns(columns, QUEUES))
@@ -334,14 +341,15 @@ impl ListVerb {
                 in_vhost("", "consumers", resolve_columns(columns, CONSUMERS))
                     .titled(format!("Listing consumers in vhost {vhost}"))
             }
-            Self::ListConnections { columns } => {
-                clients("connections", resolve_columns(columns, CONNECTIONS))
+            Self::ListConnections { columns } => clients("connections", columns, CONNECTIONS),
+            Self::ListAmqp10Connections { columns } => {
+                clients("AMQP 1.0 connections", columns, &["pid"])
             }
             Self::ListStompConnections { columns } => {
-                clients("STOMP connections", resolve_columns(columns, STOMP_CONNECTIONS))
+                clients("STOMP connections", columns, STOMP_CONNECTIONS)
             }
             Self::ListMqttConnections { columns } | Self::ListWebMqttConnections { columns } => {
-                clients("MQTT connections", resolve_columns(columns, MQTT_CONNECTIONS))
+                clients("MQTT connections", columns, MQTT_CONNECTIONS)
             }
             Self::ListChannels { columns } => {
                 global("channels", "channels".into(), resolve_columns(columns, CHANNELS))
@@ -379,8 +387,7 @@ impl ListVerb {
                 vec!["component", "name", "value"],
             ),
             Self::ListGlobalParameters => {
-                let columns = vec!["name", "value"];
-                global("global runtime parameters", "global-parameters".into(), columns)
+                global("global runtime parameters", "global-parameters".into(), NAMED.to_vec())
             }
             Self::ListFeatureFlags { columns } => {
                 global("feature flags", "feature-flags".into(), resolve_columns(columns, FLAGS))
@@ -444,6 +451,7 @@ impl ListVerb {
                 list.iter_mut().for_each(|binding| binding["source_kind"] = json!("exchange"));
             }
             Self::ListConnections { .. } => adapt_connections(list, &[""]),
+            Self::ListAmqp10Connections { .. } => adapt_connections(list, &["AMQP 1", "Web AMQP"]),
             Self::ListStompConnections { .. } => adapt_connections(list, &["STOMP", "Web STOMP"]),
             Self::ListMqttConnections { .. } => adapt_connections(list, &["MQTT"]),
             Self::ListWebMqttConnections { .. } => adapt_connections(list, &["Web MQTT"]),

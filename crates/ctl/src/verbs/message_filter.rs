@@ -37,7 +37,8 @@ pub(super) struct MessageFilter {
     /// Select messages with this header; may be repeated.
     #[arg(long = "header", value_name = "NAME[=VALUE]")]
     headers: Vec<String>,
-    /// Select messages with this property, such as `message_id=42`; may be repeated.
+    /// Select messages with this property, such as `message_id=42` or AMQP 1.0's `subject=new`; may
+    /// be repeated.
     #[arg(long = "property", value_name = "NAME[=VALUE]")]
     properties: Vec<String>,
     // An empty text, as from an unset shell variable, would select every message.

@@ -69,6 +69,10 @@ pub(super) struct PublishFileArgs {
     /// File with one JSON object per line, with the keys `properties`, `payload` and
     /// `payload_encoding`.
     file: PathBuf,
+    /// Leave out the parts that only AMQP 1.0 and MQTT have, such as the subject. Keeping them
+    /// needs a leveret broker and the administrator tag.
+    #[arg(long = "without-sections")]
+    without_sections: bool,
 }
 
 /// Show the next messages of a queue without changing it.
@@ -128,8 +132,8 @@ impl MessageVerb {
                 options.print_info("Message published");
                 Ok(())
             }
-            Self::PublishFile(PublishFileArgs { queue, file }) => {
-                super::publish_file::run(options, queue, file).await
+            Self::PublishFile(PublishFileArgs { queue, file, without_sections }) => {
+                super::publish_file::run(options, queue, file, !without_sections).await
             }
             Self::Peek(PeekArgs { queue, count }) => {
                 options.print_info(&format!("Peeking at messages in queue {queue} ..."));

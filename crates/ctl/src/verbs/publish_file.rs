@@ -18,15 +18,30 @@ use std::path::Path;
 /// The name that the header `CC` gets if the broker cannot store it without routing by it.
 const FORMER_CC: &str = "x-original-cc";
 
-pub(super) async fn run(options: &Options, queue: &str, path: &Path) -> anyhow::Result<()> {
+pub(super) async fn run(
+    options: &Options,
+    queue: &str,
+    path: &Path,
+    keeps_sections: bool,
+) -> anyhow::Result<()> {
     let name = path.display();
     let file = MessageFile::open(path).with_context(|| format!("cannot read {name}"))?;
-    let mut has_cc = false;
+    let (mut has_cc, mut has_sections) = (false, false);
     for (line, message) in file.messages()? {
         let failed = || format!("line {line} of {name} is invalid; nothing was published");
-        has_cc |= message.with_context(failed)?.has_header("CC");
+        let message = message.with_context(failed)?;
+        has_cc |= message.has_header("CC");
+        has_sections |= !message.sections().is_empty();
     }
-    let mut target = TargetQueue { options, name: queue, put_refusal: None };
+    let mut target = TargetQueue { options, name: queue, put_refusal: None, keeps_sections };
+    if has_sections && keeps_sections {
+        target.check_stores_sections().await.with_context(|| {
+            format!(
+                "nothing was published: {name} has parts of AMQP 1.0 or MQTT messages, which need \
+                 a leveret broker and the administrator tag; --without-sections leaves them out"
+            )
+        })?;
+    }
     if has_cc {
         target.put_refusal = target.put(&[]).await.err();
     }
@@ -88,6 +103,8 @@ struct TargetQueue<'a> {
     name: &'a str,
     /// The reason why the broker does not let this user bypass the exchanges.
     put_refusal: Option<anyhow::Error>,
+    /// Whether extension sections are stored, which also bypasses the exchanges.
+    keeps_sections: bool,
 }
 
 impl TargetQueue<'_> {
@@ -95,9 +112,12 @@ impl TargetQueue<'_> {
     async fn publish(&self, mut message: SavedMessage) -> anyhow::Result<()> {
         // Consumers never see BCC, so removing it loses nothing.
         message.rename_header("BCC", None).map_err(|reason| anyhow!(reason))?;
+        if self.keeps_sections && !message.sections().is_empty() {
+            return self.put(&[message]).await.map(drop);
+        }
         if message.has_header("CC") {
             if self.put_refusal.is_none() {
-                return self.put(&[message]).await;
+                return self.put(&[message]).await.map(drop);
             }
             message.rename_header("CC", Some(FORMER_CC)).map_err(|reason| anyhow!(reason))?;
         }
@@ -110,20 +130,27 @@ impl TargetQueue<'_> {
         Ok(())
     }
 
+    async fn check_stores_sections(&self) -> anyhow::Result<()> {
+        ensure!(self.put(&[]).await?.reads_sections == Some(true), "the broker is too old");
+        Ok(())
+    }
+
     /// Stores messages without routing them, with the address that a publish would give them.
-    async fn put(&self, messages: &[SavedMessage]) -> anyhow::Result<()> {
+    async fn put(&self, messages: &[SavedMessage]) -> anyhow::Result<Imported> {
         let (vhost, queue) = (path_segment(&self.options.vhost), path_segment(self.name));
         let entry = |message: &SavedMessage| ImportedMessage {
             exchange: String::new(),
             routing_key: self.name.to_owned(),
             properties: STANDARD.encode(message.properties()),
             payload: STANDARD.encode(message.body()),
+            sections: (self.keeps_sections && !message.sections().is_empty())
+                .then(|| STANDARD.encode(message.sections())),
         };
         let request = ImportRequest { messages: messages.iter().map(entry).collect() };
         let path = format!("/api/leveret/queues/{vhost}/{queue}/messages");
         let response = self.options.target.post(&path, &request).await?;
-        let n_put = serde_json::from_value(response).ok().map(|Imported { put, .. }| put);
-        ensure!(n_put == Some(messages.len() as u64), "unexpected response from {path}");
-        Ok(())
+        let imported = serde_json::from_value::<Imported>(response).ok();
+        let imported = imported.filter(|it| it.put == messages.len() as u64);
+        imported.with_context(|| format!("unexpected response from {path}"))
     }
 }

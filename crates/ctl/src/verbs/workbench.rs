@@ -11,7 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use leveret_api::{
-    BrowsePage, ReplayRequest, Replayed, ScanProgress, Summary, SummaryGroup, read, to_json,
+    Amqp10Body, BrowsePage, ReplayRequest, Replayed, ScanProgress, Summary, SummaryGroup, read,
+    to_json,
 };
 use leveret_client::escape;
 use serde_json::Value;
@@ -37,6 +38,14 @@ const COLUMNS: [&str; 11] = [
     "delayed_until",
 ];
 
+/// The columns that appear if a message has a value at their JSON pointer.
+const OPTIONAL_COLUMNS: [(&str, &str); 4] = [
+    ("/decompressed", "decompressed=decompressed.text"),
+    ("/amqp10/properties/subject", "subject=amqp10.properties.subject.value"),
+    ("/amqp10/properties/to", "to=amqp10.properties.to.value"),
+    ("/amqp10/properties/group_id", "group_id=amqp10.properties.group_id.value"),
+];
+
 /// Verbs for searching and repairing messages.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
@@ -49,7 +58,7 @@ pub(super) enum WorkbenchVerb {
 
 /// Search the ready messages and delayed retries of a queue without changing it.
 ///
-/// `--formatter json` shows the properties and headers too.
+/// `--formatter json` shows the properties and headers too, and all sections of AMQP 1.0.
 #[derive(Debug, clap::Args)]
 pub(super) struct BrowseArgs {
     /// Name of the queue.
@@ -81,7 +90,8 @@ pub(super) struct SummarizeMessagesArgs {
 
 /// Write messages to standard output as JSON Lines, without removing them.
 ///
-/// `publish_file` publishes such a file, with the exact bodies and header types.
+/// `publish_file` publishes such a file, with the exact bodies and header types, and with the parts
+/// that only AMQP 1.0 and MQTT have.
 #[derive(Debug, clap::Args)]
 pub(super) struct ExportMessagesArgs {
     /// Name of the queue.
@@ -175,15 +185,25 @@ async fn browse(mut pages: Pages<'_>, count: usize, truncate: Option<u64>) -> an
     if options.formatter == Format::Json {
         print_json(&Value::Array(messages).to_string());
     } else {
-        let is_compressed = messages.iter().any(|it| it.get("decompressed").is_some());
-        let preview = is_compressed.then_some("decompressed=decompressed.text");
-        let columns = Vec::from_iter(COLUMNS.into_iter().chain(preview));
+        messages.iter_mut().for_each(show_decoded_body);
+        let is_used = |(at, _): &(&str, _)| messages.iter().any(|it| it.pointer(at).is_some());
+        let optional = OPTIONAL_COLUMNS.into_iter().filter(is_used).map(|(_, column)| column);
+        let columns = Vec::from_iter(COLUMNS.into_iter().chain(optional));
         options.print_table(&Table::from_json(&messages.into(), &columns));
     }
     if let Some(next) = next {
         print_note(&format!("the queue has further messages; continue with --from {next}"));
     }
     Ok(())
+}
+
+/// Replaces an encoded AMQP 1.0 body with its text.
+fn show_decoded_body(message: &mut Value) {
+    if let Some(body) = message.pointer("/amqp10/body").filter(|it| it.is_object()) {
+        let Amqp10Body { kind, text, .. } = read(body);
+        message["payload"] = text.into();
+        message["payload_encoding"] = format!("amqp10 {kind}").into();
+    }
 }
 
 async fn summarize(mut pages: Pages<'_>) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! `/connections`, `/channels` and `/consumers`. Users without the `monitoring` tag see only their
 //! own.
 
-use super::{ApiResult, App, no_content, stats};
+use super::{ApiResult, App, no_content, sessions, stats};
 use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -119,6 +119,7 @@ fn to_api(
         peer_cert_issuer: tls(|tls| tls.peer_cert_issuer.as_deref()),
         peer_cert_validity: tls(|tls| tls.peer_cert_validity.as_deref()),
         peer_cert_serial_number: tls(|_| None),
+        container_id: sessions::container_id(app, connection.id),
         user_provided_name: client_name(connection),
         leveret_number: None,
     }
@@ -206,7 +207,6 @@ pub(super) async fn one(
     query.reply_one(&to_api(&app, &connection, &query, Some("")))
 }
 
-/// Fails for every connection, because only AMQP 1.0 has sessions.
 pub(super) async fn sessions(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -218,8 +218,7 @@ pub(super) async fn sessions(
     {
         return Ok(response);
     }
-    find(&app, &caller, &name)?;
-    Err(ApiError::bad_request("connection does not use AMQP 1.0"))
+    sessions::list(&app, find(&app, &caller, &name)?.id).await
 }
 
 fn reason(headers: &HeaderMap) -> &str {
@@ -520,17 +519,25 @@ struct ConnectionIndex(HashMap<u64, ConnectionSummary>);
 struct ConnectionSummary {
     node: String,
     details: ConnectionDetails,
+    /// Whether it uses AMQP 1.0, and so has no channel that a name could refer to.
+    has_sessions: bool,
 }
 
 impl ConnectionSummary {
     fn of(app: &App, connection: &ConnectionView) -> Self {
-        Self { node: app.node.name().to_owned(), details: details(connection) }
+        let has_sessions = sessions::container_id(app, connection.id).is_some();
+        Self { node: app.node.name().to_owned(), details: details(connection), has_sessions }
     }
 
     fn fill(&self, channel: &mut ChannelDetails) {
         let ConnectionDetails { name, peer_host, peer_port, user_provided_name } =
             self.details.clone();
-        channel.name = Some(format!("{name} ({})", channel.number));
+        if self.has_sessions {
+            // The keys of a session count from 1, and its channel from 0.
+            channel.number = channel.number.saturating_sub(1);
+        } else {
+            channel.name = Some(format!("{name} ({})", channel.number));
+        }
         (channel.connection_name, channel.node) = (Some(name), Some(self.node.clone()));
         (channel.peer_host, channel.peer_port) = (Some(peer_host), Some(peer_port));
         channel.user_provided_name = user_provided_name;
@@ -541,7 +548,8 @@ impl ConnectionIndex {
     /// Collects the summaries of the peers' connections.
     async fn gather(app: &App, caller: &Caller, request: &ApiRequest) -> Vec<Bytes> {
         let query =
-            "columns=leveret_number,name,node,peer_host,peer_port,user_provided_name".to_owned();
+            "columns=leveret_number,name,node,peer_host,peer_port,user_provided_name,container_id"
+                .to_owned();
         app.gather(caller, &request.for_path(CONNECTIONS).with_query(query)).await.parts
     }
 
@@ -550,8 +558,12 @@ impl ConnectionIndex {
             visible(app, caller).into_iter().map(|it| (it.id.0, ConnectionSummary::of(app, &it)));
         let others =
             parts.iter().flat_map(|part| Rows::split(part).into_values()).filter_map(|it| {
-                let Connection { leveret_number, node, .. } = read(&it);
-                Some((leveret_number?, ConnectionSummary { node, details: read(&it) }))
+                let Connection { leveret_number, node, container_id, .. } = read(&it);
+                let has_sessions = container_id.is_some();
+                Some((
+                    leveret_number?,
+                    ConnectionSummary { node, details: read(&it), has_sessions },
+                ))
             });
         Self(others.chain(own).collect())
     }

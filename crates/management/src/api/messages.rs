@@ -16,6 +16,7 @@ use leveret_engine::QueueMeta;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
+use leveret_engine::record::sections::Sections;
 use leveret_engine::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
 };
@@ -24,6 +25,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::sync::Arc;
 
+pub(super) mod amqp10;
 pub(super) mod compressed;
 pub(super) mod properties;
 pub(super) mod saved;
@@ -236,6 +238,19 @@ fn required_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
 #[must_use]
 pub fn message_json(message: &AdminMessage) -> Value {
     leveret_api::to_json(&to_api(message, Encoding::Auto))
+}
+
+/// Like [`message_json`], with the extension sections as an export has them.
+#[doc(hidden)]
+#[must_use]
+pub fn extended_message_json(message: &AdminMessage, sections: Sections<'_>) -> Value {
+    let mut json = message_json(message);
+    if !sections.is_empty() {
+        // The section's checksum covers the exact bytes of the properties.
+        json["properties_base64"] = STANDARD.encode(&message.properties).into();
+        json["sections_base64"] = STANDARD.encode(sections.as_bytes()).into();
+    }
+    json
 }
 
 pub(super) fn to_api(message: &AdminMessage, encoding: Encoding) -> Message {

@@ -3,6 +3,7 @@
 //!
 //! RabbitMQ has no equivalent; its web UI moves whole queues with a shovel.
 
+use super::messages::saved::read_sections;
 use super::workbench::filter::{Filter, check_reason};
 use super::workbench::{check_not_stream, find_workbench, parse_ids};
 use super::{ApiResult, App, no_content, reply};
@@ -22,6 +23,7 @@ use leveret_engine::auth::Resource;
 use leveret_engine::browse::MessageId;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
+use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::timeline::{Audience, Note};
 use leveret_engine::view::{
     JobDetails, JobScope, PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView,
@@ -364,13 +366,17 @@ pub(super) async fn put(
     let bytes = Bytes::clone(&text);
     let messages = DECODING.run(move || parse_messages(&bytes)).await?;
     let n = messages.len();
-    let put = app.propose.put(&vhost, &queue, messages).await;
+    let put = app.propose.put_extended(&vhost, &queue, messages).await;
     put.map_err(|refused| ApiError::bad_request(refused.text))?;
     let request_bytes_max = (n == 0).then_some(request_bytes_max as u64);
-    reply(api::Imported { put: n as u64, request_bytes_max })
+    reply(api::Imported {
+        put: n as u64,
+        request_bytes_max,
+        reads_sections: (n == 0).then_some(true),
+    })
 }
 
-fn parse_messages(text: &[u8]) -> Result<Vec<PutMessage>, ApiError> {
+fn parse_messages(text: &[u8]) -> Result<Vec<(PutMessage, SectionsBuf)>, ApiError> {
     const MESSAGES: &str = "messages";
     let document = Document::parse(text, &[MESSAGES])?;
     if !document.has(MESSAGES) {
@@ -381,7 +387,7 @@ fn parse_messages(text: &[u8]) -> Result<Vec<PutMessage>, ApiError> {
     Ok(messages)
 }
 
-fn message(entry: &Fields) -> Result<PutMessage, ApiError> {
+fn message(entry: &Fields) -> Result<(PutMessage, SectionsBuf), ApiError> {
     let wrong = || {
         ApiError::bad_request(
             "each message needs exchange, routing_key, and base64-encoded properties and payload",
@@ -395,10 +401,12 @@ fn message(entry: &Fields) -> Result<PutMessage, ApiError> {
             "exchange and routing_key must be at most 255 bytes long",
         ));
     }
-    Ok(PutMessage {
+    let message = PutMessage {
         exchange: exchange.into(),
         routing_key: routing_key.into(),
         properties: bytes("properties")?,
         body: bytes("payload")?,
-    })
+    };
+    let sections = read_sections(entry.text("sections")?, &message.properties, &message.body);
+    Ok((message, sections.map_err(ApiError::bad_request)?))
 }

@@ -12,6 +12,7 @@ mod summary;
 
 use self::filter::Filter;
 use self::summary::Summary;
+use super::messages::amqp10::Amqp10Form;
 use super::messages::{self, Encoding, FETCH_BYTES, FETCHED, compressed};
 use super::{ApiResult, App, parse_query, queues};
 use crate::aggregate::ApiRequest;
@@ -81,7 +82,7 @@ pub(super) struct ScanQuery {
     /// `auto`, the default, returns UTF-8 payloads as text and others as base64; `base64` encodes
     /// all.
     encoding: Option<String>,
-    /// If `true`, messages have `properties_base64`.
+    /// If `true`, messages have `properties_base64` and `sections_base64`.
     #[serde(default)]
     lossless: bool,
 }
@@ -291,6 +292,8 @@ impl Format {
             body_bytes: body.len() as u64,
         };
         let preview = || compressed::preview(record.properties(), body, self.body_bytes_max);
+        let sections = record.sections().carried();
+        let amqp10 = || Amqp10Form::new(&shown.properties, body, sections);
         api::BrowsedMessage {
             id: message.id().to_string(),
             time: message.time().start().0,
@@ -306,6 +309,9 @@ impl Format {
                 ..messages::to_api(&shown, self.encoding)
             },
             properties_base64: self.is_lossless.then(|| STANDARD.encode(&shown.properties)),
+            sections_base64: (self.is_lossless && !sections.is_empty())
+                .then(|| STANDARD.encode(sections.as_bytes())),
+            amqp10: if self.is_lossless { None } else { amqp10().to_api(self.body_bytes_max) },
         }
     }
 }

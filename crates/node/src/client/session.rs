@@ -13,8 +13,8 @@ use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{Budget, Delivery, Timestamp};
 use leveret_frontend::{
-    Answer, Broker as _, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Protocol,
-    Put, Watchers,
+    Answer, Broker as _, ConnectionEnd, ConnectionInfo, ConnectionState, Container, Event, Output,
+    Protocol, Put, Watchers,
 };
 
 use super::ClientServices;
@@ -182,7 +182,7 @@ impl<P: Protocol> ClientSession<P> {
         for errand in std::mem::take(&mut self.mail.errands) {
             let (mut holders, mut n_released) = (Vec::new(), 0);
             match (self.connection.own_holders(), &errand) {
-                (None, _) => {}
+                (None, _) | (_, Errand::Sessions(_)) => {}
                 (Some(own), Errand::Survey(survey, _)) => holders = own.survey(*survey, now),
                 (Some(own), Errand::Release(queue, id, _)) => n_released = own.release(*queue, *id),
             }
@@ -192,11 +192,17 @@ impl<P: Protocol> ClientSession<P> {
                     Errand::Release(queue, id, _) => {
                         n_released += subscriber.release(queue, id, cx)
                     }
+                    Errand::Sessions(_) => {}
                 });
             });
             match errand {
                 Errand::Survey(_, answer) => answer(holders),
                 Errand::Release(.., answer) => answer(n_released),
+                Errand::Sessions(answer) => {
+                    answer(
+                        self.connection.container().map(Container::sessions).unwrap_or_default(),
+                    );
+                }
             }
         }
     }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use leveret_engine::queue::storage::ops::LogMode;
+use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::view::AdminMessage;
 use leveret_engine::{Effects, Queue, QueueFormat};
@@ -72,13 +73,10 @@ impl<'a> QuarantinedReplica<'a> {
     pub fn names(&self) -> (Arc<str>, Arc<str>) {
         (Arc::clone(self.queue.vhost()), Arc::clone(self.queue.name()))
     }
-}
 
-/// Skips corrupt chunks.
-impl Iterator for QuarantinedReplica<'_> {
-    type Item = Result<AdminMessage, StoreError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
+    /// Returns the next message with its extension sections.
+    #[doc(hidden)]
+    pub fn next_extended(&mut self) -> Option<Result<(AdminMessage, SectionsBuf), StoreError>> {
         loop {
             while let Some(id) = self.fx.loads.pop() {
                 let bytes = match self.store.read_chunk(&chunk_key(self.slot, id)) {
@@ -89,14 +87,22 @@ impl Iterator for QuarantinedReplica<'_> {
             }
             match self.queue.get_no_ack(BEFORE_ANY_EXPIRY, &mut self.fx) {
                 Some((got, message_count)) if !got.block.is_hole(got.first) => {
-                    return Some(Ok(AdminMessage {
-                        message_count,
-                        ..admin_message(&got, usize::MAX)
-                    }));
+                    let message = AdminMessage { message_count, ..admin_message(&got, usize::MAX) };
+                    let sections = got.block.record(got.first).sections().carried();
+                    return Some(Ok((message, sections.into())));
                 }
                 None if self.fx.loads.is_empty() => return None,
                 _ => {}
             }
         }
+    }
+}
+
+/// Skips corrupt chunks.
+impl Iterator for QuarantinedReplica<'_> {
+    type Item = Result<AdminMessage, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.next_extended()?.map(|(message, _)| message))
     }
 }

@@ -9,7 +9,7 @@ use leveret_engine::queue::Attempt;
 use leveret_engine::view::{AMQP_0_9_1, TlsView, without_transport};
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp, link};
 use leveret_frontend::{
-    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Event, Protocol,
+    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, Event, Protocol,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -99,14 +99,19 @@ struct Report {
 /// The rarely changing properties of a connection and its channels.
 pub(crate) struct ConnectionDetails {
     pub(crate) connection: ConnectionInfo,
+    /// Set for AMQP 1.0.
+    pub(crate) container_id: Option<Arc<str>>,
     /// Ordered by number.
     pub(crate) channels: Vec<ChannelInfo>,
 }
 
 impl ConnectionDetails {
-    /// Returns the channels without number 0, which stands for a protocol that has none.
+    /// Returns the channels without number 0, which stands for a protocol that has none, and
+    /// without those that stand for the sessions of AMQP 1.0.
     pub(crate) fn listed_channels(&self) -> impl Iterator<Item = &ChannelInfo> {
-        self.channels.iter().filter(|channel| channel.key.number != 0)
+        self.channels
+            .iter()
+            .filter(|channel| channel.key.number != 0 && self.container_id.is_none())
     }
 
     pub(crate) fn channel(&self, key: ChannelKey) -> Option<&ChannelInfo> {
@@ -161,7 +166,7 @@ impl ConnectionHandle {
     /// Records the protocol's name and the details of a connection that has no channel yet.
     pub(crate) fn identify(&self, protocol: &'static str, connection: ConnectionInfo) {
         self.version.get_or_init(|| protocol);
-        let details = ConnectionDetails { connection, channels: Vec::new() };
+        let details = ConnectionDetails { connection, container_id: None, channels: Vec::new() };
         let mut report = self.report.lock();
         (report.details, report.state) = (Some(Arc::new(details)), None);
     }
@@ -224,6 +229,7 @@ impl ConnectionHandle {
         }
         let details = ConnectionDetails {
             connection: connection.info(),
+            container_id: connection.container().map(Container::id),
             channels: connection.channel_infos(),
         };
         let retries = link::is_client_with(&details.connection.client_properties, link::RETRIES);

@@ -9,6 +9,7 @@ use std::task::Waker;
 
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
+use leveret_engine::view::sessions::SessionView;
 use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare, QueueId};
 use leveret_frontend::Event;
 use parking_lot::Mutex;
@@ -57,11 +58,12 @@ impl Retry {
     }
 }
 
-/// An operator's request about a connection's deliveries, with the receiver of its answer. It is
+/// An operator's request about a connection, with the receiver of its answer. It is
 /// dropped unanswered if the connection closes first.
 pub(crate) enum Errand {
     Survey(Survey, Box<dyn FnOnce(Vec<HolderView>) + Send + Sync>),
     Release(QueueId, HolderId, Box<dyn FnOnce(u64) + Send + Sync>),
+    Sessions(Box<dyn FnOnce(Vec<SessionView>) + Send + Sync>),
 }
 
 /// The most errands that wait for one connection. Further ones are dropped unanswered.

@@ -127,6 +127,10 @@ impl Protocol for Connection {
         Self::counters(self)
     }
 
+    fn container(&self) -> Option<&dyn leveret_frontend::Container> {
+        None
+    }
+
     fn info(&self) -> ConnectionInfo {
         Self::info(self)
     }

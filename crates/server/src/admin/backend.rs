@@ -9,7 +9,9 @@ use crate::config::vhost_defaults::VhostDefaults;
 use crate::random::random;
 use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
+use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::view::holders::Holders;
+use leveret_engine::view::sessions::Sessions;
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
     DeleteConditions, JobScope, Links, Proposer, PutMessage, Redrive, RedriveView, Registry,
@@ -234,6 +236,16 @@ impl Proposer for AdminBackend {
         queue: &'a str,
         messages: Vec<PutMessage>,
     ) -> BoxFuture<'a, Result<(), AdminError>> {
+        let messages = messages.into_iter().map(|it| (it, SectionsBuf::default())).collect();
+        self.put_extended(vhost, queue, messages)
+    }
+
+    fn put_extended<'a>(
+        &'a self,
+        vhost: &'a str,
+        queue: &'a str,
+        messages: Vec<(PutMessage, SectionsBuf)>,
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
         Box::pin(internal_client::put(&self.node, &self.clock, vhost, queue, messages))
     }
 
@@ -254,6 +266,10 @@ impl Proposer for AdminBackend {
     }
 
     fn holders(&self) -> Option<&dyn Holders> {
+        Some(&self.holders)
+    }
+
+    fn sessions(&self) -> Option<&dyn Sessions> {
         Some(&self.holders)
     }
 

@@ -1,11 +1,13 @@
-//! [`NodeHolders`]: waits for the connections' answers about their unacknowledged deliveries.
+//! [`NodeHolders`]: waits for the connections' answers about their unacknowledged deliveries and
+//! their sessions.
 
 use crate::clock::Clock;
 use leveret_engine::view::BoxFuture;
 use leveret_engine::view::holders::{
     HolderId, HolderView, Holders, MessageOutline, Survey, Troubles,
 };
-use leveret_engine::{QueueId, Seq};
+use leveret_engine::view::sessions::{SessionView, Sessions};
+use leveret_engine::{ConnectionId, QueueId, Seq};
 use leveret_node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use tokio::time::timeout;
 /// How long connections may take to answer. A peer must respond within three seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Implements [`Holders`] on a [`Node`].
+/// Implements [`Holders`] and [`Sessions`] on a [`Node`].
 pub(crate) struct NodeHolders {
     pub(crate) node: Arc<Node>,
     pub(crate) clock: Arc<Clock>,
@@ -55,5 +57,19 @@ impl Holders for NodeHolders {
 
     fn message(&self, queue: QueueId, position: Seq) -> Option<MessageOutline> {
         self.node.browser().holders().message(queue, position)
+    }
+}
+
+impl Sessions for NodeHolders {
+    fn container_id(&self, connection: ConnectionId) -> Option<Arc<str>> {
+        self.node.browser().sessions().container_id(connection)
+    }
+
+    fn of(&self, connection: ConnectionId) -> BoxFuture<'_, Option<Vec<SessionView>>> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            self.node.browser().sessions().ask(connection, move |all| _ = sender.send(all));
+            timeout(ANSWER_TIMEOUT, receiver).await.ok()?.ok()
+        })
     }
 }

@@ -6,9 +6,10 @@
 pub(crate) mod session;
 
 use crate::clock::Clock;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::Settlement;
 use leveret_engine::auth::User;
-use leveret_engine::record::sections::Sections;
+use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
     PutMessage,
@@ -71,7 +72,7 @@ pub(crate) async fn put(
     clock: &Arc<Clock>,
     vhost: &str,
     queue: &str,
-    messages: Vec<PutMessage>,
+    messages: Vec<(PutMessage, SectionsBuf)>,
 ) -> Result<(), AdminError> {
     let work = async {
         let refused = |text: String| AdminError { code: 406, text };
@@ -79,11 +80,16 @@ pub(crate) async fn put(
         if !messages.is_empty() {
             node.browser().check_disk_alarm().map_err(|error| refused(error.to_string()))?;
         }
+        let has_sections = messages.iter().any(|(_, sections)| !sections.view().is_empty());
+        if has_sections && node.feature_level() < FeatureLevel::V2 {
+            let text = "extension sections need feature level 2; upgrade every node";
+            return Err(refused(text.to_owned()));
+        }
         let operator = Arc::new(User::operator());
         let mut session = InternalSession::open(node, clock, &operator, vhost, true).await?;
-        for PutMessage { exchange, routing_key, properties, body } in &messages {
+        for (PutMessage { exchange, routing_key, properties, body }, sections) in &messages {
             let address = &encode_address(exchange, routing_key);
-            session.put(&Put { queue: queue.id, address, properties, body }, Sections::NONE);
+            session.put(&Put { queue: queue.id, address, properties, body }, sections.view());
         }
         let mut unconfirmed: Vec<u64> = (1..=messages.len() as u64).collect();
         while !unconfirmed.is_empty() {

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use leveret_management::message_json;
+use leveret_management::extended_message_json;
 use leveret_node::QuarantinedReplica;
 use tracing::warn;
 
@@ -51,10 +51,11 @@ pub(super) fn save(
 }
 
 /// Writes one line per message and returns their number.
-fn write_lines(file: &File, replica: QuarantinedReplica<'_>) -> io::Result<u64> {
+fn write_lines(file: &File, mut replica: QuarantinedReplica<'_>) -> io::Result<u64> {
     let (mut out, mut n) = (BufWriter::new(file), 0);
-    for message in replica {
-        writeln!(out, "{}", message_json(&message.map_err(io::Error::other)?))?;
+    while let Some(next) = replica.next_extended() {
+        let (message, sections) = next.map_err(io::Error::other)?;
+        writeln!(out, "{}", extended_message_json(&message, sections.view()))?;
         n += 1;
     }
     out.flush()?;

@@ -90,7 +90,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: MANAGEMENT,
-        may_use: &[API, ENGINE, TEXT],
+        may_use: &[API, ENGINE, AMQP10, TEXT],
         reason: "the HTTP API reads and commands through the engine's traits",
     },
     Layer {

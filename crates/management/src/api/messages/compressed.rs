@@ -27,7 +27,7 @@ const UNREAD: [&str; 14] = [
 /// A body as a search reads it.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::api) struct Content<'a> {
-    /// The decompressed body or its start; the stored bytes if nothing can be decompressed.
+    /// The decompressed or decoded body, or its start; otherwise the stored bytes.
     pub(in crate::api) bytes: Cow<'a, [u8]>,
     /// Whether this is the whole body in its uncompressed form.
     pub(in crate::api) is_complete: bool,
@@ -35,6 +35,9 @@ pub(in crate::api) struct Content<'a> {
 
 impl<'a> Content<'a> {
     pub(in crate::api) fn of(properties: &[u8], body: &'a [u8]) -> Self {
+        if let Some(body) = super::amqp10::decoded_body(properties, body) {
+            return Self { bytes: body.text.into_bytes().into(), is_complete: !body.truncated };
+        }
         Self::up_to(SEARCHED_BYTES_MAX, properties, body)
     }
 

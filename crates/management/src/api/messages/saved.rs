@@ -1,6 +1,7 @@
 //! Reads a line of a message export as the publish route would, so that a tool can check a whole
 //! file before it publishes any of it.
 
+use super::amqp10::Amqp10Form;
 use super::{decode_payload, properties};
 use crate::body::Fields;
 use crate::error::ApiError;
@@ -8,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{PublishRequest, to_json};
 use leveret_engine::limits::TTL_MS_MAX;
+use leveret_engine::record::sections::{SectionKind, Sections, SectionsBuf};
 use leveret_engine::view::Properties;
 use serde_json::{Map, Value, json};
 
@@ -17,6 +19,7 @@ use serde_json::{Map, Value, json};
 pub struct SavedMessage {
     properties: Vec<u8>,
     body: Vec<u8>,
+    sections: SectionsBuf,
     /// Whether the line has the body as text, and not in base64.
     is_text: bool,
 }
@@ -51,7 +54,9 @@ impl SavedMessage {
         if Properties::new(&properties).expiration().is_some_and(|text| !is_expiration(text)) {
             return Err(format!("expiration is not a number of milliseconds up to {TTL_MS_MAX}"));
         }
-        Ok(Self { properties, body, is_text: encoding == "string" })
+        let sections = fields.text("sections_base64").map_err(|error| error.reason())?;
+        let sections = read_sections(sections, &properties, &body)?;
+        Ok(Self { properties, body, sections, is_text: encoding == "string" })
     }
 
     /// Returns the properties in their AMQP encoding.
@@ -64,6 +69,12 @@ impl SavedMessage {
     #[must_use]
     pub fn body(&self) -> &[u8] {
         &self.body
+    }
+
+    /// Returns the encoded extension sections, which only the import route stores.
+    #[must_use]
+    pub fn sections(&self) -> &[u8] {
+        self.sections.view().as_bytes()
     }
 
     /// Returns whether the message has a header.
@@ -106,6 +117,21 @@ impl SavedMessage {
             payload_encoding: encoding.to_owned(),
         })
     }
+}
+
+/// Decodes the extension sections of an exported message with these properties and this body.
+pub(in crate::api) fn read_sections(
+    base64: Option<&str>,
+    properties: &[u8],
+    body: &[u8],
+) -> Result<SectionsBuf, String> {
+    let invalid = || "the extension sections are not those of an exported message".to_owned();
+    let bytes = STANDARD.decode(base64.unwrap_or_default()).map_err(|_| invalid())?;
+    let sections = Sections::parse(&bytes).map_err(|_| invalid())?;
+    let is_valid = sections == sections.carried()
+        && sections.get(SectionKind::MQTT_STORE).is_none()
+        && Amqp10Form::new(properties, body, sections).is_valid();
+    if is_valid { Ok(sections.into()) } else { Err(invalid()) }
 }
 
 /// Reads the properties of a line. What a user has edited in `properties` overrides
@@ -154,6 +180,19 @@ mod tests {
 
     fn parse(line: &Value) -> SavedMessage {
         SavedMessage::parse(&line.to_string()).unwrap()
+    }
+
+    #[test]
+    fn sections_are_kept_unless_no_export_has_them() {
+        let line = |sections: &[u8]| {
+            let sections = STANDARD.encode(sections);
+            json!({"properties": {}, "payload": "", "payload_encoding": "string", "sections_base64": sections})
+        };
+        assert_eq!(parse(&line(b"\x10\x01\x01\x00a")).sections(), b"\x10\x01\x01\x00a");
+        for wrong in [&b"\x10\x01\x05\x00a"[..], b"\x01\x01\x00\x00", b"\x11\x01\x00\x00"] {
+            let error = SavedMessage::parse(&line(wrong).to_string()).unwrap_err();
+            assert!(error.contains("extension sections"), "{error}");
+        }
     }
 
     #[test]

@@ -30,7 +30,7 @@ use leveret_api::{
     ReplicaStatus, RouteTest, Session, Shovel, Summary, TopicPermission, TopicPermissionRequest,
     User, UserLimits, UserRequest, ValueRequest, Vhost, VhostLimits, VhostRequest,
 };
-use leveret_api::{HolderList, Pause, Released, StuckList, UnackedList};
+use leveret_api::{Amqp10Session, HolderList, Pause, Released, StuckList, UnackedList};
 use leveret_api::{Permitted, PermittedInVhost, QueueFlows, TailPage, TopPublishers};
 
 /// The title of a section, and its routes.
@@ -132,8 +132,9 @@ fn clients() -> Vec<Route> {
             "Closes a connection. Closing another user's needs `administrator`."),
         get("/connections/{name}/channels", connections::channels_of, Management, list::<Channel>(),
             "Lists the channels of a connection."),
-        get("/connections/{name}/sessions", connections::sessions, Management, empty(&[]),
-            "AMQP 1.0 sessions; always 400."),
+        get("/connections/{name}/sessions", connections::sessions, Management,
+            returns::<Vec<Amqp10Session>>(),
+            "Lists the sessions and links of an AMQP 1.0 connection. Another protocol gets 400."),
         get("/connections/username/{user}", connections::of_user, Monitoring, list::<Connection>(),
             "Lists a user's connections. For your own, `management` is enough."),
         delete("/connections/username/{user}", connections::close_of_user, Administrator,

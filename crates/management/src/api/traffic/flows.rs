@@ -169,9 +169,11 @@ fn channels(app: &App, caller: &Caller, target: &Target) -> Vec<ChannelFlow> {
 fn channel_to_api(app: &App, flow: &FlowView) -> ChannelFlow {
     let (connection, number) = (format!("{} -> {}", flow.peer, flow.local), flow.channel.number);
     let (peer_host, peer_port) = host_and_port(&flow.peer);
+    let is_session = crate::api::sessions::container_id(app, flow.channel.connection).is_some();
     let channel_details = ChannelDetails {
-        name: Some(format!("{connection} ({number})")),
-        number,
+        name: (!is_session).then(|| format!("{connection} ({number})")),
+        // The keys of a session count from 1, and its channel from 0.
+        number: number.saturating_sub(is_session.into()),
         node: Some(app.node.name().to_owned()),
         connection_name: Some(connection),
         peer_host: Some(peer_host),

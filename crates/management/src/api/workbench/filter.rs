@@ -3,6 +3,7 @@
 use super::json_path::JsonPath;
 use super::{REASON_HEADER, header_text};
 use crate::api::exchange_name;
+use crate::api::messages::amqp10::{Amqp10Form, OWN_FIELDS};
 use crate::api::messages::compressed::Content;
 use crate::error::ApiError;
 use leveret_engine::browse::BrowsedMessage;
@@ -21,7 +22,7 @@ const CONDITIONS_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 8192;
 
 const KEYS: &str = "headers, properties, routing_key, exchange, died_in, reason, \
-                    dead_letter_reason, older_than, newer_than, delayed, body, json";
+                    dead_letter_reason, older_than, newer_than, delayed, has_sections, body, json";
 
 /// Returns the value of a property as text, if it is set.
 type Property = for<'a> fn(Properties<'a>) -> Option<Cow<'a, [u8]>>;
@@ -56,6 +57,8 @@ pub(in crate::api) struct Filter {
 enum Condition {
     Header(String, Option<String>),
     Property(Property, Option<String>),
+    Amqp10Property(String, Option<String>),
+    HasSections(bool),
     RoutingKey(String),
     Exchange(String),
     DiedIn(String),
@@ -144,6 +147,9 @@ impl Condition {
             "delayed" => {
                 Self::Delayed(value.as_bool().ok_or_else(|| invalid("delayed is not a boolean"))?)
             }
+            "has_sections" => Self::HasSections(
+                value.as_bool().ok_or_else(|| invalid("has_sections is not a boolean"))?,
+            ),
             "body" => Self::Body(Box::new(Finder::new(text()?).into_owned())),
             "headers" | "properties" | "json" => {
                 return Err(invalid(&format!("{key} is not an object")));
@@ -165,8 +171,10 @@ impl Condition {
             ("headers", _) => Ok(Self::Header(name.to_owned(), expected)),
             ("json", _) => Ok(Self::Json(JsonPath::parse(name), expected)),
             (_, Some((_, property))) => Ok(Self::Property(*property, expected)),
+            _ if OWN_FIELDS.contains(&name) => Ok(Self::Amqp10Property(name.to_owned(), expected)),
             (_, None) => {
-                let known = PROPERTIES.map(|(name, _)| name).join(", ");
+                let known =
+                    [&PROPERTIES.map(|(name, _)| name)[..], &OWN_FIELDS].concat().join(", ");
                 Err(invalid(&format!("unknown property {name}; valid properties are {known}")))
             }
         }
@@ -182,6 +190,13 @@ impl Condition {
             }
             Self::Property(property, expected) => property(Properties::new(record.properties()))
                 .is_some_and(|found| expected.as_ref().is_none_or(|it| *found == *it.as_bytes())),
+            Self::Amqp10Property(name, expected) => {
+                // The body does not decide these fields.
+                let found =
+                    Amqp10Form::new(record.properties(), &[], record.sections()).field(name);
+                found.is_some_and(|found| expected.as_ref().is_none_or(|it| found == *it))
+            }
+            Self::HasSections(has_some) => record.sections().carried().is_empty() != *has_some,
             Self::RoutingKey(key) => {
                 record.routing_key() == key.as_bytes()
                     || message.death().is_some_and(|death| death.routing_key == key.as_bytes())
