@@ -7,6 +7,7 @@
 //!
 //! The URI syntax, the handshake and [`ReadBuffer`] do not depend on the kind of IO, so shovels and
 //! federation use them on asynchronous sockets.
+//! The same holds for the whole AMQP 1.0 client in `amqp10`.
 //!
 //! [`socket`] holds the socket options that the broker also uses, [`tls`] builds connectors, and
 //! [`http`] is the client for all outgoing HTTP.
@@ -14,6 +15,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod amqp10;
 #[expect(clippy::disallowed_methods, reason = "socket timeouts use the real clock")]
 mod connection;
 mod error;

@@ -55,17 +55,17 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CLIENT,
-        may_use: &[TLS, CODEC, TEXT],
+        may_use: &[TLS, AMQP10, CODEC, TEXT],
         reason: "a client knows only the wire format",
     },
     Layer {
         package: LINKS,
-        may_use: &[CLIENT, TLS, FRONTEND, ENGINE, CODEC],
+        may_use: &[CLIENT, TLS, FRONTEND, ENGINE, AMQP10, CODEC],
         reason: "a link is a client of both brokers, with no other access to the node",
     },
     Layer {
         package: PERF,
-        may_use: &[CLIENT, CODEC, STORE],
+        may_use: &[CLIENT, AMQP10, CODEC, STORE],
         reason: "the load generator measures any broker from outside",
     },
     Layer {

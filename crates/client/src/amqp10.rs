@@ -1,0 +1,456 @@
+//! An AMQP 1.0 client without IO: one connection with one session and its links. Hot path.
+//!
+//! The caller owns the socket and both buffers. It passes what it has read to [`Session::receive`],
+//! writes whatever the methods append to `out`, and calls [`Session::tick`] for the idle timeouts.
+//! A session holds at most one incomplete message per receiving link, and nothing per delivery.
+
+// spec: 2.4 connections, 2.5 sessions, 2.6 links
+
+mod error;
+mod idle;
+mod link;
+mod login;
+mod window;
+
+use std::ops::Range;
+
+use bytes::BytesMut;
+use leveret_amqp10::{
+    Attach, Begin, Close, Delivery, DeliveryState, Detach, Disposition, End, Flow, Frame,
+    FrameKind, Open, Performative, Role, Transfer, Value, descriptor_code,
+};
+
+pub use self::error::{Error, Scope};
+use self::idle::Idle;
+use self::link::Link;
+pub use self::link::LinkOptions;
+use self::login::Login;
+pub use self::login::{Credentials, Settings};
+use self::window::Windows;
+use crate::ReadBuffer;
+
+/// The only session's channel.
+const CHANNEL: u16 = 0;
+
+/// The size of the frames that are sent to a peer which would accept larger ones.
+const SENT_FRAME_BYTES_MAX: u32 = 256 << 10;
+
+/// A link of a session. Links are numbered from 0 in the order of [`Session::attach`].
+pub type LinkIndex = usize;
+
+/// Something that the peer has done.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event<'a> {
+    /// The peer has accepted a link.
+    Attached(LinkIndex),
+    /// A whole message has arrived.
+    Message {
+        /// The receiving link.
+        link: LinkIndex,
+        /// The delivery's number in the session. Tags increase from 1 and may have gaps.
+        tag: u64,
+        /// Whether the peer expects no outcome.
+        is_settled: bool,
+        /// The encoded message, which has not been validated.
+        payload: &'a [u8],
+    },
+    /// Sent messages have an outcome. A peer may repeat it.
+    Outcome {
+        /// The messages, which are numbered from 1 across all links.
+        sequences: Range<u64>,
+        /// `Released` also stands for a settlement without an outcome.
+        state: DeliveryState<'a>,
+    },
+}
+
+/// The stages of a connection, in order.
+#[derive(Debug)]
+enum Phase {
+    LoggingIn(Login),
+    Opening,
+    Open,
+    Ending,
+    Closing,
+    Closed,
+}
+
+/// A connection and its session.
+#[derive(Debug)]
+pub struct Session {
+    phase: Phase,
+    received_frame_bytes_max: u32,
+    sent_frame_bytes_max: u32,
+    message_bytes_max: usize,
+    product: String,
+    idle: Idle,
+    windows: Windows,
+    links: Vec<Link>,
+    n_sent: u64,
+    /// The delivery id and the tag of the last delivery that has begun to arrive.
+    last_received: Option<(u32, u64)>,
+}
+
+impl Session {
+    /// Starts the login. Links can be attached once [`Self::is_open`] holds.
+    pub fn start(settings: &Settings<'_>, out: &mut BytesMut) -> Self {
+        Self {
+            phase: Phase::LoggingIn(Login::start(settings, out)),
+            received_frame_bytes_max: settings.frame_bytes_max,
+            sent_frame_bytes_max: 0,
+            message_bytes_max: settings.message_bytes_max,
+            product: String::new(),
+            idle: Idle::new(settings.idle_timeout_ms),
+            windows: Windows::default(),
+            links: Vec::new(),
+            n_sent: 0,
+            last_received: None,
+        }
+    }
+
+    /// Returns whether the peer has begun the session, and neither side has ended it.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Open)
+    }
+
+    /// Returns whether the peer has closed the connection or answered [`Self::close`].
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        matches!(self.phase, Phase::Closed)
+    }
+
+    /// Returns the product name and version that the peer reports.
+    #[must_use]
+    pub fn product(&self) -> &str {
+        &self.product
+    }
+
+    /// Consumes all whole frames of `input`. Returns whether there was more than heartbeats.
+    ///
+    /// # Errors
+    /// Fails if `handle` does, the peer breaks the protocol, or it ends the connection, the session
+    /// or a link. The session can then still be settled and closed, as far as it is open.
+    pub fn receive<E: From<Error>>(
+        &mut self,
+        input: &mut ReadBuffer,
+        out: &mut BytesMut,
+        mut handle: impl FnMut(Event<'_>) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        if let Phase::LoggingIn(login) = &mut self.phase {
+            if !login.receive(input, out)? {
+                return Ok(false);
+            }
+            self.phase = Phase::Opening;
+        }
+        let mut has_read = false;
+        while !self.is_closed()
+            && let Some((frame, n_bytes)) =
+                Frame::split(input.unread(), self.received_frame_bytes_max).map_err(Error::from)?
+        {
+            has_read |= !frame.body.is_empty();
+            let handled = match self.on_frame(frame, out) {
+                Ok(event) => event.map_or(Ok(()), &mut handle),
+                Err(error) => Err(error.into()),
+            };
+            input.consume(n_bytes);
+            handled?;
+        }
+        self.links.iter_mut().for_each(Link::release_buffer);
+        Ok(has_read)
+    }
+
+    /// Returns the longest time between two calls of [`Self::tick`], if they are needed.
+    #[must_use]
+    pub fn tick_interval_ms(&self) -> Option<u32> {
+        self.idle.interval_ms()
+    }
+
+    /// Sends a heartbeat if one is due. `has_heard` says that bytes have arrived since the last
+    /// call, or that the caller has not tried to read any.
+    ///
+    /// # Errors
+    /// Fails if the peer has been silent for twice [`Settings::idle_timeout_ms`].
+    pub fn tick(
+        &mut self,
+        elapsed_ms: u32,
+        has_heard: bool,
+        out: &mut BytesMut,
+    ) -> Result<(), Error> {
+        self.idle.tick(elapsed_ms, has_heard, out)
+    }
+
+    /// Requests a link. [`Event::Attached`] or an error follows.
+    ///
+    /// # Errors
+    /// Fails if the request exceeds the peer's frame size.
+    pub fn attach(
+        &mut self,
+        options: &LinkOptions<'_>,
+        out: &mut BytesMut,
+    ) -> Result<LinkIndex, Error> {
+        let (index, start) = (self.links.len(), out.len());
+        options.attach(index as u32, self.message_bytes_max).put(out, CHANNEL);
+        if out.len() - start > self.sent_frame_bytes_max as usize {
+            out.truncate(start);
+            return Err(Error::AttachTooLarge(self.sent_frame_bytes_max));
+        }
+        self.links.push(Link::new(options));
+        Ok(index)
+    }
+
+    /// Returns whether the session's window and the link's credit allow [`Self::send_frame`].
+    #[inline]
+    #[must_use]
+    pub fn can_send(&self, link: LinkIndex) -> bool {
+        self.has_window() && self.links[link].can_send()
+    }
+
+    /// Returns whether the peer accepts transfers on the session. A broker's alarm ends that.
+    #[inline]
+    #[must_use]
+    pub fn has_window(&self) -> bool {
+        self.is_open() && self.windows.can_send()
+    }
+
+    /// Appends the next frame of a message, which is given in parts. Returns whether it was the
+    /// last. Until then, the caller passes the same message and uses no other link.
+    ///
+    /// # Panics
+    /// [`Self::can_send`] does not hold.
+    #[inline]
+    pub fn send_frame(&mut self, link: LinkIndex, parts: &[&[u8]], out: &mut BytesMut) -> bool {
+        assert!(self.can_send(link), "the caller waits for credit");
+        let (handle, link) = (link as u32, &mut self.links[link]);
+        let offset = link.sent_bytes.unwrap_or_else(|| {
+            link.count_delivery();
+            self.n_sent += 1;
+            0
+        });
+        let id = (self.n_sent - 1) as u32;
+        let (tag, settled) = (&id.to_be_bytes(), link.is_presettled);
+        let delivery = Delivery { channel: CHANNEL, handle, id, tag, message_format: 0, settled };
+        link.sent_bytes = delivery.put_frame(out, parts, offset, self.sent_frame_bytes_max);
+        self.windows.count_sent(out);
+        link.sent_bytes.is_none()
+    }
+
+    /// Returns the number of further messages that a link may carry.
+    #[must_use]
+    pub fn credit(&self, link: LinkIndex) -> u32 {
+        self.links[link].credit
+    }
+
+    /// Lets the peer send `credit` messages after those that have begun to arrive on an attached
+    /// link. Messages that are under way still arrive after the credit is lowered.
+    pub fn set_credit(&mut self, link: LinkIndex, credit: u32, out: &mut BytesMut) {
+        self.links[link].credit = credit;
+        if self.is_open() && self.links[link].is_attached() {
+            self.links[link].flow(link as u32, self.windows.flow()).put(out, CHANNEL);
+        }
+    }
+
+    /// Returns whether a message has partly arrived on a link.
+    #[must_use]
+    pub fn is_receiving(&self, link: LinkIndex) -> bool {
+        self.links[link].arriving().is_some()
+    }
+
+    /// Settles received messages by their tags.
+    pub fn settle(&self, tags: Range<u64>, state: DeliveryState<'_>, out: &mut BytesMut) {
+        let Some((id, tag)) = self.last_received.filter(|_| self.is_open() && !tags.is_empty())
+        else {
+            return;
+        };
+        assert!(tags.end <= tag + 1, "only received messages are settled");
+        let [first, last] = [tags.start, tags.end - 1].map(|it| id.wrapping_sub((tag - it) as u32));
+        let (role, last, state) = (Role::Receiver, Some(last), Some(state));
+        Disposition { role, first, last, settled: true, state, batchable: false }.put(out, CHANNEL);
+    }
+
+    /// Detaches the links and ends the session, and closes the connection once the peer has
+    /// answered. By then it has processed all earlier frames.
+    pub fn close(&mut self, out: &mut BytesMut) {
+        if !self.is_open() {
+            return;
+        }
+        for (handle, _) in (0..).zip(&self.links).filter(|(_, link)| !link.is_detached) {
+            Detach { handle, closed: true, error: None }.put(out, CHANNEL);
+        }
+        End::default().put(out, CHANNEL);
+        self.phase = Phase::Ending;
+    }
+
+    #[inline]
+    fn on_frame<'a>(
+        &'a mut self,
+        frame: Frame<'a>,
+        out: &mut BytesMut,
+    ) -> Result<Option<Event<'a>>, Error> {
+        if frame.body.is_empty() {
+            return Ok(None);
+        }
+        if frame.kind != FrameKind::Amqp {
+            return Err(Error::Violation("a SASL frame after the login"));
+        }
+        if self.is_open() && descriptor_code(frame.body)? == Transfer::CODE {
+            let (transfer, payload) = Transfer::decode(frame.body)?;
+            return self.on_transfer(&transfer, payload, out);
+        }
+        match (Performative::decode(frame.body)?.0, &self.phase) {
+            (Performative::Close(close), _) => self.on_close(&close, out)?,
+            (Performative::End(end), _) => self.on_end(&end, out)?,
+            (_, Phase::Ending | Phase::Closing) => {}
+            (Performative::Open(open), Phase::Opening) => self.on_open(&open),
+            (Performative::Begin(begin), Phase::Opening) => self.on_begin(&begin)?,
+            (Performative::Attach(attach), Phase::Open) => return self.on_attach(&attach),
+            (Performative::Flow(flow), Phase::Open) => self.on_flow(&flow, out)?,
+            (Performative::Disposition(it), Phase::Open) => return Ok(self.on_outcome(it, out)),
+            (Performative::Detach(detach), Phase::Open) => self.on_detach(&detach, out)?,
+            _ => return Err(Error::Violation("a performative is out of order")),
+        }
+        Ok(None)
+    }
+
+    fn on_open(&mut self, open: &Open<'_>) {
+        let least = leveret_amqp10::FRAME_BYTES_MIN;
+        self.sent_frame_bytes_max = open.max_frame_size.clamp(least, SENT_FRAME_BYTES_MAX);
+        self.idle.set_peer_timeout(open.idle_time_out);
+        let text = |key| open.properties.get(key).and_then(Value::as_text);
+        self.product = [text("product"), text("version")].map(Option::unwrap_or_default).join(" ");
+    }
+
+    fn on_begin(&mut self, begin: &Begin<'_>) -> Result<(), Error> {
+        if self.sent_frame_bytes_max == 0 {
+            return Err(Error::Violation("begin precedes open"));
+        }
+        self.windows.on_begin(begin);
+        self.phase = Phase::Open;
+        Ok(())
+    }
+
+    fn on_attach(&mut self, attach: &Attach<'_>) -> Result<Option<Event<'static>>, Error> {
+        let found = self.links.iter().position(|link| link.is_answered_by(attach));
+        let index = found.ok_or(Error::Violation("an attach that answers no request"))?;
+        self.links[index].on_attach(attach);
+        Ok(self.links[index].is_attached().then_some(Event::Attached(index)))
+    }
+
+    fn on_flow(&mut self, flow: &Flow<'_>, out: &mut BytesMut) -> Result<(), Error> {
+        self.windows.on_flow(flow);
+        let Some(handle) = flow.handle else {
+            if flow.echo {
+                self.windows.flow().put(out, CHANNEL);
+            }
+            return Ok(());
+        };
+        let index = self.find(handle)?;
+        let is_drained = self.links[index].on_flow(flow);
+        if is_drained || flow.echo {
+            let state = self.links[index].flow(index as u32, self.windows.flow());
+            Flow { drain: is_drained, ..state }.put(out, CHANNEL);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn on_transfer<'a>(
+        &'a mut self,
+        transfer: &Transfer<'_>,
+        payload: &'a [u8],
+        out: &mut BytesMut,
+    ) -> Result<Option<Event<'a>>, Error> {
+        self.windows.count_received(out);
+        let index = self.find(transfer.handle)?;
+        let tag = match self.links[index].arriving() {
+            Some(tag) => tag,
+            None => self.next_tag(transfer)?,
+        };
+        let whole =
+            self.links[index].on_transfer(transfer, tag, payload, self.message_bytes_max)?;
+        Ok(whole.map(|(is_settled, payload)| Event::Message {
+            link: index,
+            tag,
+            is_settled,
+            payload,
+        }))
+    }
+
+    /// Widens the id of a new delivery, so that it does not wrap.
+    #[inline]
+    fn next_tag(&mut self, transfer: &Transfer<'_>) -> Result<u64, Error> {
+        let id = transfer.delivery_id.ok_or(Error::Violation("a delivery has no id"))?;
+        let (last_id, last_tag) = self.last_received.unwrap_or_else(|| (id.wrapping_sub(1), 0));
+        let step = u64::try_from(distance(last_id, id)).ok().filter(|step| *step > 0);
+        let tag = last_tag + step.ok_or(Error::Violation("delivery ids do not increase"))?;
+        self.last_received = Some((id, tag));
+        Ok(tag)
+    }
+
+    fn on_outcome<'a>(&self, of: Disposition<'a>, out: &mut BytesMut) -> Option<Event<'a>> {
+        use DeliveryState::{Accepted, Modified, Rejected, Released};
+        let state = match of.state {
+            _ if of.role == Role::Sender => return None,
+            Some(state @ (Accepted | Released | Rejected(_) | Modified(_))) => state,
+            _ if of.settled => Released,
+            _ => return None,
+        };
+        if !of.settled {
+            Disposition { role: Role::Sender, settled: true, state: None, ..of }.put(out, CHANNEL);
+        }
+        let next = self.n_sent + 1;
+        let sequence = |id| next.saturating_add_signed(distance(self.n_sent as u32, id).into());
+        let (first, last) = (sequence(of.first), sequence(of.last.unwrap_or(of.first)));
+        let sequences = first.max(1)..next.min(last + 1);
+        (!sequences.is_empty()).then_some(Event::Outcome { sequences, state })
+    }
+
+    fn on_detach(&mut self, detach: &Detach<'_>, out: &mut BytesMut) -> Result<(), Error> {
+        let index = self.find(detach.handle)?;
+        self.links[index].on_detach();
+        Detach { handle: index as u32, closed: detach.closed, error: None }.put(out, CHANNEL);
+        Err(Error::ended(Scope::Link, detach.error))
+    }
+
+    fn on_end(&mut self, end: &End<'_>, out: &mut BytesMut) -> Result<(), Error> {
+        let is_answer = matches!(self.phase, Phase::Ending);
+        if !is_answer {
+            End::default().put(out, CHANNEL);
+        }
+        Close::default().put(out, CHANNEL);
+        self.phase = Phase::Closing;
+        if is_answer { Ok(()) } else { Err(Error::ended(Scope::Session, end.error)) }
+    }
+
+    fn on_close(&mut self, close: &Close<'_>, out: &mut BytesMut) -> Result<(), Error> {
+        if matches!(std::mem::replace(&mut self.phase, Phase::Closed), Phase::Closing) {
+            return Ok(());
+        }
+        Close::default().put(out, CHANNEL);
+        Err(Error::ended(Scope::Connection, close.error))
+    }
+
+    /// Returns the link that the peer calls `handle`. Brokers usually repeat the client's number.
+    #[inline]
+    fn find(&self, handle: u32) -> Result<LinkIndex, Error> {
+        let has_handle = |link: &Link| link.peer_handle == Some(handle);
+        if self.links.get(handle as usize).is_some_and(has_handle) {
+            return Ok(handle as usize);
+        }
+        self.links.iter().position(has_handle).ok_or(Error::Violation("an unknown link handle"))
+    }
+}
+
+/// Returns `to - from` in serial number arithmetic.
+#[inline]
+fn distance(from: u32, to: u32) -> i32 {
+    to.wrapping_sub(from).cast_signed()
+}
+
+/// Returns how much of `allowance`, which the peer has counted from `base`, is left at `count`.
+#[inline]
+fn left_of(allowance: u32, base: u32, count: u32) -> u32 {
+    allowance.saturating_sub(distance(base, count).max(0).cast_unsigned())
+}
+
+#[cfg(test)]
+mod tests;
