@@ -110,3 +110,19 @@ fn loads_run_over_tls() {
     let error = String::from_utf8(perf(&by_address, &trust).stderr).unwrap();
     assert!(error.contains("the TLS handshake failed: invalid peer certificate"), "{error}");
 }
+
+#[test]
+fn amqp_1_moves_and_confirms_every_message() {
+    let Some(broker) = Broker::own(&Options::default()) else { return };
+    for (load, n_confirmed) in [
+        ("--size 0", 0),
+        ("--size 300k --confirms 3", 60),
+        ("--persistent --durable --properties -c 7 --ack-every 2 --prefetch 2 --queues 3", 60),
+        ("--durable --queue-args x-queue-type=quorum -c 9 --ack-every 1", 60),
+    ] {
+        let report = report(&broker.uri(), &format!("--protocol amqp10 -x 2 -y 2 -m 30 {load}"));
+        assert_eq!(counts(&report), [60, 60, 0], "{load}");
+        assert_eq!(report["confirmed"], n_confirmed, "{load}");
+        assert_eq!(report["out_of_order"], 0, "{load}");
+    }
+}

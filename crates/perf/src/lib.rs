@@ -1,5 +1,5 @@
-//! `leveret perf`: a load generator for any AMQP 0-9-1 broker, and two baselines to compare its
-//! results with.
+//! `leveret perf`: a load generator for any AMQP 0-9-1 broker, also over AMQP 1.0, and two
+//! baselines to compare its results with.
 //!
 //! [`run`] executes the command described by [`PerfArgs`]. Start reading at `session`, which spawns
 //! the `producer` and `consumer` threads, or the clients of `round_trip`, and aggregates their
@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::disallowed_methods, reason = "a load generator measures real time")]
 
+mod amqp10;
 mod broker_cpu;
 mod consumer;
 mod error;
@@ -43,7 +44,7 @@ use leveret_client::escape;
 
 pub use self::error::PerfError;
 pub use self::options::PerfArgs;
-use self::options::Plan;
+use self::options::{Plan, Protocol};
 
 /// Runs the load test, the null relay or the disk test, and prints the results.
 ///
@@ -51,6 +52,10 @@ use self::options::Plan;
 /// Fails if the options are invalid, the broker is unreachable or closes a connection, or the
 /// listen address or the directory is unusable.
 pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
+    if args.protocol == Protocol::Amqp10 && (args.null_relay.is_some() || args.raw_log.is_some()) {
+        let text = "--null-relay and --raw-log cannot be used with --protocol amqp10";
+        return Err(PerfError::Options(text.to_owned()));
+    }
     if let Some(address) = args.null_relay {
         return relay::serve(address, args.duration);
     }

@@ -201,6 +201,7 @@ impl<'r> Meter<'r> {
         Summary {
             broker,
             address: plan.endpoint.uri.address(),
+            protocol: plan.protocol,
             pattern: plan.pattern,
             producers: plan.producers,
             consumers: plan.consumers,

@@ -35,7 +35,7 @@ pub(super) const GROUP_HEADER: &str = "group";
 pub(super) const JSON_HELP: &str = "\
 Print the summary as one JSON object on stdout (progress lines go to stderr)
 
-Run settings and status: broker, address, pattern, producers, consumers, queues, size_bytes, rate_per_producer (null = \
+Run settings and status: broker, address, protocol, pattern, producers, consumers, queues, size_bytes, rate_per_producer (null = \
 unlimited), persistent, durable, properties, tls, prefill, confirms_in_flight, prefetch, ack_every (0 = automatic), \
 idle_connections, interrupted, notes (warnings).
 
@@ -59,6 +59,7 @@ Examples:
   leveret perf --size 1k --ack-every 100     manual acks
   leveret perf --persistent --durable --confirms 1000
                                              confirmed persistent messages
+  leveret perf --protocol amqp10             the first load over AMQP 1.0
   leveret perf --rate 5000 --size 64         latency at a fixed rate
   leveret perf --fanout 8                    route every message to eight queues
   leveret perf --pattern rpc -x 16 -y 4      16 RPC callers and 4 servers
@@ -83,6 +84,16 @@ pub(super) enum Pattern {
     Churn,
 }
 
+/// The protocol of the producers and consumers.
+#[derive(ValueEnum, Serialize, Debug, Clone, Copy, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Protocol {
+    /// AMQP 0-9-1
+    Amqp091,
+    /// AMQP 1.0, with the addresses of RabbitMQ 4
+    Amqp10,
+}
+
 /// Measure the throughput and latency of any AMQP 0-9-1 broker
 ///
 /// Each producer and consumer has its own connection and thread, and batches many messages into one
@@ -103,6 +114,13 @@ pub struct PerfArgs {
         help_heading = "Broker"
     )]
     pub(super) uri: String,
+
+    /// Protocol of the producers and consumers
+    ///
+    /// With amqp10, --prefetch is the link credit, and every outcome other than accepted counts as
+    /// a nack. The queues are still declared over AMQP 0-9-1.
+    #[arg(long, value_enum, default_value_t = Protocol::Amqp091, help_heading = "Broker")]
+    pub(super) protocol: Protocol,
 
     /// PEM file with the certificate authorities to trust for an amqps:// URI
     #[arg(long, value_name = "FILE", help_heading = "Broker")]
@@ -282,6 +300,7 @@ pub struct PerfArgs {
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) endpoint: Endpoint,
+    pub(super) protocol: Protocol,
     pub(super) broker_pids: Vec<u32>,
     pub(super) pattern: Pattern,
     pub(super) producers: u32,
@@ -366,6 +385,7 @@ impl Plan {
         let ca_file = args.tls_ca_cert_file.as_deref();
         let plan = Self {
             endpoint: Endpoint::new(args.uri.parse()?, ca_file, args.insecure)?,
+            protocol: args.protocol,
             broker_pids: args.broker_pid.clone(),
             pattern: args.pattern,
             producers,
@@ -394,10 +414,28 @@ impl Plan {
             json: args.json,
             quiet: args.quiet,
         };
+        plan.check_protocol()?;
         plan.check_pattern()?;
         plan.check_topic_keys()?;
         plan.check_groups()?;
         Ok(plan)
+    }
+
+    /// Rejects the options that the AMQP 1.0 clients cannot honour.
+    fn check_protocol(&self) -> Result<(), PerfError> {
+        let options = [
+            (self.pattern != Pattern::Pipeline, "this --pattern"),
+            (self.rate.is_some(), "--rate"),
+            (self.topic_keys.is_some(), "--topic-keys"),
+            (self.groups.is_some(), "--groups"),
+            (self.idle_connections > 0, "--idle-connections"),
+        ];
+        match options.into_iter().find(|(is_set, _)| *is_set) {
+            Some((_, option)) if self.protocol == Protocol::Amqp10 => {
+                Err(PerfError::Options(format!("{option} needs --protocol amqp091")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Rejects the options that a round-trip pattern cannot honour.

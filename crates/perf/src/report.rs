@@ -8,13 +8,14 @@ use serde::Serialize;
 use super::broker_cpu::BrokerCpu;
 use super::latency::Percentiles;
 use super::measure::Tick;
-use super::options::{Pattern, Plan};
+use super::options::{Pattern, Plan, Protocol};
 
 /// The results of one run. The fields are the keys of `--json`.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Summary {
     pub(super) broker: String,
     pub(super) address: String,
+    pub(super) protocol: Protocol,
     pub(super) pattern: Pattern,
     pub(super) producers: u32,
     pub(super) consumers: u32,
@@ -174,6 +175,7 @@ impl Summary {
             (self.pattern == Pattern::Rpc, ", RPC by direct reply-to"),
             (self.pattern == Pattern::Get, ", fetched with basic.get"),
             (self.pattern == Pattern::Churn, ", one connection per message"),
+            (self.protocol == Protocol::Amqp10, ", AMQP 1.0"),
             (self.properties, ", with properties"),
             (self.prefill > 0, ", prefilled"),
             (self.tls && !load.is_empty(), ", TLS"),

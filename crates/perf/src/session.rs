@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use super::broker_cpu::Usage;
 use super::error::PerfError;
 use super::measure::Meter;
-use super::options::{Pattern, Plan};
+use super::options::{Pattern, Plan, Protocol};
 use super::report::{Summary, progress_line};
 use super::shared::{Event, GRACE_PERIOD, Run, run_and_report};
 use super::topology::Topology;
-use super::{consumer, idle, producer, round_trip};
+use super::{amqp10, consumer, idle, producer, round_trip};
 use leveret_client::{ClientError, POLL_INTERVAL, escape};
 
 /// Bytes that a thread reads or writes at once. Holds thousands of small messages, yet stays in the
@@ -106,8 +106,9 @@ fn execute(
 type Role = fn(&Run, usize, &SyncSender<Event>, usize) -> Result<(), PerfError>;
 
 /// Returns the roles of the producers and of the consumers.
-fn roles(pattern: Pattern) -> (Role, Role) {
-    match pattern {
+fn roles(plan: &Plan) -> (Role, Role) {
+    match plan.pattern {
+        _ if plan.protocol == Protocol::Amqp10 => (amqp10::producer::run, amqp10::consumer::run),
         Pattern::Pipeline => (producer::run, consumer::run),
         Pattern::Rpc => (round_trip::call, round_trip::server::serve),
         Pattern::Get => (round_trip::get, consumer::run),
@@ -178,7 +179,7 @@ impl<'r> Session<'r> {
         events: &SyncSender<Event>,
     ) -> Result<(), PerfError> {
         let (run, size) = (self.run, buffer(&self.run.plan));
-        let (produce, consume) = roles(run.plan.pattern);
+        let (produce, consume) = roles(&run.plan);
         let spawn = |done: Event, work: Work<'r>| {
             let events = events.clone();
             let thread = thread::Builder::new().stack_size(STACK_BYTES);

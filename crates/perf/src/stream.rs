@@ -47,6 +47,11 @@ impl Endpoint {
         heartbeat: u16,
         buffer: usize,
     ) -> Result<Client<Stream>, ClientError> {
+        Client::from_stream(self.dial(buffer)?, &self.uri, name, heartbeat, buffer)
+    }
+
+    /// Opens a stream on which no protocol has started.
+    pub(super) fn dial(&self, buffer: usize) -> Result<Stream, ClientError> {
         let mut socket = tcp_connect(&self.uri)?;
         let tls = match &self.tls {
             None => None,
@@ -57,7 +62,7 @@ impl Endpoint {
                 Some(Tls::new(Arc::new(Mutex::new(session)), ReadBuffer::new(buffer)))
             }
         };
-        Client::from_stream(Stream { socket, tls }, &self.uri, name, heartbeat, buffer)
+        Ok(Stream { socket, tls })
     }
 }
 

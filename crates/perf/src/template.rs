@@ -16,7 +16,7 @@ use super::latency::Stamp;
 use super::options::{GROUP_HEADER, Plan, STAMP_BYTES};
 
 /// Maximum messages per batch, whatever their size; bounds the offset tables.
-const MESSAGES_MAX: usize = 8_192;
+pub(super) const MESSAGES_MAX: usize = 8_192;
 
 /// The parameters shared by all messages of a producer.
 #[derive(Debug, Clone, Copy)]
@@ -179,17 +179,17 @@ pub(super) fn address(exchange: &str, routing_key: &str) -> Vec<u8> {
 
 /// Generates unstamped bodies of distinct pseudo-random bytes, so that a broker gains nothing from
 /// compression.
-struct Bodies {
+pub(super) struct Bodies {
     random: StdRng,
     body: Vec<u8>,
 }
 
 impl Bodies {
-    fn new(size: usize, seed: u64) -> Self {
+    pub(super) fn new(size: usize, seed: u64) -> Self {
         Self { random: StdRng::seed_from_u64(seed), body: vec![0; size] }
     }
 
-    fn next(&mut self) -> &[u8] {
+    pub(super) fn next(&mut self) -> &[u8] {
         let from = if self.body.len() >= STAMP_BYTES { STAMP_BYTES } else { 0 };
         self.random.fill_bytes(&mut self.body[from..]);
         &self.body

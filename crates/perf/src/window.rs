@@ -1,6 +1,7 @@
 //! Tracks a producer's messages that await a publisher confirm. Does no IO and reads no clock.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// Consecutive messages with the same due time.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +59,18 @@ impl Window {
         };
         self.in_flight -= n_confirmed;
         n_confirmed
+    }
+
+    /// Like [`Self::confirmed`], for the range of an AMQP 1.0 disposition.
+    pub(super) fn confirmed_range(
+        &mut self,
+        tags: Range<u64>,
+        mut on_confirmed: impl FnMut(u64, u64),
+    ) -> u64 {
+        if self.runs.front().is_none_or(|oldest| tags.start <= oldest.first_tag) {
+            return self.confirmed(tags.end - 1, true, on_confirmed);
+        }
+        tags.map(|tag| self.confirmed(tag, false, &mut on_confirmed)).sum()
     }
 
     fn confirm_up_to(&mut self, tag: u64, on_confirmed: &mut impl FnMut(u64, u64)) -> u64 {
@@ -132,6 +145,16 @@ mod tests {
         assert_eq!(window.capacity(), 4);
         assert_eq!(confirm(&mut window, 5, true), (1, vec![(7, 1)]));
         assert!(window.is_empty());
+    }
+
+    #[test]
+    fn range_confirms_no_earlier_message() {
+        let mut window = Window::new(5);
+        window.sent(5, 7);
+        assert_eq!(
+            [3..5, 1..4, 5..6].map(|tags| window.confirmed_range(tags, |_, _| ())),
+            [2, 2, 1]
+        );
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! to a baseline measured in the same round. The application loads, and scenarios that need
 //! their own cluster or a very long queue, run only when they are named.
 
+mod amqp10;
 mod applications;
 mod cost;
 mod long_queue;
@@ -30,7 +31,8 @@ use scenarios::{SCENARIOS, Scenario};
 pub(crate) struct Options {
     /// Row groups (`transient`, `latency`, `memory`, `shapes`, `persistent`, `compare`), words of a
     /// row's name, `applications`, `cost`, or scenarios (`long-queue`, `routing`, `management`,
-    /// `monitoring`, `failover`, `failover-gaps`, `mirrored`, `replica-sync`). Default: all rows.
+    /// `monitoring`, `failover`, `failover-gaps`, `mirrored`, `replica-sync`, `amqp10`).
+    /// Default: all rows.
     words: Vec<String>,
     /// Number of runs per row; the table shows the median and the range.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -53,7 +55,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Another running broker, such as RabbitMQ; repeatable. `applications` measures all of them,
-    /// and the `compare` rows the first. For the TLS loads, repeat a name with an amqps:// URI.
+    /// and `compare` and `amqp10` the first. For the TLS loads, repeat a name with an amqps:// URI.
     #[arg(long, value_name = "[NAME=]URI")]
     against: Vec<String>,
     /// Process id of a broker of --against, for its CPU time per message in `applications`.

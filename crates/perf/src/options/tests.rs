@@ -47,6 +47,17 @@ fn groups_add_the_queue_argument_unless_ungrouped() {
 }
 
 #[test]
+fn amqp_1_refuses_the_options_that_it_cannot_honour() {
+    assert_eq!(plan("--protocol amqp10 --fanout 2 --confirms 9").protocol, Protocol::Amqp10);
+    for option in
+        ["--pattern get", "--rate 1", "--topic-keys 1", "--groups 1", "--idle-connections 1"]
+    {
+        let (error, name) = (error_of(&format!("--protocol amqp10 {option}")), &option[..6]);
+        assert!(error.contains(name) && error.ends_with("needs --protocol amqp091"), "{error}");
+    }
+}
+
+#[test]
 fn parses_durations() {
     for (text, ms) in
         [("500ms", 500), ("10s", 10_000), ("2m", 120_000), ("1h", 3_600_000), ("1.5s", 1_500)]

@@ -4,8 +4,8 @@
 
 use std::process::Command;
 
-use super::long_queue;
 use super::runner::Runner;
+use super::{amqp10, long_queue};
 use crate::checkout::Checkout;
 use crate::process;
 
@@ -17,7 +17,12 @@ pub(super) struct Scenario {
     pub(super) run: fn(&Checkout, &Runner) -> anyhow::Result<()>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 8] = [
+pub(super) const SCENARIOS: [Scenario; 9] = [
+    Scenario {
+        name: "amqp10",
+        summary: "confirmed persistent messages over AMQP 1.0, beside 0-9-1 and --against",
+        run: |_, runner| amqp10::run(runner),
+    },
     Scenario {
         name: "long-queue",
         summary: "fill, crash, drain and purge a queue of 10 million messages of 1 KiB",
