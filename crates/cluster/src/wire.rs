@@ -10,6 +10,8 @@
 //! are incompatible. This module does no IO, and no input makes it panic.
 
 mod auth;
+#[doc(hidden)]
+pub mod calls;
 pub mod dedup;
 mod handshake;
 mod open;

@@ -6,10 +6,10 @@ mod republish;
 #[cfg(test)]
 mod tests;
 
+use crate::amendment;
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{QueueId, Seq};
-use crate::record::NewRecord;
 use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind};
 use std::sync::Arc;
 
@@ -51,22 +51,16 @@ impl DeadLetter {
     pub(crate) fn with_reason(self, reason: Option<&Reason>) -> Self {
         let Some(reason) = reason else { return self };
         debug_assert_eq!(self.n, 1, "a reason belongs to one message");
-        let (record, mut block) = (self.block.record(self.first), Block::new());
-        let new = NewRecord {
-            address: record.whole_address(),
-            properties: &reason.write_into(record.properties()),
-            persistent: record.persistent(),
-            priority: record.priority(),
-            expires_at: None,
-            body: record.body(),
-        };
-        block.push_with(&new, record.sections().carried());
-        if record.failed_before() {
-            block.mark_redelivered(0, record.failures());
-        }
-        if record.cc_spent() {
-            block.mark_cc_spent(0);
-        }
+        let record = self.block.record(self.first);
+        let block = amendment::with_properties(&record, &reason.write_into(record.properties()));
+        Self { block: Arc::new(block), first: 0, ..self }
+    }
+
+    /// Merges the headers of amendments, if there are any, into a run of one message.
+    pub(crate) fn with_headers(self, headers: Option<&[u8]>) -> Self {
+        let Some(headers) = headers else { return self };
+        debug_assert_eq!(self.n, 1, "amended headers belong to one message");
+        let block = amendment::with_headers(&self.block.record(self.first), headers);
         Self { block: Arc::new(block), first: 0, ..self }
     }
 }

@@ -69,6 +69,7 @@ pub use router::{Routable, Routed};
 pub use topology::{Examined, Topology, TopologyConfig, Vhost};
 
 // The queue half.
+mod amendment;
 pub mod annotation;
 pub mod block;
 pub mod browse;
@@ -81,6 +82,8 @@ pub mod record;
 pub mod seq;
 mod wire;
 
+#[doc(hidden)]
+pub use amendment::{AmendError, Amendment};
 pub use annotation::{Annotation, Reason};
 pub use block::{BLOCK_TARGET, Block};
 pub use dead_letter::{DeadLetter, DeathCount, DeathReason, Republished};
@@ -91,6 +94,8 @@ pub use queue::delivery::claims::Holder;
 pub use queue::delivery::consumers::{ConsumerSpec, HandOver};
 pub use queue::delivery::credit::ChannelCredit;
 pub use queue::delivery::failover::{ConsumerWait, Resumed};
+#[doc(hidden)]
+pub use queue::delivery::grant::{CREDIT_ARGUMENT, ConsumerNotice, Flow, Probe, Report};
 pub use queue::delivery::return_headers::with_returns;
 pub use queue::effects::{
     Budget, Confirm, ConfirmOutcome, ConfirmRun, DeleteCause, Delivery, Effects, PublishBatch,

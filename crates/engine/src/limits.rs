@@ -144,10 +144,14 @@ pub const DESCRIPTION_BYTES_MAX: usize = 1024;
 /// out, and every checkpoint repeats them. A reason that does not fit is dropped.
 pub const QUEUE_REASON_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 32 << 20 };
 
-/// The maximum size of the extension sections that a message carries, in bytes. Larger ones are
-/// refused where they are built.
+/// The maximum size of the extension sections that a message carries, in bytes: one section of the
+/// greatest length, with its head. Larger ones are refused where they are built.
 #[doc(hidden)]
-pub const SECTIONS_BYTES_MAX: usize = 64 << 10;
+pub const SECTIONS_BYTES_MAX: usize = u16::MAX as usize + 4;
+
+/// The maximum size of the headers that consumers have merged into one message, in bytes. They also
+/// count towards [`QUEUE_REASON_BYTES_MAX`]. An amendment that exceeds either is refused.
+pub(crate) const AMENDED_HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// A message that arrives this many milliseconds after the first of its block stores its own
 /// arrival time, at a cost of 10 bytes.

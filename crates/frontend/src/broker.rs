@@ -22,6 +22,7 @@ use leveret_engine::{
 
 use crate::client::ClientState;
 use crate::error::ChannelException;
+use crate::extension::Request;
 use crate::info::{ConnectionInfo, FlowsInfo};
 
 /// The node's interface to one connection. No method blocks.
@@ -249,6 +250,15 @@ pub trait Broker {
     /// Sends a request that may involve the disk, another node or Raft. `None` means that the
     /// answer will arrive as an [`Event::Answer`].
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer>;
+
+    /// Sends a request that does not block the channel. It needs feature level 2.
+    ///
+    /// # Panics
+    /// If the implementation predates requests.
+    #[doc(hidden)]
+    fn request(&mut self, _channel: ChannelKey, request: Request) {
+        panic!("this broker cannot serve {request:?}");
+    }
 
     /// Returns unguessable bytes for server-generated names.
     fn random(&mut self) -> [u8; 16];

@@ -5,6 +5,7 @@
 //! several are tracked individually.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use leveret_engine::{Confirm, ConfirmOutcome};
 
@@ -65,11 +66,19 @@ impl RunValue for Targets {
 pub struct ConfirmTracker {
     published: u64,
     outstanding: TagRuns<Targets>,
-    /// For each publish with several targets, the number of queues that have not responded.
-    counts: BTreeMap<u64, u32>,
+    /// The state of each publish with several targets.
+    counts: BTreeMap<u64, QueueCounts>,
     /// Runs of tags that are ready to be acked, in order of completion.
     acked: Vec<(u64, u32)>,
     nacked: Vec<u64>,
+}
+
+#[derive(Debug)]
+struct QueueCounts {
+    /// The target queues that have not responded.
+    n_silent: u32,
+    /// The target queues that are not known to be deleted.
+    n_existing: u32,
 }
 
 impl ConfirmTracker {
@@ -84,7 +93,8 @@ impl ConfirmTracker {
             1 => self.outstanding.push(Run { first: tag, n: 1, value: Targets::One(exchange) }),
             many => {
                 self.outstanding.push(Run { first: tag, n: 1, value: Targets::Many(exchange) });
-                self.counts.insert(tag, many as u32);
+                let n = many as u32;
+                self.counts.insert(tag, QueueCounts { n_silent: n, n_existing: n });
             }
         }
         tag
@@ -100,6 +110,23 @@ impl ConfirmTracker {
     #[must_use]
     pub fn outstanding(&self) -> u64 {
         self.outstanding.len()
+    }
+
+    /// Returns the tag of the latest publish.
+    pub(crate) fn last_tag(&self) -> u64 {
+        self.published
+    }
+
+    pub(crate) fn is_outstanding(&self, tag: u64) -> bool {
+        self.outstanding.contains(tag)
+    }
+
+    /// Counts a deleted target of an outstanding publish, and returns whether it was the last.
+    pub(crate) fn count_deleted(&mut self, tag: u64) -> bool {
+        self.counts.get_mut(&tag).is_none_or(|counts| {
+            counts.n_existing -= 1;
+            counts.n_existing == 0
+        })
     }
 
     pub(crate) fn first_outstanding(&self) -> Option<u64> {
@@ -187,6 +214,26 @@ impl ConfirmTracker {
         }
         flushed
     }
+
+    /// Like [`Self::flush`], as ascending ranges of tags.
+    pub(crate) fn flush_ranges(
+        &mut self,
+        mut send: impl FnMut(Range<u64>, ConfirmOutcome),
+    ) -> FlushedConfirms {
+        self.acked.sort_unstable();
+        self.nacked.sort_unstable();
+        let mut flushed = FlushedConfirms { acked: 0, nacked: self.nacked.len() as u64 };
+        let mut nacked = self.nacked.drain(..).peekable();
+        for (first, n) in self.acked.drain(..) {
+            while let Some(tag) = nacked.next_if(|tag| *tag < first) {
+                send(tag..tag + 1, ConfirmOutcome::Rejected);
+            }
+            flushed.acked += u64::from(n);
+            send(first..first + u64::from(n), ConfirmOutcome::Accepted);
+        }
+        nacked.for_each(|tag| send(tag..tag + 1, ConfirmOutcome::Rejected));
+        flushed
+    }
 }
 
 /// The number of publishes that a flush confirmed.
@@ -209,12 +256,12 @@ fn push_run(runs: &mut Vec<(u64, u32)>, first: u64, n: u32) {
 }
 
 /// Counts one queue's response. Returns whether all target queues have responded.
-fn count_down(counts: &mut BTreeMap<u64, u32>, tag: u64) -> bool {
+fn count_down(counts: &mut BTreeMap<u64, QueueCounts>, tag: u64) -> bool {
     let std::collections::btree_map::Entry::Occupied(mut left) = counts.entry(tag) else {
         return true;
     };
-    *left.get_mut() -= 1;
-    if *left.get() > 0 {
+    left.get_mut().n_silent -= 1;
+    if left.get().n_silent > 0 {
         return false;
     }
     left.remove();

@@ -32,6 +32,7 @@ use crate::config::{ConnectionConfig, Mechanism, Peer};
 use crate::confirms::Confirmation;
 use crate::deferred::Deferred;
 use crate::error::ErrorReply;
+use crate::extension::Notice;
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
@@ -752,6 +753,8 @@ impl Protocol for InternalClient {
         let channels = self.lanes.iter_mut().filter_map(|lane| lane.channel.as_mut());
         channels.map(|channel| channel.info(&self.consumers)).collect()
     }
+
+    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     fn visit_subscribers<B: Broker>(
         &mut self,

@@ -40,6 +40,7 @@ mod confirms;
 pub mod declarer;
 mod deferred;
 mod error;
+mod extension;
 mod firehose;
 mod info;
 pub mod internal;
@@ -71,6 +72,8 @@ pub use confirms::{ConfirmTracker, Confirmation};
 pub use declarer::Declarer;
 pub use deferred::Deferred;
 pub use error::{ChannelException, ErrorReply, PublishError, format_octets};
+#[doc(hidden)]
+pub use extension::{Notice, Request, Unstored, UnstoredCause};
 pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,
     FlowsInfo, MessageCounters,
@@ -85,6 +88,8 @@ pub use publisher::TopicKeys;
 pub use publisher::message::{
     Message, PlainMessage, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
 };
+#[doc(hidden)]
+pub use publisher::outcomes::{PublishOutcome, RefusalReason};
 pub use publisher::route::route_deferred;
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
 pub use stats::{ChannelStats, ExchangeIndex};

@@ -8,6 +8,7 @@ use leveret_engine::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
 use crate::config::{ConnectionConfig, Peer};
+use crate::extension::Notice;
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
@@ -47,6 +48,10 @@ pub trait Protocol: Sized {
 
     /// Handles an event from the node. Events for closed channels are dropped.
     fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output);
+
+    /// Handles a notice from the node. Only a protocol that makes requests gets any.
+    #[doc(hidden)]
+    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     /// Publishes a message directly to a queue, bypassing exchanges and permission checks. It is
     /// confirmed like any other publish on `channel`. Does nothing if the channel is not open.

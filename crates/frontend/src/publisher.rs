@@ -6,6 +6,7 @@
 //! slow path in `publisher/route.rs`.
 
 pub(crate) mod message;
+pub(crate) mod outcomes;
 pub(crate) mod route;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use crate::protocol::Put;
 use crate::route_cache::{RouteCache, RouteSlot};
 use crate::stats::ChannelStats;
 use message::{Message, NO_PROPERTIES, PlainMessage};
+use outcomes::{Exceptions, PublishOutcome};
 
 /// The protocol-specific parts of a publish. The defaults suit a protocol without transactions and
 /// direct reply-to consumers.
@@ -123,6 +125,8 @@ pub struct Publisher {
     routes: RouteCache,
     /// `Some` in confirm mode.
     confirms: Option<ConfirmTracker>,
+    /// `Some` if the confirms are sent as outcomes.
+    exceptions: Option<Box<Exceptions>>,
 }
 
 /// The validated properties of a publish.
@@ -142,7 +146,7 @@ impl Publisher {
     /// Creates the publisher of a channel, with confirms off.
     #[must_use]
     pub fn new(key: ChannelKey) -> Self {
-        Self { key, routes: RouteCache::default(), confirms: None }
+        Self { key, routes: RouteCache::default(), confirms: None, exceptions: None }
     }
 
     /// Admits a message, routes it and passes it to its queues. The caller has already checked its
@@ -347,6 +351,9 @@ impl Publisher {
             }
             (self.key, confirms.register(exchange, n_answers))
         });
+        if targets.is_empty() && !screening.is_duplicate {
+            self.note_outcome(PublishOutcome::Released);
+        }
         if let Some(ticket) = screening.ticket {
             confirm = context.broker.track(ticket, targets.len(), confirm);
         }

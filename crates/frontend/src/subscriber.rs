@@ -18,6 +18,7 @@ mod ack_timeout;
 mod activity;
 mod bcc;
 mod consumers;
+mod credit;
 mod delivery_times;
 mod outstanding;
 mod prefetch;
@@ -49,8 +50,12 @@ use crate::stats::ChannelStats;
 use crate::unacked::Delivered;
 use outstanding::Outstanding;
 use prefetch::Prefetch;
+use subscription::Pacing;
 
 pub use consumers::{Consumer, Consumers, Recipient, Role};
+pub use credit::{
+    CreditEvent, CreditSubscriber, LinkFlow, Modification, ModifyError, failed_deliveries,
+};
 pub use outstanding::Tags;
 pub use receipts::ANNOTATION_ADDRESS;
 pub use sink::{DeliverySink, FetchedMessage, Outgoing};
@@ -165,8 +170,8 @@ impl Subscriber {
         if self.has_consumer(subscription.tag) {
             return Err(tag_in_use(subscription.tag));
         }
-        let (consumer, spec) =
-            subscription.validate(self.key, self.by_tag.len(), &self.prefetch, cx)?;
+        let pacing = Pacing::Prefetch(&self.prefetch);
+        let (consumer, spec) = subscription.validate(self.key, self.by_tag.len(), pacing, cx)?;
         cx.stats.evict_deleted_queues(cx.broker);
         if consumer.has_receipts {
             self.outstanding.enable_receipts(cx.broker);
@@ -450,11 +455,15 @@ impl Subscriber {
     /// Cancels the consumers and then requeues the deliveries, so that none returns to this
     /// channel. Abandons a pending request and a transaction. Returns the number of consumers.
     pub fn close<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) -> u32 {
+        self.close_with(Settlement::RequeueFailed, cx)
+    }
+
+    fn close_with<B: Broker>(&mut self, how: Settlement, cx: &mut SubscribeContext<'_, B>) -> u32 {
         self.abandon_request(cx);
         let n_consumers = self.by_tag.len() as u32;
         self.cancel_all(cx);
         self.prefetch.close();
-        self.outstanding.close(cx);
+        self.outstanding.close(how, cx);
         n_consumers
     }
 

@@ -2,7 +2,7 @@
 //! defer its answers to exercise asynchronous paths.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,13 +18,15 @@ use leveret_engine::topology::RouteVersions;
 use leveret_engine::topology::default_commands;
 use leveret_engine::{
     Annotation, AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm,
-    ConfirmRun, ConnectionId, ConnectionLimit, ConsumerId, DeadLetter, Delivery, Destination,
-    Effects, Exchange, ExchangeState, HandOver, NewRecord, PublishBatch, Queue, QueueId,
-    ResourceName, Routable, RouteDecision, Routed, Seq, SeqRange, Settle, Settlement, Timestamp,
-    Topology, TopologyConfig, TraceContext, TraceSampler,
+    ConfirmOutcome, ConfirmRun, ConnectionId, ConnectionLimit, ConsumerId, ConsumerNotice,
+    DeadLetter, Delivery, Destination, Effects, Exchange, ExchangeState, HandOver, NewRecord,
+    PublishBatch, Queue, QueueId, ResourceName, Routable, RouteDecision, Routed, Seq, SeqRange,
+    Settle, Settlement, Timestamp, Topology, TopologyConfig, TraceContext, TraceSampler,
 };
 
-use crate::{Answer, Broker, Call, Counts, Declared, Event, Tap};
+use crate::{
+    Answer, Broker, Call, Counts, Declared, Event, Notice, Request, Tap, Unstored, UnstoredCause,
+};
 
 /// The size of one delivery batch; small, so that tests see several batches.
 const TAKE_BUDGET: Budget = Budget { records: 100, bytes: 256 * 1024 };
@@ -50,6 +52,12 @@ pub struct FakeNode {
     settles: BTreeMap<QueueId, Vec<Settle>>,
     replies: BTreeMap<Arc<str>, ChannelKey>,
     events: VecDeque<(ConnectionId, Event)>,
+    notices: VecDeque<(ConnectionId, Notice)>,
+    /// The connections that have sent a flow.
+    with_credit: BTreeSet<ConnectionId>,
+    /// The connections that hear of unstored messages.
+    with_outcomes: BTreeSet<ConnectionId>,
+    watches: BTreeSet<(QueueId, ChannelKey)>,
     ready: VecDeque<(ConnectionId, QueueId, ConsumerId)>,
     deferred: VecDeque<(ChannelKey, Call)>,
     /// The vhost and user of each open connection.
@@ -79,6 +87,10 @@ impl FakeNode {
             settles: BTreeMap::new(),
             replies: BTreeMap::new(),
             events: VecDeque::new(),
+            notices: VecDeque::new(),
+            with_credit: BTreeSet::new(),
+            with_outcomes: BTreeSet::new(),
+            watches: BTreeSet::new(),
             ready: VecDeque::new(),
             deferred: VecDeque::new(),
             connections: BTreeMap::new(),
@@ -125,6 +137,7 @@ impl FakeNode {
             Change::QueueRemoved(meta) => {
                 self.with_queue(meta.id, |queue, fx| queue.close(now, fx));
                 self.queues.remove(&meta.id);
+                self.end_watches(meta.id);
             }
             Change::QueueChanged(meta) => {
                 let settings = meta.effective_settings(DeliveryLimitRules::default());
@@ -161,7 +174,12 @@ impl FakeNode {
         work: impl FnOnce(&mut Queue, &mut Effects) -> R,
     ) -> Option<R> {
         let mut fx = Effects::default();
-        let result = work(self.queues.get_mut(&id)?, &mut fx);
+        let queue = self.queues.get_mut(&id)?;
+        let result = work(queue, &mut fx);
+        queue.take_notices(|channel, consumer, notice| {
+            let notice = Notice::Consumer { channel, consumer, notice };
+            self.notices.push_back((channel.connection, notice));
+        });
         self.apply_effects(id, fx);
         Some(result)
     }
@@ -170,7 +188,8 @@ impl FakeNode {
         self.ready
             .extend(fx.wake.into_iter().map(|(connection, consumer)| (connection, id, consumer)));
         for settled in fx.settled {
-            self.post(settled.channel.connection, Event::Settled(settled));
+            let is_refused = settled.outcome == ConfirmOutcome::Rejected;
+            self.confirm(settled, id, is_refused.then_some(UnstoredCause::Full));
         }
         for (connection, channel, consumer) in fx.cancelled {
             self.post(connection, Event::Cancelled { channel, consumer });
@@ -191,6 +210,22 @@ impl FakeNode {
             let (vhost, name) = (meta.vhost.clone(), meta.name.clone());
             let deleted = self.apply(&Command::DeleteQueue { vhost, name, id: Some(id) });
             debug_assert!(deleted.is_ok(), "{deleted:?}");
+        }
+    }
+
+    fn confirm(&mut self, confirm: Confirm, queue: QueueId, cause: Option<UnstoredCause>) {
+        let to = confirm.channel.connection;
+        match cause.filter(|_| self.with_outcomes.contains(&to)) {
+            Some(cause) => {
+                self.notify(to, Notice::Unstored { confirm, why: Unstored { queue, cause } });
+            }
+            None => self.post(to, Event::Settled(confirm)),
+        }
+    }
+
+    fn end_watches(&mut self, deleted: QueueId) {
+        for (queue, channel) in self.watches.extract_if(.., |(queue, _)| *queue == deleted) {
+            self.notices.push_back((channel.connection, Notice::QueueDeleted { channel, queue }));
         }
     }
 
@@ -271,6 +306,18 @@ impl FakeNode {
         self.events.pop_front()
     }
 
+    /// Queues a notice for a connection.
+    #[doc(hidden)]
+    pub fn notify(&mut self, to: ConnectionId, notice: Notice) {
+        self.notices.push_back((to, notice));
+    }
+
+    /// Takes the next notice. Call it after the events, and after each batch of deliveries.
+    #[doc(hidden)]
+    pub fn next_notice(&mut self) -> Option<(ConnectionId, Notice)> {
+        self.notices.pop_front()
+    }
+
     /// Discards an event whose connection is gone.
     pub fn undeliverable(&mut self, event: &Event) {
         debug_assert!(!matches!(event, Event::Reply { .. }), "reply sent to a closed address");
@@ -284,6 +331,9 @@ impl FakeNode {
             .with_queue(queue, |live, fx| live.take(consumer, TAKE_BUDGET, now, &mut taken, fx));
         if more == Some(true) {
             self.ready.push_back((connection, queue, consumer));
+        }
+        if self.with_credit.contains(&connection) {
+            self.notices.push_front((connection, Notice::Delivered));
         }
         Some((connection, queue, taken))
     }
@@ -300,6 +350,7 @@ impl FakeNode {
     pub fn connection_gone(&mut self, id: ConnectionId) {
         self.flush();
         self.connections.remove(&id);
+        self.watches.retain(|(_, channel)| channel.connection != id);
         let deleted = self.apply(&Command::DeleteOwned { connection: id });
         debug_assert!(deleted.is_ok(), "{deleted:?}");
     }
@@ -507,9 +558,9 @@ impl Broker for FakeNode {
     ) {
         if !self.queues.contains_key(&queue) {
             if let Some((channel, first_tag)) = confirm {
-                let outcome = leveret_engine::ConfirmOutcome::Accepted;
+                let outcome = ConfirmOutcome::Accepted;
                 let settled = Confirm { channel, first_tag, n: 1, outcome };
-                self.post(channel.connection, Event::Settled(settled));
+                self.confirm(settled, queue, Some(UnstoredCause::Deleted));
             }
             return;
         }
@@ -569,7 +620,7 @@ impl Broker for FakeNode {
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
         let Some(channel) = self.replies.get(token).copied() else { return false };
         let mut block = Block::new();
-        block.push(record);
+        block.push_with(record, self.sections.view());
         self.post(channel.connection, Event::Reply { channel, block });
         true
     }
@@ -598,6 +649,37 @@ impl Broker for FakeNode {
             return None;
         }
         Some(self.answer(channel, call))
+    }
+
+    fn request(&mut self, channel: ChannelKey, request: Request) {
+        let (now, to) = (self.now, channel.connection);
+        match request {
+            Request::Flow { queue, consumer, flow } => {
+                self.flush();
+                self.with_credit.insert(to);
+                self.with_queue(queue, |queue, fx| queue.set_flow(consumer, flow, None, now, fx));
+            }
+            Request::Amend { queue, position, amendment } => {
+                let result =
+                    self.with_queue(queue, |it, fx| it.amend(position, &amendment, now, fx));
+                if let (Some(Err(error)), Some((_, consumer))) = (result, amendment.author) {
+                    let notice = ConsumerNotice::AmendRefused(error);
+                    self.notify(to, Notice::Consumer { channel, consumer, notice });
+                }
+            }
+            Request::ReportUnstored => _ = self.with_outcomes.insert(to),
+            Request::WatchQueue(queue) => {
+                self.watches.insert((queue, channel));
+                if !self.queues.contains_key(&queue) {
+                    self.end_watches(queue);
+                }
+            }
+            Request::UnwatchQueue(queue) => _ = self.watches.remove(&(queue, channel)),
+            Request::CheckReply(token) => {
+                let is_alive = self.reply_alive(&token);
+                self.notify(to, Notice::ReplyChecked { channel, is_alive });
+            }
+        }
     }
 
     fn random(&mut self) -> [u8; 16] {

@@ -24,8 +24,8 @@ use leveret_engine::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, OwnHolders, Peer, Protocol, Put,
-    Subscriber, Watchers,
+    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Notice, Output, OwnHolders, Peer,
+    Protocol, Put, Subscriber, Watchers,
 };
 
 use self::conversation::{Conversation, Phase};
@@ -440,6 +440,8 @@ impl Protocol for Connection {
             counters: self.counters(),
         }
     }
+
+    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     /// Deliveries are tracked by packet id instead; see [`Self::own_holders`].
     fn visit_subscribers<B: Broker>(

@@ -12,7 +12,7 @@ use leveret_engine::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topol
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Output, OwnHolders, Peer, Protocol, Put, Subscriber, Watchers,
+    ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put, Subscriber, Watchers,
 };
 
 use self::janitor::Janitor;
@@ -317,6 +317,8 @@ impl Protocol for Keeper {
             counters: self.counters(),
         }
     }
+
+    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     /// A keeper settles every delivery at once.
     fn visit_subscribers<B: Broker>(

@@ -8,6 +8,7 @@ mod broker;
 mod commands;
 mod confirm_sampler;
 mod leased;
+mod requests;
 mod session;
 
 use std::sync::Arc;
@@ -138,6 +139,7 @@ impl ClientServices {
     /// and deletes its exclusive queues.
     pub(crate) fn disconnected(&self, handle: &ConnectionHandle, now: Timestamp) {
         self.state.connections().remove(handle.id);
+        self.state.queue_watchers().forget(handle.id);
         self.origin.publishes().end_producers_of(handle, now);
         self.auth.admission().release(handle.id);
         self.stats.connections().add(handle);

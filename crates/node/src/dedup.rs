@@ -92,9 +92,10 @@ impl Deduplicator {
         let mut finished = Finished::default();
         {
             let mut tracker = self.tracker.lock();
+            turn.unstored.drain(..).for_each(|(confirm, why)| tracker.note_unstored(&confirm, why));
             turn.tracked.drain(..).for_each(|confirm| tracker.confirm(&confirm, &mut finished));
         }
-        let Finished { keys, acks, nacks, retries, dropped } = finished;
+        let Finished { keys, acks, nacks, unstored, retries, dropped } = finished;
         for ((vhost, exchange), cause) in dropped {
             Dropped::at_exchange(turn.dropped(), &vhost, exchange.as_bytes(), cause);
         }
@@ -103,6 +104,9 @@ impl Deduplicator {
         let keys = keys.into_iter().map(|(exchange, keys)| (exchange.name.clone(), keys)).collect();
         for confirm in self.sharing.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
             self.state.confirm_publisher(confirm, turn);
+        }
+        for (confirm, why) in unstored {
+            self.state.confirm_unstored(confirm, why, turn);
         }
     }
 

@@ -13,7 +13,7 @@ use leveret_cluster::replication;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::drops::DropDetail;
 use leveret_engine::{Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, Timestamp};
-use leveret_frontend::Event;
+use leveret_frontend::{Event, Unstored, UnstoredCause};
 
 use self::replica_log::ReplicaLog;
 use self::store_tasks::StoreTasks;
@@ -125,6 +125,10 @@ impl QueueExecutor {
                 self.replica_log.stop_delivery(cell, &mut queue, turn.now, &mut turn.fx);
             }
             let result = work(&mut queue, &mut turn.fx);
+            // Under the lock, so that a notice keeps its place among the deliveries to a peer.
+            queue.take_notices(|channel, consumer, notice| {
+                self.state.notify_consumer(cell.id, (channel, consumer), notice);
+            });
             self.state.queues().usage().note_changed(cell);
             count_visits(1);
             if queue.wants_letter_grant() {
@@ -221,10 +225,14 @@ impl QueueExecutor {
                 if confirm.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
                     self.dedup.mark_retryable(&confirm);
                 }
+                turn.unstored.extend(self.unstored(cell, &confirm).map(|why| (confirm, why)));
                 turn.tracked.push(confirm);
             } else if let Some(producer) = producer_of(confirm.channel) {
                 turn.producer_confirms.push((cell.id, producer, confirm));
-            } else {
+            } else if self
+                .unstored(cell, &confirm)
+                .is_none_or(|why| !self.state.connections().notify_unstored(confirm, why))
+            {
                 let connection = confirm.channel.connection;
                 post(
                     self.state.connections(),
@@ -258,6 +266,18 @@ impl QueueExecutor {
         for deaths in turn.fx.deaths.drain(..) {
             self.stats.deaths().add(deaths);
         }
+    }
+
+    /// Returns why a queue does not hold the messages of its confirm, unless it does.
+    #[inline]
+    fn unstored(&self, cell: &QueueCell, confirm: &Confirm) -> Option<Unstored> {
+        let cause = match confirm.outcome {
+            ConfirmOutcome::Accepted if cell.journal.is_deleted() => UnstoredCause::Deleted,
+            ConfirmOutcome::Accepted => return None,
+            ConfirmOutcome::Rejected if self.peers.leads(cell.id) => UnstoredCause::Full,
+            ConfirmOutcome::Rejected => UnstoredCause::Unavailable,
+        };
+        Some(Unstored { queue: cell.id, cause })
     }
 
     /// Retries the `basic.get` calls that are parked on a queue.

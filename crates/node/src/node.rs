@@ -607,9 +607,8 @@ impl Node {
         self.replicas.resume_after_lapse(previous, now);
     }
 
-    /// Takes the frames to send, in order per peer. `waker` is woken when there are more. Leaves
-    /// the frames of peers whose connection has no room, which applies backpressure to their
-    /// senders. Call [`Node::resume_senders`] afterwards.
+    /// Takes the frames to send, in order per peer, and leaves those of peers without room as
+    /// backpressure. `waker` is woken when there are more. Call [`Node::resume_senders`] next.
     #[doc(hidden)]
     pub fn take_peer_frames(
         &self,
@@ -640,6 +639,7 @@ impl Node {
         let transient = self.applier.transient();
         let frame = match frame {
             PeerFrame::Basic(frame) => frame,
+            PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
             PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
         };
         match frame {

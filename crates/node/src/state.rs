@@ -16,6 +16,7 @@ mod letters;
 mod mailbox;
 mod outbox;
 mod peers;
+mod queue_watchers;
 mod queues;
 mod ranges;
 mod removal;
@@ -33,12 +34,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_cluster::limits::Limits;
+use leveret_cluster::wire::calls::ProxyNotice;
 use leveret_engine::drops::{DropCause, DroppedRuns};
 use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::timeline::Inbox;
 use leveret_engine::topology::RouteVersions;
-use leveret_engine::{Confirm, QueueId, QueueMeta, Timestamp, Topology};
-use leveret_frontend::{ConnectionConfig, Event};
+use leveret_engine::{
+    ChannelKey, Confirm, ConsumerId, ConsumerNotice, QueueId, QueueMeta, Timestamp, Topology,
+};
+use leveret_frontend::{ConnectionConfig, Event, Notice, Unstored};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -48,6 +52,7 @@ use self::disk::DiskProgress;
 use self::exchanges::ExchangeTable;
 use self::ids::Ids;
 use self::journal::Journal;
+use self::queue_watchers::QueueWatchers;
 use self::queues::QueueTable;
 use self::throttle::LetterThrottle;
 use self::timers::Timers;
@@ -119,6 +124,7 @@ pub(crate) struct NodeState {
     outboxes: Outboxes,
     connections: ConnectionTable,
     replies: Replies,
+    queue_watchers: QueueWatchers,
     timers: Timers,
     ids: Ids,
     link_watch: LinkWatch,
@@ -163,6 +169,7 @@ impl NodeState {
             outboxes: Outboxes::default(),
             connections: ConnectionTable::default(),
             replies: Replies::default(),
+            queue_watchers: QueueWatchers::default(),
             timers: Timers::default(),
             ids: Ids::new(membership),
             link_watch: LinkWatch::default(),
@@ -276,6 +283,33 @@ impl NodeState {
         &self.replies
     }
 
+    /// Returns the channels that wait for the deletion of a queue.
+    pub(crate) fn queue_watchers(&self) -> &QueueWatchers {
+        &self.queue_watchers
+    }
+
+    /// Notifies the watchers of a deleted queue.
+    pub(crate) fn notify_watchers(&self, queue: QueueId) {
+        for channel in self.queue_watchers.take(queue) {
+            self.connections.notify(channel, Notice::QueueDeleted { channel, queue });
+        }
+    }
+
+    /// Sends a notice to a consumer on any node. The caller may hold the queue's lock.
+    pub(crate) fn notify_consumer(
+        &self,
+        queue: QueueId,
+        (channel, consumer): (ChannelKey, ConsumerId),
+        notice: ConsumerNotice,
+    ) {
+        if self.peers.is_foreign(channel.connection.0) {
+            let notice = ProxyNotice::Consumer { queue, channel, consumer, notice };
+            self.peers.send_frame(node_of_id(channel.connection.0), notice);
+        } else {
+            self.connections.notify(channel, Notice::Consumer { channel, consumer, notice });
+        }
+    }
+
     /// Returns the pending deadlines.
     #[inline]
     pub(crate) fn timers(&self) -> &Timers {
@@ -359,6 +393,17 @@ impl NodeState {
         post(&self.connections, &mut turn.local, connection, Event::Settled(confirm));
     }
 
+    /// Like [`Self::confirm_publisher`], for messages that their queue does not hold.
+    #[cold]
+    pub(crate) fn confirm_unstored(&self, confirm: Confirm, why: Unstored, turn: &mut Turn<'_>) {
+        if is_deduplicated(&confirm) {
+            turn.unstored.push((confirm, why));
+        }
+        if !self.connections.notify_unstored(confirm, why) {
+            self.confirm_publisher(confirm, turn);
+        }
+    }
+
     /// Returns the default ack timeout in milliseconds. Queue arguments and policies override it.
     pub(crate) fn consumer_timeout_ms(&self) -> Option<u64> {
         self.connection_config.lock().consumer_timeout_ms
@@ -419,10 +464,18 @@ impl NodeState {
         self.is_synced.load(Ordering::Acquire)
     }
 
-    /// Calls [`Self::confirm_publisher`] for each confirm.
-    pub(super) fn confirm_publishers(&self, confirms: Vec<Confirm>, turn: &mut Turn<'_>) {
+    /// Calls [`Self::confirm_publisher`] for each confirm, or [`Self::confirm_unstored`].
+    pub(super) fn confirm_publishers(
+        &self,
+        confirms: Vec<Confirm>,
+        why: Option<Unstored>,
+        turn: &mut Turn<'_>,
+    ) {
         for confirm in confirms {
-            self.confirm_publisher(confirm, turn);
+            match why {
+                Some(why) => self.confirm_unstored(confirm, why, turn),
+                None => self.confirm_publisher(confirm, turn),
+            }
         }
     }
 

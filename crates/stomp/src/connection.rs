@@ -13,7 +13,7 @@ use leveret_engine::{ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{Consumers, Input, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
     AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, ErrorReply, Event, Mechanism, Output,
+    ConnectionEnd, ConnectionInfo, ConnectionState, ErrorReply, Event, Mechanism, Notice, Output,
     OwnHolders, Peer, Protocol, Put, Watchers,
 };
 
@@ -592,6 +592,8 @@ impl Protocol for Connection {
             counters: self.counters(),
         }
     }
+
+    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     fn visit_subscribers<B: Broker>(
         &mut self,

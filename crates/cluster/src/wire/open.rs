@@ -3,11 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
 use super::transfer::{Transfer, encoded_bytes};
 use super::{Envelope, Frame, KINDS, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 19;
+const OPEN_KINDS: u8 = 20;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -17,6 +18,8 @@ pub enum PeerFrame {
     Basic(Frame),
     /// The transfer of the transient topology in pages.
     Transfer(Box<Transfer>),
+    /// The open part of the proxy protocol.
+    Proxy(Box<ProxyMessage>),
 }
 
 impl From<Frame> for PeerFrame {
@@ -32,6 +35,18 @@ impl From<Transfer> for PeerFrame {
     }
 }
 
+impl From<ProxyCall> for PeerFrame {
+    fn from(call: ProxyCall) -> Self {
+        Self::Proxy(Box::new(ProxyMessage::Call(call)))
+    }
+}
+
+impl From<ProxyNotice> for PeerFrame {
+    fn from(notice: ProxyNotice) -> Self {
+        Self::Proxy(Box::new(ProxyMessage::Notice(notice)))
+    }
+}
+
 impl PeerFrame {
     /// Like [`Frame::payload_bytes`].
     #[must_use]
@@ -39,6 +54,7 @@ impl PeerFrame {
         match self {
             Self::Basic(frame) => frame.payload_bytes(),
             Self::Transfer(message) => encoded_bytes(message),
+            Self::Proxy(message) => encoded_bytes(message),
         }
     }
 
@@ -51,6 +67,7 @@ impl PeerFrame {
         match self {
             Self::Basic(frame) => frame.kind(),
             Self::Transfer(_) => 19,
+            Self::Proxy(_) => 20,
         }
     }
 

@@ -69,7 +69,7 @@ impl PeerFrame {
     pub(crate) fn min_version(&self) -> u16 {
         match self {
             Self::Basic(frame) => frame.min_version(),
-            Self::Transfer(_) => VERSION_5,
+            Self::Transfer(_) | Self::Proxy(_) => VERSION_5,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! one job. The fields are private to these files, so a part sees only the parts that it is given.
 
 mod consume;
+mod credit;
 mod discard;
 mod failover;
 mod inspect;

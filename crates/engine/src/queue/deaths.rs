@@ -56,10 +56,13 @@ impl<'a> DeadLetterRoute<'a> {
                 marks.map_or((range.end, 0), |marks| marks.failures(start..range.end));
             let (end, annotated) =
                 marks.map_or((end, None), |marks| marks.annotations.leading_run(start..end));
+            let (end, headers) =
+                marks.map_or((end, None), |marks| marks.annotations.leading_headers(start..end));
             let letters = level
                 .pieces(start..end)
                 .map(|piece| self.letter(piece.block.clone(), piece.records(), death, failures));
-            fx.dead_letters.extend(letters.map(|letter| letter.with_reason(annotated)));
+            fx.dead_letters
+                .extend(letters.map(|letter| letter.with_headers(headers).with_reason(annotated)));
             start = end;
         }
     }
@@ -78,11 +81,12 @@ impl<'a> DeadLetterRoute<'a> {
         let reason = marks.death(range.start)?;
         let (end, failures) = marks.failures(range.clone());
         let (end, annotated) = marks.annotations.leading_run(range.start..end);
+        let (end, headers) = marks.annotations.leading_headers(range.start..end);
         let alike = (range.start..end).take_while(|at| marks.death(*at) == Some(reason));
         let piece = level.piece(range.start..range.start + alike.count() as u64)?;
         let letter = self.letter(piece.block.clone(), piece.records(), reason.death()?, failures);
         let held_at = Some(Seq::new(level.priority, piece.start));
-        Some(DeadLetter { held_at, ..letter }.with_reason(annotated))
+        Some(DeadLetter { held_at, ..letter }.with_headers(headers).with_reason(annotated))
     }
 
     fn letter(

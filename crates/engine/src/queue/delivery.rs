@@ -9,6 +9,7 @@ pub mod consumers;
 pub mod credit;
 
 pub mod failover;
+pub(crate) mod grant;
 pub(super) mod hold;
 pub(super) mod in_order;
 pub(super) mod peek;
@@ -17,4 +18,5 @@ pub(super) mod requeued;
 pub(super) mod resting;
 pub mod return_headers;
 pub(super) mod settle;
+mod spec;
 pub(super) mod take;

@@ -33,6 +33,8 @@ impl SectionKind {
     /// Marks a record of [`MQTT_STORE`](crate::names::MQTT_STORE). Its content is empty, or the
     /// offset before which that stream is obsolete, as a little-endian `u64`.
     pub const MQTT_STORE: Self = Self(17);
+    /// The parts of an AMQP 1.0 message that its AMQP 0-9-1 form lacks.
+    pub const AMQP_10: Self = Self(18);
 }
 
 /// One section.

@@ -93,6 +93,8 @@ impl Op {
             QueueOp::Delay { range, until } => Self::Delay { range, until },
             QueueOp::Remember(keys) => Self::Remember(keys),
             QueueOp::Purge(ranges) => Self::Purge(ranges),
+            // No released method amends a message.
+            QueueOp::Amend { .. } => Self::Remember(Box::default()),
             QueueOp::Reason { at, reason } => {
                 Self::Remember(legacy::queue::keys_of(at, &reason).into())
             }

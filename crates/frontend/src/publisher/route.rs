@@ -11,6 +11,7 @@ use leveret_engine::{
 use smallvec::SmallVec;
 
 use super::message::{self, Message, REPLY_PREFIX, Scratch};
+use super::outcomes::{PublishOutcome, RefusalReason};
 use super::{
     CheckedProperties, PublishContext, PublishHooks, Publisher, Staged, TopicKeys, route_key,
 };
@@ -172,6 +173,8 @@ impl Publisher {
         }
         if let Some(confirms) = &mut self.confirms {
             confirms.register_refused();
+            let reason = RefusalReason::MaxLength;
+            self.note_outcome(PublishOutcome::Rejected { queue: None, reason });
         } else if !message.mandatory {
             let (vhost, exchange) = (&context.client.vhost, message.names().0);
             context.broker.dropped_message(vhost, exchange, record, DropCause::Refused);
@@ -196,13 +199,17 @@ impl Publisher {
             context.hooks.stage(&record, Staged::Reply(token));
             return Ok(());
         }
-        if !context.broker.reply(token, &record) {
+        let is_sent = context.broker.reply(token, &record);
+        if !is_sent {
             context.stats.count(context.client, |counters| counters.drop_unroutable += 1);
             let vhost = &context.client.vhost;
             context.broker.dropped_message(vhost, b"", &record, DropCause::Unroutable);
         }
         if let Some(confirms) = &mut self.confirms {
             confirms.register(context.stats.current_exchange(), 0);
+        }
+        if !is_sent {
+            self.note_outcome(PublishOutcome::Released);
         }
         Ok(())
     }

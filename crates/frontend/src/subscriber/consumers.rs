@@ -34,6 +34,8 @@ pub struct Consumers {
     config: Arc<ConnectionConfig>,
     role: Role,
     hears_cancels: bool,
+    /// Whether it has had a consumer in credit mode, whose client says which requeues have failed.
+    uses_credit: bool,
     by_id: BTreeMap<ConsumerId, Consumer>,
     timers: Timers,
 }
@@ -69,6 +71,10 @@ pub struct Consumer {
     pub(super) has_receipts: bool,
     /// Whether it is the link of a federated exchange, whose deliveries have their `BCC` header.
     pub(super) gets_bcc: bool,
+    /// Whether it is in credit mode.
+    pub(super) has_credit: bool,
+    /// Whether its deliveries lack the headers of their return counts, as in a classic queue.
+    pub(super) hides_returns: bool,
 }
 
 /// A delivery with its consumer; the input of [`Subscriber::deliver`](super::Subscriber::deliver).
@@ -94,7 +100,7 @@ impl Consumers {
     #[must_use]
     pub fn new(config: Arc<ConnectionConfig>, role: Role) -> Self {
         let (by_id, timers) = Default::default();
-        Self { config, role, hears_cancels: false, by_id, timers }
+        Self { config, role, hears_cancels: false, uses_credit: false, by_id, timers }
     }
 
     /// Changes the role, once the client has introduced itself.
@@ -172,6 +178,7 @@ impl Consumers {
 
     pub(super) fn insert(&mut self, mut consumer: Consumer, topology: &Topology) {
         consumer.refresh_settings(self.role, topology);
+        self.uses_credit |= consumer.has_credit;
         let earlier = self.by_id.insert(consumer.id, consumer);
         assert!(earlier.is_none(), "a consumer id is used twice");
     }
@@ -206,7 +213,9 @@ impl Consumers {
     ) -> Settlement {
         match (how, self.role) {
             (Settlement::RequeueFailed, Role::Link) => Settlement::Requeue,
-            (Settlement::Requeue, Role::Application) => self.requeue_settlement(queue, broker),
+            (Settlement::Requeue, Role::Application) if !self.uses_credit => {
+                self.requeue_settlement(queue, broker)
+            }
             _ => how,
         }
     }
@@ -237,9 +246,9 @@ impl Consumer {
 
     /// Reads the settings of its queue that a policy changes for a running consumer.
     fn refresh_settings(&mut self, role: Role, topology: &Topology) {
-        if let Some(queue) = topology.queue_by_id(self.queue)
-            && role == Role::Application
-        {
+        let Some(queue) = topology.queue_by_id(self.queue) else { return };
+        self.hides_returns = self.has_credit && !queue.settings.counts_deliveries;
+        if role == Role::Application {
             self.visibility_ms = visibility::timeout_ms(queue, self.no_ack);
         }
     }

@@ -99,6 +99,16 @@ impl Outstanding {
         times.mark(tag, now, |tags| staged < tags.end || unacked.contains_any(&tags));
     }
 
+    /// Returns the number of deliveries so far.
+    pub(super) fn last_tag(&self) -> u64 {
+        self.last_tag
+    }
+
+    /// Returns an unacknowledged delivery.
+    pub(super) fn get(&self, tag: u64) -> Option<Delivered> {
+        self.unacked.get(tag)
+    }
+
     pub(super) fn n_unacked(&self) -> u64 {
         self.unacked.len()
     }
@@ -333,16 +343,12 @@ impl Outstanding {
         self.requeue_all(Settlement::Requeue, cx);
     }
 
-    /// Requeues all deliveries of a closing channel. They have failed unless the node stops.
-    pub(super) fn close<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+    /// Requeues all deliveries of a closing channel. None has failed if the node stops.
+    pub(super) fn close<B: Broker>(&mut self, how: Settlement, cx: &mut SubscribeContext<'_, B>) {
         for (run, _) in self.staged.take().into_iter().flatten() {
             self.unacked.restore(run);
         }
-        let is_failure = !cx.broker.is_shutting_down();
-        self.requeue_all(
-            if is_failure { Settlement::RequeueFailed } else { Settlement::Requeue },
-            cx,
-        );
+        self.requeue_all(if cx.broker.is_shutting_down() { Settlement::Requeue } else { how }, cx);
     }
 
     /// Requeues the unacknowledged deliveries grouped by consumer, which is observable because a

@@ -92,8 +92,10 @@ pub(super) fn send_run<'b>(
     sink.begin_run(consumer, delivery, first_tag);
     let restores_bcc = consumer.gets_bcc && bcc::is_in(delivery);
     if receipts.is_some() || restores_bcc || delivery.returns != ReturnCounts::default() {
+        let returns =
+            if consumer.hides_returns { ReturnCounts::default() } else { delivery.returns };
         return for_each(delivery, first_tag, |message| {
-            let mut properties = with_returns(message.properties, delivery.returns);
+            let mut properties = with_returns(message.properties, returns);
             if let Some(receipts) = &mut receipts {
                 properties = receipts.issue(message.tag, &properties, consumer.no_ack).into();
             } else if restores_bcc {

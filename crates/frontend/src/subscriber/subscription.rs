@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
 use leveret_engine::{
-    ArgumentError, BrokerError, ChannelKey, ConsumerSpec, QueueKind, QueueMeta, StreamRead, link,
-    names,
+    ArgumentError, BrokerError, CREDIT_ARGUMENT, ChannelKey, ConsumerSpec, QueueKind, QueueMeta,
+    StreamRead, link, names,
 };
 
 use super::consumers::{Consumer, Consumers, Role};
@@ -30,6 +30,15 @@ pub struct Subscription<'a> {
     pub arguments: Table,
 }
 
+/// The limit on a consumer's deliveries.
+#[derive(Clone, Copy)]
+pub(super) enum Pacing<'a> {
+    /// The prefetch of its channel.
+    Prefetch(&'a Prefetch),
+    /// The credit that its client grants.
+    Credit,
+}
+
 /// Returns the error for a consumer tag that its channel already has.
 #[must_use]
 pub fn tag_in_use(tag: &str) -> ErrorReply {
@@ -48,32 +57,41 @@ impl Subscription<'_> {
         self,
         channel: ChannelKey,
         n_consumers: usize,
-        prefetch: &Prefetch,
+        pacing: Pacing<'_>,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Result<(Consumer, ConsumerSpec), ErrorReply> {
         let Self { queue, tag, no_ack, exclusive, mut arguments } = self;
         let queue = Access::new(cx.client, &cx.broker.topology()).readable_queue(queue)?;
         check_count(n_consumers, cx.consumers)?;
         let read = StreamRead::from_arguments(&arguments, queue.kind, &queue.resource())?;
-        check_queue_kind(&queue, no_ack, prefetch)?;
+        let prefetch = match pacing {
+            Pacing::Prefetch(prefetch) => Some(prefetch),
+            Pacing::Credit => None,
+        };
+        prefetch.map_or(Ok(()), |prefetch| check_queue_kind(&queue, no_ack, prefetch))?;
         let has_receipts = receipts::are_requested(&arguments, &queue, cx.broker)?;
         arguments.remove(link::CONSUMER_ARGUMENT);
         if cx.consumers.role() == Role::Link {
             arguments.insert(link::CONSUMER_ARGUMENT, true);
         }
-        let spec = ConsumerSpec {
+        arguments.remove(CREDIT_ARGUMENT);
+        let mut spec = ConsumerSpec {
             id: cx.broker.next_consumer_id(),
             channel,
             tag: tag_or_generated(tag, cx.broker),
             no_ack,
             exclusive,
-            prefetch: prefetch.per_consumer(),
+            prefetch: prefetch.map_or(0, Prefetch::per_consumer),
             priority: priority(&arguments, &queue)?,
-            channel_credit: prefetch.shared().cloned(),
+            channel_credit: prefetch.and_then(Prefetch::shared).cloned(),
             read,
             arguments: arguments.clone(),
             user: cx.client.user_name.clone(),
         };
+        let has_credit = prefetch.is_none();
+        if has_credit {
+            spec.arguments.insert(CREDIT_ARGUMENT, true);
+        }
         let consumer = Consumer {
             id: spec.id,
             channel: channel.number,
@@ -83,9 +101,11 @@ impl Subscription<'_> {
             no_ack,
             exclusive,
             prefetch: spec.prefetch,
-            consumer_timeout_ms: timeout_ms(&arguments, &queue, cx.consumers).unwrap_or(0),
+            consumer_timeout_ms: timeout_ms(&arguments, &queue, pacing, cx.consumers).unwrap_or(0),
             visibility_ms: 0,
             has_receipts,
+            has_credit,
+            hides_returns: false,
             gets_bcc: link::reveals_bcc(&queue, &arguments),
             arguments,
         };
@@ -128,15 +148,18 @@ fn check_queue_kind(
 }
 
 /// Returns the consumer timeout in milliseconds, if there is one.
-fn timeout_ms(arguments: &Table, queue: &QueueMeta, consumers: &Consumers) -> Option<u64> {
+fn timeout_ms(
+    arguments: &Table,
+    queue: &QueueMeta,
+    pacing: Pacing<'_>,
+    consumers: &Consumers,
+) -> Option<u64> {
+    let own = || u64::try_from(arguments.get("x-consumer-timeout")?.as_i64()?).ok();
     let of_queue = queue.settings.consumer_timeout;
     match queue.kind {
         _ if consumers.role() != Role::Application => None,
-        QueueKind::Quorum => {
-            let own = arguments.get("x-consumer-timeout");
-            let own = own.and_then(|value| u64::try_from(value.as_i64()?).ok());
-            own.or(of_queue).or_else(|| consumers.config().consumer_timeout_ms)
-        }
+        QueueKind::Quorum => own().or(of_queue).or_else(|| consumers.config().consumer_timeout_ms),
+        QueueKind::Classic if matches!(pacing, Pacing::Credit) => own().or(of_queue),
         QueueKind::Classic | QueueKind::Stream => of_queue,
     }
 }

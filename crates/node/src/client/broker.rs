@@ -18,20 +18,21 @@ use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::traffic::Source;
 use leveret_engine::view::{BoxFuture, DeleteConditions};
 use leveret_engine::{
-    Annotation, AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec,
-    Delivery, Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta,
-    RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
+    Annotation, AuthError, Block, BrokerError, ChannelKey, Command, Confirm, ConfirmOutcome,
+    ConsumerId, ConsumerSpec, Delivery, Effects, Exchange, HandOver, NewRecord, Queue,
+    QueueDeclare, QueueId, QueueMeta, RouteDecision, Routed, Seq, Settle, Timestamp, Topology,
+    TraceContext, TraceSampler, User,
 };
 use leveret_frontend::{
     Answer, Broker, Call, ChannelException, ClientState, Counts, Event, FlowsInfo, NodeProcess,
-    Screening, Tap,
+    Request, Screening, Tap, Unstored, UnstoredCause,
 };
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
-use super::ClientServices;
 use super::batch::{Batches, Push, QueueBatch};
 use super::commands::ClientCommands;
+use super::{ClientServices, requests};
 use crate::proxy::{PendingRequest, RequestKind};
 use crate::state::{ConnectionHandle, QueueCell, Removal, Retry, Turn, declare_counts};
 use crate::stats::{Sender, log_purge};
@@ -169,7 +170,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
     }
 
     /// Sends a request to the queue's leader. Always returns `None`, as the response comes later.
-    fn request(&self, queue: QueueId, kind: RequestKind) -> Option<Answer> {
+    fn ask_leader(&self, queue: QueueId, kind: RequestKind) -> Option<Answer> {
         let handle = Arc::clone(self.handle);
         self.services.origin.requests().send(PendingRequest { queue, handle, kind }, self.turn.now);
         None
@@ -218,7 +219,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         let channel_stays = hand_over == HandOver::AtOnce;
         if let Some(consumer) = self.services.proxies.consumer(queue, consumer) {
             if channel_stays && self.services.origin.consumers().is_served(&consumer) {
-                self.request(queue, RequestKind::Finish { consumer });
+                self.ask_leader(queue, RequestKind::Finish { consumer });
                 return None;
             }
             return Some(
@@ -296,7 +297,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         if !is_served_here && !cell.journal.is_deleted() {
             return match services.origin.requests().no_leader_error(cell.id) {
                 Some(error) => Some(Answer::Got(Err(error))),
-                None => self.request(cell.id, RequestKind::Get { channel, no_ack }),
+                None => self.ask_leader(cell.id, RequestKind::Get { channel, no_ack }),
             };
         }
         handle.note_get(cell.id);
@@ -401,8 +402,12 @@ impl Broker for NodeBroker<'_, '_> {
             Push::Full(batch) => flush_publishes(services, self.handle, self.turn, batch),
             Push::Gone => {
                 services.state.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
-                if let Some((channel, tag)) = confirm {
-                    self.turn.confirm_at_once(channel, tag);
+                // rabbitmq: a deletion confirms outstanding publishes
+                if let Some((channel, first_tag)) = confirm {
+                    let confirm =
+                        Confirm { channel, first_tag, n: 1, outcome: ConfirmOutcome::Accepted };
+                    let why = Unstored { queue, cause: UnstoredCause::Deleted };
+                    services.state.confirm_unstored(confirm, why, self.turn);
                 }
             }
         }
@@ -615,7 +620,7 @@ impl Broker for NodeBroker<'_, '_> {
                 if let Some(error) = self.services.origin.requests().no_leader_error(queue) {
                     return Some(Answer::Purged(Err(error)));
                 }
-                return self.request(queue, RequestKind::Purge { channel });
+                return self.ask_leader(queue, RequestKind::Purge { channel });
             }
             Call::Purge { queue } => {
                 let purged = self.with_live_queue(queue, |queue, fx| Ok(queue.purge(fx)));
@@ -629,7 +634,7 @@ impl Broker for NodeBroker<'_, '_> {
                 if let Some(error) = self.services.origin.requests().no_leader_error(queue) {
                     return Some(Answer::Counts(Err(error)));
                 }
-                return self.request(queue, RequestKind::Counts { channel });
+                return self.ask_leader(queue, RequestKind::Counts { channel });
             }
             Call::Counts { queue } => Answer::Counts(Ok(self.counts(queue))),
             Call::ShareCredit { queue, consumer, credit } => {
@@ -651,6 +656,13 @@ impl Broker for NodeBroker<'_, '_> {
                 Answer::Noted
             }
         })
+    }
+
+    fn request(&mut self, channel: ChannelKey, request: Request) {
+        if matches!(request, Request::Flow { .. }) {
+            self.flush();
+        }
+        requests::serve(self.services, (self.handle, channel), request, self.turn);
     }
 
     fn random(&mut self) -> [u8; 16] {

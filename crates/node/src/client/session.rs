@@ -13,8 +13,8 @@ use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{Budget, Delivery, Timestamp};
 use leveret_frontend::{
-    Answer, Broker as _, ConnectionEnd, ConnectionInfo, ConnectionState, Container, Event, Output,
-    Protocol, Put, Watchers,
+    Answer, Broker as _, ConnectionEnd, ConnectionInfo, ConnectionState, Container, Event, Notice,
+    Output, Protocol, Put, Watchers,
 };
 
 use super::ClientServices;
@@ -164,6 +164,10 @@ impl<P: Protocol> ClientSession<P> {
                 self.silent_until = Some(now.plus(SHUTDOWN_SILENCE_MS));
             }
             self.handle_events(events, now);
+        }
+        if !self.mail.notices.is_empty() {
+            let notices = std::mem::take(&mut self.mail.notices);
+            self.handle_notices(notices, now);
         }
         if !self.mail.errands.is_empty() {
             self.run_errands(now);
@@ -434,6 +438,13 @@ impl<P: Protocol> ClientSession<P> {
         });
     }
 
+    #[inline(never)]
+    fn handle_notices(&mut self, notices: impl IntoIterator<Item = Notice>, now: Timestamp) {
+        self.turn(now, |connection, broker, out| {
+            notices.into_iter().for_each(|notice| connection.notice(notice, now, broker, out));
+        });
+    }
+
     fn retry(&mut self, retry: Retry, now: Timestamp) {
         let channel = retry.channel();
         let answer = self.step(now, |_, broker, _| broker.retry(retry));
@@ -538,6 +549,9 @@ impl<P: Protocol> ClientSession<P> {
             self.step(now, |connection, broker, _| {
                 tapped.iter().for_each(|delivery| connection.tap(delivery, watchers, broker));
             });
+        }
+        if self.handle.uses_credit() {
+            self.handle_notices([Notice::Delivered], now);
         }
         append_ready(&mut self.ready, &mut self.local.ready);
         self.refresh_report(now);

@@ -7,6 +7,7 @@ use leveret_cluster::wire::dedup::ExchangeName;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::deduplication::{Candidate, Claim, KeyState, StampedKey};
 use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, RouteDecision, Timestamp};
+use leveret_frontend::{Unstored, UnstoredCause};
 use smallvec::SmallVec;
 
 use crate::state::{ExchangeCell, IdMap, LetterTracker};
@@ -30,6 +31,10 @@ struct Tracked {
     /// duplicates.
     n_open: usize,
     has_queues: bool,
+    /// Its queues that are not known to be deleted.
+    n_existing: usize,
+    /// The queue that has refused it, or the last of its queues if all were deleted first.
+    unstored: Option<Unstored>,
     /// Whether a queue refused it.
     is_refused: bool,
     /// Whether the failure is temporary: the publish that it duplicates failed, or a queue changed
@@ -47,6 +52,8 @@ pub(super) struct Finished {
     pub(super) keys: Vec<(Arc<ExchangeCell>, Vec<StampedKey>)>,
     pub(super) acks: Vec<Confirm>,
     pub(super) nacks: Vec<Confirm>,
+    /// The acks and nacks that have a known cause, which are in neither of those lists.
+    pub(super) unstored: Vec<(Confirm, Unstored)>,
     /// The nacks for dead letters that are to be tried again.
     pub(super) retries: Vec<Confirm>,
     /// One entry per message that is now known to be dropped.
@@ -98,6 +105,7 @@ impl Tracker {
         let tracked = self.get(ticket);
         tracked.n_open += n_queues;
         tracked.has_queues = n_queues > 0;
+        tracked.n_existing = n_queues;
         tracked.confirm = confirm;
         if n_queues == 0 {
             tracked.release_claims();
@@ -108,6 +116,17 @@ impl Tracker {
     pub(super) fn mark_retryable(&mut self, confirm: &Confirm) {
         for ticket in confirm.first_tag..confirm.first_tag + u64::from(confirm.n) {
             self.get(ticket).is_retryable = true;
+        }
+    }
+
+    /// Notes why a queue does not hold a run of tickets, before its confirm is applied.
+    pub(super) fn note_unstored(&mut self, confirm: &Confirm, why: Unstored) {
+        for ticket in confirm.first_tag..confirm.first_tag + u64::from(confirm.n) {
+            let (tracked, is_deleted) = (self.get(ticket), why.cause == UnstoredCause::Deleted);
+            tracked.n_existing -= usize::from(is_deleted);
+            if !is_deleted || tracked.n_existing == 0 {
+                tracked.unstored = Some(why);
+            }
         }
     }
 
@@ -148,6 +167,8 @@ impl Tracker {
             claims: SmallVec::new(),
             n_open: 1,
             has_queues: false,
+            n_existing: 0,
+            unstored: None,
             is_refused: false,
             is_retryable: false,
             confirm: None,
@@ -175,7 +196,9 @@ impl Tracked {
     /// Commits or releases the claims and answers the publisher. Returns whether the keys are safe.
     fn finish(&mut self, finished: &mut Finished) -> bool {
         let is_accepted = !self.is_refused && !self.is_retryable;
-        if is_accepted || Regression::RemembersRefusedKey.is_planted() {
+        // A message whose queues were all deleted must not make its resend a duplicate.
+        let is_stored = is_accepted && self.unstored.is_none();
+        if is_stored || Regression::RemembersRefusedKey.is_planted() {
             self.commit_claims(&mut finished.keys);
         } else {
             self.release_claims();
@@ -187,7 +210,10 @@ impl Tracked {
                 (&mut finished.nacks, ConfirmOutcome::Rejected)
             };
             let confirm = Confirm { channel, first_tag, n: 1, outcome };
-            answers.push(confirm);
+            match self.unstored {
+                Some(why) => finished.unstored.push((confirm, why)),
+                None => answers.push(confirm),
+            }
             if LetterTracker::owns(&confirm) && self.is_retryable {
                 finished.retries.push(confirm);
             } else if LetterTracker::owns(&confirm) && !self.has_queues {
@@ -196,7 +222,7 @@ impl Tracked {
         } else if self.is_refused {
             finished.dropped.push((self.exchange.name.clone(), DropCause::Refused));
         }
-        is_accepted && self.has_queues
+        is_stored && self.has_queues
     }
 
     fn commit_claims(&mut self, safe: &mut Vec<(Arc<ExchangeCell>, Vec<StampedKey>)>) {

@@ -189,6 +189,7 @@ impl ChangeHandler {
                 });
                 self.executor.retry_gets(&cell, &mut turn);
                 self.state.queues().closed(&cell, &delivered);
+                self.state.notify_watchers(cell.id);
                 for spec in &consumers {
                     self.events.consumer_lost_queue((&meta, spec), by.as_deref(), &mut turn);
                 }

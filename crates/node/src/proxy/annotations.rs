@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_engine::{Annotation, Effects, Queue, QueueId, Seq, Settle, Settlement, Timestamp};
+use leveret_engine::{Amendment, QueueId, Seq, Settle, Settlement, Timestamp};
 use parking_lot::Mutex;
 
 /// The time after which an annotation is given up, in milliseconds. Its settlement has then been
@@ -26,20 +26,26 @@ pub(crate) struct HeldAnnotations {
 #[derive(Default)]
 struct Inner {
     /// Each annotation with the time of its arrival.
-    by_message: BTreeMap<(QueueId, Seq), (Annotation, Timestamp)>,
+    by_message: BTreeMap<(QueueId, Seq), (Amendment, Timestamp)>,
     /// When annotations were last checked against [`HELD_MS_MAX`].
     swept_at: Timestamp,
 }
 
 impl HeldAnnotations {
     /// Holds an annotation for the next requeue or rejection of its message.
-    pub(crate) fn hold(&self, queue: QueueId, position: Seq, held: Annotation, now: Timestamp) {
+    pub(crate) fn hold(
+        &self,
+        queue: QueueId,
+        position: Seq,
+        held: impl Into<Amendment>,
+        now: Timestamp,
+    ) {
         let mut inner = self.inner.lock();
         if now.since(inner.swept_at) >= HELD_MS_MAX {
             inner.by_message.retain(|_, (_, since)| now.since(*since) < HELD_MS_MAX);
             inner.swept_at = now;
         }
-        inner.by_message.insert((queue, position), (held, now));
+        inner.by_message.insert((queue, position), (held.into(), now));
         self.is_in_use.store(true, Ordering::Release);
     }
 
@@ -49,7 +55,7 @@ impl HeldAnnotations {
         &self,
         queue: QueueId,
         settles: impl IntoIterator<Item = Settle>,
-    ) -> Vec<(Seq, Annotation)> {
+    ) -> Vec<(Seq, Amendment)> {
         let mut taken = Vec::new();
         if !self.is_in_use.load(Ordering::Acquire) {
             return taken;
@@ -64,20 +70,6 @@ impl HeldAnnotations {
         taken
     }
 
-    /// Passes the annotations for `settles` to the local leader, which must apply those next.
-    #[inline]
-    pub(crate) fn apply(
-        &self,
-        queue: &mut Queue,
-        settles: impl IntoIterator<Item = Settle>,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        for (position, annotation) in self.take(queue.id(), settles) {
-            queue.annotate(position, &annotation, now, fx);
-        }
-    }
-
     /// Drops the annotations of a deleted queue.
     pub(super) fn forget(&self, queue: QueueId) {
         let messages = (queue, Seq(0))..=(queue, Seq(u64::MAX));
@@ -87,7 +79,7 @@ impl HeldAnnotations {
 
 #[cfg(test)]
 mod tests {
-    use leveret_engine::SeqRange;
+    use leveret_engine::{Annotation, SeqRange};
 
     use super::*;
 

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use leveret_cluster::ids::ProducerId;
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::wire::calls::ProxyNotice;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Confirm, ConfirmOutcome, QueueId};
+use leveret_engine::{Confirm, ConfirmOutcome, Overflow, QueueId};
+use leveret_frontend::{Unstored, UnstoredCause};
 
 use super::table::ProxyTable;
 use crate::executor::ProducerConfirms;
@@ -63,10 +66,20 @@ impl ConfirmRelay {
         turn: &mut Turn<'_>,
     ) {
         let origin = node_of_id(producer.channel);
-        if self.peers.membership().is_some_and(|me| me.node == origin) {
-            return self.receive_confirm(queue, producer, (first, n), outcome, turn);
-        }
         let taken = outcome == ConfirmOutcome::Accepted;
+        let is_unstored = taken && self.state.is_deleted(queue);
+        if self.peers.membership().is_some_and(|me| me.node == origin) {
+            return match is_unstored {
+                true => self.receive_unstored(queue, producer, (first, n), turn),
+                false => self.receive_confirm(queue, producer, (first, n), outcome, turn),
+            };
+        }
+        if is_unstored && self.peers.is_cluster_at(FeatureLevel::V2) {
+            // The origin may not know of the deletion yet.
+            return self
+                .peers
+                .send_frame(origin, ProxyNotice::Unstored { queue, producer, first, n });
+        }
         self.peers
             .send_event(origin, ProxyEvent::Settled { queue, session: producer, first, n, taken });
     }
@@ -76,8 +89,41 @@ impl ConfirmRelay {
         &self,
         queue: QueueId,
         producer: ProducerId,
-        (first, n): (u64, u32),
+        numbers: (u64, u32),
         outcome: ConfirmOutcome,
+        turn: &mut Turn<'_>,
+    ) {
+        let cause = (outcome == ConfirmOutcome::Rejected).then(|| self.refusal_cause(queue));
+        self.apply_confirm((queue, producer), numbers, (outcome, cause), turn);
+    }
+
+    /// Like [`Self::receive_confirm`], for publishes that the leader has confirmed because their
+    /// queue is deleted.
+    pub(super) fn receive_unstored(
+        &self,
+        queue: QueueId,
+        producer: ProducerId,
+        numbers: (u64, u32),
+        turn: &mut Turn<'_>,
+    ) {
+        let answer = (ConfirmOutcome::Accepted, Some(UnstoredCause::Deleted));
+        self.apply_confirm((queue, producer), numbers, answer, turn);
+    }
+
+    /// Returns the cause of a leader's nack. Its frame has none, but a queue that still leads
+    /// refuses a publish only at a limit.
+    fn refusal_cause(&self, queue: QueueId) -> UnstoredCause {
+        let can_be_full = self.state.queue_meta(queue).is_some_and(|meta| {
+            meta.settings.overflow != Overflow::DropHead || meta.settings.delays_for.is_some()
+        });
+        if can_be_full { UnstoredCause::Full } else { UnstoredCause::Unavailable }
+    }
+
+    fn apply_confirm(
+        &self,
+        (queue, producer): (QueueId, ProducerId),
+        (first, n): (u64, u32),
+        (outcome, cause): (ConfirmOutcome, Option<UnstoredCause>),
         turn: &mut Turn<'_>,
     ) {
         let Some(proxy) = self.proxies.get(queue) else { return };
@@ -104,7 +150,7 @@ impl ConfirmRelay {
             self.state.sample_refused(queue, refused, turn);
             self.state.record_drop_in(queue, DropCause::Refused, n_dropped, turn);
         }
-        self.state.confirm_publishers(confirms, turn);
+        self.state.confirm_publishers(confirms, cause.map(|cause| Unstored { queue, cause }), turn);
         if ended {
             turn.defer(ProxyWork::EndProducer(queue, producer));
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{Incarnation, NodeId, ProducerId};
 use leveret_cluster::metadata::MetadataChanges;
+use leveret_cluster::wire::calls::ProxyMessage;
 use leveret_engine::{QueueId, Timestamp};
 
 use super::leader::LeaderProxy;
@@ -50,6 +51,16 @@ impl ProxyCoordinator {
             leader: Arc::clone(leader),
             origin: Arc::clone(origin),
         })
+    }
+
+    /// Passes a message of the open proxy protocol to its side.
+    pub(crate) fn receive(&self, from: NodeId, message: ProxyMessage, now: Timestamp) {
+        let mut turn = Turn::new(now);
+        match message {
+            ProxyMessage::Call(call) => self.leader.handle_call(from, call, &mut turn),
+            ProxyMessage::Notice(notice) => self.origin.handle_notice(from, notice, &mut turn),
+        }
+        self.state.finish(&mut turn);
     }
 
     /// Handles changed assignments before the local replicas apply them. Starts the roll call of a
@@ -130,6 +141,7 @@ impl ProxyCoordinator {
             self.leader.roll_call().suspend_node(node, &mut turn);
         }
         self.acks.reset_peer(node);
+        self.origin.replies().fail_checks(node);
         sync_topology();
         let earlier = |producer: ProducerId| {
             node_of_id(producer.channel) == node && producer.incarnation < incarnation
@@ -153,6 +165,7 @@ impl ProxyCoordinator {
     /// requeued messages that local clients hold, so the proxies of its queues resynchronize.
     pub(crate) fn inbound_connected(&self, node: NodeId, now: Timestamp) {
         self.peers.note_inbound(node);
+        self.origin.replies().fail_checks(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);
         self.resync_with(node, &mut turn);
@@ -164,6 +177,7 @@ impl ProxyCoordinator {
     /// here, so they are discarded.
     pub(crate) fn inbound_disconnected(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_inbound(node);
+        self.origin.replies().fail_checks(node);
         self.acks.forget_peer(node);
         self.detach_consumers_from(node);
         let mut turn = Turn::new(now);
@@ -189,6 +203,7 @@ impl ProxyCoordinator {
     /// local consumers that it served.
     pub(crate) fn outbound_disconnected(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_outbound(node);
+        self.origin.replies().fail_checks(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);
         self.leader.roll_call().suspend_node(node, &mut turn);

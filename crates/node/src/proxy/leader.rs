@@ -18,6 +18,7 @@ use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::rare::Rare;
+use leveret_cluster::wire::calls::{ProxyCall, ProxyNotice};
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{Command, DeleteCause, Effects, Queue, QueueId, Resumed, SeqRange, Timestamp};
@@ -35,7 +36,7 @@ use crate::executor::QueueExecutor;
 use crate::proposals::{PeerAcks, delete_counts, may_delete};
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
-use crate::state::{NodeState, Peers, Removal, Turn, declare_counts, queue_of};
+use crate::state::{NodeState, Peers, Removal, Turn, declare_counts, node_of_id, queue_of};
 
 /// Serves the requests of origin nodes for the queues that this node leads.
 pub(crate) struct LeaderProxy {
@@ -173,6 +174,29 @@ impl LeaderProxy {
         let mut turn = Turn::new(now);
         self.dispatch_request((from, epoch), message, &mut turn);
         self.state.finish(&mut turn);
+    }
+
+    /// Handles a call from an origin node.
+    pub(super) fn handle_call(&self, from: NodeId, call: ProxyCall, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        match call {
+            // The origin repeats the flow of an unknown consumer once that has resumed.
+            ProxyCall::Flow { consumer, flow, n_seen } => {
+                let cell = self.remote.consumers().queue_of(consumer);
+                if let Some(cell) = cell.filter(|_| node_of_id(consumer.0) == from) {
+                    self.executor.with_queue(&cell, turn, |queue, fx| {
+                        queue.set_flow(consumer, flow, Some(n_seen), now, fx);
+                    });
+                }
+            }
+            ProxyCall::Amend { queue, position, amendment } => {
+                self.proxies.annotations().hold(queue, position, amendment, now);
+            }
+            ProxyCall::CheckReply { channel, token } => {
+                let is_alive = self.state.replies().find(&token).is_some();
+                self.peers.send_frame(from, ProxyNotice::ReplyChecked { channel, is_alive });
+            }
+        }
     }
 
     /// Returns whether the local queue does not act as the leader yet, although this node is

@@ -12,6 +12,7 @@ mod settling;
 use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::calls::ProxyNotice;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_engine::queue::Attempt;
 use leveret_engine::{ConfirmOutcome, PublishBatch, QueueId, Timestamp};
@@ -179,6 +180,21 @@ impl OriginProxy {
             }
         }
         self.state.finish(&mut turn);
+    }
+
+    /// Like [`Self::handle_event`], for a notice.
+    pub(super) fn handle_notice(&self, from: NodeId, notice: ProxyNotice, turn: &mut Turn<'_>) {
+        match notice {
+            ProxyNotice::Consumer { queue, channel, consumer, notice } => {
+                self.consumers.receive_notice((from, queue), (channel, consumer), notice);
+            }
+            ProxyNotice::Unstored { queue, producer, first, n } => {
+                self.confirms.receive_unstored(queue, producer, (first, n), turn);
+            }
+            ProxyNotice::ReplyChecked { channel, is_alive } => {
+                self.replies.end_check(from, channel, is_alive);
+            }
+        }
     }
 
     /// Publishes to a queue, directly or through its proxy. `publisher` is `None` for messages that

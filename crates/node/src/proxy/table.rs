@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{NodeId, ProducerId};
+use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::{ProxyRequest, Roster, SettleAction, SettledRange};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
-    Confirm, ConnectionId, ConsumerId, QueueId, Seq, SeqRange, Settle, Timestamp,
+    Confirm, ConnectionId, ConsumerId, ConsumerNotice, Effects, Queue, QueueId, Seq, SeqRange,
+    Settle, Timestamp,
 };
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
@@ -43,6 +45,7 @@ pub(super) const WAIT_MS: u64 = 60_000;
 
 /// The proxies of this node, by queue.
 pub(crate) struct ProxyTable {
+    state: Arc<NodeState>,
     peers: Arc<Peers>,
     by_queue: RwLock<IdMap<QueueId, Arc<QueueProxy>>>,
     /// The queues whose proxies are due for [`Self::review_active`].
@@ -326,6 +329,7 @@ impl ProxyState {
 impl ProxyTable {
     pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
         Arc::new(Self {
+            state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
             by_queue: RwLock::default(),
             active: Mutex::default(),
@@ -397,9 +401,34 @@ impl ProxyTable {
         &self.annotations
     }
 
+    /// Passes the annotations for `settles` to the local leader, which must apply those next.
+    #[inline]
+    pub(super) fn annotate(
+        &self,
+        queue: &mut Queue,
+        settles: impl IntoIterator<Item = Settle>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        for (position, amendment) in self.annotations.take(queue.id(), settles) {
+            let Some(author) = amendment.author else {
+                queue.annotate(position, &amendment.annotation, now, fx);
+                continue;
+            };
+            if let Err(error) = queue.amend(position, &amendment, now, fx) {
+                self.state.notify_consumer(queue.id(), author, ConsumerNotice::AmendRefused(error));
+            }
+        }
+    }
+
     /// Sends settlements to a queue's leader, after their annotations.
     pub(super) fn send_settles(&self, leader: NodeId, queue: QueueId, settles: Vec<SettledRange>) {
-        for (position, annotation) in self.annotations.take(queue, settles.iter().map(settle_of)) {
+        for (position, amendment) in self.annotations.take(queue, settles.iter().map(settle_of)) {
+            if amendment.author.is_some() {
+                self.peers.send_frame(leader, ProxyCall::Amend { queue, position, amendment });
+                continue;
+            }
+            let annotation = amendment.annotation;
             self.peers.send_request(leader, ProxyRequest::Annotate { queue, position, annotation });
         }
         self.peers.send_request(leader, ProxyRequest::Settle { queue, settles });

@@ -7,9 +7,10 @@ use std::sync::{Arc, OnceLock};
 use leveret_cluster::limits::Limits;
 use leveret_engine::queue::Attempt;
 use leveret_engine::view::{AMQP_0_9_1, TlsView, without_transport};
-use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp, link};
+use leveret_engine::{ChannelKey, Confirm, ConnectionId, QueueId, Timestamp, link};
 use leveret_frontend::{
-    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, Event, Protocol,
+    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, Event, Notice,
+    Protocol, Unstored,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -41,6 +42,10 @@ pub(crate) struct ConnectionHandle {
     polls_transient: AtomicBool,
     /// Whether it is a link that publishes nacked messages again.
     retries: AtomicBool,
+    /// Whether it has granted credit to a consumer.
+    uses_credit: AtomicBool,
+    /// Whether it has asked for [`Notice::Unstored`].
+    hears_unstored: AtomicBool,
     /// Whether it works for the broker itself. It is then found only by id.
     is_hidden: AtomicBool,
     /// Written by the connection's task at the end of a turn, and read by other tasks.
@@ -146,6 +151,8 @@ impl ConnectionHandle {
             proxied: Mutex::default(),
             polls_transient: AtomicBool::new(false),
             retries: AtomicBool::new(false),
+            uses_credit: AtomicBool::new(false),
+            hears_unstored: AtomicBool::new(false),
             is_hidden: AtomicBool::new(false),
             report: Mutex::default(),
         }
@@ -190,6 +197,19 @@ impl ConnectionHandle {
 
     pub(crate) fn polls_transient(&self) -> bool {
         self.polls_transient.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_credit(&self) {
+        self.uses_credit.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn uses_credit(&self) -> bool {
+        self.uses_credit.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn report_unstored(&self) {
+        self.hears_unstored.store(true, Ordering::Relaxed);
     }
 
     /// Records that the connection uses a queue through a proxy.
@@ -309,6 +329,20 @@ impl ConnectionTable {
         work: impl FnOnce(&ConnectionHandle) -> R,
     ) -> Option<R> {
         self.handles.read().get(&id).map(|handle| work(handle))
+    }
+
+    /// Posts a notice to the connection of a channel, if it still exists.
+    pub(crate) fn notify(&self, channel: ChannelKey, notice: Notice) {
+        self.with(channel.connection, |handle| handle.mailbox.notify(notice));
+    }
+
+    /// Posts a confirm as [`Notice::Unstored`] if its connection has asked for that, and returns
+    /// whether it has.
+    #[cold]
+    pub(crate) fn notify_unstored(&self, confirm: Confirm, why: Unstored) -> bool {
+        let handle = self.get(confirm.channel.connection);
+        let handle = handle.filter(|handle| handle.hears_unstored.load(Ordering::Relaxed));
+        handle.inspect(|to| to.mailbox.notify(Notice::Unstored { confirm, why })).is_some()
     }
 
     pub(crate) fn get(&self, id: ConnectionId) -> Option<Arc<ConnectionHandle>> {

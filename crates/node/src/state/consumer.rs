@@ -4,6 +4,7 @@
 //! inbox also tracks unacked messages, so that the consumer can resume after a failover.
 
 mod credit;
+mod grant;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,16 +12,22 @@ use std::sync::Arc;
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
-use leveret_cluster::wire::proxy::{DeliveryBatch, RemoteConsumerSpec, delivery_weight};
+use leveret_cluster::wire::calls::ProxyCall;
+use leveret_cluster::wire::proxy::{
+    DeliveryBatch, ProxyRequest, RemoteConsumerSpec, delivery_weight,
+};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
-    Block, Budget, ChannelCredit, ConsumerSpec, Delivery, QueueId, ReturnCounts, SeqRange,
-    StreamOffset,
+    Block, Budget, CREDIT_ARGUMENT, ChannelCredit, ConsumerNotice, ConsumerSpec, Delivery, Flow,
+    QueueId, ReturnCounts, SeqRange, StreamOffset,
 };
+use leveret_frontend::Notice;
 use parking_lot::Mutex;
 
 use self::credit::CreditShare;
+use self::grant::RelayedGrant;
 use super::connections::ConnectionHandle;
+use super::peers::Peers;
 use super::ranges::{ranges_of, row};
 
 /// A local client's consumer on a remote queue.
@@ -52,6 +59,8 @@ struct Inbox {
     announced: bool,
     /// The share of the channel's prefetch limit; `None` without that limit.
     share: Option<CreditShare>,
+    /// `Some` in credit mode.
+    grant: Option<Box<RelayedGrant>>,
     /// The next stream offset to deliver, once it is known.
     next: Option<u64>,
     /// Whether the consumer has received a delivery. This identifies a single active consumer.
@@ -87,6 +96,9 @@ impl Inbox {
     fn clear(&mut self) -> Vec<SeqRange> {
         self.held_up = 0;
         self.share.iter_mut().for_each(CreditShare::give_unspent_back);
+        if let Some(grant) = &mut self.grant {
+            grant.discard(self.deliveries.iter().map(|delivery| u64::from(delivery.n)).sum());
+        }
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
     }
 
@@ -110,7 +122,8 @@ impl ProxyConsumer {
             _ => None,
         };
         let share = spec.channel_credit.clone().map(|credit| CreditShare::new(credit, &spec, 0));
-        let inbox = Inbox { share, next, ..Inbox::default() };
+        let grant = spec.arguments.contains_key(CREDIT_ARGUMENT).then(Box::default);
+        let inbox = Inbox { share, grant, next, ..Inbox::default() };
         Self { queue, queue_name, spec, handle, inbox: Mutex::new(inbox) }
     }
 
@@ -120,10 +133,14 @@ impl ProxyConsumer {
         spec: ConsumerSpec,
         handle: Arc<ConnectionHandle>,
         was_active: bool,
+        flow: Option<Flow>,
     ) -> Self {
         let mut consumer = Self::new(queue, spec, handle);
         let inbox = consumer.inbox.get_mut();
         (inbox.announced, inbox.was_active) = (true, was_active);
+        if let Some((grant, flow)) = inbox.grant.as_mut().zip(flow) {
+            grant.set(flow);
+        }
         consumer
     }
 
@@ -176,6 +193,7 @@ impl ProxyConsumer {
         (inbox.leader, inbox.unanswered) = (to, request);
         inbox.clear();
         inbox.passed = 0;
+        inbox.grant.iter_mut().for_each(|grant| grant.restart());
     }
 
     /// Records the response to a consume request.
@@ -218,6 +236,9 @@ impl ProxyConsumer {
         // A resent consume request restarts the stream at its original offset, so skip duplicates.
         let n_repeated = inbox.n_duplicates(&delivery);
         let back = (n_repeated > 0).then_some(SeqRange { n: n_repeated, ..all });
+        if let Some(grant) = inbox.grant.as_mut().filter(|_| n_repeated > 0) {
+            grant.discard(n_repeated.into());
+        }
         if n_repeated == delivery.n {
             return Arrival { is_new: false, back };
         }
@@ -233,7 +254,14 @@ impl ProxyConsumer {
         let inbox = &mut *inbox;
         let mut taken = TakeOutcome { leader: inbox.leader, ..TakeOutcome::default() };
         let Some(front) = inbox.deliveries.front_mut() else { return taken };
-        let fits = front.n.min(budget.records);
+        let mut fits = front.n.min(budget.records);
+        if let Some(grant) = &mut inbox.grant {
+            grant.is_stalled |= grant.flow().credit == 0;
+            if grant.is_stalled {
+                return taken;
+            }
+            fits = grant.flow().credit.min(fits.into()) as u32;
+        }
         let fits = front.block.fill(front.first..front.first + fits, u64::from(budget.bytes));
         let n = inbox.share.as_mut().map_or(fits, |share| share.spend(fits));
         let part = Delivery { n, ..front.clone() };
@@ -248,6 +276,12 @@ impl ProxyConsumer {
         }
         if n == 0 {
             return taken;
+        }
+        if let Some(grant) = &mut inbox.grant {
+            grant.spend(n);
+            // One notification stands for all deliveries that have waited for credit.
+            taken.more = !inbox.deliveries.is_empty();
+            self.release_report(grant);
         }
         inbox.passed += weight(&part);
         let range = positions(&part);
@@ -264,6 +298,66 @@ impl ProxyConsumer {
             taken.room = Some(std::mem::take(&mut inbox.passed));
         }
         taken
+    }
+
+    /// Returns the outstanding flow of a consumer in credit mode.
+    pub(crate) fn flow(&self) -> Option<Flow> {
+        self.inbox.lock().grant.as_ref().map(|grant| grant.flow())
+    }
+
+    /// Replaces the credit, and tells the leader. Returns whether deliveries have waited for it, so
+    /// that the connection must be notified again.
+    pub(crate) fn set_flow(&self, flow: Flow, peers: &Peers) -> bool {
+        let mut inbox = self.inbox.lock();
+        let Some(grant) = &mut inbox.grant else { return false };
+        grant.set(flow);
+        self.release_report(grant);
+        let is_resumed = flow.credit > 0 && std::mem::take(&mut grant.is_stalled);
+        self.send_flow(&inbox, peers);
+        is_resumed
+    }
+
+    /// Tells the leader the credit of a consumer in credit mode again.
+    pub(crate) fn resend_flow(&self, peers: &Peers) {
+        self.send_flow(&self.inbox.lock(), peers);
+    }
+
+    /// The caller holds the lock of the inbox, which keeps flows and returns in order.
+    fn send_flow(&self, inbox: &Inbox, peers: &Peers) {
+        let Some((flow, n_seen)) = inbox.grant.as_ref().map(|it| it.for_leader()) else { return };
+        if let Some(leader) = inbox.leader.filter(|_| inbox.unanswered.is_none() && flow.number > 0)
+        {
+            peers.send_frame(leader, ProxyCall::Flow { consumer: self.spec.id, flow, n_seen });
+        }
+    }
+
+    /// Passes on a notice from the node `from`, unless it predates the consumer's last resume. A
+    /// report waits for the deliveries that it covers.
+    pub(crate) fn receive_notice(&self, from: NodeId, notice: ConsumerNotice, peers: &Peers) {
+        let inbox = &mut *self.inbox.lock();
+        let is_current = inbox.leader == Some(from) && inbox.unanswered.is_none();
+        let Some(grant) = inbox.grant.as_mut().filter(|_| is_current) else { return };
+        let ConsumerNotice::Report(report) = notice else { return self.notify(notice) };
+        let excess = grant.hold(report, &mut inbox.deliveries);
+        if !excess.is_empty() {
+            let (queue, consumer) = (self.queue, self.spec.id);
+            let (untaken, bytes) =
+                (excess.iter().map(positions).collect(), excess.iter().map(weight).sum());
+            peers.send_request(from, ProxyRequest::PutBack { queue, consumer, untaken });
+            peers.send_request(from, ProxyRequest::Room { queue, consumer, bytes });
+        }
+        self.release_report(grant);
+    }
+
+    fn release_report(&self, grant: &mut RelayedGrant) {
+        if let Some(report) = grant.take_due() {
+            self.notify(ConsumerNotice::Report(report));
+        }
+    }
+
+    fn notify(&self, notice: ConsumerNotice) {
+        let (channel, consumer) = (self.spec.channel, self.spec.id);
+        self.handle.mailbox.notify(Notice::Consumer { channel, consumer, notice });
     }
 
     /// Returns the channel's prefetch limit if the consumer shares it; 0 means unlimited. The

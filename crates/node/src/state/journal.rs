@@ -473,6 +473,7 @@ fn wake(waker: Option<Waker>) {
 pub(super) fn op_size(logged: &EmittedOp) -> usize {
     match &logged.op {
         QueueOp::Publish { block, .. } => block.memory() + OP_BYTES,
+        QueueOp::Amend { headers, .. } => headers.len() + OP_BYTES,
         QueueOp::Reason { reason, .. } => {
             reason.summary().len() + reason.description().len() + OP_BYTES
         }

@@ -11,10 +11,9 @@ use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::{
-    Block, ChannelKey, Confirm, ConfirmOutcome, ConnectionId, ConsumerId, DeadLetter, Effects,
-    QueueId, Timestamp,
+    Block, ChannelKey, Confirm, ConnectionId, ConsumerId, DeadLetter, Effects, QueueId, Timestamp,
 };
-use leveret_frontend::Event;
+use leveret_frontend::{Event, Unstored};
 use smallvec::SmallVec;
 
 use super::connections::{ConnectionHandle, ConnectionTable};
@@ -59,6 +58,8 @@ pub(crate) struct Turn<'a> {
     pub(crate) producer_confirms: Vec<(QueueId, ProducerId, Confirm)>,
     /// Confirms for publishes through deduplication exchanges.
     pub(crate) tracked: Vec<Confirm>,
+    /// The causes of those among `tracked` whose messages are not stored.
+    pub(crate) unstored: Vec<(Confirm, Unstored)>,
     /// Work for the proxies, oldest first.
     pub(crate) proxy_work: VecDeque<ProxyWork>,
     /// Dropped messages to describe. Most turns have none.
@@ -111,6 +112,7 @@ impl<'a> Turn<'a> {
             ready_remote: SmallVec::new(),
             producer_confirms: Vec::new(),
             tracked: Vec::new(),
+            unstored: Vec::new(),
             proxy_work: VecDeque::new(),
             drop_samples: None,
         }
@@ -166,18 +168,6 @@ impl Turn<'_> {
     /// Takes the empty block that a queue returned for reuse, if any.
     pub(crate) fn take_spare(&mut self) -> Option<Block> {
         self.fx.spare.take()
-    }
-
-    /// Confirms a message whose queue was deleted after routing, just as a deletion confirms
-    /// outstanding publishes.
-    // rabbitmq: publisher confirms
-    pub(crate) fn confirm_at_once(&mut self, channel: ChannelKey, tag: u64) {
-        let confirm = Confirm { channel, first_tag: tag, n: 1, outcome: ConfirmOutcome::Accepted };
-        if is_deduplicated(&confirm) {
-            self.tracked.push(confirm);
-        } else if let Some((_, local)) = &mut self.local {
-            local.events.push(Event::Settled(confirm));
-        }
     }
 
     /// Records that `n` messages of a queue are dropped. Cheap enough to call per message.

@@ -6,7 +6,7 @@ use leveret_engine::{ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Output, OwnHolders, Peer, Protocol, Put, Watchers,
+    ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put, Watchers,
 };
 
 use crate::connection::Connection;
@@ -142,6 +142,8 @@ impl Protocol for Connection {
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         Self::channel_infos(self)
     }
+
+    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     fn visit_subscribers<B: Broker>(
         &mut self,

@@ -96,7 +96,12 @@ impl Queue {
 
     /// Assigns messages after a consumer has joined or left. In a stream that concerns no other
     /// consumer, so they are not visited.
-    fn serve_after_change_of(&mut self, consumer: ConsumerId, now: Timestamp, fx: &mut Effects) {
+    pub(super) fn serve_after_change_of(
+        &mut self,
+        consumer: ConsumerId,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         if !self.is_stream() {
             self.assign(now, fx);
         } else if self.messages.ready().n > 0
@@ -252,9 +257,11 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let Some(consumer) = consumers.get_mut(key) else { return };
-        let no_ack = consumer.spec.no_ack;
+        let (no_ack, counts) = (consumer.spec.no_ack, self.settings.counts_deliveries);
         let mut done = AckRanges::new();
-        while let Some((delivery, amount)) = take::next_assigned(consumer, &self.messages, left) {
+        while let Some((delivery, amount)) =
+            take::next_assigned(consumer, &self.messages, counts, left)
+        {
             let range = delivery.range();
             self.stats.count_delivery(amount.n, no_ack, delivery.redelivered);
             out.push(delivery);
@@ -320,7 +327,8 @@ impl Queue {
         let head = if may_deliver { self.head(1, now, fx) } else { None };
         let delivery = head.and_then(|(at, range)| {
             let level = &self.messages[at];
-            let (delivery, unacked) = take::single(level, level.piece(range)?);
+            let (delivery, unacked) =
+                take::single(level, level.piece(range)?, self.settings.counts_deliveries);
             let taker = Taker::Consumers { unacked, in_flight: Amount::default() };
             self.transition(delivery.range(), Transition::Outstanding(taker));
             Some(delivery)

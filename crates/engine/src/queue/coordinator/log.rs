@@ -237,7 +237,14 @@ impl Queue {
                     self.transition(range, Transition::Parked(Parking::Until(until))).footprint;
             }
             QueueOp::Return { range, from } => footprint = self.messages.count_return(range, from),
-            QueueOp::Reason { at, reason } => footprint = self.messages.set_reason(at, *reason),
+            QueueOp::Reason { at, reason } => {
+                footprint = self.messages.annotate(at, |all, at| all.set_reason(at, *reason));
+            }
+            QueueOp::Amend { at, headers } => {
+                // The op proves the feature level, of which this node may not have learned yet.
+                self.raise_format(QueueFormat::V2);
+                footprint = self.messages.annotate(at, |all, at| all.set_headers(at, headers));
+            }
             QueueOp::Remember(keys) => {
                 footprint = DiskFootprint::Log;
                 if let Some(seen) = &mut self.dedup {

@@ -1,6 +1,7 @@
 //! Settles delivered messages: ack, requeue or reject. Hot path for acks.
 
 use super::Queue;
+use crate::amendment::{AmendError, Amendment};
 use crate::annotation::Annotation;
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::Consumers;
@@ -121,6 +122,37 @@ impl Queue {
         }
     }
 
+    /// Like [`Self::annotate`], and also merges headers into the message's later deliveries and its
+    /// dead letter.
+    ///
+    /// # Errors
+    ///
+    /// The amendment is invalid or exceeds a limit. Only its delay is applied then.
+    #[doc(hidden)]
+    pub fn amend(
+        &mut self,
+        position: Seq,
+        amendment: &Amendment,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<(), AmendError> {
+        if !self.replica.is_leader() || self.is_stream() {
+            return Ok(());
+        }
+        match annotations::amend(&self.messages, position, amendment, &self.settings) {
+            Ok(op) => {
+                self.emit_all(op, fx);
+                self.annotate(position, &amendment.annotation, now, fx);
+                Ok(())
+            }
+            Err(error) => {
+                let delay_ms = amendment.annotation.delay_ms;
+                self.annotate(position, &Annotation { reason: None, delay_ms }, now, fx);
+                Err(error)
+            }
+        }
+    }
+
     /// Settles assigned but untaken messages as deliveries of an earlier leader.
     fn settle_assigned(&mut self, settles: &[Settle], fx: &mut Effects) {
         // Unassigning makes them ready.
@@ -156,6 +188,7 @@ impl Queue {
             } else {
                 self.latency.on_left(settle.range);
                 self.emit_acks(&mut acked, fx);
+                self.count_failure_with_credit(&settle, fx);
             }
             let is_requeue = matches!(settle.how, Settlement::Requeue | Settlement::RequeueFailed);
             let holder = self.consumers.as_deref().zip(settle.consumer);
@@ -179,6 +212,23 @@ impl Queue {
         }
         self.emit_acks(&mut acked, fx);
         given_back
+    }
+
+    /// Counts the failure of a consumer in credit mode, in a queue that counts no other deliveries.
+    fn count_failure_with_credit(&mut self, settle: &Settle, fx: &mut Effects) {
+        let is_shown = settle.how == Settlement::RequeueFailed
+            || settle.how == Settlement::RejectFailed && self.settings.dead_letter.is_some();
+        let has_grant = |(all, id): (&Consumers, ConsumerId)| {
+            all.find(id).is_some_and(|consumer| consumer.grant().is_some())
+        };
+        if is_shown
+            && !self.settings.counts_deliveries
+            && self.consumers.as_deref().zip(settle.consumer).is_some_and(has_grant)
+        {
+            for range in self.messages.unacked_in(settle.range) {
+                self.emit(QueueOp::Return { range, from: ReturnCause::Failure }, fx);
+            }
+        }
     }
 
     fn emit_acks(&mut self, acked: &mut AckRanges, fx: &mut Effects) {

@@ -9,19 +9,20 @@
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
 use crate::limits::{LATE_PROBES_MIN, LATE_WINDOW};
 use crate::queue::delivery::credit::ChannelCredit;
+use crate::queue::delivery::grant::{Grant, Watch};
 use crate::queue::delivery::resting;
 use crate::queue::effects::Effects;
-use crate::queue::features::stream::{Reader, StreamRead};
+use crate::queue::features::stream::Reader;
 use crate::queue::{ConsumerView, positions};
 use crate::time::Timestamp;
 use crate::view::{ConsumerFlow, ConsumerState};
-use leveret_codec::Table;
-use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+
+pub use super::spec::{ConsumerSpec, HandOver};
 
 /// The maximum number of messages assigned to a consumer and not yet taken. It plays the role of
 /// RabbitMQ's check that the channel's writer is not congested. It covers a full read buffer of
@@ -33,43 +34,6 @@ pub const ASSIGN_WINDOW_BYTES: u64 = 1024 * 1024;
 
 /// The smallest prefetch that is delivered in two halves; see [`Consumer::burst`].
 const BURST_PREFETCH_MIN: u32 = 256;
-
-/// The parameters of a `basic.consume`.
-#[derive(Clone, Debug)]
-pub struct ConsumerSpec {
-    /// The consumer's id.
-    pub id: ConsumerId,
-    /// The consumer's channel.
-    pub channel: ChannelKey,
-    /// The consumer tag.
-    pub tag: Arc<str>,
-    /// Whether messages count as acknowledged on delivery.
-    pub no_ack: bool,
-    /// Whether the consumer requests exclusive access.
-    pub exclusive: bool,
-    /// The maximum number of unacknowledged messages; 0 means unlimited.
-    pub prefetch: u16,
-    /// `x-priority`: eligible consumers with the highest value are served first.
-    pub priority: i32,
-    /// The prefetch limit shared with the other consumers of the channel.
-    pub channel_credit: Option<Arc<ChannelCredit>>,
-    /// The start offset and filter, if the queue is a stream.
-    pub read: StreamRead,
-    /// The consume arguments, for display.
-    pub arguments: Table,
-    /// The name of the consuming user, for display.
-    pub user: Arc<str>,
-}
-
-/// When the next single active consumer takes over from one that is cancelled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HandOver {
-    /// Immediately. The cancelled consumer's unacknowledged messages stay with its channel.
-    AtOnce,
-    /// Once the cancelled consumer's messages are settled. Used when its channel has closed and is
-    /// about to requeue them, so that the successor receives them in order.
-    WhenSettled,
-}
 
 /// A run of `n` messages starting at `first` that is assigned to a consumer and not yet taken.
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +50,10 @@ pub(in crate::queue) struct Consumer {
     pub(in crate::queue) assigned: VecDeque<Assigned>,
     assigned_n: u32,
     assigned_bytes: u64,
+    /// The most messages that may be assigned: [`ASSIGN_WINDOW_RECORDS`], or less for want of credit.
+    window: u32,
+    /// `Some` in credit mode.
+    grant: Option<Box<Grant>>,
     /// The number of the latest turn in which it got a message, or of the last turn before it
     /// joined.
     turn: u64,
@@ -114,7 +82,10 @@ pub(in crate::queue) struct Consumer {
 
 impl Consumer {
     fn new(spec: ConsumerSpec, order: u64, reader: Reader) -> Self {
+        let grant = Grant::of(&spec);
         Self {
+            window: grant.as_deref().map_or(ASSIGN_WINDOW_RECORDS, Grant::window),
+            grant,
             spec,
             assigned: VecDeque::new(),
             assigned_n: 0,
@@ -156,7 +127,28 @@ impl Consumer {
         ConsumerFlow { tag: Arc::clone(&self.spec.tag), unacked, state }
     }
 
-    pub(super) fn is_suspended(&self) -> bool {
+    pub(in crate::queue) fn grant(&self) -> Option<&Grant> {
+        self.grant.as_deref()
+    }
+
+    /// Changes the credit of a consumer in credit mode.
+    #[inline]
+    pub(in crate::queue) fn change_grant<R>(
+        &mut self,
+        to: impl FnOnce(&mut Grant) -> R,
+    ) -> Option<R> {
+        let grant = self.grant.as_deref_mut()?;
+        let result = to(grant);
+        self.window = grant.window();
+        Some(result)
+    }
+
+    /// Whether the next deliverable message could be assigned to it.
+    pub(in crate::queue) fn is_in_turn(&self) -> bool {
+        self.in_ring && self.room() > 0
+    }
+
+    pub(in crate::queue) fn is_suspended(&self) -> bool {
         self.suspended
     }
 
@@ -165,11 +157,11 @@ impl Consumer {
         if self.assigned_bytes >= ASSIGN_WINDOW_BYTES {
             return 0;
         }
-        let window = ASSIGN_WINDOW_RECORDS - self.assigned_n.min(ASSIGN_WINDOW_RECORDS);
+        let window = self.window.saturating_sub(self.assigned_n);
         let out = self.assigned_n + self.unacked;
         if self.lost_probes.is_some() {
-            let window = if self.is_cut_off() { 0 } else { self.late_window() };
-            return window.saturating_sub(out);
+            let probes = if self.is_cut_off() { 0 } else { self.late_window() };
+            return window.min(probes.saturating_sub(out));
         }
         if self.spec.no_ack || self.spec.prefetch == 0 {
             return window;
@@ -278,7 +270,8 @@ impl Consumer {
 
     /// Records that the consumer read `n` messages of a stream.
     pub(in crate::queue) fn note_read(&mut self, n: u32) {
-        self.unacked += n;
+        self.unacked += if self.spec.no_ack { 0 } else { n };
+        self.change_grant(|grant| grant.spend(n));
     }
 
     /// Records that the first `n` messages of the first assigned range were taken.
@@ -286,6 +279,7 @@ impl Consumer {
         self.assigned_n -= n;
         self.assigned_bytes -= bytes;
         self.was_served = true;
+        self.change_grant(|grant| grant.spend(n));
         if !self.spec.no_ack {
             self.unacked += n;
         }
@@ -376,6 +370,8 @@ pub(in crate::queue) struct Consumers {
     /// The number of consumers that are not cancelled.
     n: u32,
     joined: u64,
+    /// `Some` once a consumer in credit mode has had a flow.
+    pub(in crate::queue) watch: Option<Box<Watch>>,
 }
 
 impl Consumers {
@@ -739,6 +735,11 @@ impl Consumers {
             .collect();
         all.sort_by_key(|(consumer, _)| consumer.order);
         all.into_iter().map(|(consumer, key)| (consumer, self.may_be_served(key)))
+    }
+
+    /// Returns the single active consumer, if the queue has one.
+    pub(in crate::queue) fn active(&self) -> Option<ConsumerId> {
+        Some(self.get(self.active?)?.spec.id)
     }
 
     pub(in crate::queue) fn may_be_served(&self, key: u32) -> bool {

@@ -7,6 +7,7 @@
 
 use super::consumers::{Consumer, ConsumerSpec, Consumers};
 use super::credit::ChannelCredit;
+use super::grant::Grant;
 use crate::ids::{ConsumerId, SeqRange};
 #[cfg(doc)]
 use crate::queue::Queue;
@@ -75,6 +76,8 @@ pub(in crate::queue) fn unsuspend(
 ) {
     // The report that it has caught up may have been lost.
     consumers.get_mut(key).into_iter().for_each(|it| it.lost_probes = None);
+    // So may its flows and deliveries, which its node therefore counts from 0 again.
+    consumers.get_mut(key).and_then(|it| it.change_grant(|grant| *grant = Grant::default()));
     consumers.set_suspended(key, false);
     if let Some((consumer, credit)) = consumers.get_mut(key).zip(credit) {
         consumer.share(credit);

@@ -29,7 +29,7 @@ pub(in crate::queue) fn read(
         };
         // Skip holes, which occur in streams.
         if !piece.block.is_hole(piece.first) {
-            let (delivery, amount) = take::single(level, piece);
+            let (delivery, amount) = take::single(level, piece, true);
             room = room.saturating_sub(amount.bytes.try_into().unwrap_or(u32::MAX));
             out.push(delivery);
         }

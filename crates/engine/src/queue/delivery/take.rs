@@ -2,6 +2,7 @@
 //! block.
 
 use super::consumers::Consumer;
+use crate::amendment;
 use crate::ids::{ConsumerId, Seq};
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::positions;
@@ -9,26 +10,34 @@ use crate::queue::stats::Amount;
 use crate::queue::storage::level::{Level, Piece};
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::ReturnCounts;
+use std::sync::Arc;
 
 /// Takes the next run of a consumer's assigned messages out of the budget, and returns it with its
-/// amount.
+/// amount. `counts` is whether the queue counts deliveries; otherwise only a consumer in credit
+/// mode sees return counts.
 #[inline]
 pub(in crate::queue) fn next_assigned(
     consumer: &mut Consumer,
     messages: &Messages,
+    counts: bool,
     left: &mut Budget,
 ) -> Option<(Delivery, Amount)> {
     let next = consumer.assigned.front().filter(|_| !left.is_spent())?;
     let level = messages.level(next.first.level())?;
-    let (delivery, amount) = leading(level, level.piece(positions(*next))?, left, consumer.spec.id);
+    let (piece, counts) = (level.piece(positions(*next))?, || counts || consumer.grant().is_some());
+    let (delivery, amount) = leading(level, piece, left, consumer.spec.id, counts);
     consumer.note_taken(delivery.n, amount.bytes);
     left.spend(delivery.n, amount.bytes);
     Some((delivery, amount))
 }
 
 /// Returns the first message of a piece as `basic.get` delivers it, with its amount.
-pub(in crate::queue) fn single(level: &Level, piece: Piece<'_>) -> (Delivery, Amount) {
-    leading(level, piece, &Budget { records: 1, bytes: u32::MAX }, ConsumerId::GET)
+pub(in crate::queue) fn single(
+    level: &Level,
+    piece: Piece<'_>,
+    counts: bool,
+) -> (Delivery, Amount) {
+    leading(level, piece, &Budget { records: 1, bytes: u32::MAX }, ConsumerId::GET, || counts)
 }
 
 /// Returns the leading messages of a piece that fit the budget and have one delivery history.
@@ -38,17 +47,21 @@ fn leading(
     mut piece: Piece<'_>,
     budget: &Budget,
     consumer: ConsumerId,
+    shows_returns: impl FnOnce() -> bool,
 ) -> (Delivery, Amount) {
     piece.n = piece.n.min(budget.records);
     piece.n = piece.block.fill(piece.records(), u64::from(budget.bytes));
-    let (mut redelivered, mut returns) = (false, ReturnCounts::default());
+    let (mut redelivered, mut returns, mut headers) = (false, ReturnCounts::default(), None);
     if let Some(marks) = &level.marks {
         let mut end;
         (end, redelivered) = marks.redelivered(piece.positions());
-        (end, returns) = marks.equal_returns(piece.start..end);
+        if shows_returns() {
+            (end, returns) = marks.equal_returns(piece.start..end);
+        }
+        (end, headers) = marks.annotations.leading_headers(piece.start..end);
         piece.n = (end - piece.start) as u32;
     }
-    let delivery = Delivery {
+    let mut delivery = Delivery {
         consumer,
         block: piece.block.clone(),
         first: piece.first,
@@ -58,5 +71,9 @@ fn leading(
         returns,
         from_stream: false,
     };
+    if let Some(headers) = headers {
+        let amended = amendment::with_headers(&piece.block.record(piece.first), headers);
+        (delivery.block, delivery.first) = (Arc::new(amended), 0);
+    }
     (delivery, piece.amount())
 }

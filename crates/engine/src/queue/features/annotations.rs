@@ -1,12 +1,13 @@
 //! Applies the annotations of deliveries: a reason stays with its message until that leaves the
 //! queue, and a delay replaces the backoff of the next requeue.
 
+use crate::amendment::{AmendError, Amendment, merge};
 use crate::annotation::{Annotation, Reason};
 use crate::ids::Seq;
-use crate::limits::QUEUE_REASON_BYTES_MAX;
+use crate::limits::{AMENDED_HEADER_BYTES_MAX, QUEUE_REASON_BYTES_MAX};
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::storage::annotations::reason_memory;
+use crate::queue::storage::annotations::{headers_memory, reason_memory};
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::QueueOp;
@@ -41,6 +42,42 @@ pub(in crate::queue) fn apply(
     let fits = others + reason_memory(&reason) <= QUEUE_REASON_BYTES_MAX;
     (is_new && fits && settings.dead_letter.is_some())
         .then(|| QueueOp::Reason { at: position, reason: reason.into() })
+}
+
+/// Returns the op that stores the headers of an amendment, if one is needed. Fails if they or its
+/// reason do not fit.
+pub(in crate::queue) fn amend(
+    messages: &Messages,
+    position: Seq,
+    amendment: &Amendment,
+    settings: &QueueSettings,
+) -> Result<Option<QueueOp>, AmendError> {
+    amendment.check()?;
+    let (marks, index) = (messages.marks_of(position), position.index());
+    let is_live = messages.level(position.level()).is_some_and(|level| level.is_live(index));
+    if !is_live || marks.is_some_and(|marks| marks.death(index).is_some()) {
+        return Ok(None);
+    }
+    let own = marks.map(|marks| &marks.annotations);
+    let before = own.and_then(|own| own.leading_headers(index..index + 1).1);
+    let merged = merge(before.unwrap_or_default(), &amendment.headers);
+    if merged.len() > AMENDED_HEADER_BYTES_MAX {
+        return Err(AmendError::MessageFull);
+    }
+    let merged = Some(merged).filter(|merged| merged != before.unwrap_or_default());
+    let mut memory = messages.reason_bytes();
+    if let Some(merged) = &merged {
+        memory = memory + headers_memory(merged) - before.map_or(0, headers_memory);
+    }
+    let reason = amendment.annotation.reason.as_ref().filter(|_| settings.dead_letter.is_some());
+    if let Some(reason) = reason {
+        let before = own.and_then(|own| own.reason(index));
+        memory = memory + reason_memory(reason) - before.map_or(0, reason_memory);
+    }
+    if memory > QUEUE_REASON_BYTES_MAX {
+        return Err(AmendError::QueueFull);
+    }
+    Ok(merged.map(|merged| QueueOp::Amend { at: position, headers: merged.into() }))
 }
 
 /// Removes and returns the due times that annotations have set for the next requeues in a range.

@@ -126,6 +126,13 @@ impl Reader {
         self.next
     }
 
+    /// Returns the number of readable positions that it has yet to examine.
+    pub(in crate::queue) fn n_ahead(&self, messages: &Messages) -> u64 {
+        let ahead =
+            |level: &Level| Some(level.visible().saturating_sub(level.live_from(self.next)?));
+        messages.level(LEVEL).and_then(ahead).unwrap_or(0)
+    }
+
     /// Returns how many leading records of a piece to skip, and how many after them, up to `n`, to
     /// deliver.
     fn select(&mut self, piece: &Piece<'_>, n: u32, filter: Option<&StreamFilter>) -> (u32, u32) {

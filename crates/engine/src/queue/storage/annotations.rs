@@ -5,7 +5,7 @@ use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The memory of a reason besides its texts, in bytes.
+/// The memory of an entry besides its content, in bytes.
 const ENTRY_BYTES: usize = 96;
 
 /// The annotations of live positions.
@@ -13,7 +13,9 @@ const ENTRY_BYTES: usize = 96;
 pub(in crate::queue) struct Annotations {
     /// The reasons for dead letters. Durable.
     reasons: BTreeMap<u64, Reason>,
-    /// The sum of [`reason_memory`] over `reasons`.
+    /// The merged headers of amendments. Durable.
+    headers: BTreeMap<u64, Box<[u8]>>,
+    /// The sum of [`reason_memory`] over `reasons` and of [`headers_memory`] over `headers`.
     memory: usize,
     /// The due times of requeues that are about to be applied.
     delays: BTreeMap<u64, Timestamp>,
@@ -21,10 +23,10 @@ pub(in crate::queue) struct Annotations {
 
 impl Annotations {
     pub(super) fn is_empty(&self) -> bool {
-        self.reasons.is_empty() && self.delays.is_empty()
+        self.reasons.is_empty() && self.headers.is_empty() && self.delays.is_empty()
     }
 
-    /// Returns the approximate memory of the reasons, in bytes.
+    /// Returns the approximate memory of the reasons and headers, in bytes.
     pub(in crate::queue) fn memory(&self) -> usize {
         self.memory
     }
@@ -41,11 +43,23 @@ impl Annotations {
     /// Returns the end of the leading run of `range` that can be one dead letter, with its reason:
     /// either one position with a reason, or all positions up to the next such one.
     pub(in crate::queue) fn leading_run(&self, range: Range<u64>) -> (u64, Option<&Reason>) {
-        match self.reasons.range(range.clone()).next() {
-            Some((at, reason)) if *at == range.start => (at + 1, Some(reason)),
-            Some((at, _)) => (*at, None),
-            None => (range.end, None),
-        }
+        leading_run(&self.reasons, range)
+    }
+
+    /// Like [`Self::leading_run`], for amended headers.
+    pub(in crate::queue) fn leading_headers(&self, range: Range<u64>) -> (u64, Option<&[u8]>) {
+        let (end, headers) = leading_run(&self.headers, range);
+        (end, headers.map(|headers| &**headers))
+    }
+
+    /// Returns all amended headers, lowest position first.
+    pub(in crate::queue) fn all_headers(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.headers.iter().map(|(at, headers)| (*at, &**headers))
+    }
+
+    pub(in crate::queue) fn set_headers(&mut self, at: u64, headers: Box<[u8]>) {
+        self.memory += headers_memory(&headers);
+        self.memory -= self.headers.insert(at, headers).as_deref().map_or(0, headers_memory);
     }
 
     pub(in crate::queue) fn set_reason(&mut self, at: u64, reason: Reason) {
@@ -77,6 +91,9 @@ impl Annotations {
     /// Removes the annotations of the positions in `range` for which `is_done` holds.
     pub(super) fn remove(&mut self, range: Range<u64>, is_done: impl Fn(u64) -> bool) {
         self.delays.extract_if(range.clone(), |at, _| is_done(*at)).for_each(drop);
+        for (_, headers) in self.headers.extract_if(range.clone(), |at, _| is_done(*at)) {
+            self.memory -= headers_memory(&headers);
+        }
         for (_, reason) in self.reasons.extract_if(range, |at, _| is_done(*at)) {
             self.memory -= reason_memory(&reason);
         }
@@ -86,4 +103,17 @@ impl Annotations {
 /// Returns the approximate memory of a stored reason, in bytes.
 pub(in crate::queue) fn reason_memory(reason: &Reason) -> usize {
     ENTRY_BYTES + reason.summary().len() + reason.description().len()
+}
+
+/// Returns the approximate memory of a message's amended headers, in bytes.
+pub(in crate::queue) fn headers_memory(headers: &[u8]) -> usize {
+    ENTRY_BYTES + headers.len()
+}
+
+fn leading_run<T>(entries: &BTreeMap<u64, T>, range: Range<u64>) -> (u64, Option<&T>) {
+    match entries.range(range.clone()).next() {
+        Some((at, entry)) if *at == range.start => (at + 1, Some(entry)),
+        Some((at, _)) => (*at, None),
+        None => (range.end, None),
+    }
 }

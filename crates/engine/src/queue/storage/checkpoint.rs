@@ -220,7 +220,12 @@ impl StateSources<'_> {
             let all = level.marks.iter().flat_map(|marks| marks.all_inherited());
             all.map(|(at, n)| (Seq::new(level.priority, at), n))
         });
+        let amended = messages.iter().flat_map(|level| {
+            let all = level.marks.iter().flat_map(|marks| marks.annotations.all_headers());
+            all.map(|(at, headers)| (Seq::new(level.priority, at), headers.into()))
+        });
         let parts = Parts {
+            amended: amended.collect(),
             inherited_failures: inherited.collect(),
             reasons: messages.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
             segments: self.segments.map(|segments| segments.stored(stream::offsets(messages).1)),

@@ -13,6 +13,7 @@ use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::parked::Parked;
 use crate::queue::stats::Amount;
+use crate::queue::storage::annotations::Annotations;
 use crate::queue::{positions, push_seq_ranges, seq_range};
 use crate::time::Timestamp;
 use bytes::Bytes;
@@ -135,7 +136,7 @@ impl Messages {
         })
     }
 
-    /// Returns the approximate memory of all reasons, in bytes.
+    /// Returns the approximate memory of all reasons and amended headers, in bytes.
     pub(in crate::queue) fn reason_bytes(&self) -> usize {
         self.levels
             .iter()
@@ -220,14 +221,18 @@ impl Messages {
         level.footprint(positions(range))
     }
 
-    /// Executes [`QueueOp::Reason`](super::ops::QueueOp::Reason), and returns its disk footprint.
-    pub(in crate::queue) fn set_reason(&mut self, at: Seq, reason: Reason) -> DiskFootprint {
+    /// Executes an op that annotates a message, and returns its disk footprint.
+    pub(in crate::queue) fn annotate(
+        &mut self,
+        at: Seq,
+        set: impl FnOnce(&mut Annotations, u64),
+    ) -> DiskFootprint {
         let index = at.index();
         // A follower with manual sync lacks the older messages.
         let Some(level) = self.level_mut(at.level()).filter(|it| it.is_live(index)) else {
             return DiskFootprint::None;
         };
-        level.marks.get_or_insert_default().annotations.set_reason(index, reason);
+        set(&mut level.marks.get_or_insert_default().annotations, index);
         level.footprint(index..index + 1)
     }
 

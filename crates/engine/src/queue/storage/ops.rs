@@ -50,7 +50,8 @@ pub enum QueueOp {
         /// Why they leave the queue.
         reason: DropReason,
     },
-    /// Increments the return counts of messages. Emitted only by queues that count deliveries.
+    /// Increments the return counts of messages. A queue that counts no deliveries emits it only
+    /// for the failures of consumers in credit mode.
     Return {
         /// The messages.
         range: SeqRange,
@@ -81,6 +82,13 @@ pub enum QueueOp {
         at: Seq,
         /// The reason, which replaces an earlier one.
         reason: Box<Reason>,
+    },
+    /// Sets the headers that are merged into a message's deliveries and its dead letter.
+    Amend {
+        /// The message.
+        at: Seq,
+        /// The fields of a table, which replace those of an earlier op.
+        headers: Box<[u8]>,
     },
 }
 

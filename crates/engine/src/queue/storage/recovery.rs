@@ -89,7 +89,11 @@ impl Recovery {
     /// If it is corrupt or has an unknown version.
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
         let State { last, levels, seen, parts } = read_state(state)?;
-        let Parts { reasons, segments, inherited_failures } = parts;
+        let Parts { reasons, segments, inherited_failures, amended } = parts;
+        for (at, headers) in amended {
+            let marks = self.level(at.level()).level.marks.get_or_insert_default();
+            marks.annotations.set_headers(at.index(), headers);
+        }
         for (at, n) in inherited_failures {
             self.level(at.level()).level.marks.get_or_insert_default().set_inherited(at.index(), n);
         }
@@ -182,6 +186,11 @@ impl Recovery {
             QueueOp::Reason { at, reason } => {
                 if let Some(marks) = self.marks_for(index, SeqRange { first: at, n: 1 }) {
                     marks.annotations.set_reason(at.index(), *reason);
+                }
+            }
+            QueueOp::Amend { at, headers } => {
+                if let Some(marks) = self.marks_for(index, SeqRange { first: at, n: 1 }) {
+                    marks.annotations.set_headers(at.index(), headers);
                 }
             }
             QueueOp::Die { range, reason } => {

@@ -69,7 +69,7 @@ impl ConsumerHandler {
                 self.proxies.buffer_until_leader(cell.id, settles);
                 return false;
             }
-            self.proxies.annotations().apply(queue, settles.iter().map(settle_of), now, fx);
+            self.proxies.annotate(queue, settles.iter().map(settle_of), now, fx);
             let split = self.remote.consumers().split_settles(from, cell.id, &settles);
             let present: Vec<_> = split.present.iter().map(settle_of).collect();
             let had_claims = queue.has_claims(from.0);

@@ -3,6 +3,7 @@
 //! Deliveries from the leader wait in the consumer's inbox until its connection takes them. On a
 //! leader change, consumers move between the local queue and its proxy.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, NodeId};
@@ -10,10 +11,10 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::{ProxyRequest, Roster, SettleAction, SettledRange};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
-    BrokerError, Budget, ConsumerId, Delivery, Effects, HandOver, Queue, QueueId, Resumed,
-    SeqRange, Timestamp,
+    BrokerError, Budget, ChannelKey, ConsumerId, ConsumerNotice, Delivery, Effects, HandOver,
+    Queue, QueueId, Resumed, SeqRange, Timestamp,
 };
-use leveret_frontend::Event;
+use leveret_frontend::{Event, Notice};
 
 use crate::events::Events;
 use crate::executor::QueueExecutor;
@@ -204,6 +205,24 @@ impl ProxyConsumers {
         if let Some(range) = arrived.back {
             let settled = SettledRange { consumer: Some(id), range, how: SettleAction::Requeue };
             self.peers.send_request(from, ProxyRequest::Settle { queue, settles: vec![settled] });
+            consumer.resend_flow(&self.peers);
+        }
+    }
+
+    /// Passes a leader's notice to a consumer in credit mode.
+    pub(super) fn receive_notice(
+        &self,
+        (from, queue): (NodeId, QueueId),
+        (channel, consumer): (ChannelKey, ConsumerId),
+        notice: ConsumerNotice,
+    ) {
+        if matches!(notice, ConsumerNotice::AmendRefused(_)) {
+            // It concerns a settlement, which any leader may have applied.
+            self.state
+                .connections()
+                .notify(channel, Notice::Consumer { channel, consumer, notice });
+        } else if let Some(consumer) = self.proxies.consumer(queue, consumer) {
+            consumer.receive_notice(from, notice, &self.peers);
         }
     }
 
@@ -232,6 +251,9 @@ impl ProxyConsumers {
             queue.unclaim(self.peers.me().0, *range);
         }
         drop(state);
+        if let Some(flow) = consumer.flow() {
+            queue.set_flow(consumer.spec.id, flow, None, now, fx);
+        }
         self.leader.roll_call().note_resumed(cell.id, was_active);
         Ok(())
     }
@@ -305,12 +327,14 @@ impl ProxyConsumers {
     pub(crate) fn move_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
         let Some(cell) = self.state.queues().get(queue) else { return };
         let _guard = self.proxies.lock_consumers();
+        let mut flows = BTreeMap::new();
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let mut taken =
                 self.remote.consumers().locally_unacked(queue.id(), queue.unreserved_ranges());
             let left = cell.replica.lock().as_mut().map(|driver| driver.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.established_active_consumer();
+            flows.extend(queue.flows());
             let specs = queue.detach_consumers();
             queue.reserve_outstanding();
             (Arc::clone(queue.name()), active, specs, taken)
@@ -322,7 +346,8 @@ impl ProxyConsumers {
                 let handle = self.state.connections().get(spec.channel.connection)?;
                 handle.note_proxied(queue);
                 let (named, was_active) = ((queue, Arc::clone(&name)), active == Some(spec.id));
-                Some(Arc::new(ProxyConsumer::from_local(named, spec, handle, was_active)))
+                let flow = flows.get(&spec.id).copied();
+                Some(Arc::new(ProxyConsumer::from_local(named, spec, handle, was_active, flow)))
             })
             .collect();
         if !moved.is_empty() || !taken.is_empty() {

@@ -1,12 +1,15 @@
 //! Routes direct reply-to messages to the requester's channel, on this node or another.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::{Block, ChannelKey};
-use leveret_frontend::Event;
+use leveret_frontend::{Event, Notice};
+use parking_lot::Mutex;
 
 use crate::state::{ConnectionHandle, NodeState, Peers, ReplyTarget};
 
@@ -14,11 +17,17 @@ use crate::state::{ConnectionHandle, NodeState, Peers, ReplyTarget};
 pub(crate) struct ReplyForwarder {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
+    /// The channels that wait for a node to say whether an address exists.
+    checks: Mutex<BTreeSet<(NodeId, ChannelKey)>>,
 }
 
 impl ReplyForwarder {
     pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
-        Arc::new(Self { state: Arc::clone(state), peers: Arc::clone(state.peers()) })
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            checks: Mutex::default(),
+        })
     }
 
     /// Returns the destination of a reply from `publisher`: a local channel of its vhost, or a
@@ -52,6 +61,38 @@ impl ReplyForwarder {
                 true
             }
         }
+    }
+
+    /// Tells a channel whether an address exists, after asking its node if that is another.
+    pub(crate) fn check(
+        &self,
+        token: Arc<str>,
+        (handle, channel): (&ConnectionHandle, ChannelKey),
+    ) {
+        let target = self.target(&token, handle);
+        let Some(ReplyTarget::Node(node)) = target else {
+            let is_alive = target.is_some();
+            return handle.mailbox.notify(Notice::ReplyChecked { channel, is_alive });
+        };
+        self.checks.lock().insert((node, channel));
+        if self.peers.is_reachable(node) {
+            self.peers.send_frame(node, ProxyCall::CheckReply { channel, token });
+        } else {
+            self.end_check(node, channel, false);
+        }
+    }
+
+    /// Passes on the answer of a node.
+    pub(super) fn end_check(&self, node: NodeId, channel: ChannelKey, is_alive: bool) {
+        if self.checks.lock().remove(&(node, channel)) {
+            self.state.connections().notify(channel, Notice::ReplyChecked { channel, is_alive });
+        }
+    }
+
+    /// Ends the checks of a node whose peer connection is lost. No reply could reach it either.
+    pub(crate) fn fail_checks(&self, node: NodeId) {
+        let open = Vec::from_iter(self.checks.lock().iter().filter(|it| it.0 == node).copied());
+        open.into_iter().for_each(|(_, channel)| self.end_check(node, channel, false));
     }
 
     fn reply_to(&self, channel: ChannelKey, block: Block) -> bool {

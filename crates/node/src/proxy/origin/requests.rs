@@ -16,7 +16,7 @@ use leveret_engine::{
     BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, HandOver, Outcome, QueueId,
     ResourceName, Seq, SeqRange, Timestamp,
 };
-use leveret_frontend::{Answer, Counts, Declared, Event};
+use leveret_frontend::{Answer, Counts, Declared, Event, Unstored, UnstoredCause};
 
 use self::table::ConsumerChange;
 use super::consumers::ProxyConsumers;
@@ -307,6 +307,7 @@ impl Requester {
         match (&request.kind, response) {
             (RequestKind::Consume { consumer, .. }, ProxyResponse::Consuming(result)) => {
                 consumer.note_answered(number);
+                consumer.resend_flow(&self.peers);
                 self.complete_consume(&request, consumer, result, turn);
             }
             (RequestKind::Finish { consumer }, ProxyResponse::Finished) => finish_cancel(consumer),
@@ -486,7 +487,8 @@ impl Requester {
             state.producers.values().for_each(|it| self.proxies.numbers().retire(proxy.id, it));
             std::mem::take(&mut state.consumers)
         };
-        self.state.confirm_publishers(confirms, turn);
+        let why = Unstored { queue: proxy.id, cause: UnstoredCause::Deleted };
+        self.state.confirm_publishers(confirms, Some(why), turn);
         consumers.values().for_each(|consumer| self.consumers.cancel_with_queue(consumer, turn));
     }
 }

@@ -171,7 +171,7 @@ impl SettleForwarder {
         fx: &mut Effects,
     ) {
         if queue.is_leader() {
-            self.proxies.annotations().apply(queue, settles.iter().copied(), now, fx);
+            self.proxies.annotate(queue, settles.iter().copied(), now, fx);
         }
     }
 
@@ -204,6 +204,7 @@ impl SettleForwarder {
         if let Some((untaken, bytes)) = untaken {
             self.peers.send_request(leader, ProxyRequest::PutBack { queue, consumer, untaken });
             self.peers.send_request(leader, ProxyRequest::Room { queue, consumer, bytes });
+            state.consumers.get(&consumer).inspect(|it| it.resend_flow(&self.peers));
         }
     }
 

@@ -5,17 +5,21 @@
 //!   reasons: their number, each as in the reason op
 //!   segments: first position of the last batch, their number, each: length, bytes, last arrival
 //!   inherited failures: their number, each: position, failures
+//!   amended headers: their number, each as in the amend op
 //! ```
 
 use crate::annotation::Reason;
 use crate::ids::Seq;
-use crate::queue::storage::ops::encode::{read_message_reason, write_message_reason};
+use crate::queue::storage::ops::encode::{
+    read_amended, read_message_reason, write_amended, write_message_reason,
+};
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
 
 const REASONS: u8 = 1;
 const SEGMENTS: u8 = 2;
 const INHERITED_FAILURES: u8 = 3;
+const AMENDED: u8 = 4;
 
 /// The decoded parts of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +30,8 @@ pub(crate) struct Parts {
     pub(crate) segments: Option<StoredSegments>,
     /// The failed deliveries that dead letters had in other queues.
     pub(crate) inherited_failures: Vec<(Seq, u32)>,
+    /// The headers that consumers have merged into messages.
+    pub(crate) amended: Vec<(Seq, Box<[u8]>)>,
 }
 
 /// The segments of a stream. Chunks cannot serve for them, because they merge batches across
@@ -50,8 +56,13 @@ pub(crate) struct StoredSegment {
 
 impl Parts {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        let Self { reasons, segments, inherited_failures } = self;
-        let has = [!reasons.is_empty(), segments.is_some(), !inherited_failures.is_empty()];
+        let Self { reasons, segments, inherited_failures, amended } = self;
+        let has = [
+            !reasons.is_empty(),
+            segments.is_some(),
+            !inherited_failures.is_empty(),
+            !amended.is_empty(),
+        ];
         put_varint(out, has.into_iter().map(u64::from).sum());
         if !reasons.is_empty() {
             out.push(REASONS);
@@ -70,6 +81,11 @@ impl Parts {
                 put_varint(out, (*n).into());
             }
         }
+        if !amended.is_empty() {
+            out.push(AMENDED);
+            put_varint(out, amended.len() as u64);
+            amended.iter().for_each(|(at, headers)| write_amended(*at, headers, out));
+        }
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
@@ -87,6 +103,10 @@ impl Parts {
                         let n = n.map_err(|_| reader.corrupt("failure count out of bounds"))?;
                         parts.inherited_failures.push((at, n));
                     }
+                }
+                AMENDED => {
+                    let amended = (0..reader.count(3)?).map(|_| read_amended(reader));
+                    parts.amended = amended.collect::<Result<_, _>>()?;
                 }
                 _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
             }

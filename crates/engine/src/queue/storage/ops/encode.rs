@@ -11,6 +11,7 @@
 //!   delay: range, time
 //!   remember: number of keys, each: level u8, position, key of 16 bytes, time
 //!   reason: level u8, position, then length and text of the summary and of the description
+//!   amend: level u8, position, then length and fields of a table
 //!   publish chunk: time, the chunk
 //!   publish chunk with shared bodies: time, offset of the bodies in the commit record,
 //!     their length, the chunk without them
@@ -27,7 +28,9 @@ mod tests;
 
 pub use crate::renamed::encode::*;
 pub use bodies::{CommitRecordReader, WrittenBodies};
-pub(in crate::queue) use decode::{checked_range, read_death, read_message_reason, read_seen};
+pub(in crate::queue) use decode::{
+    checked_range, read_amended, read_death, read_message_reason, read_seen,
+};
 pub use decode::{find_chunk, find_publish};
 #[doc(hidden)]
 pub use decode::{read_ops, read_ops_from};
@@ -65,6 +68,8 @@ const PUBLISH_CHUNK_SHARED: u8 = 11;
 const RETURN_OTHER_QUEUE: u8 = 12;
 /// From [`QueueFormat::V2`] on.
 const REASON: u8 = 13;
+/// From [`QueueFormat::V2`] on.
+const AMEND: u8 = 14;
 
 /// Blocks of at least this many bytes are written in chunk format. Smaller ones are better merged
 /// with their neighbours first.
@@ -199,6 +204,10 @@ impl Writer<'_> {
             QueueOp::Reason { at, reason } => {
                 self.head(REASON, logged.index);
                 write_message_reason(*at, reason, self.out);
+            }
+            QueueOp::Amend { at, headers } => {
+                self.head(AMEND, logged.index);
+                write_amended(*at, headers, self.out);
             }
         }
     }
@@ -351,4 +360,12 @@ pub(in crate::queue) fn write_message_reason(at: Seq, reason: &Reason, out: &mut
         put_varint(out, text.len() as u64);
         out.extend_from_slice(text.as_bytes());
     }
+}
+
+/// Appends the position of a message and its amended headers.
+pub(in crate::queue) fn write_amended(at: Seq, headers: &[u8], out: &mut Vec<u8>) {
+    out.push(at.level());
+    put_varint(out, at.index());
+    put_varint(out, headers.len() as u64);
+    out.extend_from_slice(headers);
 }

@@ -7,6 +7,7 @@
 
 use leveret_engine::drops::DropCause;
 use leveret_engine::{QueueId, Timestamp};
+use leveret_frontend::{Unstored, UnstoredCause};
 
 use super::OriginFailover;
 use crate::proxy::origin::credit::resend_held_up;
@@ -49,7 +50,8 @@ impl OriginFailover {
         requests.retain(|number| is_unreachable || self.open_requests.is_get(*number));
         refused.into_iter().for_each(|refused| self.state.sample_refused(proxy.id, refused, turn));
         self.state.record_drop_in(proxy.id, DropCause::Refused, n_dropped, turn);
-        self.state.confirm_publishers(confirms, turn);
+        let why = Unstored { queue: proxy.id, cause: UnstoredCause::Unavailable };
+        self.state.confirm_publishers(confirms, Some(why), turn);
         self.requests.refuse_requests(proxy.id, requests, turn);
         cancelled.iter().for_each(|consumer| self.consumers.notify_cancelled(consumer, turn));
     }

@@ -1,7 +1,7 @@
 //! Decodes ops.
 
 use super::{
-    ACK, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
+    ACK, AMEND, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
     PUBLISH_CHUNK_SHARED, PURGE, REASON, REMEMBER, REQUEUE, RETURN, RETURN_OTHER_QUEUE, VERSION,
 };
 use crate::annotation::Reason;
@@ -133,6 +133,10 @@ fn read_op(
             let (at, reason) = read_message_reason(reader)?;
             QueueOp::Reason { at, reason: reason.into() }
         }
+        AMEND => {
+            let (at, headers) = read_amended(reader)?;
+            QueueOp::Amend { at, headers }
+        }
         DELAY => QueueOp::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
         RETURN => returned(reader, ReturnCause::Failure)?,
         REQUEUE => returned(reader, ReturnCause::Consumer)?,
@@ -169,6 +173,12 @@ pub(in crate::queue) fn read_message_reason(
     let at = read_position(reader)?;
     let mut text = || reader.count(1).and_then(|len| reader.take(len));
     Ok((at, Reason::new(text()?, text()?)))
+}
+
+/// Decodes the output of [`write_amended`](super::write_amended).
+pub(in crate::queue) fn read_amended(reader: &mut Reader<'_>) -> Result<(Seq, Box<[u8]>), Corrupt> {
+    let (at, len) = (read_position(reader)?, reader.count(1)?);
+    Ok((at, reader.take(len)?.into()))
 }
 
 fn read_position(reader: &mut Reader<'_>) -> Result<Seq, Corrupt> {

@@ -36,7 +36,8 @@ impl Elision {
                 | QueueOp::Die { .. }
                 | QueueOp::Delay { .. }
                 | QueueOp::Remember(_)
-                | QueueOp::Reason { .. } => {}
+                | QueueOp::Reason { .. }
+                | QueueOp::Amend { .. } => {}
             }
         }
         elision

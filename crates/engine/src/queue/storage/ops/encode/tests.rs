@@ -148,7 +148,8 @@ fn read(bytes: &[u8], effect: &mut Effect) {
             | QueueOp::Die { .. }
             | QueueOp::Delay { .. }
             | QueueOp::Remember(_)
-            | QueueOp::Reason { .. } => {}
+            | QueueOp::Reason { .. }
+            | QueueOp::Amend { .. } => {}
         }
     }
 }

@@ -1,0 +1,85 @@
+//! The open part of the [proxy protocol](super::proxy), from feature level 2 on. Variants are
+//! serialized by position, so new ones must be added at the end.
+//!
+//! These messages share the order of the other proxy frames, and may be lost as they may.
+
+use leveret_engine::{Amendment, ChannelKey, ConsumerId, ConsumerNotice, Flow, QueueId, Seq};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+use crate::ids::ProducerId;
+
+/// A message in either direction.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ProxyMessage {
+    /// From a client's node.
+    Call(ProxyCall),
+    /// To a client's node.
+    Notice(ProxyNotice),
+}
+
+/// A request from a client's node, usually to a queue's leader.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ProxyCall {
+    /// Sets the credit of a consumer in credit mode. It is sent again after each response to the
+    /// consumer's `Consume` or `Resume`.
+    Flow {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// Its credit.
+        flow: Flow,
+        /// The messages since that response that the origin has passed on or returned. The credit
+        /// starts after them.
+        n_seen: u64,
+    },
+    /// Amends a message that the next `Settle` requeues or rejects.
+    Amend {
+        /// The queue.
+        queue: QueueId,
+        /// The message.
+        position: Seq,
+        /// The amendment.
+        amendment: Amendment,
+    },
+    /// Asks the node of a direct reply-to address whether it exists.
+    CheckReply {
+        /// The channel that asks.
+        channel: ChannelKey,
+        /// The address.
+        token: Arc<str>,
+    },
+}
+
+/// A message to a client's node, usually from a queue's leader.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ProxyNotice {
+    /// A notice for a consumer in credit mode.
+    Consumer {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer's channel.
+        channel: ChannelKey,
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The notice.
+        notice: ConsumerNotice,
+    },
+    /// Confirms publishes that are not stored, because their queue is deleted.
+    Unstored {
+        /// The queue.
+        queue: QueueId,
+        /// The producer.
+        producer: ProducerId,
+        /// The first sequence number.
+        first: u64,
+        /// The number of publishes.
+        n: u32,
+    },
+    /// Answers [`ProxyCall::CheckReply`].
+    ReplyChecked {
+        /// The channel that has asked.
+        channel: ChannelKey,
+        /// Whether the address exists.
+        is_alive: bool,
+    },
+}
