@@ -52,6 +52,7 @@ mod redrive;
 mod reload;
 mod restart;
 mod shovels;
+mod shovels_amqp10;
 mod shutdown;
 mod startup;
 mod streams;

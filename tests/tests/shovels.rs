@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use crate::tls::Certificates;
 
-const SHOVEL: &str = "/api/parameters/shovel/%2F/s";
+pub(crate) const SHOVEL: &str = "/api/parameters/shovel/%2F/s";
 
 /// Defines a local shovel from `from` to `to`, with `changes` applied. `null` removes a key.
 #[track_caller]
-fn define(broker: &Broker, changes: &Value) {
+pub(crate) fn define(broker: &Broker, changes: &Value) {
     let mut value = json!({
         "src-uri": "amqp://", "src-queue": "from", "dest-uri": "amqp://", "dest-queue": "to",
         "reconnect-delay": 0.1,
@@ -29,21 +29,21 @@ fn define(broker: &Broker, changes: &Value) {
 }
 
 #[track_caller]
-fn wait_for_status(broker: &Broker, part: &str) {
+pub(crate) fn wait_for_status(broker: &Broker, part: &str) {
     eventually(part, TIMEOUT, || {
         Management(broker.management()).get("/api/shovels").to_string().contains(part).then_some(())
     });
 }
 
 #[track_caller]
-fn wait_until_deleted(broker: &Broker) {
+pub(crate) fn wait_until_deleted(broker: &Broker) {
     eventually("the shovel deletes itself", TIMEOUT, || {
         (Management(broker.management()).request("GET", SHOVEL, "").0 == 404).then_some(())
     });
 }
 
 /// Connects, and declares the source and the destination with their arguments.
-fn connect(broker: &Broker, from: FieldTable, to: FieldTable) -> Client {
+pub(crate) fn connect(broker: &Broker, from: FieldTable, to: FieldTable) -> Client {
     let mut client = Client::connect(broker);
     client.confirms(1);
     client.declare_durable(1, "from", from);
@@ -51,11 +51,11 @@ fn connect(broker: &Broker, from: FieldTable, to: FieldTable) -> Client {
     client
 }
 
-fn connect_plainly(broker: &Broker) -> Client {
+pub(crate) fn connect_plainly(broker: &Broker) -> Client {
     connect(broker, FieldTable::default(), FieldTable::default())
 }
 
-fn publish(client: &mut Client, numbers: Range<u64>) {
+pub(crate) fn publish(client: &mut Client, numbers: Range<u64>) {
     for number in numbers {
         client.publish_confirmed(1, &Outgoing::number("from", number));
     }
@@ -63,7 +63,7 @@ fn publish(client: &mut Client, numbers: Range<u64>) {
 
 /// Takes the messages `numbers` from a queue, in that order and each on its first delivery.
 #[track_caller]
-fn expect(client: &mut Client, queue: &str, numbers: Range<u64>) {
+pub(crate) fn expect(client: &mut Client, queue: &str, numbers: Range<u64>) {
     for number in numbers {
         let message = eventually("a message", TIMEOUT, || client.get(1, queue, true));
         assert_eq!((message.number(), message.redelivered), (number, false));

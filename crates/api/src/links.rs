@@ -26,6 +26,8 @@ pub struct Shovel {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub src_uri: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub src_address: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub src_queue: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub src_exchange: Option<String>,
@@ -35,6 +37,8 @@ pub struct Shovel {
     pub dest_protocol: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dest_uri: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dest_address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dest_queue: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

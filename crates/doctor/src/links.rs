@@ -13,21 +13,20 @@ pub(super) fn parameter(entry: &Value, skipped: Option<&str>, report: &mut Repor
     let topic = if text(entry, "component") == "shovel" { SHOVELS } else { FEDERATION };
     let protocols = ["src-protocol", "dest-protocol"].map(|key| text(field(entry, "value"), key));
     match skipped {
-        Some(reason) if !protocols.contains(&"amqp10") => {
+        Some(reason) => {
             let reason = reason.replace('\n', "; ");
             let next = "correct the definition, or remove it if it is obsolete";
             report.lacks(topic, &format!("skipped: {reason}"), next).at(label(entry));
         }
-        _ if topic == SHOVELS => shovel(&label(entry), protocols, report),
-        _ => federation(&label(entry), report),
+        None if topic == SHOVELS => shovel(&label(entry), protocols, report),
+        None => federation(&label(entry), report),
     }
 }
 
 /// Judges a shovel by the protocols of its two ends.
 pub(super) fn shovel(name: &str, protocols: [&str; 2], report: &mut Report) {
     if protocols.contains(&"amqp10") {
-        let next = "use amqp091 at both ends, or run them on a RabbitMQ";
-        report.lacks(SHOVELS, "AMQP 1.0 shovels do not run", next).at(name);
+        report.works(SHOVELS, "shovels over AMQP 1.0").at(name);
     } else {
         report.works(SHOVELS, "shovels over AMQP 0-9-1").at(name);
     }
@@ -72,7 +71,13 @@ fn state(topic: &'static str, row: &Value, name: &str, report: &mut Report) {
         ("restart_federation_link", "start_federation_upstream")
     };
     let found = match text(row, "leveret_state") {
-        "running" if topic == SHOVELS => return shovel(name, ["", ""], report),
+        "running" if topic == SHOVELS => {
+            return shovel(
+                name,
+                ["src_protocol", "dest_protocol"].map(|key| text(row, key)),
+                report,
+            );
+        }
         "running" => return federation(name, report),
         "starting" => return report.skip(&format!("{topic}: {name} is starting")),
         "failed" => {
@@ -114,11 +119,11 @@ mod tests {
     }
 
     #[test]
-    fn only_invalid_and_amqp_1_definitions_are_unsupported() {
+    fn only_invalid_definitions_are_unsupported() {
         for (component, protocol, skipped, start) in [
             ("shovel", "amqp091", None, "works | shovels"),
             ("shovel", "local", None, "works | shovels"),
-            ("shovel", "amqp10", None, "unsupported | AMQP 1.0"),
+            ("shovel", "amqp10", None, "works | shovels over AMQP 1.0"),
             ("shovel", "amqp091", Some("no URI"), "unsupported | skipped: no URI"),
             ("federation-upstream", "", None, "works | federated"),
         ] {

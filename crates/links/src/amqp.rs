@@ -2,8 +2,10 @@
 //!
 //! A connection has no task: it reads, writes and sends heartbeats while one of its futures is
 //! polled. It uses one channel for messages, and one for requests so that a refused request does
-//! not interrupt the messages. Its end is a stream of frames, or the local broker itself.
+//! not interrupt the messages. Its end is a stream of frames, the local broker itself, or an AMQP
+//! 1.0 link that stands in for the channel of the messages.
 
+mod amqp10;
 mod cc;
 mod control;
 mod end;
@@ -18,6 +20,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use leveret_client::handshake::Agreed;
 use leveret_codec::amqp::{AMQPClass, channel, confirm, connection, queue};
 use leveret_codec::{FRAME_OVERHEAD, Table, Value, put_body, put_content_header, put_publish};
 use leveret_engine::Settlement;
@@ -25,6 +28,8 @@ use leveret_engine::link::Description;
 use leveret_frontend::internal::PackedMessage;
 use tokio::time::{Sleep, sleep, timeout};
 
+use amqp10::Amqp10;
+pub(crate) use amqp10::{Edits, Forwarder, Node};
 pub(crate) use cc::copy_unrouted;
 use control::{Control, Outlet as _};
 use end::End;
@@ -32,7 +37,7 @@ pub(crate) use event::{Envelope, Event};
 use local::Local;
 pub(crate) use request::short;
 pub use request::{Binding, Reply, Request, table_of};
-use wire::Wire;
+use wire::{FRAME_BYTES_MAX, Wire};
 
 use crate::endpoint::{Endpoint, Endpoints};
 use crate::{Host, LinkError, Services};
@@ -122,9 +127,20 @@ impl Connection {
         name: &str,
         publishing: Publishing,
     ) -> Result<Self, LinkError> {
+        Self::open_to(host, endpoints, (role, name), publishing, None).await
+    }
+
+    /// Like [`Self::open_for`], and over AMQP 1.0 if there is a `node`.
+    pub(crate) async fn open_to(
+        host: &dyn Host,
+        endpoints: &Endpoints,
+        (role, name): (&'static str, &str),
+        publishing: Publishing,
+        node: Option<&Node>,
+    ) -> Result<Self, LinkError> {
         let mut failures = Vec::new();
         for endpoint in endpoints.rotation() {
-            match Box::pin(Self::open_one(host, endpoint, role, name, publishing)).await {
+            match Box::pin(Self::open_one(host, endpoint, (role, name), publishing, node)).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => failures.push(describe(error, role, endpoint)),
             }
@@ -145,9 +161,9 @@ impl Connection {
     async fn open_one(
         host: &dyn Host,
         endpoint: &Endpoint,
-        role: &'static str,
-        name: &str,
+        (role, name): (&'static str, &str),
         publishing: Publishing,
+        node: Option<&Node>,
     ) -> Result<Self, LinkError> {
         let limit = endpoint.options().connect_timeout;
         let late = |step| LinkError::new(format!("{step} timed out after {limit:?}"));
@@ -161,6 +177,19 @@ impl Connection {
                 Local::open(services.open_session(identity)?, (endpoint, identity), properties);
             let (local, agreed) = timeout(limit, opened).await.map_err(|_| late("the login"))??;
             (End::Local(local), agreed)
+        } else if let Some(node) = node {
+            let stream =
+                timeout(limit, endpoint.dial(host)).await.map_err(|_| late("connecting"))??;
+            let opened = Amqp10::open(Wire::new(stream), (host, endpoint), (role, name), node);
+            let peer = timeout(limit, opened).await.map_err(|_| late("the AMQP handshake"))??;
+            let agreed = Agreed {
+                server_properties: Table::new(),
+                channel_max: 1,
+                frame_max: FRAME_BYTES_MAX,
+                heartbeat_seconds: 0,
+                knows_links: false,
+            };
+            (End::Amqp10(Box::new(peer)), agreed)
         } else {
             let stream =
                 timeout(limit, endpoint.dial(host)).await.map_err(|_| late("connecting"))??;
@@ -459,6 +488,12 @@ impl Connection {
         self.end.settle(tag, is_multiple, Settlement::Requeue);
     }
 
+    /// Returns whether [`Self::publish`] may be called. Only AMQP 1.0 has credit.
+    #[inline]
+    pub(crate) fn has_credit(&self) -> bool {
+        if let End::Amqp10(peer) = &self.end { peer.has_credit() } else { true }
+    }
+
     /// Buffers a message, or one more frame of it if `body_offset` bytes of its body are buffered
     /// already. Returns the next offset, unless the message is complete.
     #[inline]
@@ -475,6 +510,8 @@ impl Connection {
                 local.publish(message, is_mandatory);
                 return None;
             }
+            // That end keeps the offset itself.
+            End::Amqp10(peer) => return (!peer.publish(message)).then_some(0),
         };
         if body_offset.is_none() {
             let hidden = if hides_cc { cc::hide(message.properties()) } else { None };

@@ -3,6 +3,7 @@
 //! No error quotes a part of a URI, because any part of a malformed URI may be a password.
 // rabbitmq: uri-spec, uri-query-parameters
 
+mod amqp10;
 mod dial;
 mod options;
 

@@ -45,7 +45,7 @@ impl Definition {
     /// Creates the link.
     ///
     /// # Errors
-    /// Fails if the definition cannot run, for example because it needs AMQP 1.0.
+    /// Fails if the definition cannot run, for example because a URI is malformed.
     pub fn build(&self) -> Result<Arc<dyn Link>, LinkError> {
         match self {
             Self::Shovel(value) => {

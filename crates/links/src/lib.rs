@@ -1,4 +1,4 @@
-//! Shovels and federation: AMQP 0-9-1 clients inside the broker that move messages between brokers.
+//! Shovels and federation: AMQP clients inside the broker that move messages between brokers.
 //!
 //! A [`Link`] makes one attempt to connect and forward. It reaches its own broker through [`Host`],
 //! which the server implements, and reports through [`LinkStatus`].

@@ -15,8 +15,9 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::{BoxFuture, LinkKind};
 use tokio::time::{sleep, timeout};
 
-use crate::amqp::{ACCESS_REFUSED, Connection, Publishing, Reply, Request};
+use crate::amqp::{ACCESS_REFUSED, Connection, Node, Publishing, Reply, Request};
 use crate::supervisor::log;
+use crate::transfer::stream::Stream;
 use crate::transfer::{
     self, AckMode, Extras, Limit, Progress, Redial, Transfer, Unroutable, store_of,
 };
@@ -67,7 +68,7 @@ impl Shovel {
     /// Creates a dynamic shovel from the value of its parameter. Unknown keys are ignored.
     ///
     /// # Errors
-    /// Fails if the definition cannot run, such as one for AMQP 1.0 or with a malformed URI.
+    /// Fails if the definition cannot run, such as one with a malformed URI.
     pub fn new(value: &ParameterValue) -> Result<Self, LinkError> {
         let definition = Definition::parse(value)?;
         for (key, name) in [
@@ -102,6 +103,13 @@ impl Shovel {
         for request in source.iter().chain(&destination) {
             request.to_method().map_err(|error| error.context("declarations"))?;
         }
+        for (side, requests) in
+            [(&definition.source, &source), (&definition.destination, &destination)]
+        {
+            if side.is_amqp_1() && !requests.is_empty() {
+                return Err(LinkError::new("an AMQP 1.0 end cannot have declarations"));
+            }
+        }
         let declares_queue = source.iter().any(|it| matches!(it, Request::DeclareQueue { .. }));
         if definition.origin.queue() == Some("") && !declares_queue {
             return Err(LinkError::new("the source neither names nor declares a queue"));
@@ -122,6 +130,13 @@ impl Shovel {
 
     /// Makes an attempt between loading and storing the progress.
     async fn attempt(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
+        // A local queue would not keep the extension section of a message.
+        let is_held = cx.host.services().is_some() && store_of(cx).is_none();
+        if is_held
+            && (self.definition.source.is_amqp_1() || self.definition.destination.is_amqp_1())
+        {
+            return Err(LinkError::new("AMQP 1.0 shovels need feature level 2"));
+        }
         self.progress.load(cx, self.defined_at);
         self.resume_countdown(cx);
         let ending = tokio::select! {
@@ -214,7 +229,10 @@ impl Shovel {
 
     /// Returns whether a message that reaches no queue is retried.
     fn is_mandatory(&self) -> bool {
-        self.definition.is_mandatory || self.definition.target.only_queue().is_some()
+        let Definition { source, target, is_mandatory, .. } = &self.definition;
+        // Not every AMQP 1.0 source tells the exchange that a message would keep.
+        let may_lack_route = source.is_amqp_1() && target.exchange.is_none();
+        *is_mandatory || target.only_queue().is_some() || target.node.is_some() || may_lack_route
     }
 
     fn publishing(&self) -> Publishing {
@@ -262,16 +280,27 @@ impl Shovel {
 
     async fn open_source(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
         let (endpoints, name) = (&self.definition.source.endpoints, connection_name(cx));
-        let source = Connection::open(&*cx.host, endpoints, "source", &name).await?;
+        let node = match &self.definition.origin {
+            Origin::Node(address) => Some(Node { address: address.clone(), ..Node::default() }),
+            Origin::Queue(_) | Origin::Exchange { .. } => None,
+        };
+        let (names, publishing) = (("source", &*name), Publishing::default());
+        let source =
+            Connection::open_to(&*cx.host, endpoints, names, publishing, node.as_ref()).await?;
         cx.status.set_field("src_uri", source.endpoint().to_string().as_str().into());
         Ok(source)
     }
 
     async fn open_destination(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
         let (endpoints, name) = (&self.definition.destination.endpoints, connection_name(cx));
+        let node = self.definition.target.node.clone().map(|address| Node {
+            address,
+            edits: self.definition.edits.clone(),
+            forwarder: Some(stamp::forwarder(&self.definition, cx)),
+        });
+        let (names, publishing) = (("destination", &*name), self.publishing());
         let mut destination =
-            Connection::open_for(&*cx.host, endpoints, "destination", &name, self.publishing())
-                .await?;
+            Connection::open_to(&*cx.host, endpoints, names, publishing, node.as_ref()).await?;
         cx.status.set_field("dest_uri", destination.endpoint().to_string().as_str().into());
         match self.declare_destination(&mut destination).await {
             Ok(()) => Ok(destination),
@@ -328,6 +357,10 @@ impl Shovel {
                 binds.push(Request::BindQueue(tap::binding(name, &queue.queue, key)));
                 queue
             }
+            Origin::Node(_) => {
+                connection.during(Box::pin(self.check_stream_position(cx))).await??;
+                Reply::default()
+            }
         };
         if definition.delete_after == DeleteAfter::QueueLength {
             if self.may_have_run_before(cx) {
@@ -342,6 +375,22 @@ impl Shovel {
         progress.update(|record| record.countdown = countdown);
         connection.during(progress.store(cx)).await??;
         Ok(Feed { queue: reply.queue, binds })
+    }
+
+    /// Checks a stored position in an AMQP 1.0 source, whose first message shows whether it is a
+    /// stream. The check needs a link, and so a connection, of its own.
+    async fn check_stream_position(&self, cx: &LinkContext) -> Result<(), LinkError> {
+        if self.progress.may_be_stream() {
+            self.progress.expect_stream(self.definition.selection_digest(), None);
+        }
+        if self.progress.record().stream.is_none() {
+            return Ok(());
+        }
+        let mut reader = self.open_source(cx).await?;
+        let stream = Stream { cx, connection: &mut reader, queue: &Reply::default(), id: None };
+        let located = stream.locate(None, &self.progress).await;
+        reader.close().await;
+        located.map(drop)
     }
 
     async fn find_source_queue(

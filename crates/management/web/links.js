@@ -157,7 +157,8 @@ function shovelColumns(refresh) {
  * @returns {(Node | string | null)[]}
  */
 function shovelEnd(link, end) {
-  const [queue, exchange, key, uri] = ["queue", "exchange", "exchange_key", "uri"].map((field) => link[`${end}_${field}`]);
+  const [queue, exchange, key, node, uri] = ["queue", "exchange", "exchange_key", "address", "uri"].map((field) => link[`${end}_${field}`]);
+  if (node !== undefined) return [`address ${node}`, address(uri)];
   if (queue !== undefined) return [`queue ${queue}`, address(uri)];
   return [exchange === undefined ? null : `exchange ${exchangeLabel(exchange)}`, key ? detail(`routing key ${key}`) : null, address(uri)];
 }

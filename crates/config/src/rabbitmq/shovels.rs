@@ -26,6 +26,15 @@ const DESTINATION_KEYS: [(&str, &str); 3] = [
     ("add_timestamp_header", "dest-add-timestamp-header"),
 ];
 
+/// The keys of an AMQP 1.0 `destination`.
+const AMQP_1_DESTINATION_KEYS: [(&str, &str); 5] = [
+    ("properties", "dest-properties"),
+    ("application_properties", "dest-application-properties"),
+    ("message_annotations", "dest-message-annotations"),
+    ("add_forward_headers", "dest-add-forward-headers"),
+    ("add_timestamp_header", "dest-add-timestamp-header"),
+];
+
 /// Converts all shovels. Keys that mean nothing are added to `without_effect`.
 ///
 /// # Errors
@@ -59,6 +68,9 @@ fn shovel(term: &Term) -> Result<(Table, Vec<String>), String> {
         if !out.contains_key("src-queue") {
             return Err("queue is missing".to_owned());
         }
+    } else {
+        // An address takes the place of the queue.
+        source.copy(&SOURCE_KEYS[1..], &mut out)?;
     }
     if side(&mut destination, ("dest", DECLARATIONS[1]), &mut out)
         .map_err(|it| format!("{}: {it}", names[1]))?
@@ -69,6 +81,8 @@ fn shovel(term: &Term) -> Result<(Table, Vec<String>), String> {
             publish_fields(fields, &mut out)
                 .map_err(|reason| format!("publish_fields: {reason}"))?;
         }
+    } else {
+        destination.copy(&AMQP_1_DESTINATION_KEYS, &mut out)?;
     }
     top.copy(&[("ack_mode", "ack-mode"), ("reconnect_delay", "reconnect-delay")], &mut out)?;
     for key in ["ack-mode", "src-delete-after"] {
@@ -83,7 +97,7 @@ fn shovel(term: &Term) -> Result<(Table, Vec<String>), String> {
     Ok((out, ignored))
 }
 
-/// Converts the keys that both sides have. Returns false for AMQP 1.0, which has no further ones.
+/// Converts the keys that both sides have. Returns false for AMQP 1.0, whose further keys differ.
 fn side(
     keys: &mut Properties<'_>,
     (prefix, declarations_key): (&str, &str),
@@ -201,7 +215,8 @@ fn table(term: &Term) -> Result<Table, String> {
 
 /// Converts the value of a key, which decides whether a list is a table.
 fn value(key: &str, term: &Term) -> Result<Value, String> {
-    let is_table = matches!(key, "arguments" | "consumer_args" | "headers" | "publish_properties");
+    let is_table = matches!(key, "arguments" | "consumer_args" | "headers" | "message_annotations")
+        || key.ends_with("properties");
     let converted = if is_table { table(term).map(Value::Table) } else { plain(term) };
     converted.map_err(|reason| format!("{key}: {reason}"))
 }

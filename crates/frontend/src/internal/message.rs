@@ -37,8 +37,10 @@ impl PackedMessage {
         self.bytes.len()
     }
 
+    /// Returns the encoded extension sections.
     #[inline]
-    pub(super) fn sections(&self) -> &[u8] {
+    #[must_use]
+    pub fn sections(&self) -> &[u8] {
         &self.bytes[..self.address_at as usize]
     }
 

@@ -1,4 +1,4 @@
-//! The two ways in which a connection reaches its broker. Hot path.
+//! The ways in which a connection reaches its broker. Hot path.
 
 use std::task::Context;
 
@@ -6,6 +6,7 @@ use leveret_codec::amqp::AMQPClass;
 use leveret_codec::{put_ack, put_nack};
 use leveret_engine::Settlement;
 
+use super::amqp10::Amqp10;
 use super::control::{Control, Outlet};
 use super::event::Event;
 use super::local::Local;
@@ -18,6 +19,8 @@ pub(super) enum End {
     Remote(Wire),
     /// Calls to the broker that runs the link.
     Local(Local),
+    /// An AMQP 1.0 link on a byte stream.
+    Amqp10(Box<Amqp10>),
 }
 
 impl End {
@@ -31,6 +34,7 @@ impl End {
         match self {
             Self::Remote(wire) => wire.poll_io(cx, reading),
             Self::Local(local) => Ok(local.poll_turn(cx)),
+            Self::Amqp10(peer) => peer.poll_io(cx, reading),
         }
     }
 
@@ -46,6 +50,7 @@ impl End {
         let wire = match self {
             Self::Remote(wire) => wire,
             Self::Local(local) => return local.read(control, handle),
+            Self::Amqp10(peer) => return peer.read(control, is_broken, handle),
         };
         let mut is_answering = false;
         while !control.is_closed()
@@ -69,6 +74,7 @@ impl End {
             }
             Self::Remote(wire) => put_nack(&mut wire.output, DATA_CHANNEL, tag, is_multiple, true),
             Self::Local(local) => local.settle(tag, is_multiple, how),
+            Self::Amqp10(peer) => peer.settle(tag, is_multiple, how),
         }
     }
 
@@ -77,6 +83,7 @@ impl End {
         match self {
             Self::Remote(wire) => wire.output.len(),
             Self::Local(local) => local.unsent_bytes(),
+            Self::Amqp10(peer) => peer.wire.output.len(),
         }
     }
 
@@ -84,20 +91,29 @@ impl End {
         match self {
             Self::Remote(wire) => wire.is_flushed(),
             Self::Local(local) => local.is_flushed(),
+            Self::Amqp10(peer) => peer.wire.is_flushed(),
         }
     }
 
     /// Sends the close-ok after an error, if the stream takes it at once.
     pub(super) fn try_flush(&mut self, cx: &mut Context<'_>) {
-        if let Self::Remote(wire) = self {
+        if let Some(wire) = self.wire() {
             let _ = wire.poll_write(cx);
         }
     }
 
     /// Ends the stream of a closed connection.
     pub(super) async fn shut_down(&mut self) {
-        if let Self::Remote(wire) = self {
+        if let Some(wire) = self.wire() {
             wire.shut_down().await;
+        }
+    }
+
+    fn wire(&mut self) -> Option<&mut Wire> {
+        match self {
+            Self::Remote(wire) => Some(wire),
+            Self::Local(_) => None,
+            Self::Amqp10(peer) => Some(&mut peer.wire),
         }
     }
 }
@@ -107,6 +123,7 @@ impl Outlet for End {
         match self {
             Self::Remote(wire) => wire.output.send(channel, method),
             Self::Local(local) => local.send(channel, method),
+            Self::Amqp10(peer) => peer.send(channel, method),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The events of the channel that carries messages, which are the same for both kinds of end.
+//! The events of the channel that carries messages, which are the same for all kinds of end.
 //!
 //! Hot path.
 
@@ -42,6 +42,10 @@ pub(crate) enum Event<'a> {
         sequence: u64,
         is_multiple: bool,
     },
+    /// An AMQP 1.0 broker has not taken a message, as when that reaches no queue.
+    Released {
+        sequence: u64,
+    },
     /// A method that no link expects.
     Other,
 }
@@ -53,7 +57,7 @@ pub(crate) struct Envelope<'a> {
     pub(crate) is_redelivered: bool,
     /// The exchange and routing key, each prefixed with a length byte.
     pub(crate) address: &'a [u8],
-    /// The extension sections, which only the local broker hands over.
+    /// The extension sections, which a remote 0-9-1 broker does not hand over.
     pub(crate) sections: &'a [u8],
 }
 

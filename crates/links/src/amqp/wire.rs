@@ -140,6 +140,11 @@ impl Wire {
         Ok(frame.map(|frame| (frame, &mut self.output)))
     }
 
+    /// Lends the input and the output to a protocol with other frames.
+    pub(super) fn buffers(&mut self) -> (&mut ReadBuffer, &mut BytesMut) {
+        (&mut self.input, &mut self.output)
+    }
+
     pub(super) fn is_flushed(&self) -> bool {
         self.output.is_empty() && !self.needs_flush
     }

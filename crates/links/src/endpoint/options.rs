@@ -1,5 +1,6 @@
 //! The query parameters of an AMQP URI.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use leveret_client::handshake::Mechanism;
 use leveret_engine::parameter::uris;
 
-use super::{STRAY_AT, STRAY_PASSWORD, decode};
+use super::{STRAY_AT, STRAY_PASSWORD, amqp10, decode};
 
 /// The default time limit for connecting, and again for the AMQP handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,6 +25,8 @@ pub(crate) struct Options {
     pub(crate) connect_timeout: Duration,
     pub(super) mechanisms: Vec<Mechanism>,
     pub(super) tls: TlsOptions,
+    /// The parameters of AMQP 1.0, which are validated only for an end that uses it.
+    pub(super) amqp10: BTreeMap<String, String>,
 }
 
 /// The TLS settings of a connection.
@@ -48,6 +51,7 @@ impl Default for Options {
             connect_timeout: CONNECT_TIMEOUT,
             mechanisms: Vec::new(),
             tls: TlsOptions::default(),
+            amqp10: BTreeMap::new(),
         }
     }
 }
@@ -104,6 +108,10 @@ impl Options {
             "server_name_indication" => {
                 tls.omits_sni = value == "disable";
                 tls.server_name = Some(decode(value, key)?).filter(|_| !tls.omits_sni);
+            }
+            _ if amqp10::KEYS.contains(&key) => {
+                let value = decode(value, key).unwrap_or_else(|_| value.to_owned());
+                self.amqp10.insert(key.to_owned(), value);
             }
             _ => {}
         }

@@ -36,7 +36,7 @@ impl Definition {
     /// Creates the link. `defined_at` is the time at which a dynamic shovel was defined.
     ///
     /// # Errors
-    /// Fails if the definition cannot run, for example because it needs AMQP 1.0.
+    /// Fails if the definition cannot run, for example because a URI is malformed.
     #[doc(hidden)]
     pub fn build_at(&self, defined_at: Option<Timestamp>) -> Result<Arc<dyn Link>, LinkError> {
         Ok(match self {

@@ -7,11 +7,12 @@ use leveret_engine::parameter::ParameterValue;
 
 use super::stamp::Overrides;
 use crate::LinkError;
-use crate::amqp::{short, table_of};
+use crate::amqp::{Edits, short, table_of};
 use crate::endpoint::Endpoints;
 use crate::hash::fnv1a;
 use crate::transfer::AckMode;
 
+const AMQP_1: &str = "amqp10";
 const PREFETCH: u16 = 1000;
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
@@ -32,6 +33,8 @@ pub(super) struct Definition {
     pub(super) duration: Option<Duration>,
     pub(super) reconnect_delay: Option<Duration>,
     pub(super) overrides: Overrides,
+    /// The counterpart of `overrides` for an AMQP 1.0 destination.
+    pub(super) edits: Edits,
     /// Whether a message waits until the destination exchange routes it.
     pub(super) is_mandatory: bool,
     pub(super) adds_forward_headers: bool,
@@ -51,12 +54,19 @@ pub(super) struct Side {
 #[derive(Debug)]
 pub(super) enum Origin {
     Queue(String),
-    Exchange { name: String, key: String },
+    Exchange {
+        name: String,
+        key: String,
+    },
+    /// The address of an AMQP 1.0 node.
+    Node(String),
 }
 
 /// The address at the destination. A message keeps the parts that are absent.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Target {
+    /// The address of an AMQP 1.0 node, which excludes the other parts.
+    pub(super) node: Option<String>,
     pub(super) queue: Option<String>,
     pub(super) exchange: Option<String>,
     pub(super) key: Option<String>,
@@ -81,17 +91,25 @@ impl Definition {
         let keys = Keys(value);
         let (source, destination) = (Side::parse(keys, "src")?, Side::parse(keys, "dest")?);
         let origin = match (keys.name("src-queue")?, keys.name("src-exchange")?) {
+            _ if source.is_amqp_1() => Origin::Node(keys.address("src-address")?),
             (Some(name), None) => Origin::Queue(name),
             (None, Some(name)) => {
                 Origin::Exchange { name, key: keys.name("src-exchange-key")?.unwrap_or_default() }
             }
             _ => return Err(LinkError::new("set exactly one of src-queue and src-exchange")),
         };
-        let target = Target {
-            queue: keys.name("dest-queue")?,
-            exchange: keys.name("dest-exchange")?,
-            key: keys.name("dest-exchange-key")?,
+        let target = if destination.is_amqp_1() {
+            Target { node: Some(keys.address("dest-address")?), ..Target::default() }
+        } else {
+            Target {
+                node: None,
+                queue: keys.name("dest-queue")?,
+                exchange: keys.name("dest-exchange")?,
+                key: keys.name("dest-exchange-key")?,
+            }
         };
+        source.check_uris("src-uri")?;
+        destination.check_uris("dest-uri")?;
         if target.queue.is_some() && target.exchange.is_some() {
             return Err(LinkError::new("set at most one of dest-queue and dest-exchange"));
         }
@@ -100,6 +118,9 @@ impl Definition {
         })?;
         let prefetch = keys.read(&["src-prefetch-count", "prefetch-count"], number)?;
         let delete_after = keys.read(&["src-delete-after", "delete-after"], delete_after)?;
+        if source.is_amqp_1() && delete_after == Some(DeleteAfter::QueueLength) {
+            return Err(LinkError::new("src-delete-after: AMQP 1.0 has no queue-length"));
+        }
         let duration = keys.read(&["src-delete-after-duration"], number)?;
         let overrides =
             keys.read(&["dest-publish-properties", "publish-properties"], Overrides::parse)?;
@@ -117,6 +138,7 @@ impl Definition {
             duration: duration.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
             reconnect_delay: reconnect_delay(keys.read(&["reconnect-delay"], number)?),
             overrides: overrides.unwrap_or_default(),
+            edits: Edits::parse(value)?,
             is_mandatory: keys.flag(&["dest-mandatory"])?,
             adds_forward_headers: keys
                 .flag(&["dest-add-forward-headers", "add-forward-headers"])?,
@@ -157,10 +179,8 @@ impl Side {
         let protocol = keys.read(&[&key("protocol")], |value| match value.as_str() {
             Some("amqp091") => Ok("amqp091"),
             Some("local") => Ok("local"),
-            Some("amqp10") => {
-                Err(LinkError::new("AMQP 1.0 (amqp10) is not supported; use amqp091 or local"))
-            }
-            _ => Err(expected("amqp091 or local")),
+            Some(AMQP_1) => Ok(AMQP_1),
+            _ => Err(expected("amqp091, amqp10 or local")),
         })?;
         let endpoints = keys.read(&[&key("uri")], Endpoints::parse)?;
         Ok(Self {
@@ -169,6 +189,16 @@ impl Side {
             queue_arguments: keys.read(&[&key("queue-args")], table_of)?.unwrap_or_default(),
             is_predeclared: keys.flag(&[&key("predeclared")])?,
         })
+    }
+
+    pub(super) fn is_amqp_1(&self) -> bool {
+        self.protocol == AMQP_1
+    }
+
+    /// Checks the parts of the URIs that only AMQP 1.0 reads.
+    fn check_uris(&self, key: &str) -> Result<(), LinkError> {
+        let mut endpoints = self.endpoints.iter().filter(|_| self.is_amqp_1());
+        endpoints.try_for_each(|it| it.amqp10().map(drop)).map_err(|error| error.context(key))
     }
 }
 
@@ -180,6 +210,7 @@ impl Origin {
     pub(super) fn names(&self) -> Vec<Name<'_>> {
         match self {
             Self::Queue(value) => vec![Name { key: "src-queue", field: "src_queue", value }],
+            Self::Node(value) => vec![Name { key: "src-address", field: "src_address", value }],
             Self::Exchange { name, key } => vec![
                 Name { key: "src-exchange", field: "src_exchange", value: name },
                 Name { key: "src-exchange-key", field: "src_exchange_key", value: key },
@@ -204,6 +235,7 @@ impl Target {
 
     pub(super) fn names(&self) -> impl Iterator<Item = Name<'_>> {
         [
+            ("dest-address", "dest_address", &self.node),
             ("dest-exchange", "dest_exchange", &self.exchange),
             ("dest-exchange-key", "dest_exchange_key", &self.key),
             ("dest-queue", "dest_queue", &self.queue),
@@ -229,6 +261,11 @@ impl Keys<'_> {
 
     fn name(self, key: &str) -> Result<Option<String>, LinkError> {
         self.read(&[key], short_text)
+    }
+
+    fn address(self, key: &str) -> Result<String, LinkError> {
+        let address = self.0.get(key).and_then(ParameterValue::as_str).filter(|it| !it.is_empty());
+        address.map(str::to_owned).ok_or_else(|| LinkError::new(format!("{key} is missing")))
     }
 
     fn flag(self, names: &[&str]) -> Result<bool, LinkError> {

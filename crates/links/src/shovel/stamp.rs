@@ -2,6 +2,8 @@
 //!
 //! Hot path: without publish properties and headers, the properties are not parsed.
 
+use std::sync::Arc;
+
 use leveret_codec::{
     ArrayWriter, Field, Properties, PropertiesWriter, Table, TableView, TableWriter, ValueView,
 };
@@ -9,7 +11,7 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::LinkKind;
 
 use super::definition::{Definition, expected, number, short_text};
-use crate::amqp::{printable, table_of};
+use crate::amqp::{Forwarder, printable, table_of};
 use crate::endpoint::Endpoint;
 use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict, copy_properties};
 use crate::{Host, LinkContext, LinkError};
@@ -93,11 +95,14 @@ impl<'a> Stamp<'a> {
         destination: &Endpoint,
     ) -> Self {
         let overrides = definition.overrides.0.as_deref().map(Properties::new);
+        // An AMQP 1.0 destination gets annotations instead.
+        let has_headers = !definition.destination.is_amqp_1();
+        let adds_hop = has_headers && definition.adds_forward_headers;
         Self {
             address: definition.target.address(),
             overrides: overrides.map(copy_properties),
-            hop: definition.adds_forward_headers.then(|| hop(definition, cx, source, destination)),
-            clock: definition.adds_timestamp_header.then_some(&*cx.host),
+            hop: adds_hop.then(|| hop(definition, cx, source, destination)),
+            clock: (has_headers && definition.adds_timestamp_header).then_some(&*cx.host),
             added: Vec::new(),
             headers: Vec::new(),
         }
@@ -149,6 +154,20 @@ impl Rewrite for Stamp<'_> {
         }
         out.set_properties(&properties)?;
         Ok(Verdict::Forward)
+    }
+}
+
+/// Returns the source of the forwarding annotations for an AMQP 1.0 destination.
+pub(super) fn forwarder(definition: &Definition, cx: &LinkContext) -> Forwarder {
+    let kind = if cx.id.kind == LinkKind::StaticShovel { "static" } else { "dynamic" };
+    let names = [
+        ("x-opt-shovelled-by", cx.host.cluster_name()),
+        ("x-opt-shovel-type", kind.to_owned()),
+        ("x-opt-shovel-name", cx.id.name.to_string()),
+    ];
+    Forwarder {
+        names: names.into_iter().filter(|_| definition.adds_forward_headers).collect(),
+        clock: definition.adds_timestamp_header.then(|| Arc::clone(&cx.host)),
     }
 }
 

@@ -81,7 +81,7 @@ fn odd_numbers_have_sane_results() {
 fn definition_that_cannot_run_names_its_key() {
     let properties = |key, value| ("publish-properties", object(&[(key, value)]));
     for (field, expected) in [
-        (("dest-protocol", "amqp10".into()), "dest-protocol: AMQP 1.0 (amqp10) is not supported"),
+        (("dest-protocol", "amqp10".into()), "dest-address is missing"),
         (("src-uri", "amqp://me:secret".into()), "src-uri: invalid URI: the port"),
         (("src-uri", ParameterValue::List(Vec::new())), "src-uri: expected 1 to 64 URIs"),
         (("dest-queue", "".into()), "dest-queue is empty"),
@@ -93,6 +93,38 @@ fn definition_that_cannot_run_names_its_key() {
         let error = between_queues(&[field]).unwrap_err().to_string();
         assert!(error.starts_with(expected), "{error}");
     }
+}
+
+#[test]
+fn amqp_1_definition_that_cannot_run_names_its_key() {
+    let shovel = |key, value| {
+        let ends = [
+            ("src-protocol", "amqp10"),
+            ("src-uri", "amqp://me:secret@a"),
+            ("src-address", "/queues/in"),
+            ("dest-protocol", "amqp10"),
+            ("dest-uri", "amqp://b"),
+            ("dest-address", "/queues/out"),
+        ];
+        let others = ends.into_iter().filter(|end| end.0 != key).map(|(k, v)| (k, v.into()));
+        Shovel::new(&object(&others.chain([(key, value)]).collect::<Vec<_>>()))
+    };
+    for (key, value, expected) in [
+        ("src-uri", "amqp://".into(), "amqp10 requires a host"),
+        ("dest-uri", "amqp://b?sasl=plain".into(), "requires a user name"),
+        ("src-address", "".into(), "is missing"),
+        ("src-delete-after", "queue-length".into(), "has no queue-length"),
+        ("dest-properties", object(&[("colour", 1.into())]), "not a message property"),
+        ("dest-properties", object(&[("subject", 1.into())]), "subject: expected a string"),
+        ("dest-application-properties", object(&[("a", object(&[]))]), "a: expected a string"),
+        ("dest-message-annotations", object(&[("a", 1.into())]), "must start with x-"),
+    ] {
+        let error = shovel(key, value).unwrap_err().to_string();
+        assert!(error.starts_with(key) && error.contains(expected), "{error}");
+    }
+    let valid = shovel("src-delete-after", 1.into()).unwrap();
+    assert!(valid.fields().contains(&("src_address", "/queues/in".into())));
+    assert!(!format!("{valid:?}").contains("secret"));
 }
 
 #[test]

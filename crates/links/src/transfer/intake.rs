@@ -54,7 +54,7 @@ pub(super) struct Intake<'a> {
     expected: Expected,
     tag: u64,
     is_redelivered: bool,
-    /// The extension sections of the message, which only the local broker hands over.
+    /// The extension sections of the message, which a remote 0-9-1 broker does not hand over.
     sections: Vec<u8>,
     address: Vec<u8>,
     outgoing: Outgoing,

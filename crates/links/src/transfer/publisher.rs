@@ -98,6 +98,7 @@ impl Publisher {
             _ => 0,
         };
         while destination.unsent_bytes() < BATCH_BYTES
+            && destination.has_credit()
             && (self.body_offset.is_some() || window.n_in_flight() < in_flight_max)
             && let Some(message) = window.next_waiting()
             && (self.body_offset.is_some()
@@ -134,6 +135,9 @@ impl Publisher {
             }
             Event::Nack { sequence, is_multiple } => {
                 window.settle(sequence, is_multiple, |_, _| self.refuse(Refusal::Nack))?;
+            }
+            Event::Released { sequence } => {
+                window.settle(sequence, false, |_, _| self.refuse(Refusal::Return))?;
             }
             Event::Returned { address, omitted_bytes } => {
                 window.tally.returned_bytes += omitted_bytes as u64;

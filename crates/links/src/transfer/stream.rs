@@ -15,7 +15,7 @@ use leveret_engine::link::{Landmark, StreamPosition};
 use tokio::time::timeout;
 
 use super::{Progress, STREAM_OFFSET};
-use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Reply, short, violation};
+use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Reply, short};
 use crate::hash::fnv1a;
 use crate::supervisor::log;
 use crate::{LinkContext, LinkError};
@@ -220,7 +220,10 @@ impl Probe {
             (Event::Header { body_bytes, properties }, Some(message)) => {
                 let headers = Properties::new(properties).headers().unwrap_or_default();
                 let offset = headers.get(STREAM_OFFSET).and_then(|offset| offset.as_i64());
-                message.offset = offset.ok_or_else(|| violation("a message has no offset"))?;
+                // An AMQP 1.0 broker may ignore the offset for a queue that is no stream.
+                let no_stream =
+                    || LinkError::closed(PRECONDITION_FAILED, "a message has no offset");
+                message.offset = offset.ok_or_else(no_stream)?;
                 message.body_bytes = body_bytes;
                 message
             }

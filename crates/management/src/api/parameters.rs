@@ -11,7 +11,7 @@ use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_api::{GlobalParameter, Parameter, Policy, to_json};
 use leveret_engine::command::Command;
-use leveret_engine::parameter::{owner, uris};
+use leveret_engine::parameter::{ParameterValue, owner, uris};
 use leveret_engine::topology::{Topology, VHOST_BOUNDS, Vhost};
 use serde_json::Value;
 
@@ -133,6 +133,7 @@ pub(super) async fn put(
         return Err(ApiError::bad_request("policies may not be set using this method"));
     }
     let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
+    check_feature_level(&app, &component, &value)?;
     let parameter = ParameterName { vhost: &vhost, component: &component, name: &name };
     let (value, ownership) = link_owners::for_put(&app, &caller, parameter, value).await?;
     // RabbitMQ refuses such a value, but programs may rely on 0.1.0, which stores it.
@@ -145,6 +146,24 @@ pub(super) async fn put(
         Some(warning) => super::policies::with_warning(response, &warning),
         None => response,
     })
+}
+
+/// Refuses an AMQP 1.0 shovel while it could be placed on a node that cannot run it.
+pub(super) fn check_feature_level(
+    app: &App,
+    component: &str,
+    value: &ParameterValue,
+) -> Result<(), ApiError> {
+    let is_amqp_1 = |key| value.get(key).and_then(ParameterValue::as_str) == Some("amqp10");
+    if component == "shovel"
+        && (is_amqp_1("src-protocol") || is_amqp_1("dest-protocol"))
+        && app.cluster.feature_level() < 2
+    {
+        return Err(ApiError::bad_request(
+            "AMQP 1.0 shovels need feature level 2; see `leveret cluster status`",
+        ));
+    }
+    Ok(())
 }
 
 pub(super) async fn delete(

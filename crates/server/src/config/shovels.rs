@@ -33,7 +33,8 @@ pub(crate) fn static_shovels(config: &Config) -> BTreeMap<String, StaticShovel> 
     config.shovels.iter().filter_map(entry).collect()
 }
 
-/// Checks the static shovels. One that needs AMQP 1.0 is valid, and is reported as stopped.
+/// Checks the static shovels. An AMQP 1.0 shovel that cannot run is only reported as stopped,
+/// because released versions start with it.
 pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
     for (name, settings) in &config.shovels {
         let protocols = ["src-protocol", "dest-protocol"].map(|key| settings.0.get(key)?.as_str());

@@ -126,6 +126,7 @@ const LAYERS: &[Layer] = &[
         package: "leveret-tests",
         may_use: &[
             API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER,
+            AMQP10, CLIENT,
         ],
         reason: "black-box tests and the simulator may see all that ships",
     },

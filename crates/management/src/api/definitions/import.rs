@@ -8,7 +8,7 @@
 use super::is_reserved;
 use super::notes::{DefinitionNote, Notes, syntax_error};
 use crate::api::link_owners::{self, Author, ParameterName};
-use crate::api::{App, limits, policies, users, vhosts};
+use crate::api::{App, limits, parameters, policies, users, vhosts};
 use crate::body::{Document, Fields};
 use crate::budget::Workers;
 use crate::error::ApiError;
@@ -112,6 +112,11 @@ pub(super) async fn import_document(
         Ok::<_, ApiError>((with_links_last(sections, has_upstreams), skipped))
     };
     let (sections, skipped) = VALIDATING.run(validate).await?;
+    // The import at the start precedes the rise of the level, for which such a shovel waits.
+    if reporting == Reporting::Api {
+        let mut commands = sections.iter().flat_map(|section| &section.rounds).flatten();
+        commands.try_for_each(|command| check_feature_level(app, command))?;
+    }
     for note in skipped {
         tracing::warn!("skipping imported definition at {note}");
     }
@@ -131,6 +136,18 @@ pub(super) async fn import_document(
         done.push(name);
     }
     Ok(())
+}
+
+fn check_feature_level(app: &App, command: &TopologyCommand) -> Result<(), ApiError> {
+    match command {
+        TopologyCommand::Basic(Command::PutParameter { component, value, .. }) => {
+            parameters::check_feature_level(app, component, value)
+        }
+        TopologyCommand::PutLink(link) => {
+            parameters::check_feature_level(app, &link.component, &link.value)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Moves the commands that can start links to the end: upstreams, then shovels, which thus find

@@ -96,6 +96,21 @@ fn purge_and_qos_are_accepted_and_a_misplaced_key_has_its_path() {
 }
 
 #[test]
+fn amqp_1_keys_are_converted() {
+    let loaded = load(
+        r#"{source, [{protocol, amqp10}, {uris, ["amqp://a"]}, {source_address, <<"q">>},
+                     {prefetch_count, 7}]},
+           {destination, [{protocol, amqp10}, {uris, ["amqp://b"]}, {target_address, <<"r">>},
+                          {properties, [{subject, <<"s">>}]}, {add_forward_headers, true},
+                          {application_properties, [{<<"k">>, 1}]}]}"#,
+    );
+    let shovel = static_shovels(&loaded.unwrap().config).remove("first").unwrap();
+    assert_eq!(shovel.value.get("src-prefetch-count"), Some(&7.into()));
+    assert_eq!(shovel.value.get("dest-properties").unwrap().get("subject"), Some(&"s".into()));
+    assert!(Definition::StaticShovel(shovel).build_at(None).is_ok());
+}
+
+#[test]
 fn amqp_1_shovel_does_not_stop_the_start() {
     let shovel = r#"{source, [{protocol, amqp10}, {uris, ["amqp://a"]}, {source_address, <<"q">>}]},
                     {destination, [{uris, ["amqp://"]}]}"#;
