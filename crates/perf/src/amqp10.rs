@@ -68,7 +68,7 @@ impl Connection {
         self.wait("close", limit, |session, _| session.is_closed())
     }
 
-    /// Exchanges frames until `is_done`, which is also given the number of links attached meanwhile.
+    /// Exchanges frames until `is_done`, which also gets the number of links attached meanwhile.
     fn wait(
         &mut self,
         request: &'static str,

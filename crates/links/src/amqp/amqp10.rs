@@ -255,7 +255,11 @@ impl Amqp10 {
                 assert_eq!(index, LINK, "a connection has one link");
                 self.on_attached = Some(answer);
             }
-            Err(error) => self.answers.push_back(Answer::Refusal(DATA_CHANNEL, explain(&error))),
+            Err(error) => {
+                // A consumer without a link has no credit to renew.
+                self.receiver = Receiver::default();
+                self.answers.push_back(Answer::Refusal(DATA_CHANNEL, explain(&error)));
+            }
         }
     }
 
