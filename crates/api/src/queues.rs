@@ -80,9 +80,12 @@ pub struct Queue {
     pub messages_dlx: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_bytes_dlx: Option<u64>,
-    /// Delayed retries.
+    /// Delayed retries, and scheduled and deferred messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages_delayed: Option<u64>,
+    /// The deferred messages among those, in a queue with `x-service-bus`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub messages_deferred: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_bytes_delayed: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

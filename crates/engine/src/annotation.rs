@@ -2,7 +2,7 @@
 //! settles it, and the headers that carry them.
 
 use crate::exchange::delay::number;
-use crate::limits::{DELAY_MS_MAX, DESCRIPTION_BYTES_MAX, REASON_BYTES_MAX};
+use crate::limits::{DELAY_MS_MAX, DESCRIPTION_BYTES_MAX, REASON_BYTES_MAX, WHOLE_REASON_BYTES_MAX};
 use leveret_codec::{
     Change, Properties, PropertyChanges, TableView, TableWriter, ValueView, rewrite,
 };
@@ -65,6 +65,22 @@ impl Reason {
             summary: clip(summary, REASON_BYTES_MAX),
             description: clip(description, DESCRIPTION_BYTES_MAX),
         }
+    }
+
+    /// Creates a reason that is never cut, or returns `None` if a part exceeds
+    /// [`WHOLE_REASON_BYTES_MAX`]. Needs feature level 2.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn whole(summary: &str, description: &str) -> Option<Self> {
+        let fits = summary.len().max(description.len()) <= WHOLE_REASON_BYTES_MAX;
+        fits.then(|| Self { summary: summary.into(), description: description.into() })
+    }
+
+    /// Restores a reason of either constructor from a disk or another node.
+    pub(crate) fn stored(summary: &[u8], description: &[u8]) -> Self {
+        let [summary, description] =
+            [summary, description].map(|text| clip(text, WHOLE_REASON_BYTES_MAX));
+        Self { summary, description }
     }
 
     /// Returns the short text, from `x-reason`.

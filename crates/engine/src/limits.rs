@@ -157,6 +157,37 @@ pub(crate) const AMENDED_HEADER_BYTES_MAX: usize = 8 << 10;
 /// arrival time, at a cost of 10 bytes.
 pub(crate) const ARRIVAL_PRECISION_MS: u64 = 1000;
 
+/// The maximum bytes of each part of a Service Bus dead-letter reason. A longer one is refused.
+#[doc(hidden)]
+pub const WHOLE_REASON_BYTES_MAX: usize = 4096;
+
+/// The maximum number of scheduled messages in one queue. Further ones are refused.
+#[doc(hidden)]
+pub const SCHEDULED_MESSAGES_MAX: u64 = if cfg!(test) { 100 } else { DELAYED_MESSAGES_MAX };
+
+/// The duration of a lock in a queue without a visibility timeout, in milliseconds.
+#[doc(hidden)]
+pub const LOCK_DEFAULT_MS: u64 = 60_000;
+
+/// The most messages that one lookup returns. A peek returns no more, and a lock is refused.
+#[doc(hidden)]
+pub const LOOKUP_MESSAGES_MAX: u32 = 256;
+
+/// The most sequence numbers in any other lookup. One with more is refused.
+#[doc(hidden)]
+pub const LOOKUP_NUMBERS_MAX: usize = 4096;
+
+/// The number of messages that one step of a lookup visits.
+pub(crate) const LOOKUP_STEP_MESSAGES: u32 = if cfg!(test) { 8 } else { 4096 };
+
+/// The bytes from which a peek takes no further message.
+#[doc(hidden)]
+pub const PEEK_BYTES_MAX: usize = 1 << 20;
+
+/// The maximum bytes of several deferred messages that are locked together. More are refused.
+#[doc(hidden)]
+pub const LOCK_BYTES_MAX: u64 = 4 << 20;
+
 /// The number of delayed retries that become ready in one step.
 pub const DELAYED_RETRY_STEP_MESSAGES: u64 = 8192;
 

@@ -30,6 +30,8 @@ pub mod effects;
 pub mod features;
 mod identity;
 pub mod latency;
+#[doc(hidden)]
+pub mod lookup;
 mod mishaps;
 mod replica;
 pub mod stats;

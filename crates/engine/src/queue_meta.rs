@@ -65,8 +65,15 @@ impl QueueMeta {
     #[doc(hidden)]
     #[must_use]
     pub fn counts_requeues_under(&self, rules: DeliveryLimitRules) -> bool {
-        rules == DeliveryLimitRules::Rabbit3 && self.kind == QueueKind::Quorum
-            || self.limits_requeues()
+        let is_quorum_3 = rules == DeliveryLimitRules::Rabbit3 && self.kind == QueueKind::Quorum;
+        is_quorum_3 && !self.is_service_bus() || self.limits_requeues()
+    }
+
+    /// Returns whether the queue has `x-service-bus`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_service_bus(&self) -> bool {
+        merge::is_service_bus(self.sources())
     }
 
     fn sources(&self) -> merge::Sources<'_> {

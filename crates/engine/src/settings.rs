@@ -24,6 +24,11 @@ pub struct EffectiveSettings {
     /// Whether a deduplicating queue takes `message_id` as the key of a message that has no
     /// deduplication header.
     pub deduplicates_message_id: bool,
+    /// Whether the queue has sequence numbers, and scheduled and deferred messages. It then has no
+    /// priorities.
+    pub is_service_bus: bool,
+    /// Whether expired messages are dropped although the queue has a dead-letter exchange.
+    pub drops_expired: bool,
 }
 
 impl Deref for EffectiveSettings {
@@ -41,6 +46,8 @@ impl From<Arc<QueueSettings>> for EffectiveSettings {
             message_group_header: None,
             visibility_timeout_ms: None,
             deduplicates_message_id: false,
+            is_service_bus: false,
+            drops_expired: false,
         }
     }
 }

@@ -82,6 +82,11 @@ pub trait Registry: Send + Sync {
     /// Returns up to `n` messages from the backing queue of a delayed message exchange, earliest
     /// due first.
     fn delayed(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView>;
+    /// Returns how many of a queue's delayed messages are deferred. Only its leader knows.
+    #[doc(hidden)]
+    fn n_deferred(&self, _id: QueueId) -> u64 {
+        0
+    }
     /// Returns the login counters per protocol, since startup or the last reset.
     fn login_counts(&self) -> Vec<LoginCounts>;
     /// Returns this node's client connections, in no particular order.

@@ -585,6 +585,57 @@ impl Subscriber {
     }
 }
 
+/// Locks: timeouts whose ends the client is told, and deliveries that outlive their consumer.
+impl Subscriber {
+    /// Makes the visibility timeouts of later deliveries locks. Progress with other deliveries does
+    /// not move a lock, and its expiry does not rest the consumer.
+    pub fn use_locks(&mut self) {
+        self.outstanding.use_locks();
+    }
+
+    /// Returns for how many milliseconds the first consumer's next delivery is locked, or `None` if
+    /// no timeout applies.
+    #[must_use]
+    pub fn lock_ms(&self, consumers: &Consumers) -> Option<u64> {
+        let consumer = consumers.get(*self.by_tag.values().next()?)?;
+        Some(consumer.visibility_ms.max(consumer.ack_timeout_ms())).filter(|ms| *ms > 0)
+    }
+
+    /// Returns whether a delivery is unsettled and its lock has not expired.
+    #[must_use]
+    pub fn is_locked(&self, tag: u64, now: Timestamp) -> bool {
+        self.outstanding.is_locked(tag, now)
+    }
+
+    /// Restarts a lock and returns its new end, or `None` if it is lost.
+    pub fn renew_lock<B: Broker>(
+        &mut self,
+        tag: u64,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Option<Timestamp> {
+        self.outstanding.renew_lock(tag, cx)
+    }
+
+    /// Returns the number of unsettled deliveries.
+    #[must_use]
+    pub fn n_locks(&self) -> u64 {
+        self.outstanding.n_unacked()
+    }
+
+    /// Cancels the consumers. Their deliveries stay until they are settled or time out.
+    pub fn stop_consuming<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        self.abandon_request(cx);
+        self.cancel_all(cx);
+    }
+
+    /// Like [`Self::close`], for a client that has left in order: no delivery counts as failed.
+    pub fn close_in_order<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        self.stop_consuming(cx);
+        self.recover(cx);
+        self.close(cx);
+    }
+}
+
 /// The subscriber's part of a [`ChannelInfo`](crate::ChannelInfo).
 #[derive(Clone, Debug)]
 pub struct SubscriberInfo {

@@ -755,6 +755,7 @@ impl Registry for Node {
         fn queue_figures(id: QueueId) -> Option<QueueMetrics>;
         fn queue_residence(id: QueueId) -> Option<QueueResidence>;
         fn delayed(id: QueueId, n: usize) -> Vec<DelayedMessageView>;
+        fn n_deferred(id: QueueId) -> u64;
         fn login_counts() -> Vec<LoginCounts>;
         fn connections() -> Vec<ConnectionView>;
         fn channels() -> Vec<ChannelView>;

@@ -131,6 +131,10 @@ impl Registry for NodeViews {
         shown.collect()
     }
 
+    fn n_deferred(&self, id: QueueId) -> u64 {
+        self.state.queues().get(id).map_or(0, |cell| cell.queue.lock().n_deferred())
+    }
+
     fn login_counts(&self) -> Vec<LoginCounts> {
         self.auth.login_counts()
     }

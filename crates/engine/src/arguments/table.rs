@@ -297,6 +297,15 @@ rows! {
         .policy("visibility-timeout", C | Q, AtLeast(1), "a valid visibility timeout")
         .since_level_1().operator().merge(Merge::Smallest);
 
+    /// Gives the queue sequence numbers, and scheduled and deferred messages, but no priorities.
+    /// Default: false.
+    SERVICE_BUS = Row::argument("x-service-bus", Q, Check::Boolean)
+        .redeclare(&[(Q, 30)]);
+
+    /// Whether expired messages go to the dead-letter exchange, or are dropped. Default: true.
+    DEAD_LETTER_EXPIRED = Row::argument("x-dead-letter-expired", C | Q, Check::Boolean)
+        .redeclare(&[(C, 28), (Q, 31)]);
+
     /// The older name of the leader locator, used if that is unset. Default: `client-local`.
     QUEUE_MASTER_LOCATOR = Row::argument("x-queue-master-locator", C, Check::Any)
         .redeclare(&[(C, 13)])

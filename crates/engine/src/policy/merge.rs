@@ -204,13 +204,26 @@ pub(crate) fn effective(
     if sources.kind == QueueKind::Stream {
         return stored.into();
     }
+    let is_service_bus = is_service_bus(sources);
+    // The topology's settings must be those that every release computes.
+    let stored = match is_service_bus {
+        true => Arc::new(QueueSettings { max_priority: None, ..(*stored).clone() }),
+        false => stored,
+    };
+    let expired = sources.argument(&table::DEAD_LETTER_EXPIRED).and_then(Value::as_bool);
     let header = |name: &str| is_header_name(name).then(|| name.into());
     EffectiveSettings {
         stored,
         message_group_header: sources.parsed(&table::MESSAGE_GROUP_HEADER, header),
         visibility_timeout_ms: visibility_timeout(sources),
         deduplicates_message_id: sources.text(&table::DEDUPLICATION_PROPERTY) == Some(MESSAGE_ID),
+        is_service_bus,
+        drops_expired: expired == Some(false),
     }
+}
+
+pub(crate) fn is_service_bus(sources: Sources<'_>) -> bool {
+    sources.kind == QueueKind::Quorum && sources.flag(&table::SERVICE_BUS)
 }
 
 fn visibility_timeout(sources: Sources<'_>) -> Option<u64> {

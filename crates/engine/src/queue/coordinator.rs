@@ -10,6 +10,7 @@ mod failover;
 mod inspect;
 mod letters;
 mod log;
+mod lookup;
 mod operator;
 mod publish;
 mod settle;
@@ -31,6 +32,7 @@ use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::Groups;
 use crate::queue::features::limits::Backlog;
 use crate::queue::features::parked::Parked;
+use crate::queue::features::service_bus::ServiceBus;
 use crate::queue::features::stream::Segments;
 use crate::queue::features::throttle::LetterFlow;
 use crate::queue::features::{expiry, steps};
@@ -42,7 +44,7 @@ use crate::queue::storage::disk::Disk;
 use crate::queue::storage::log::OpLog;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::messages::transition::{Moved, Observers, Transition};
-use crate::queue::storage::ops::LogMode;
+use crate::queue::storage::ops::{DropReason, LogMode};
 use crate::settings::{EffectiveSettings, Overflow, QueueSettings};
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -65,6 +67,7 @@ pub struct Queue {
     claims: Claims,
     requeue_order: RequeueOrder,
     parked: Parked,
+    service_bus: ServiceBus,
     groups: Groups,
     /// `None` unless deduplication is enabled.
     dedup: Option<Box<DeduplicationWindow>>,
@@ -121,6 +124,7 @@ impl Queue {
             Groups::new(settings.message_group_header.clone().filter(|_| stream.is_none()));
         Self {
             identity: Identity { id, vhost, name },
+            service_bus: ServiceBus::new(&settings),
             settings: settings.stored,
             replica: Replica::STANDALONE,
             messages: Messages::default(),
@@ -200,6 +204,7 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
+        self.service_bus.configure(settings);
         if let Some(seen) = &mut self.dedup {
             seen.set_key_source(key_source(settings));
         }
@@ -240,6 +245,7 @@ impl Queue {
         }
         self.truncate(now, fx);
         self.release_due(now, fx);
+        self.prune_lookups();
         self.review_rests(now, fx);
         if self.has_excess {
             self.drop_excess(fx);
@@ -360,7 +366,7 @@ impl Queue {
             return None;
         }
         // A message that is dead-lettered by its TTL no later than that goes first.
-        let is_outlived = self.settings.dead_letter.is_some()
+        let is_outlived = self.dead_letters(DropReason::Expired)
             && expiry::head_expiry(&self.messages, &self.settings).is_some_and(|at| at <= until);
         (!is_outlived).then_some(until)
     }

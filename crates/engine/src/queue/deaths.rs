@@ -18,6 +18,13 @@ pub(super) fn count(settings: &QueueSettings, n: u64, reason: DropReason, fx: &m
     fx.deaths.push(DeathCount { kind: settings.kind(), reason: Some(reason), strategy, n });
 }
 
+/// Like [`count`], for messages that are not dead-lettered.
+pub(super) fn count_dropped(settings: &QueueSettings, n: u64, reason: DropReason, fx: &mut Effects) {
+    if let reason @ Some(_) = reason.death() {
+        fx.deaths.push(DeathCount { kind: settings.kind(), reason, strategy: None, n });
+    }
+}
+
 /// Reports, for the metrics, an at-least-once dead letter that all targets have confirmed.
 pub(super) fn count_confirmed(settings: &QueueSettings, reason: DropReason, fx: &mut Effects) {
     let strategy = settings.dead_letter_strategy;

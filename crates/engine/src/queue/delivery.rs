@@ -12,6 +12,7 @@ pub mod failover;
 pub(crate) mod grant;
 pub(super) mod hold;
 pub(super) mod in_order;
+pub(super) mod numbered;
 pub(super) mod peek;
 
 pub(super) mod requeued;

@@ -9,6 +9,7 @@ pub(super) mod groups;
 pub(super) mod limits;
 pub mod parked;
 pub(super) mod priorities;
+pub(super) mod service_bus;
 pub(super) mod steps;
 pub mod stream;
 pub(super) mod throttle;

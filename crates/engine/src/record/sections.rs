@@ -35,6 +35,8 @@ impl SectionKind {
     pub const MQTT_STORE: Self = Self(17);
     /// The parts of an AMQP 1.0 message that its AMQP 0-9-1 form lacks.
     pub const AMQP_10: Self = Self(18);
+    /// The [`Schedule`](crate::queue::lookup::Schedule) of a message.
+    pub const SCHEDULE: Self = Self(19);
 }
 
 /// One section.
@@ -114,6 +116,17 @@ impl<'a> Sections<'a> {
     #[must_use]
     pub fn carried(self) -> Self {
         self.starting_at(SectionKind::FIRST_CARRIED)
+    }
+
+    /// Returns these sections with `added` instead of any other of its kind.
+    pub(crate) fn with(mut self, added: Section<'_>) -> Result<SectionsBuf, SectionError> {
+        let mut all = vec![added];
+        while let Some((section, rest)) = split_first(self.0) {
+            all.extend((section.kind != added.kind).then_some(section));
+            self.0 = rest;
+        }
+        all.sort_unstable_by_key(|section| section.kind);
+        SectionsBuf::new(&all)
     }
 
     fn starting_at(mut self, kind: SectionKind) -> Self {

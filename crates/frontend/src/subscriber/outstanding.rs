@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use leveret_codec::{Properties, ValueView};
 use leveret_engine::annotation::RECEIPT_HEADER;
+use leveret_engine::limits::LOCK_DEFAULT_MS;
 use leveret_engine::view::holders::{HeldDelivery, HolderView, Survey};
 use leveret_engine::{ConsumerId, QueueId, Settle, Settlement, Timestamp};
 
@@ -440,6 +441,32 @@ impl Outstanding {
             self.activity.note_kept_alive(&run, moment(&self.times, cx));
         }
         Ok(true)
+    }
+
+    pub(super) fn use_locks(&mut self) {
+        self.visibility.get_or_insert_default().use_locks();
+    }
+
+    pub(super) fn is_locked(&self, tag: u64, now: Timestamp) -> bool {
+        let lock = self.visibility.as_ref().and_then(|it| it.lock_of(tag));
+        self.is_unacked(tag) && lock.is_none_or(|(until, _)| until > now)
+    }
+
+    /// Restarts the timeout of a delivery that is still locked, and returns its new end.
+    pub(super) fn renew_lock<B: Broker>(
+        &mut self,
+        tag: u64,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Option<Timestamp> {
+        let value = self.unacked.get(tag).filter(|_| self.is_locked(tag, cx.now))?;
+        let ms = match self.visibility.as_ref().and_then(|it| it.lock_of(tag)) {
+            Some((_, ms)) => ms,
+            None if value.timeout_ms > 0 => value.timeout_ms.into(),
+            None => LOCK_DEFAULT_MS,
+        };
+        self.restart_timeout(tag, ms, cx.consumers.timers(), cx.now);
+        self.activity.note_kept_alive(&Run { first: tag, n: 1, value }, moment(&self.times, cx));
+        Some(cx.now.plus(ms))
     }
 
     /// Lets a delivery time out `ms` from now, if it has a timeout of either kind.

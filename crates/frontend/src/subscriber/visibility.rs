@@ -42,6 +42,9 @@ pub(super) struct Visibility {
     progress: Progress,
     /// The shortest and the longest timeout so far, in milliseconds.
     timeouts_ms: Option<(u64, u64)>,
+    /// Whether the timeouts are locks, whose ends the client knows. Only a renewal moves them, and
+    /// they rest no consumer.
+    are_locks: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +52,7 @@ struct Deadline {
     at: Timestamp,
     /// The queue's timeout at the time of the delivery.
     timeout_ms: u64,
-    /// Whether the client has set `at`, so that progress with other deliveries does not move it.
+    /// Whether the client relies on `at`, so that progress with other deliveries does not move it.
     is_fixed: bool,
 }
 
@@ -112,6 +115,16 @@ impl VisibilityTimer {
 }
 
 impl Visibility {
+    pub(super) fn use_locks(&mut self) {
+        self.are_locks = true;
+    }
+
+    /// Returns when a delivery times out and the length of its timeout, if it has one.
+    pub(super) fn lock_of(&self, tag: u64) -> Option<(Timestamp, u64)> {
+        let value = self.deadlines.get(tag)?;
+        Some((self.deadline(&Run { first: tag, n: 1, value }), value.timeout_ms))
+    }
+
     /// Forgets the deadlines of deliveries that are settled.
     pub(super) fn on_settle(&mut self, run: &Run<Delivered>) {
         self.deadlines.take_range(run.first, run.n, |_| ());
@@ -176,7 +189,8 @@ impl Visibility {
         timer: &mut VisibilityTimer,
         now: Timestamp,
     ) {
-        let value = Deadline { at: timer.start(timeout_ms, now), timeout_ms, is_fixed: false };
+        let at = timer.start(timeout_ms, now);
+        let value = Deadline { at, timeout_ms, is_fixed: self.are_locks };
         self.deadlines.push(Run { first: run.first, n: run.n, value });
         let (shortest, longest) = self.timeouts_ms.unwrap_or((u64::MAX, 0));
         self.timeouts_ms = Some((shortest.min(timeout_ms), longest.max(timeout_ms)));
@@ -227,7 +241,7 @@ impl Visibility {
         let Some(last) = late.last() else { return late };
         self.last_timed_out = self.last_timed_out.max(last.first + u64::from(last.n) - 1);
         // Rest first, so that the messages do not go back to the same consumer.
-        for (consumer, (queue, ms, last_tag)) in rests {
+        for (consumer, (queue, ms, last_tag)) in rests.into_iter().filter(|_| !self.are_locks) {
             let (_, highest) = self.late.entry(consumer).or_insert((queue, 0));
             *highest = last_tag.max(*highest);
             cx.broker.rest(queue, consumer, ms);

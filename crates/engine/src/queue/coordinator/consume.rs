@@ -16,6 +16,7 @@ use crate::queue::storage::messages::transition::{Return, Taker, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, OpIndex, QueueOp};
 use crate::queue::storage::paging;
 use crate::time::Timestamp;
+use crate::view::holders::REST_UNTIL_SETTLED;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -144,8 +145,10 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let is_stream = self.is_stream();
-        let Some(consumers) = self.consumers.as_mut().filter(|_| !is_stream) else { return };
+        // An expired lock is routine in a Service Bus queue, but an operator's release is not.
+        let is_lock = self.service_bus.is_enabled() && (1..REST_UNTIL_SETTLED).contains(&ms);
+        let may_rest = !self.is_stream() && !is_lock;
+        let Some(consumers) = self.consumers.as_mut().filter(|_| may_rest) else { return };
         if let Some(key) = consumers.key(consumer)
             && resting::rest(consumers, key, ms, &self.settings, now)
         {

@@ -24,8 +24,8 @@ use std::ops::Range;
 
 /// Removals by an operator.
 impl Queue {
-    /// Removes all ready messages and delayed retries, and returns their number. Unacknowledged
-    /// messages stay.
+    /// Removes all ready messages and delayed retries, including scheduled and deferred messages,
+    /// and returns their number. Unacknowledged messages stay.
     // rabbitmq: queue.purge; delayed retries seen with 4.3
     pub fn purge(&mut self, fx: &mut Effects) -> u64 {
         if !self.replica.is_leader() {
@@ -38,6 +38,7 @@ impl Queue {
         // The ready ranges of a stream include holes, which are no messages.
         let n = self.messages.ready().n + self.n_delayed_retries();
         self.emit_purge(n, self.messages.ready_and_delayed(), fx);
+        self.prune_lookups();
         let blocked = self.parked.blocked_letters(&self.messages, &self.settings, self.letter_flow);
         let n_blocked = self.emit_purge(n_in(&blocked), blocked, fx);
         if n_blocked > 0 {
@@ -181,7 +182,7 @@ impl Queue {
     }
 
     /// Purges the `n` messages in `ranges`, and returns `n`.
-    fn emit_purge(&mut self, n: u64, ranges: Vec<SeqRange>, fx: &mut Effects) -> u64 {
+    pub(super) fn emit_purge(&mut self, n: u64, ranges: Vec<SeqRange>, fx: &mut Effects) -> u64 {
         if n > 0 {
             self.report_dropped(DropCause::Purged, n, &ranges, fx);
             self.emit(QueueOp::Purge(ranges.into()), fx);
@@ -252,7 +253,7 @@ impl Queue {
             // cut that may lie within the chunk needs the exact sizes.
             let is_parked_unread =
                 is_whole && self.parks_dead_letters() && !self.letter_flow.is_throttled();
-            if self.settings.dead_letters(DropReason::MaxLength)
+            if self.dead_letters(DropReason::MaxLength)
                 && !is_parked_unread
                 && self.messages[at].needs_load(range.start)
             {
@@ -318,7 +319,7 @@ impl Queue {
             matches!(reason, DropReason::Rejected | DropReason::DeliveryLimit)
                 && queue.disk.has_waiting()
         };
-        if !self.settings.dead_letters(reason) {
+        if !self.dead_letters(reason) {
             self.discard_now(at, range, reason, fx);
         } else if self.parks_dead_letters() {
             deaths::count(&self.settings, range.end - range.start, reason, fx);
@@ -345,7 +346,7 @@ impl Queue {
         while let Some((range, reason)) = self.disk.pop_waiting() {
             let Some(at) = self.messages.index_of(range.first.level()) else { continue };
             for (part, here) in waiting_parts(&self.messages[at], range) {
-                if !self.settings.dead_letters(reason) || self.parks_dead_letters() {
+                if !self.dead_letters(reason) || self.parks_dead_letters() {
                     // The settings have changed, and the content is no longer needed.
                     self.discard(at, part, reason, fx);
                 } else if here {
@@ -360,11 +361,11 @@ impl Queue {
     }
 
     fn discard_now(&mut self, at: usize, range: Range<u64>, reason: DropReason, fx: &mut Effects) {
-        deaths::count(&self.settings, range.end - range.start, reason, fx);
-        if !self.settings.dead_letters(reason) {
+        if !self.dead_letters(reason) {
+            deaths::count_dropped(&self.settings, range.end - range.start, reason, fx);
             self.report_drop_op(reason, self.messages.seq_range(at, &range), fx);
-        }
-        if let Some(route) = DeadLetterRoute::of(&self.identity, &self.settings) {
+        } else if let Some(route) = DeadLetterRoute::of(&self.identity, &self.settings) {
+            deaths::count(&self.settings, range.end - range.start, reason, fx);
             route.send(&self.messages[at], range.clone(), reason, fx);
         }
         let range = self.messages.seq_range(at, &range);
@@ -377,6 +378,12 @@ impl Queue {
         if let Some(cause) = DropCause::of_op(reason).filter(|_| !self.closed) {
             self.report_dropped(cause, range.n.into(), &[range], fx);
         }
+    }
+
+    /// Whether messages that leave for this reason are dead-lettered.
+    pub(super) fn dead_letters(&self, reason: DropReason) -> bool {
+        self.settings.dead_letters(reason)
+            && !(reason == DropReason::Expired && self.service_bus.drops_expired())
     }
 
     /// Whether dead letters are parked until their targets confirm them. Besides on request, a

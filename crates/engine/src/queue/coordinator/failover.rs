@@ -66,6 +66,7 @@ impl Queue {
     /// [`Queue::set_delivery_enabled`]. Publisher confirms continue.
     pub fn pause(&mut self) {
         self.replica.interrupt();
+        self.service_bus.end_term();
         self.unassign_all();
         // Otherwise a redelivered message would count twice against the consumer's prefetch, but be
         // settled only once.
@@ -92,6 +93,7 @@ impl Queue {
         }
         (self.replica, self.consumer_left) = (before.replica.emptied(), before.consumer_left);
         self.claims = before.claims;
+        self.service_bus = before.service_bus;
         self.set_log(log, now, fx);
         self.step_down(fx);
     }
@@ -109,6 +111,7 @@ impl Queue {
         self.last_used = now;
         let keys = self.dedup.as_mut().and_then(|seen| seen.take_unremembered(&self.identity.name));
         self.emit_all(keys, fx);
+        self.take_over_schedules(now);
         self.park_undelayed(now, fx);
         self.truncate(now, fx);
     }
@@ -132,7 +135,7 @@ impl Queue {
             self.forget_commit_records();
             self.messages.iter_mut().for_each(Level::make_persistent);
         }
-        let visibility = if replicated || self.is_stream() {
+        let visibility = if replicated || self.delivers_when_durable() {
             Visibility::WhenVisible
         } else {
             Visibility::AtOnce

@@ -9,6 +9,7 @@ use crate::queue::effects::Effects;
 use crate::queue::features::delays;
 use crate::queue::features::parked::{LetterAnswer, LetterSource, LetterTarget, drop_reason};
 use crate::queue::features::throttle::{LetterFlow, grant_of};
+use crate::queue::lookup::DEFERRED;
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::QueueOp;
 use crate::queue::{deaths, positions};
@@ -199,9 +200,8 @@ impl Queue {
         let mut n_released = 0;
         while self.settings.delays_for.is_none()
             && n_released < DELAYED_RETRY_STEP_MESSAGES
-            && let Some(first) = self.parked.pop_due(now)
+            && self.release_next(now)
         {
-            self.transition(SeqRange { first, n: 1 }, Transition::Ready(Return::Due));
             n_released += 1;
         }
         if n_released > 0 {
@@ -217,13 +217,16 @@ impl Queue {
         let Some(level) = self.messages.level(held.first.level()) else { return };
         let range = positions(held);
         let delayed = level.marks.iter().flat_map(|marks| marks.delayed_in(&range));
+        let delayed = delayed.filter(|(_, until)| *until != DEFERRED);
         for first in Vec::from_iter(delayed.map(|(index, _)| Seq::new(level.priority, index))) {
             self.transition(SeqRange { first, n: 1 }, Transition::Ready(Return::Due));
         }
     }
 
-    /// Parks the ready messages of a delayed message exchange, if this replica leads its queue.
+    /// Parks the ready messages of a delayed message exchange, or the scheduled ones of a Service
+    /// Bus queue, if this replica leads the queue.
     pub(super) fn park_undelayed(&mut self, now: Timestamp, fx: &mut Effects) {
+        self.park_scheduled(now, fx);
         if self.settings.delays_for.is_some() && self.replica.is_leader() {
             let ops = delays::undelayed(&mut self.messages, now, fx);
             self.emit_all(ops, fx);

@@ -20,7 +20,7 @@ impl Queue {
     /// log.
     pub fn set_log(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         let log = match log {
-            LogMode::Kept { next, keep, .. } if self.is_stream() => {
+            LogMode::Kept { next, keep, .. } if self.delivers_when_durable() => {
                 LogMode::Kept { next, keep, shown: Visibility::WhenVisible }
             }
             _ => log,
@@ -77,7 +77,16 @@ impl Queue {
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_durability(&self) -> bool {
-        self.log.has_confirms_until_durable() || self.has_groups() || self.is_stream()
+        self.log.has_confirms_until_durable()
+            || self.has_groups()
+            || self.is_stream()
+            || self.service_bus.awaits_durability(&self.log)
+    }
+
+    /// Whether clients see positions, as offsets or sequence numbers. A crash must then not give
+    /// the position of a delivered message to another.
+    pub(super) fn delivers_when_durable(&self) -> bool {
+        self.is_stream() || self.service_bus.is_enabled()
     }
 
     /// Returns a lower bound for the ops that published the live messages; 0 if unknown.
@@ -116,7 +125,7 @@ impl Queue {
     /// settled messages are free, and in a stream the messages become visible to readers.
     pub fn mark_durable(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         self.log.mark_durable(upto, fx);
-        if self.is_stream() {
+        if self.delivers_when_durable() {
             self.mark_visible(upto, now, fx);
         }
         if self.groups.mark_durable(upto) {

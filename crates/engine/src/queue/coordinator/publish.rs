@@ -3,7 +3,9 @@
 use super::Queue;
 use crate::block::Block;
 use crate::drops::DropCause;
+use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
+use crate::limits::SCHEDULED_MESSAGES_MAX;
 use crate::queue::backpressure::{BACKLOG_BYTES, BACKLOG_RECORDS, is_long};
 use crate::queue::deaths;
 use crate::queue::deaths::DeadLetterRoute;
@@ -12,7 +14,7 @@ use crate::queue::effects::{
 };
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
-use crate::queue::features::{delays, priorities, stream};
+use crate::queue::features::{delays, priorities, service_bus, stream};
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause, Visibility};
 use crate::settings::Overflow;
 use crate::time::Timestamp;
@@ -135,7 +137,11 @@ impl Queue {
         if block.is_empty() {
             return;
         }
-        if let Some(ttl) = self.settings.message_ttl {
+        let mut is_full_of_scheduled = false;
+        if self.service_bus.is_enabled() {
+            let n = service_bus::start_ttls(&mut block, self.settings.message_ttl, now);
+            is_full_of_scheduled = n > 0 && self.n_scheduled() + n > SCHEDULED_MESSAGES_MAX;
+        } else if let Some(ttl) = self.settings.message_ttl {
             block.limit_expiry(now.plus(ttl));
         }
         if self.log.persists_all(&self.replica) {
@@ -156,7 +162,7 @@ impl Queue {
         {
             block.hide_redelivered();
         }
-        if self.parked.is_full_of_delayed(block.len(), &self.settings) {
+        if is_full_of_scheduled || self.parked.is_full_of_delayed(block.len(), &self.settings) {
             self.refuse_records(&block, 0..block.len(), &confirms, fx);
             self.discards.counts_mut().refused += u64::from(block.len());
             return;
@@ -349,8 +355,12 @@ impl Queue {
             .dedup
             .as_ref()
             .and_then(|seen| seen.keys_op(&self.identity.name, first, &block, now));
-        let delays =
-            self.settings.delays_for.as_ref().map(|_| delays::published(first, &block, now));
+        let delays = if self.service_bus.is_enabled() && self.format >= QueueFormat::V2 {
+            block = service_bus::stamped(&block, now);
+            Some(service_bus::delays(first, &block, 0..block.len(), now))
+        } else {
+            self.settings.delays_for.as_ref().map(|_| delays::published(first, &block, now))
+        };
         self.emit(QueueOp::Publish { first, at: now, block: Arc::new(block) }, fx);
         if let Some(keys) = keys {
             self.emit(keys, fx);

@@ -2,6 +2,7 @@
 
 use crate::ids::{ConsumerId, QueueId, SeqRange};
 use crate::queue::features::annotations;
+use crate::queue::lookup::DEFERRED;
 use crate::queue::storage::level::Level;
 use crate::settings::{DelayedRetry, QueueSettings, RetryKind};
 use crate::time::Timestamp;
@@ -84,12 +85,16 @@ impl ReturnRules {
 
     /// Decides on a message whose return is already counted, and uses up its annotated delay.
     pub(in crate::queue) fn fate(&self, level: &mut Level, position: u64, now: Timestamp) -> Fate {
+        let until = annotations::take_delays(level, position..position + 1).pop().map(|it| it.1);
+        if until == Some(DEFERRED) {
+            return Fate::Delay(DEFERRED);
+        }
         let marks = level.marks.as_ref();
         let returns = marks.map(|marks| marks.returns(position)).unwrap_or_default();
         if self.limit.zip(marks).is_some_and(|(limit, it)| it.own_failures(position) > limit) {
             return Fate::Discard;
         }
-        if let Some((_, until)) = annotations::take_delays(level, position..position + 1).pop() {
+        if let Some(until) = until {
             return if until > now { Fate::Delay(until) } else { Fate::Requeue };
         }
         let Some(retry) = self.retry else { return Fate::Requeue };

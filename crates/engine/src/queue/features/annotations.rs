@@ -8,6 +8,7 @@ use crate::limits::{AMENDED_HEADER_BYTES_MAX, QUEUE_REASON_BYTES_MAX};
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::storage::annotations::{headers_memory, reason_memory};
+use crate::queue::lookup::DEFERRED;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::QueueOp;
@@ -31,11 +32,11 @@ pub(in crate::queue) fn apply(
     }
     // The settlement of a delayed or held message is ignored, and would leave its delay behind.
     if let Some(delay) = annotation.delay_ms.filter(|_| !level.has_parked(&(index..index + 1))) {
-        level.marks.get_or_insert_default().annotations.set_delay(index, now.plus(delay));
+        level.marks.get_or_insert_default().annotations.set_delay(index, now.plus(delay).min(DEFERRED));
     }
     let reason = annotation.reason.as_ref()?;
     // A reason from another node has bypassed the limits of the constructor.
-    let reason = Reason::new(reason.summary().as_bytes(), reason.description().as_bytes());
+    let reason = Reason::stored(reason.summary().as_bytes(), reason.description().as_bytes());
     let before = messages.marks_of(position).and_then(|marks| marks.annotations.reason(index));
     let is_new = before.is_none_or(|before| !reason.is_empty() && *before != reason);
     let others = messages.reason_bytes() - before.map_or(0, reason_memory);

@@ -5,6 +5,7 @@ use crate::block::Block;
 use crate::exchange::delay::delay_of;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::Effects;
+use crate::queue::lookup::DEFERRED;
 use crate::queue::seq_range;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::QueueOp;
@@ -13,26 +14,30 @@ use leveret_codec::Properties;
 use std::ops::Range;
 
 /// Parks a requeued message until `until`, or until it expires. If it is paged out and may expire
-/// first, its chunk is requested for [`shortened_retries`].
+/// first, its chunk is requested for [`shortened_retries`]. A deferred message stays parked.
 pub(in crate::queue) fn retry(
     level: &mut Level,
     index: u64,
     until: Timestamp,
     fx: &mut Effects,
 ) -> QueueOp {
+    let range = seq_range(level.priority, &(index..index + 1));
+    if until == DEFERRED {
+        return QueueOp::Delay { range, until };
+    }
     let earliest = level.slot(index).and_then(|slot| slot.paged_out_expiry());
     if earliest.is_some_and(|earliest| earliest < until) {
         level.request_chunks(index, 1, &mut fx.loads);
     }
     let until = expiry_of(level, index).map_or(until, |expiry| expiry.min(until));
-    QueueOp::Delay { range: seq_range(level.priority, &(index..index + 1)), until }
+    QueueOp::Delay { range, until }
 }
 
 /// Ends the delayed retries in a loaded chunk no later than their messages expire.
 pub(in crate::queue) fn shortened_retries(level: &Level, chunk: &Range<u64>) -> Vec<QueueOp> {
     let marks = level.marks.iter().filter(|_| level.any_expires());
     let shortened = marks.flat_map(|marks| marks.delayed_in(chunk)).filter_map(|(index, due)| {
-        let until = expiry_of(level, index).filter(|expiry| *expiry < due)?;
+        let until = expiry_of(level, index).filter(|expiry| *expiry < due && due != DEFERRED)?;
         Some(QueueOp::Delay { range: seq_range(level.priority, &(index..index + 1)), until })
     });
     shortened.collect()

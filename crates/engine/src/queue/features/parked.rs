@@ -3,6 +3,7 @@
 //! - A dead letter is parked until its targets confirm it.
 //! - A returned message is parked until its delayed retry, or until it expires.
 //! - A message of a delayed message exchange is parked until it is due.
+//! - A scheduled message is parked until it is due, and a deferred one without a timer.
 //!
 //! *Invariant:* which messages are parked, and why, is durable state in the marks of their level.
 //! This module holds only derived state: the timers, and the messages on their way to targets.
@@ -19,6 +20,7 @@ use crate::ids::{QueueId, Seq, SeqRange};
 use crate::limits::{DELAYED_MESSAGES_MAX, LETTER_GRANT_BATCH_BYTES};
 #[cfg(doc)]
 use crate::queue::Queue;
+use crate::queue::lookup::DEFERRED;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::{Finished, Level};
 use crate::queue::storage::messages::Messages;
@@ -67,6 +69,8 @@ struct ParkedState {
     dead: Amount,
     /// Messages that wait for a retry or for their delay to end.
     delayed: Amount,
+    /// How many of those are deferred.
+    n_deferred: u64,
     /// The delayed messages that were not handed out, ordered by due time.
     due: BTreeSet<DueKey>,
     /// Messages of a delayed message exchange may be handed out if they are due before this time.
@@ -153,6 +157,10 @@ impl Parked {
         self.0.as_ref().map(|parked| parked.delayed).unwrap_or_default()
     }
 
+    pub(in crate::queue) fn n_deferred(&self) -> u64 {
+        self.0.as_ref().map_or(0, |parked| parked.n_deferred)
+    }
+
     /// Returns the requeued messages that wait for their delay to end.
     #[inline]
     pub(in crate::queue) fn delayed_retries(&self, settings: &QueueSettings) -> Amount {
@@ -226,6 +234,10 @@ impl Parked {
                 parked.dead += amount;
                 parked.dead_letters_of(range.first.level()).waiting.insert(positions(range));
             }
+            Parking::Until(DEFERRED) => {
+                parked.delayed += amount;
+                parked.n_deferred += u64::from(range.n);
+            }
             Parking::Until(until) => {
                 parked.delayed += amount;
                 // A message that is due already still needs a deadline.
@@ -241,6 +253,7 @@ impl Parked {
         let (Some(parked), Some(marks)) = (&mut self.0, &level.marks) else { return };
         for (position, until) in marks.delayed_in(range) {
             let key = (until, Seq::new(level.priority, position));
+            parked.n_deferred -= u64::from(until == DEFERRED);
             parked.due.remove(&key);
             parked.due_ahead.remove(key);
             parked.held_ahead.remove(key);
@@ -288,10 +301,14 @@ impl Parked {
             }
             for (position, until) in marks.delayed() {
                 parked.delayed += level.amount(position..position + 1);
-                parked.due.insert((until, Seq::new(level.priority, position)));
+                if until == DEFERRED {
+                    parked.n_deferred += 1;
+                } else {
+                    parked.due.insert((until, Seq::new(level.priority, position)));
+                }
             }
         }
-        let any = !parked.due.is_empty() || !parked.dead_letters.is_empty();
+        let any = parked.delayed.n > 0 || !parked.dead_letters.is_empty();
         self.0 = any.then(|| Box::new(parked));
     }
 }

@@ -273,8 +273,9 @@ impl Level {
 
     /// Returns the lowest ready range that may be assigned.
     pub(in crate::queue) fn visible_head(&self) -> Option<Range<u64>> {
-        let ahead = || (self.read < self.visible).then_some(self.read..self.visible);
-        self.returned.first().or_else(ahead)
+        // Parking a hidden message moves the hidden ones before it to `returned`.
+        let head = self.returned.first().unwrap_or(self.read..self.visible);
+        (head.start < self.visible).then(|| head.start..head.end.min(self.visible))
     }
 
     /// Returns the first ready part of `range`.

@@ -69,6 +69,8 @@ pub(in crate::queue) enum Return {
     Released,
     /// The delay of a single message has ended.
     Due,
+    /// Like `Due`, for a scheduled message, which has not been delivered before.
+    Scheduled,
 }
 
 /// The kind of a parked message.
@@ -162,14 +164,14 @@ impl Messages {
 
     fn make_ready(&mut self, at: usize, range: SeqRange, cause: Return, parts: Observers<'_>) {
         let amount = self.levels[at].amount(positions(range));
-        if cause == Return::Due {
+        if matches!(cause, Return::Due | Return::Scheduled) {
             parts.parked.cancel_timers(&self.levels[at], &positions(range));
         }
         cause.give_back(&mut self.levels[at], positions(range));
         self.ready += amount;
         match cause {
             Return::Unassigned { no_ack: true } => self.in_flight -= amount,
-            Return::Due => parts.parked.note_released(amount),
+            Return::Due | Return::Scheduled => parts.parked.note_released(amount),
             _ => self.unacked -= amount,
         }
         if parts.groups.is_enabled() {
@@ -248,7 +250,7 @@ impl Transition {
             Self::Ready(Return::Released) => {
                 marks.is_some_and(|it| it.held.leading_run(range.clone()) == (range.end, true))
             }
-            Self::Ready(Return::Due) => {
+            Self::Ready(Return::Due | Return::Scheduled) => {
                 range.end == range.start + 1
                     && marks.is_some_and(|it| it.due(range.start).is_some())
             }
@@ -266,6 +268,7 @@ impl Return {
             Self::Unassigned { .. } => return level.unassign(range),
             Self::Requeued | Self::Unclaimed => level.mark_redelivered(range.clone()),
             Self::Released => _ = level.marks.get_or_insert_default().held.remove(range.clone()),
+            Self::Scheduled => level.marks.get_or_insert_default().release(range.start),
             Self::Due => {
                 level.marks.get_or_insert_default().release(range.start);
                 level.mark_redelivered(range.clone());

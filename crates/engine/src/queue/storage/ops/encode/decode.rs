@@ -172,7 +172,7 @@ pub(in crate::queue) fn read_message_reason(
 ) -> Result<(Seq, Reason), Corrupt> {
     let at = read_position(reader)?;
     let mut text = || reader.count(1).and_then(|len| reader.take(len));
-    Ok((at, Reason::new(text()?, text()?)))
+    Ok((at, Reason::stored(text()?, text()?)))
 }
 
 /// Decodes the output of [`write_amended`](super::write_amended).

@@ -1,0 +1,352 @@
+//! Executes [lookups](crate::queue::lookup), and parks the scheduled messages of a Service Bus
+//! queue.
+//!
+//! A deferred message stays parked while it is locked, so no consumer, claim or failover has to
+//! know of the lock. A new leader knows no locks, and accepts a settlement from any holder unless
+//! it has given the lock to another.
+
+use super::Queue;
+use crate::annotation::{Annotation, Reason};
+use crate::ids::{Seq, SeqRange};
+use crate::limits::LOCK_BYTES_MAX;
+use crate::queue::delivery::numbered::{self, position};
+use crate::queue::effects::Effects;
+use crate::queue::features::service_bus::{self, LEVEL, Lock};
+use crate::queue::lookup::{FIRST_ID, Found, Lookup, LookupError, Progress, State, Verdict};
+use crate::queue::storage::messages::transition::{Return, Transition};
+use crate::queue::storage::ops::{AckRanges, DropReason, QueueOp, ReturnCause};
+use crate::queue::{deaths, n_in};
+use crate::time::Timestamp;
+use std::collections::BTreeSet;
+
+type Step = Result<Progress, LookupError>;
+
+#[doc(hidden)]
+impl Queue {
+    /// Does one bounded step of a lookup.
+    pub fn look_up(&mut self, lookup: &Lookup, now: Timestamp, fx: &mut Effects) -> Progress {
+        let step = self.step_lookup(lookup, now, fx);
+        self.prune_lookups();
+        step.unwrap_or_else(|error| Progress::Answered(Err(error)))
+    }
+
+    /// Returns the number of deferred messages. They count as delayed.
+    #[must_use]
+    pub fn n_deferred(&self) -> u64 {
+        self.parked.n_deferred()
+    }
+
+    /// Returns the number of the other delayed messages.
+    #[must_use]
+    pub fn n_scheduled(&self) -> u64 {
+        self.parked.delayed().n - self.n_deferred()
+    }
+}
+
+/// Lookups.
+impl Queue {
+    fn step_lookup(&mut self, lookup: &Lookup, now: Timestamp, fx: &mut Effects) -> Step {
+        lookup.check()?;
+        let is_peek = matches!(lookup, Lookup::Peek { .. });
+        if self.closed {
+            return Err(LookupError::QueueDeleted);
+        } else if !self.service_bus.is_enabled() && (!is_peek || self.is_stream()) {
+            return Err(LookupError::NotServiceBus);
+        } else if !self.replica.is_serving() {
+            return Ok(Progress::Waiting);
+        }
+        if !is_peek {
+            self.last_used = now;
+        }
+        match lookup {
+            Lookup::Peek { from, n, session } => {
+                let Some(at) = numbered::sole_level(&self.messages)? else {
+                    return Ok(answer(Found::Messages(Vec::new())));
+                };
+                let (level, session) = (&mut self.messages[at], session.as_deref());
+                Ok(numbered::peek(level, (*from, *n), session, &self.service_bus, now, fx))
+            }
+            Lookup::Locate(ids) => Ok(self.index_for(ids, fx).unwrap_or_else(|| {
+                let locate = |id: &u64| self.scheduled(*id, now).first().map_or(*id, |at| at + 1);
+                answer(Found::Numbers(ids.iter().map(locate).collect()))
+            })),
+            Lookup::Cancel(numbers) => Ok(self.cancel_scheduled(numbers, now, fx)),
+            Lookup::Lock { numbers, holder, session } => {
+                self.lock_deferred(numbers, *holder, session.as_deref(), now, fx)
+            }
+            Lookup::Renew { numbers, holder } => {
+                let held = self.held_by(*holder, numbers, now)?;
+                if let Some(gone) = numbers.iter().find(|it| !held.contains(&numbered_seq(**it))) {
+                    return Err(LookupError::LockLost(*gone));
+                }
+                Ok(answer(Found::LockedUntil(self.start_locks(held, *holder, now))))
+            }
+            Lookup::Settle { numbers, holder, how, headers } => {
+                let held = self.held_by(*holder, numbers, now)?;
+                self.settle_deferred(&held, *holder, (how, headers), now, fx)
+            }
+        }
+    }
+
+    /// Completes the index of scheduled messages if one of `numbers` is an id. Returns the progress
+    /// while that takes more steps.
+    fn index_for(&mut self, numbers: &[u64], fx: &mut Effects) -> Option<Progress> {
+        let level = self.messages.level_mut(LEVEL)?;
+        numbers.iter().find(|number| **number >= FIRST_ID)?;
+        self.service_bus.term().index(level, fx)
+    }
+
+    /// Returns the positions of the scheduled messages with a sequence number or an id.
+    fn scheduled(&mut self, number: u64, now: Timestamp) -> Vec<u64> {
+        let mut all = Vec::from_iter(self.service_bus.term().positions_of(number));
+        all.push(position(number));
+        all.retain(|at| self.is_in_state(*at, State::Scheduled, now));
+        all
+    }
+
+    fn cancel_scheduled(&mut self, numbers: &[u64], now: Timestamp, fx: &mut Effects) -> Progress {
+        if let Some(progress) = self.index_for(numbers, fx) {
+            return progress;
+        }
+        let all = BTreeSet::from_iter(numbers.iter().flat_map(|it| self.scheduled(*it, now)));
+        let ranges = Vec::from_iter(all.into_iter().map(|at| one(Seq::new(LEVEL, at))));
+        self.emit_purge(n_in(&ranges), ranges, fx);
+        self.done_when_durable()
+    }
+
+    fn lock_deferred(
+        &mut self,
+        numbers: &[u64],
+        holder: u64,
+        session: Option<&str>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Step {
+        if self.replica.is_paused() {
+            return Err(LookupError::Unavailable);
+        }
+        let is_deferred = |it: &&u64| self.is_in_state(position(**it), State::Deferred, now);
+        if let Some(unknown) = numbers.iter().find(|it| !is_deferred(it)) {
+            return Err(LookupError::NotFound(*unknown));
+        } else if let Some(locked) = self.locked_by_other(holder, numbers, now) {
+            return Err(LookupError::Locked(locked));
+        }
+        let mut seen = BTreeSet::new();
+        let all = numbers.iter().map(|it| numbered_seq(*it)).filter(|it| seen.insert(*it));
+        let all = Vec::from_iter(all);
+        if !self.load_deferred(&all, fx)? {
+            return Ok(Progress::Waiting);
+        }
+        self.check_receivable(&all, session, now, fx)?;
+        for seq in &all {
+            if self.service_bus.lock(seq.index()).is_some_and(|expired| expired.holder != holder) {
+                self.emit(QueueOp::Return { range: one(*seq), from: ReturnCause::Failure }, fx);
+            }
+        }
+        self.start_locks(all.iter().copied(), holder, now);
+        let read = |seq: &Seq| {
+            let level = self.messages.level(LEVEL);
+            let Some((level, piece)) = level.and_then(|it| Some((it, it.piece(at_only(*seq))?)))
+            else {
+                unreachable!("the messages are in memory")
+            };
+            numbered::read(level, piece, &self.service_bus, now)
+        };
+        Ok(answer(Found::Messages(all.iter().map(read).collect())))
+    }
+
+    /// Requests the messages that are paged out, and returns whether there are none.
+    fn load_deferred(&mut self, all: &[Seq], fx: &mut Effects) -> Result<bool, LookupError> {
+        let Some(level) = self.messages.level_mut(LEVEL) else { return Ok(true) };
+        let bytes: u64 = all.iter().map(|seq| level.amount(at_only(*seq)).bytes).sum();
+        if all.len() > 1 && bytes > LOCK_BYTES_MAX {
+            return Err(LookupError::TooLarge);
+        }
+        all.iter().for_each(|seq| level.request_chunks(seq.index(), 1, &mut fx.loads));
+        Ok(all.iter().all(|seq| level.piece(at_only(*seq)).is_some()))
+    }
+
+    /// Fails unless all these resident messages belong to the session and are alive. A deferred
+    /// message expires only now, when it is asked for.
+    fn check_receivable(
+        &mut self,
+        all: &[Seq],
+        session: Option<&str>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<(), LookupError> {
+        let mut missing = None;
+        for seq in all {
+            let piece = self.messages.level(LEVEL).and_then(|level| level.piece(at_only(*seq)));
+            let piece = piece.filter(|piece| numbered::is_in_session(*piece, session));
+            match piece.map(|piece| numbered::has_expired(piece, now)) {
+                Some(false) => continue,
+                Some(true) => self.discard_deferred(*seq, DropReason::Expired, fx),
+                None => {}
+            }
+            missing.get_or_insert(seq.index() + 1);
+        }
+        missing.map_or(Ok(()), |number| Err(LookupError::NotFound(number)))
+    }
+
+    fn start_locks(
+        &mut self,
+        all: impl IntoIterator<Item = Seq>,
+        holder: u64,
+        now: Timestamp,
+    ) -> Timestamp {
+        let until = self.service_bus.lock_end(now);
+        let locks = all.into_iter().map(|seq| (seq.index(), Lock { holder, until }));
+        self.service_bus.term().locks.extend(locks);
+        until
+    }
+
+    /// Returns those of `numbers` that are still deferred. The others may have been settled by an
+    /// earlier attempt of the same lookup.
+    fn held_by(
+        &self,
+        holder: u64,
+        numbers: &[u64],
+        now: Timestamp,
+    ) -> Result<BTreeSet<Seq>, LookupError> {
+        if let Some(lost) = self.locked_by_other(holder, numbers, now) {
+            return Err(LookupError::LockLost(lost));
+        }
+        let is_deferred = |it: &u64| self.is_in_state(position(*it), State::Deferred, now);
+        Ok(numbers.iter().copied().filter(is_deferred).map(numbered_seq).collect())
+    }
+
+    fn locked_by_other(&self, holder: u64, numbers: &[u64], now: Timestamp) -> Option<u64> {
+        let is_other = |lock: Lock| lock.holder != holder && lock.until > now;
+        numbers.iter().copied().find(|it| self.service_bus.lock(position(*it)).is_some_and(is_other))
+    }
+
+    fn settle_deferred(
+        &mut self,
+        held: &BTreeSet<Seq>,
+        holder: u64,
+        (how, headers): (&Verdict, &[u8]),
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Step {
+        let reason = match how {
+            Verdict::DeadLetter(_) if self.settings.dead_letter.is_none() => {
+                return Err(LookupError::NoDeadLetterExchange);
+            }
+            Verdict::DeadLetter(reason) => reason.as_ref(),
+            _ => None,
+        };
+        for seq in held.iter().filter(|_| *how != Verdict::Complete) {
+            self.annotate_deferred(*seq, reason, headers, now, fx)?;
+        }
+        for &seq in held {
+            let locks = &mut self.service_bus.term().locks;
+            let own = locks.extract_if(at_only(seq), |_, lock| lock.holder == holder).count();
+            // A repeated lookup finds no lock, and counts no second failure.
+            if own > 0 && matches!(how, Verdict::Abandon | Verdict::DeadLetter(_)) {
+                self.emit(QueueOp::Return { range: one(seq), from: ReturnCause::Failure }, fx);
+            }
+            match how {
+                Verdict::Complete => {
+                    self.stats.acked += 1;
+                    self.emit(QueueOp::Ack(AckRanges::from([one(seq)])), fx);
+                }
+                Verdict::DeadLetter(_) => self.discard_deferred(seq, DropReason::Rejected, fx),
+                Verdict::Abandon | Verdict::Release => {}
+            }
+        }
+        Ok(self.done_when_durable())
+    }
+
+    fn annotate_deferred(
+        &mut self,
+        seq: Seq,
+        reason: Option<&Reason>,
+        headers: &[u8],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<(), LookupError> {
+        self.annotate(seq, &Annotation { reason: reason.cloned(), delay_ms: None }, now, fx);
+        let stored = self.messages.marks_of(seq).and_then(|it| it.annotations.reason(seq.index()));
+        let is_stored = reason.is_none_or(|it| it.is_empty() || stored == Some(it));
+        if is_stored && headers.is_empty() { Ok(()) } else { Err(LookupError::AnnotationRefused) }
+    }
+
+    /// Drops a deferred message or parks it as a dead letter, which needs no read from disk.
+    fn discard_deferred(&mut self, seq: Seq, reason: DropReason, fx: &mut Effects) {
+        let Some(at) = self.messages.index_of(LEVEL) else { unreachable!("it has a message") };
+        if !self.dead_letters(reason) {
+            return self.discard(at, at_only(seq), reason, fx);
+        }
+        deaths::count(&self.settings, 1, reason, fx);
+        self.emit(QueueOp::Die { range: one(seq), reason }, fx);
+        self.send_dead_letters(fx);
+    }
+
+    fn is_in_state(&self, at: u64, state: State, now: Timestamp) -> bool {
+        self.messages.level(LEVEL).is_some_and(|level| service_bus::state(level, at, now) == state)
+    }
+
+    /// Waits for the last op, which covers an earlier attempt of the same lookup too.
+    fn done_when_durable(&mut self) -> Progress {
+        let Some(op) = self.last_op().filter(|op| !self.log.is_durable(*op)) else {
+            return answer(Found::Done);
+        };
+        self.service_bus.term().awaited = op;
+        Progress::Changed(op)
+    }
+
+    #[inline]
+    pub(super) fn prune_lookups(&mut self) {
+        self.service_bus.prune(&self.messages, self.parked.delayed().n);
+    }
+}
+
+/// Scheduled messages.
+impl Queue {
+    /// Makes the earliest delayed message ready if it is due, and returns whether it was.
+    pub(super) fn release_next(&mut self, now: Timestamp) -> bool {
+        let Some(first) = self.parked.pop_due(now) else { return false };
+        let level = self.messages.level(first.level()).filter(|_| self.service_bus.is_enabled());
+        let is_new = level.is_some_and(|level| service_bus::is_undelivered(level, first.index()));
+        let cause = if is_new { Return::Scheduled } else { Return::Due };
+        self.transition(one(first), Transition::Ready(cause));
+        true
+    }
+
+    /// Prepares a new leader. No op records the end of a delay, so clients may already hold the
+    /// messages that are due, and their settlements would be ignored while these are parked.
+    pub(super) fn take_over_schedules(&mut self, now: Timestamp) {
+        if let Some(level) = self.messages.level(LEVEL).filter(|_| self.service_bus.is_enabled()) {
+            self.service_bus.term().begin(level);
+            while self.release_next(now) {}
+        }
+    }
+
+    /// Parks the scheduled messages that the previous leader has left ready.
+    pub(super) fn park_scheduled(&mut self, now: Timestamp, fx: &mut Effects) {
+        if self.service_bus.is_enabled()
+            && let Some(level) = self.messages.level_mut(LEVEL)
+        {
+            let ops = self.service_bus.term().missing_delays(level, now, fx);
+            self.emit_all(ops, fx);
+        }
+    }
+}
+
+fn answer(found: Found) -> Progress {
+    Progress::Answered(Ok(found))
+}
+
+/// Returns the position of a sequence number. One that no message can have gives none that is used.
+fn numbered_seq(number: u64) -> Seq {
+    Seq(position(number))
+}
+
+fn one(first: Seq) -> SeqRange {
+    SeqRange { first, n: 1 }
+}
+
+fn at_only(seq: Seq) -> std::ops::Range<u64> {
+    seq.index()..seq.index() + 1
+}

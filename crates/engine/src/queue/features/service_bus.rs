@@ -1,0 +1,244 @@
+//! The settings and the volatile state of a Service Bus queue, and its scheduled messages.
+//!
+//! A scheduled message is parked until it is due, and a deferred one until [`DEFERRED`]. Both are
+//! therefore as durable as any delayed retry. The state here belongs to one leader's term: the
+//! locks of deferred messages, and an index of scheduled ones that is built on demand.
+
+use crate::block::Block;
+use crate::ids::Seq;
+use crate::limits::{LOCK_DEFAULT_MS, LOOKUP_STEP_MESSAGES};
+use crate::queue::effects::Effects;
+use crate::queue::lookup::{DEFERRED, Progress, Schedule, State};
+use crate::queue::seq_range;
+use crate::queue::storage::level::Level;
+use crate::queue::storage::log::OpLog;
+use crate::queue::storage::ops::{OpIndex, QueueOp};
+use crate::queue::storage::paging;
+use crate::settings::EffectiveSettings;
+use crate::time::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The only level to which a Service Bus queue appends.
+pub(in crate::queue) const LEVEL: u8 = 0;
+
+/// It is empty in a queue with neither `x-service-bus` nor `x-dead-letter-expired`.
+#[derive(Debug, Default)]
+pub(in crate::queue) struct ServiceBus(Option<Box<Inner>>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    is_enabled: bool,
+    drops_expired: bool,
+    lock_ms: u64,
+    term: Term,
+}
+
+/// What only the current leader knows.
+#[derive(Debug, Default)]
+pub(in crate::queue) struct Term {
+    /// The locks of deferred messages by position, including those that have expired.
+    pub(in crate::queue) locks: BTreeMap<u64, Lock>,
+    /// The last op that a lookup waits for.
+    pub(in crate::queue) awaited: OpIndex,
+    /// The id and the position of each scheduled message below `indexed`, and of some former ones.
+    ids: BTreeSet<(u64, u64)>,
+    indexed: u64,
+    /// The positions of the previous leader's last block, until their delays are checked.
+    unchecked: Option<Range<u64>>,
+}
+
+/// The lock of a deferred message.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::queue) struct Lock {
+    pub(in crate::queue) holder: u64,
+    pub(in crate::queue) until: Timestamp,
+}
+
+impl ServiceBus {
+    pub(in crate::queue) fn new(settings: &EffectiveSettings) -> Self {
+        let mut new = Self::default();
+        new.configure(settings);
+        new
+    }
+
+    pub(in crate::queue) fn configure(&mut self, settings: &EffectiveSettings) {
+        if !settings.is_service_bus && !settings.drops_expired {
+            self.0 = None;
+            return;
+        }
+        let inner = self.0.get_or_insert_default();
+        (inner.is_enabled, inner.drops_expired) = (settings.is_service_bus, settings.drops_expired);
+        inner.lock_ms = settings.visibility_timeout_ms.unwrap_or(LOCK_DEFAULT_MS);
+    }
+
+    /// Whether the queue has `x-service-bus`.
+    #[inline]
+    pub(in crate::queue) fn is_enabled(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.is_enabled)
+    }
+
+    /// Whether expired messages are dropped although the queue has a dead-letter exchange.
+    pub(in crate::queue) fn drops_expired(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.drops_expired)
+    }
+
+    /// Returns the end of a lock that starts now.
+    pub(in crate::queue) fn lock_end(&self, now: Timestamp) -> Timestamp {
+        now.plus(self.0.as_ref().map_or(LOCK_DEFAULT_MS, |inner| inner.lock_ms))
+    }
+
+    /// Returns the last lock of a deferred message, which may have expired.
+    pub(in crate::queue) fn lock(&self, position: u64) -> Option<Lock> {
+        self.0.as_ref()?.term.locks.get(&position).copied()
+    }
+
+    pub(in crate::queue) fn term(&mut self) -> &mut Term {
+        let Some(inner) = &mut self.0 else { unreachable!("only a Service Bus queue has terms") };
+        &mut inner.term
+    }
+
+    pub(in crate::queue) fn end_term(&mut self) {
+        self.0.iter_mut().for_each(|inner| inner.term = Term::default());
+    }
+
+    /// Whether a delivery or the answer to a lookup waits for an op to be durable.
+    #[inline]
+    pub(in crate::queue) fn awaits_durability(&self, log: &OpLog) -> bool {
+        let inner = self.0.as_ref().filter(|inner| inner.is_enabled);
+        inner.is_some_and(|inner| log.n_hidden() > 0 || !log.is_durable(inner.term.awaited))
+    }
+
+    /// Forgets the locks and ids of messages that are no longer parked, once they outnumber the
+    /// `n_parked` that are.
+    #[inline]
+    pub(in crate::queue) fn prune(&mut self, levels: &[Level], n_parked: u64) {
+        let Some(Inner { term: Term { locks, ids, .. }, .. }) = self.0.as_deref_mut() else {
+            return;
+        };
+        if (locks.len() + ids.len()) as u64 > 3 * n_parked {
+            let is_parked = |at| levels.iter().any(|level| due(level, at).is_some());
+            locks.retain(|at, _| is_parked(*at));
+            ids.retain(|(_, at)| is_parked(*at));
+        }
+    }
+}
+
+impl Term {
+    /// Notes the last block of the previous leader. A publish and its delays are separate ops, and
+    /// that leader may have replicated only the first.
+    pub(in crate::queue) fn begin(&mut self, level: &Level) {
+        self.unchecked = level.slots().next_back().map(|slot| slot.positions());
+    }
+
+    /// Returns the delays that this block lacks, or requests it if it is paged out.
+    pub(in crate::queue) fn missing_delays(
+        &mut self,
+        level: &mut Level,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Vec<QueueOp> {
+        let mut ops = Vec::new();
+        while let Some(ready) = self.unchecked.clone().and_then(|rest| level.first_ready(rest)) {
+            let Some(piece) = level.piece(ready.clone()) else {
+                level.request_chunks(ready.start, 1, &mut fx.loads);
+                return ops;
+            };
+            let first = Seq::new(level.priority, piece.start);
+            ops.extend(delays(first, piece.block, piece.records(), now));
+            self.unchecked.iter_mut().for_each(|rest| rest.start = piece.positions().end);
+        }
+        self.unchecked = None;
+        ops
+    }
+
+    /// Indexes the next scheduled messages. Returns `None` once the index is complete.
+    pub(in crate::queue) fn index(
+        &mut self,
+        level: &mut Level,
+        fx: &mut Effects,
+    ) -> Option<Progress> {
+        if self.unchecked.is_some() {
+            return Some(Progress::Waiting);
+        }
+        for n_visited in 0..LOOKUP_STEP_MESSAGES {
+            let (at, due) = level.first_delayed(&(self.indexed..level.next()))?;
+            if due != DEFERRED {
+                let Some(piece) = level.piece(at..at + 1) else {
+                    paging::load_from(level, at, fx);
+                    return Some(if n_visited > 0 { Progress::Advanced } else { Progress::Waiting });
+                };
+                self.ids.extend(Schedule::of(&piece.block.record(piece.first)).map(|it| (it.id, at)));
+            }
+            self.indexed = at + 1;
+        }
+        Some(Progress::Advanced)
+    }
+
+    /// Returns the positions that have had this id. A topic's rules can make several copies.
+    pub(in crate::queue) fn positions_of(&self, id: u64) -> impl Iterator<Item = u64> {
+        self.ids.range((id, 0)..=(id, u64::MAX)).map(|(_, at)| *at)
+    }
+}
+
+/// Returns the state of a position. One that is done or dead counts as active.
+pub(in crate::queue) fn state(level: &Level, at: u64, now: Timestamp) -> State {
+    match due(level, at) {
+        Some(DEFERRED) => State::Deferred,
+        Some(due) if due > now && is_undelivered(level, at) => State::Scheduled,
+        _ => State::Active,
+    }
+}
+
+/// Whether a parked message has never been returned, so that its delay is not that of a retry.
+pub(in crate::queue) fn is_undelivered(level: &Level, at: u64) -> bool {
+    level.marks.as_ref().is_none_or(|marks| marks.returns(at).all == 0)
+}
+
+fn due(level: &Level, at: u64) -> Option<Timestamp> {
+    level.marks.as_ref()?.due(at)
+}
+
+/// Applies the queue's TTL to a new block, and lets both TTLs of a scheduled message start at its
+/// due time. Returns the number of scheduled messages.
+pub(in crate::queue) fn start_ttls(block: &mut Block, ttl: Option<u64>, now: Timestamp) -> u64 {
+    let mut n_scheduled = 0;
+    for at in 0..block.len() {
+        let start = due_after(block, at, now).unwrap_or(now);
+        let own = block.expires_at(at).map(|expiry| expiry.plus(start.since(now)));
+        block.set_expiry(at, own.into_iter().chain(ttl.map(|ttl| start.plus(ttl))).min());
+        n_scheduled += u64::from(start > now);
+    }
+    n_scheduled
+}
+
+/// Returns a copy of a new block in which every record has its arrival time.
+pub(in crate::queue) fn stamped(block: &Block, now: Timestamp) -> Block {
+    let mut stamped = Block::new();
+    stamped.append_arrived(block, 0..block.len(), now);
+    stamped
+}
+
+/// Parks those of `records` that are not due yet, with one op for each run of equal due times. The
+/// first of them is at position `first`.
+pub(in crate::queue) fn delays(
+    first: Seq,
+    block: &Block,
+    records: Range<u32>,
+    now: Timestamp,
+) -> Vec<QueueOp> {
+    let mut runs: Vec<(Range<u64>, Timestamp)> = Vec::new();
+    for (at, record) in (first.index()..).zip(records) {
+        match (runs.last_mut(), due_after(block, record, now)) {
+            (_, None) => {}
+            (Some((run, last)), Some(due)) if run.end == at && *last == due => run.end += 1,
+            (_, Some(due)) => runs.push((at..at + 1, due)),
+        }
+    }
+    let op = |(run, until)| QueueOp::Delay { range: seq_range(first.level(), &run), until };
+    runs.into_iter().map(op).collect()
+}
+
+fn due_after(block: &Block, record: u32, now: Timestamp) -> Option<Timestamp> {
+    Schedule::of(&block.record(record)).map(|it| it.due).filter(|due| *due > now)
+}

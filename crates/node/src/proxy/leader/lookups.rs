@@ -1,0 +1,52 @@
+//! Executes the steps of lookups on the queues that this node leads.
+
+use std::sync::Arc;
+
+use leveret_cluster::ids::Epoch;
+use leveret_engine::QueueId;
+use leveret_engine::queue::lookup::{Found, Lookup, Progress};
+use leveret_engine::queue::storage::ops::OpIndex;
+
+use crate::executor::QueueExecutor;
+use crate::state::{NodeState, Turn};
+
+/// Executes lookups for the clients of any node. It keeps no state: their nodes ask again.
+pub(crate) struct LookupHandler {
+    state: Arc<NodeState>,
+    executor: Arc<QueueExecutor>,
+}
+
+impl LookupHandler {
+    pub(super) fn new(state: &Arc<NodeState>, executor: &Arc<QueueExecutor>) -> Self {
+        Self { state: Arc::clone(state), executor: Arc::clone(executor) }
+    }
+
+    /// Does one step, and returns its result with the queue's epoch.
+    ///
+    /// `awaits` is the op of an earlier [`Progress::Changed`]. Within its epoch the step only checks
+    /// whether that op is durable. A later leader may lack it, and executes the lookup again.
+    pub(crate) fn step(
+        &self,
+        queue: QueueId,
+        lookup: &Lookup,
+        awaits: Option<(Epoch, OpIndex)>,
+        turn: &mut Turn<'_>,
+    ) -> (Epoch, Progress) {
+        let (peers, now) = (self.state.peers(), turn.now);
+        let is_served = peers.leads(queue) && peers.has_majority(queue);
+        let Some(cell) = self.state.queues().get(queue).filter(|_| is_served) else {
+            return (peers.epoch_of(queue), Progress::Waiting);
+        };
+        self.executor.with_queue(&cell, turn, |queue, fx| {
+            let epoch = peers.epoch_of(cell.id);
+            let progress = match awaits.filter(|(of, _)| *of == epoch && queue.is_leader()) {
+                Some((_, op)) if queue.last_durable_op().is_some_and(|last| last < op) => {
+                    Progress::Changed(op)
+                }
+                Some(_) => Progress::Answered(Ok(Found::Done)),
+                None => queue.look_up(lookup, now, fx),
+            };
+            (epoch, progress)
+        })
+    }
+}
