@@ -8,6 +8,7 @@ use crate::annotation::Annotation;
 use crate::block::Block;
 use crate::ids::{ChannelKey, ConsumerId};
 use crate::limits::{AMENDED_HEADER_BYTES_MAX, DELAY_MS_MAX, QUEUE_REASON_BYTES_MAX};
+use crate::queue::lookup::DEFER_MS;
 use crate::record::{NewRecord, Record};
 use leveret_codec::{Change, Properties, PropertyChanges, TableView, TableWriter, rewrite};
 use serde::{Deserialize, Serialize};
@@ -60,7 +61,7 @@ impl Amendment {
             Err(AmendError::Malformed)
         } else if headers.get("CC").or_else(|| headers.get("BCC")).is_some() {
             Err(AmendError::RoutingHeader)
-        } else if self.annotation.delay_ms.is_some_and(|ms| ms > DELAY_MS_MAX) {
+        } else if self.annotation.delay_ms.is_some_and(|ms| ms > DELAY_MS_MAX && ms != DEFER_MS) {
             Err(AmendError::DelayTooLong)
         } else {
             Ok(())
@@ -84,6 +85,17 @@ pub(crate) fn merge(old: &[u8], new: &[u8]) -> Vec<u8> {
         writer.copy(&field);
     }
     merged
+}
+
+/// Like [`with_headers`], for a message that stays in its queue and so keeps its times.
+#[cold]
+pub(crate) fn delivered(record: &Record<'_>, headers: &[u8]) -> Block {
+    let mut amended = with_headers(record, headers);
+    amended.set_expiry(0, record.expires_at());
+    let Some(at) = record.sections().arrival() else { return amended };
+    let mut stamped = Block::new();
+    stamped.append_arrived(&amended, 0..1, at);
+    stamped
 }
 
 /// Returns a block with a copy of `record`, into which `headers` are merged.

@@ -2,7 +2,9 @@
 //! settles it, and the headers that carry them.
 
 use crate::exchange::delay::number;
-use crate::limits::{DELAY_MS_MAX, DESCRIPTION_BYTES_MAX, REASON_BYTES_MAX, WHOLE_REASON_BYTES_MAX};
+use crate::limits::{
+    DELAY_MS_MAX, DESCRIPTION_BYTES_MAX, REASON_BYTES_MAX, WHOLE_REASON_BYTES_MAX,
+};
 use leveret_codec::{
     Change, Properties, PropertyChanges, TableView, TableWriter, ValueView, rewrite,
 };

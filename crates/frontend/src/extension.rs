@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use leveret_engine::queue::lookup::{Found, Lookup, LookupError};
 use leveret_engine::{
     Amendment, ChannelKey, Confirm, ConsumerId, ConsumerNotice, Flow, QueueId, Seq,
 };
@@ -38,6 +39,16 @@ pub enum Request {
     /// Asks the node of a direct reply-to token whether its consumer exists. The answer is one
     /// [`Notice::ReplyChecked`], which the channel must await before it asks again.
     CheckReply(Arc<str>),
+    /// Asks a queue's leader for messages by their sequence numbers. It follows the connection's
+    /// earlier settlements and confirmed publishes. The answer is one [`Notice::Found`].
+    Lookup {
+        /// The queue.
+        queue: QueueId,
+        /// The caller's number for the request.
+        ticket: u64,
+        /// The lookup.
+        lookup: Lookup,
+    },
 }
 
 /// A notification from the node. It follows the [`Event`](crate::Event)s that were sent before it.
@@ -69,6 +80,15 @@ pub enum Notice {
         channel: ChannelKey,
         /// The queue.
         queue: QueueId,
+    },
+    /// Answers [`Request::Lookup`].
+    Found {
+        /// The channel that has asked.
+        channel: ChannelKey,
+        /// As in the request.
+        ticket: u64,
+        /// The answer.
+        result: Result<Found, LookupError>,
     },
     /// Answers [`Request::CheckReply`].
     ReplyChecked {

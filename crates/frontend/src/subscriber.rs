@@ -27,6 +27,8 @@ mod released;
 mod sink;
 mod stream_offset;
 mod subscription;
+#[cfg(test)]
+mod tests;
 mod visibility;
 
 use std::collections::BTreeMap;
@@ -630,9 +632,7 @@ impl Subscriber {
 
     /// Like [`Self::close`], for a client that has left in order: no delivery counts as failed.
     pub fn close_in_order<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
-        self.stop_consuming(cx);
-        self.recover(cx);
-        self.close(cx);
+        self.close_with(Settlement::Requeue, cx);
     }
 }
 

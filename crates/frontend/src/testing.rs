@@ -7,11 +7,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_engine::QueueFormat;
 use leveret_engine::auth::{
     Credentials, HashAlgorithm, LoginRequest, PasswordHash, PeerAddress, User,
 };
 use leveret_engine::command::{Change, Outcome};
 use leveret_engine::exchange::{ExchangeCounters, RetainedMessage};
+use leveret_engine::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::topology::RouteVersions;
@@ -129,7 +131,10 @@ impl FakeNode {
         match change {
             Change::QueueAdded(meta) => {
                 let (vhost, name) = (meta.vhost.clone(), meta.name.clone());
-                let queue = Queue::new(meta.id, vhost, name, meta.settings.clone(), now);
+                let mut queue = Queue::new(meta.id, vhost, name, meta.settings.clone(), now);
+                if meta.is_service_bus() {
+                    queue.raise_format(QueueFormat::V2);
+                }
                 self.queues.insert(meta.id, queue);
                 let settings = meta.effective_settings(DeliveryLimitRules::default());
                 self.with_queue(meta.id, |queue, fx| queue.configure(settings, now, fx));
@@ -220,6 +225,19 @@ impl FakeNode {
                 self.notify(to, Notice::Unstored { confirm, why: Unstored { queue, cause } });
             }
             None => self.post(to, Event::Settled(confirm)),
+        }
+    }
+
+    fn look_up(&mut self, queue: QueueId, lookup: Lookup) -> Result<Found, LookupError> {
+        self.flush();
+        let (now, mut open) = (self.now, OpenLookup::new(lookup));
+        loop {
+            let progress = self.with_queue(queue, |queue, fx| queue.look_up(open.step(), now, fx));
+            let progress = progress.ok_or(LookupError::QueueDeleted)?;
+            assert_ne!(progress, Progress::Waiting, "the queue has neither a disk nor a peer");
+            if let Some(result) = open.advance(progress) {
+                return result;
+            }
         }
     }
 
@@ -675,6 +693,10 @@ impl Broker for FakeNode {
                 }
             }
             Request::UnwatchQueue(queue) => _ = self.watches.remove(&(queue, channel)),
+            Request::Lookup { queue, ticket, lookup } => {
+                let result = self.look_up(queue, lookup);
+                self.notify(to, Notice::Found { channel, ticket, result });
+            }
             Request::CheckReply(token) => {
                 let is_alive = self.reply_alive(&token);
                 self.notify(to, Notice::ReplyChecked { channel, is_alive });

@@ -44,11 +44,12 @@ export function view([vhost, name], _query, refresh) {
   const findings = h("div");
   const holders = holdersBox(vhost, name, refresh);
   const full = describe("queue", name, vhost);
-  const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,consumers`);
+  const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,messages_deferred,consumers`);
   const amount = (count, noun) => (count === undefined ? `an unknown number of ${noun}s` : plural(count, noun));
   const purge = danger("Purge", async () => {
-    const { messages_ready: ready, messages_delayed: delayed } = await counts();
-    return `Purge ${amount(ready, "ready message")}${delayed > 0 ? ` and ${plural(delayed, "delayed message")}` : ""} from ${full}?`;
+    const { messages_ready: ready, messages_delayed: delayed, messages_deferred: deferred } = await counts();
+    const kind = deferred === undefined ? "delayed" : "scheduled or deferred";
+    return `Purge ${amount(ready, "ready message")}${delayed > 0 ? ` and ${plural(delayed, `${kind} message`)}` : ""} from ${full}?`;
   }, async () => { await ask("DELETE", `${here}/contents`); refresh(); return "Queue purged."; });
   const remove = danger("Delete", async () => {
     const { messages, consumers } = await counts();
@@ -90,7 +91,8 @@ export function view([vhost, name], _query, refresh) {
     const figure = (label, value, format = number) => stat(label, value === undefined ? "–" : format(value));
     stats.replaceChildren(
       figure("Ready", queue.messages_ready), figure("Unacked", queue.messages_unacknowledged),
-      queue.messages_delayed > 0 ? figure("Delayed", queue.messages_delayed) : "", queue.messages_dlx > 0 ? figure("Pending dead letters", queue.messages_dlx) : "",
+      queue.messages_delayed > (queue.messages_deferred ?? 0) ? figure("Delayed", queue.messages_delayed - (queue.messages_deferred ?? 0)) : "",
+      queue.messages_deferred > 0 ? figure("Deferred", queue.messages_deferred) : "", queue.messages_dlx > 0 ? figure("Pending dead letters", queue.messages_dlx) : "",
       figure("Total", queue.messages), figure("Consumers", queue.consumers), figure("Message body bytes", queue.message_bytes, bytes), figure("Memory", queue.memory, bytes));
     findings.replaceChildren(...(explanation?.findings ?? []).filter(({ cause }) => !(isStream && cause === "no_consumer"))
       .map(({ problem, advice }) => h("div", { class: "cause" }, problem, " ", h("span", { class: "soft" }, withCommands(advice)))));

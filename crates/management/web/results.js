@@ -5,6 +5,9 @@ import { h, note, tag, tell } from "./dom.js";
 import { dateTime, messageView, readPayload } from "./message.js";
 import { replayForm } from "./replay.js";
 
+/** The due time of a deferred message, which never comes. */
+const DEFERRED = 253_402_300_799_000;
+
 /** @typedef {import("./replay.js").QueuedMessage & Record<string, any>} QueuedMessage */
 
 /** The API takes no more IDs in one job. */
@@ -96,7 +99,7 @@ export class ResultList {
       h("summary", { class: "cells" },
         h("span", { class: "soft" }, time === null ? "" : dateTime(time)),
         h("span", { class: "link" }, properties.message_id ?? (message.offset === undefined ? "(none)" : `offset ${message.offset}`)),
-        h("span", {}, death ? [death.queue, " ", tag(death.reason)] : message.routing_key, cause ? tag(cause, "warn") : null, due ? tag(`delayed until ${dateTime(due)}`) : null),
+        h("span", {}, death ? [death.queue, " ", tag(death.reason)] : message.routing_key, cause ? tag(cause, "warn") : null, due ? tag(due === DEFERRED ? "deferred" : `delayed until ${dateTime(due)}`) : null),
         h("span", { class: "mono" }, preview(message))),
       body);
     const box = h("input", { type: "checkbox", value: id, "aria-label": `Select ${properties.message_id ?? "message"}`, onchange: () => this.#select([id], box.checked) });

@@ -169,6 +169,7 @@ impl Node {
                 Timer::DropLog => self.stats.drops().tick(now),
                 Timer::Letters => self.letters.grants().run_round(&mut turn),
                 Timer::Lease => self.replicas.tick_lease(now),
+                Timer::Lookups => self.origin.lookups().tick(&mut turn),
                 Timer::Assignments => self.applier.backlog().step(now),
                 Timer::Rebuilds => self.replicas.tick_rebuilds(),
                 Timer::Transients => self.applier.transient().step(now),

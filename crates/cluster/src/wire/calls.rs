@@ -3,11 +3,13 @@
 //!
 //! These messages share the order of the other proxy frames, and may be lost as they may.
 
+use leveret_engine::queue::lookup::{Lookup, Progress};
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{Amendment, ChannelKey, ConsumerId, ConsumerNotice, Flow, QueueId, Seq};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-use crate::ids::ProducerId;
+use crate::ids::{Epoch, Incarnation, ProducerId};
 
 /// A message in either direction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -48,6 +50,17 @@ pub enum ProxyCall {
         /// The address.
         token: Arc<str>,
     },
+    /// Asks for one step of a lookup. It is repeated until there is a response.
+    Lookup {
+        /// The process that asks, and its number for the step.
+        id: (Incarnation, u64),
+        /// The queue.
+        queue: QueueId,
+        /// The lookup.
+        lookup: Lookup,
+        /// The epoch and the op of an earlier [`Progress::Changed`].
+        awaits: Option<(Epoch, OpIndex)>,
+    },
 }
 
 /// A message to a client's node, usually from a queue's leader.
@@ -81,5 +94,14 @@ pub enum ProxyNotice {
         channel: ChannelKey,
         /// Whether the address exists.
         is_alive: bool,
+    },
+    /// Answers [`ProxyCall::Lookup`].
+    Looked {
+        /// As in the call.
+        id: (Incarnation, u64),
+        /// The queue's epoch.
+        epoch: Epoch,
+        /// The result of the step.
+        progress: Progress,
     },
 }

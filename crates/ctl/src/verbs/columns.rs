@@ -18,7 +18,8 @@ const KNOWN: [(&str, &str); 7] = [
          messages_unacknowledged messages_unacknowledged_ram name online operator_policy owner_pid pid policy state type \
          slave_nodes synchronised_slave_nodes recoverable_slaves delivery_limit idle_since internal internal_owner \
          leveret_pause message_bytes_delayed message_bytes_dlx \
-         message_stats messages_delayed messages_details messages_dlx messages_ready_details \
+         message_stats messages_deferred \
+         messages_delayed messages_details messages_dlx messages_ready_details \
          messages_unacknowledged_details node reductions reductions_details single_active_consumer_tag storage_version \
          vhost",
     ),

@@ -19,7 +19,12 @@ pub(super) fn count(settings: &QueueSettings, n: u64, reason: DropReason, fx: &m
 }
 
 /// Like [`count`], for messages that are not dead-lettered.
-pub(super) fn count_dropped(settings: &QueueSettings, n: u64, reason: DropReason, fx: &mut Effects) {
+pub(super) fn count_dropped(
+    settings: &QueueSettings,
+    n: u64,
+    reason: DropReason,
+    fx: &mut Effects,
+) {
     if let reason @ Some(_) = reason.death() {
         fx.deaths.push(DeathCount { kind: settings.kind(), reason, strategy: None, n });
     }

@@ -228,8 +228,7 @@ impl FoundMessage {
     }
 
     /// Returns the size of the message in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.packed.len()
     }
 }
@@ -245,7 +244,8 @@ pub enum State {
     Scheduled,
 }
 
-/// Why a lookup has failed. It has changed nothing, unless the queue is unavailable.
+/// Why a lookup has failed. It has then taken or settled no message, unless the queue is
+/// unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum LookupError {
     /// The queue is gone.
@@ -310,19 +310,6 @@ pub enum Progress {
     },
     /// The queue waits for its disk or for its role. The lookup is to be repeated later.
     Waiting,
-}
-
-impl Progress {
-    /// Returns the size of the messages in bytes.
-    #[must_use]
-    pub fn message_bytes(&self) -> usize {
-        match self {
-            Self::Answered(Ok(Found::Messages(messages))) | Self::Peeked { messages, .. } => {
-                messages.iter().map(FoundMessage::bytes).sum()
-            }
-            _ => 0,
-        }
-    }
 }
 
 /// A lookup between its steps, as its sender has it.

@@ -24,6 +24,7 @@ mod released;
 mod released_level_1;
 mod rules;
 mod sections;
+mod service_bus;
 mod steps;
 mod storage;
 mod stream;

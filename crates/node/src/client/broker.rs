@@ -659,7 +659,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn request(&mut self, channel: ChannelKey, request: Request) {
-        if matches!(request, Request::Flow { .. }) {
+        if matches!(request, Request::Flow { .. } | Request::Lookup { .. }) {
             self.flush();
         }
         requests::serve(self.services, (self.handle, channel), request, self.turn);

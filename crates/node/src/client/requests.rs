@@ -25,6 +25,9 @@ pub(super) fn serve(
                 services.proxies.annotations().hold(queue, position, amendment, turn.now);
             }
         }
+        Request::Lookup { queue, ticket, lookup } => {
+            services.origin.lookups().start((channel, ticket), queue, lookup, turn);
+        }
         Request::ReportUnstored => handle.report_unstored(),
         Request::WatchQueue(queue) => {
             state.queue_watchers().add(queue, channel);

@@ -7,6 +7,7 @@ mod consumers;
 mod deliveries;
 mod executed;
 mod failover;
+mod lookups;
 mod publishes;
 mod roll_call;
 mod sweep;
@@ -27,6 +28,7 @@ use self::consumers::ConsumerHandler;
 use self::deliveries::DeliverySender;
 use self::executed::ExecutedRequests;
 use self::failover::RollCallDriver;
+use self::lookups::LookupHandler;
 use self::publishes::PublishReceiver;
 use self::sweep::ProducerSweep;
 use self::waiting::WaitingOrigins;
@@ -53,6 +55,7 @@ pub(crate) struct LeaderProxy {
     roll_call: Arc<RollCallDriver>,
     consumers: Arc<ConsumerHandler>,
     sweep: ProducerSweep,
+    lookups: LookupHandler,
 }
 
 impl LeaderProxy {
@@ -75,6 +78,7 @@ impl LeaderProxy {
             ConsumerHandler::new(state, remote, executor, proxies, &waiting, &roll_call, &executed);
         Arc::new(Self {
             sweep: ProducerSweep::new(state, remote, proxies, &publishes),
+            lookups: LookupHandler::new(state, executor),
             state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
             acks: Arc::clone(acks),
@@ -92,6 +96,10 @@ impl LeaderProxy {
 
     pub(crate) fn sweep(&self) -> &ProducerSweep {
         &self.sweep
+    }
+
+    pub(crate) fn lookups(&self) -> &LookupHandler {
+        &self.lookups
     }
 
     pub(crate) fn waiting(&self) -> &WaitingOrigins {
@@ -191,6 +199,10 @@ impl LeaderProxy {
             }
             ProxyCall::Amend { queue, position, amendment } => {
                 self.proxies.annotations().hold(queue, position, amendment, now);
+            }
+            ProxyCall::Lookup { id, queue, lookup, awaits } => {
+                let (epoch, progress) = self.lookups.step(queue, &lookup, awaits, turn);
+                self.peers.send_frame(from, ProxyNotice::Looked { id, epoch, progress });
             }
             ProxyCall::CheckReply { channel, token } => {
                 let is_alive = self.state.replies().find(&token).is_some();

@@ -4,6 +4,7 @@
 mod consumers;
 mod credit;
 mod failover;
+mod lookups;
 mod publishing;
 mod replies;
 mod requests;
@@ -20,6 +21,7 @@ use leveret_engine::{ConfirmOutcome, PublishBatch, QueueId, Timestamp};
 use self::consumers::ProxyConsumers;
 use self::credit::CreditForwarder;
 use self::failover::OriginFailover;
+use self::lookups::Lookups;
 use self::publishing::PublishForwarder;
 use self::replies::ReplyForwarder;
 use self::requests::{RequestTable, Requester};
@@ -48,6 +50,7 @@ pub(crate) struct OriginProxy {
     requests: Arc<Requester>,
     replies: Arc<ReplyForwarder>,
     failover: Arc<OriginFailover>,
+    lookups: Lookups,
 }
 
 impl OriginProxy {
@@ -95,6 +98,7 @@ impl OriginProxy {
             executor: Arc::clone(executor),
             proxies: Arc::clone(proxies),
             confirms: Arc::clone(confirms),
+            lookups: Lookups::new(state, leader),
             publishes,
             consumers,
             credit,
@@ -123,6 +127,10 @@ impl OriginProxy {
 
     pub(crate) fn requests(&self) -> &Requester {
         &self.requests
+    }
+
+    pub(crate) fn lookups(&self) -> &Lookups {
+        &self.lookups
     }
 
     pub(crate) fn replies(&self) -> &ReplyForwarder {
@@ -190,6 +198,9 @@ impl OriginProxy {
             }
             ProxyNotice::Unstored { queue, producer, first, n } => {
                 self.confirms.receive_unstored(queue, producer, (first, n), turn);
+            }
+            ProxyNotice::Looked { id, epoch, progress } => {
+                self.lookups.receive(id, epoch, progress, turn.now);
             }
             ProxyNotice::ReplyChecked { channel, is_alive } => {
                 self.replies.end_check(from, channel, is_alive);

@@ -15,6 +15,7 @@ mod resent;
 mod restored;
 mod scale;
 mod sections;
+mod service_bus;
 mod simulation;
 mod sparse;
 mod stalled;

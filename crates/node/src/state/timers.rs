@@ -40,6 +40,8 @@ pub(crate) enum Timer {
     Rebuilds,
     /// The next step of merging or rechecking the transient topology.
     Transients,
+    /// The next steps of the lookups that wait.
+    Lookups,
 }
 
 /// The owner's cache of its deadline, which lets [`Timers::arm`] skip the lock.

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use leveret_engine::queue::lookup::{DEFER_MS, Found, Lookup, LookupError, Schedule};
+use leveret_engine::record::sections::Sections;
 use leveret_engine::{
-    Body, Budget, ChannelCredit, ChannelKey, ConfirmOutcome, ConsumerId, ConsumerSpec, Delivery,
-    HandOver, NewRecord, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
+    Annotation, Body, Budget, ChannelCredit, ChannelKey, ConfirmOutcome, ConsumerId, ConsumerSpec,
+    Delivery, HandOver, NewRecord, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
 };
-use leveret_frontend::{Answer, Broker, Call, Event};
+use leveret_frontend::{Answer, Broker, Call, Event, Notice, Request};
 
 use crate::client::{Batches, NodeBroker};
 use crate::node::Node;
@@ -114,6 +116,46 @@ impl Client {
             }
         });
         self.next_tag = tag;
+    }
+
+    /// Publishes a message that is due in `delay_ms`, with a confirm. Returns its schedule's id.
+    pub(crate) fn schedule(&mut self, queue: QueueId, body: &[u8], delay_ms: u64) -> u64 {
+        self.next_tag += 1;
+        let (now, confirm) = (self.now, Some((self.channel, self.next_tag)));
+        let record = NewRecord {
+            address: b"\x00\x01q",
+            properties: &[0, 0],
+            persistent: true,
+            priority: 0,
+            expires_at: None,
+            body: Body::Inline(body),
+        };
+        self.turn(|broker| {
+            let schedule = Schedule::new(now.plus(delay_ms), now, broker.random()).unwrap();
+            broker.set_sections(schedule.added_to(Sections::NONE).unwrap().view());
+            broker.publish(queue, &record, confirm);
+            schedule.id
+        })
+    }
+
+    pub(crate) fn defer(&mut self, queue: QueueId, delivery: &Delivery) {
+        let annotation = Annotation { reason: None, delay_ms: Some(DEFER_MS) };
+        self.turn(|broker| broker.annotate(queue, delivery.first_seq, annotation));
+        self.settle(queue, delivery, Settlement::Requeue);
+    }
+
+    /// Starts a lookup; [`Client::found`] returns its answer.
+    pub(crate) fn look_up(&mut self, queue: QueueId, lookup: Lookup) {
+        let channel = self.channel;
+        self.turn(|broker| broker.request(channel, Request::Lookup { queue, ticket: 0, lookup }));
+    }
+
+    /// Takes the oldest answer to a lookup.
+    pub(crate) fn found(&mut self) -> Option<Result<Found, LookupError>> {
+        self.handle.mailbox.drain(&mut self.mail, Waker::noop());
+        let mut answers = self.mail.notices.extract_if(.., |it| matches!(it, Notice::Found { .. }));
+        let Notice::Found { result, .. } = answers.next()? else { unreachable!() };
+        Some(result)
     }
 
     pub(crate) fn call(&mut self, call: Call) {

@@ -6,7 +6,8 @@
 //! it has given the lock to another.
 
 use super::Queue;
-use crate::annotation::{Annotation, Reason};
+use crate::amendment::Amendment;
+use crate::annotation::Annotation;
 use crate::ids::{Seq, SeqRange};
 use crate::limits::LOCK_BYTES_MAX;
 use crate::queue::delivery::numbered::{self, position};
@@ -218,7 +219,10 @@ impl Queue {
 
     fn locked_by_other(&self, holder: u64, numbers: &[u64], now: Timestamp) -> Option<u64> {
         let is_other = |lock: Lock| lock.holder != holder && lock.until > now;
-        numbers.iter().copied().find(|it| self.service_bus.lock(position(*it)).is_some_and(is_other))
+        numbers
+            .iter()
+            .copied()
+            .find(|it| self.service_bus.lock(position(*it)).is_some_and(is_other))
     }
 
     fn settle_deferred(
@@ -233,11 +237,13 @@ impl Queue {
             Verdict::DeadLetter(_) if self.settings.dead_letter.is_none() => {
                 return Err(LookupError::NoDeadLetterExchange);
             }
-            Verdict::DeadLetter(reason) => reason.as_ref(),
+            Verdict::DeadLetter(reason) => reason.clone(),
             _ => None,
         };
+        let annotation = Annotation { reason, delay_ms: None };
+        let amendment = Amendment { annotation, headers: headers.to_vec(), author: None };
         for seq in held.iter().filter(|_| *how != Verdict::Complete) {
-            self.annotate_deferred(*seq, reason, headers, now, fx)?;
+            self.amend(*seq, &amendment, now, fx).map_err(|_| LookupError::AnnotationRefused)?;
         }
         for &seq in held {
             let locks = &mut self.service_bus.term().locks;
@@ -256,20 +262,6 @@ impl Queue {
             }
         }
         Ok(self.done_when_durable())
-    }
-
-    fn annotate_deferred(
-        &mut self,
-        seq: Seq,
-        reason: Option<&Reason>,
-        headers: &[u8],
-        now: Timestamp,
-        fx: &mut Effects,
-    ) -> Result<(), LookupError> {
-        self.annotate(seq, &Annotation { reason: reason.cloned(), delay_ms: None }, now, fx);
-        let stored = self.messages.marks_of(seq).and_then(|it| it.annotations.reason(seq.index()));
-        let is_stored = reason.is_none_or(|it| it.is_empty() || stored == Some(it));
-        if is_stored && headers.is_empty() { Ok(()) } else { Err(LookupError::AnnotationRefused) }
     }
 
     /// Drops a deferred message or parks it as a dead letter, which needs no read from disk.

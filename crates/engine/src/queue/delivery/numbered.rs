@@ -42,7 +42,11 @@ pub(in crate::queue) fn peek(
         let Some(piece) = level.piece(at..at + 1) else {
             paging::load_from(level, at, fx);
             let is_stuck = n_visited == 0;
-            return if is_stuck { Progress::Waiting } else { Progress::Peeked { messages, next: at + 1 } };
+            return if is_stuck {
+                Progress::Waiting
+            } else {
+                Progress::Peeked { messages, next: at + 1 }
+            };
         };
         if n_visited == LOOKUP_STEP_MESSAGES {
             return Progress::Peeked { messages, next: at + 1 };
@@ -66,7 +70,7 @@ pub(in crate::queue) fn read(
 ) -> FoundMessage {
     let state = service_bus::state(level, piece.start, now);
     let lock = locks.lock(piece.start).filter(|it| it.until > now && state == State::Deferred);
-    FoundMessage::new(&take::single(level, piece).0, state, lock.map(|it| it.until))
+    FoundMessage::new(&take::single(level, piece, true).0, state, lock.map(|it| it.until))
 }
 
 /// Whether the first message of a piece has `session`, if one is given, as its `app_id`.

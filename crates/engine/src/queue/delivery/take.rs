@@ -72,7 +72,7 @@ fn leading(
         from_stream: false,
     };
     if let Some(headers) = headers {
-        let amended = amendment::with_headers(&piece.block.record(piece.first), headers);
+        let amended = amendment::delivered(&piece.block.record(piece.first), headers);
         (delivery.block, delivery.first) = (Arc::new(amended), 0);
     }
     (delivery, piece.amount())

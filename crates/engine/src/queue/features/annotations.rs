@@ -7,8 +7,8 @@ use crate::ids::Seq;
 use crate::limits::{AMENDED_HEADER_BYTES_MAX, QUEUE_REASON_BYTES_MAX};
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::storage::annotations::{headers_memory, reason_memory};
 use crate::queue::lookup::DEFERRED;
+use crate::queue::storage::annotations::{headers_memory, reason_memory};
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::QueueOp;
@@ -32,7 +32,11 @@ pub(in crate::queue) fn apply(
     }
     // The settlement of a delayed or held message is ignored, and would leave its delay behind.
     if let Some(delay) = annotation.delay_ms.filter(|_| !level.has_parked(&(index..index + 1))) {
-        level.marks.get_or_insert_default().annotations.set_delay(index, now.plus(delay).min(DEFERRED));
+        level
+            .marks
+            .get_or_insert_default()
+            .annotations
+            .set_delay(index, now.plus(delay).min(DEFERRED));
     }
     let reason = annotation.reason.as_ref()?;
     // A reason from another node has bypassed the limits of the constructor.

@@ -166,9 +166,14 @@ impl Term {
             if due != DEFERRED {
                 let Some(piece) = level.piece(at..at + 1) else {
                     paging::load_from(level, at, fx);
-                    return Some(if n_visited > 0 { Progress::Advanced } else { Progress::Waiting });
+                    return Some(if n_visited > 0 {
+                        Progress::Advanced
+                    } else {
+                        Progress::Waiting
+                    });
                 };
-                self.ids.extend(Schedule::of(&piece.block.record(piece.first)).map(|it| (it.id, at)));
+                self.ids
+                    .extend(Schedule::of(&piece.block.record(piece.first)).map(|it| (it.id, at)));
             }
             self.indexed = at + 1;
         }

@@ -107,7 +107,9 @@ impl Fixture {
                 expires_at: ttl.map(|ms| now.plus(ms)),
                 body: Body::Inline(&id.to_le_bytes()),
             };
-            batch.block.push_with(&record, sections.as_ref().map_or(Sections::NONE, SectionsBuf::view));
+            batch
+                .block
+                .push_with(&record, sections.as_ref().map_or(Sections::NONE, SectionsBuf::view));
             ids.extend(schedule.map(|it| it.id));
         }
         let (n, channel) = (batch.block.len(), spec(9).channel);
@@ -119,7 +121,8 @@ impl Fixture {
     fn look_up(&mut self, lookup: Lookup) -> Result<Found, LookupError> {
         let mut open = OpenLookup::new(lookup);
         for _ in 0..1000 {
-            let progress = self.bench.queue.look_up(open.step(), self.bench.now, &mut self.bench.fx);
+            let progress =
+                self.bench.queue.look_up(open.step(), self.bench.now, &mut self.bench.fx);
             if let Some(result) = open.advance(progress) {
                 return result;
             }
@@ -248,8 +251,12 @@ fn peek_shows_every_state_in_order_also_from_disk() {
     it.bench.get();
     it.bench.settle(0, 3, 1, Settlement::RequeueFailed);
     it.bench.get();
-    let all =
-        [(1, State::Deferred, 0), (4, State::Active, 1), (5, State::Scheduled, 0), (6, State::Active, 0)];
+    let all = [
+        (1, State::Deferred, 0),
+        (4, State::Active, 1),
+        (5, State::Scheduled, 0),
+        (6, State::Active, 0),
+    ];
     let (counts, last_op) = (it.bench.queue.counts(), it.bench.queue.last_op());
     assert_eq!(it.peek(1, 10), all);
     assert_eq!((it.bench.queue.counts(), it.bench.queue.last_op()), (counts, last_op));
@@ -269,7 +276,10 @@ fn peek_is_bounded_in_messages_in_bytes_and_per_step() {
     let session = Lookup::Peek { from: 1, n: 3, session: Some("9".into()) };
     let step = it.bench.queue.look_up(&session, it.bench.now, &mut it.bench.fx);
     assert_eq!(step, Progress::Peeked { messages: Vec::new(), next: 9 });
-    assert_eq!(Vec::from_iter(it.messages(session).unwrap().iter().map(|it| it.number)), [10, 20, 30]);
+    assert_eq!(
+        Vec::from_iter(it.messages(session).unwrap().iter().map(|it| it.number)),
+        [10, 20, 30]
+    );
     it.bench.publish_drafts(&[Draft { len: PEEK_BYTES_MAX / 2, ..Draft::default() }; 3]);
     it.sync();
     assert_eq!(it.peek(301, 3).len(), 2);
@@ -279,10 +289,11 @@ fn peek_is_bounded_in_messages_in_bytes_and_per_step() {
 fn ordinary_queue_allows_only_a_peek_of_one_priority() {
     let mut bench = Bench::new(QueueSettings { max_priority: Some(5), ..QueueSettings::default() });
     let peek = Lookup::Peek { from: 1, n: 9, session: None };
-    let error = |bench: &mut Bench, lookup| match bench.queue.look_up(lookup, bench.now, &mut bench.fx) {
-        Progress::Answered(result) => result.err(),
-        other => panic!("{other:?}"),
-    };
+    let error =
+        |bench: &mut Bench, lookup| match bench.queue.look_up(lookup, bench.now, &mut bench.fx) {
+            Progress::Answered(result) => result.err(),
+            other => panic!("{other:?}"),
+        };
     let cancel = Lookup::Cancel(vec![1]);
     bench.publish_drafts(&[Draft { priority: 3, ..Draft::default() }]);
     assert_eq!(error(&mut bench, &peek), None);
@@ -325,7 +336,10 @@ fn scheduled_messages_are_cancelled_by_number_or_id_after_a_restart() {
     it.checkpoint();
     it.restart();
     let (last, unknown) = (ids[19], ids[19] + 1);
-    assert_eq!(it.look_up(Lookup::Locate(vec![last, unknown])), Ok(Found::Numbers(vec![20, unknown])));
+    assert_eq!(
+        it.look_up(Lookup::Locate(vec![last, unknown])),
+        Ok(Found::Numbers(vec![20, unknown]))
+    );
     let cancelled = [&ids[2..], &[1, 3, 21, 0, unknown, u64::MAX]].concat();
     assert_eq!(it.look_up(Lookup::Cancel(cancelled)), Ok(Found::Done));
     it.restart();
@@ -336,7 +350,8 @@ fn scheduled_messages_are_cancelled_by_number_or_id_after_a_restart() {
 fn new_leader_parks_a_scheduled_message_whose_delay_it_has_not_received() {
     let (mut leader, mut it) = (Fixture::new(|_| {}), Fixture::new(|_| {}));
     leader.offer(1, &[Some(500), None], None);
-    let (publish, Bench { queue, now, fx }) = (leader.bench.queue.take_ops().remove(0), &mut it.bench);
+    let (publish, Bench { queue, now, fx }) =
+        (leader.bench.queue.take_ops().remove(0), &mut it.bench);
     queue.step_down(fx);
     queue.apply_op(publish.index, publish.op);
     queue.become_leader(publish.index, *now, fx);
@@ -406,7 +421,8 @@ fn deferred_message_is_dead_lettered_with_its_whole_reason() {
     it.restart();
     it.sync();
     let letter = &it.bench.fx.dead_letters[0];
-    let headers = Properties::new(letter.block.record(letter.first).properties()).headers().unwrap();
+    let headers =
+        Properties::new(letter.block.record(letter.first).properties()).headers().unwrap();
     assert_eq!(headers.get(DESCRIPTION_HEADER).and_then(|it| it.as_str()), Some(&*text));
     assert_eq!((letter.held_at, it.bench.queue.n_deferred()), (Some(Seq(0)), 0));
 

@@ -34,6 +34,9 @@ use crate::testing::amqp::{Standalone, bind, exchange};
 /// The number of seeds from which a run must see every one of [`FATES`].
 const COVERING_SEEDS: u64 = 200;
 
+/// The bit of a seed that makes its queues Service Bus queues, with the actions of such clients.
+const SERVICE_BUS: u64 = 1 << 63;
+
 const FATES: [&str; 12] = [
     "consumed",
     "forwarded",
@@ -66,6 +69,19 @@ fn every_confirmed_message_has_one_justified_fate() {
     assert!(failures.is_empty(), "run a single seed to see its trace\n{failures}");
     let missed = Vec::from_iter(FATES.iter().filter(|fate| !fates.contains_key(**fate)));
     assert!(n < COVERING_SEEDS || missed.is_empty(), "no message has the fate {missed:?}");
+}
+
+#[test]
+fn scheduled_and_deferred_messages_have_one_justified_fate_too() {
+    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 50));
+    let mut fates = Fates::new();
+    for seed in first..first + n {
+        let own = simulate(SERVICE_BUS | seed, None, n == 1);
+        fates.extend(own.unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
+    }
+    let wanted = ["consumed", "completed_by_number", "cancelled", "rejected", "expired"];
+    let missed = Vec::from_iter(wanted.iter().filter(|fate| !fates.contains_key(**fate)));
+    assert!(n < 50 || missed.is_empty(), "no message has the fate {missed:?}");
 }
 
 /// In these seeds a queue is auto-deleted while its dead letters are in flight. In the last, their

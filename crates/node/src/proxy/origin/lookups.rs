@@ -87,7 +87,8 @@ impl Lookups {
             (inner.next_step(), is_over)
         };
         let (lookup, fails_at) = (OpenLookup::new(lookup), turn.now.plus(TIMEOUT_MS));
-        let open = Open { channel, ticket, queue, lookup, step, awaits: None, pause_ms: 0, fails_at };
+        let open =
+            Open { channel, ticket, queue, lookup, step, awaits: None, pause_ms: 0, fails_at };
         match checked {
             Err(error) => self.finish(&open, Err(error)),
             Ok(()) if is_over => self.finish(&open, Err(LookupError::TooManyOpen)),

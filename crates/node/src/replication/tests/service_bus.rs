@@ -7,18 +7,19 @@ use leveret_engine::view::Registry;
 use leveret_engine::{Command, QueueId, Settlement};
 
 use super::annotations::{consumer, next};
-use super::{wait_for_leader, wait_in_sync};
 use crate::testing::amqp::table;
 use crate::testing::{Client, World, bodies};
 
-const DELAY_MS: u64 = 100_000;
+const DELAY_MS: u64 = 20_000;
 
 /// Returns a world with a Service Bus queue that machine 0 leads.
 fn world_of(n_machines: usize) -> (World, QueueId) {
     let mut world = World::new(n_machines, 550);
     let arguments = table(&[("x-queue-type", "quorum".into()), ("x-service-bus", true.into())]);
     let queue = world.declare_as(0, "main", arguments);
-    wait_in_sync(&mut world, queue);
+    world.run_until("all replicas in sync", |world| {
+        world.leader(queue).is_some() && world.in_sync(queue).len() == n_machines
+    });
     (world, queue)
 }
 
@@ -36,7 +37,12 @@ fn answer(world: &mut World, client: &mut Client) -> Result<Found, LookupError> 
     found.unwrap()
 }
 
-fn look_up(world: &mut World, on: usize, queue: QueueId, lookup: Lookup) -> Result<Found, LookupError> {
+fn look_up(
+    world: &mut World,
+    on: usize,
+    queue: QueueId,
+    lookup: Lookup,
+) -> Result<Found, LookupError> {
     let mut client = client(world, on);
     client.look_up(queue, lookup);
     answer(world, &mut client)
@@ -93,7 +99,10 @@ fn empty(world: &mut World, on: usize, queue: QueueId, id: u64) {
     world.run_for(DELAY_MS);
     let mut client = consumer(world, on, queue);
     let due = next(world, &mut client);
-    assert_eq!((bodies(std::slice::from_ref(&due)), due.returns.failed), (vec!["scheduled".into()], 0));
+    assert_eq!(
+        (bodies(std::slice::from_ref(&due)), due.returns.failed),
+        (vec!["scheduled".into()], 0)
+    );
     client.settle(queue, &due, Settlement::Ack);
     assert_eq!(peek(world, on, queue), []);
 }
@@ -140,7 +149,6 @@ fn answered_change_survives_a_crash_of_the_leader_at_any_moment() {
         world.run_for(ms);
         world.crash(0, 0);
         assert_eq!(answer(&mut world, &mut client), Ok(Found::Done));
-        wait_for_leader(&mut world, queue, 0);
         assert_eq!(peek(&mut world, 2, queue), [(2, State::Scheduled), (3, State::Scheduled)]);
     }
 }

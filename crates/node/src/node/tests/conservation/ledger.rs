@@ -37,6 +37,10 @@ pub(super) struct Message {
     pub(super) published_at: u64,
     pub(super) ttl: Option<u64>,
     pub(super) key: u32,
+    /// The due time and the id of a scheduled message.
+    pub(super) schedule: Option<(u64, u64)>,
+    /// Whether a client has cancelled it before it was due.
+    pub(super) is_cancelled: bool,
     /// The publisher confirm, if one has arrived.
     pub(super) is_accepted: Option<bool>,
     /// The furthest queue in which it was seen, and the last time at which a scan showed it.
@@ -99,6 +103,14 @@ impl Ledger {
             );
         }
         self.messages[number].queue = queue;
+        number
+    }
+
+    /// Like [`Self::observe`], for a message that a client receives.
+    pub(super) fn receive(&mut self, queue: usize, content: (&[u8], &[u8]), now: u64) -> usize {
+        let number = self.observe(queue, content, now);
+        let is_due = self.messages[number].schedule.is_none_or(|(due, _)| due <= now);
+        assert!(is_due, "C3: {number} is delivered before it is due");
         number
     }
 
@@ -259,6 +271,7 @@ impl Ledger {
                 };
                 self.shapes[queue].deduplicates && self.has_twin(number, at, has_arrived)
             }
+            DropCause::Purged if message.is_cancelled && queue == message.first_queue => true,
             DropCause::Purged => self.purges.iter().any(|it| {
                 (it.queue, it.at) == (queue, at) && it.only.is_none_or(|only| only == number)
             }),
@@ -310,6 +323,8 @@ impl Ledger {
             panic!("C3: no message accounts for {:?}", self.records[record]);
         }
         let given = self.messages.iter().filter_map(|it| Some(it.fate?.0));
+        let cancelled = self.messages.iter().filter(|it| it.is_cancelled && it.fate.is_none());
+        let given = given.chain(cancelled.map(|_| "cancelled"));
         let mut fates = Fates::new();
         for fate in given.chain(self.records.iter().map(|it| it.cause.as_str())) {
             *fates.entry(fate).or_default() += 1;

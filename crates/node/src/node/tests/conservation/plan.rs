@@ -36,6 +36,7 @@ pub(super) struct Shape {
     pub(super) deduplicates: bool,
     cache_size: Option<i64>,
     is_single_active: bool,
+    pub(super) is_service_bus: bool,
 }
 
 /// What a queue's policy sets. Times are in milliseconds.
@@ -77,9 +78,16 @@ impl Shape {
                 deduplicates: !is_stream && random.random_ratio(1, 4),
                 cache_size: one_in(2, &[2, 50], random),
                 is_single_active: !is_stream && random.random_ratio(1, 8),
+                is_service_bus: false,
             }
         };
         (0..n).map(shape).collect()
+    }
+
+    pub(super) fn make_service_bus(&mut self) {
+        if self.kind != Kind::Stream {
+            (self.kind, self.is_auto_delete, self.is_service_bus) = (Kind::Quorum, false, true);
+        }
     }
 
     pub(super) fn declaration(&self) -> QueueDeclare {
@@ -93,6 +101,7 @@ impl Shape {
             arguments.push(("x-message-deduplication", true.into()));
             arguments.extend(self.cache_size.map(|n| ("x-cache-size", Value::Long(n))));
         }
+        arguments.extend(self.is_service_bus.then(|| ("x-service-bus", true.into())));
         if self.is_single_active {
             arguments.push(("x-single-active-consumer", true.into()));
         }

@@ -4,19 +4,21 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use leveret_engine::browse::Cursor;
+use leveret_engine::queue::lookup::{self, Found, Lookup, LookupError, State};
 use leveret_engine::view::Scan;
-use leveret_engine::{Command, QueueId, Seq, Settlement, Value};
+use leveret_engine::{Command, ConfirmOutcome, Delivery, QueueId, Seq, Settlement, Value};
+use leveret_frontend::{Answer, Call};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::Fates;
 use super::ledger::{Entry, Ledger, Message, Purge};
 use super::plan::{GROUP_HEADER, Kind, NAMES, Settings, Shape, one_in};
 use super::planted::Fault;
 use super::worker::{Role, Verdict, Worker};
+use super::{Fates, SERVICE_BUS};
 use crate::Node;
 use crate::testing::amqp::{Amqp, bind, exchange};
-use crate::testing::{World, get_content};
+use crate::testing::{Client, World, get_content};
 
 /// The number of actions per run.
 const STEPS: usize = 30;
@@ -70,10 +72,13 @@ pub(super) struct Run {
 /// The phases.
 impl Run {
     pub(super) fn new(seed: u64, fault: Option<Fault>, traces: bool) -> Self {
-        let mut world = World::new(if seed % 10 == 9 { 3 } else { 1 }, seed);
+        let mut world = World::new(if (seed & !SERVICE_BUS) % 10 == 9 { 3 } else { 1 }, seed);
         world.traces = traces;
         let mut ledger = Ledger::default();
         ledger.shapes = Shape::chain(&mut world.random);
+        if seed & SERVICE_BUS != 0 {
+            ledger.shapes.iter_mut().for_each(Shape::make_service_bus);
+        }
         let entries = [Entry::Direct, Entry::Delayed, Entry::Deduplicated];
         let entry = *entries.choose(&mut world.random).unwrap();
         let has_crashes = world.random.random_ratio(1, 3);
@@ -124,6 +129,15 @@ impl Run {
 
     fn act(&mut self) {
         let queue = self.world.random.random_range(self.ledger.consumable());
+        if self.ledger.shapes[queue].is_service_bus {
+            match self.world.random.random_range(0..8) {
+                0 => self.schedule(queue),
+                1 => self.cancel_scheduled(),
+                2 | 3 => self.defer(queue),
+                4 => _ = self.receive_deferred(queue),
+                _ => {}
+            }
+        }
         match self.world.random.random_range(0..100) {
             0..27 => self.publish(),
             27..42 => self.add_worker(queue),
@@ -159,6 +173,7 @@ impl Run {
             self.pass(1);
             self.declare_missing();
             self.ledger.consumable().for_each(|queue| while self.take(queue) {});
+            self.ledger.consumable().for_each(|queue| while self.receive_deferred(queue) {});
             self.purge_stranded_letters();
             n_calm = if self.is_empty() { n_calm + 1 } else { 0 };
         }
@@ -193,7 +208,7 @@ impl Run {
         let Some((machine, id)) = self.locate(queue) else { return false };
         let content = get_content(&mut self.world, machine, id, Some(Settlement::Ack));
         let Some((properties, body, _)) = content else { return false };
-        let number = self.ledger.observe(queue, (&properties, &body), self.world.now);
+        let number = self.ledger.receive(queue, (&properties, &body), self.world.now);
         trace!(self, "{number} is drained from q{queue}");
         self.ledger.end(number, "consumed", self.world.now);
         true
@@ -388,6 +403,119 @@ impl Run {
                 worker.ask(0);
             }
         }
+    }
+}
+
+/// The Service Bus clients, each of which waits for its answers.
+impl Run {
+    fn connect(&mut self, queue: usize) -> (Client, QueueId) {
+        let machine = self.any_machine();
+        let id = self.node(0).find_queue("/", NAMES[queue]).unwrap().id;
+        (Client::new(&self.node(machine), self.world.time()), id)
+    }
+
+    fn wait<T>(&mut self, client: &mut Client, poll: impl Fn(&mut Client) -> Option<T>) -> T {
+        let until = self.world.now + DRAIN_MS;
+        loop {
+            self.poll();
+            client.now = self.world.time();
+            if let Some(answer) = poll(client) {
+                return answer;
+            }
+            assert!(self.world.now < until, "C4: a request has no answer");
+            self.world.run_for(5);
+        }
+    }
+
+    fn look_up(&mut self, queue: usize, lookup: Lookup) -> Result<Found, LookupError> {
+        let (mut client, id) = self.connect(queue);
+        trace!(self, "q{queue} is asked for {lookup:?}");
+        client.look_up(id, lookup);
+        let found = self.wait(&mut client, Client::found);
+        client.leave();
+        found
+    }
+
+    fn schedule(&mut self, queue: usize) {
+        let ((mut client, id), now) = (self.connect(queue), self.world.now);
+        let (number, ms) = (self.ledger.messages.len(), self.world.random.random_range(1..2_000));
+        trace!(self, "{number} goes to q{queue} in {ms} ms");
+        let schedule = Some((now + ms, client.schedule(id, &(number as u64).to_be_bytes(), ms)));
+        let known = Message { schedule, key: 2 + number as u32, queue, ..Message::default() };
+        self.ledger.messages.push(Message { first_queue: queue, published_at: now, ..known });
+        let outcome = self.wait(&mut client, |client| {
+            client.look();
+            client.settled.pop().map(|(_, outcome)| outcome)
+        });
+        self.ledger.messages[number].is_accepted = Some(outcome == ConfirmOutcome::Accepted);
+        client.leave();
+    }
+
+    /// Cancels the newest scheduled message, which may be due already.
+    fn cancel_scheduled(&mut self) {
+        let now = self.world.now;
+        let mut newest_first = self.ledger.messages.iter_mut().rev();
+        let Some(((due, id), message)) = newest_first.find_map(|it| Some((it.schedule?, it)))
+        else {
+            return;
+        };
+        message.is_cancelled |= now < due;
+        let queue = message.first_queue;
+        assert_eq!(self.look_up(queue, Lookup::Cancel(vec![id])), Ok(Found::Done));
+    }
+
+    fn defer(&mut self, queue: usize) {
+        let (mut client, id) = self.connect(queue);
+        client.call(Call::Get { queue: id, no_ack: false });
+        let answer = self.wait(&mut client, |it| it.has_response().then(|| it.answer()));
+        if let Answer::Got(Ok(Some((delivery, _)))) = answer {
+            let number = self.receive(queue, &delivery);
+            trace!(self, "{number} is deferred in q{queue}");
+            client.defer(id, &delivery);
+        }
+        client.leave();
+    }
+
+    /// Receives and settles the first deferred message. Returns whether there was one.
+    fn receive_deferred(&mut self, queue: usize) -> bool {
+        if !self.ledger.shapes[queue].is_service_bus {
+            return false;
+        }
+        let peeked = self.look_up(queue, Lookup::Peek { from: 1, n: u32::MAX, session: None });
+        let Ok(Found::Messages(all)) = peeked else { panic!("C4: {peeked:?}") };
+        let Some(first) = all.iter().find(|it| it.state == State::Deferred) else { return false };
+        let (numbers, holder) = (vec![first.number], self.world.random.random());
+        let lock = Lookup::Lock { numbers: numbers.clone(), holder, session: None };
+        let locked = match self.look_up(queue, lock) {
+            Ok(Found::Messages(locked)) => locked[0].delivery().unwrap(),
+            // It has expired, which the ledger checks by its drop or its dead letter.
+            Err(LookupError::NotFound(_)) => return true,
+            other => panic!("C4: {other:?}"),
+        };
+        let number = self.receive(queue, &locked);
+        let dead_letters = self.ledger.policies[queue].last().is_some_and(|it| it.1.dead_letters);
+        let how = match self.world.random.random_range(0..4) {
+            0 => lookup::Verdict::Abandon,
+            1 if dead_letters => lookup::Verdict::DeadLetter(None),
+            _ => lookup::Verdict::Complete,
+        };
+        match how {
+            lookup::Verdict::Complete => {
+                self.ledger.end(number, "completed_by_number", self.world.now)
+            }
+            lookup::Verdict::DeadLetter(_) => {
+                self.ledger.messages[number].is_rejected[queue] = true
+            }
+            _ => {}
+        }
+        let settle = Lookup::Settle { numbers, holder, how, headers: Vec::new() };
+        assert_eq!(self.look_up(queue, settle), Ok(Found::Done));
+        true
+    }
+
+    fn receive(&mut self, queue: usize, delivery: &Delivery) -> usize {
+        let record = delivery.block.record(delivery.first);
+        self.ledger.receive(queue, (record.properties(), record.body().bytes()), self.world.now)
     }
 }
 

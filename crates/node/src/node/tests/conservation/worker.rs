@@ -73,7 +73,7 @@ impl Worker {
         self.client.read();
         let mut numbers = Vec::new();
         for message in self.client.received.drain(..) {
-            let number = ledger.observe(self.queue, (&message.properties, &message.body), now.0);
+            let number = ledger.receive(self.queue, (&message.properties, &message.body), now.0);
             ledger.messages[number].n_deliveries[self.queue] += u64::from(self.role != Role::Link);
             self.held.push(Held { tag: message.tag, number, since: self.polled_at });
             numbers.push(number);
