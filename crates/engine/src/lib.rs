@@ -80,6 +80,8 @@ mod format;
 pub mod queue;
 pub mod record;
 pub mod seq;
+#[doc(hidden)]
+pub mod session;
 mod wire;
 
 #[doc(hidden)]

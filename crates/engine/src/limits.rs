@@ -200,6 +200,31 @@ pub const GROUP_LOOK_AHEAD_MESSAGES: u64 = 100_000;
 /// disk at once. The last message may exceed it.
 pub const GROUP_LOOK_AHEAD_BYTES: u64 = 64 << 20;
 
+/// The maximum length of a session id in bytes, which is that of `app_id`.
+#[doc(hidden)]
+pub const SESSION_ID_BYTES_MAX: usize = 255;
+
+/// The number of runs of consecutive messages of one session that a queue indexes. At the limit,
+/// later messages wait until earlier ones leave, whatever their session.
+#[doc(hidden)]
+pub const SESSION_INDEX_RUNS_MAX: usize = if cfg!(test) { 1024 } else { 250_000 };
+
+/// The maximum number of ids in a page of sessions.
+#[doc(hidden)]
+pub const SESSION_PAGE_MAX: u32 = 1000;
+
+/// The maximum size of a session's state in bytes. A larger one is refused.
+#[doc(hidden)]
+pub const SESSION_STATE_BYTES_MAX: usize = 256 << 10;
+
+/// The maximum size of a queue's session states with their ids. Every checkpoint writes them.
+#[doc(hidden)]
+pub const QUEUE_SESSION_STATE_BYTES_MAX: usize = 32 << 20;
+
+/// The maximum number of a queue's sessions that have a state.
+#[doc(hidden)]
+pub const QUEUE_SESSION_STATES_MAX: usize = 100_000;
+
 /// The number of a closed connection's exclusive queues that are deleted in one step. The topology
 /// is locked for a step, which takes a few milliseconds.
 pub const OWNED_QUEUES_PER_STEP: usize = 1024;

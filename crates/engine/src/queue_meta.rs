@@ -76,6 +76,13 @@ impl QueueMeta {
         merge::is_service_bus(self.sources())
     }
 
+    /// Returns whether the queue delivers only to the owners of sessions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn requires_session(&self) -> bool {
+        merge::requires_session(self.sources())
+    }
+
     fn sources(&self) -> merge::Sources<'_> {
         let (policy, operator) = (self.policy.as_deref(), self.operator_policy.as_deref());
         let policies = merge::Policies { policy, operator };

@@ -29,6 +29,9 @@ pub struct EffectiveSettings {
     pub is_service_bus: bool,
     /// Whether expired messages are dropped although the queue has a dead-letter exchange.
     pub drops_expired: bool,
+    /// Whether messages go only to the owners of their sessions. Only in a quorum queue, which then
+    /// has no message groups.
+    pub requires_session: bool,
 }
 
 impl Deref for EffectiveSettings {
@@ -48,6 +51,7 @@ impl From<Arc<QueueSettings>> for EffectiveSettings {
             deduplicates_message_id: false,
             is_service_bus: false,
             drops_expired: false,
+            requires_session: false,
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leveret_engine::queue::lookup::{Found, Lookup, LookupError};
+use leveret_engine::session::SessionNotice;
 use leveret_engine::{
     Amendment, ChannelKey, Confirm, ConsumerId, ConsumerNotice, Flow, QueueId, Seq,
 };
@@ -73,6 +74,13 @@ pub enum Notice {
         confirm: Confirm,
         /// The queue and the cause.
         why: Unstored,
+    },
+    /// Answers the claim of a [`SessionLock`](crate::subscriber::SessionLock). It may be repeated.
+    Session {
+        /// The consumer's channel.
+        channel: ChannelKey,
+        /// The answer.
+        notice: SessionNotice,
     },
     /// A watched queue is deleted.
     QueueDeleted {

@@ -75,3 +75,7 @@ pub const VISIBILITY_GRACE_MS: u64 = 250;
 /// settlement. Beyond it the oldest are forgotten, and settling one is an unknown delivery tag.
 #[doc(hidden)]
 pub const TIMED_OUT_RANGES_MAX: usize = 1024;
+
+/// The duration in milliseconds of a session lock in a queue without a visibility timeout.
+#[doc(hidden)]
+pub const SESSION_LOCK_DEFAULT_MS: u64 = 60_000;

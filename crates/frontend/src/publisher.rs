@@ -181,6 +181,7 @@ impl Publisher {
             if checked.has_extra_keys {
                 route::check_extra_keys(message, &checked, context)?;
             }
+            self.note_session(message.properties);
         }
         context.count_publish(message);
         if let Some(exchange) = self.routes.counters(cached) {

@@ -24,6 +24,7 @@ mod outstanding;
 mod prefetch;
 mod receipts;
 mod released;
+mod session;
 mod sink;
 mod stream_offset;
 mod subscription;
@@ -60,6 +61,7 @@ pub use credit::{
 };
 pub use outstanding::Tags;
 pub use receipts::ANNOTATION_ADDRESS;
+pub use session::{SessionEvent, SessionLock};
 pub use sink::{DeliverySink, FetchedMessage, Outgoing};
 pub use subscription::{Subscription, tag_in_use, tag_or_generated};
 
@@ -255,6 +257,9 @@ impl Subscriber {
         let queue = Access::new(cx.client, &cx.broker.topology()).queue_for_get(queue)?;
         cx.stats.evict_deleted_queues(cx.broker);
         let is_timed = cx.consumers.role() != Role::Operator;
+        if is_timed && queue.requires_session() {
+            return Err(leveret_engine::session::receiver_required(&queue.resource()).into());
+        }
         let visibility_ms = if is_timed { visibility::timeout_ms(&queue, no_ack) } else { 0 };
         self.await_answer(Pending::Fetch { queue: queue.id, no_ack, visibility_ms });
         Ok(Call::Get { queue: queue.id, no_ack })

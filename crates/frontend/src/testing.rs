@@ -185,6 +185,9 @@ impl FakeNode {
             let notice = Notice::Consumer { channel, consumer, notice };
             self.notices.push_back((channel.connection, notice));
         });
+        for (channel, _, notice) in queue.take_session_notices() {
+            self.notices.push_back((channel.connection, Notice::Session { channel, notice }));
+        }
         self.apply_effects(id, fx);
         Some(result)
     }

@@ -126,6 +126,9 @@ impl QueueExecutor {
             }
             let result = work(&mut queue, &mut turn.fx);
             // Under the lock, so that a notice keeps its place among the deliveries to a peer.
+            if queue.requires_session() {
+                self.state.send_session_notices(&mut queue);
+            }
             queue.take_notices(|channel, consumer, notice| {
                 self.state.notify_consumer(cell.id, (channel, consumer), notice);
             });

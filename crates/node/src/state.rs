@@ -40,7 +40,7 @@ use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::timeline::Inbox;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::{
-    ChannelKey, Confirm, ConsumerId, ConsumerNotice, QueueId, QueueMeta, Timestamp, Topology,
+    ChannelKey, Confirm, ConsumerId, ConsumerNotice, Queue, QueueId, QueueMeta, Timestamp, Topology,
 };
 use leveret_frontend::{ConnectionConfig, Event, Notice, Unstored};
 use parking_lot::{Mutex, RwLock};
@@ -307,6 +307,19 @@ impl NodeState {
             self.peers.send_frame(node_of_id(channel.connection.0), notice);
         } else {
             self.connections.notify(channel, Notice::Consumer { channel, consumer, notice });
+        }
+    }
+
+    /// Sends the answers to claims on a queue's sessions. The caller holds the queue's lock.
+    #[inline(never)]
+    pub(crate) fn send_session_notices(&self, queue: &mut Queue) {
+        for (channel, consumer, notice) in queue.take_session_notices() {
+            if self.peers.is_foreign(channel.connection.0) {
+                let notice = ProxyNotice::Session { queue: queue.id(), consumer, notice };
+                self.peers.send_frame(node_of_id(channel.connection.0), notice);
+            } else {
+                self.connections.notify(channel, Notice::Session { channel, notice });
+            }
         }
     }
 

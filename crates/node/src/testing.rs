@@ -7,8 +7,10 @@ mod client;
 mod clients;
 mod consensus;
 mod network;
+mod receiver;
 mod world;
 
 pub(crate) use client::{Client, bodies};
 pub(crate) use clients::{Publisher, drain, get, get_content};
+pub(crate) use receiver::{Receiver, declare_with_sessions, send_to_session};
 pub(crate) use world::{Detail, Touched, World};

@@ -5,6 +5,7 @@
 
 use leveret_engine::queue::lookup::{Lookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::session::SessionNotice;
 use leveret_engine::{Amendment, ChannelKey, ConsumerId, ConsumerNotice, Flow, QueueId, Seq};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -103,5 +104,14 @@ pub enum ProxyNotice {
         epoch: Epoch,
         /// The result of the step.
         progress: Progress,
+    },
+    /// Answers a consumer's claim on a session. It is sent again when the consumer resumes.
+    Session {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The answer.
+        notice: SessionNotice,
     },
 }

@@ -306,6 +306,11 @@ rows! {
     DEAD_LETTER_EXPIRED = Row::argument("x-dead-letter-expired", C | Q, Check::Boolean)
         .redeclare(&[(C, 28), (Q, 31)]);
 
+    /// Delivers messages only to the receiver that owns their session, whose id is their `app_id`.
+    /// Default: false.
+    REQUIRES_SESSION = Row::argument(crate::session::QUEUE_ARGUMENT, Q, Check::Boolean)
+        .redeclare(&[(Q, 32)]);
+
     /// The older name of the leader locator, used if that is unset. Default: `client-local`.
     QUEUE_MASTER_LOCATOR = Row::argument("x-queue-master-locator", C, Check::Any)
         .redeclare(&[(C, 13)])

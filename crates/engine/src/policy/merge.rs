@@ -217,6 +217,7 @@ pub(crate) fn effective(
         message_group_header: sources.parsed(&table::MESSAGE_GROUP_HEADER, header),
         visibility_timeout_ms: visibility_timeout(sources),
         deduplicates_message_id: sources.text(&table::DEDUPLICATION_PROPERTY) == Some(MESSAGE_ID),
+        requires_session: requires_session(sources),
         is_service_bus,
         drops_expired: expired == Some(false),
     }
@@ -224,6 +225,10 @@ pub(crate) fn effective(
 
 pub(crate) fn is_service_bus(sources: Sources<'_>) -> bool {
     sources.kind == QueueKind::Quorum && sources.flag(&table::SERVICE_BUS)
+}
+
+pub(crate) fn requires_session(sources: Sources<'_>) -> bool {
+    sources.kind == QueueKind::Quorum && sources.flag(&table::REQUIRES_SESSION)
 }
 
 fn visibility_timeout(sources: Sources<'_>) -> Option<u64> {

@@ -13,6 +13,7 @@ mod log;
 mod lookup;
 mod operator;
 mod publish;
+mod sessions;
 mod settle;
 mod storage;
 
@@ -30,6 +31,7 @@ use crate::queue::discards::Discards;
 use crate::queue::effects::{DeleteCause, Effects};
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::Groups;
+use crate::queue::features::groups::sessions::Sessions;
 use crate::queue::features::limits::Backlog;
 use crate::queue::features::parked::Parked;
 use crate::queue::features::service_bus::ServiceBus;
@@ -120,8 +122,12 @@ impl Queue {
             .deduplication
             .as_ref()
             .map(|window| Box::new(DeduplicationWindow::new(**window, key_source(&settings))));
-        let groups =
-            Groups::new(settings.message_group_header.clone().filter(|_| stream.is_none()));
+        let groups = match settings.requires_session {
+            true => Groups::of_sessions(),
+            false => {
+                Groups::new(settings.message_group_header.clone().filter(|_| stream.is_none()))
+            }
+        };
         Self {
             identity: Identity { id, vhost, name },
             service_bus: ServiceBus::new(&settings),
@@ -208,8 +214,12 @@ impl Queue {
         if let Some(seen) = &mut self.dedup {
             seen.set_key_source(key_source(settings));
         }
+        if settings.requires_session && !self.requires_session() {
+            assert!(self.consumers.is_none(), "a queue has sessions from its declaration on");
+            self.groups = Groups::of_sessions();
+        }
         let header = settings.message_group_header.as_ref().filter(|_| !self.is_stream());
-        if self.groups.header() == header {
+        if self.groups.header() == header || self.requires_session() {
             return;
         }
         // Messages that were assigned together may belong to one group now.
@@ -276,7 +286,7 @@ impl Queue {
         if self.has_excess
             || self.groups.have_changed()
                 && self.messages.ready().n > 0
-                && self.has_ready_consumer()
+                && (self.has_ready_consumer() || self.requires_session())
             || self.is_auto_delete_due()
             || self.head_waits && !is_blocked
         {
@@ -328,6 +338,7 @@ impl Queue {
                 fx.cancelled.push((channel.connection, channel, consumer.spec.id));
             }
             consumers.give_all_credit_back();
+            self.groups.sessions_mut().into_iter().for_each(Sessions::detach_all);
         }
         self.log.set_mode(LogMode::Memory, fx);
         self.disk.clear_waiting();

@@ -10,6 +10,7 @@ use crate::block::Block;
 use crate::ids::{ConsumerId, Seq};
 use crate::limits::{
     DELAY_MS_MAX, LOCK_BYTES_MAX, LOOKUP_MESSAGES_MAX, LOOKUP_NUMBERS_MAX, PEEK_BYTES_MAX,
+    SESSION_STATE_BYTES_MAX,
 };
 #[cfg(doc)]
 use crate::queue::Queue;
@@ -17,6 +18,7 @@ use crate::queue::effects::Delivery;
 use crate::queue::storage::ops::{OpIndex, ReturnCounts};
 use crate::record::Record;
 use crate::record::sections::{Section, SectionError, SectionKind, Sections, SectionsBuf};
+use crate::session::{SessionAnswer, SessionCall, SessionError};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -132,22 +134,29 @@ pub enum Lookup {
         /// Headers to set on them: the fields of a table, without its length.
         headers: Vec<u8>,
     },
+    /// Reads or sets the state of a session, or lists the sessions.
+    Session(SessionCall),
 }
 
 impl Lookup {
-    /// Whether the answer contains messages.
+    /// Whether the answer contains messages, or it or the request can be as large as one.
     #[must_use]
     pub fn reads_messages(&self) -> bool {
-        matches!(self, Self::Peek { .. } | Self::Lock { .. })
+        matches!(self, Self::Peek { .. } | Self::Lock { .. } | Self::Session(_))
     }
 
     /// Checks the limits.
     ///
     /// # Errors
-    /// [`LookupError::TooManyNumbers`].
+    /// [`LookupError::TooManyNumbers`] and [`SessionError::StateTooLarge`].
     pub fn check(&self) -> Result<(), LookupError> {
         let fits = match self {
-            Self::Peek { .. } => true,
+            Self::Session(SessionCall::SetState { state: Some(state), .. })
+                if state.len() > SESSION_STATE_BYTES_MAX =>
+            {
+                return Err(SessionError::StateTooLarge.into());
+            }
+            Self::Peek { .. } | Self::Session(_) => true,
             Self::Lock { numbers, .. } => numbers.len() <= LOOKUP_MESSAGES_MAX as usize,
             Self::Locate(numbers)
             | Self::Cancel(numbers)
@@ -182,6 +191,8 @@ pub enum Found {
     LockedUntil(Timestamp),
     /// For [`Lookup::Cancel`] and [`Lookup::Settle`]. The change is durable.
     Done,
+    /// For [`Lookup::Session`]. A change is durable.
+    Session(SessionAnswer),
 }
 
 /// A copy of a message that stays in its queue.
@@ -290,6 +301,9 @@ pub enum LookupError {
     /// The headers are invalid, or the queue has no room for them or for the reason.
     #[error("the properties or the reason are invalid, or exceed the limits of the queue")]
     AnnotationRefused,
+    /// A call about sessions is refused.
+    #[error(transparent)]
+    Session(#[from] SessionError),
 }
 
 /// The result of one step of a lookup.
@@ -341,6 +355,9 @@ impl OpenLookup {
             (Progress::Answered(Ok(Found::Messages(messages))), _) => {
                 self.peeked.extend(messages);
                 true
+            }
+            (Progress::Answered(Ok(Found::Done)), Lookup::Session(_)) => {
+                return Some(Ok(Found::Session(SessionAnswer::Stored)));
             }
             (Progress::Answered(result), _) => return Some(result),
             (Progress::Peeked { messages, next }, Lookup::Peek { from, n, .. }) => {

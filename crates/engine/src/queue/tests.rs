@@ -25,6 +25,7 @@ mod released_level_1;
 mod rules;
 mod sections;
 mod service_bus;
+mod sessions;
 mod steps;
 mod storage;
 mod stream;

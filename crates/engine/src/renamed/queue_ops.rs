@@ -98,6 +98,8 @@ impl Op {
             QueueOp::Reason { at, reason } => {
                 Self::Remember(legacy::queue::keys_of(at, &reason).into())
             }
+            // The released API has no sessions, so this is an op without effect.
+            QueueOp::SessionState(_) => Self::Remember(Box::default()),
         }
     }
 

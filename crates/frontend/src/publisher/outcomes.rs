@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use leveret_engine::{Confirm, ConfirmOutcome};
+use leveret_engine::seq::RangeSet;
+use leveret_engine::{Confirm, ConfirmOutcome, session};
 
 use super::Publisher;
 use crate::broker::Broker;
@@ -36,22 +37,30 @@ pub enum RefusalReason {
     MaxLength,
     /// The queue cannot be used now.
     Unavailable,
+    /// The queue has sessions, and the message has no valid session id.
+    SessionRequired,
 }
 
 impl RefusalReason {
-    /// Returns RabbitMQ's name for the reason.
+    /// Returns the name of the reason, which is RabbitMQ's if that has one.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::MaxLength => "maxlen",
             Self::Unavailable => "unavailable",
+            Self::SessionRequired => "session_required",
         }
     }
 }
 
-/// The outcomes that are not sent yet, by tag, other than [`PublishOutcome::Accepted`].
+/// The publishes whose outcomes are not sent yet.
 #[derive(Debug, Default)]
-pub(super) struct Exceptions(BTreeMap<u64, PublishOutcome>);
+pub(super) struct Exceptions {
+    /// Their outcomes other than [`PublishOutcome::Accepted`], by tag.
+    by_tag: BTreeMap<u64, PublishOutcome>,
+    /// The tags of those with a session id. A queue's nack does not say why it has refused one.
+    with_session: RangeSet,
+}
 
 #[doc(hidden)]
 impl Publisher {
@@ -73,9 +82,16 @@ impl Publisher {
         broker: &B,
     ) {
         if let Some((confirms, exceptions)) = self.confirms.as_mut().zip(self.exceptions.as_mut()) {
-            let queue = broker.topology().queue_by_id(why.queue).map(|it| Arc::clone(&it.name));
-            let rejected = |reason| PublishOutcome::Rejected { queue, reason };
-            let outcome = match why.cause {
+            let meta = broker.topology().queue_by_id(why.queue).cloned();
+            let queue = meta.as_ref().map(|it| Arc::clone(&it.name));
+            let needs_session = meta.is_some_and(|it| it.requires_session());
+            let rejected = |reason| PublishOutcome::Rejected { queue: queue.clone(), reason };
+            let outcome = |has_session: bool| match why.cause {
+                UnstoredCause::Full | UnstoredCause::Unavailable
+                    if needs_session && !has_session =>
+                {
+                    rejected(RefusalReason::SessionRequired)
+                }
                 UnstoredCause::Full => rejected(RefusalReason::MaxLength),
                 UnstoredCause::Unavailable => rejected(RefusalReason::Unavailable),
                 UnstoredCause::Deleted => PublishOutcome::Released,
@@ -84,7 +100,7 @@ impl Publisher {
                 if confirms.is_outstanding(tag)
                     && (why.cause != UnstoredCause::Deleted || confirms.count_deleted(tag))
                 {
-                    exceptions.0.insert(tag, outcome.clone());
+                    exceptions.by_tag.insert(tag, outcome(exceptions.with_session.contains(tag)));
                 }
             }
         }
@@ -100,9 +116,14 @@ impl Publisher {
     ) {
         let Some(confirms) = &mut self.confirms else { return };
         let Some(exceptions) = &mut self.exceptions else { unreachable!("outcomes are off") };
-        let flushed = confirms.flush_ranges(|tags, how| match how {
-            ConfirmOutcome::Accepted => exceptions.send_confirmed(tags, &mut send),
-            ConfirmOutcome::Rejected => send(tags.clone(), &exceptions.take_refusal(tags.start)),
+        let flushed = confirms.flush_ranges(|tags, how| {
+            exceptions.with_session.remove(tags.clone());
+            match how {
+                ConfirmOutcome::Accepted => exceptions.send_confirmed(tags, &mut send),
+                ConfirmOutcome::Rejected => {
+                    send(tags.clone(), &exceptions.take_refusal(tags.start))
+                }
+            }
         });
         stats.count(client, |counters| {
             counters.confirm += flushed.acked;
@@ -112,11 +133,22 @@ impl Publisher {
 }
 
 impl Publisher {
+    /// Records whether the next publish has a session id, if outcomes are on.
+    #[inline]
+    pub(super) fn note_session(&mut self, properties: &[u8]) {
+        if let Some(exceptions) = &mut self.exceptions
+            && let Some(confirms) = &self.confirms
+            && session::id_of(properties).is_some()
+        {
+            exceptions.with_session.insert(confirms.last_tag() + 1..confirms.last_tag() + 2);
+        }
+    }
+
     /// Sets the outcome of the latest publish, if outcomes are on.
     #[cold]
     pub(super) fn note_outcome(&mut self, outcome: PublishOutcome) {
         if let Some((confirms, exceptions)) = self.confirms.as_ref().zip(self.exceptions.as_mut()) {
-            exceptions.0.insert(confirms.last_tag(), outcome);
+            exceptions.by_tag.insert(confirms.last_tag(), outcome);
         }
     }
 }
@@ -128,7 +160,7 @@ impl Exceptions {
         send: &mut impl FnMut(Range<u64>, &PublishOutcome),
     ) {
         let mut next = tags.start;
-        let mut others = self.0.extract_if(tags.clone(), |_, _| true).peekable();
+        let mut others = self.by_tag.extract_if(tags.clone(), |_, _| true).peekable();
         while let Some((first, outcome)) = others.next() {
             if next < first {
                 send(next..first, &PublishOutcome::Accepted);
@@ -147,7 +179,7 @@ impl Exceptions {
     /// Returns the outcome of a nacked publish. The nack of a duplicate, whose original has failed,
     /// names no queue.
     fn take_refusal(&mut self, tag: u64) -> PublishOutcome {
-        let known = self.0.remove(&tag).filter(|outcome| *outcome != PublishOutcome::Released);
+        let known = self.by_tag.remove(&tag).filter(|outcome| *outcome != PublishOutcome::Released);
         known
             .unwrap_or(PublishOutcome::Rejected { queue: None, reason: RefusalReason::Unavailable })
     }

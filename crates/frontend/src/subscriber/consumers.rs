@@ -248,7 +248,8 @@ impl Consumer {
     fn refresh_settings(&mut self, role: Role, topology: &Topology) {
         let Some(queue) = topology.queue_by_id(self.queue) else { return };
         self.hides_returns = self.has_credit && !queue.settings.counts_deliveries;
-        if role == Role::Application {
+        // The session's lock stands for the timeouts of its deliveries.
+        if role == Role::Application && !queue.requires_session() {
             self.visibility_ms = visibility::timeout_ms(queue, self.no_ack);
         }
     }

@@ -10,7 +10,7 @@ use leveret_engine::{
 
 use super::consumers::{Consumer, Consumers, Role};
 use super::prefetch::Prefetch;
-use super::{SubscribeContext, precondition_failed, receipts};
+use super::{SubscribeContext, precondition_failed, receipts, session};
 use crate::access::Access;
 use crate::broker::Broker;
 use crate::error::ErrorReply;
@@ -69,6 +69,7 @@ impl Subscription<'_> {
             Pacing::Credit => None,
         };
         prefetch.map_or(Ok(()), |prefetch| check_queue_kind(&queue, no_ack, prefetch))?;
+        session::check_claim(&queue, &arguments, prefetch.is_none())?;
         let has_receipts = receipts::are_requested(&arguments, &queue, cx.broker)?;
         arguments.remove(link::CONSUMER_ARGUMENT);
         if cx.consumers.role() == Role::Link {
@@ -157,7 +158,7 @@ fn timeout_ms(
     let own = || u64::try_from(arguments.get("x-consumer-timeout")?.as_i64()?).ok();
     let of_queue = queue.settings.consumer_timeout;
     match queue.kind {
-        _ if consumers.role() != Role::Application => None,
+        _ if consumers.role() != Role::Application || queue.requires_session() => None,
         QueueKind::Quorum => own().or(of_queue).or_else(|| consumers.config().consumer_timeout_ms),
         QueueKind::Classic if matches!(pacing, Pacing::Credit) => own().or(of_queue),
         QueueKind::Classic | QueueKind::Stream => of_queue,

@@ -1,6 +1,7 @@
 //! Findings about a queue's consumers and limits, which need no cluster.
 
 use super::{Cause, Finding, count};
+use leveret_engine::session;
 use leveret_engine::view::{ConsumerFlow, ConsumerState, GroupFlow, QueueFlow};
 use leveret_engine::{Overflow, QueueSettings};
 
@@ -103,6 +104,9 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
 
 /// Returns a finding if message groups hold back all ready messages.
 fn busy_groups(groups: &GroupFlow, n_ready: u64) -> Option<Finding> {
+    if &*groups.header == session::QUEUE_ARGUMENT {
+        return unowned_sessions(groups, n_ready);
+    }
     let waiting = format!(
         "Message groups by the header '{}' hold back {} in {}, behind an unacknowledged or \
          delayed message of each",
@@ -122,6 +126,27 @@ fn busy_groups(groups: &GroupFlow, n_ready: u64) -> Option<Finding> {
             format!("{waiting}. They fill the look-ahead, which blocks {later} of any group."),
             "Settle or reject the messages that block those groups, or give a busy group its own \
              queue.",
+        )
+    })
+}
+
+/// Returns a finding if sessions without a receiver hold back all ready messages.
+fn unowned_sessions(sessions: &GroupFlow, n_ready: u64) -> Option<Finding> {
+    let waiting = format!(
+        "No receiver has accepted {} with {}",
+        count(sessions.n_blocked_groups, "session"),
+        count(sessions.n_waiting, "message"),
+    );
+    if sessions.is_look_ahead_full {
+        return Some(Cause::LookAheadFull.finding(
+            format!("{waiting}. The index of sessions is full, which blocks all later messages."),
+            "Receive or delete the messages of the oldest sessions.",
+        ));
+    }
+    (sessions.n_waiting >= n_ready).then(|| {
+        Cause::GroupsBusy.finding(
+            format!("{waiting}."),
+            "Add session receivers, or close those whose sessions are empty.",
         )
     })
 }

@@ -137,6 +137,19 @@ fn message_groups_are_reported_when_they_hold_back_everything() {
 }
 
 #[test]
+fn sessions_without_a_receiver_and_their_full_index_are_reported() {
+    let with_sessions = |is_look_ahead_full| {
+        let mut facts = with_backlog(&[ConsumerState::Open]);
+        let header = leveret_engine::session::QUEUE_ARGUMENT.into();
+        leader(&mut facts).flow.groups =
+            Some(GroupFlow { header, n_waiting: 5, n_blocked_groups: 2, is_look_ahead_full });
+        facts
+    };
+    assert_finds(&with_sessions(false), &[(Cause::GroupsBusy, "2 sessions with 5 messages")]);
+    assert_finds(&with_sessions(true), &[(Cause::LookAheadFull, "index of sessions is full")]);
+}
+
+#[test]
 fn full_prefetch_without_a_backlog_is_no_problem() {
     let mut facts = with_backlog(&[ConsumerState::PrefetchFull(10)]);
     leader(&mut facts).flow.counts.ready = 0;

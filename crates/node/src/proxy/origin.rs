@@ -196,6 +196,12 @@ impl OriginProxy {
             ProxyNotice::Consumer { queue, channel, consumer, notice } => {
                 self.consumers.receive_notice((from, queue), (channel, consumer), notice);
             }
+            ProxyNotice::Session { queue, consumer, notice } => {
+                // A consumer that has left or moved meanwhile needs no answer from this leader.
+                if let Some(consumer) = self.proxies.consumer(queue, consumer) {
+                    consumer.receive_session_notice(from, notice);
+                }
+            }
             ProxyNotice::Unstored { queue, producer, first, n } => {
                 self.confirms.receive_unstored(queue, producer, (first, n), turn);
             }

@@ -16,6 +16,7 @@ mod restored;
 mod scale;
 mod sections;
 mod service_bus;
+mod sessions;
 mod simulation;
 mod sparse;
 mod stalled;

@@ -17,9 +17,10 @@ use leveret_cluster::wire::proxy::{
     DeliveryBatch, ProxyRequest, RemoteConsumerSpec, delivery_weight,
 };
 use leveret_engine::seq::RangeSet;
+use leveret_engine::session::{SessionClaim, SessionId, SessionNotice};
 use leveret_engine::{
     Block, Budget, CREDIT_ARGUMENT, ChannelCredit, ConsumerNotice, ConsumerSpec, Delivery, Flow,
-    QueueId, ReturnCounts, SeqRange, StreamOffset,
+    QueueId, ReturnCounts, SeqRange, StreamOffset, Table,
 };
 use leveret_frontend::Notice;
 use parking_lot::Mutex;
@@ -61,6 +62,8 @@ struct Inbox {
     share: Option<CreditShare>,
     /// `Some` in credit mode.
     grant: Option<Box<RelayedGrant>>,
+    /// The session that a leader has granted since the consumer came here.
+    session: Option<SessionId>,
     /// The next stream offset to deliver, once it is known.
     next: Option<u64>,
     /// Whether the consumer has received a delivery. This identifies a single active consumer.
@@ -100,6 +103,13 @@ impl Inbox {
             grant.discard(self.deliveries.iter().map(|delivery| u64::from(delivery.n)).sum());
         }
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
+    }
+
+    /// Returns the arguments with which a consumer resumes: it owns the session that it was granted.
+    fn arguments(&self, spec: &ConsumerSpec) -> Table {
+        let mut arguments = spec.arguments.clone();
+        self.session.iter().for_each(|id| SessionClaim::Owned(id).write(&mut arguments));
+        arguments
     }
 
     /// Returns how many messages at the start of a stream delivery were already received.
@@ -153,7 +163,9 @@ impl ProxyConsumer {
     /// Returns the spec to register with a remote leader.
     pub(crate) fn remote_spec(&self) -> RemoteConsumerSpec {
         let spec = &self.spec;
-        let next = self.inbox.lock().next;
+        let inbox = self.inbox.lock();
+        let (next, arguments) = (inbox.next, inbox.arguments(spec));
+        drop(inbox);
         RemoteConsumerSpec {
             id: spec.id,
             channel: spec.channel,
@@ -164,7 +176,7 @@ impl ProxyConsumer {
             channel_limit: self.channel_limit(),
             priority: spec.priority,
             from: next,
-            arguments: spec.arguments.clone(),
+            arguments,
             user: Arc::clone(&spec.user),
         }
     }
@@ -173,7 +185,11 @@ impl ProxyConsumer {
     pub(crate) fn local_spec(&self) -> ConsumerSpec {
         let inbox = self.inbox.lock();
         let channel_credit = inbox.share.as_ref().map(|share| Arc::clone(&share.credit));
-        let mut spec = ConsumerSpec { channel_credit, ..self.spec.clone() };
+        let mut spec = ConsumerSpec {
+            channel_credit,
+            arguments: inbox.arguments(&self.spec),
+            ..self.spec.clone()
+        };
         if let Some(next) = inbox.next {
             spec.read.from = StreamOffset::At(next);
         }
@@ -347,6 +363,17 @@ impl ProxyConsumer {
             peers.send_request(from, ProxyRequest::Room { queue, consumer, bytes });
         }
         self.release_report(grant);
+    }
+
+    /// Passes on the answer to its claim on a session, unless that predates its last resume.
+    pub(crate) fn receive_session_notice(&self, from: NodeId, notice: SessionNotice) {
+        let mut inbox = self.inbox.lock();
+        if inbox.leader == Some(from) && inbox.unanswered.is_none() {
+            if let SessionNotice::Granted(id) = &notice {
+                inbox.session = Some(Arc::clone(id));
+            }
+            self.handle.mailbox.notify(Notice::Session { channel: self.spec.channel, notice });
+        }
     }
 
     fn release_report(&self, grant: &mut RelayedGrant) {

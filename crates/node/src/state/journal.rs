@@ -477,6 +477,7 @@ pub(super) fn op_size(logged: &EmittedOp) -> usize {
         QueueOp::Reason { reason, .. } => {
             reason.summary().len() + reason.description().len() + OP_BYTES
         }
+        QueueOp::SessionState(change) => change.bytes() + OP_BYTES,
         _ => OP_BYTES,
     }
 }

@@ -23,6 +23,8 @@ pub(crate) struct Client {
     /// Whether published messages are persistent.
     pub(crate) persistent: bool,
     pub(crate) priority: u8,
+    /// The encoded properties of published messages.
+    pub(crate) properties: Vec<u8>,
     /// The channel's global prefetch, and the consumers that share it.
     credit: Option<Arc<ChannelCredit>>,
     sharing: Vec<(QueueId, ConsumerId)>,
@@ -55,6 +57,7 @@ impl Client {
             now,
             persistent: false,
             priority: 0,
+            properties: vec![0, 0],
             credit: None,
             sharing: Vec::new(),
             handle,
@@ -87,6 +90,12 @@ impl Client {
         std::mem::take(&mut self.replies)
     }
 
+    /// Takes the received notices.
+    pub(crate) fn notices(&mut self) -> Vec<Notice> {
+        self.look();
+        std::mem::take(&mut self.mail.notices)
+    }
+
     fn turn<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.own, self.now);
         let mut broker =
@@ -100,13 +109,13 @@ impl Client {
     /// Publishes with confirms.
     pub(crate) fn publish(&mut self, queue: QueueId, bodies: &[&str]) {
         let (channel, persistent, priority) = (self.channel, self.persistent, self.priority);
-        let mut tag = self.next_tag;
+        let (mut tag, properties) = (self.next_tag, self.properties.clone());
         self.turn(|broker| {
             for body in bodies {
                 tag += 1;
                 let record = NewRecord {
                     address: b"\x00\x01q",
-                    properties: &[0, 0],
+                    properties: &properties,
                     persistent,
                     priority,
                     expires_at: None,
@@ -250,10 +259,8 @@ impl Client {
                         }) {}
                     }
                     Source::Proxy(consumer) => {
-                        self.node
-                            .origin()
-                            .consumers()
-                            .take_deliveries(consumer, budget, &mut taken);
+                        let consumers = self.node.origin().consumers();
+                        while consumers.take_deliveries(consumer, budget, &mut taken) {}
                     }
                 }
                 self.node.dispatcher().finish(&mut turn);

@@ -17,7 +17,7 @@ use crate::queue::storage::ops::{AckRanges, DropReason, OpIndex, QueueOp};
 use crate::queue::storage::paging;
 use crate::time::Timestamp;
 use crate::view::holders::REST_UNTIL_SETTLED;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 impl Queue {
@@ -46,8 +46,9 @@ impl Queue {
                 self.identity.name.clone(),
             )));
         }
+        self.claim_session(&spec)?;
         let reader = Reader::new(spec.read.from, &self.messages, self.stream.as_deref(), now);
-        let single_active = self.settings.single_active_consumer;
+        let single_active = self.settings.single_active_consumer && !self.requires_session();
         let consumers = self.consumers.get_or_insert_with(|| {
             Box::new(Consumers::new(single_active, self.settings.quorum_consumers))
         });
@@ -80,6 +81,7 @@ impl Queue {
         let left = consumers.key(consumer).filter(|key| consumers.leave(*key, hand_over));
         let Some(key) = left else { return };
         let n_left = consumers.len();
+        self.groups.sessions_mut().into_iter().for_each(|sessions| sessions.leave(consumer));
         self.unassign(&[key]);
         self.consumers.iter_mut().for_each(|consumers| consumers.forget_if_done(key));
         self.consumers.take_if(|consumers| consumers.is_vacant());
@@ -334,6 +336,7 @@ impl Queue {
                 take::single(level, level.piece(range)?, self.settings.counts_deliveries);
             let taker = Taker::Consumers { unacked, in_flight: Amount::default() };
             self.transition(delivery.range(), Transition::Outstanding(taker));
+            self.groups.sessions_mut().into_iter().for_each(|it| it.set_aside(delivery.range()));
             Some(delivery)
         });
         // The new head may have expired, and must not count among the remaining messages.
@@ -349,6 +352,9 @@ impl Queue {
     /// never assigned; it is discarded when it reaches the head.
     pub(super) fn assign(&mut self, expired_by: Timestamp, fx: &mut Effects) {
         self.reserve_claimed();
+        if self.requires_session() {
+            return self.serve_sessions(expired_by, fx);
+        }
         if self.messages.ready().n == 0
             || !self.replica.may_deliver()
             || self.log.waits_for_hidden()
@@ -398,43 +404,63 @@ impl Queue {
         expired_by: Timestamp,
         fx: &mut Effects,
     ) -> Option<(usize, Range<u64>)> {
-        // Only consumers can free the space of messages that cannot be dead-lettered.
-        let is_denied = self.is_denied_letters() && self.settings.dead_letter.is_some();
-        let expired_by = if is_denied { Timestamp(0) } else { expired_by };
         loop {
-            let (at, head) = if self.has_groups() {
+            let head = if self.groups.header().is_some() {
                 if !self.groups.prepare(&mut self.messages, &mut self.parked, fx) {
                     return None;
                 }
+                let expired_by = self.discards_expired_by(expired_by);
                 self.groups.next(&self.messages, &self.replica, &self.log, expired_by)?
             } else {
                 self.requeue_order.next(&self.messages, Level::visible_head)?
             };
-            let Some(piece) = self.messages[at].piece(head.clone()) else {
-                paging::load_from(&mut self.messages[at], head.start, fx);
-                return None;
-            };
-            let n = piece.n.min(want);
-            let range = piece.start..piece.start + u64::from(n);
-            if !piece.block.any_expires() {
-                return Some((at, range));
+            if let ControlFlow::Break(part) = self.deliverable_part(head, want, expired_by, fx) {
+                return part;
             }
-            let alive = expiry::count_leading(&piece, n, |expires| expires > expired_by);
-            if alive > 0 {
-                return Some((at, piece.start..piece.start + u64::from(alive)));
-            }
-            let dead = expiry::count_leading(&piece, piece.n, |expires| expires <= expired_by);
-            if dead == 0 {
-                return None;
-            }
-            let range = piece.start..piece.start + u64::from(dead);
-            let Some(range) = self.granted_part(at, range).filter(|_| !self.is_step_full(fx))
-            else {
-                self.head_waits = true;
-                return None;
-            };
-            self.discard(at, range, DropReason::Expired, fx);
         }
+    }
+
+    /// Returns the first `want` messages of a run as [`Self::head`] does, or discards expired ones
+    /// and continues.
+    #[inline(always)]
+    pub(super) fn deliverable_part(
+        &mut self,
+        (at, head): (usize, Range<u64>),
+        want: u32,
+        expired_by: Timestamp,
+        fx: &mut Effects,
+    ) -> ControlFlow<Option<(usize, Range<u64>)>> {
+        let Some(piece) = self.messages[at].piece(head.clone()) else {
+            paging::load_from(&mut self.messages[at], head.start, fx);
+            return ControlFlow::Break(None);
+        };
+        let n = piece.n.min(want);
+        if !piece.block.any_expires() {
+            return ControlFlow::Break(Some((at, piece.start..piece.start + u64::from(n))));
+        }
+        let expired_by = self.discards_expired_by(expired_by);
+        let alive = expiry::count_leading(&piece, n, |expires| expires > expired_by);
+        if alive > 0 {
+            return ControlFlow::Break(Some((at, piece.start..piece.start + u64::from(alive))));
+        }
+        let dead = expiry::count_leading(&piece, piece.n, |expires| expires <= expired_by);
+        if dead == 0 {
+            return ControlFlow::Break(None);
+        }
+        let range = piece.start..piece.start + u64::from(dead);
+        let Some(range) = self.granted_part(at, range).filter(|_| !self.is_step_full(fx)) else {
+            self.head_waits = true;
+            return ControlFlow::Break(None);
+        };
+        self.discard(at, range, DropReason::Expired, fx);
+        ControlFlow::Continue(())
+    }
+
+    /// Returns the time up to which expired messages are discarded instead of delivered. Only
+    /// consumers can free the space of messages that cannot be dead-lettered.
+    fn discards_expired_by(&self, expired_by: Timestamp) -> Timestamp {
+        let is_denied = self.is_denied_letters() && self.settings.dead_letter.is_some();
+        if is_denied { Timestamp(0) } else { expired_by }
     }
 
     /// Makes all assigned but untaken messages ready again, because they must no longer be

@@ -104,7 +104,7 @@ impl Queue {
         let (channel, was_active) = (consumer.spec.channel, grant.was_active);
         let available = self.is_report_due(consumer, grant).then(|| match self.is_stream() {
             true => consumer.reader.n_ahead(&self.messages),
-            false => self.messages.ready().n,
+            false => self.groups.sessions().map_or(self.messages.ready().n, |it| it.n_ready(id)),
         });
         let is_probing = available.is_none() && grant.flow().probe != Probe::None;
         // While deliveries are held, the first consumer to resume only stands in for another.
@@ -146,6 +146,9 @@ impl Queue {
         let is_hidden = self.log.has_hidden(grant.asked_at) || self.log.waits_for_hidden();
         if self.is_stream() {
             return is_hidden || consumer.reader.n_ahead(&self.messages) > 0;
+        }
+        if let Some(sessions) = self.groups.sessions() {
+            return is_hidden || sessions.may_deliver_to(consumer.spec.id, &self.messages);
         }
         consumer.is_in_turn()
             && self.messages.ready().n > 0

@@ -73,6 +73,7 @@ impl Queue {
         let mut held = Vec::new();
         for range in Chosen::new(chosen).deliverable(&self.messages) {
             self.transition(range, Transition::Outstanding(Taker::Hold));
+            self.groups.sessions_mut().into_iter().for_each(|it| it.set_aside(range));
             held.extend((0..range.n).map(|n| range.first.plus(n.into())));
         }
         self.serve_new_head(now, fx);

@@ -10,6 +10,8 @@ use crate::queue::delivery::failover;
 use crate::queue::delivery::failover::{ConsumerWait, Resumed};
 use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::Effects;
+use crate::queue::features::groups::sessions::Sessions;
+use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::identity::Identity;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::transition::{Return, Taker, Transition};
@@ -87,6 +89,9 @@ impl Queue {
         (self.consumers, self.stats) = (before.consumers, before.stats);
         (self.format, self.has_released_ops) = (before.format, before.has_released_ops);
         (self.last_used, self.groups) = (before.last_used, before.groups);
+        if let Some(sessions) = self.groups.sessions_mut() {
+            sessions.states = SessionStates::default();
+        }
         self.throttle_letters(before.letter_flow.is_throttled());
         if let Some((own, before)) = self.dedup.as_mut().zip(before.dedup) {
             own.set_key_source(before.key_source());
@@ -151,7 +156,9 @@ impl Queue {
 impl Queue {
     /// Sets whether consumers may be missing. A deletion that had to wait is requested now.
     pub fn set_consumer_wait(&mut self, wait: ConsumerWait, now: Timestamp, fx: &mut Effects) {
-        if self.replica.replace_consumer_wait(wait) != wait {
+        let sessions = self.groups.sessions_mut().filter(|_| wait == ConsumerWait::None);
+        let awaited_owners = sessions.is_some_and(|it| std::mem::take(&mut it.awaits_owners));
+        if self.replica.replace_consumer_wait(wait) != wait || awaited_owners {
             // Clients that the outage kept away get the whole of `x-expires` to come back.
             self.last_used = now;
             self.delete_if_abandoned(fx);
@@ -180,6 +187,7 @@ impl Queue {
         self.replica.replace_consumer_wait(ConsumerWait::None);
         self.consumer_left = false;
         self.unassign_all();
+        self.groups.sessions_mut().into_iter().for_each(Sessions::detach_all);
         self.consumers.take().map(|all| failover::detach(&all, &self.settings)).unwrap_or_default()
     }
 
@@ -330,6 +338,7 @@ impl Queue {
         {
             if consumers.get(key).is_some_and(|it| !it.is_cancelled()) {
                 self.unassign(&[key]);
+                self.groups.sessions_mut().into_iter().for_each(|it| it.repeat_notice(&spec));
                 if let Some(consumers) = &mut self.consumers {
                     failover::unsuspend(consumers, key, spec.channel_credit);
                 }

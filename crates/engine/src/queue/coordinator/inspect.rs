@@ -70,7 +70,7 @@ impl Queue {
         self.discards.counts()
     }
 
-    /// Whether the queue has message groups.
+    /// Whether the queue has message groups or sessions.
     #[must_use]
     pub fn has_groups(&self) -> bool {
         self.groups.is_enabled()

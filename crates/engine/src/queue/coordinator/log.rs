@@ -254,6 +254,13 @@ impl Queue {
                 self.raise_format(QueueFormat::V2);
                 footprint = self.messages.annotate(at, |all, at| all.set_headers(at, headers));
             }
+            QueueOp::SessionState(change) => {
+                self.raise_format(QueueFormat::V2);
+                footprint = DiskFootprint::Log;
+                if let Some(sessions) = self.groups.sessions_mut() {
+                    sessions.states.apply(*change);
+                }
+            }
             QueueOp::Remember(keys) => {
                 footprint = DiskFootprint::Log;
                 if let Some(seen) = &mut self.dedup {

@@ -49,9 +49,10 @@ impl Queue {
     fn step_lookup(&mut self, lookup: &Lookup, now: Timestamp, fx: &mut Effects) -> Step {
         lookup.check()?;
         let is_peek = matches!(lookup, Lookup::Peek { .. });
+        let is_session = matches!(lookup, Lookup::Session(_));
         if self.closed {
             return Err(LookupError::QueueDeleted);
-        } else if !self.service_bus.is_enabled() && (!is_peek || self.is_stream()) {
+        } else if !self.service_bus.is_enabled() && !is_session && (!is_peek || self.is_stream()) {
             return Err(LookupError::NotServiceBus);
         } else if !self.replica.is_serving() {
             return Ok(Progress::Waiting);
@@ -71,6 +72,7 @@ impl Queue {
                 let locate = |id: &u64| self.scheduled(*id, now).first().map_or(*id, |at| at + 1);
                 answer(Found::Numbers(ids.iter().map(locate).collect()))
             })),
+            Lookup::Session(call) => Ok(self.step_session_call(call, fx)?),
             Lookup::Cancel(numbers) => Ok(self.cancel_scheduled(numbers, now, fx)),
             Lookup::Lock { numbers, holder, session } => {
                 self.lock_deferred(numbers, *holder, session.as_deref(), now, fx)

@@ -64,6 +64,21 @@ impl Queue {
                 ConfirmOutcome::Accepted,
             ));
         }
+        if self.requires_session() {
+            return self.publish_to_sessions(batch, attempt, now, fx);
+        }
+        self.publish_admitted(batch, attempt, now, fx);
+    }
+
+    /// Publishes a batch of which the queue can deliver every message.
+    #[inline(always)]
+    pub(super) fn publish_admitted(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         if self.dedup.is_some() {
             let PublishBatch { block, confirms } = batch;
             return self.publish_deduplicated(&block, &confirms, attempt, now, fx);
@@ -82,7 +97,8 @@ impl Queue {
         } else {
             (is_long(self.messages.ready(), self.groups.waiting()), self.stats.finished)
         };
-        is_long && self.progress.observe(finished, now)
+        // The backlog of sessions may have no owner that could catch up.
+        is_long && !self.requires_session() && self.progress.observe(finished, now)
     }
 
     /// Returns whether a block should be published only once deliveries are no longer held: the
@@ -287,7 +303,7 @@ impl Queue {
 
     /// Refuses records. Those without a publisher confirm are reported as dropped, because their
     /// publisher is not notified.
-    fn refuse_records(
+    pub(super) fn refuse_records(
         &mut self,
         block: &Block,
         records: Range<u32>,

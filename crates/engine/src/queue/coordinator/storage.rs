@@ -1,6 +1,7 @@
 //! Checkpoints, paging and recovery.
 
 use super::Queue;
+use crate::format::QueueFormat;
 use crate::ids::SeqRange;
 use crate::queue::effects::Effects;
 use crate::queue::features::delays;
@@ -41,8 +42,9 @@ impl Queue {
     /// take about as long to write. It is 0 if the state is small. Takes constant time.
     #[must_use]
     pub fn checkpoint_cost(&self) -> u64 {
-        self.disk
-            .checkpoint_cost(entry_cost(&self.messages, self.dedup.as_deref()), self.n_messages())
+        let states = self.groups.sessions().map(|sessions| &sessions.states);
+        let cost = entry_cost(&self.messages, self.dedup.as_deref(), states);
+        self.disk.checkpoint_cost(cost, self.n_messages())
     }
 
     /// Decides whether a periodic sweep checkpoints the queue to delete its obsolete chunks. While
@@ -72,7 +74,9 @@ impl Queue {
         let mut state = Vec::with_capacity(usize::try_from(self.checkpoint_cost()).unwrap_or(0));
         let (dedup, segments) = (self.dedup.as_deref(), self.stream.as_deref());
         let (last, format) = (self.last_op().unwrap_or_default(), self.format);
-        StateSources { dedup, segments, last, format }.write_snapshot(&self.messages, &mut state);
+        let session_states = self.groups.sessions().map(|sessions| &sessions.states);
+        StateSources { dedup, segments, session_states, last, format }
+            .write_snapshot(&self.messages, &mut state);
         state
     }
 
@@ -106,9 +110,22 @@ impl Queue {
     /// marked as delivered before, unless [`Recovery::set_delivered`] was called. The log must
     /// continue at [`Recovery::next_op`].
     // rabbitmq: classic queues, recovery
-    pub fn recover(&mut self, recovery: Recovery, log: LogMode, now: Timestamp, fx: &mut Effects) {
+    pub fn recover(
+        &mut self,
+        mut recovery: Recovery,
+        log: LogMode,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         self.disk.note_recovered();
         self.set_log(log, now, fx);
+        if let Some(sessions) = self.groups.sessions_mut() {
+            sessions.states = recovery.take_session_states();
+            if !sessions.states.is_empty() {
+                // They prove the feature level, and an older checkpoint would lose them.
+                self.raise_format(QueueFormat::V2);
+            }
+        }
         let Self { messages, parked, dedup, settings, .. } = self;
         let segments = recovery.install(messages, parked, dedup.as_deref_mut(), settings, now);
         self.stream = segments.map(Box::new);
@@ -143,7 +160,7 @@ impl Queue {
     /// after [`Self::chunk_loaded`].
     #[must_use]
     pub fn is_loading(&self) -> bool {
-        if self.has_groups() {
+        if self.groups.header().is_some() {
             return self.groups.is_loading();
         }
         let head = self.messages.iter().find_map(|level| Some((level, level.visible_head()?)));
@@ -257,8 +274,9 @@ impl Queue {
         let (n_messages, may_grow) = (self.n_messages(), !self.replica.is_replicated());
         let (last, format) = (self.last_op().unwrap_or_default(), self.format);
         let Self { messages, disk, parked, consumers, groups, settings, dedup, stream, .. } = self;
-        let sources =
-            StateSources { dedup: dedup.as_deref(), segments: stream.as_deref(), last, format };
+        let session_states = groups.sessions().map(|sessions| &sessions.states);
+        let (dedup, segments) = (dedup.as_deref(), stream.as_deref());
+        let sources = StateSources { dedup, segments, session_states, last, format };
         let checkpointer = Checkpointer { messages, disk, sources, n_messages, may_grow };
         Pager { checkpointer, parked, consumers: consumers.as_deref(), groups, settings }
     }

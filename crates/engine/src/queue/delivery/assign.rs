@@ -3,7 +3,7 @@
 //! A sole consumer gets whole runs of a block. Several consumers of equal priority get one message
 //! each, round-robin.
 
-use super::consumers::Consumers;
+use super::consumers::{Consumer, Consumers};
 use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::Effects;
 use crate::queue::stats::Amount;
@@ -52,6 +52,25 @@ pub(in crate::queue) fn to_sole(
         n < fits
     });
     Assignment::new(first, with_ack, without)
+}
+
+/// Assigns as much of a run as fits to the owner of its session.
+pub(in crate::queue) fn to_one(
+    consumer: &mut Consumer,
+    level: &Level,
+    range: Range<u64>,
+    fx: &mut Effects,
+) -> Option<Assignment> {
+    let piece = level.piece(range)?;
+    let first = Seq::new(level.priority, piece.start);
+    let n = consumer.take_credit(piece.block.fill(piece.records(), consumer.byte_room()));
+    let bytes = piece.block.body_bytes(piece.first..piece.first + n);
+    if n > 0 {
+        consumer.assign(first, n, bytes, fx);
+    }
+    let (taken, none) = (Amount { n: u64::from(n), bytes }, Amount::default());
+    let (unacked, in_flight) = if consumer.spec.no_ack { (none, taken) } else { (taken, none) };
+    Assignment::new(first, unacked, in_flight)
 }
 
 /// Assigns a run round-robin, until it is used up or only one consumer remains in turn.

@@ -11,9 +11,12 @@
 //!
 //! *Invariant:* a ready message is indexed if and only if it lies before its level's cursor. An
 //! unacknowledged, held or delayed message is either indexed or `unread`.
+//!
+//! A queue with [`sessions`] has those in place of the look-ahead, fed by the same changes.
 
 mod index;
 mod key;
+pub(in crate::queue) mod sessions;
 
 use super::expiry::count_leading;
 use super::parked::Parked;
@@ -30,6 +33,7 @@ use crate::time::Timestamp;
 use crate::view::GroupFlow;
 use index::{GroupIndex, Message, Rank, position_of, rank_of, ranks_of};
 use key::GroupKey;
+use sessions::{Sessions, Standing};
 use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,11 +42,17 @@ use std::sync::Arc;
 const SCAN_STEP: u32 = 256;
 
 /// A level index and positions of that level.
-type Run = (usize, Range<u64>);
+pub(in crate::queue) type Run = (usize, Range<u64>);
 
-/// The message groups of a queue. It is empty unless the queue has a group header.
+/// The message groups of a queue. It is empty unless the queue has a group header or sessions.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Groups(Option<Box<Grouping>>);
+pub(in crate::queue) struct Groups(Option<Box<Kind>>);
+
+#[derive(Debug)]
+enum Kind {
+    Header(Grouping),
+    Sessions(Sessions),
+}
 
 #[derive(Debug)]
 struct Grouping {
@@ -161,7 +171,26 @@ impl Groups {
     pub(in crate::queue) fn new(header: Option<Arc<str>>) -> Self {
         let grouping =
             |header| Grouping { header, last_removal: OpIndex::default(), look_ahead: None };
-        Self(header.map(grouping).map(Box::new))
+        Self(header.map(grouping).map(Kind::Header).map(Box::new))
+    }
+
+    pub(in crate::queue) fn of_sessions() -> Self {
+        Self(Some(Box::new(Kind::Sessions(Sessions::default()))))
+    }
+
+    #[inline]
+    pub(in crate::queue) fn sessions(&self) -> Option<&Sessions> {
+        if let Kind::Sessions(sessions) = self.0.as_deref()? { Some(sessions) } else { None }
+    }
+
+    #[inline]
+    pub(in crate::queue) fn sessions_mut(&mut self) -> Option<&mut Sessions> {
+        if let Kind::Sessions(sessions) = self.0.as_deref_mut()? { Some(sessions) } else { None }
+    }
+
+    /// Returns the sessions of a queue that is known to have them.
+    pub(in crate::queue) fn expect_sessions(&mut self) -> &mut Sessions {
+        self.sessions_mut().unwrap_or_else(|| unreachable!("the queue has sessions"))
     }
 
     #[inline]
@@ -169,8 +198,9 @@ impl Groups {
         self.0.is_some()
     }
 
+    #[inline]
     pub(in crate::queue) fn header(&self) -> Option<&Arc<str>> {
-        self.0.as_ref().map(|grouping| &grouping.header)
+        self.grouping().map(|grouping| &grouping.header)
     }
 
     /// Whether a group waits for missing consumers, or for an op up to `upto` to be durable.
@@ -193,14 +223,15 @@ impl Groups {
         parked: &mut Parked,
         fx: &mut Effects,
     ) -> bool {
-        let Some(Grouping { header, last_removal, look_ahead }) = self.0.as_deref_mut() else {
+        let Some(Grouping { header, last_removal, look_ahead }) = self.grouping_mut() else {
             unreachable!("only a queue with groups has a look-ahead")
         };
         let it = look_ahead.get_or_insert_with(|| LookAhead::new(messages, *last_removal));
         let unread = it.read_outstanding(messages, header);
         (it.is_loading, it.has_changed) = (unread.is_some(), false);
         match unread {
-            Some((at, position)) => it.load_outstanding(at, position, messages, parked, fx),
+            // No message is assigned, because all groups are blocked.
+            Some(next) => fetch_for_scan(&mut it.fetched, next, |_| false, messages, parked, fx),
             None => it.fetched = None,
         }
         unread.is_none()
@@ -218,7 +249,7 @@ impl Groups {
         if self.are_all_blocked(replica, log) {
             return None;
         }
-        let Grouping { header, look_ahead, .. } = self.0.as_deref_mut()?;
+        let Grouping { header, look_ahead, .. } = self.grouping_mut()?;
         let it = look_ahead.as_mut()?;
         let (at, range) = it.search(levels, header, expired_by)?;
         it.is_loading = levels[at].needs_load(range.start);
@@ -239,11 +270,13 @@ impl Groups {
     /// group or make room in the look-ahead.
     pub(in crate::queue) fn have_changed(&self) -> bool {
         self.look_ahead().is_some_and(|it| it.has_changed)
+            || self.sessions().is_some_and(|it| it.has_room_again)
     }
 
     /// Returns and resets [`Self::have_changed`].
     pub(in crate::queue) fn take_changed(&mut self) -> bool {
         self.look_ahead_mut().is_some_and(|it| std::mem::take(&mut it.has_changed))
+            || self.sessions_mut().is_some_and(|it| std::mem::take(&mut it.has_room_again))
     }
 
     /// Returns the ready messages that are known to wait behind others of their groups.
@@ -253,6 +286,9 @@ impl Groups {
 
     /// Returns the state of the groups, for diagnosis.
     pub(in crate::queue) fn flow(&self) -> Option<GroupFlow> {
+        if let Some(sessions) = self.sessions() {
+            return Some(sessions.flow());
+        }
         let index = self.look_ahead().map(|it| &it.index);
         Some(GroupFlow {
             header: Arc::clone(self.header()?),
@@ -265,24 +301,45 @@ impl Groups {
     /// Returns the approximate memory of the look-ahead in bytes.
     pub(in crate::queue) fn memory(&self) -> usize {
         self.look_ahead().map_or(0, |it| it.index.memory())
+            + self.sessions().map_or(0, Sessions::memory)
+    }
+
+    fn grouping(&self) -> Option<&Grouping> {
+        if let Kind::Header(grouping) = self.0.as_deref()? { Some(grouping) } else { None }
+    }
+
+    fn grouping_mut(&mut self) -> Option<&mut Grouping> {
+        if let Kind::Header(grouping) = self.0.as_deref_mut()? { Some(grouping) } else { None }
     }
 
     fn look_ahead(&self) -> Option<&LookAhead> {
-        self.0.as_ref()?.look_ahead.as_ref()
+        self.grouping()?.look_ahead.as_ref()
     }
 
     fn look_ahead_mut(&mut self) -> Option<&mut LookAhead> {
-        self.0.as_mut()?.look_ahead.as_mut()
+        self.grouping_mut()?.look_ahead.as_mut()
     }
 }
 
 /// The changes of message state that the look-ahead follows.
 impl Groups {
-    /// Records that live messages are outstanding or delayed.
+    /// Records that ready messages are outstanding.
     #[inline]
     pub(in crate::queue) fn withhold(&mut self, range: SeqRange) {
+        self.withhold_as(range, Standing::Unsettled);
+    }
+
+    /// Records that live messages are delayed. They hold up their groups, but not their sessions.
+    pub(in crate::queue) fn delay(&mut self, range: SeqRange) {
+        self.withhold_as(range, Standing::Parked);
+    }
+
+    #[inline]
+    fn withhold_as(&mut self, range: SeqRange, standing: Standing) {
         if let Some(it) = self.look_ahead_mut() {
             it.index.withhold(ranks_of(range), &mut it.unread);
+        } else if let Some(sessions) = self.sessions_mut() {
+            sessions.follow(range, standing);
         }
     }
 
@@ -292,6 +349,8 @@ impl Groups {
         if let Some(it) = self.look_ahead_mut() {
             it.unread.remove(ranks_of(range));
             it.index.release(ranks_of(range), rank_of(it.cursor(range.first.level())));
+        } else if let Some(sessions) = self.sessions_mut() {
+            sessions.follow(range, Standing::Ready);
         }
     }
 
@@ -303,8 +362,12 @@ impl Groups {
         on_disk: DiskFootprint,
         log: &OpLog,
     ) {
-        let Some(groups) = &mut self.0 else { return };
+        let Some(kind) = self.0.as_deref_mut() else { return };
         let until = log.last().filter(|_| on_disk != DiskFootprint::None);
+        let groups = match kind {
+            Kind::Header(groups) => groups,
+            Kind::Sessions(sessions) => return sessions.remove(range, until),
+        };
         groups.last_removal = until.unwrap_or(groups.last_removal);
         let Some(it) = &mut groups.look_ahead else { return };
         if it.unread.remove(ranks_of(range)) > 0 {
@@ -317,51 +380,55 @@ impl Groups {
     /// Blocks all groups until the removals so far are durable. Ready messages were settled, and
     /// the look-ahead may not know their groups.
     pub(in crate::queue) fn block_until_durable(&mut self) {
-        if let Some(Grouping { last_removal, look_ahead: Some(it), .. }) = self.0.as_deref_mut() {
+        if let Some(Grouping { last_removal, look_ahead: Some(it), .. }) = self.grouping_mut() {
             it.barrier = *last_removal;
         }
+        self.sessions_mut().into_iter().for_each(Sessions::hold_until_durable);
     }
 
     /// Frees the groups that waited for the ops up to `upto`. Returns whether there is a
-    /// look-ahead, whose messages may then be deliverable.
+    /// look-ahead or there are sessions, whose messages may then be deliverable.
     pub(in crate::queue) fn mark_durable(&mut self, upto: OpIndex) -> bool {
         self.look_ahead_mut().map(|it| it.index.mark_durable(upto)).is_some()
+            || self.sessions().is_some()
     }
 
     /// Discards the look-ahead, which the next delivery builds again.
     pub(in crate::queue) fn forget_look_ahead(&mut self) {
-        self.0.iter_mut().for_each(|grouping| grouping.look_ahead = None);
+        self.grouping_mut().into_iter().for_each(|grouping| grouping.look_ahead = None);
+        self.sessions_mut().into_iter().for_each(Sessions::forget_messages);
     }
 
-    /// Forgets all state except the header, because the queue starts a new log.
+    /// Forgets the look-ahead and the ops that it waits for, because the queue starts a new log.
     pub(in crate::queue) fn restart(&mut self) {
-        *self = Self::new(self.header().cloned());
+        match self.sessions_mut() {
+            Some(sessions) => sessions.restart(),
+            None => *self = Self::new(self.header().cloned()),
+        }
     }
 }
 
-impl LookAhead {
-    /// Requests the chunk of an unread message, and evicts the one that was read before: delayed
-    /// messages can lie in more chunks than fit in memory. None of its messages is assigned,
-    /// because all groups have been blocked since it was requested.
-    fn load_outstanding(
-        &mut self,
-        at: usize,
-        position: u64,
-        messages: &mut Messages,
-        parked: &mut Parked,
-        fx: &mut Effects,
-    ) {
-        let level = &mut messages[at];
-        level.request_chunks(position, 1, &mut fx.loads);
-        let first = level.slot(position).map(|slot| Seq::new(level.priority, slot.first()));
-        if let Some(read) = std::mem::replace(&mut self.fetched, first)
-            && let Some(at) = messages.index_of(read.level())
-            && let Some(slot) = messages[at].slot(read.index())
-            && slot.first() == read.index()
-            && slot.block.is_some()
-            && !slot.is_fetched()
-        {
-            messages.evict(at, read.index(), parked);
-        }
+/// Requests the chunk of an unread message, and evicts the one that was `fetched` before, unless it
+/// has assigned messages: a scan can read more chunks than fit in memory.
+fn fetch_for_scan(
+    fetched: &mut Option<Seq>,
+    (at, position): (usize, u64),
+    is_assigned: impl Fn(SeqRange) -> bool,
+    messages: &mut Messages,
+    parked: &mut Parked,
+    fx: &mut Effects,
+) {
+    let level = &mut messages[at];
+    level.request_chunks(position, 1, &mut fx.loads);
+    let first = level.slot(position).map(|slot| Seq::new(level.priority, slot.first()));
+    if let Some(read) = std::mem::replace(fetched, first)
+        && let Some(at) = messages.index_of(read.level())
+        && let Some(slot) = messages[at].slot(read.index())
+        && slot.first() == read.index()
+        && slot.block.is_some()
+        && !slot.is_fetched()
+        && !is_assigned(messages.seq_range(at, &slot.positions()))
+    {
+        messages.evict(at, read.index(), parked);
     }
 }

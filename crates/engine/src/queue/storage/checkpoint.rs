@@ -35,6 +35,7 @@ use crate::legacy::queue::FoldedParts;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
+use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::stream;
 use crate::queue::features::stream::Segments;
 use crate::seq::RangeSet;
@@ -161,6 +162,7 @@ pub(in crate::queue) struct Checkpointer<'a> {
 pub(in crate::queue) struct StateSources<'a> {
     pub(in crate::queue) dedup: Option<&'a DeduplicationWindow>,
     pub(in crate::queue) segments: Option<&'a Segments>,
+    pub(in crate::queue) session_states: Option<&'a SessionStates>,
     /// The last op.
     pub(in crate::queue) last: OpIndex,
     pub(in crate::queue) format: QueueFormat,
@@ -199,13 +201,17 @@ impl Checkpointer<'_> {
             unflushed.min().map_or(last, |op| OpIndex(op.saturating_sub(1)).min(last));
         checkpoint.state.reserve(usize::try_from(self.cost()).unwrap_or_default());
         self.sources.write(self.messages, ChunkScope::Own, &mut checkpoint.state);
-        self.disk.note_writing(&checkpoint, entry_cost(self.messages, self.sources.dedup));
+        self.disk.note_writing(&checkpoint, self.entry_cost());
         checkpoint
     }
 
     /// Returns the [cost of a checkpoint](Queue::checkpoint_cost).
     pub(super) fn cost(&self) -> u64 {
-        self.disk.checkpoint_cost(entry_cost(self.messages, self.sources.dedup), self.n_messages)
+        self.disk.checkpoint_cost(self.entry_cost(), self.n_messages)
+    }
+
+    fn entry_cost(&self) -> u64 {
+        entry_cost(self.messages, self.sources.dedup, self.sources.session_states)
     }
 }
 
@@ -227,6 +233,7 @@ impl StateSources<'_> {
         let parts = Parts {
             amended: amended.collect(),
             inherited_failures: inherited.collect(),
+            session_states: self.session_states.cloned().unwrap_or_default(),
             reasons: messages.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
             segments: self.segments.map(|segments| segments.stored(stream::offsets(messages).1)),
         };

@@ -15,6 +15,7 @@ use crate::queue::Queue;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::features::deduplication::DeduplicationWindow;
+use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::positions;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -172,11 +173,13 @@ pub(in crate::queue) fn waiting_parts(level: &Level, range: SeqRange) -> Vec<(Ra
 pub(in crate::queue) fn entry_cost(
     messages: &Messages,
     dedup: Option<&DeduplicationWindow>,
+    session_states: Option<&SessionStates>,
 ) -> u64 {
     let n_keys = dedup.map_or(0, DeduplicationWindow::n_keys);
     let n_entries = messages
         .iter()
         .map(|level| level.n_slots() + level.marks.as_ref().map_or(0, |marks| marks.n_durable()));
     let keys_cost = n_keys as u64 * KEY_COST + messages.reason_bytes() as u64;
-    keys_cost + n_entries.sum::<usize>() as u64 * ENTRY_COST
+    let states_cost = session_states.map_or(0, SessionStates::memory) as u64;
+    keys_cost + states_cost + n_entries.sum::<usize>() as u64 * ENTRY_COST
 }

@@ -12,6 +12,7 @@ use crate::dead_letter::DeathReason;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
+use crate::queue::features::groups::sessions::states::StateChange;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -90,6 +91,8 @@ pub enum QueueOp {
         /// The fields of a table, which replace those of an earlier op.
         headers: Box<[u8]>,
     },
+    /// Sets or clears the state of a session.
+    SessionState(Box<StateChange>),
 }
 
 /// Why a delivery was returned to the queue.

@@ -19,6 +19,7 @@ use crate::ids::{Seq, SeqRange};
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
+use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::parked::Parked;
 use crate::queue::features::stream::{Batch, Segments};
 use crate::queue::positions;
@@ -52,6 +53,7 @@ pub struct Recovery {
     segments: Option<StoredSegments>,
     /// The format of the blocks that replayed publishes are merged into.
     format: QueueFormat,
+    session_states: SessionStates,
 }
 
 #[derive(Debug)]
@@ -89,7 +91,8 @@ impl Recovery {
     /// If it is corrupt or has an unknown version.
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
         let State { last, levels, seen, parts } = read_state(state)?;
-        let Parts { reasons, segments, inherited_failures, amended } = parts;
+        let Parts { reasons, segments, inherited_failures, amended, session_states } = parts;
+        self.session_states = session_states;
         for (at, headers) in amended {
             let marks = self.level(at.level()).level.marks.get_or_insert_default();
             marks.annotations.set_headers(at.index(), headers);
@@ -182,7 +185,10 @@ impl Recovery {
                 }
                 self.seen.extend(keys);
             }
-            QueueOp::Remember(_) => {}
+            QueueOp::SessionState(change) if index > self.checkpoint_op => {
+                self.session_states.apply(*change);
+            }
+            QueueOp::Remember(_) | QueueOp::SessionState(_) => {}
             QueueOp::Reason { at, reason } => {
                 if let Some(marks) = self.marks_for(index, SeqRange { first: at, n: 1 }) {
                     marks.annotations.set_reason(at.index(), *reason);
@@ -221,6 +227,10 @@ impl Recovery {
     #[must_use]
     pub fn next_op(&self) -> OpIndex {
         OpIndex(self.last.0 + 1)
+    }
+
+    pub(in crate::queue) fn take_session_states(&mut self) -> SessionStates {
+        std::mem::take(&mut self.session_states)
     }
 
     /// Installs the recovered state in the empty parts of a queue. Returns a stream's segments.

@@ -11,6 +11,7 @@
 //! | `ledger` | the history of each message, and the checks |
 //! | `matching` | pairs missing messages with recorded drops |
 //! | `planted` | the bugs that the test must find |
+//! | `sessions` | a run of its own for a queue with sessions |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
 //! fails prints its trace.
@@ -20,6 +21,7 @@ mod matching;
 mod plan;
 mod planted;
 mod run;
+mod sessions;
 mod worker;
 
 use std::collections::BTreeMap;

@@ -92,6 +92,7 @@ impl RollCallDriver {
                 return;
             }
             queue.forget_claims();
+            queue.await_session_owners();
             let holds_deliveries = holds_deliveries
                 && !(queue.settings().single_active_consumer
                     && Regression::MoveSwitchesActiveConsumer.is_planted());

@@ -6,10 +6,12 @@
 //!   segments: first position of the last batch, their number, each: length, bytes, last arrival
 //!   inherited failures: their number, each: position, failures
 //!   amended headers: their number, each as in the amend op
+//!   session states: their number, each as in the session state op
 //! ```
 
 use crate::annotation::Reason;
 use crate::ids::Seq;
+use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::storage::ops::encode::{
     read_amended, read_message_reason, write_amended, write_message_reason,
 };
@@ -20,6 +22,7 @@ const REASONS: u8 = 1;
 const SEGMENTS: u8 = 2;
 const INHERITED_FAILURES: u8 = 3;
 const AMENDED: u8 = 4;
+const SESSION_STATES: u8 = 5;
 
 /// The decoded parts of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +35,7 @@ pub(crate) struct Parts {
     pub(crate) inherited_failures: Vec<(Seq, u32)>,
     /// The headers that consumers have merged into messages.
     pub(crate) amended: Vec<(Seq, Box<[u8]>)>,
+    pub(crate) session_states: SessionStates,
 }
 
 /// The segments of a stream. Chunks cannot serve for them, because they merge batches across
@@ -56,12 +60,13 @@ pub(crate) struct StoredSegment {
 
 impl Parts {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        let Self { reasons, segments, inherited_failures, amended } = self;
+        let Self { reasons, segments, inherited_failures, amended, session_states } = self;
         let has = [
             !reasons.is_empty(),
             segments.is_some(),
             !inherited_failures.is_empty(),
             !amended.is_empty(),
+            !session_states.is_empty(),
         ];
         put_varint(out, has.into_iter().map(u64::from).sum());
         if !reasons.is_empty() {
@@ -86,6 +91,10 @@ impl Parts {
             put_varint(out, amended.len() as u64);
             amended.iter().for_each(|(at, headers)| write_amended(*at, headers, out));
         }
+        if !session_states.is_empty() {
+            out.push(SESSION_STATES);
+            session_states.write(out);
+        }
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
@@ -108,6 +117,7 @@ impl Parts {
                     let amended = (0..reader.count(3)?).map(|_| read_amended(reader));
                     parts.amended = amended.collect::<Result<_, _>>()?;
                 }
+                SESSION_STATES => parts.session_states = SessionStates::read(reader)?,
                 _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
             }
         }

@@ -207,7 +207,7 @@ impl Messages {
                 Parking::Dead(reason) => marks.park_dead(part, reason),
                 Parking::Until(until) => {
                     marks.park_until(part, until);
-                    parts.groups.withhold(parked);
+                    parts.groups.delay(parked);
                 }
             }
         }

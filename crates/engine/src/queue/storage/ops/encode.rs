@@ -12,6 +12,7 @@
 //!   remember: number of keys, each: level u8, position, key of 16 bytes, time
 //!   reason: level u8, position, then length and text of the summary and of the description
 //!   amend: level u8, position, then length and fields of a table
+//!   session state: length and text of the id, then 0 for none, or 1, length and bytes
 //!   publish chunk: time, the chunk
 //!   publish chunk with shared bodies: time, offset of the bodies in the commit record,
 //!     their length, the chunk without them
@@ -70,6 +71,8 @@ const RETURN_OTHER_QUEUE: u8 = 12;
 const REASON: u8 = 13;
 /// From [`QueueFormat::V2`] on.
 const AMEND: u8 = 14;
+/// From [`QueueFormat::V2`] on.
+const SESSION_STATE: u8 = 15;
 
 /// Blocks of at least this many bytes are written in chunk format. Smaller ones are better merged
 /// with their neighbours first.
@@ -208,6 +211,10 @@ impl Writer<'_> {
             QueueOp::Amend { at, headers } => {
                 self.head(AMEND, logged.index);
                 write_amended(*at, headers, self.out);
+            }
+            QueueOp::SessionState(change) => {
+                self.head(SESSION_STATE, logged.index);
+                change.write(self.out);
             }
         }
     }

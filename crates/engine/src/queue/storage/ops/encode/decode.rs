@@ -2,13 +2,15 @@
 
 use super::{
     ACK, AMEND, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
-    PUBLISH_CHUNK_SHARED, PURGE, REASON, REMEMBER, REQUEUE, RETURN, RETURN_OTHER_QUEUE, VERSION,
+    PUBLISH_CHUNK_SHARED, PURGE, REASON, REMEMBER, REQUEUE, RETURN, RETURN_OTHER_QUEUE,
+    SESSION_STATE, VERSION,
 };
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::legacy;
 use crate::queue::features::deduplication::SeenKey;
+use crate::queue::features::groups::sessions::states::StateChange;
 use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause};
 use crate::time::Timestamp;
@@ -137,6 +139,7 @@ fn read_op(
             let (at, headers) = read_amended(reader)?;
             QueueOp::Amend { at, headers }
         }
+        SESSION_STATE => QueueOp::SessionState(Box::new(StateChange::read(reader)?)),
         DELAY => QueueOp::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
         RETURN => returned(reader, ReturnCause::Failure)?,
         REQUEUE => returned(reader, ReturnCause::Consumer)?,

@@ -36,6 +36,7 @@ impl Elision {
                 | QueueOp::Die { .. }
                 | QueueOp::Delay { .. }
                 | QueueOp::Remember(_)
+                | QueueOp::SessionState(_)
                 | QueueOp::Reason { .. }
                 | QueueOp::Amend { .. } => {}
             }

@@ -148,6 +148,7 @@ fn read(bytes: &[u8], effect: &mut Effect) {
             | QueueOp::Die { .. }
             | QueueOp::Delay { .. }
             | QueueOp::Remember(_)
+            | QueueOp::SessionState(_)
             | QueueOp::Reason { .. }
             | QueueOp::Amend { .. } => {}
         }
