@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 #[doc(hidden)]
-pub use open::{LinkSpec, Pause, PauseSpec, TopologyCommand};
+pub use open::{ArgumentsSpec, LinkSpec, Pause, PauseSpec, TopologyCommand};
 pub use outcome::{Applied, Change, Outcome};
 
 /// One change to the topology. This enum is released and complete; later commands are variants of

@@ -1,6 +1,8 @@
 //! Dead-lettering: builds the message that is published when one is rejected, expires or exceeds a
 //! limit. The caller routes it.
 
+#[doc(hidden)]
+pub mod forward;
 mod origin;
 mod republish;
 #[cfg(test)]

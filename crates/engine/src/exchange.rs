@@ -15,6 +15,8 @@ pub(crate) mod history;
 pub(crate) mod modulus_hash;
 pub(crate) mod random;
 pub(crate) mod retained;
+#[doc(hidden)]
+pub mod rules;
 pub(crate) mod state;
 pub(crate) mod targets;
 pub(crate) mod topic;
@@ -121,6 +123,8 @@ pub(crate) enum ExchangeType {
     Basic(ExchangeKind),
     /// `x-federation-upstream`.
     FederationUpstream,
+    /// `x-service-bus-topic`.
+    ServiceBusTopic,
 }
 
 impl ExchangeType {
@@ -128,6 +132,7 @@ impl ExchangeType {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         match name {
             federation::TYPE => Some(Self::FederationUpstream),
+            rules::TYPE => Some(Self::ServiceBusTopic),
             _ => ExchangeKind::parse(name).map(Self::Basic),
         }
     }
@@ -137,6 +142,7 @@ impl ExchangeType {
         match self {
             Self::Basic(kind) => kind.name(),
             Self::FederationUpstream => federation::TYPE,
+            Self::ServiceBusTopic => rules::TYPE,
         }
     }
 
@@ -144,7 +150,15 @@ impl ExchangeType {
     pub(crate) fn kind(self) -> ExchangeKind {
         match self {
             Self::Basic(kind) => kind,
-            Self::FederationUpstream => ExchangeKind::Fanout,
+            Self::FederationUpstream | Self::ServiceBusTopic => ExchangeKind::Fanout,
+        }
+    }
+
+    /// Returns the basic type whose state an exchange with these arguments has.
+    pub(crate) fn kind_with(self, arguments: &Table) -> ExchangeKind {
+        match self {
+            Self::ServiceBusTopic if rules::deduplicates(arguments) => ExchangeKind::Deduplication,
+            other => other.kind(),
         }
     }
 }
@@ -180,6 +194,13 @@ impl Exchange {
     #[must_use]
     pub fn type_name(&self) -> &'static str {
         self.exchange_type().name()
+    }
+
+    /// Returns whether the type is `x-service-bus-topic`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_service_bus_topic(&self) -> bool {
+        self.exchange_type() == ExchangeType::ServiceBusTopic
     }
 
     /// Returns the type by which it routes, which for a delayed message exchange is another one.

@@ -351,6 +351,18 @@ impl<'a> Record<'a> {
     pub fn expires_at(&self) -> Option<Timestamp> {
         expiry_from_bytes(&self.head[EXPIRES])
     }
+
+    /// Returns the message, to append it to another block.
+    pub(crate) fn to_new(self) -> NewRecord<'a> {
+        NewRecord {
+            address: self.whole_address(),
+            properties: self.properties(),
+            persistent: self.persistent(),
+            priority: self.priority(),
+            expires_at: self.expires_at(),
+            body: self.body(),
+        }
+    }
 }
 
 /// Whether the record that begins with `head` is persistent.

@@ -6,6 +6,7 @@
 // rabbitmq: 2.7 routing, alternate exchange
 
 use crate::exchange::hash;
+use crate::exchange::rules::RuleCopy;
 use crate::exchange::targets::Target;
 use crate::exchange::topic::TopicScratch;
 use crate::ids::QueueId;
@@ -51,6 +52,7 @@ pub struct Routed {
     random: u64,
     pub(crate) targets: Vec<Target>,
     pub(crate) topic: TopicScratch,
+    pub(crate) copies: Vec<RuleCopy>,
     /// The distinct exchanges, in the order in which they were found.
     visited: Vec<u32>,
     /// A bit set of the exchanges in `visited`, used once there is more than one.
@@ -72,6 +74,7 @@ impl Routed {
             random: seed,
             targets: Vec::new(),
             topic: TopicScratch::default(),
+            copies: Vec::new(),
             visited: Vec::new(),
             seen: Vec::new(),
             repeated: false,
@@ -82,6 +85,15 @@ impl Routed {
     #[must_use]
     pub fn queues(&self) -> &[QueueId] {
         &self.queues
+    }
+
+    /// Returns the changed copies that the rules of topics have made. They are stored in addition
+    /// to the message in [`Self::queues`], and a queue may get several.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn copies(&self) -> &[RuleCopy] {
+        &self.copies
     }
 
     /// Returns whether no queue was found.
@@ -130,6 +142,7 @@ impl Routed {
         self.queues.clear();
         self.slots.clear();
         self.targets.clear();
+        self.forget_copies();
         for &slot in &self.visited {
             if let Some(word) = self.seen.get_mut(slot as usize / 64) {
                 *word = 0;
@@ -206,7 +219,15 @@ impl Routed {
     pub(crate) fn set_empty(&mut self) {
         self.queues.clear();
         self.slots.clear();
+        self.forget_copies();
         self.depends_only_on_keys = true;
+    }
+
+    #[inline]
+    fn forget_copies(&mut self) {
+        if !self.copies.is_empty() {
+            self.copies = Vec::new();
+        }
     }
 }
 

@@ -32,6 +32,8 @@ pub struct EffectiveSettings {
     /// Whether messages go only to the owners of their sessions. Only in a quorum queue, which then
     /// has no message groups.
     pub requires_session: bool,
+    /// Whether the queue passes on every message that becomes ready.
+    pub forwards: bool,
 }
 
 impl Deref for EffectiveSettings {
@@ -52,6 +54,7 @@ impl From<Arc<QueueSettings>> for EffectiveSettings {
             is_service_bus: false,
             drops_expired: false,
             requires_session: false,
+            forwards: false,
         }
     }
 }

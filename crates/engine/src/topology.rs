@@ -27,8 +27,10 @@ mod queues;
 mod rehearsal;
 #[doc(hidden)]
 pub mod route_test;
+mod rules;
 mod snapshot;
 mod transient;
+mod updates;
 mod users;
 mod versions;
 mod vhost;

@@ -46,6 +46,11 @@ impl Action {
         Ok(changes)
     }
 
+    /// Returns the field of each statement.
+    pub fn fields(&self) -> impl Iterator<Item = &Field<'static>> {
+        self.statements.iter().map(|(field, _)| field)
+    }
+
     /// Returns the memory that the action holds, without the allocator's overhead.
     pub fn size_bytes(&self) -> usize {
         let owned = self.statements.iter().map(|(field, node)| {

@@ -112,6 +112,12 @@ pub trait Broker {
         assert!(sections.is_empty(), "this broker cannot store extension sections");
     }
 
+    /// Returns the sections that [`set_sections`](Broker::set_sections) has set.
+    #[doc(hidden)]
+    fn sections(&self) -> Sections<'_> {
+        Sections::NONE
+    }
+
     /// Asks a stateful exchange (deduplication, recent history) whether it routes this message.
     /// Called during routing.
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision;

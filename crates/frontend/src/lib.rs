@@ -91,6 +91,8 @@ pub use publisher::message::{
 #[doc(hidden)]
 pub use publisher::outcomes::{PublishOutcome, RefusalReason};
 pub use publisher::route::route_deferred;
+#[doc(hidden)]
+pub use publisher::route::{publish_copies, route_deferred_at};
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
 pub use stats::{ChannelStats, ExchangeIndex};
 #[doc(hidden)]

@@ -593,6 +593,10 @@ impl Broker for FakeNode {
         incoming.block.push_with(record, self.sections.view());
     }
 
+    fn sections(&self) -> Sections<'_> {
+        self.sections.view()
+    }
+
     fn set_sections(&mut self, sections: Sections<'_>) {
         self.sections.set(sections);
     }

@@ -8,16 +8,18 @@ mod history;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
 use leveret_engine::event::EventMessage;
+use leveret_engine::exchange::rules::RuleInput;
 use leveret_engine::queue::Attempt;
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{
-    Block, ConfirmRun, Exchange, PublishBatch, QueueMeta, Routable, RouteDecision, Routed,
+    Block, ConfirmRun, Exchange, PublishBatch, QueueId, QueueMeta, Routable, RouteDecision, Routed,
     Timestamp,
 };
 use leveret_frontend::Screening;
@@ -55,6 +57,20 @@ struct Targets {
     /// The drop cause to record for a dead letter if `cells` is empty.
     if_none: DropCause,
     screening: Screening,
+    /// All that a queue gets in place of the message, if the rules of a topic made copies for it.
+    copies: BTreeMap<QueueId, Vec<Block>>,
+}
+
+impl Targets {
+    /// Returns the blocks to publish to one of the queues, each with one record.
+    fn blocks<'a>(&'a self, queue: QueueId, message: &InternalMessage<'a>) -> &'a [Block] {
+        self.copies.get(&queue).map_or_else(|| std::slice::from_ref(message.block), |it| it)
+    }
+
+    /// Returns the number of publishes to all queues.
+    fn n_publishes(&self) -> usize {
+        self.cells.iter().map(|cell| self.copies.get(&cell.id).map_or(1, Vec::len)).sum()
+    }
 }
 
 /// A message that the node publishes itself, such as a dead letter or a firehose trace.
@@ -111,7 +127,7 @@ impl Router {
             turn.throttle_ms = turn.throttle_ms.max(BACKLOG_THROTTLE_MS);
         }
         let dropped = targets.cells.is_empty().then_some(targets.if_none);
-        self.send_to(targets, message, turn);
+        self.send_to(&targets, message, turn);
         dropped
     }
 
@@ -131,7 +147,7 @@ impl Router {
             self.state.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
             !is_full
         });
-        self.send_to(targets, message, turn);
+        self.send_to(&targets, message, turn);
     }
 
     fn is_backlog_full(&self, cell: &QueueCell) -> bool {
@@ -139,14 +155,32 @@ impl Router {
         self.origin.publishes().own_backlog(cell.id) >= bytes_max
     }
 
-    fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
-        let confirm = self.tracked_confirm(targets.screening, targets.cells.len(), None, turn);
+    fn send_to(&self, targets: &Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
+        let confirm = self.tracked_confirm(targets.screening, targets.n_publishes(), None, turn);
         for cell in &targets.cells {
-            let incoming = PublishBatch {
-                block: message.block.clone(),
-                confirms: SmallVec::from_iter(confirm),
-            };
-            self.origin.publish(cell, None, incoming, Attempt::Final, turn);
+            self.publish_each(
+                cell,
+                targets.blocks(cell.id, message),
+                confirm,
+                Attempt::Final,
+                turn,
+            );
+        }
+    }
+
+    /// Publishes blocks of one record to a queue, which answers `confirm` for each.
+    fn publish_each(
+        &self,
+        cell: &Arc<QueueCell>,
+        blocks: &[Block],
+        confirm: Option<ConfirmRun>,
+        attempt: Attempt,
+        turn: &mut Turn<'_>,
+    ) {
+        for block in blocks {
+            let confirms = SmallVec::from_iter(confirm);
+            let incoming = PublishBatch { block: block.clone(), confirms };
+            self.origin.publish(cell, None, incoming, attempt, turn);
         }
     }
 
@@ -158,26 +192,41 @@ impl Router {
         screening: Screening,
         now: Timestamp,
     ) -> Targets {
-        let mut targets =
-            Targets { cells: SmallVec::new(), if_none: DropCause::DeadLetterUnroutable, screening };
+        let (cells, copies) = Default::default();
+        let if_none = DropCause::DeadLetterUnroutable;
+        let mut targets = Targets { cells, if_none, screening, copies };
         let topology = self.state.topology().read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };
-        let routable = Routable::from_record(&message.block.record(0), message.keys);
+        let record = message.block.record(0);
+        let routable = Routable::from_record(&record, message.keys);
         let mut routed = Routed::new(self.state.random_seed());
         let pass = |exchange: &Exchange| {
             let keep = || message.block.clone();
             self.screen(exchange, routable.properties, &mut targets.screening, now, keep)
         };
-        let has_exchange = vhost.route(message.exchange, &routable, pass, &mut routed);
+        let input = || RuleInput::of_record(&record, now);
+        let has_exchange = vhost.route_with(message.exchange, &routable, input, pass, &mut routed);
         let queues = vhost.routed(&routed).filter(|queue| wanted(queue));
         targets.cells.extend(queues.filter_map(|queue| self.state.queues().get(queue.id)));
+        for copy in routed.copies() {
+            let queue = topology.queue_by_id(copy.queue).filter(|queue| wanted(queue));
+            let Some(cell) = queue.and_then(|it| self.state.queues().get(it.id)) else { continue };
+            let blocks = targets.copies.entry(cell.id).or_insert_with(|| {
+                if routed.queues().contains(&cell.id) {
+                    return vec![message.block.clone()];
+                }
+                targets.cells.push(cell);
+                Vec::new()
+            });
+            blocks.push(copy.block(&record));
+        }
         // A preview is the routing of a letter that was counted when it was first sent.
         if has_exchange && !targets.screening.is_preview {
             self.observe(vhost, &routed, message, &targets.cells, now);
         }
         if targets.screening.is_duplicate {
             targets.if_none = DropCause::Duplicate;
-        } else if !routed.is_empty() {
+        } else if !routed.is_empty() || !routed.copies().is_empty() {
             targets.if_none = DropCause::DeadLetterCycle;
         }
         targets

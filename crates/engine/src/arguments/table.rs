@@ -311,6 +311,15 @@ rows! {
     REQUIRES_SESSION = Row::argument(crate::session::QUEUE_ARGUMENT, Q, Check::Boolean)
         .redeclare(&[(Q, 32)]);
 
+    /// With `x-service-bus`, the exchange to which every message is passed on. Default: none.
+    FORWARD_EXCHANGE = Row::argument("x-forward-exchange", Q, Check::Text);
+
+    /// Replaces the routing key of forwarded messages. Default: they keep their key.
+    FORWARD_ROUTING_KEY = Row::argument("x-forward-routing-key", Q, Check::Text);
+
+    /// Whether a message for which a topic's rule fails is dead-lettered. Default: true.
+    DEAD_LETTER_FILTER_ERRORS = Row::argument("x-dead-letter-filter-errors", C | Q, Check::Boolean);
+
     /// The older name of the leader locator, used if that is unset. Default: `client-local`.
     QUEUE_MASTER_LOCATOR = Row::argument("x-queue-master-locator", C, Check::Any)
         .redeclare(&[(C, 13)])
@@ -383,6 +392,11 @@ rows! {
 /// Returns all queue arguments, in validation order.
 pub(super) fn arguments() -> impl Iterator<Item = &'static Argument> {
     ROWS.iter().filter_map(|row| row.argument.as_ref())
+}
+
+/// Returns the names of all queue arguments.
+pub(crate) fn argument_names() -> impl Iterator<Item = &'static str> {
+    arguments().map(|argument| argument.name)
 }
 
 /// Looks up a policy key and its merge rule.

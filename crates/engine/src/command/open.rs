@@ -3,12 +3,15 @@
 
 use super::Command;
 use crate::auth::{Dialect, Dialects};
+use crate::error::ResourceKind;
+use crate::exchange::Exchange;
 use crate::ids::QueueId;
 use crate::link::ProgressSpec;
 use crate::parameter::ParameterValue;
 use crate::parameter::owner::Ownership;
 use crate::queue_meta::QueueMeta;
 use crate::time::Timestamp;
+use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -40,6 +43,54 @@ pub enum TopologyCommand {
     SetLinkProgress(Box<ProgressSpec>),
     /// Pauses or resumes the deliveries of a queue.
     SetPause(Box<PauseSpec>),
+    /// Replaces the arguments of a durable queue or a Service Bus topic.
+    SetArguments(Box<ArgumentsSpec>),
+}
+
+/// The new arguments of a queue or a topic.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ArgumentsSpec {
+    /// The vhost.
+    pub vhost: Arc<str>,
+    /// The name.
+    pub name: Arc<str>,
+    /// Whether it is a queue or a topic.
+    pub kind: ResourceKind,
+    /// If set, a queue is changed only if it still has this id.
+    pub id: Option<QueueId>,
+    /// All arguments.
+    pub arguments: Table,
+}
+
+impl ArgumentsSpec {
+    /// Returns the change of a queue.
+    #[must_use]
+    pub fn of_queue(queue: &QueueMeta, arguments: Table) -> Self {
+        let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+        Self { vhost, name, kind: ResourceKind::Queue, id: Some(queue.id), arguments }
+    }
+
+    /// Returns the change of a topic.
+    #[must_use]
+    pub fn of_topic(topic: &Exchange, arguments: Table) -> Self {
+        let (vhost, name) = (Arc::clone(&topic.vhost), Arc::clone(&topic.name));
+        Self { vhost, name, kind: ResourceKind::Exchange, id: None, arguments }
+    }
+
+    /// Returns the name of its event and of its note in the timeline.
+    pub(crate) fn event(&self) -> &'static str {
+        match self.kind {
+            ResourceKind::Queue => "queue.updated",
+            ResourceKind::Exchange => "exchange.updated",
+        }
+    }
+}
+
+impl From<ArgumentsSpec> for TopologyCommand {
+    fn from(spec: ArgumentsSpec) -> Self {
+        Self::SetArguments(Box::new(spec))
+    }
 }
 
 /// The definition of a shovel, an upstream or an upstream set that has an owner.
@@ -154,6 +205,16 @@ impl TopologyCommand {
         }
     }
 
+    /// Returns the change of arguments that this command is, if it is one.
+    #[must_use]
+    pub fn arguments_spec(&self) -> Option<&ArgumentsSpec> {
+        match self {
+            Self::By { command, .. } => command.arguments_spec(),
+            Self::SetArguments(spec) => Some(spec),
+            _ => None,
+        }
+    }
+
     /// Returns the [`Command`] that this one consists of, with its wrappers. Only such commands are
     /// announced to peers as transient topology.
     #[must_use]
@@ -161,7 +222,10 @@ impl TopologyCommand {
         match self {
             Self::Basic(command) | Self::WithDialects { command, .. } => Some(command),
             Self::By { command, .. } => command.basic(),
-            Self::PutLink(_) | Self::SetLinkProgress(_) | Self::SetPause(_) => None,
+            Self::PutLink(_)
+            | Self::SetLinkProgress(_)
+            | Self::SetPause(_)
+            | Self::SetArguments(_) => None,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Builds the republished form of a dead letter: new address, properties with `x-death`, same body.
 
+use super::forward::FORWARD_COUNT;
 use super::{DeadLetter, DeathReason};
 use crate::block::Block;
 use crate::record::{NewRecord, Record};
@@ -87,7 +88,9 @@ impl DeadLetter {
         let mut deaths = vec![(self.queue.as_bytes().to_vec(), self.is_rejection())];
         let mut writer = TableWriter::new(&mut table);
         for field in headers.fields().map_while(Result::ok).filter(|field| !is_death(field)) {
-            writer.copy(&field);
+            if field.key != FORWARD_COUNT || !self.has_reached_consumer() {
+                writer.copy(&field);
+            }
         }
         writer.array(X_DEATH, |array| {
             self.write_deaths(array, x_death, record, now, &mut deaths);
@@ -108,6 +111,11 @@ impl DeadLetter {
             after = record.properties().to_vec();
         }
         (after, deaths)
+    }
+
+    /// Whether a consumer has caused the death, so that the count of forwards starts again.
+    fn has_reached_consumer(&self) -> bool {
+        matches!(self.reason, DeathReason::Rejected | DeathReason::DeliveryLimit)
     }
 
     fn is_rejection(&self) -> bool {
@@ -288,7 +296,7 @@ pub(super) fn text<'a>(table: TableView<'a>, key: &str) -> Option<&'a [u8]> {
 }
 
 /// Appends a short string; names and keys are never longer than 255 bytes.
-fn put_short(out: &mut Vec<u8>, text: &[u8]) {
+pub(super) fn put_short(out: &mut Vec<u8>, text: &[u8]) {
     let text = &text[..text.len().min(usize::from(u8::MAX))];
     out.push(text.len() as u8);
     out.extend_from_slice(text);

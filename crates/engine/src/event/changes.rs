@@ -44,6 +44,13 @@ impl TopologyCommand {
             let actor = self.actor().map_or(INTERNAL_USER, |user| user);
             return vec![event_by(actor, key, |it| put_names(it, &spec.vhost, &spec.name))];
         }
+        if let Some(spec) = self.arguments_spec().filter(|_| !applied.changes.is_empty()) {
+            let actor = self.actor().map_or(INTERNAL_USER, |user| user);
+            return vec![event_by(actor, spec.event(), |headers| {
+                put_names(headers, &spec.vhost, &spec.name);
+                put_sorted(headers, spec.arguments.clone());
+            })];
+        }
         let Some(command) = self.for_events() else { return Vec::new() };
         AppliedCommand { command: &command, applied, topology, node }.collect_events()
     }
@@ -54,7 +61,7 @@ impl TopologyCommand {
             Self::Basic(command) | Self::WithDialects { command, .. } => Cow::Borrowed(command),
             Self::By { user, command } => Cow::Owned(command.for_events()?.into_owned().by(user)),
             Self::PutLink(spec) => Cow::Owned(spec.unowned()),
-            Self::SetLinkProgress(_) | Self::SetPause(_) => return None,
+            Self::SetLinkProgress(_) | Self::SetPause(_) | Self::SetArguments(_) => return None,
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Validates exchange arguments and bindings per exchange type, with RabbitMQ's error texts.
 
 use super::consistent_hash::{HASH_HEADER, HASH_PROPERTY, HashOn};
+use super::rules::{self, Rule};
 use super::{Exchange, ExchangeKind, ExchangeType, deduplication, federation, headers, history};
 use crate::error::{ArgumentError, BrokerError, term};
 use crate::settings::QueueKind;
@@ -27,6 +28,7 @@ pub(crate) fn declare(exchange_type: ExchangeType, arguments: &Table) -> Result<
     match exchange_type {
         ExchangeType::Basic(kind) => declare_kind(kind, arguments),
         ExchangeType::FederationUpstream => max_hops(arguments),
+        ExchangeType::ServiceBusTopic => topic_arguments(arguments),
     }
 }
 
@@ -51,6 +53,9 @@ fn declare_kind(kind: ExchangeKind, arguments: &Table) -> Result<(), BrokerError
 /// # Errors
 /// [`BrokerError::InvalidArgument`].
 pub(crate) fn binding(exchange: &Exchange, check: BindingCheck<'_>) -> Result<(), BrokerError> {
+    if exchange.is_service_bus_topic() {
+        return rule(check).map_err(invalid);
+    }
     let kind = match exchange.kind {
         ExchangeKind::DelayedMessage => require_delayed_kind(&exchange.arguments)?,
         kind => kind,
@@ -77,7 +82,15 @@ fn check_binding_for_kind(
     }
 }
 
-fn invalid(text: impl Into<String>) -> BrokerError {
+fn rule(binding: BindingCheck<'_>) -> Result<(), String> {
+    let rule = Rule::from_binding(binding.key, binding.arguments)?;
+    if rule.action.is_some() && binding.queue.is_none() {
+        return Err("the destination of a rule with an action must be a queue".into());
+    }
+    rule.check()
+}
+
+pub(crate) fn invalid(text: impl Into<String>) -> BrokerError {
     let text: String = text.into();
     BrokerError::InvalidArgument(Box::new(ArgumentError::ExchangeType(text.into())))
 }
@@ -100,13 +113,32 @@ fn require_delayed_kind(arguments: &Table) -> Result<ExchangeKind, BrokerError> 
 
 // rabbitmq: x-message-deduplication, validate
 fn deduplication_arguments(arguments: &Table) -> Result<(), BrokerError> {
-    let positive = |value: &Value| deduplication::number(value).is_some_and(|n| n > 0);
-    if !arguments.get(deduplication::SIZE).is_some_and(positive) {
+    if !arguments.get(deduplication::SIZE).is_some_and(is_positive) {
         return Err(invalid(
             "Missing or invalid argument, 'x-cache-size' must be an integer greater than 0",
         ));
     }
-    if !arguments.get(deduplication::TTL).is_none_or(positive) {
+    cache_arguments(arguments)
+}
+
+fn topic_arguments(arguments: &Table) -> Result<(), BrokerError> {
+    if arguments.get(rules::DEDUPLICATION).is_some_and(|value| value.as_bool().is_none()) {
+        return Err(invalid("Invalid argument, 'x-message-deduplication' must be a boolean"));
+    }
+    if arguments.contains_key(deduplication::SIZE) {
+        deduplication_arguments(arguments)
+    } else {
+        cache_arguments(arguments)
+    }
+}
+
+fn is_positive(value: &Value) -> bool {
+    deduplication::number(value).is_some_and(|n| n > 0)
+}
+
+/// Checks the optional arguments of deduplication.
+fn cache_arguments(arguments: &Table) -> Result<(), BrokerError> {
+    if !arguments.get(deduplication::TTL).is_none_or(is_positive) {
         return Err(invalid("Invalid argument, 'x-cache-ttl' must be an integer greater than 0"));
     }
     let is_message_id = |value: &Value| value.as_str() == Some(deduplication::MESSAGE_ID);

@@ -171,6 +171,13 @@ impl SeenKeys {
         }
     }
 
+    /// Follows the changed arguments of the exchange. The known keys keep their expiry.
+    #[doc(hidden)]
+    pub fn configure(&mut self, arguments: &Table) {
+        let Self { size, ttl, key_source, .. } = Self::new(arguments);
+        (self.size, self.ttl, self.key_source) = (size, ttl, key_source);
+    }
+
     /// Returns whether a message is a duplicate. If not, its key becomes safe immediately.
     pub(super) fn is_duplicate(&mut self, properties: Properties<'_>, now: Timestamp) -> bool {
         let Some(candidate) = self.candidate(properties, now) else { return false };

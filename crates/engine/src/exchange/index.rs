@@ -7,6 +7,7 @@ use super::federation::FederationIndex;
 use super::headers::HeadersIndex;
 use super::modulus_hash::ModulusHashIndex;
 use super::random::RandomIndex;
+use super::rules::RuleIndex;
 use super::targets::Target;
 use super::topic::TopicIndex;
 use super::{ExchangeKind, ExchangeType, check};
@@ -15,7 +16,7 @@ use crate::router::{Routable, Routed};
 use leveret_codec::Table;
 
 /// The bindings of an exchange.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) enum Index {
     /// The default exchange has no bindings: queues are found by name.
     ByName,
@@ -27,6 +28,7 @@ pub(crate) enum Index {
     ConsistentHash(Box<ConsistentHashIndex>),
     ModulusHash(Box<ModulusHashIndex>),
     Random(Box<RandomIndex>),
+    Rules(Box<RuleIndex>),
 }
 
 impl Index {
@@ -37,6 +39,7 @@ impl Index {
             ExchangeType::FederationUpstream => {
                 Self::Federation(Box::new(FederationIndex::new(arguments)))
             }
+            ExchangeType::ServiceBusTopic => Self::Rules(Box::default()),
         }
     }
 
@@ -74,6 +77,7 @@ impl Index {
             Self::ConsistentHash(index) => index.add(key, destination, target),
             Self::ModulusHash(index) => index.add(destination, target),
             Self::Random(index) => return index.add(target),
+            Self::Rules(index) => return index.add(key, arguments, target),
         }
         0
     }
@@ -89,7 +93,13 @@ impl Index {
             Self::ConsistentHash(index) => index.remove(key, target),
             Self::ModulusHash(index) => index.remove(target),
             Self::Random(index) => index.remove(number),
+            Self::Rules(index) => index.remove(number, target),
         }
+    }
+
+    /// Returns the memory that the bindings take beyond their keys and arguments.
+    pub(crate) fn parsed_bytes(&self) -> u64 {
+        if let Self::Rules(index) = self { index.bytes() } else { 0 }
     }
 
     /// Returns whether the destinations depend only on the routing keys.
@@ -102,11 +112,12 @@ impl Index {
             | Self::ModulusHash(_) => true,
             Self::Federation(_) | Self::Headers(_) | Self::Random(_) => false,
             Self::ConsistentHash(index) => index.depends_only_on_keys(),
+            Self::Rules(index) => index.is_constant(),
         }
     }
 
     /// Appends a message's destinations to `out.targets`, and returns whether they may contain
-    /// duplicates. The caller handles the default exchange.
+    /// duplicates. The caller handles the default exchange, and the rules that need evaluation.
     #[inline]
     pub(crate) fn route(&self, message: &Routable<'_>, out: &mut Routed) -> bool {
         let keys = message.routing_keys;
@@ -136,6 +147,7 @@ impl Index {
                 let random = out.random();
                 index.route(random, &mut out.targets);
             }
+            Self::Rules(index) => index.route(&mut out.targets),
         }
         false
     }

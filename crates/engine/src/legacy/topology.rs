@@ -25,6 +25,7 @@ use crate::command::{Applied, Command, LinkSpec, TopologyCommand};
 use crate::error::BrokerError;
 use crate::event::Event;
 use crate::event::changes::AppliedCommand;
+use crate::exchange::rules;
 use crate::parameter::ParameterValue;
 use crate::parameter::owner::is_owned;
 use crate::time::Timestamp;
@@ -74,6 +75,10 @@ impl TopologyCommand {
                 let text = "pausing a queue needs feature level 2";
                 return Err(BrokerError::Validation(text.into()));
             }
+            Self::SetArguments(_) => {
+                let text = "changing arguments needs feature level 2";
+                return Err(BrokerError::Validation(text.into()));
+            }
             Self::SetLinkProgress(_) => {
                 let text = "the progress of a link needs feature level 2";
                 return Err(BrokerError::Validation(text.into()));
@@ -85,6 +90,10 @@ impl TopologyCommand {
 fn write(mut command: Command, dialects: Dialects) -> Result<Command, BrokerError> {
     match inner_mut(&mut command) {
         Command::SetTopicPermission(spec) => variables::check(spec, dialects)?,
+        Command::DeclareExchange(declare) if &*declare.kind == rules::TYPE => {
+            let text = format!("the exchange type {} needs feature level 2", rules::TYPE);
+            return Err(BrokerError::Validation(text.into()));
+        }
         Command::DeclareExchange(declare) => declare.convert_to_legacy(),
         // A key in the user's JSON must not be read back as an owner.
         Command::PutParameter { component, value, .. } if is_owned(component) => {

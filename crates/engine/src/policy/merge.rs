@@ -220,6 +220,7 @@ pub(crate) fn effective(
         requires_session: requires_session(sources),
         is_service_bus,
         drops_expired: expired == Some(false),
+        forwards: crate::dead_letter::forward::target_of(sources.arguments).is_some(),
     }
 }
 

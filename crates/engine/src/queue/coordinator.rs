@@ -90,6 +90,8 @@ pub struct Queue {
     is_rejecting: bool,
     /// Whether messages beyond the length limit wait for the next step of dead-lettering.
     has_excess: bool,
+    /// Whether ready messages are passed on to another queue or a topic.
+    forwards: bool,
     /// Whether delivery waits until expired messages at the head are dead-lettered.
     head_waits: bool,
     /// The last use of the queue, as defined by `x-expires`.
@@ -152,6 +154,7 @@ impl Queue {
             unsettled_gets: 0,
             is_rejecting: false,
             has_excess: false,
+            forwards: settings.forwards,
             head_waits: false,
             last_used: now,
             consumer_left: false,
@@ -213,7 +216,9 @@ impl Queue {
         self.service_bus.configure(settings);
         if let Some(seen) = &mut self.dedup {
             seen.set_key_source(key_source(settings));
+            seen.set_ttl(settings.deduplication.as_ref().and_then(|window| window.ttl));
         }
+        self.forwards = settings.forwards;
         if settings.requires_session && !self.requires_session() {
             assert!(self.consumers.is_none(), "a queue has sessions from its declaration on");
             self.groups = Groups::of_sessions();
@@ -289,6 +294,9 @@ impl Queue {
                 && (self.has_ready_consumer() || self.requires_session())
             || self.is_auto_delete_due()
             || self.head_waits && !is_blocked
+            || self.forwards
+                && self.replica.is_serving()
+                && expiry::head_level(&self.messages).is_some()
         {
             // Any time in the past makes the next step due.
             return Some(self.last_used);

@@ -8,6 +8,7 @@ mod demand;
 mod disk;
 mod dispatch;
 mod formats;
+mod forwarding;
 mod golden;
 mod groups;
 mod in_order;

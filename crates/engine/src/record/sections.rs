@@ -119,13 +119,19 @@ impl<'a> Sections<'a> {
     }
 
     /// Returns these sections with `added` instead of any other of its kind.
-    pub(crate) fn with(mut self, added: Section<'_>) -> Result<SectionsBuf, SectionError> {
-        let mut all = vec![added];
-        while let Some((section, rest)) = split_first(self.0) {
-            all.extend((section.kind != added.kind).then_some(section));
-            self.0 = rest;
-        }
-        all.sort_unstable_by_key(|section| section.kind);
+    pub(crate) fn with(self, added: Section<'a>) -> Result<SectionsBuf, SectionError> {
+        self.replacing(added.kind, Some(added))
+    }
+
+    /// Returns the sections with `new` in place of the one of this kind.
+    pub(crate) fn replacing(
+        self,
+        kind: SectionKind,
+        new: Option<Section<'a>>,
+    ) -> Result<SectionsBuf, SectionError> {
+        let all = std::iter::successors(split_first(self.0), |(_, rest)| split_first(rest));
+        let mut all = Vec::from_iter(all.map(|(it, _)| it).filter(|it| it.kind != kind).chain(new));
+        all.sort_by_key(|section| section.kind);
         SectionsBuf::new(&all)
     }
 

@@ -27,6 +27,10 @@ impl TopologyCommand {
                 let event = if spec.pause.is_some() { "queue.paused" } else { "queue.resumed" };
                 change.note(event, Management, "").about(Some(&spec.vhost), &spec.name)
             }),
+            Self::SetArguments(spec) => (!applied.changes.is_empty()).then(|| {
+                let note = change.note(spec.event(), Management, "its arguments were changed");
+                note.about(Some(&spec.vhost), &spec.name)
+            }),
             Self::SetLinkProgress(_) => None,
         };
         Some(note?.by(self.actor()))

@@ -147,7 +147,8 @@ impl Topology {
     }
 
     /// Runs the checks of an active `queue.declare` that precede the command: the name, configure
-    /// permission, equivalence, then read and write permission for a dead-letter exchange.
+    /// permission, equivalence, then read and write permission for a dead-letter exchange and for
+    /// one that the queue forwards to.
     ///
     /// # Errors
     /// The error of the first check that fails.
@@ -160,11 +161,13 @@ impl Topology {
         let queue = Resource::Queue(&declare.name);
         self.check(user, &declare.vhost, Permission::Configure, queue)?;
         let examined = self.examine_queue_declare(declare)?;
-        let target = declare.arguments.get("x-dead-letter-exchange").and_then(Value::as_str);
-        if let (Examined::Absent, Some(target)) = (&examined, target) {
-            self.check(user, &declare.vhost, Permission::Read, queue)?;
-            let exchange = Resource::Exchange(target);
-            self.check(user, &declare.vhost, Permission::Write, exchange)?;
+        for argument in ["x-dead-letter-exchange", "x-forward-exchange"] {
+            let target = declare.arguments.get(argument).and_then(Value::as_str);
+            if let (Examined::Absent, Some(target)) = (&examined, target) {
+                self.check(user, &declare.vhost, Permission::Read, queue)?;
+                let exchange = Resource::Exchange(target);
+                self.check(user, &declare.vhost, Permission::Write, exchange)?;
+            }
         }
         Ok(examined)
     }

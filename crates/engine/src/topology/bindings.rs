@@ -173,7 +173,9 @@ impl Vhost {
         let Some(from) = self.exchanges.at_mut(source) else { return false };
         from.unused = false;
         from.watches.note(|| identity.pattern(), 1);
+        self.object_bytes -= from.index.parsed_bytes();
         let number = from.index.add(spec, target);
+        self.object_bytes += from.index.parsed_bytes();
         let at_source = from.outgoing.len() as u32;
         let at_target = self.incoming_mut(target).map_or(0, |list| list.len() as u32);
         let entry = BindingEntry { identity: identity.clone(), number, at_source, at_target };
@@ -206,7 +208,9 @@ impl Vhost {
         let Identity { source, target, .. } = identity;
         if let Some(from) = self.exchanges.at_mut(source) {
             from.watches.note(|| identity.pattern(), -1);
+            self.object_bytes -= from.index.parsed_bytes();
             from.index.remove(&identity.key, number, target);
+            self.object_bytes += from.index.parsed_bytes();
             let moved = swap_remove(&mut from.outgoing, at_source);
             if let Some(moved) = moved.and_then(|moved| self.bindings.slots.get_mut(moved)) {
                 moved.at_source = at_source;

@@ -82,8 +82,13 @@ impl Topology {
         if !self.is_bounded(command) {
             return Ok(());
         }
+        let is_object = command.arguments_spec().is_some()
+            || matches!(
+                basic,
+                Some(Command::DeclareQueue(_) | Command::DeclareExchange(_) | Command::Bind(_))
+            );
         let (key, what, claim): (_, _, fn(&Self, &TopologyCommand) -> _) = match basic {
-            Some(Command::DeclareQueue(_) | Command::DeclareExchange(_) | Command::Bind(_)) => {
+            _ if is_object => {
                 (OBJECT_BYTES, "the vhost's queues, exchanges and bindings", Self::object_claim)
             }
             Some(Command::PutGlobalParameter { .. }) => {
@@ -120,8 +125,12 @@ impl Topology {
         }
     }
 
-    /// Returns the claim of a command that creates a queue, an exchange or a binding.
+    /// Returns the claim of a command that creates or updates a queue, an exchange or a binding.
     fn object_claim(&self, command: &TopologyCommand) -> Option<Claim> {
+        if let Some(spec) = command.arguments_spec() {
+            let (added, freed) = (footprint::object(&spec.arguments), self.replaced_bytes(spec)?);
+            return Some(Claim { used: self.vhost(&spec.vhost)?.object_bytes, added, freed });
+        }
         let (vhost, added) = match command.basic()?.inner() {
             Command::DeclareQueue(it) if self.queue(&it.vhost, &it.name).is_none() => {
                 (&it.vhost, footprint::object(&it.arguments))

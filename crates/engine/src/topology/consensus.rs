@@ -136,6 +136,7 @@ impl Topology {
             TopologyCommand::PutLink(spec) => self.admit_record(&spec.unowned()).map(|()| None),
             TopologyCommand::SetLinkProgress(_) => Ok(None),
             TopologyCommand::SetPause(spec) => self.submit_pause(spec),
+            TopologyCommand::SetArguments(spec) => self.admit_arguments(spec).map(|()| None),
         }
     }
 
@@ -194,6 +195,7 @@ impl Topology {
             TopologyCommand::PutLink(spec) => self.put_link(spec, &mut changes)?,
             TopologyCommand::SetLinkProgress(spec) => self.set_link_progress(spec),
             TopologyCommand::SetPause(spec) => self.set_pause(spec, &mut changes)?,
+            TopologyCommand::SetArguments(spec) => self.set_arguments(spec, &mut changes)?,
         };
         self.note_changes(None, &changes);
         Ok(Applied { outcome, changes: changes.0 })
@@ -357,6 +359,7 @@ impl Topology {
             let source = ResourceName::exchange(&spec.vhost, spec.source.clone());
             return Err(BrokerError::NotFound(source));
         }
+        self.require_vhost(&spec.vhost)?.check_rule_limits(spec)?;
         let limit = self.config.limits.bindings_per_vhost;
         if self.require_vhost(&spec.vhost)?.n_bindings() as u64 >= limit {
             return Err(BrokerError::BindingLimit { vhost: spec.vhost.clone(), limit });

@@ -7,7 +7,9 @@ use super::{Changes, Topology};
 use crate::arguments::{compare_flag, compare_name, compare_table_value};
 use crate::command::{Change, ExchangeDeclare, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
-use crate::exchange::{Exchange, ExchangeKind, ExchangeType, Index, check, federation, history};
+use crate::exchange::{
+    Exchange, ExchangeKind, ExchangeType, Index, check, federation, history, rules,
+};
 use crate::footprint;
 use crate::names;
 use crate::policy::{Policy, Subject};
@@ -159,7 +161,8 @@ pub(super) fn backing_declare(name: String, exchange: &ExchangeDeclare) -> Queue
 fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
     let resource = exchange.resource();
     // Raft apply compares only the basic types; see `check_declared_type`.
-    let received = ExchangeType::parse(&declare.kind).map_or(&*declare.kind, |it| it.kind().name());
+    let basic = ExchangeType::parse(&declare.kind).map(|it| it.kind_with(&declare.arguments));
+    let received = basic.map_or(&*declare.kind, |kind| kind.name());
     // rabbitmq: a type is an atom, so it gets its own quotes if it contains a dash
     let (current, received) = (term::atom(exchange.kind.name()), term::atom(received));
     compare_name("type", &resource, &current, &received)?;
@@ -172,6 +175,11 @@ fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<()
 /// Compares the parts of a declare that Raft apply cannot, because release 0.1.0 does not.
 fn check_declared_type(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
     let (current, received) = (exchange.type_name(), &*declare.kind);
+    if current == rules::TYPE || received == rules::TYPE {
+        let (resource, arguments) = (exchange.resource(), &exchange.arguments);
+        compare_name("type", &resource, &term::atom(current), &term::atom(received))?;
+        return compare_table_value(rules::DEDUPLICATION, &resource, arguments, &declare.arguments);
+    }
     if current != federation::TYPE && received != federation::TYPE {
         return Ok(());
     }
@@ -218,6 +226,10 @@ impl Topology {
             return Ok(Examined::Existing(exchange.clone()));
         }
         names::check(ResourceKind::Exchange, &declare.vhost, &declare.name)?;
+        // A transient exchange would reach the other nodes without a check of their feature level.
+        if exchange_type == ExchangeType::ServiceBusTopic && !declare.durable {
+            return Err(check::invalid(format!("An {} exchange must be durable", rules::TYPE)));
+        }
         match declare.arguments.get(ALTERNATE) {
             None | Some(Value::LongString(_)) => {
                 check::declare(exchange_type, &declare.arguments)?;

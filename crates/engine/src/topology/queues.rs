@@ -254,6 +254,7 @@ impl Topology {
         let kind = self.require_vhost(&declare.vhost)?.queue_kind(declare)?;
         arguments::validate(&declare.arguments, kind, &declare.resource())?;
         check_properties(declare, kind)?;
+        crate::dead_letter::forward::check_arguments(&declare.arguments)?;
         if kind == QueueKind::Stream {
             arguments::check_stream_sizes(&declare.arguments)?;
         }

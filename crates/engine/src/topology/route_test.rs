@@ -10,6 +10,7 @@ mod keys;
 use super::vhost::{ExchangeEntry, Vhost, is_backing_queue_name};
 use crate::command::Destination;
 use crate::exchange::headers::explain::HeaderComparer;
+use crate::exchange::rules::RuleInput;
 use crate::exchange::targets::Target;
 use crate::exchange::{Exchange, ExchangeKind, Index, RouteDecision, delay};
 use crate::router::{Routable, Routed};
@@ -161,13 +162,18 @@ impl RouteTest {
         while let Some(slot) = routed.visited(test.n_exchanges) {
             test.n_exchanges += 1;
             let entry = vhost.exchanges.at(slot)?;
-            vhost.route_through(slot, message, &mut |_| RouteDecision::Route, &mut routed);
+            let input = || RuleInput::of_properties(message.properties);
+            vhost.route_through(slot, message, &input, &mut |_| RouteDecision::Route, &mut routed);
             if let Index::Random(_) = entry.index {
                 let all = entry.outgoing.iter().filter_map(|&slot| vhost.bindings.parts(slot));
                 routed.targets = all.map(|(target, ..)| target).collect();
                 routed.accept(true);
             }
-            let reached = BTreeSet::from_iter(routed.targets.iter().copied());
+            let mut reached = BTreeSet::from_iter(routed.targets.iter().copied());
+            let copied = BTreeSet::from_iter(routed.copies.drain(..).map(|copy| copy.queue));
+            let all = vhost.queues.iter().take(if copied.is_empty() { 0 } else { usize::MAX });
+            let copied = all.filter(|(_, queue)| copied.contains(&queue.meta.id));
+            reached.extend(copied.map(|(slot, _)| Target::queue(slot)));
             let queues = reached.iter().filter(|target| !target.is_exchange());
             let queues = queues.filter_map(|target| vhost.queues.at(target.slot()));
             test.queues.extend(queues.map(|queue| Arc::clone(&queue.meta.name)));
@@ -250,7 +256,8 @@ impl PendingHop {
             | Index::Federation(_)
             | Index::ConsistentHash(_)
             | Index::ModulusHash(_)
-            | Index::Random(_) => Rule::Chosen,
+            | Index::Random(_)
+            | Index::Rules(_) => Rule::Chosen,
         };
         let copy = |target: Target, key, arguments| {
             let destination = if target.is_exchange() {
@@ -375,6 +382,9 @@ fn notes_on(entry: &ExchangeEntry, message: &Routable<'_>, has_targets: bool) ->
         Index::Random(_) => Some("It chooses one of its bindings at random."),
         Index::ConsistentHash(_) | Index::ModulusHash(_) => {
             Some("It chooses one destination by a hash of the message.")
+        }
+        Index::Rules(_) => {
+            Some("Its bindings are rules. All those of a queue that is reached are listed.")
         }
         Index::Federation(_) if !has_targets => {
             Some("The message has no hops left, or has come from the downstream.")

@@ -12,6 +12,7 @@ mod patterns;
 mod policies;
 mod records;
 mod route_test;
+mod rules;
 mod snapshot;
 mod versions;
 

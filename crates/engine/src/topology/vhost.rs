@@ -9,6 +9,7 @@ use super::parameters::LinkParameter;
 use super::pauses::StoredPause;
 use crate::auth::{Permissions, TopicPermissions};
 use crate::command::Command;
+use crate::exchange::rules::RuleInput;
 use crate::exchange::targets::Target;
 use crate::exchange::{Exchange, Index, RouteDecision, delay, history};
 use crate::ids::QueueId;
@@ -274,6 +275,21 @@ impl Vhost {
         &self,
         exchange: &str,
         message: &Routable<'_>,
+        decide: impl FnMut(&Exchange) -> RouteDecision,
+        out: &mut Routed,
+    ) -> bool {
+        let input = || RuleInput::of_properties(message.properties);
+        self.route_with(exchange, message, input, decide, out)
+    }
+
+    /// Like [`Self::route`], for a caller that has the whole message, which `input` returns if a
+    /// rule needs it. The caller must also store the [`Routed::copies`].
+    #[doc(hidden)]
+    pub fn route_with<'m>(
+        &self,
+        exchange: &str,
+        message: &Routable<'_>,
+        input: impl Fn() -> RuleInput<'m>,
         mut decide: impl FnMut(&Exchange) -> RouteDecision,
         out: &mut Routed,
     ) -> bool {
@@ -284,7 +300,7 @@ impl Vhost {
         out.start(first);
         let mut position = 0;
         while let Some(exchange) = out.visited(position) {
-            self.route_through(exchange, message, &mut decide, out);
+            self.route_through(exchange, message, &input, &mut decide, out);
             position += 1;
         }
         out.finish(&self.queue_ids);
@@ -292,10 +308,11 @@ impl Vhost {
     }
 
     /// Routes a message through one exchange, and leaves its destinations in `out.targets`.
-    pub(super) fn route_through(
+    pub(super) fn route_through<'m>(
         &self,
         exchange: u32,
         message: &Routable<'_>,
+        input: &impl Fn() -> RuleInput<'m>,
         decide: &mut impl FnMut(&Exchange) -> RouteDecision,
         out: &mut Routed,
     ) {
@@ -304,7 +321,8 @@ impl Vhost {
             out.depends_on_more_than_keys();
         }
         out.targets.clear();
-        let repeated = if entry.keeps_state {
+        let mut is_duplicate = false;
+        let mut repeated = if entry.keeps_state {
             out.depends_on_more_than_keys();
             let backing_queue = || self.queues.slot(&*entry.meta.backing_queue()?);
             match decide(&entry.meta) {
@@ -315,7 +333,10 @@ impl Vhost {
                     }
                     entry.index.route(message, out)
                 }
-                RouteDecision::Duplicate => false,
+                RouteDecision::Duplicate => {
+                    is_duplicate = true;
+                    false
+                }
                 RouteDecision::Held => {
                     return match backing_queue() {
                         Some(slot) => out.add_backing_queue(slot),
@@ -331,10 +352,17 @@ impl Vhost {
         } else {
             entry.index.route(message, out)
         };
+        let mut has_copies = false;
+        if let Index::Rules(rules) = &entry.index
+            && !rules.is_constant()
+            && !is_duplicate
+        {
+            (has_copies, repeated) = (self.apply_rules(rules, &input(), out), true);
+        }
         if !self.deleting.is_empty() {
             out.targets.retain(|to| to.is_exchange() || !self.deleting.contains_key(&to.slot()));
         }
-        if !out.targets.is_empty() {
+        if !out.targets.is_empty() || has_copies {
             out.accept(repeated);
         } else if let Some(alternate) = &entry.meta.alternate
             && let Some(slot) = self.exchanges.slot(&**alternate)

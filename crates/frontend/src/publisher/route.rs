@@ -2,11 +2,13 @@
 //! rewriting, refusals and direct replies.
 
 use leveret_engine::drops::DropCause;
+use leveret_engine::exchange::rules::{RuleCopy, RuleInput};
 use leveret_engine::names::MQTT_QUEUE_PREFIX;
+use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::topology::RouteDependencies;
 use leveret_engine::{
-    BrokerError, Exchange, NewRecord, Permission, QueueId, Record, ResourceName, Routable,
-    RouteDecision, Routed,
+    BrokerError, ChannelKey, Exchange, NewRecord, Permission, QueueId, Record, ResourceName,
+    Routable, RouteDecision, Routed, Timestamp,
 };
 use smallvec::SmallVec;
 
@@ -123,6 +125,14 @@ impl Publisher {
                 context.broker.track(ticket, 0, None);
             }
             self.refuse(message, &record, context);
+        } else if !routed.copies().is_empty() {
+            self.enqueue_with_copies(
+                message,
+                &record,
+                (&targets, routed.copies()),
+                screening,
+                context,
+            );
         } else if routed.is_only_delayed() {
             self.enqueue_delayed(message, &record, &targets, screening, context);
         } else {
@@ -131,6 +141,40 @@ impl Publisher {
             self.enqueue(message, &record, &targets, screening, context);
         }
         Ok(())
+    }
+
+    /// Enqueues a message and the copies that the rules of topics have made, with one confirm.
+    #[cold]
+    fn enqueue_with_copies<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        record: &NewRecord<'_>,
+        (targets, copies): (&[QueueId], &[RuleCopy]),
+        screening: Screening,
+        context: &mut PublishContext<'_, B, H>,
+    ) {
+        let all = Vec::from_iter(targets.iter().copied().chain(copies.iter().map(|it| it.queue)));
+        context.client.budget.spend(all.len() as u64);
+        context.stats.record_routed(&all, 1);
+        if context.hooks.is_transactional() {
+            // The commit makes the copies again.
+            let screening = Screening { is_deferred: true, ..screening };
+            let (mandatory, only_delayed) = (message.mandatory, false);
+            let staged = Staged::Routed { targets, mandatory, only_delayed, screening };
+            return context.hooks.stage(record, staged);
+        }
+        let mut confirm = self.confirms.as_mut().map(|confirms| {
+            context.client.unconfirmed += 1;
+            let exchange = context.stats.current_exchange();
+            (self.key, confirms.register(exchange, screening.n_answers(all.len())))
+        });
+        if let Some(ticket) = screening.ticket {
+            confirm = context.broker.track(ticket, all.len(), confirm);
+        }
+        for queue in targets {
+            context.broker.publish(*queue, record, confirm);
+        }
+        publish_copies(context.broker, record, copies, confirm);
     }
 
     /// Enqueues a message whose only target is the internal queue of a delayed-message exchange.
@@ -273,8 +317,9 @@ fn route<B: Broker, H: PublishHooks>(
     let is_preview = context.hooks.is_transactional();
     let mut screening = Screening { is_preview, ..Screening::default() };
     let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
+    let input = || RuleInput::new(record, context.broker.sections(), context.now);
     let (dependencies, is_tailed) = match access.vhost() {
-        Some(vhost) if vhost.route(&name, &routable, pass, routed) => (
+        Some(vhost) if vhost.route_with(&name, &routable, input, pass, routed) => (
             RouteDependencies::of_route(vhost, routing_key, routed),
             context.broker.tail(vhost, routed, record),
         ),
@@ -311,6 +356,19 @@ pub fn route_deferred<B: Broker>(
     broker: &mut B,
     on_routed: impl FnOnce(&Routed),
 ) -> Screening {
+    route_deferred_at((stored, record), Timestamp(0), client, broker, on_routed)
+}
+
+/// Like [`route_deferred`], with the time that rules see. The caller must also pass the
+/// [`Routed::copies`] to [`publish_copies`].
+#[doc(hidden)]
+pub fn route_deferred_at<B: Broker>(
+    (stored, record): (&Record<'_>, &NewRecord<'_>),
+    now: Timestamp,
+    client: &mut ClientState,
+    broker: &mut B,
+    on_routed: impl FnOnce(&Routed),
+) -> Screening {
     let mut screening = Screening::default();
     let mut scratch = client.take_scratch(broker);
     let name = String::from_utf8_lossy(stored.exchange());
@@ -319,9 +377,29 @@ pub fn route_deferred<B: Broker>(
     let pass = |exchange: &Exchange| broker.screen(exchange, record, &mut screening);
     let topology = broker.topology();
     let vhost = topology.vhost(&client.vhost);
-    if vhost.is_some_and(|vhost| vhost.route(&name, &routable, pass, routed)) {
+    let input = || RuleInput::of_record(stored, now);
+    if vhost.is_some_and(|vhost| vhost.route_with(&name, &routable, input, pass, routed)) {
         on_routed(routed);
     }
     client.put_scratch(scratch);
     screening
+}
+
+/// Publishes the copies of a message that the rules of topics have made. Each answers `confirm`.
+#[doc(hidden)]
+pub fn publish_copies<B: Broker>(
+    broker: &mut B,
+    record: &NewRecord<'_>,
+    copies: &[RuleCopy],
+    confirm: Option<(ChannelKey, u64)>,
+) {
+    if copies.is_empty() {
+        return;
+    }
+    let sections = SectionsBuf::from(broker.sections());
+    for copy in copies {
+        broker.set_sections(copy.sections.view());
+        broker.publish(copy.queue, &copy.record(record), confirm);
+    }
+    broker.set_sections(sections.view());
 }

@@ -413,6 +413,10 @@ impl Broker for NodeBroker<'_, '_> {
         }
     }
 
+    fn sections(&self) -> Sections<'_> {
+        self.sections.view()
+    }
+
     fn set_sections(&mut self, sections: Sections<'_>) {
         self.sections.set(sections.carried());
     }

@@ -140,6 +140,11 @@ impl ChangeHandler {
                 self.dedup.exchange_added(&exchange);
                 None
             }
+            Change::ExchangeChanged(topic) if topic.is_service_bus_topic() => {
+                let cell = self.state.exchanges().find(&topic.vhost, &topic.name)?;
+                cell.with_keys(|seen| seen.configure(&topic.arguments));
+                None
+            }
             Change::ExchangeRemoved(exchange) => {
                 self.dedup.exchange_removed(&exchange, now);
                 self.stats.exchanges().forget(&exchange.vhost, &exchange.name);

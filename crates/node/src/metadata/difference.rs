@@ -20,6 +20,8 @@ pub(super) fn install_snapshot(
             steps.extend(topology.execute_command(&command).ok().map(|applied| (command, applied)));
         }
     };
+    let updates = wanted.iter().filter_map(|it| topology.update_towards(it)).collect();
+    run(topology, updates);
     let present = topology.snapshot();
     run(topology, removals(&present, wanted));
     if Regression::SnapshotDropsBindings.is_planted() {
@@ -100,6 +102,7 @@ fn subject(command: &TopologyCommand) -> String {
         TopologyCommand::PutLink(spec) => basic_subject(&spec.unowned()),
         TopologyCommand::SetLinkProgress(spec) => format!("progress {:?}", spec.key),
         TopologyCommand::SetPause(spec) => format!("{spec:?}"),
+        TopologyCommand::SetArguments(spec) => format!("{spec:?}"),
     }
 }
 
@@ -139,6 +142,8 @@ fn inverse(command: &TopologyCommand) -> Option<TopologyCommand> {
         TopologyCommand::SetPause(spec) => {
             Some(TopologyCommand::SetPause(Box::new(PauseSpec { pause: None, ..(**spec).clone() })))
         }
+        // A snapshot has the arguments in the declare.
+        TopologyCommand::SetArguments(_) => None,
         TopologyCommand::SetLinkProgress(spec) => {
             let removal = ProgressSpec { progress: None, ..(**spec).clone() };
             Some(TopologyCommand::SetLinkProgress(Box::new(removal)))

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::rare::Rare;
+use leveret_engine::dead_letter::forward::Forwarded;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::queue::features::parked::{LetterAnswer, LetterTarget};
-use leveret_engine::settings::DeadLetterStrategy;
+use leveret_engine::settings::{DeadLetterStrategy, DeadLetterTarget};
 use leveret_engine::view::traffic::{Source, SourceKind};
-use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta, Seq};
+use leveret_engine::{Block, DeadLetter, DeathReason, QueueId, QueueMeta, Seq};
 use leveret_frontend::Screening;
 use smallvec::SmallVec;
 
@@ -53,6 +54,39 @@ impl DeadLetterRouter {
     }
 
     pub(crate) fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
+        let first = dead.held_at.filter(|_| dead.reason == DeathReason::Rejected);
+        match first.and_then(|it| Some((it, self.state.queue_meta(dead.source)?.forward_target()?)))
+        {
+            Some((first, target)) => self.forward(dead, first, &target, turn),
+            None => self.republish(dead, turn),
+        }
+    }
+
+    /// Passes on the parked messages of a forwarding queue, from the position `first`.
+    fn forward(&self, dead: &DeadLetter, first: Seq, to: &DeadLetterTarget, turn: &mut Turn<'_>) {
+        let source = Source::internal(SourceKind::DeadLetter, &dead.queue);
+        for (forwarded, n) in dead.forward(to).zip(0..) {
+            let block = match forwarded {
+                Forwarded::Onward(block) => block,
+                Forwarded::Exhausted(dead) => {
+                    self.republish(&dead, turn);
+                    continue;
+                }
+            };
+            // A topic accepts a message that no subscription wants. Any other target is waited for.
+            let is_topic = (self.state.topology().read().exchange(&dead.vhost, &to.exchange))
+                .is_some_and(|exchange| exchange.is_service_bus_topic());
+            let retry_policy =
+                if is_topic { RetryPolicy::WhileRejected } else { RetryPolicy::UntilAccepted };
+            let (queue, position) = (dead.source, first.plus(n));
+            let letter = Letter { queue, position, retry_policy, target: None };
+            let keys = &[block.record(0).routing_key()];
+            let message = InternalMessage { exchange: &to.exchange, keys, block: &block, source };
+            self.send_tracked(&dead.vhost, &message, |_| true, letter, turn);
+        }
+    }
+
+    fn republish(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
         let held_at = |n: u64| {
             let (queue, position) = (dead.source, dead.held_at?.plus(n));
             Some(Letter { queue, position, retry_policy: self.retry_policy(queue), target: None })
@@ -143,9 +177,9 @@ impl DeadLetterRouter {
             targets.cells.iter().for_each(|cell| ledger.note_sent(source.id, cell.id, bytes));
         }
         if is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty()) {
-            self.send_to_each(&source, &targets.cells, message, letter, turn);
+            self.send_to_each(&source, &targets, message, letter, turn);
         } else {
-            self.send_to_all(targets, message, letter, turn);
+            self.send_to_all(&targets, message, letter, turn);
         }
         self.executor
             .with_queue(&source, turn, |queue, fx| queue.end_letter_routing(position, now, fx));
@@ -163,16 +197,18 @@ impl DeadLetterRouter {
     ) {
         let targets = self.router.targets(vhost, message, wanted, Screening::default(), turn.now);
         if targets.screening.ticket.is_some() || targets.cells.is_empty() {
-            return self.send_to_all(targets, message, letter, turn);
+            return self.send_to_all(&targets, message, letter, turn);
         }
-        targets.cells.iter().for_each(|cell| self.send_to_one(cell, message, letter, turn));
+        for cell in &targets.cells {
+            self.send_to_one(cell, targets.blocks(cell.id, message), letter, turn);
+        }
     }
 
     /// Publishes a letter to the targets that its source queue admits, each with its own confirm.
     fn send_to_each(
         &self,
         source: &QueueCell,
-        cells: &[Arc<QueueCell>],
+        routed: &Targets,
         message: &InternalMessage<'_>,
         letter: Letter,
         turn: &mut Turn<'_>,
@@ -181,9 +217,9 @@ impl DeadLetterRouter {
             queue: cell.id,
             is_proxied: self.origin.publishes().uses_proxy(cell, None),
         };
-        let targets: SmallVec<[_; 2]> = cells.iter().map(target).collect();
+        let targets: SmallVec<[_; 2]> = routed.cells.iter().map(target).collect();
         let admitted = source.queue.lock().admit_letter(letter.position, &targets);
-        let (n_outcomes, mut cells) = (turn.letter_outcomes.len(), cells.iter());
+        let (n_outcomes, mut cells) = (turn.letter_outcomes.len(), routed.cells.iter());
         for id in admitted {
             // The admitted queues are in the order of `cells`.
             let Some(cell) = cells.find(|cell| cell.id == id) else { break };
@@ -194,7 +230,7 @@ impl DeadLetterRouter {
                 turn.letter_outcomes.push(LetterOutcome { letter, is_done, dropped: None });
                 continue;
             }
-            self.send_to_one(cell, message, letter, turn);
+            self.send_to_one(cell, routed.blocks(id, message), letter, turn);
         }
         // Report refusals now, or the next letter could overtake this one.
         let from = n_outcomes.min(turn.letter_outcomes.len());
@@ -206,24 +242,24 @@ impl DeadLetterRouter {
     fn send_to_one(
         &self,
         cell: &Arc<QueueCell>,
-        message: &InternalMessage<'_>,
+        blocks: &[Block],
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
-        let confirm = self.state.letters().send(Letter { target: Some(cell.id), ..letter }, 1);
-        let confirms = SmallVec::from_iter([confirm]);
-        let incoming = PublishBatch { block: message.block.clone(), confirms };
-        self.origin.publish(cell, None, incoming, letter.retry_policy.attempt(), turn);
+        let letter = Letter { target: Some(cell.id), ..letter };
+        let confirm = self.state.letters().send(letter, blocks.len());
+        self.router.publish_each(cell, blocks, Some(confirm), letter.retry_policy.attempt(), turn);
     }
 
     /// Publishes a letter with one outcome for all its targets, of which there may be none.
     fn send_to_all(
         &self,
-        Targets { cells, if_none, screening }: Targets,
+        targets: &Targets,
         message: &InternalMessage<'_>,
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
+        let Targets { ref cells, if_none, screening, .. } = *targets;
         // A duplicate of a pending message waits for the outcome of that message.
         let waits = screening.is_duplicate && screening.ticket.is_some();
         if cells.is_empty() && !waits {
@@ -232,7 +268,10 @@ impl DeadLetterRouter {
                 letter.retry_policy != RetryPolicy::UntilAccepted || screening.is_duplicate;
             let cause = match (if_none, letter.retry_policy) {
                 (DropCause::DeadLetterUnroutable, RetryPolicy::WhileRejected) => {
-                    DropCause::DelayedUnroutable
+                    match message.source.kind {
+                        SourceKind::Delayed => DropCause::DelayedUnroutable,
+                        _ => DropCause::Unroutable,
+                    }
                 }
                 (cause, _) => cause,
             };
@@ -242,12 +281,17 @@ impl DeadLetterRouter {
                 dropped: is_done.then_some(cause),
             });
         }
-        let confirm = self.state.letters().send(letter, screening.n_answers(cells.len()));
-        let confirm = self.router.tracked_confirm(screening, cells.len(), Some(confirm), turn);
+        let (n, attempt) = (targets.n_publishes(), letter.retry_policy.attempt());
+        let confirm = self.state.letters().send(letter, screening.n_answers(n));
+        let confirm = self.router.tracked_confirm(screening, n, Some(confirm), turn);
         for cell in cells {
-            let confirms = SmallVec::from_iter(confirm);
-            let incoming = PublishBatch { block: message.block.clone(), confirms };
-            self.origin.publish(&cell, None, incoming, letter.retry_policy.attempt(), turn);
+            self.router.publish_each(
+                cell,
+                targets.blocks(cell.id, message),
+                confirm,
+                attempt,
+                turn,
+            );
         }
     }
 

@@ -5,8 +5,11 @@
 //! rolled-back transaction must not change the exchange's state.
 
 use leveret_codec::amqp::{AMQPClass, tx};
+use leveret_engine::exchange::rules::RuleCopy;
 use leveret_engine::{Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
-use leveret_frontend::{Broker, ConfirmTracker, Screening, Staged, message_ttl, route_deferred};
+use leveret_frontend::{
+    Broker, ConfirmTracker, Screening, Staged, message_ttl, publish_copies, route_deferred_at,
+};
 use smallvec::SmallVec;
 
 use crate::channel::Channel;
@@ -45,15 +48,20 @@ struct StagedMessage {
 
 impl StagedMessage {
     /// Routes a deferred message again. If its exchange has been deleted, the earlier route stands.
+    /// Also returns the copies that the rules of topics have made.
     fn route_again<B: Broker>(
         &mut self,
         (stored, record): (&Record<'_>, &NewRecord<'_>),
         context: &mut Context<'_, B>,
-    ) -> Screening {
-        route_deferred(stored, record, &mut context.shared.client, context.broker, |routed| {
-            self.targets = SmallVec::from_slice(routed.queues());
-            self.only_delayed = routed.is_only_delayed();
-        })
+    ) -> (Screening, Vec<RuleCopy>) {
+        let (client, now, mut copies) = (&mut context.shared.client, context.now, Vec::new());
+        let screening =
+            route_deferred_at((stored, record), now, client, context.broker, |routed| {
+                self.targets = SmallVec::from_slice(routed.queues());
+                self.only_delayed = routed.is_only_delayed();
+                copies = routed.copies().to_vec();
+            });
+        (screening, copies)
     }
 
     /// Returns whether the message goes back to the publisher. That includes a mandatory message
@@ -156,31 +164,33 @@ impl Channel {
         let mut confirms = ConfirmTracker::default();
         for (stored, pending) in transaction.records() {
             let record = record_at_commit(&stored, context.now);
-            let screening = if pending.is_deferred {
+            let (screening, copies) = if pending.is_deferred {
                 pending.route_again((&stored, &record), context)
             } else {
-                Screening::default()
+                Default::default()
             };
-            if pending.is_returned(context.broker) {
+            let n_queues = pending.targets.len() + copies.len();
+            if copies.is_empty() && pending.is_returned(context.broker) {
                 let (number, frame_max) = (self.key.number, context.shared.frame_max);
                 put_unroutable(number, frame_max, stored.address(), &record, context.out);
             }
             let is_dropped = match &pending.reply {
                 Some(token) => !context.broker.reply(token, &record),
-                None => pending.targets.is_empty() && !pending.mandatory,
+                None => n_queues == 0 && !pending.mandatory,
             };
             if is_dropped {
                 let (vhost, cause) = (&context.shared.client.vhost, screening.drop_cause());
                 context.broker.dropped_message(vhost, stored.exchange(), &record, cause);
             }
-            let n_answers = screening.n_answers(pending.targets.len());
+            let n_answers = screening.n_answers(n_queues);
             let mut confirm = (n_answers > 0).then(|| (self.key, confirms.register(0, n_answers)));
             if let Some(ticket) = screening.ticket {
-                confirm = context.broker.track(ticket, pending.targets.len(), confirm);
+                confirm = context.broker.track(ticket, n_queues, confirm);
             }
             for queue in &pending.targets {
                 context.broker.publish(*queue, &record, confirm);
             }
+            publish_copies(context.broker, &record, &copies, confirm);
         }
         let (subscriber, mut cx, _) = self.subscriber(context);
         subscriber.commit(&mut cx);

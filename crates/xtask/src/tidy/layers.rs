@@ -31,6 +31,7 @@ const NODE: &str = "leveret-node";
 const PERF: &str = "leveret-perf";
 const PROTOCOL: &str = "leveret-protocol";
 const SERVER: &str = "leveret-server";
+const SERVICE_BUS: &str = "leveret-service-bus";
 const STORE: &str = "leveret-store";
 const TEXT: &str = "leveret-text";
 const TLS: &str = "leveret-tls";
@@ -45,8 +46,13 @@ const LAYERS: &[Layer] = &[
     Layer { package: API, may_use: &[], reason: "the broker and its tools share only the JSON" },
     Layer {
         package: ENGINE,
-        may_use: &[CODEC],
+        may_use: &[CODEC, AMQP10, EXPRESSION],
         reason: "the broker's rules are pure: no store, no connection, no cluster",
+    },
+    Layer {
+        package: SERVICE_BUS,
+        may_use: &[ENGINE, CODEC, AMQP10, EXPRESSION],
+        reason: "entities are plans of topology commands, which an edge proposes",
     },
     Layer {
         package: FRONTEND,

@@ -3,12 +3,14 @@
 //! Feature levels 0 and 1 store and send it in that form. The released [`Exchange`] struct has it
 //! too, because neither its fields nor [`ExchangeKind`] can grow; only this module knows that.
 //! Clients cannot declare the marker, so the form is unambiguous at every level.
+//!
+//! An [`Exchange`] marks `x-service-bus-topic` in the same way, but no level stores that form.
 
 use crate::command::ExchangeDeclare;
 use crate::error::{ArgumentError, BrokerError};
 use crate::exchange::federation::TYPE;
-use crate::exchange::{Exchange, ExchangeKind, ExchangeType};
-use leveret_codec::{Table, Value};
+use crate::exchange::{Exchange, ExchangeKind, ExchangeType, check, rules};
+use leveret_codec::Table;
 use std::borrow::Cow;
 
 /// The argument that holds [`TYPE`].
@@ -41,6 +43,11 @@ impl ExchangeDeclare {
 
     /// Rejects a client's declare that would be read back as a different one.
     pub(crate) fn check_reserved_argument(&self) -> Result<(), BrokerError> {
+        if marker(&self.arguments) == Some(rules::TYPE)
+            || &*self.kind == rules::TYPE && self.arguments.contains_key(MARKER)
+        {
+            return Err(check::invalid(format!("Argument {MARKER} is reserved")));
+        }
         if self.is_marked_fanout() || &*self.kind == TYPE && self.arguments.contains_key(MARKER) {
             let text = format!("Argument {MARKER} is reserved; declare the type {TYPE} without it");
             let error = ArgumentError::ExchangeType(text.into());
@@ -59,10 +66,13 @@ impl Exchange {
     pub(crate) fn new(exchange_type: ExchangeType, declare: &ExchangeDeclare) -> Self {
         let mut declare = declare.clone();
         declare.convert_to_legacy();
+        if exchange_type == ExchangeType::ServiceBusTopic {
+            declare.arguments.insert(MARKER, rules::TYPE);
+        }
         Self {
             vhost: declare.vhost,
             name: declare.name,
-            kind: exchange_type.kind(),
+            kind: exchange_type.kind_with(&declare.arguments),
             durable: declare.durable,
             auto_delete: declare.auto_delete,
             internal: declare.internal,
@@ -77,6 +87,11 @@ impl Exchange {
     pub(crate) fn exchange_type(&self) -> ExchangeType {
         match self.kind {
             ExchangeKind::Fanout if is_marked(&self.arguments) => ExchangeType::FederationUpstream,
+            ExchangeKind::Fanout | ExchangeKind::Deduplication
+                if marker(&self.arguments) == Some(rules::TYPE) =>
+            {
+                ExchangeType::ServiceBusTopic
+            }
             kind => ExchangeType::Basic(kind),
         }
     }
@@ -100,7 +115,7 @@ impl Exchange {
     #[must_use]
     pub fn declared_arguments(&self) -> Cow<'_, Table> {
         let mut arguments = Cow::Borrowed(&self.arguments);
-        if self.exchange_type() == ExchangeType::FederationUpstream {
+        if !matches!(self.exchange_type(), ExchangeType::Basic(_)) {
             arguments.to_mut().remove(MARKER);
         }
         arguments
@@ -108,5 +123,9 @@ impl Exchange {
 }
 
 fn is_marked(arguments: &Table) -> bool {
-    arguments.get(MARKER).and_then(Value::as_str) == Some(TYPE)
+    marker(arguments) == Some(TYPE)
+}
+
+fn marker(arguments: &Table) -> Option<&str> {
+    arguments.get(MARKER)?.as_str()
 }

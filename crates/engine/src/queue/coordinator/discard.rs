@@ -210,11 +210,26 @@ impl Queue {
         }
         if self.settings.quorum_consumers {
             (0..self.messages.len()).for_each(|at| _ = self.expire_level(at, now, fx));
+            if self.forwards {
+                self.forward_ready(fx);
+            }
             return;
         }
         while let Some(at) = expiry::head_level(&self.messages)
             && self.expire_level(at, now, fx)
         {}
+    }
+
+    /// Parks the ready messages as letters, which the node [forwards](crate::dead_letter::forward).
+    #[cold]
+    fn forward_ready(&mut self, fx: &mut Effects) {
+        for at in 0..self.messages.len() {
+            while let Some(head) = self.messages[at].visible_head() {
+                let range = self.messages.seq_range(at, &head);
+                self.emit(QueueOp::Die { range, reason: DropReason::Rejected }, fx);
+            }
+        }
+        self.send_dead_letters(fx);
     }
 
     /// Discards expired messages at the head of a level, and returns whether there were any.

@@ -106,6 +106,11 @@ impl DeduplicationWindow {
         self.key_source = source;
     }
 
+    /// Changes the lifetime of later keys, if keys have one.
+    pub(in crate::queue) fn set_ttl(&mut self, ttl: Option<u64>) {
+        self.window.ttl = self.window.ttl.map(|old| ttl.unwrap_or(old));
+    }
+
     /// Returns the last op that added keys.
     pub(in crate::queue) fn last_op(&self) -> OpIndex {
         self.last

@@ -1,0 +1,129 @@
+//! Forwarding: a queue passes on every message that becomes ready.
+//!
+//! The queue parks the message as if it were rejected, so that it stays until its targets have
+//! confirmed it, as any at-least-once dead letter does. The node then sends it to the forwarding
+//! target, without a death. A queue whose forwarding ends dead-letters those that are still parked.
+
+use super::{DeadLetter, DeathReason};
+use crate::annotation::Reason;
+use crate::arguments::table::{
+    DEAD_LETTER_EXCHANGE, DEAD_LETTER_STRATEGY, FORWARD_EXCHANGE, FORWARD_ROUTING_KEY, SERVICE_BUS,
+};
+use crate::block::Block;
+use crate::error::BrokerError;
+use crate::queue_meta::QueueMeta;
+use crate::record::{NewRecord, Record};
+use crate::settings::DeadLetterTarget;
+use leveret_codec::{Change, Properties, PropertyChanges, Table, TableWriter, Value, rewrite};
+use std::sync::Arc;
+
+/// The most times that a message is forwarded without a consumer's rejection in between.
+pub const FORWARDS_MAX: i64 = 4;
+
+/// The reason of the dead letter of a message that has reached [`FORWARDS_MAX`].
+pub const HOP_LIMIT_REASON: &str = "MaxTransferHopCountExceeded";
+
+/// The header that counts how often a message was forwarded.
+pub(super) const FORWARD_COUNT: &[u8] = b"x-forward-count";
+
+/// What becomes of one message of a forwarding queue.
+#[derive(Debug)]
+pub enum Forwarded {
+    /// The only record of this block is routed by its own address.
+    Onward(Block),
+    /// It has reached [`FORWARDS_MAX`], and is dead-lettered.
+    Exhausted(DeadLetter),
+}
+
+impl QueueMeta {
+    /// Returns the exchange and routing key to which the queue forwards its messages, if it does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forward_target(&self) -> Option<DeadLetterTarget> {
+        target_of(&self.arguments)
+    }
+}
+
+impl DeadLetter {
+    /// Returns the fate of each message, in order, if the source queue forwards them to `target`.
+    #[doc(hidden)]
+    pub fn forward(&self, target: &DeadLetterTarget) -> impl Iterator<Item = Forwarded> {
+        debug_assert_eq!(self.reason, DeathReason::Rejected, "other letters are deaths");
+        (0..self.n).map(move |n| {
+            let record = self.block.record(self.first + n);
+            if let Some(block) = onward(&record, target) {
+                return Forwarded::Onward(block);
+            }
+            let held_at = self.held_at.map(|first| first.plus(n.into()));
+            let one = Self { first: self.first + n, n: 1, held_at, ..self.clone() };
+            let description = format!("The message was already forwarded {FORWARDS_MAX} times.");
+            let reason = Reason::new(HOP_LIMIT_REASON.as_bytes(), description.as_bytes());
+            // A rejection would restart the count.
+            let one = Self { reason: DeathReason::MaxLength, ..one };
+            Forwarded::Exhausted(one.with_reason(Some(&reason)))
+        })
+    }
+}
+
+/// Returns the forwarding target in a queue's arguments. Only a Service Bus queue has one, because
+/// such queues do not exist below feature level 2.
+pub(crate) fn target_of(arguments: &Table) -> Option<DeadLetterTarget> {
+    let text = |name| arguments.get(name).and_then(Value::as_str).map(Arc::from);
+    let exchange = text(FORWARD_EXCHANGE.name())?;
+    let is_service_bus = arguments.get(SERVICE_BUS.name()) == Some(&Value::Bool(true));
+    is_service_bus
+        .then(|| DeadLetterTarget { exchange, routing_key: text(FORWARD_ROUTING_KEY.name()) })
+}
+
+/// Refuses forwarding that could lose a message, or that would have no effect.
+pub(crate) fn check_arguments(arguments: &Table) -> Result<(), BrokerError> {
+    let (exchange, key) = (FORWARD_EXCHANGE.name(), FORWARD_ROUTING_KEY.name());
+    if !arguments.contains_key(exchange) && !arguments.contains_key(key) {
+        return Ok(());
+    }
+    let strategy = arguments.get(DEAD_LETTER_STRATEGY.name()).and_then(Value::as_str);
+    let fits = |name: &str| u8::try_from(name.len()).is_ok();
+    let is_valid = |it: DeadLetterTarget| {
+        fits(&it.exchange) && it.routing_key.as_deref().map_or(!it.exchange.is_empty(), fits)
+    };
+    if target_of(arguments).is_some_and(is_valid)
+        && arguments.contains_key(DEAD_LETTER_EXCHANGE.name())
+        && strategy == Some("at-least-once")
+    {
+        return Ok(());
+    }
+    let text = format!(
+        "forwarding needs {exchange}, {key} for the default exchange, each of at most 255 bytes, \
+         and x-service-bus, x-dead-letter-exchange and x-dead-letter-strategy at-least-once"
+    );
+    Err(BrokerError::Validation(text.into()))
+}
+
+/// Returns the message with its new address and count, unless it has reached the limit.
+fn onward(record: &Record<'_>, target: &DeadLetterTarget) -> Option<Block> {
+    let headers = Properties::new(record.properties()).headers().unwrap_or_default();
+    let n_before = headers.get(FORWARD_COUNT).and_then(|it| it.as_i64()).unwrap_or(0).max(0);
+    if n_before >= FORWARDS_MAX {
+        return None;
+    }
+    let mut table = Vec::with_capacity(headers.as_bytes().len() + 32);
+    let mut writer = TableWriter::new(&mut table);
+    for field in headers.fields().map_while(Result::ok).filter(|it| it.key != FORWARD_COUNT) {
+        writer.copy(&field);
+    }
+    writer.long(FORWARD_COUNT, n_before + 1);
+    let changes = PropertyChanges { headers: Change::Set(&table), ..PropertyChanges::default() };
+    let mut properties = Vec::with_capacity(record.properties().len() + 32);
+    rewrite(record.properties(), &changes, &mut properties).ok()?;
+
+    let key = target.routing_key.as_deref().map_or_else(|| record.routing_key(), str::as_bytes);
+    let mut address = Vec::new();
+    for part in [target.exchange.as_bytes(), key] {
+        super::republish::put_short(&mut address, part);
+    }
+    let mut block = Block::new();
+    let new = NewRecord { address: &address, properties: &properties, ..record.to_new() };
+    block.push_with(&new, record.sections().carried());
+    block.mark_cc_spent(0);
+    Some(block)
+}

@@ -1,0 +1,67 @@
+//! Lets a rule read the fields of a message.
+
+use super::RuleInput;
+use leveret_amqp10::{Head, Value};
+use leveret_expression::{Field, Message, Value as Operand};
+
+pub(super) const PARTITION_KEY: &str = "x-opt-partition-key";
+const SCHEDULED_TIME: &str = "x-opt-scheduled-enqueue-time";
+const DEAD_LETTER_SOURCE: &str = "x-last-death-queue";
+
+/// A message in both of its forms.
+pub(super) struct Fields<'a> {
+    pub(super) head: Head<'a>,
+    pub(super) input: RuleInput<'a>,
+}
+
+impl Message for Fields<'_> {
+    fn get(&self, field: &Field<'_>) -> Option<Operand<'_>> {
+        let Head { header, annotations, properties, application_properties, .. } = &self.head;
+        let value = match field {
+            Field::Application(name) => {
+                let mut entries = application_properties.named();
+                let found = entries.find(|(key, _)| name.matches(key.as_bytes()));
+                return found.map(|(_, value)| operand(value));
+            }
+            Field::MessageId => properties.message_id,
+            Field::UserId => properties.user_id.into(),
+            Field::To => properties.to.into(),
+            Field::Subject => properties.subject.into(),
+            Field::ReplyTo => properties.reply_to.into(),
+            Field::CorrelationId => properties.correlation_id,
+            Field::ContentType => properties.content_type.into(),
+            Field::ContentEncoding => properties.content_encoding.into(),
+            Field::AbsoluteExpiryTime => Value::Timestamp(properties.absolute_expiry_time?),
+            Field::CreationTime => Value::Timestamp(properties.creation_time?),
+            Field::GroupId => properties.group_id.into(),
+            Field::GroupSequence => properties.group_sequence.into(),
+            Field::ReplyToGroupId => properties.reply_to_group_id.into(),
+            Field::Priority => header.priority.into(),
+            Field::TimeToLive => header.ttl.into(),
+            Field::DeliveryCount => Value::Long(0),
+            Field::EnqueuedTime => Value::Timestamp(self.input.now.0.cast_signed()),
+            Field::ScheduledEnqueueTime => annotations.get(SCHEDULED_TIME)?,
+            Field::PartitionKey => annotations.get(PARTITION_KEY)?,
+            Field::DeadLetterSource => annotations.get(DEAD_LETTER_SOURCE)?,
+            Field::Size => Value::ULong(self.input.body.len() as u64),
+            // The subscription's queue assigns it later.
+            Field::SequenceNumber => Value::Null,
+        };
+        (!value.is_null()).then(|| operand(value))
+    }
+}
+
+fn operand(value: Value<'_>) -> Operand<'_> {
+    match value {
+        Value::Null => Operand::Null,
+        Value::Bool(truth) => Operand::Bool(truth),
+        Value::Timestamp(ms) => Operand::Timestamp(ms),
+        Value::Uuid(uuid) => Operand::Uuid(uuid),
+        Value::String(text) | Value::Symbol(text) => Operand::Text(text),
+        Value::Binary(bytes) => Operand::Binary(bytes),
+        _ => (value.as_i64().map(Operand::Int))
+            .or_else(|| value.as_u64().map(Operand::Uint))
+            .or_else(|| value.as_f64().map(Operand::Float))
+            .unwrap_or(Operand::Other),
+    }
+}

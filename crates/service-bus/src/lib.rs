@@ -1,0 +1,41 @@
+//! Azure Service Bus entities as ordinary queues, exchanges and bindings, without IO. This crate is
+//! internal.
+//!
+//! | Entity | In the topology |
+//! |---|---|
+//! | queue `Q` | the quorum queues `Q` and `Q/$DeadLetterQueue`, with `x-service-bus` |
+//! | topic `T` | the `x-service-bus-topic` exchange `T` |
+//! | subscription `S` | the queue `T/Subscriptions/S`, as `Q` |
+//! | rule | a binding from `T` to that queue, whose key is the rule's name |
+//!
+//! | Job | Start at |
+//! |---|---|
+//! | find the entity of a link | [`Address`] |
+//! | verify a token | [`SasKeys`] |
+//! | read entities | [`read`], [`Description`] |
+//! | change entities | [`Planner`] |
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+mod address;
+mod arguments;
+mod description;
+pub mod duration;
+mod error;
+mod names;
+mod plan;
+pub mod read;
+#[cfg(test)]
+mod tests;
+mod token;
+
+pub use address::{Address, Entity, SubQueue, path_of};
+pub use description::{Description, Kind};
+pub use error::Error;
+pub use leveret_engine::exchange::rules::{
+    CORRELATED, Correlation, DEFAULT_RULE, Filter, Rule, Sql,
+};
+pub use names::{dead_letter_queue, subscription_queue};
+pub use plan::{Need, Plan, Planner};
+pub use token::{EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, Grant, SasKey, SasKeys, TokenError};

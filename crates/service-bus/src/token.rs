@@ -1,0 +1,160 @@
+//! Shared access signatures: `SharedAccessSignature sr=URI&sig=SIG&se=EXPIRY&skn=NAME`, where `SIG`
+//! is the HMAC-SHA256 of `URI` as sent, a line feed and `EXPIRY`.
+
+use crate::address::{after_host, path_of};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use leveret_engine::Timestamp;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use ring::hmac;
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
+
+/// The name of the public key of Microsoft's emulator.
+pub const EMULATOR_KEY_NAME: &str = "RootManageSharedAccessKey";
+
+/// The secret of that key.
+pub const EMULATOR_KEY_SECRET: &str = "SAS_KEY_VALUE";
+
+const PREFIX: &str = "SharedAccessSignature ";
+
+/// The longest token.
+const TOKEN_BYTES_MAX: usize = 4096;
+
+/// A key, whose tokens act as a user in a vhost. Its secret cannot be read back.
+#[derive(Clone)]
+pub struct SasKey {
+    /// The name by which a token refers to the key.
+    pub name: Arc<str>,
+    /// The user.
+    pub user: Arc<str>,
+    /// The vhost.
+    pub vhost: Arc<str>,
+    secret: hmac::Key,
+}
+
+/// All keys of a broker.
+#[derive(Clone, Debug, Default)]
+pub struct SasKeys(Vec<SasKey>);
+
+/// The rights that a valid token gives.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The name of the key that has signed the token.
+    pub key_name: Arc<str>,
+    /// The key's user.
+    pub user: Arc<str>,
+    /// The key's vhost.
+    pub vhost: Arc<str>,
+    /// The path of the entities that the token is for; empty for all.
+    pub scope: String,
+    /// The end of the token's validity.
+    pub expires_at: Timestamp,
+}
+
+/// Why a token is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// It is not a shared access signature.
+    #[error("MalformedToken: The token is not a shared access signature.")]
+    Malformed,
+    /// No key has signed it. An unknown key name is not told apart.
+    #[error("InvalidSignature: The token has an invalid signature.")]
+    InvalidSignature,
+    /// It is authentic, but no longer valid.
+    #[error("ExpiredToken: The token is expired.")]
+    Expired,
+}
+
+impl SasKey {
+    /// Creates a key. The HMAC uses the bytes of `secret` as they are, also if they are base64.
+    #[must_use]
+    pub fn new(name: &str, secret: &str, user: &str, vhost: &str) -> Self {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+        Self { name: name.into(), user: user.into(), vhost: vhost.into(), secret }
+    }
+
+    /// Returns a token, as a client makes it.
+    #[must_use]
+    pub fn sign(&self, resource_uri: &str, expires_at_s: u64) -> String {
+        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        let (resource, name) = (encode(resource_uri), encode(&self.name));
+        let tag = hmac::sign(&self.secret, format!("{resource}\n{expires_at_s}").as_bytes());
+        let signature = encode(&STANDARD.encode(tag));
+        format!("{PREFIX}sr={resource}&sig={signature}&se={expires_at_s}&skn={name}")
+    }
+}
+
+impl fmt::Debug for SasKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, user, vhost, .. } = self;
+        let mut key = f.debug_struct("SasKey");
+        key.field("name", name).field("user", user).field("vhost", vhost).finish_non_exhaustive()
+    }
+}
+
+impl SasKeys {
+    /// Collects keys. If several share a name, a token belongs to the first that has signed it.
+    #[must_use]
+    pub fn new(keys: Vec<SasKey>) -> Self {
+        Self(keys)
+    }
+
+    /// Whether there is no key.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Verifies a token. The comparison of its signature takes constant time.
+    ///
+    /// # Errors
+    /// See [`TokenError`].
+    pub fn verify(&self, token: &str, now: Timestamp) -> Result<Grant, TokenError> {
+        let [resource, signature, expiry, name] = fields(token).ok_or(TokenError::Malformed)?;
+        let expires_at_s: u64 = expiry.parse().map_err(|_| TokenError::Malformed)?;
+        let (uri, name) = (decode(resource)?, decode(name)?);
+        let signature = STANDARD.decode(&*decode(signature)?).map_err(|_| TokenError::Malformed)?;
+        let signed = format!("{resource}\n{expiry}");
+        let has_signed = |key: &&SasKey| {
+            *key.name == *name && hmac::verify(&key.secret, signed.as_bytes(), &signature).is_ok()
+        };
+        let key = self.0.iter().find(has_signed).ok_or(TokenError::InvalidSignature)?;
+        let expires_at = Timestamp(expires_at_s.saturating_mul(1000));
+        if expires_at <= now {
+            return Err(TokenError::Expired);
+        }
+        // A resource always has a host, but its scheme is optional.
+        let scope = if uri.contains("://") { path_of(&uri) } else { after_host(&uri) }.to_owned();
+        let SasKey { name: key_name, user, vhost, .. } = key.clone();
+        Ok(Grant { key_name, user, vhost, scope, expires_at })
+    }
+}
+
+impl Grant {
+    /// Whether the scope is this path or URI, or some of its leading segments, in any case. The
+    /// host is not compared, because a broker has many names.
+    #[must_use]
+    pub fn covers(&self, path_or_uri: &str) -> bool {
+        let parts = path_of(path_or_uri).split_at_checked(self.scope.len());
+        parts.is_some_and(|(start, rest)| {
+            start.eq_ignore_ascii_case(&self.scope)
+                && (start.is_empty() || rest.is_empty() || rest.starts_with('/'))
+        })
+    }
+}
+
+/// Returns `sr`, `sig`, `se` and `skn` as sent, if the token has each exactly once.
+fn fields(token: &str) -> Option<[&str; 4]> {
+    let pairs = token.strip_prefix(PREFIX).filter(|_| token.len() <= TOKEN_BYTES_MAX)?;
+    let only = |name: &str| {
+        let mut values = pairs.split('&').filter_map(|pair| pair.trim().strip_prefix(name));
+        values.next().filter(|_| values.next().is_none())
+    };
+    Some([only("sr=")?, only("sig=")?, only("se=")?, only("skn=")?])
+}
+
+fn decode(text: &str) -> Result<Cow<'_, str>, TokenError> {
+    percent_decode_str(text).decode_utf8().map_err(|_| TokenError::Malformed)
+}
