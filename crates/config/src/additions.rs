@@ -4,6 +4,7 @@
 //! key is a field of [`Additions`] at the path that it has in the file. The layers are merged as
 //! one table, which [`split`] then divides between the two types.
 
+use super::amqp10::Amqp10;
 use super::mqtt::Mqtt;
 use super::sign_on::WebOAuth;
 use super::stomp::Stomp;
@@ -24,6 +25,10 @@ pub struct Additions {
     pub ignore_rabbitmq_data: bool,
     pub management: Management,
     pub auth: Auth,
+    /// AMQP 1.0, which shares the listeners and the other settings of `[amqp]`.
+    pub amqp10: Amqp10,
+    /// AMQP 1.0 over WebSocket, which is VMware's plugin `rabbitmq_web_amqp`.
+    pub web_amqp: WebListener,
     /// STOMP, which is RabbitMQ's plugin `rabbitmq_stomp`. Except for the listeners, its keys also
     /// apply over WebSocket.
     pub stomp: Stomp,
@@ -68,6 +73,8 @@ impl Additions {
             &mut masked.mqtt.anonymous_pass,
             &mut masked.stomp.default_pass,
             &mut masked.web_mqtt.tls.password,
+            &mut masked.amqp10.anonymous_pass,
+            &mut masked.web_amqp.tls.password,
         ];
         for secret in secrets.into_iter().filter(|secret| !secret.0.is_empty()) {
             *secret = Secret("***".to_owned());
@@ -104,6 +111,7 @@ pub(super) fn examples() -> Table {
     let mut example = Additions::default();
     super::tls::set_example(&mut example.web_stomp.listener.tls);
     super::tls::set_example(&mut example.web_mqtt.tls);
+    super::tls::set_example(&mut example.web_amqp.tls);
     Table::try_from(example).unwrap_or_default()
 }
 

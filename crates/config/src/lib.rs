@@ -26,6 +26,7 @@
 
 pub mod additions;
 pub mod aliases;
+pub mod amqp10;
 mod auth_backends;
 pub mod changes;
 pub mod data_files;

@@ -176,6 +176,7 @@ impl Merged {
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
         super::mqtt::validate(&config, &additions)?;
+        additions.amqp10.validate()?;
         additions.stomp.validate(&config, &additions.web_stomp.listener)?;
         super::websocket::validate(&config, &additions)?;
         warnings.extend(check_parts(&config, &additions)?);
@@ -604,7 +605,12 @@ fn validate(config: &Config) -> Result<(), ConfigError> {
         return unusable("amqp.max_message_size", "must be at most 134217728 in a cluster");
     }
     const MECHANISMS: [&str; 3] = ["PLAIN", "AMQPLAIN", "EXTERNAL"];
-    if config.amqp.auth_mechanisms.iter().any(|name| !MECHANISMS.contains(&name.as_str())) {
+    let named = &config.amqp.auth_mechanisms;
+    let mut others = named.iter().filter(|name| *name != super::amqp10::ANONYMOUS).peekable();
+    if !named.is_empty() && others.peek().is_none() {
+        return unusable("amqp.auth_mechanisms", "AMQP 0-9-1 needs a mechanism besides ANONYMOUS");
+    }
+    if others.any(|name| !MECHANISMS.contains(&name.as_str())) {
         return unusable("amqp.auth_mechanisms", "expected PLAIN, AMQPLAIN or EXTERNAL");
     }
     for (key, path) in [

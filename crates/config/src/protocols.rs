@@ -7,8 +7,13 @@ use std::collections::BTreeSet;
 use toml::{Table, Value};
 
 /// Each protocol's section, which is its plugin's name after `rabbitmq_`, and its default port.
-const SECTIONS: [(&str, u16); 4] =
-    [("mqtt", 1883), ("stomp", 61613), ("web_mqtt", 15675), ("web_stomp", 15674)];
+const SECTIONS: [(&str, u16); 5] = [
+    ("mqtt", 1883),
+    ("stomp", 61613),
+    ("web_amqp", 15678),
+    ("web_mqtt", 15675),
+    ("web_stomp", 15674),
+];
 
 /// Returns whether a plugin is a protocol, which runs only while it is enabled.
 #[must_use]

@@ -1,4 +1,4 @@
-//! The `[web_stomp]` and `[web_mqtt]` sections: client protocols over WebSocket.
+//! The `[web_amqp]`, `[web_mqtt]` and `[web_stomp]` sections: client protocols over WebSocket.
 
 use super::additions::Additions;
 use super::tls::{KeyNames, TlsSettings, key_names};
@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WebListener {
-    /// Listen addresses without TLS, conventionally port 15674 for STOMP and 15675 for MQTT. If the
-    /// key is unset and the section's plugin is enabled, that port opens on all interfaces.
+    /// Listen addresses without TLS, conventionally port 15674 for STOMP, 15675 for MQTT and 15678
+    /// for AMQP 1.0. If the key is unset and the section's plugin is enabled, that port opens on
+    /// all interfaces.
     #[serde(deserialize_with = "values::one_or_many")]
     pub listen: Vec<String>,
-    /// Listen addresses with TLS, conventionally port 15673 for STOMP and 15676 for MQTT.
+    /// Listen addresses with TLS, conventionally port 15673 for STOMP, 15676 for MQTT and 15677 for
+    /// AMQP 1.0.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tls_listen: Vec<String>,
     /// TLS settings of this section's `tls_listen`.
@@ -91,15 +93,17 @@ pub enum MessageType {
 pub enum WebService {
     Stomp,
     Mqtt,
+    Amqp,
 }
 
 impl WebService {
-    pub const ALL: [Self; 2] = [Self::Stomp, Self::Mqtt];
+    pub const ALL: [Self; 3] = [Self::Stomp, Self::Mqtt, Self::Amqp];
 
     pub fn section(self, additions: &Additions) -> &WebListener {
         match self {
             Self::Stomp => &additions.web_stomp.listener,
             Self::Mqtt => &additions.web_mqtt,
+            Self::Amqp => &additions.web_amqp,
         }
     }
 
@@ -107,6 +111,7 @@ impl WebService {
         match self {
             Self::Stomp => key_names!("web_stomp", "web_stomp.ssl"),
             Self::Mqtt => key_names!("web_mqtt", "web_mqtt.ssl"),
+            Self::Amqp => key_names!("web_amqp", "web_amqp.ssl"),
         }
     }
 }
@@ -130,6 +135,7 @@ pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), Con
     for (service, path_key, proxies_key) in [
         (WebService::Stomp, "web_stomp.ws_path", "web_stomp.trusted_proxies"),
         (WebService::Mqtt, "web_mqtt.ws_path", "web_mqtt.trusted_proxies"),
+        (WebService::Amqp, "web_amqp.ws_path", "web_amqp.trusted_proxies"),
     ] {
         let section = service.section(additions);
         if !section.is_open() {

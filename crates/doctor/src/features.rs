@@ -24,7 +24,7 @@ pub(super) const TUNING: [&str; 8] = [
 const SEEN_IN_USE: [&str; 3] = ["jms", "peer_discovery", "sharding"];
 
 /// The parts of the names of plugins whose use shows in a running broker's connections.
-const PROTOCOLS: [&str; 3] = ["amqp1_0", "stream", "web_amqp"];
+const PROTOCOLS: [&str; 1] = ["stream"];
 
 /// The origin of the facts about a deployment.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -409,7 +409,7 @@ fn running_broker_is_read_in_pages() {
     assert_has(
         &lines,
         &[
-            ("unsupported protocols: clients use AMQP 1.0", "user b"),
+            ("works protocols: clients use AMQP 1.0", "user b"),
             ("unsupported tls", "user a"),
             ("unsupported plugins", "my_plugin"),
             ("differs plugins", "rabbitmq_stream"),

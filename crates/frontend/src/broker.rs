@@ -225,6 +225,13 @@ pub trait Broker {
         false
     }
 
+    /// Returns the names of the nodes that have a queue, the leader's first, or none if it is only
+    /// on this node and no cluster knows it.
+    #[doc(hidden)]
+    fn queue_nodes(&self, _queue: QueueId) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
     /// Returns the port that the client has connected to, or 0 for a client within the process.
     #[doc(hidden)]
     fn local_port(&self) -> u16 {

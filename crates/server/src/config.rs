@@ -20,8 +20,8 @@ pub use leveret_config::{
     SanLogin, SanType, Secret, ShovelSettings, Tls, Traces, Verify, Webhook, values,
 };
 pub(crate) use leveret_config::{
-    LdapTls, additions, aliases, changes, data_files, data_location, definitions, files, formation,
-    mqtt, reference, stomp, tls, topology, vhost_defaults, websocket,
+    LdapTls, additions, aliases, amqp10, changes, data_files, data_location, definitions, files,
+    formation, mqtt, reference, stomp, tls, topology, vhost_defaults, websocket,
 };
 
 // `leveret-config` does not depend on the cluster, so it repeats these limits.

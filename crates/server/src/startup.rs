@@ -1,5 +1,6 @@
 //! [`Server`]: a running broker, with its startup and graceful shutdown.
 
+mod amqp10;
 mod definitions;
 mod delivered;
 mod error;

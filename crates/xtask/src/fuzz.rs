@@ -6,9 +6,10 @@ use crate::checkout::Checkout;
 use crate::process;
 
 /// The fuzzers, each an example of the crate under test. Their argument is a duration in seconds.
-const PROGRAMS: [&str; 10] = [
+const PROGRAMS: [&str; 11] = [
     "fuzz_smoke",
     "fuzz_amqp10_codec",
+    "fuzz_amqp10_connections",
     "fuzz_connections",
     "fuzz_stomp",
     "fuzz_frames",

@@ -22,7 +22,6 @@ impl Support {
     }
 }
 
-const OTHER_PROTOCOL: Support = Missing("move its clients to AMQP 0-9-1, or keep them on RabbitMQ");
 const STREAM: Support = Missing("use streams over AMQP 0-9-1 instead of the stream protocol");
 const DISCOVERY: Support = Missing("use classic, DNS or Kubernetes discovery, or cluster.seeds");
 const ADD_ON: Support = Unneeded("it only adds to another plugin; remove it from the list");
@@ -30,7 +29,7 @@ const UNKNOWN: Support = Missing("Erlang plugins cannot be loaded; check whether
 
 /// The known plugins, sorted by name.
 const PLUGINS: [(&str, Support); 51] = [
-    ("rabbitmq_amqp1_0", OTHER_PROTOCOL),
+    ("rabbitmq_amqp1_0", BuiltIn),
     ("rabbitmq_auth_backend_amqp", Missing("use the http, ldap or oauth2 backend")),
     ("rabbitmq_auth_backend_cache", BuiltIn),
     ("rabbitmq_auth_backend_http", BuiltIn),
@@ -74,7 +73,7 @@ const PLUGINS: [(&str, Support); 51] = [
     ("rabbitmq_top", Unneeded("use `leveret top`")),
     ("rabbitmq_tracing", Unneeded("use `rabbitmqctl trace_on` and consume amq.rabbitmq.trace")),
     ("rabbitmq_trust_store", Missing("list the trusted CAs in ssl_options.cacertfile")),
-    ("rabbitmq_web_amqp", OTHER_PROTOCOL),
+    ("rabbitmq_web_amqp", BuiltIn),
     ("rabbitmq_web_dispatch", BuiltIn),
     ("rabbitmq_web_mqtt", BuiltIn),
     ("rabbitmq_web_mqtt_examples", ADD_ON),

@@ -110,3 +110,21 @@ fn mqtt_listens_only_when_asked_and_enforces_its_restrictions() {
     let read = load("mqtt.config", terms, "rabbitmq_management").unwrap().mqtt;
     assert_eq!((&*read.listen[0], &*read.vhost), ("*:1885", "v"));
 }
+
+#[test]
+fn keys_of_amqp_1_0_are_read() {
+    let text =
+        "session_max_per_connection = 9\nlink_max_per_session = 8\nanonymous_login_user = none
+        deprecated_features.permit.amqp_address_v1 = true\nmqtt.default_pass = other";
+    let Additions { amqp10, web_amqp, .. } = load("amqp10.conf", text, "rabbitmq_amqp1_0").unwrap();
+    assert_eq!((amqp10.session_max_per_connection, amqp10.link_max_per_session), (9, 8));
+    assert_eq!((&*amqp10.anonymous_user, &*amqp10.anonymous_pass.0), ("", "guest"));
+    assert!(amqp10.permit_address_v1 && web_amqp.listen.is_empty());
+    assert_eq!(load("amqp10.conf", "", "rabbitmq_web_amqp").unwrap().web_amqp.listen, ["*:15678"]);
+    for (line, named) in [
+        ("link_max_per_session = 0", "link_max_per_session"),
+        ("auth_mechanisms.1 = ANONYMOUS", "besides ANONYMOUS"),
+    ] {
+        assert!(load("amqp10.conf", line, "none").unwrap_err().contains(named), "{line}");
+    }
+}

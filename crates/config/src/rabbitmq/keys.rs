@@ -11,7 +11,7 @@ use crate::{additions, toml_error};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
-const DIRECT: [(&str, &str); 41] = [
+const DIRECT: [(&str, &str); 44] = [
     ("channel_max", "amqp.channel_max"),
     ("cluster_exchange_limit", "limits.cluster_exchange_limit"),
     ("cluster_name", "cluster_name"),
@@ -28,6 +28,7 @@ const DIRECT: [(&str, &str); 41] = [
     ("default_user", "auth.default_user"),
     ("default_vhost", "auth.default_vhost"),
     ("definitions.skip_if_unchanged", "definitions.skip_if_unchanged"),
+    ("deprecated_features.permit.amqp_address_v1", "amqp10.permit_address_v1"),
     ("disk_free_limit.absolute", "resources.disk_free_limit"),
     ("frame_max", "amqp.frame_max"),
     ("handshake_timeout", "amqp.handshake_timeout"),
@@ -36,6 +37,7 @@ const DIRECT: [(&str, &str); 41] = [
     ("leveret.additional_vhosts", "auth.additional_vhosts"),
     ("leveret.create_default_user", "definitions.create_default_user"),
     ("leveret.ignore_unsupported", "ignore_unsupported"),
+    ("link_max_per_session", "amqp10.link_max_per_session"),
     ("management.http.max_body_size", "management.max_body_size"),
     ("management.path_prefix", "management.path_prefix"),
     ("max_channels_per_connection", "amqp.channel_max"),
@@ -48,6 +50,7 @@ const DIRECT: [(&str, &str); 41] = [
     ("prometheus.path", "prometheus.path"),
     ("prometheus.return_per_object_metrics", "prometheus.return_per_object_metrics"),
     ("proxy_protocol", "amqp.proxy_protocol"),
+    ("session_max_per_connection", "amqp10.session_max_per_connection"),
     ("tcp_listen_options.backlog", "amqp.backlog"),
     ("tcp_listen_options.send_timeout", "amqp.send_timeout"),
     ("total_memory_available_override_value", "resources.total_memory_available_override_value"),
@@ -317,7 +320,7 @@ impl Translator {
                 self.clear_default("prometheus.listen");
             }
             ["auth_mechanisms", _] => match &*value.to_ascii_uppercase() {
-                name @ ("PLAIN" | "AMQPLAIN" | "EXTERNAL") => {
+                name @ ("PLAIN" | "AMQPLAIN" | "EXTERNAL" | "ANONYMOUS") => {
                     self.push("amqp.auth_mechanisms", name)
                 }
                 _ => self.ignore(format!("{} = {value}", words.join("."))),

@@ -1,4 +1,5 @@
-//! Translates the keys of `rabbitmq.conf` that concern MQTT.
+//! Translates the keys of `rabbitmq.conf` that concern MQTT, and the anonymous login that it shares
+//! with AMQP 1.0.
 
 use super::keys::{address, assign, expect_none, push};
 use crate::load::{leaf, put};
@@ -65,9 +66,15 @@ pub(super) fn add(
         ["anonymous_login_user"] | ["mqtt", "default_user"] => {
             let user = if matches!(value, "none" | "undefined") { "" } else { value };
             put(table, "mqtt.anonymous_user", user.into());
+            if words.len() == 1 {
+                put(table, "amqp10.anonymous_user", user.into());
+            }
         }
         ["anonymous_login_pass"] | ["mqtt", "default_pass"] => {
             put(table, "mqtt.anonymous_pass", value.into());
+            if words.len() == 1 {
+                put(table, "amqp10.anonymous_pass", value.into());
+            }
         }
         ["mqtt", "max_session_expiry_interval_seconds"] if value == "infinity" => {
             put(table, EXPIRY, u32::MAX.into());

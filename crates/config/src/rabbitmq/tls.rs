@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use toml::{Table, Value};
 
 /// The key prefix of each listener, and its section.
-const LISTENERS: [(&str, &str); 6] = [
+const LISTENERS: [(&str, &str); 7] = [
     ("management.listener.ssl_opts.", "management.tls"),
     ("management.ssl.", "management.tls"),
     ("prometheus.ssl.", "prometheus.tls"),
     ("ssl_options.", AMQP),
+    ("web_amqp.ssl.", "web_amqp.tls"),
     ("web_mqtt.ssl.", "web_mqtt.tls"),
     ("web_stomp.ssl.", "web_stomp.tls"),
 ];
@@ -150,15 +151,21 @@ impl TlsKeys {
         let verifies_peer = |table: &Table, section: &str| {
             leaf(table, &format!("{section}.verify")).and_then(Value::as_str) == Some("verify_peer")
         };
-        for section in ["management", "prometheus", "web_mqtt", "web_stomp"] {
+        for section in ["management", "prometheus", "web_amqp", "web_mqtt", "web_stomp"] {
             let is_enabled = leaf(table, &format!("{section}.tls_listen")).is_some();
             if is_enabled && verifies_peer(table, "tls") {
                 put_default(table, &format!("{section}.tls.verify"), "verify_none".into());
             }
         }
         // rabbitmq: since Erlang 26, verify_peer demands a certificate by default
-        for section in ["tls", "management.tls", "prometheus.tls", "web_mqtt.tls", "web_stomp.tls"]
-        {
+        for section in [
+            "tls",
+            "management.tls",
+            "prometheus.tls",
+            "web_amqp.tls",
+            "web_mqtt.tls",
+            "web_stomp.tls",
+        ] {
             if verifies_peer(table, section) {
                 put_default(table, &format!("{section}.fail_if_no_peer_cert"), true.into());
             }

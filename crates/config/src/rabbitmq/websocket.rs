@@ -1,12 +1,15 @@
-//! Translates the `web_stomp` and `web_mqtt` keys of `rabbitmq.conf`, except those of TLS.
+//! Translates the keys of `rabbitmq.conf` for protocols over WebSocket, except those of TLS.
 
 use super::keys::{ListenerParts, address, assign, expect_none, push};
 use crate::load::{leaf, put};
 use toml::{Table, Value};
 
 /// The sections, each with its default ports without and with TLS.
-pub(super) const SECTIONS: [(&str, [&str; 2]); 2] =
-    [("web_mqtt", ["15675", "15676"]), ("web_stomp", ["15674", "15673"])];
+pub(super) const SECTIONS: [(&str, [&str; 2]); 3] = [
+    ("web_amqp", ["15678", "15677"]),
+    ("web_mqtt", ["15675", "15676"]),
+    ("web_stomp", ["15674", "15673"]),
+];
 
 /// The keys below a section that keep their name.
 const SAME: [&str; 5] =
@@ -23,7 +26,7 @@ pub(super) fn common_keys() -> impl Iterator<Item = String> {
 
 /// The listeners whose address and port are separate keys, in the order of [`SECTIONS`].
 #[derive(Debug, Default)]
-pub(super) struct WebKeys([[ListenerParts; 2]; 2]);
+pub(super) struct WebKeys([[ListenerParts; 2]; SECTIONS.len()]);
 
 impl WebKeys {
     /// Adds a setting. Returns `false` if it is none of these keys.

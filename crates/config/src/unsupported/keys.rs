@@ -67,7 +67,11 @@ fn class(words: &[&str]) -> Option<Class> {
         | ["auth_oauth2", "oauth_providers", _, "https", option @ ..] => {
             by_rule(&["tls_client"], option).or_else(|| by_rule(&["ssl_options"], option))
         }
-        ["management" | "prometheus" | "web_mqtt" | "web_stomp", "ssl", option @ ..]
+        [
+            "management" | "prometheus" | "web_amqp" | "web_mqtt" | "web_stomp",
+            "ssl",
+            option @ ..,
+        ]
         | ["management", "listener", "ssl_opts", option @ ..] => {
             by_rule(words, &[]).or_else(|| by_rule(&["ssl_options"], option))
         }

@@ -67,6 +67,8 @@ fn purpose(protocol: &str) -> &str {
         "mqtt/ssl" => "MQTT over TLS",
         "stomp" => "STOMP",
         "stomp/ssl" => "STOMP over TLS",
+        "http/web-amqp" => "AMQP 1.0 over WebSockets",
+        "https/web-amqp" => "AMQP 1.0 over WebSockets and TLS (HTTPS)",
         "http/web-mqtt" => "MQTT over WebSockets",
         "https/web-mqtt" => "MQTT over WebSockets and TLS (HTTPS)",
         "http/web-stomp" => "STOMP over WebSockets",

@@ -533,6 +533,10 @@ impl Broker for NodeBroker<'_, '_> {
         node.is_some_and(|node| node.is_live() && node.incarnation.0 == process.incarnation)
     }
 
+    fn queue_nodes(&self, queue: QueueId) -> Vec<Arc<str>> {
+        self.services.peers.nodes_of(queue)
+    }
+
     fn local_port(&self) -> u16 {
         let port = self.handle.endpoints.local.rsplit(':').next();
         port.and_then(|port| port.parse().ok()).unwrap_or(0)

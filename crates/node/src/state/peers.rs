@@ -271,6 +271,20 @@ impl Peers {
         home.map_or_else(|| Arc::from("unknown"), |node| Arc::clone(&node.name))
     }
 
+    /// Returns the names of the nodes with a replica of a queue, the leader's first.
+    pub(crate) fn nodes_of(&self, queue: QueueId) -> Vec<Arc<str>> {
+        let leader = match self.leader_of(queue) {
+            Leads::Here => self.membership().map(|me| me.node),
+            Leads::There(node) => Some(node),
+            Leads::Nobody => None,
+        };
+        let metadata = self.metadata();
+        let replicas = metadata.queue(queue).into_iter().flat_map(|it| &it.replicas);
+        let others = replicas.map(|replica| replica.node).filter(|node| Some(*node) != leader);
+        let nodes = leader.into_iter().chain(others).filter_map(|node| metadata.node(node));
+        nodes.map(|node| Arc::clone(&node.name)).collect()
+    }
+
     /// Returns whether this node leads a queue.
     #[inline]
     pub(crate) fn leads(&self, queue: QueueId) -> bool {

@@ -106,7 +106,8 @@ pub(super) fn log_end<P: Protocol>(peer: &Peer, protocol: &P, end: &End) {
             warn!(%client, "closed: the client stopped reading (see amqp.send_timeout)");
         }
         (End::Io(cause), _) => warn!(%client, %cause, "connection lost"),
-        (End::Closed | End::Eof, _) if P::NAME != AMQP_0_9_1 => {
+        (End::Guest(_), _) => unreachable!("the guest logs the end of the connection"),
+        (End::Closed | End::Eof, _) if !P::NAME.starts_with("AMQP") => {
             warn!(%client, "client closed the socket without DISCONNECT");
         }
         (End::Closed | End::Eof, _) => {

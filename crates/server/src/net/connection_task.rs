@@ -21,7 +21,7 @@ use std::thread;
 use std::time::Duration;
 
 use leveret_engine::Timestamp;
-use leveret_engine::view::TlsView;
+use leveret_engine::view::{BoxFuture, TlsView};
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_frontend::{ConnectionEnd, Protocol};
 use leveret_node::{ClientSession, Endpoints, Node, OutputState};
@@ -38,6 +38,7 @@ use crate::clock::Clock;
 use crate::net::connection_log::{self, SpanFields, log_end, log_open};
 use crate::net::cork::Cork;
 use crate::net::deadline::Deadline;
+use crate::net::guests::{self, Arrival, Detection, Guest};
 use crate::net::send_timer::SendTimer;
 use crate::net::tls::TlsInfo;
 use crate::net::workers::{self, Socket};
@@ -199,25 +200,43 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
     peer: Peer,
     context: Arc<Context>,
 ) {
-    serve_configured(stream, peer, context, |_: &mut P| {}).await;
+    serve_host::<P, S>(stream, peer, context, None).await;
 }
 
-/// Like [`serve_protocol`]. `configure` gives the protocol its own settings before any input.
-pub(crate) async fn serve_configured<P: Protocol, S: Transport>(
+/// Like [`serve_protocol`], but hands the connection to the guest that its first bytes select.
+pub(crate) async fn serve_host<P: Protocol, S: Transport>(
     stream: S,
     peer: Peer,
     context: Arc<Context>,
-    configure: impl FnOnce(&mut P),
+    guests: Option<Arc<[Guest]>>,
 ) {
-    let span = connection_log::span(&peer);
-    let clock = Arc::clone(&context.clock);
-    let (client, endpoints) = peer.describe();
-    let session = span.in_scope(|| context.node.open_session::<P>(client, endpoints, clock.now()));
-    let mut task = Task::new(stream, session, clock);
-    configure(task.session.protocol_mut());
+    let (span, at) = (connection_log::span(&peer), context.clock.now());
+    let mut task = Task::<P, S>::open(stream, &peer, &context, &span, at);
+    task.guests = guests;
     let end = task.run(&peer, &span).await;
     task.finish(&end, &span).await;
-    span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
+    let (End::Guest(index), Some(guests)) = (&end, task.guests.take()) else {
+        return span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
+    };
+    drop((task.session, task.timer));
+    let (stream, input) = (Box::new(task.stream), task.pending);
+    (guests[*index].serve)(Arrival { stream, input, peer, context, at }).await;
+}
+
+/// Like [`serve_protocol`]. `configure` gives the protocol its own settings before any input.
+pub(crate) fn serve_arrival<P: Protocol + Send + 'static>(
+    Arrival { stream, input, peer, context, at }: Arrival,
+    configure: impl FnOnce(&mut P) + Send + 'static,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let span = connection_log::span(&peer);
+        let mut task = Task::open(stream, &peer, &context, &span, at);
+        configure(task.session.protocol_mut());
+        (task.has_pending_frames, task.pending) = (!input.is_empty(), input);
+        let end = task.run(&peer, &span).await;
+        task.finish(&end, &span).await;
+        span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
+    })
 }
 
 /// The reason why the task ended.
@@ -232,6 +251,8 @@ pub(super) enum End {
     SendTimeout,
     /// The session panicked.
     Panicked,
+    /// The client speaks the protocol of the guest with this index. Its input is pending.
+    Guest(usize),
 }
 
 struct Task<P: Protocol, S> {
@@ -254,15 +275,20 @@ struct Task<P: Protocol, S> {
     handshake: Option<SpanFields>,
     /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
     busy: bool,
+    /// The protocols that the client may turn out to speak. `None` once it is known not to.
+    guests: Option<Arc<[Guest]>>,
 }
 
 impl<P: Protocol, S: Transport> Task<P, S> {
-    fn new(stream: S, session: ClientSession<P>, clock: Arc<Clock>) -> Self {
+    /// Opens the session of a client that has connected at the time `at`.
+    fn open(stream: S, peer: &Peer, context: &Context, span: &Span, at: Timestamp) -> Self {
+        let (client, endpoints) = peer.describe();
+        let session = span.in_scope(|| context.node.open_session::<P>(client, endpoints, at));
         Self {
             stream,
             send_timer: SendTimer::new(session.send_timeout_ms()),
             session,
-            clock,
+            clock: Arc::clone(&context.clock),
             pending: Vec::new(),
             has_pending_frames: false,
             unflushed: false,
@@ -271,6 +297,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             lingers_until: None,
             handshake: Some(SpanFields::default()),
             busy: false,
+            guests: None,
         }
     }
 
@@ -403,6 +430,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             return Err(End::Eof);
         }
         let input = buffer.get(..pending + n).unwrap_or_default();
+        if self.guests.is_some() && self.withholds(input)? {
+            return Ok(true);
+        }
         let acked = self.session.acked();
         let used = self.session.receive(input, now);
         self.busy = self.session.acked() - acked >= BUSY_ACKS;
@@ -414,6 +444,23 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         // The session may have stopped midway even though it accepts input again.
         self.has_pending_frames = !self.pending.is_empty();
         Ok(true)
+    }
+
+    /// Examines the first bytes of the connection. Returns whether they are kept from the session
+    /// until more arrive.
+    #[inline(never)]
+    fn withholds(&mut self, input: &[u8]) -> Result<bool, End> {
+        let result = match guests::detect(self.guests.as_deref().unwrap_or_default(), input) {
+            Detection::Host => {
+                self.guests = None;
+                return Ok(false);
+            }
+            Detection::PerhapsHost => return Ok(false),
+            Detection::PerhapsGuest => Ok(true),
+            Detection::Guest(index) => Err(End::Guest(index)),
+        };
+        (self.pending, self.has_pending_frames) = (input.to_vec(), false);
+        result
     }
 
     /// Briefly spins for a busy client's next input. If the task slept whenever it was slightly

@@ -2,7 +2,7 @@
 //! recovery, and they listen only once the broker is ready.
 
 use super::services::{Listener, ListenerKind, Role};
-use super::{Server, StartError};
+use super::{Server, StartError, amqp10};
 use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::net::connection_task::Context;
@@ -18,6 +18,7 @@ use leveret_auth::oauth2::sign_on;
 use leveret_engine::view::BoxFuture;
 use leveret_management::State;
 use leveret_management::sign_on::SignOn;
+use leveret_protocol::Connection;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -79,9 +80,20 @@ impl Server {
             let tls = kind.tls().map(|service| self.live.acceptors.subscribe(service));
             let closing = self.closing.subscribe();
             match kind.role() {
-                Role::Clients(accept_all) => {
+                Role::Amqp => {
+                    let guest = amqp10::guest(&self.live.additions, self.live.config.subscribe());
+                    let mut acceptor = self.acceptor(tls, &context, &workers);
+                    acceptor.guests = Some(Arc::new([guest]));
+                    let serve = move |socket| -> BoxFuture<'static, ()> {
+                        Box::pin(acceptor.clone().run::<Connection>(socket))
+                    };
+                    self.serve_clients(socket, backlog, serve).map_err(failed)?
+                }
+                Role::WebAmqp(settings) => {
                     let acceptor = self.acceptor(tls, &context, &workers);
-                    let serve = move |socket| accept_all(acceptor.clone(), socket);
+                    let new = || settings(&self.live.additions, self.live.config.subscribe());
+                    let listener = protocols.entry(kind.service()).or_insert_with(new).clone();
+                    let serve = move |socket| listener.run(acceptor.clone(), socket);
                     self.serve_clients(socket, backlog, serve).map_err(failed)?
                 }
                 Role::Protocol(settings) => {
@@ -127,6 +139,7 @@ impl Server {
             slots: self.slots.clone(),
             context: Arc::clone(context),
             workers: workers.clone(),
+            guests: None,
         }
     }
 

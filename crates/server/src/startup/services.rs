@@ -4,33 +4,38 @@
 //! A further client protocol is a row with `Role::Protocol`, and another one for WebSocket. It
 //! shares the connection slots, the maintenance mode and the backlog of `[amqp]`.
 
-use super::mqtt;
+use super::{amqp10, mqtt};
 use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::tls::TlsService;
 use crate::config::websocket::WebService;
-use crate::net::listener::accept::Acceptor;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::tls::TlsSection;
-use leveret_engine::view::{BoxFuture, ListenerView};
-use leveret_protocol::Connection;
+use leveret_engine::view::ListenerView;
 use leveret_protocol_mqtt::Hub;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::TcpListener;
+use tokio::sync::watch::Receiver;
 
 /// The services, in the order in which they are bound and shown.
 static SERVICES: &[Service] = &[
     Service {
         title: "AMQP",
-        role: Role::Clients(|acceptor, listener| {
-            Box::pin(acceptor.run(listener, |_: &mut Connection| {}))
-        }),
+        role: Role::Amqp,
         addresses: |config, _| [&config.amqp.listen, &config.amqp.tls_listen],
         keys: ["amqp.listen", "amqp.tls_listen"],
         names: ["amqp", "amqp/ssl"],
         schemes: ["amqp", "amqps"],
         tls: TlsSection::Of(TlsService::Amqp),
+    },
+    Service {
+        title: "Web AMQP",
+        role: Role::WebAmqp(amqp10::web_listener),
+        addresses: |_, additions| [&additions.web_amqp.listen, &additions.web_amqp.tls_listen],
+        keys: ["web_amqp.listen", "web_amqp.tls_listen"],
+        names: ["http/web-amqp", "https/web-amqp"],
+        schemes: ["ws", "wss"],
+        tls: TlsSection::Web(WebService::Amqp),
     },
     Service {
         title: "MQTT",
@@ -108,12 +113,14 @@ struct Service {
 /// The way in which a service handles its connections.
 #[derive(Clone, Copy)]
 pub(crate) enum Role {
-    /// They are AMQP 0-9-1 clients, which this accept loop serves.
-    Clients(fn(Acceptor, TcpListener) -> BoxFuture<'static, ()>),
+    /// They are AMQP 0-9-1 clients, unless their first bytes select a guest such as AMQP 1.0.
+    Amqp,
     /// They are clients of another protocol. The function is called once per service.
     Protocol(fn(&Additions) -> ProtocolListener),
     /// Like `Protocol`, with the state that all MQTT services share.
     Mqtt(fn(&Additions, Arc<Hub>) -> ProtocolListener),
+    /// Like `Protocol`, with the settings of `[amqp]` as they are reloaded.
+    WebAmqp(fn(&Additions, Receiver<Arc<Config>>) -> ProtocolListener),
     Management,
     Metrics,
 }

@@ -143,7 +143,9 @@ fn listeners(key: &[&str], term: &Term) -> Converted {
     };
     match (key, term) {
         ([.., "listeners", _], List(items)) if items.is_empty() => one("", "none"),
-        (["prometheus" | "web_mqtt" | "web_stomp", "tcp"], List(items)) if items.is_empty() => {
+        (["prometheus" | "web_amqp" | "web_mqtt" | "web_stomp", "tcp"], List(items))
+            if items.is_empty() =>
+        {
             one("listener", "none")
         }
         ([.., "listeners", _], _) => {

@@ -4,6 +4,7 @@
 
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
+use crate::net::guests::Guest;
 use crate::net::proxy::Proxies;
 use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
 use crate::net::workers::{Socket, Workers};
@@ -123,17 +124,13 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
     let tls = tls.map(|certificates| ClientTls { certificates, config: None });
     match Workers::for_runtime() {
         Ok(workers) => {
-            let acceptor = Acceptor { proxies: Proxies::Never, tls, slots, context, workers };
-            acceptor.run(listener, |_: &mut P| {}).await;
+            let acceptor =
+                Acceptor { proxies: Proxies::Never, tls, slots, context, workers, guests: None };
+            acceptor.run::<P>(listener).await;
         }
         Err(error) => error!(%error, "cannot start the connection threads"),
     }
 }
-
-/// Gives each new connection the settings that only its protocol `P` has.
-pub(crate) trait Configure<P>: Fn(&mut P) + Clone + Send + Sync + 'static {}
-
-impl<P, F: Fn(&mut P) + Clone + Send + Sync + 'static> Configure<P> for F {}
 
 /// Starts the task of an accepted stream, which holds the slot until it ends.
 pub(super) trait Spawn:
@@ -157,19 +154,14 @@ pub(crate) struct Acceptor {
     pub(crate) slots: ConnectionSlots,
     pub(crate) context: Arc<Context>,
     pub(crate) workers: Workers,
+    /// The further protocols that [`Self::run`] serves.
+    pub(crate) guests: Option<Arc<[Guest]>>,
 }
 
 impl Acceptor {
     /// Accepts clients that speak protocol `P`; see [`Self::run_with`].
-    pub(crate) async fn run<P: Protocol + Send + 'static>(
-        self,
-        listener: TcpListener,
-        configure: impl Configure<P>,
-    ) {
-        let spawn = move |acceptor: &Self, stream, peer, slot| {
-            acceptor.spawn(stream, peer, slot, configure.clone())
-        };
-        self.run_with(listener, spawn).await;
+    pub(crate) async fn run<P: Protocol + Send + 'static>(self, listener: TcpListener) {
+        self.run_with(listener, Self::spawn::<P>).await;
     }
 
     /// Accepts clients until the future is dropped, which closes the listener at once. The loop
@@ -227,19 +219,19 @@ impl Acceptor {
         stream: TcpStream,
         peer: Peer,
         slot: OwnedSemaphorePermit,
-        configure: impl Configure<P>,
     ) -> io::Result<()> {
         let tls = self.tls.as_ref().map(ClientTls::current);
         let (admission, context) =
             (self.proxies.admission(peer.remote.ip()), Arc::clone(&self.context));
+        let guests = self.guests.clone();
         let serve = |mut stream| async move {
             let _slot = slot;
             let Some(peer) = admission.client(&mut stream, peer).await else { return };
             match tls {
-                None => connection_task::serve_configured(stream, peer, context, configure).await,
+                None => connection_task::serve_host::<P, _>(stream, peer, context, guests).await,
                 // Boxed, so that the tasks of plain connections do not reserve space for TLS.
                 Some(acceptor) => {
-                    Box::pin(serve_tls(stream, peer, acceptor, context, configure)).await
+                    Box::pin(serve_tls::<P>(stream, peer, acceptor, context, guests)).await
                 }
             }
         };
@@ -275,10 +267,10 @@ async fn serve_tls<P: Protocol>(
     mut peer: Peer,
     tls: ClientAcceptor,
     context: Arc<Context>,
-    configure: impl Configure<P>,
+    guests: Option<Arc<[Guest]>>,
 ) {
     if let Some(stream) = accept_tls(stream, &mut peer, tls).await {
-        connection_task::serve_configured(stream, peer, context, configure).await;
+        connection_task::serve_host::<P, _>(stream, peer, context, guests).await;
     }
 }
 

@@ -17,7 +17,8 @@ use super::accept::{Acceptor, accept_tls};
 use crate::config::Network;
 use crate::config::websocket::WebListener;
 use crate::net::connection_log;
-use crate::net::connection_task::{Context, Peer, Transport, serve_configured};
+use crate::net::connection_task::{Context, Peer, Transport, serve_arrival};
+use crate::net::guests::Arrival;
 use crate::net::proxy::Proxies;
 use crate::net::tls::{ClientAcceptor, ClientTls};
 use crate::net::websocket::upgrade::{Endpoint, Subprotocols, Upgrade, UpgradeError};
@@ -59,12 +60,12 @@ impl ProtocolListener {
     pub(crate) fn with_certificate<P: Protocol + Send + 'static>(
         configure: impl Fn(&mut P, Option<Upgrade>, Option<&[u8]>) + Clone + Send + Sync + 'static,
     ) -> Self {
-        let serve = move |client: Client, context| -> BoxFuture<'static, ()> {
+        let serve = move |client: Client, context: Arc<Context>| -> BoxFuture<'static, ()> {
             let (Client { stream, peer, upgrade, certificate }, configure) =
                 (client, configure.clone());
-            Box::pin(serve_configured(stream, peer, context, move |it: &mut P| {
-                configure(it, upgrade, certificate.as_deref());
-            }))
+            let at = context.clock.now();
+            let arrival = Arrival { stream, input: Vec::new(), peer, context, at };
+            serve_arrival(arrival, move |it: &mut P| configure(it, upgrade, certificate.as_deref()))
         };
         Self { serve: Arc::new(serve), proxies: Proxies::Never, places: None, endpoint: None }
     }

@@ -1,0 +1,565 @@
+//! One AMQP 1.0 connection: its input, its timers, and its phases from the protocol header to the
+//! close. This is on the hot path.
+//!
+//! Frames are processed in place. Input that is incomplete or has to wait stays with the caller.
+
+use std::sync::Arc;
+
+use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
+use leveret_amqp10::{Close, Frame, FrameKind, Transfer, descriptor_code, put_heartbeat};
+use leveret_engine::view::sessions::SessionView;
+use leveret_engine::{Command, ConnectionId, Delivery, Timestamp, Topology};
+use leveret_frontend::subscriber::{Input, SubscribeContext, Subscriber};
+use leveret_frontend::{
+    Answer, Broker, Call, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
+    ConnectionEnd, ConnectionInfo, ConnectionState, Container, ErrorReply, Event, Notice, Output,
+    OwnHolders, Peer, Protocol, Put, Watchers,
+};
+
+use crate::fault::{Fault, Handled};
+use crate::handshake::{Handshake, Refusal};
+use crate::idle::IdleTimers;
+use crate::limits::{ALARM_GRACE_BYTES, CLOSE_WAIT_MS};
+use crate::sessions::Sessions;
+use crate::settings::{Settings, Transport};
+use crate::shared::{Context, Shared, channel_of};
+
+/// The server side of an AMQP 1.0 connection.
+#[derive(Debug)]
+pub struct Connection {
+    shared: Shared,
+    control: Control,
+}
+
+/// The state that a [`Context`] does not borrow.
+#[derive(Debug)]
+struct Control {
+    phase: Phase,
+    sessions: Sessions,
+    idle: IdleTimers,
+    name: &'static str,
+    /// The bytes of transfers since the current alarm was raised.
+    alarm_bytes: usize,
+    /// Whether the node has stopped reading the socket.
+    is_input_paused: bool,
+    connected_at: Timestamp,
+    delivery_time: Timestamp,
+    end: ConnectionEnd,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The time applies while the handshake waits for the client.
+    Handshake(Box<Handshake>, Timestamp),
+    Running,
+    /// The client has sent `close`. The broker's follows the deletion of the exclusive queues.
+    Leaving,
+    /// The broker has sent `close`, and waits for the client's until the given time.
+    Closing(Timestamp),
+    /// Input is discarded until the given time.
+    Refused(Timestamp),
+    Closed,
+}
+
+impl Connection {
+    /// Sets the listener's settings, before any input.
+    pub fn configure(&mut self, settings: Settings, transport: Transport) {
+        self.shared.settings = settings;
+        if transport == Transport::WebSocket {
+            self.control.name = "Web AMQP 1-0";
+        }
+    }
+
+    /// Runs `work`, closes the connection if it fails, and sends all that is due.
+    fn turn<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+        work: impl FnOnce(&mut Control, &mut Context<'_, B>) -> Handled,
+    ) {
+        let (control, cx) =
+            (&mut self.control, &mut Context { shared: &mut self.shared, broker, out, now });
+        if let Err(fault) = work(control, cx).and_then(|()| control.sessions.flush(cx)) {
+            control.fail(&fault, cx);
+        }
+        cx.shared.client.flush_settles(cx.broker);
+        cx.shared.inbound.release();
+        cx.shared.outbound.release();
+        let is_paused = control.is_held_back(cx.shared) || cx.out.has_too_many_responses();
+        control.idle.set_paused(is_paused, now);
+    }
+}
+
+impl Control {
+    fn wants_read(&self, shared: &Shared) -> bool {
+        match &self.phase {
+            Phase::Running => {
+                shared.undecided.is_none()
+                    && !self.sessions.is_waiting()
+                    && !shared.alarm.is_blocked()
+                    && !shared.client.has_too_many_unconfirmed()
+            }
+            Phase::Handshake(handshake, _) => handshake.wants_input(),
+            Phase::Closing(_) | Phase::Refused(_) => true,
+            Phase::Leaving | Phase::Closed => false,
+        }
+    }
+
+    fn is_held_back(&self, shared: &Shared) -> bool {
+        self.is_input_paused || !self.wants_read(shared)
+    }
+
+    /// Processes input as far as possible, and returns the number of bytes consumed.
+    fn receive<B: Broker>(&mut self, input: &[u8], cx: &mut Context<'_, B>) -> usize {
+        cx.shared.client.budget.begin_turn();
+        let mut rest = input;
+        while self.wants_read(cx.shared)
+            && cx.shared.client.budget.remaining() > 0
+            && !cx.out.has_too_many_responses()
+        {
+            let n_used = match self.phase {
+                Phase::Running => self.receive_frame(rest, cx),
+                Phase::Handshake(..) => self.receive_handshake(rest, cx),
+                Phase::Closing(_) => self.await_close(rest, cx.shared),
+                _ => rest.len(),
+            };
+            if n_used == 0 {
+                break;
+            }
+            rest = &rest[n_used..];
+        }
+        input.len() - rest.len()
+    }
+
+    #[inline]
+    fn receive_frame<B: Broker>(&mut self, input: &[u8], cx: &mut Context<'_, B>) -> usize {
+        let (result, n_used) = match Frame::split(input, cx.shared.frame_max()) {
+            Ok(None) => return 0,
+            Ok(Some((frame, len))) => (self.on_frame(frame, cx), len),
+            Err(error) => (Err(error.into()), input.len()),
+        };
+        if let Err(fault) = result {
+            self.fail(&fault, cx);
+        }
+        n_used
+    }
+
+    #[inline]
+    fn on_frame<B: Broker>(&mut self, frame: Frame<'_>, cx: &mut Context<'_, B>) -> Handled {
+        cx.shared.client.counters.frames_received += 1;
+        if frame.kind == FrameKind::Sasl {
+            return Err(Fault::connection(FRAMING_ERROR, "a SASL frame follows the login"));
+        }
+        if frame.body.is_empty() {
+            return Ok(());
+        }
+        match descriptor_code(frame.body)? {
+            Close::CODE => return self.on_close(&Close::decode(frame.body)?.0, cx),
+            Transfer::CODE if !cx.shared.alarm.is_clear() => {
+                self.alarm_bytes += frame.body.len();
+                if self.alarm_bytes > ALARM_GRACE_BYTES {
+                    cx.shared.alarm.on_publish();
+                }
+            }
+            _ => {}
+        }
+        self.sessions.on_frame(frame, cx)?;
+        if cx.shared.undecided.is_some() { self.sessions.poll_undecided(cx) } else { Ok(()) }
+    }
+
+    fn on_close<B: Broker>(&mut self, close: &Close<'_>, cx: &mut Context<'_, B>) -> Handled {
+        self.sessions.flush(cx)?;
+        let text =
+            close.error.map_or("close", |error| error.description.unwrap_or(error.condition));
+        let text = text[..text.floor_char_boundary(u8::MAX.into())].to_owned();
+        self.set_end(ConnectionEnd::ByClient { code: 200, text });
+        self.sessions.close(cx);
+        self.phase = Phase::Leaving;
+        let client = &mut cx.shared.client;
+        let call = Call::Command(Command::DeleteOwned { connection: client.id });
+        if let Some(answer) = client.call(client.key(), call, cx.broker) {
+            self.on_own_answer(answer, cx);
+        }
+        Ok(())
+    }
+
+    fn await_close(&mut self, input: &[u8], shared: &Shared) -> usize {
+        match Frame::split(input, shared.frame_max()) {
+            Ok(None) => 0,
+            Ok(Some((frame, len))) => {
+                if descriptor_code(frame.body) == Ok(Close::CODE) {
+                    self.phase = Phase::Closed;
+                }
+                len
+            }
+            Err(_) => input.len(),
+        }
+    }
+
+    #[inline(never)]
+    fn receive_handshake<B: Broker>(&mut self, input: &[u8], cx: &mut Context<'_, B>) -> usize {
+        let Phase::Handshake(handshake, _) = &mut self.phase else { unreachable!("it has ended") };
+        match handshake.receive(input, cx) {
+            Ok(n_used) if handshake.wants_input() => n_used,
+            Ok(n_used) => {
+                // The login and the opening of the vhost are reported with the facts so far.
+                cx.broker.identify(self.name, self.info(cx.shared));
+                self.advance_handshake(None, cx);
+                n_used
+            }
+            Err(refusal) => {
+                self.refuse(refusal, cx);
+                input.len()
+            }
+        }
+    }
+
+    fn advance_handshake<B: Broker>(&mut self, answer: Option<Answer>, cx: &mut Context<'_, B>) {
+        let Phase::Handshake(handshake, _) = &mut self.phase else { unreachable!("it has ended") };
+        if let Err(refusal) = handshake.advance(answer, cx) {
+            self.refuse(refusal, cx);
+        } else if matches!(**handshake, Handshake::Done) {
+            let receive_ms = u64::from(cx.shared.config.heartbeat) * 1000;
+            self.idle = IdleTimers::new(cx.shared.terms.idle_ms.into(), receive_ms, cx.now);
+            self.phase = Phase::Running;
+        }
+    }
+
+    fn refuse<B: Broker>(&mut self, refusal: Refusal, cx: &mut Context<'_, B>) {
+        let (end, phase) = match refusal {
+            Refusal::Now(end) => (end, Phase::Closed),
+            Refusal::Silently(end) => (end, Phase::Refused(cx.now.plus(CLOSE_WAIT_MS))),
+            Refusal::Explained(fault) => return self.put_close(&fault, cx),
+        };
+        self.set_end(end);
+        self.phase = phase;
+    }
+
+    fn on_event<B: Broker>(&mut self, event: Event, cx: &mut Context<'_, B>) -> Handled {
+        let key = match &event {
+            Event::Settled(confirm) => {
+                self.sessions.on_confirm(confirm, None, &mut cx.shared.client, cx.broker);
+                return Ok(());
+            }
+            Event::Answer { channel, .. }
+            | Event::Cancelled { channel, .. }
+            | Event::Reply { channel, .. } => *channel,
+            Event::Close { code, text } => return Err(ErrorReply::new(*code, text).into()),
+            Event::Alarm(reason) => {
+                if let Some(reason) = reason {
+                    cx.shared.alarm.raise(Arc::clone(reason));
+                } else {
+                    cx.shared.alarm.clear();
+                    self.alarm_bytes = 0;
+                }
+                self.sessions.mark_all();
+                return Ok(());
+            }
+        };
+        match event {
+            Event::Answer { answer, .. } if channel_of(key).is_none() => {
+                self.on_own_answer(answer, cx)
+            }
+            event if matches!(self.phase, Phase::Running) => {
+                self.sessions.poll_undecided(cx)?;
+                self.sessions.on_event(key, event, cx)?;
+            }
+            // All links have ended, and the exclusive queues go with the connection.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_own_answer<B: Broker>(&mut self, answer: Answer, cx: &mut Context<'_, B>) {
+        match &mut self.phase {
+            Phase::Handshake(handshake, until) if !handshake.wants_input() => {
+                // The time that a backend takes does not count against the client.
+                *until = cx.now.plus(cx.shared.config.handshake_timeout_ms);
+                self.advance_handshake(Some(answer), cx);
+            }
+            // If the deletion has failed, the node repeats it when the socket closes.
+            Phase::Leaving if matches!(answer, Answer::Applied(_)) => {
+                Close::default().put(cx.out.buf(), 0);
+                self.phase = Phase::Closed;
+            }
+            _ => {}
+        }
+    }
+
+    fn tick_running<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        let (now, is_held_back) = (cx.now, self.is_held_back(cx.shared));
+        self.idle.set_paused(is_held_back || cx.out.has_too_many_responses(), now);
+        if self.idle.has_timed_out(now) {
+            let seconds = cx.shared.config.heartbeat;
+            self.set_end(ConnectionEnd::HeartbeatTimeout { seconds });
+            let text = format!("no frame received from the client within {seconds} s");
+            self.put_close(&Fault::connection(RESOURCE_LIMIT_EXCEEDED, text), cx);
+            self.phase = Phase::Closed;
+            return Ok(());
+        }
+        if cx.shared.client.token_deadline().is_some_and(|at| now >= at) {
+            return Err(Fault::connection(UNAUTHORIZED_ACCESS, "credential expired"));
+        }
+        if self.idle.take_beat(now, cx.out.total()) {
+            put_heartbeat(cx.out.buf());
+        }
+        if cx.shared.client.expire_decisions(now) {
+            self.sessions.iter_mut().for_each(|session| session.clear_routes());
+        }
+        let input = if is_held_back { Input::HeldBack } else { Input::Processed };
+        if cx.shared.consumers.take_visibility_timeout(now, input) {
+            self.sessions.iter_mut().for_each(|it| it.check_visibility_timeouts(input, cx));
+        }
+        if cx.shared.consumers.take_ack_timeout(now) {
+            self.sessions.iter_mut().for_each(|session| session.check_ack_timeouts(cx));
+        }
+        Ok(())
+    }
+
+    /// Closes the connection for a fault, with a frame if the client has the broker's `open`.
+    #[cold]
+    fn fail<B: Broker>(&mut self, fault: &Fault, cx: &mut Context<'_, B>) {
+        match self.phase {
+            Phase::Running | Phase::Leaving => self.put_close(fault, cx),
+            Phase::Handshake(..) | Phase::Refused(_) => {
+                self.refuse(Refusal::Now(fault.to_end()), cx)
+            }
+            Phase::Closing(_) | Phase::Closed => {}
+        }
+    }
+
+    fn put_close<B: Broker>(&mut self, fault: &Fault, cx: &mut Context<'_, B>) {
+        self.set_end(fault.to_end());
+        self.sessions.close(cx);
+        Close { error: Some(fault.to_error()) }.put(cx.out.buf(), 0);
+        self.phase = Phase::Closing(cx.now.plus(CLOSE_WAIT_MS));
+    }
+
+    fn set_end(&mut self, end: ConnectionEnd) {
+        if self.end == ConnectionEnd::Open {
+            self.end = end;
+        }
+    }
+
+    fn state(&self, shared: &Shared) -> ConnectionState {
+        match &self.phase {
+            Phase::Handshake(handshake, _) => handshake.state(),
+            Phase::Running => shared.alarm.connection_state(),
+            Phase::Leaving | Phase::Closing(_) | Phase::Refused(_) => ConnectionState::Closing,
+            Phase::Closed => ConnectionState::Closed,
+        }
+    }
+
+    fn info(&self, shared: &Shared) -> ConnectionInfo {
+        let Shared { client, terms, config, .. } = shared;
+        let name = terms.client_properties.get("connection_name").and_then(|it| it.as_str());
+        ConnectionInfo {
+            id: client.id,
+            peer: client.peer.address.clone(),
+            user: client.user_name.clone(),
+            vhost: client.vhost.clone(),
+            mechanism: terms.mechanism,
+            client_properties: terms.client_properties.clone(),
+            user_provided_name: name.map(str::to_owned),
+            state: self.state(shared),
+            channel_max: shared.sessions_max() - 1,
+            frame_max: shared.frame_max(),
+            heartbeat: config.heartbeat,
+            channels: self.sessions.len(),
+            connected_at: self.connected_at,
+            counters: client.counters(),
+        }
+    }
+}
+
+impl Container for Connection {
+    fn id(&self) -> Arc<str> {
+        self.shared.terms.container_id.as_str().into()
+    }
+
+    fn sessions(&self) -> Vec<SessionView> {
+        let handle_max = self.shared.settings.links_max - 1;
+        self.control.sessions.iter().map(|session| session.info(handle_max)).collect()
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl Protocol for Connection {
+    const NAME: &'static str = "AMQP 1-0";
+
+    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
+        let until = now.plus(config.handshake_timeout_ms);
+        let control = Control {
+            phase: Phase::Handshake(Box::new(Handshake::SaslHeader), until),
+            sessions: Sessions::default(),
+            idle: IdleTimers::default(),
+            name: Self::NAME,
+            alarm_bytes: 0,
+            is_input_paused: false,
+            connected_at: now,
+            delivery_time: now,
+            end: ConnectionEnd::Open,
+        };
+        Self { shared: Shared::new(ClientState::new(id, peer), config), control }
+    }
+
+    fn receive<B: Broker>(
+        &mut self,
+        input: &[u8],
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) -> usize {
+        let mut n_used = 0;
+        self.control.is_input_paused = false;
+        self.control.idle.note_input(now);
+        self.turn(now, broker, out, |control, cx| {
+            n_used = control.receive(input, cx);
+            Ok(())
+        });
+        self.shared.client.counters.bytes_received += n_used as u64;
+        n_used
+    }
+
+    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output) {
+        self.turn(now, broker, out, |control, cx| control.on_event(event, cx));
+    }
+
+    fn notice<B: Broker>(
+        &mut self,
+        notice: Notice,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        self.turn(now, broker, out, |control, cx| control.sessions.on_notice(notice, cx));
+    }
+
+    /// Only links publish, so no channel is open for this.
+    fn put<B: Broker>(&mut self, _: u16, _: &Put<'_>, _: Timestamp, _: &mut B, _: &mut Output) {}
+
+    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+        if matches!(self.control.phase, Phase::Running) {
+            self.turn(now, broker, out, Control::tick_running);
+        } else if self.next_deadline().is_some_and(|at| now >= at) {
+            self.control.set_end(ConnectionEnd::HandshakeTimeout);
+            self.control.phase = Phase::Closed;
+        }
+    }
+
+    fn batch_end(&mut self, out: &mut Output) {
+        let now = self.control.delivery_time;
+        let cx = &mut Context { shared: &mut self.shared, broker: &mut (), out, now };
+        self.control.sessions.flush_confirmed(cx);
+    }
+
+    fn set_delivery_time(&mut self, now: Timestamp) {
+        self.control.delivery_time = now;
+    }
+
+    fn refresh_settings(&mut self, topology: &Topology) {
+        self.shared.consumers.refresh_settings(topology);
+    }
+
+    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
+        self.control.sessions.deliver(delivery, &mut self.shared, self.control.delivery_time, out)
+    }
+
+    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
+        self.shared.consumers.tap(&self.shared.client, delivery, watchers, broker);
+    }
+
+    fn is_traced(&self, topology: &Topology) -> bool {
+        self.shared.client.is_traced(topology)
+    }
+
+    fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
+        let was_silent = self.shared.client.counters.bytes_received == 0;
+        let end = if was_silent { ConnectionEnd::HealthCheck } else { ConnectionEnd::SocketLost };
+        self.control.set_end(end);
+        self.control.phase = Phase::Closed;
+        self.turn(now, broker, &mut Output::new(), |control, cx| {
+            control.sessions.close(cx);
+            Ok(())
+        });
+    }
+
+    fn wants_read(&self) -> bool {
+        self.control.wants_read(&self.shared)
+    }
+
+    fn has_deferred_input(&self) -> bool {
+        false
+    }
+
+    fn has_buffered_input(&self) -> bool {
+        self.shared.undecided.is_some()
+    }
+
+    fn set_input_paused(&mut self, paused: bool) {
+        // The node's answer includes the connection's own pauses, which may end before the next.
+        self.control.is_input_paused = paused && self.wants_read();
+    }
+
+    fn is_closed(&self) -> bool {
+        matches!(self.control.phase, Phase::Closed)
+    }
+
+    fn next_deadline(&self) -> Option<Timestamp> {
+        let Shared { client, consumers, .. } = &self.shared;
+        match &self.control.phase {
+            Phase::Running => {
+                let access = [client.token_deadline(), client.decisions_deadline()];
+                let timers = [self.control.idle.next_deadline(), consumers.next_deadline()];
+                access.into_iter().chain(timers).flatten().min()
+            }
+            // A backend has its own timeout.
+            Phase::Handshake(handshake, until) => handshake.wants_input().then_some(*until),
+            Phase::Closing(until) | Phase::Refused(until) => Some(*until),
+            Phase::Leaving | Phase::Closed => None,
+        }
+    }
+
+    fn state(&self) -> ConnectionState {
+        self.control.state(&self.shared)
+    }
+
+    fn end(&self) -> ConnectionEnd {
+        self.control.end.clone()
+    }
+
+    fn counters(&self) -> ConnectionCounters {
+        self.shared.client.counters()
+    }
+
+    fn info(&self) -> ConnectionInfo {
+        self.control.info(&self.shared)
+    }
+
+    fn channel_infos(&mut self) -> Vec<ChannelInfo> {
+        let consumers = &self.shared.consumers;
+        self.control.sessions.iter_mut().map(|session| session.channel_info(consumers)).collect()
+    }
+
+    fn container(&self) -> Option<&dyn Container> {
+        Some(self)
+    }
+
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
+        None
+    }
+
+    fn visit_subscribers<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+        mut visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
+        self.turn(now, broker, out, |control, cx| {
+            control.sessions.iter_mut().for_each(|it| it.visit_subscribers(cx, &mut visit));
+            Ok(())
+        });
+    }
+}

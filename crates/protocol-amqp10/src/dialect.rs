@@ -1,0 +1,144 @@
+//! The meanings that a family of clients gives to the same frames: addresses, outcomes, the shape
+//! of deliveries and management nodes.
+//!
+//! A dialect has no state and no effects. It returns plans, which sessions and links carry out.
+
+mod rabbitmq;
+
+use std::fmt;
+use std::sync::Arc;
+
+use leveret_amqp10::{
+    Attach, Converted, DELIVERY_TAG_BYTES_MAX, DeliveryState, MapBuf, Outbound, Payload, Stored,
+};
+use leveret_engine::{QueueMeta, Settlement, Timestamp, Topology};
+use leveret_expression::Condition;
+use leveret_frontend::declarer::TopologyReply;
+use leveret_frontend::{Access, ErrorReply, RefusalReason};
+
+use crate::fault::{Fault, Handled};
+use crate::job::Op;
+use crate::settings::Settings;
+
+pub(crate) use rabbitmq::RabbitMq;
+
+pub(crate) trait Dialect: fmt::Debug + Send + Sync {
+    /// Plans a link, or refuses it.
+    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan>;
+
+    /// Returns the address of a queue that the broker has created for a dynamic terminus.
+    fn queue_address(&self, name: &str) -> String;
+
+    /// Replaces `out` with the exchange and routing key that a message's `to` names.
+    fn route(&self, message: &Converted<'_>, out: &mut Vec<u8>) -> Handled;
+
+    /// Returns the error and its `info` for a message that a queue or an exchange has refused.
+    fn refusal(&self, queue: Option<&str>, reason: RefusalReason) -> (Box<Fault>, MapBuf);
+
+    /// Returns the effect of a receiver's outcome.
+    fn verdict(&self, outcome: &DeliveryState<'_>, now: Timestamp) -> Handled<Verdict>;
+
+    /// Encodes a stored message for a receiver.
+    fn encode<'a>(
+        &self,
+        converter: &'a mut Outbound,
+        stored: &Stored<'a>,
+        history: History,
+    ) -> Payload<'a>;
+
+    /// Returns the tag of the delivery that a link sends at this delivery count.
+    fn delivery_tag<'t>(&self, count: u32, buffer: &'t mut TagBuffer) -> &'t [u8];
+
+    /// Returns the properties of the flow that tells a single active consumer its state.
+    fn activity(&self, is_active: bool) -> MapBuf;
+}
+
+pub(crate) type TagBuffer = [u8; DELIVERY_TAG_BYTES_MAX];
+
+/// The facts with which a dialect plans.
+pub(crate) struct Environment<'a> {
+    pub(crate) access: Access<'a>,
+    pub(crate) topology: &'a Topology,
+    pub(crate) settings: &'a Settings,
+    pub(crate) container_id: &'a str,
+    pub(crate) random: [u8; 16],
+}
+
+/// A link that is attached once `ops` have succeeded.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) ops: Vec<Op>,
+    pub(crate) purpose: Purpose,
+}
+
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    /// The client publishes. The link ends with `queue`, if it has one.
+    Publish { route: Route, queue: Option<Arc<str>> },
+    /// The client sends requests, whose responses go to the link of the same name.
+    Requests(Node),
+    /// The client consumes. The last operation subscribes.
+    Consume(Consumption),
+    /// The client receives direct replies.
+    Replies,
+    /// The client receives the responses to its requests.
+    Responses,
+}
+
+/// The source of the exchange and routing key of a link's messages.
+#[derive(Debug)]
+pub(crate) enum Route {
+    /// They are these, each after its length.
+    Fixed(Vec<u8>),
+    /// The exchange is this one, and the key is the message's `subject`.
+    BySubject(String),
+    /// See [`Dialect::route`].
+    Anonymous,
+}
+
+#[derive(Debug)]
+pub(crate) struct Consumption {
+    pub(crate) queue: Arc<str>,
+    pub(crate) is_stream: bool,
+    /// Only a stream has one, since messages that do not match are skipped.
+    pub(crate) condition: Option<Condition>,
+    /// The client's filters that are applied.
+    pub(crate) filter: MapBuf,
+    pub(crate) capabilities: &'static [&'static str],
+}
+
+/// The earlier deliveries of a message.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct History {
+    pub(crate) is_redelivered: bool,
+    pub(crate) n_failed: u32,
+}
+
+/// A settlement, and the changes to the message that come with it.
+#[derive(Debug)]
+pub(crate) struct Verdict {
+    pub(crate) how: Settlement,
+    pub(crate) delay_ms: Option<u64>,
+    /// The fields of a 0-9-1 table.
+    pub(crate) headers: Vec<u8>,
+}
+
+/// A node that answers requests. It plans each from its encoded message.
+pub(crate) type Node = fn(&[u8], &Environment<'_>) -> Handled<Operation>;
+
+/// A planned request.
+pub(crate) struct Operation {
+    pub(crate) ops: Vec<Op>,
+    pub(crate) respond: Respond,
+}
+
+/// Encodes the response from the result of a request's operations.
+pub(crate) type Respond =
+    Box<dyn FnOnce(Result<Completed, ErrorReply>) -> Handled<Vec<u8>> + Send + Sync>;
+
+/// The result of a request's operations.
+pub(crate) struct Completed {
+    pub(crate) reply: TopologyReply,
+    /// The queue that `reply` names, and the names of its nodes, the leader's first.
+    pub(crate) queue: Option<(Arc<QueueMeta>, Vec<Arc<str>>)>,
+}

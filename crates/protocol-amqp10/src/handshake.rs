@@ -1,0 +1,322 @@
+//! The steps from the protocol header to the broker's `open`: SASL, the client's limits, the vhost
+//! and the connection limits.
+// spec: 2.2, 2.4.1 and 5.3
+
+use std::sync::Arc;
+
+use leveret_amqp10::condition::{INVALID_FIELD, NOT_ALLOWED, NOT_IMPLEMENTED};
+use leveret_amqp10::{
+    FRAME_BYTES_MIN, Frame, FrameKind, MapBuf, Open, ProtocolHeader, Sasl, SaslChallenge,
+    SaslMechanisms, SaslOutcome, Symbols, to_table,
+};
+use leveret_codec::TableView;
+use leveret_engine::BrokerError;
+use leveret_engine::auth::{Credentials, LoginRequest, LoginResult};
+use leveret_frontend::{
+    Access, Answer, Broker, Call, ConnectionEnd, ConnectionState, Deferred, ErrorReply, Mechanism,
+    Output,
+};
+
+use crate::fault::{Fault, Handled};
+use crate::limits::{IDLE_TIMEOUT_MS_MIN, INITIAL_FRAME_MAX};
+use crate::settings::Login;
+use crate::shared::{Context, Shared};
+
+const ANONYMOUS: &str = "ANONYMOUS";
+const CAPABILITIES: &[&str] = &["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"];
+
+/// The step that a handshake waits for.
+#[derive(Debug)]
+pub(crate) enum Handshake {
+    SaslHeader,
+    SaslInit,
+    /// The client has left out the initial response of its mechanism.
+    SaslResponse,
+    /// The client has named a user; the password is empty for a certificate.
+    Claimed(Login),
+    Authenticating(String, Deferred<LoginResult>),
+    AmqpHeader,
+    Open,
+    /// The client has named this vhost.
+    Requested(Arc<str>),
+    /// The node checks the connection limits.
+    Admitting,
+    /// An external backend decides on the vhost.
+    Authorizing(Deferred<()>),
+    Done,
+}
+
+/// The way in which a handshake fails.
+pub(crate) enum Refusal {
+    /// The socket closes once the output is written.
+    Now(ConnectionEnd),
+    /// The socket closes after a delay, without a frame.
+    // rabbitmq: a refused vhost or connection limit
+    Silently(ConnectionEnd),
+    /// The broker has sent `open`, so that it can send the fault in a `close`.
+    Explained(Box<Fault>),
+}
+
+impl Handshake {
+    /// Returns whether input is needed, and not an answer of the node or a backend.
+    pub(crate) fn wants_input(&self) -> bool {
+        matches!(
+            self,
+            Self::SaslHeader | Self::SaslInit | Self::SaslResponse | Self::AmqpHeader | Self::Open
+        )
+    }
+
+    pub(crate) fn state(&self) -> ConnectionState {
+        match self {
+            Self::AmqpHeader | Self::Open => ConnectionState::Tuning,
+            Self::Requested(_) | Self::Admitting | Self::Authorizing(_) | Self::Done => {
+                ConnectionState::Opening
+            }
+            _ => ConnectionState::Starting,
+        }
+    }
+
+    /// Consumes one header or frame, and returns its size, or 0 if it is incomplete. Unless more
+    /// input is wanted afterwards, [`Self::advance`] must follow.
+    pub(crate) fn receive<B: Broker>(
+        &mut self,
+        input: &[u8],
+        cx: &mut Context<'_, B>,
+    ) -> Result<usize, Refusal> {
+        if matches!(self, Self::SaslHeader | Self::AmqpHeader) {
+            let Some(header) = input.first_chunk() else { return Ok(0) };
+            return self.on_header(*header, cx.shared, cx.out).map(|()| header.len());
+        }
+        let frame_max = match self {
+            Self::Open => cx.shared.frame_max(),
+            _ => cx.shared.config.initial_frame_max.unwrap_or(INITIAL_FRAME_MAX),
+        };
+        let Some((frame, len)) = Frame::split(input, frame_max).map_err(invalid)? else {
+            return Ok(0);
+        };
+        cx.shared.client.counters.frames_received += 1;
+        match (&self, frame.kind) {
+            (Self::Open, FrameKind::Amqp) if frame.body.is_empty() => {}
+            (Self::Open, FrameKind::Amqp) => {
+                let (open, _) = Open::decode(frame.body).map_err(invalid)?;
+                *self = Self::Requested(on_open(&open, cx).map_err(|fault| {
+                    put_open(cx.shared, cx.out);
+                    Refusal::Explained(fault)
+                })?);
+            }
+            (Self::SaslInit | Self::SaslResponse, FrameKind::Sasl) => {
+                self.on_sasl(Sasl::decode(frame.body).map_err(invalid)?, cx.shared, cx.out)?;
+            }
+            _ => return Err(invalid("a frame has the wrong type")),
+        }
+        Ok(len)
+    }
+
+    fn on_header(
+        &mut self,
+        header: [u8; 8],
+        shared: &Shared,
+        out: &mut Output,
+    ) -> Result<(), Refusal> {
+        let is_first = matches!(self, Self::SaslHeader);
+        let expected = if is_first { ProtocolHeader::Sasl } else { ProtocolHeader::Amqp }.bytes();
+        out.buf().extend_from_slice(&expected);
+        if header != expected {
+            return Err(match ProtocolHeader::decode(&header) {
+                Some(_) if is_first => invalid("AMQP 1.0 requires SASL"),
+                _ => Refusal::Now(ConnectionEnd::WrongProtocol),
+            });
+        }
+        if is_first {
+            SaslMechanisms { mechanisms: Symbols::new(&mechanisms(shared)) }.put(out.buf());
+        }
+        *self = if is_first { Self::SaslInit } else { Self::Open };
+        Ok(())
+    }
+
+    fn on_sasl(
+        &mut self,
+        sasl: Sasl<'_>,
+        shared: &mut Shared,
+        out: &mut Output,
+    ) -> Result<(), Refusal> {
+        let response = match (&self, sasl) {
+            (Self::SaslInit, Sasl::Init(init)) => {
+                let offered = mechanisms(shared).into_iter().find(|it| *it == init.mechanism);
+                let unknown = || refuse_login("", "the SASL mechanism is not offered", out);
+                shared.terms.mechanism = offered.ok_or_else(unknown)?;
+                init.initial_response
+            }
+            (Self::SaslResponse, Sasl::Response(it)) => Some(it.response),
+            _ => return Err(invalid("a SASL frame is out of order")),
+        };
+        let login = match (Mechanism::parse(shared.terms.mechanism), response) {
+            (None, _) => shared.settings.anonymous_login.clone(),
+            (Some(Mechanism::External), _) => shared
+                .client
+                .peer
+                .certificate_name
+                .as_ref()
+                .and_then(|it| login(it.as_bytes(), b"")),
+            (Some(Mechanism::Plain), Some(response)) => plain(response),
+            (Some(Mechanism::AmqPlain), Some(response)) => amqplain(response),
+            (Some(_), None) => {
+                SaslChallenge::default().put(out.buf());
+                *self = Self::SaslResponse;
+                return Ok(());
+            }
+        };
+        let malformed = || refuse_login("", "the SASL response is invalid", out);
+        *self = Self::Claimed(login.ok_or_else(malformed)?);
+        Ok(())
+    }
+
+    /// Runs the steps that need no input, as far as the node and the backends have answered.
+    pub(crate) fn advance<B: Broker>(
+        &mut self,
+        mut answer: Option<Answer>,
+        cx: &mut Context<'_, B>,
+    ) -> Result<(), Refusal> {
+        loop {
+            let Shared { client, terms, .. } = &mut *cx.shared;
+            *self = match (&mut *self, answer.take()) {
+                (Self::Claimed(Login { user, password }), _) => {
+                    let mut request: LoginRequest<'_> = client.peer.log_in(user, password);
+                    if terms.mechanism == Mechanism::External.name() {
+                        request.proof = Credentials::Certificate;
+                    }
+                    let result = cx.broker.authenticate(&request, cx.now);
+                    let result = Deferred::new(result, cx.broker.waker(client.key()));
+                    Self::Authenticating(std::mem::take(user), result)
+                }
+                (Self::Authenticating(name, result), _) => {
+                    let Some(result) = result.poll() else { return Ok(()) };
+                    client.set_user(
+                        result.map_err(|it| refuse_login(name, &it.to_string(), cx.out))?,
+                    );
+                    SaslOutcome { code: SaslOutcome::OK, additional_data: None }.put(cx.out.buf());
+                    Self::AmqpHeader
+                }
+                (Self::Requested(vhost), _) => {
+                    if cx.broker.topology().vhost(vhost).is_none() {
+                        return Err(refuse_vhost(BrokerError::VhostNotFound(Arc::clone(vhost))));
+                    }
+                    client.vhost = Arc::clone(vhost);
+                    let call =
+                        Call::Open { vhost: Arc::clone(vhost), user: client.user_name.clone() };
+                    answer = cx.broker.call(client.key(), call);
+                    Self::Admitting
+                }
+                (Self::Admitting, Some(Answer::Opened(result))) => {
+                    result.map_err(refuse_vhost)?;
+                    Self::check_vhost(cx)?
+                }
+                (Self::Authorizing(inquiry), _) => match inquiry.poll() {
+                    Some(()) => Self::check_vhost(cx)?,
+                    None => return Ok(()),
+                },
+                _ => return Ok(()),
+            };
+        }
+    }
+
+    fn check_vhost<B: Broker>(cx: &mut Context<'_, B>) -> Result<Self, Refusal> {
+        let client = &mut cx.shared.client;
+        let permitted = Access::new(client, &cx.broker.topology()).check_vhost();
+        if let Err(error) = permitted {
+            let inquiry = client.inquire(client.key(), cx.broker);
+            return inquiry.map(Self::Authorizing).ok_or_else(|| refuse_vhost(error));
+        }
+        client.end_inquiry(cx.now);
+        put_open(cx.shared, cx.out);
+        Ok(Self::Done)
+    }
+}
+
+fn mechanisms(shared: &Shared) -> Vec<&'static str> {
+    let has_certificate = shared.client.peer.certificate_name.is_some();
+    let usable = shared.config.mechanisms.iter();
+    let usable = usable.filter(|it| has_certificate || **it != Mechanism::External);
+    let anonymous = shared.settings.anonymous_login.as_ref().map(|_| ANONYMOUS);
+    usable.map(|it| it.name()).chain(anonymous).collect()
+}
+
+/// Parses `identity\0user\0password`. The identity must be empty or the user.
+fn plain(response: &[u8]) -> Option<Login> {
+    let mut parts = response.split(|byte| *byte == 0);
+    let (identity, user, password) = (parts.next()?, parts.next()?, parts.next()?);
+    let is_valid = (identity.is_empty() || identity == user) && parts.next().is_none();
+    login(user, password).filter(|_| is_valid)
+}
+
+/// Parses the fields of a 0-9-1 table that include `LOGIN` and `PASSWORD`.
+fn amqplain(response: &[u8]) -> Option<Login> {
+    let table = TableView::new(response);
+    table.check().ok()?;
+    login(table.get("LOGIN")?.as_bytes()?, table.get("PASSWORD")?.as_bytes()?)
+}
+
+fn login(user: &[u8], password: &[u8]) -> Option<Login> {
+    Some(Login { user: str::from_utf8(user).ok()?.to_owned(), password: password.to_vec() })
+}
+
+/// Records the client's terms, and returns its vhost.
+fn on_open<B: Broker>(open: &Open<'_>, cx: &mut Context<'_, B>) -> Handled<Arc<str>> {
+    if !cx.broker.supports_sections() {
+        let text = "AMQP 1.0 needs feature level 2: upgrade all nodes, and raise the level with \
+                    `leveret cluster feature-level-max 255`";
+        return Err(Fault::connection(NOT_IMPLEMENTED, text));
+    }
+    if open.max_frame_size < FRAME_BYTES_MIN {
+        let text = format!("max-frame-size must be at least {FRAME_BYTES_MIN}");
+        return Err(Fault::connection(INVALID_FIELD, text));
+    }
+    let idle_ms = open.idle_time_out.unwrap_or(0);
+    if (1..IDLE_TIMEOUT_MS_MIN).contains(&idle_ms) {
+        let text = format!("idle-time-out must be 0 or at least {IDLE_TIMEOUT_MS_MIN} ms");
+        return Err(Fault::connection(NOT_ALLOWED, text));
+    }
+    let frame_max = open.max_frame_size.min(cx.shared.frame_max());
+    let Shared { terms, settings, .. } = &mut *cx.shared;
+    (terms.frame_max, terms.idle_ms) = (frame_max, idle_ms);
+    open.container_id.clone_into(&mut terms.container_id);
+    terms.client_properties = to_table(open.properties);
+    let named = open.hostname.and_then(|name| name.strip_prefix("vhost:"));
+    Ok(named.map_or_else(|| Arc::clone(&settings.default_vhost), Arc::from))
+}
+
+fn put_open(shared: &Shared, out: &mut Output) {
+    let Shared { config, settings, .. } = shared;
+    let properties = MapBuf::new(|map| {
+        map.entry("node", &*settings.node_name);
+        for (key, value) in config.advertised_properties().iter().filter(|(key, _)| *key != "node")
+        {
+            value.as_str().into_iter().for_each(|text| map.entry(key, text));
+        }
+    });
+    let open = Open {
+        container_id: &config.cluster_name,
+        max_frame_size: shared.frame_max(),
+        channel_max: shared.sessions_max() - 1,
+        // spec: half of the real timeout
+        idle_time_out: Some(u32::from(config.heartbeat) * 500).filter(|ms| *ms > 0),
+        offered_capabilities: Symbols::new(CAPABILITIES),
+        properties: properties.view(),
+        ..Open::default()
+    };
+    open.put(out.buf(), 0);
+}
+
+fn invalid(reason: impl std::fmt::Display) -> Refusal {
+    Refusal::Now(ConnectionEnd::Handshake(reason.to_string()))
+}
+
+fn refuse_login(user: &str, reason: &str, out: &mut Output) -> Refusal {
+    SaslOutcome { code: SaslOutcome::AUTH, additional_data: None }.put(out.buf());
+    Refusal::Now(ConnectionEnd::LoginRefused { user: user.to_owned(), reason: reason.to_owned() })
+}
+
+fn refuse_vhost(error: BrokerError) -> Refusal {
+    let ErrorReply { code, text } = error.into();
+    Refusal::Silently(ConnectionEnd::ByServer { code, text })
+}

@@ -1,0 +1,51 @@
+//! The server side of AMQP 1.0, as state machines without IO.
+//!
+//! A session counts as a channel of the frontend, and each link has a publisher or a subscriber of
+//! its own. Frames and events only change state and mark their link. The end of each call *flushes*
+//! the marked links, so outcomes leave as ranges and credit reaches a queue once per batch.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
+//! | `handshake` | the protocol headers, SASL and `open` |
+//! | `sessions`, `session` | pass frames and events to their session and link, and end those |
+//! | `channel` | a session's windows and unsettled deliveries |
+//! | `link` | a link from its attach to its detach, in either direction |
+//! | `job` | the operations of an attach or a request that may wait for the node |
+//! | `dialect` | the meaning of addresses, outcomes and annotations, and the management nodes |
+//!
+//! `leveret-amqp10` has the wire format and the conversion of messages. This crate is internal.
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+mod channel;
+mod connection;
+mod dialect;
+mod fault;
+mod handshake;
+mod idle;
+mod job;
+mod limits;
+mod link;
+mod selector;
+mod session;
+mod sessions;
+mod settings;
+mod shared;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+use leveret_amqp10::ProtocolHeader;
+
+pub use connection::Connection;
+pub use settings::{Login, Settings, Transport};
+
+/// The protocol headers that start a connection of AMQP 1.0.
+pub const HEADERS: &[&[u8]] =
+    &[&ProtocolHeader::Sasl.bytes(), &ProtocolHeader::Amqp.bytes(), &ProtocolHeader::Tls.bytes()];
+
+/// The WebSocket subprotocols.
+pub const SUBPROTOCOLS: &[&str] = &["amqp"];

@@ -1,0 +1,55 @@
+//! Fixed limits of AMQP 1.0 connections, each with its reason. The configurable ones are in
+//! [`crate::Settings`] and `ConnectionConfig`.
+
+/// The largest frame before the login, unless `initial_frame_max` is set, as in AMQP 0-9-1.
+pub(crate) const INITIAL_FRAME_MAX: u32 = 8192;
+
+/// The largest frame if `frame_max` is unlimited. Frames are collected whole, and a message may
+/// span any number of them.
+pub(crate) const FRAME_MAX_CEILING: u32 = 1024 * 1024;
+
+/// The shortest idle timeout in milliseconds that a client may ask for, as in RabbitMQ.
+pub(crate) const IDLE_TIMEOUT_MS_MIN: u32 = 1000;
+
+/// The interval in milliseconds of the empty frames to a client that asked for none, while its
+/// socket is not read. Only a write can then detect that it is gone.
+pub(crate) const PAUSED_HEARTBEAT_MS: u64 = 15_000;
+
+/// The time in milliseconds for which a connection waits for the client's `close`, and after which
+/// it closes the socket of a refused handshake.
+pub(crate) const CLOSE_WAIT_MS: u64 = 3000;
+
+/// The transfer frames that a session accepts ahead. The window is restored when half is used.
+pub(crate) const INCOMING_WINDOW: u32 = 16 * 1024;
+
+/// The credit of a publishing link. It is restored when half is used and fewer messages than this
+/// are unconfirmed. One fsync confirms several thousand small messages.
+pub(crate) const PUBLISHER_CREDIT: u32 = 4096;
+
+/// The bytes of transfers that a connection accepts during an alarm, because the client may have
+/// sent them before it saw the closed window. Beyond them it is not read until the alarm clears.
+pub(crate) const ALARM_GRACE_BYTES: usize = 16 * 1024 * 1024;
+
+/// The bytes of a connection's incomplete incoming messages, or the maximum message size if that is
+/// larger. The link that exceeds them is detached.
+pub(crate) const PARTIAL_BYTES_MAX: usize = 128 * 1024 * 1024;
+
+/// The messages that a link takes from its queue at a time, and so the most that it holds while the
+/// session window is closed. A filter reads this far ahead of its credit.
+pub(crate) const HELD_MAX: u64 = 2048;
+
+/// The unsettled deliveries of a session at which its links get no further messages.
+pub(crate) const UNSETTLED_MAX: u64 = 1_000_000;
+
+/// The bytes of a connection's unsent direct replies beyond which a further one is dropped, as one
+/// without credit is. Replies have no queue to wait in.
+pub(crate) const UNSENT_REPLY_BYTES_MAX: usize = 128 * 1024 * 1024;
+
+/// The requests of a management link that have no response on the wire. It is the link's credit.
+pub(crate) const REQUESTS_MAX: u32 = 8;
+
+/// The size of such a request; a larger one detaches the link.
+pub(crate) const REQUEST_BYTES_MAX: usize = 128 * 1024;
+
+/// The bytes of an `attach` frame, parts of which its link keeps; a larger one is refused.
+pub(crate) const ATTACH_BYTES_MAX: usize = 32 * 1024;

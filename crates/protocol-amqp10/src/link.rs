@@ -1,0 +1,219 @@
+//! One link, from the client's attach to the detach of both ends.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `attaching` | runs the dialect's plan, and answers the attach |
+//! | `incoming` | credit and frames of a link on which the client sends |
+//! | `publishing`, `requests` | the two destinations of its messages |
+//! | `outgoing` | credit, drain and echo of a link on which the client receives |
+//! | `sender` | its transfer frames, and the messages that wait for the session window |
+//! | `feed` | its queue |
+
+mod attaching;
+mod feed;
+mod incoming;
+mod outgoing;
+mod publishing;
+mod requests;
+mod sender;
+
+use std::sync::Arc;
+
+use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
+use leveret_amqp10::{Attach, Detach, Flow, Role};
+use leveret_engine::{ChannelKey, QueueMeta};
+use leveret_frontend::{Broker, Call, Output};
+
+use crate::channel::Channel;
+use crate::fault::{Fault, Handled};
+use crate::job::Wake;
+use crate::limits::ATTACH_BYTES_MAX;
+use crate::shared::Context;
+use attaching::Attaching;
+
+pub(crate) use incoming::Incoming;
+pub(crate) use outgoing::Outgoing;
+pub(crate) use sender::Wire;
+
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) identity: Identity,
+    pub(crate) state: State,
+}
+
+/// The facts that a link keeps in every state.
+#[derive(Debug)]
+pub(crate) struct Identity {
+    pub(crate) key: ChannelKey,
+    /// The broker uses the client's handle.
+    pub(crate) handle: u32,
+    pub(crate) name: String,
+    address: Option<String>,
+    /// The queue that is deleted with the link.
+    temporary_queue: Option<Arc<QueueMeta>>,
+}
+
+#[derive(Debug)]
+pub(crate) enum State {
+    Attaching(Box<Attaching>),
+    Incoming(Box<Incoming>),
+    Outgoing(Box<Outgoing>),
+    /// The broker has sent its detach. Frames are ignored until the client's arrives.
+    Detached,
+}
+
+/// The reason why a link ends, which decides whether its unsettled deliveries have failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Detach,
+    Session,
+}
+
+/// The link's fields of a client's flow.
+#[derive(Clone, Copy, Debug)]
+struct Credit {
+    delivery_count: Option<u32>,
+    link_credit: Option<u32>,
+    drain: bool,
+    echo: bool,
+}
+
+impl Link {
+    /// Plans a link, which [`Self::wake`] must then start, or refuses it. `frame` encodes `attach`.
+    pub(crate) fn new<B: Broker>(
+        attach: &Attach<'_>,
+        frame: &[u8],
+        channel: u16,
+        cx: &mut Context<'_, B>,
+    ) -> Self {
+        let mut identity = Identity {
+            key: cx.shared.next_key(channel),
+            handle: attach.handle,
+            name: String::new(),
+            address: None,
+            temporary_queue: None,
+        };
+        let planned = if frame.len() > ATTACH_BYTES_MAX {
+            let text = format!("an attach has at most {ATTACH_BYTES_MAX} bytes");
+            Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text))
+        } else {
+            attach.name.clone_into(&mut identity.name);
+            Attaching::plan(attach, frame, identity.key, cx)
+        };
+        let state = planned.map(State::Attaching).unwrap_or_else(|fault| {
+            put_refusal(attach, channel, cx.out);
+            put_detach(attach.handle, true, Some(&fault), channel, cx);
+            State::Detached
+        });
+        Self { identity, state }
+    }
+
+    /// Starts or continues the operations that the link waits for.
+    pub(crate) fn wake<B: Broker>(
+        &mut self,
+        wake: Option<Wake>,
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        match &mut self.state {
+            State::Attaching(attaching) => {
+                if let Some(state) = attaching.advance(wake, &mut self.identity, channel, cx)? {
+                    self.state = state;
+                }
+                Ok(())
+            }
+            State::Incoming(incoming) => incoming.wake(wake, channel, cx),
+            // They wait for no answer; that to a cancellation may still arrive.
+            State::Outgoing(_) | State::Detached => Ok(()),
+        }
+    }
+
+    pub(crate) fn on_flow(&mut self, flow: &Flow<'_>) {
+        let Flow { delivery_count, link_credit, drain, echo, .. } = *flow;
+        let credit = Credit { delivery_count, link_credit, drain, echo };
+        match &mut self.state {
+            State::Attaching(attaching) => attaching.on_flow(credit),
+            State::Incoming(incoming) => incoming.on_flow(credit),
+            State::Outgoing(outgoing) => outgoing.on_flow(credit),
+            State::Detached => {}
+        }
+    }
+
+    /// Sends the broker's detach, unless it is sent already.
+    pub(crate) fn detach<B: Broker>(
+        &mut self,
+        closed: bool,
+        fault: Option<&Fault>,
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) {
+        match &self.state {
+            State::Detached => return,
+            State::Attaching(attaching) => put_refusal(&attaching.attach(), channel.number, cx.out),
+            State::Incoming(_) | State::Outgoing(_) => {}
+        }
+        self.release(Ending::Detach, channel, cx);
+        put_detach(self.identity.handle, closed, fault, channel.number, cx);
+    }
+
+    /// Frees all that the link holds, and requeues its unsettled deliveries.
+    pub(crate) fn release<B: Broker>(
+        &mut self,
+        ending: Ending,
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) {
+        match std::mem::replace(&mut self.state, State::Detached) {
+            State::Attaching(attaching) => attaching.release(&mut self.identity, channel, cx),
+            State::Incoming(incoming) => incoming.release(channel, cx),
+            State::Outgoing(outgoing) => outgoing.release(ending, self.identity.key, channel, cx),
+            State::Detached => {}
+        }
+        if let Some(queue) = self.identity.temporary_queue.take() {
+            delete_temporary(queue, self.identity.key, cx);
+        }
+    }
+
+    pub(crate) fn incoming(&mut self) -> Option<&mut Incoming> {
+        if let State::Incoming(incoming) = &mut self.state { Some(incoming) } else { None }
+    }
+
+    pub(crate) fn outgoing(&mut self) -> Option<&mut Outgoing> {
+        if let State::Outgoing(outgoing) = &mut self.state { Some(outgoing) } else { None }
+    }
+}
+
+/// Deletes the queue of a link that has ended. If that fails, it goes with the connection.
+pub(crate) fn delete_temporary<B: Broker>(
+    queue: Arc<QueueMeta>,
+    link: ChannelKey,
+    cx: &mut Context<'_, B>,
+) {
+    let call = Call::DeleteQueue { queue, if_unused: false, if_empty: false };
+    cx.shared.client.call(link, call, cx.broker);
+}
+
+/// Answers an attach without the broker's terminus. A detach must follow.
+// spec: 2.6.3
+fn put_refusal(attach: &Attach<'_>, channel: u16, out: &mut Output) {
+    let Attach { name, handle, source, target, .. } = *attach;
+    let answer = Attach { name, handle, ..Attach::default() };
+    let answer = match attach.role {
+        Role::Sender => Attach { role: Role::Receiver, source, ..answer },
+        Role::Receiver => Attach { target, initial_delivery_count: Some(0), ..answer },
+    };
+    answer.put(out.buf(), channel);
+}
+
+fn put_detach<B: Broker>(
+    handle: u32,
+    closed: bool,
+    fault: Option<&Fault>,
+    channel: u16,
+    cx: &mut Context<'_, B>,
+) {
+    Detach { handle, closed, error: fault.map(Fault::to_error) }.put(cx.out.buf(), channel);
+    if let Some(fault) = fault {
+        cx.log(channel, "detach", fault);
+    }
+}

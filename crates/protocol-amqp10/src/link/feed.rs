@@ -1,0 +1,147 @@
+//! The queue of a link on which the client receives.
+//!
+//! The queue gets the client's credit in portions that the session can send. It keeps a pre-settled
+//! message until the last frame is written, so a message that cannot be sent is requeued.
+//!
+//! This is on the hot path.
+
+use std::ops::Range;
+
+use leveret_amqp10::Outbound;
+use leveret_amqp10::condition::INVALID_FIELD;
+use leveret_engine::{Delivery, Settlement, Timestamp};
+use leveret_frontend::Broker;
+use leveret_frontend::subscriber::{
+    Consumer, CreditSubscriber, DeliverySink, LinkFlow, Modification, ModifyError, Outgoing,
+    SubscribeContext, Tags, failed_deliveries,
+};
+
+use super::sender::{Parts, Sender, Wire, stored};
+use crate::dialect::{Consumption, History, Verdict};
+use crate::fault::{Fault, Handled};
+use crate::limits::HELD_MAX;
+use crate::selector::selects;
+
+#[derive(Debug)]
+pub(crate) struct QueueFeed {
+    pub(crate) plan: Consumption,
+    pub(crate) credit: CreditSubscriber,
+    /// The limit that the queue has, and whether it drains; `None` if it must be told again.
+    pub(super) granted: Option<(u64, bool)>,
+    /// Whether a consumer timeout has fired since the client's last settlement.
+    pub(super) has_timed_out: bool,
+}
+
+impl QueueFeed {
+    pub(super) fn new(plan: Consumption, credit: CreditSubscriber) -> Self {
+        Self { plan, credit, granted: Some((0, false)), has_timed_out: false }
+    }
+
+    /// Returns the number of messages to take from the queue, if `n_sendable` could be sent now.
+    pub(super) fn portion(&self, n_sendable: u64) -> u64 {
+        let reads_ahead = self.plan.condition.is_some() && n_sendable > 0;
+        if reads_ahead { HELD_MAX } else { n_sendable.min(HELD_MAX) }
+    }
+
+    /// Lets the queue deliver `portion` further messages.
+    pub(super) fn grant<B: Broker>(
+        &mut self,
+        portion: u64,
+        drain: bool,
+        echo: bool,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        let limit = self.credit.delivery_count() + portion;
+        if self.granted.replace((limit, drain)) != Some((limit, drain)) || echo {
+            self.credit.flow(LinkFlow { limit, drain, echo }, cx);
+        }
+    }
+
+    /// Applies a client's outcome. A delivery that the broker has taken back is ignored.
+    pub(crate) fn settle<B: Broker>(
+        &mut self,
+        mut tags: Range<u64>,
+        Verdict { how, delay_ms, headers }: &Verdict,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Handled {
+        self.has_timed_out = false;
+        if delay_ms.is_none() && headers.is_empty() {
+            tags.for_each(|tag| _ = self.credit.subscriber.settle(Tags::One(tag), *how, cx));
+            return Ok(());
+        }
+        tags.try_for_each(|tag| {
+            let change = Modification { delay_ms: *delay_ms, headers, ..Modification::default() };
+            match self.credit.settle_modified(tag, *how, change, cx) {
+                Ok(()) | Err(ModifyError::UnknownTag) => Ok(()),
+                Err(error) => Err(Fault::link(INVALID_FIELD, error.to_string())),
+            }
+        })
+    }
+
+    /// Removes the pre-settled messages that are written from the queue.
+    pub(super) fn ack_sent<B: Broker>(
+        &mut self,
+        sender: &mut Sender,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        if let Some(tag) = sender.last_settled.take() {
+            // It fails only for a message that was taken back while its frames waited.
+            _ = self.credit.subscriber.settle(Tags::Through(tag), Settlement::Ack, cx);
+        }
+    }
+
+    /// Requeues the held messages beyond the first `n_kept`, which the client has never seen.
+    pub(super) fn requeue_held<B: Broker>(
+        &mut self,
+        sender: &mut Sender,
+        n_kept: usize,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        for tag in sender.shed(n_kept) {
+            _ = self.credit.subscriber.settle(Tags::One(tag), Settlement::Requeue, cx);
+        }
+    }
+
+    /// Requeues the deliveries that have exceeded the consumer timeout, and returns their tags in
+    /// ascending order.
+    pub(crate) fn time_out<B: Broker>(
+        &mut self,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Vec<Range<u64>> {
+        let mut late = Vec::new();
+        self.credit.release_timed_out(cx, |tags| late.push(tags));
+        late.sort_unstable_by_key(|tags| tags.start);
+        self.has_timed_out |= !late.is_empty();
+        late
+    }
+}
+
+/// Filters and encodes the messages of one delivery.
+pub(super) struct Sink<'a, 'w> {
+    pub(super) plan: &'a Consumption,
+    pub(super) delivery: &'a Delivery,
+    pub(super) sender: &'a mut Sender,
+    pub(super) converter: &'a mut Outbound,
+    pub(super) wire: &'a mut Wire<'w>,
+    pub(super) now: Timestamp,
+}
+
+impl<'b> DeliverySink<'b> for Sink<'_, '_> {
+    fn begin_run(&mut self, _: &Consumer, _: &'b Delivery, _first_tag: u64) {}
+
+    #[inline]
+    fn send(&mut self, _: &Consumer, message: Outgoing<'b, '_>) {
+        let Outgoing { tag, redelivered, record, properties } = message;
+        let stored = stored(&record, properties);
+        if let Some(condition) = &self.plan.condition
+            && !selects(condition, self.converter.head(&stored), self.now)
+        {
+            return;
+        }
+        let n_failed = failed_deliveries(self.delivery, &record);
+        let history = History { is_redelivered: redelivered, n_failed };
+        let payload = self.wire.terms.dialect.encode(self.converter, &stored, history);
+        let tag = (!self.plan.is_stream).then_some(tag);
+        self.sender.send(Parts::of_record(tag, payload, &record), self.wire);
+    }
+}

@@ -1,0 +1,206 @@
+//! A link on which the client sends: its credit, and the assembly of messages from transfers.
+//!
+//! This is on the hot path. A message of one frame is borrowed from the input.
+
+use leveret_amqp10::condition::{
+    INVALID_FIELD, MESSAGE_SIZE_EXCEEDED, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED,
+    TRANSFER_LIMIT_EXCEEDED,
+};
+use leveret_amqp10::{Attach, Flow, SenderSettleMode, Transfer};
+use leveret_engine::view::sessions::{IncomingLinkView, LinkState};
+use leveret_frontend::Broker;
+
+use super::publishing::Publishing;
+use super::requests::Requests;
+use super::{Credit, Identity};
+use crate::channel::Channel;
+use crate::fault::{Fault, Handled};
+use crate::job::Wake;
+use crate::limits::{PARTIAL_BYTES_MAX, PUBLISHER_CREDIT, REQUESTS_MAX};
+use crate::shared::{Context, Receipt, Shared};
+
+#[derive(Debug)]
+pub(crate) struct Incoming {
+    handle: u32,
+    settle_mode: SenderSettleMode,
+    bytes_max: u64,
+    delivery_count: u32,
+    credit: u32,
+    owes_flow: bool,
+    /// The message whose last frame has not arrived.
+    partial: Option<(Receipt, Vec<u8>)>,
+    destination: Destination,
+}
+
+#[derive(Debug)]
+pub(super) enum Destination {
+    Queues(Box<Publishing>),
+    Node(Requests),
+}
+
+impl Incoming {
+    pub(super) fn new(attach: &Attach<'_>, bytes_max: u64, destination: Destination) -> Self {
+        Self {
+            handle: attach.handle,
+            settle_mode: attach.snd_settle_mode,
+            bytes_max,
+            delivery_count: attach.initial_delivery_count.unwrap_or(0),
+            credit: 0,
+            owes_flow: false,
+            partial: None,
+            destination,
+        }
+    }
+
+    pub(super) fn on_flow(&mut self, credit: Credit) {
+        self.owes_flow |= credit.echo;
+    }
+
+    #[inline]
+    pub(crate) fn on_transfer<B: Broker>(
+        &mut self,
+        transfer: &Transfer<'_>,
+        payload: &[u8],
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let (mut receipt, mut bytes) = match self.take_partial(cx.shared) {
+            Some(partial) => partial,
+            None => (self.begin_delivery(transfer)?, Vec::new()),
+        };
+        if transfer.aborted {
+            return Ok(());
+        }
+        if transfer.delivery_id.is_some_and(|id| id != receipt.delivery_id) {
+            return Err(Fault::link(INVALID_FIELD, "a delivery begins before the last has ended"));
+        }
+        receipt.is_settled |= transfer.settled == Some(true);
+        let n_bytes = bytes.len() + payload.len();
+        if n_bytes as u64 > self.bytes_max {
+            let text = format!("message size {n_bytes} is larger than max size {}", self.bytes_max);
+            return Err(Fault::link(MESSAGE_SIZE_EXCEEDED, text));
+        }
+        if !transfer.more && bytes.is_empty() {
+            return self.accept(receipt, payload, channel, cx);
+        }
+        bytes.extend_from_slice(payload);
+        if !transfer.more {
+            return self.accept(receipt, &bytes, channel, cx);
+        }
+        let max = PARTIAL_BYTES_MAX.max(cx.shared.config.max_message_size as usize);
+        if cx.shared.partial_bytes + n_bytes > max {
+            let text = format!("the connection's incomplete messages exceed {max} bytes");
+            return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
+        }
+        cx.shared.partial_bytes += n_bytes;
+        self.partial = Some((receipt, bytes));
+        Ok(())
+    }
+
+    #[inline]
+    fn take_partial(&mut self, shared: &mut Shared) -> Option<(Receipt, Vec<u8>)> {
+        self.partial.take().inspect(|(_, bytes)| shared.partial_bytes -= bytes.len())
+    }
+
+    #[inline]
+    fn begin_delivery(&mut self, transfer: &Transfer<'_>) -> Handled<Receipt> {
+        let exceeded = || Fault::link(TRANSFER_LIMIT_EXCEEDED, "the link has no credit");
+        self.credit = self.credit.checked_sub(1).ok_or_else(exceeded)?;
+        self.delivery_count = self.delivery_count.wrapping_add(1);
+        if transfer.message_format.is_some_and(|format| format != 0) {
+            return Err(Fault::link(NOT_IMPLEMENTED, "only message-format 0 is supported"));
+        }
+        let missing = || Fault::link(INVALID_FIELD, "the first transfer needs a delivery-id");
+        Ok(Receipt {
+            delivery_id: transfer.delivery_id.ok_or_else(missing)?,
+            is_settled: transfer.settled.unwrap_or(self.settle_mode == SenderSettleMode::Settled),
+        })
+    }
+
+    /// Passes a complete message to its destination.
+    #[inline]
+    pub(crate) fn accept<B: Broker>(
+        &mut self,
+        receipt: Receipt,
+        payload: &[u8],
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        if let (SenderSettleMode::Settled, false) | (SenderSettleMode::Unsettled, true) =
+            (self.settle_mode, receipt.is_settled)
+        {
+            return Err(Fault::link(INVALID_FIELD, "`settled` contradicts the snd-settle-mode"));
+        }
+        match &mut self.destination {
+            Destination::Queues(publishing) => publishing.publish(receipt, payload, channel, cx),
+            Destination::Node(requests) => requests.push(receipt, payload, channel, cx),
+        }
+    }
+
+    pub(super) fn wake<B: Broker>(
+        &mut self,
+        wake: Option<Wake>,
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        self.requests().map_or(Ok(()), |requests| requests.advance(wake, channel, cx))
+    }
+
+    /// Sends the outcomes that are known, and the credit that is due.
+    pub(crate) fn flush<B>(&mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        let (full, allowed) = match &mut self.destination {
+            Destination::Queues(publishing) => {
+                publishing.flush(channel, cx);
+                let has_room = publishing.publisher.unconfirmed() < PUBLISHER_CREDIT.into();
+                (PUBLISHER_CREDIT, if has_room { PUBLISHER_CREDIT } else { 0 })
+            }
+            Destination::Node(requests) => {
+                (REQUESTS_MAX, REQUESTS_MAX.saturating_sub(requests.n_unanswered()))
+            }
+        };
+        if self.credit <= full / 2 && allowed > self.credit {
+            (self.credit, self.owes_flow) = (allowed, true);
+        }
+        if std::mem::take(&mut self.owes_flow) {
+            let (delivery_count, link_credit) = (Some(self.delivery_count), Some(self.credit));
+            Flow { handle: Some(self.handle), delivery_count, link_credit, ..channel.flow() }
+                .put(cx.out.buf(), channel.number);
+        }
+    }
+
+    pub(super) fn release<B: Broker>(mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        self.take_partial(cx.shared);
+        if let Destination::Queues(publishing) = self.destination {
+            publishing.release(channel, cx);
+        }
+    }
+
+    pub(crate) fn publishing(&mut self) -> Option<&mut Publishing> {
+        if let Destination::Queues(it) = &mut self.destination { Some(it) } else { None }
+    }
+
+    pub(crate) fn requests(&mut self) -> Option<&mut Requests> {
+        if let Destination::Node(it) = &mut self.destination { Some(it) } else { None }
+    }
+
+    pub(crate) fn n_unconfirmed(&self) -> u64 {
+        if let Destination::Queues(it) = &self.destination { it.publisher.unconfirmed() } else { 0 }
+    }
+
+    pub(crate) fn info(&self, identity: &Identity) -> IncomingLinkView {
+        let link = LinkState {
+            handle: self.handle,
+            name: identity.name.clone(),
+            address: identity.address.clone(),
+            message_bytes_max: Some(self.bytes_max),
+            delivery_count: self.delivery_count,
+            credit: self.credit,
+        };
+        let settle_mode = match self.settle_mode {
+            SenderSettleMode::Unsettled => "unsettled",
+            SenderSettleMode::Settled => "settled",
+            SenderSettleMode::Mixed => "mixed",
+        };
+        IncomingLinkView { link, settle_mode, n_unconfirmed: self.n_unconfirmed() }
+    }
+}

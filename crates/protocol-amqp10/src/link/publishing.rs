@@ -1,0 +1,222 @@
+//! Publishes a link's messages, and reports their outcomes as ranges.
+//!
+//! This is on the hot path. Only a body that queues store by reference is allocated.
+
+use bytes::Bytes;
+use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS};
+use leveret_amqp10::{Converted, DeliveryState, Disposition, Error, InboundOptions, Message, Role};
+use leveret_codec::SHORT_STRING_MAX;
+use leveret_engine::record::sections::Sections;
+use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId};
+use leveret_frontend::{
+    Broker, ErrorReply, Output, PublishContext, PublishError, PublishHooks, PublishOutcome,
+    Publisher, Request, Run, RunValue, TagRuns,
+};
+
+use crate::channel::Channel;
+use crate::dialect::{Dialect, Route};
+use crate::fault::{Fault, Handled};
+use crate::shared::{Context, Receipt, Shared, Undecided};
+
+#[derive(Debug)]
+pub(crate) struct Publishing {
+    key: ChannelKey,
+    pub(crate) publisher: Publisher,
+    route: Route,
+    /// The queue whose deletion ends the link.
+    watched: Option<QueueId>,
+    /// The publisher's tag of the last message.
+    last_tag: u64,
+    /// By the publisher's tag.
+    unsettled: TagRuns<DeliveryId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct DeliveryId(u32);
+
+impl RunValue for DeliveryId {
+    fn advanced(self, n: u32) -> Self {
+        Self(self.0.wrapping_add(n))
+    }
+
+    fn continued_by(self, n: u32, next: Self) -> bool {
+        self.advanced(n) == next
+    }
+}
+
+struct Hooks;
+
+impl PublishHooks for Hooks {
+    fn return_message(&mut self, _address: &[u8], _record: &NewRecord<'_>) {
+        unreachable!("no message is mandatory");
+    }
+}
+
+impl Publishing {
+    pub(super) fn new(
+        key: ChannelKey,
+        route: Route,
+        watched: Option<QueueId>,
+        broker: &mut impl Broker,
+    ) -> Self {
+        let mut publisher = Publisher::new(key);
+        // The outcomes of pre-settled messages are not sent, but they restore the credit.
+        publisher.enable_outcomes(broker);
+        if let Some(queue) = watched {
+            broker.request(key, Request::WatchQueue(queue));
+        }
+        Self { key, publisher, route, watched, last_tag: 0, unsettled: TagRuns::default() }
+    }
+
+    #[inline]
+    pub(super) fn publish<B: Broker>(
+        &mut self,
+        receipt: Receipt,
+        payload: &[u8],
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Shared { client, terms, inbound, address, .. } = &mut *cx.shared;
+        let converted = inbound.convert(&Message::decode(payload)?, &InboundOptions::default());
+        let converted = converted.map_err(|it| Fault::link(it.condition(), it.to_string()))?;
+        let address = match self.route.address(&converted, terms.dialect, address) {
+            Ok(address) => address,
+            Err(fault) => return reject(receipt, fault, channel.number, cx.out),
+        };
+        let Converted { properties, body, encoded_section, .. } = converted;
+        let shared_body = (body.len() >= BODY_BY_REFERENCE).then(|| Bytes::copy_from_slice(body));
+        let body = shared_body.as_ref().map_or(Body::Inline(body), Body::Shared);
+        let message = leveret_frontend::Message { address, mandatory: false, properties, body };
+        if !encoded_section.is_empty() {
+            let sections = Sections::parse(encoded_section);
+            let invalid =
+                |error| Fault::link(INTERNAL_ERROR, format!("invalid section: {error:?}"));
+            cx.broker.set_sections(sections.map_err(invalid)?);
+        }
+        let (stats, broker, now) = (&mut channel.stats, &mut *cx.broker, cx.now);
+        let context = &mut PublishContext { client, stats, broker, hooks: Hooks, now };
+        let published = self.publisher.publish(&message, context);
+        if !encoded_section.is_empty() {
+            cx.broker.set_sections(Sections::NONE);
+        }
+        if let Err(error) = published {
+            return self.on_refusal(error, receipt, payload, channel.number, cx);
+        }
+        self.last_tag += 1;
+        if !receipt.is_settled {
+            let value = DeliveryId(receipt.delivery_id);
+            self.unsettled.push(Run { first: self.last_tag, n: 1, value });
+        }
+        Ok(())
+    }
+
+    /// Asks the user's backend if a permission is undecided, and otherwise reports the error.
+    #[cold]
+    fn on_refusal<B: Broker>(
+        &self,
+        error: Box<PublishError>,
+        receipt: Receipt,
+        payload: &[u8],
+        channel: u16,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        if let Some(inquiry) = cx.shared.client.inquire(self.key, cx.broker) {
+            let undecided = Undecided { inquiry, link: self.key, receipt, payload: payload.into() };
+            cx.shared.undecided = Some(Box::new(undecided));
+            return Ok(());
+        }
+        let is_user_id = matches!(*error, PublishError::UserId { .. });
+        let mut fault = Box::<Fault>::from(ErrorReply::from(error));
+        if is_user_id {
+            fault.condition = UNAUTHORIZED_ACCESS;
+        } else if fault.condition == NOT_FOUND && matches!(self.route, Route::Anonymous) {
+            return reject(receipt, fault, channel, cx.out);
+        } else if fault.condition == NOT_FOUND && !receipt.is_settled {
+            put_outcome(receipt.delivery_id, 1, DeliveryState::Released, channel, cx.out);
+        }
+        Err(fault)
+    }
+
+    pub(super) fn flush<B>(&mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        if !self.publisher.has_confirms_to_send() {
+            return;
+        }
+        let (Shared { client, terms, .. }, number) = (&mut *cx.shared, channel.number);
+        self.publisher.flush_outcomes(client, &mut channel.stats, |tags, outcome| {
+            let refusal;
+            let state = match outcome {
+                PublishOutcome::Accepted => DeliveryState::Accepted,
+                PublishOutcome::Released => DeliveryState::Released,
+                PublishOutcome::Rejected { queue, reason } => {
+                    refusal = terms.dialect.refusal(queue.as_deref(), *reason);
+                    let info = refusal.1.view();
+                    DeliveryState::Rejected(Some(Error { info, ..refusal.0.to_error() }))
+                }
+            };
+            self.unsettled.take_range(tags.start, (tags.end - tags.start) as u32, |run| {
+                put_outcome(run.value.0, run.n, state, number, cx.out);
+            });
+        });
+    }
+
+    /// Sends the outcomes that are known, and abandons the others.
+    pub(super) fn release<B: Broker>(mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        self.flush(channel, cx);
+        self.publisher.close(&mut cx.shared.client);
+        if let Some(queue) = self.watched {
+            cx.broker.request(self.key, Request::UnwatchQueue(queue));
+        }
+    }
+}
+
+impl Route {
+    /// Returns a message's exchange and routing key, each after its length.
+    #[inline]
+    fn address<'a>(
+        &'a self,
+        message: &Converted<'_>,
+        dialect: &dyn Dialect,
+        buffer: &'a mut Vec<u8>,
+    ) -> Handled<&'a [u8]> {
+        match self {
+            Self::Fixed(address) => return Ok(address),
+            Self::Anonymous => dialect.route(message, buffer)?,
+            Self::BySubject(exchange) => {
+                let key = message.subject.unwrap_or_default();
+                if key.len() > SHORT_STRING_MAX {
+                    return Err(Fault::link(INVALID_FIELD, "a routing key has at most 255 bytes"));
+                }
+                buffer.clear();
+                for name in [exchange, key] {
+                    buffer.push(name.len() as u8);
+                    buffer.extend_from_slice(name.as_bytes());
+                }
+            }
+        }
+        Ok(buffer)
+    }
+}
+
+/// Rejects one message. The client would not learn of that for a pre-settled one, so its link ends.
+#[cold]
+fn reject(receipt: Receipt, fault: Box<Fault>, channel: u16, out: &mut Output) -> Handled {
+    if receipt.is_settled {
+        return Err(fault);
+    }
+    let state = DeliveryState::Rejected(Some(fault.to_error()));
+    put_outcome(receipt.delivery_id, 1, state, channel, out);
+    Ok(())
+}
+
+/// Settles `n` of the client's deliveries.
+pub(super) fn put_outcome(
+    first: u32,
+    n: u32,
+    state: DeliveryState<'_>,
+    channel: u16,
+    out: &mut Output,
+) {
+    let (last, state) = ((n > 1).then(|| first.wrapping_add(n - 1)), Some(state));
+    Disposition { role: Role::Receiver, first, last, settled: true, state, batchable: false }
+        .put(out.buf(), channel);
+}

@@ -1,0 +1,98 @@
+//! The requests of a link to a management node. They run one at a time, in order.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use leveret_amqp10::DeliveryState;
+use leveret_engine::ChannelKey;
+use leveret_frontend::declarer::TopologyReply;
+use leveret_frontend::{Access, Broker};
+
+use super::publishing::put_outcome;
+use crate::channel::Channel;
+use crate::dialect::{Completed, Node, Operation, Respond};
+use crate::fault::Handled;
+use crate::job::{Job, Wake};
+use crate::shared::{Context, Receipt};
+
+pub(crate) struct Requests {
+    key: ChannelKey,
+    handle: u32,
+    node: Node,
+    waiting: VecDeque<Vec<u8>>,
+    running: Option<(Box<Job>, Respond)>,
+    /// The responses that their link has not taken.
+    pub(crate) responses: VecDeque<Vec<u8>>,
+}
+
+impl Requests {
+    pub(super) fn new(key: ChannelKey, handle: u32, node: Node) -> Self {
+        let (waiting, responses) = Default::default();
+        Self { key, handle, node, waiting, running: None, responses }
+    }
+
+    pub(super) fn n_unanswered(&self) -> u32 {
+        (self.waiting.len() + usize::from(self.running.is_some()) + self.responses.len()) as u32
+    }
+
+    pub(super) fn push<B: Broker>(
+        &mut self,
+        receipt: Receipt,
+        payload: &[u8],
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        if !receipt.is_settled {
+            put_outcome(receipt.delivery_id, 1, DeliveryState::Accepted, channel.number, cx.out);
+        }
+        self.waiting.push_back(payload.to_vec());
+        self.advance(None, channel, cx)
+    }
+
+    pub(super) fn advance<B: Broker>(
+        &mut self,
+        mut wake: Option<Wake>,
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        loop {
+            let (mut job, respond) = if let Some(running) = self.running.take() {
+                running
+            } else if let Some(request) = self.waiting.pop_front() {
+                let Operation { ops, respond } = cx.plan(|env| (self.node)(&request, env))?;
+                (Box::new(Job::new(self.key, self.handle, ops)), respond)
+            } else {
+                return Ok(());
+            };
+            let result = match job.advance(wake.take(), &mut channel.stats, cx) {
+                Ok(false) => {
+                    self.running = Some((job, respond));
+                    return Ok(());
+                }
+                Ok(true) => Ok(complete(job.results.reply, cx)),
+                Err(error) => Err(error),
+            };
+            self.responses.push_back(respond(result)?);
+        }
+    }
+}
+
+fn complete<B: Broker>(reply: TopologyReply, cx: &Context<'_, B>) -> Completed {
+    let find =
+        |name| Access::new(&cx.shared.client, &cx.broker.topology()).find_queue(name).cloned();
+    let queue = reply.queue.as_deref().and_then(find).map(|queue| {
+        let mut nodes = cx.broker.queue_nodes(queue.id);
+        if nodes.is_empty() {
+            nodes.push(cx.shared.settings.node_name.as_str().into());
+        }
+        (queue, nodes)
+    });
+    Completed { reply, queue }
+}
+
+/// Hides the requests, which may contain tokens.
+impl fmt::Debug for Requests {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Requests").field("n_unanswered", &self.n_unanswered()).finish()
+    }
+}

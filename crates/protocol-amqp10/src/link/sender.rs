@@ -1,0 +1,269 @@
+//! Writes a link's messages as transfer frames, and holds those that have to wait.
+//!
+//! This is on the hot path. A message that has credit and fits the session window is written at
+//! once, without an allocation.
+//!
+//! *Invariant:* a delivery has an id, and has used credit, exactly if its first frame is written.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use leveret_amqp10::{Delivery, Payload, SECTION_KIND, SECTION_VERSION, Stored};
+use leveret_engine::record::sections::SectionKind;
+use leveret_engine::{BODY_BY_REFERENCE, Body, Record};
+use leveret_frontend::Output;
+
+use crate::channel::{Channel, Sent};
+use crate::dialect::TagBuffer;
+use crate::shared::Terms;
+
+#[derive(Debug)]
+pub(super) struct Sender {
+    pub(super) handle: u32,
+    pub(super) is_settled: bool,
+    /// The client's maximum message size.
+    pub(super) bytes_max: Option<u64>,
+    pub(super) delivery_count: u32,
+    pub(super) credit: u32,
+    /// The size of the message that has exceeded `bytes_max`. Nothing is sent after it.
+    pub(super) oversize: Option<usize>,
+    /// The subscriber's tag of the last pre-settled message that is completely written.
+    pub(super) last_settled: Option<u64>,
+    /// The messages that have no frame on the wire.
+    held: VecDeque<Held>,
+    /// The message that has some.
+    unfinished: Option<Box<(Held, Progress)>>,
+    held_bytes: usize,
+}
+
+/// The parts of a session and its connection that sending needs.
+pub(crate) struct Wire<'a> {
+    pub(crate) channel: &'a mut Channel,
+    pub(crate) terms: &'a Terms,
+    pub(crate) out: &'a mut Output,
+}
+
+/// An encoded message.
+#[derive(Clone, Copy)]
+pub(super) struct Parts<'a> {
+    /// The subscriber's tag, if the queue waits for a settlement.
+    tag: Option<u64>,
+    prefix: &'a [u8],
+    body: Body<'a>,
+    suffix: &'a [u8],
+}
+
+#[derive(Debug)]
+struct Held {
+    tag: Option<u64>,
+    prefix: Vec<u8>,
+    body: Bytes,
+    suffix: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Progress {
+    delivery_id: u32,
+    delivery_count: u32,
+    offset: usize,
+}
+
+/// Returns the parts of a record, with the properties that its consumer sees.
+#[inline]
+pub(super) fn stored<'a>(record: &Record<'a>, properties: &'a [u8]) -> Stored<'a> {
+    let section = record.sections().get(SectionKind(SECTION_KIND));
+    Stored {
+        properties,
+        body: record.body().bytes(),
+        section: section.filter(|it| it.version == SECTION_VERSION).map(|it| it.content),
+        exchange: record.exchange(),
+        routing_key: record.routing_key(),
+    }
+}
+
+impl<'a> Parts<'a> {
+    /// Refers to the record's body if the payload has all of it.
+    #[inline]
+    pub(super) fn of_record(tag: Option<u64>, payload: Payload<'a>, record: &Record<'a>) -> Self {
+        let Payload { prefix, body, suffix } = payload;
+        let body = if body.len() == record.body_len() { record.body() } else { Body::Inline(body) };
+        Self { tag, prefix, body, suffix }
+    }
+
+    pub(super) fn of_bytes(message: &'a [u8]) -> Self {
+        Self { tag: None, prefix: message, body: Body::Inline(&[]), suffix: &[] }
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.prefix.len() + self.body.len() + self.suffix.len()
+    }
+
+    /// Appends `len` bytes from `offset` on.
+    #[inline]
+    fn put(&self, offset: usize, len: usize, out: &mut Output) {
+        let within = |start: usize, n: usize| {
+            offset.saturating_sub(start).min(n)..(offset + len).saturating_sub(start).min(n)
+        };
+        out.buf().extend_from_slice(&self.prefix[within(0, self.prefix.len())]);
+        let part = within(self.prefix.len(), self.body.len());
+        match self.body {
+            Body::Shared(body) if part.len() >= BODY_BY_REFERENCE => {
+                out.push_shared(body.slice(part))
+            }
+            body => out.buf().extend_from_slice(&body.bytes()[part]),
+        }
+        if !self.suffix.is_empty() {
+            let start = self.prefix.len() + self.body.len();
+            out.buf().extend_from_slice(&self.suffix[within(start, self.suffix.len())]);
+        }
+    }
+}
+
+impl Held {
+    fn new(Parts { tag, prefix, body, suffix }: Parts<'_>) -> Self {
+        let body = match body {
+            Body::Shared(body) => body.clone(),
+            Body::Inline(body) => Bytes::copy_from_slice(body),
+        };
+        Self { tag, prefix: prefix.to_vec(), body, suffix: suffix.to_vec() }
+    }
+
+    fn parts(&self) -> Parts<'_> {
+        let (prefix, suffix) = (&self.prefix, &self.suffix);
+        Parts { tag: self.tag, prefix, body: Body::Shared(&self.body), suffix }
+    }
+}
+
+impl Sender {
+    pub(super) fn new(handle: u32, is_settled: bool, bytes_max: Option<u64>) -> Self {
+        Self {
+            handle,
+            is_settled,
+            bytes_max: bytes_max.filter(|bytes| *bytes > 0),
+            delivery_count: 0,
+            credit: 0,
+            oversize: None,
+            last_settled: None,
+            held: VecDeque::new(),
+            unfinished: None,
+            held_bytes: 0,
+        }
+    }
+
+    /// Returns whether every message is completely written.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.held.is_empty() && self.unfinished.is_none()
+    }
+
+    /// Returns whether a message waits for nothing but the session window.
+    pub(super) fn waits_for_window(&self) -> bool {
+        self.unfinished.is_some() || (!self.held.is_empty() && self.credit > 0)
+    }
+
+    /// Returns the credit that no held message will use.
+    pub(super) fn free_credit(&self) -> u64 {
+        u64::from(self.credit).saturating_sub(self.held.len() as u64)
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Sends a message as far as possible, and holds the rest.
+    #[inline]
+    pub(super) fn send(&mut self, message: Parts<'_>, wire: &mut Wire<'_>) {
+        if self.is_idle() && self.can_begin(message.len(), wire.channel) {
+            let mut progress = self.begin(message.tag, wire.channel);
+            if !self.put_frames(&message, &mut progress, wire) {
+                self.held_bytes += message.len();
+                self.unfinished = Some(Box::new((Held::new(message), progress)));
+            }
+        } else {
+            self.held_bytes += message.len();
+            self.held.push_back(Held::new(message));
+        }
+    }
+
+    /// Sends the held messages as far as possible. Skips those whose tag `is_taken_back`.
+    pub(super) fn resume(&mut self, is_taken_back: impl Fn(u64) -> bool, wire: &mut Wire<'_>) {
+        loop {
+            if let Some(mut unfinished) = self.unfinished.take() {
+                let (message, progress) = &mut *unfinished;
+                if !self.put_frames(&message.parts(), progress, wire) {
+                    self.unfinished = Some(unfinished);
+                    return;
+                }
+                self.held_bytes -= message.parts().len();
+            }
+            let Some(next) = self.held.pop_front() else { return };
+            if next.tag.is_some_and(&is_taken_back) {
+                self.held_bytes -= next.parts().len();
+            } else if self.can_begin(next.parts().len(), wire.channel) {
+                let progress = self.begin(next.tag, wire.channel);
+                self.unfinished = Some(Box::new((next, progress)));
+            } else {
+                return self.held.push_front(next);
+            }
+        }
+    }
+
+    /// Drops the held messages beyond the first `n_kept`, and returns their tags.
+    pub(super) fn shed(&mut self, n_kept: usize) -> impl Iterator<Item = u64> {
+        let from = n_kept.min(self.held.len());
+        self.held_bytes -= self.held.range(from..).map(|it| it.parts().len()).sum::<usize>();
+        self.held.drain(from..).filter_map(|it| it.tag)
+    }
+
+    #[inline]
+    fn can_begin(&mut self, n_bytes: usize, channel: &Channel) -> bool {
+        if self.credit > 0 && self.bytes_max.is_some_and(|max| n_bytes as u64 > max) {
+            self.oversize = Some(n_bytes);
+        }
+        self.credit > 0 && self.oversize.is_none() && channel.window_for(self.handle) > 0
+    }
+
+    #[inline]
+    fn begin(&mut self, tag: Option<u64>, channel: &mut Channel) -> Progress {
+        let awaited = tag.filter(|_| !self.is_settled).map(|tag| Sent { handle: self.handle, tag });
+        let delivery_count = self.delivery_count;
+        (self.credit, self.delivery_count) = (self.credit - 1, delivery_count.wrapping_add(1));
+        Progress { delivery_id: channel.begin_delivery(awaited), delivery_count, offset: 0 }
+    }
+
+    /// Writes the frames that the window allows, and returns whether the last is among them.
+    #[inline]
+    fn put_frames(
+        &mut self,
+        message: &Parts<'_>,
+        progress: &mut Progress,
+        Wire { channel, terms, out }: &mut Wire<'_>,
+    ) -> bool {
+        let mut tag = TagBuffer::default();
+        let delivery = Delivery {
+            channel: channel.number,
+            handle: self.handle,
+            id: progress.delivery_id,
+            tag: terms.dialect.delivery_tag(progress.delivery_count, &mut tag),
+            message_format: 0,
+            settled: self.is_settled,
+        };
+        while progress.offset < message.len() {
+            if channel.window_for(self.handle) == 0 {
+                channel.unfinished = Some(self.handle);
+                return false;
+            }
+            let len =
+                delivery.put_head(out.buf(), message.len() - progress.offset, terms.frame_max);
+            message.put(progress.offset, len, out);
+            progress.offset += len;
+            channel.note_frame_sent();
+        }
+        channel.unfinished = None;
+        if self.is_settled {
+            self.last_settled = message.tag;
+        }
+        true
+    }
+}

@@ -1,0 +1,523 @@
+//! One session: passes frames and events to its links, flushes them, and detaches one that fails.
+//! This is on the hot path.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leveret_amqp10::condition::{
+    FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, PRECONDITION_FAILED, RESOURCE_DELETED,
+    TRANSFER_LIMIT_EXCEEDED, UNATTACHED_HANDLE,
+};
+use leveret_amqp10::{
+    Attach, DeliveryState, Detach, Disposition, Flow, Modified, Outbound, Role, Transfer,
+};
+use leveret_engine::view::sessions::SessionView;
+use leveret_engine::{ChannelKey, Confirm, ConsumerId, Delivery, Permission, Timestamp, names};
+use leveret_frontend::subscriber::{Consumers, Input, Recipient, SubscribeContext, Subscriber};
+use leveret_frontend::{
+    Access, Answer, Broker, Call, ChannelInfo, ClientState, Event, Notice, Output, Run, Unstored,
+};
+
+use crate::channel::{Channel, Sent};
+use crate::fault::{Fault, Handled, Scope};
+use crate::job::Wake;
+use crate::link::{Ending, Link, State, Wire, delete_temporary};
+use crate::shared::{Context, Terms, Undecided};
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) key: ChannelKey,
+    pub(crate) channel: Channel,
+    /// By handle.
+    links: BTreeMap<u32, Link>,
+    /// The handles by the incarnation of their key.
+    by_serial: BTreeMap<u32, u32>,
+    by_consumer: BTreeMap<ConsumerId, u32>,
+    /// The links that the next flush visits.
+    marked: BTreeSet<u32>,
+    /// The links that would use a larger window, or room for unsettled deliveries.
+    starved: BTreeSet<u32>,
+    /// The links with management responses that wait for credit.
+    answering: BTreeSet<u32>,
+    /// The links whose queues have responded in this turn.
+    confirmed: BTreeSet<u32>,
+    settled_runs: Vec<Run<Sent>>,
+}
+
+impl Session {
+    pub(crate) fn new(key: ChannelKey, channel: Channel) -> Self {
+        let (links, by_serial, by_consumer, marked, starved, answering) = Default::default();
+        let (confirmed, settled_runs) = Default::default();
+        Self {
+            key,
+            channel,
+            links,
+            by_serial,
+            by_consumer,
+            marked,
+            starved,
+            answering,
+            confirmed,
+            settled_runs,
+        }
+    }
+
+    /// Starts a link. `frame` encodes `attach`.
+    pub(crate) fn on_attach<B: Broker>(
+        &mut self,
+        attach: &Attach<'_>,
+        frame: &[u8],
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let (handle, links_max) = (attach.handle, cx.shared.settings.links_max);
+        if handle >= links_max {
+            let text =
+                format!("handle {handle} exceeds the limit of {links_max} links per session");
+            return Err(Fault::connection(FRAMING_ERROR, text));
+        }
+        if self.links.contains_key(&handle) {
+            return Err(Fault::session(HANDLE_IN_USE, format!("handle {handle} is in use")));
+        }
+        let link = Link::new(attach, frame, self.channel.number, cx);
+        self.by_serial.insert(link.identity.key.incarnation, handle);
+        self.links.insert(handle, link);
+        self.wake(handle, None, cx)
+    }
+
+    pub(crate) fn on_flow<B: Broker>(
+        &mut self,
+        flow: &Flow<'_>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        self.channel.on_flow(flow);
+        self.mark_starved();
+        match flow.handle {
+            Some(handle) => self.with_link(handle, cx, |link, _, _| {
+                link.on_flow(flow);
+                Ok(())
+            }),
+            None => {
+                if flow.echo {
+                    self.channel.flow().put(cx.out.buf(), self.channel.number);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn on_transfer<B: Broker>(
+        &mut self,
+        transfer: &Transfer<'_>,
+        payload: &[u8],
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        self.channel.on_transfer()?;
+        self.with_link(transfer.handle, cx, |link, channel, cx| match &mut link.state {
+            State::Incoming(incoming) => incoming.on_transfer(transfer, payload, channel, cx),
+            State::Detached => Ok(()),
+            State::Attaching(_) | State::Outgoing(_) => {
+                Err(Fault::link(TRANSFER_LIMIT_EXCEEDED, "the link has no credit"))
+            }
+        })
+    }
+
+    /// Applies a receiver's outcomes. The broker settles its own at once, so it ignores a sender's.
+    pub(crate) fn on_disposition<B: Broker>(
+        &mut self,
+        disposition: &Disposition<'_>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Disposition { role, first, last, settled, state, .. } = *disposition;
+        if role == Role::Sender || (!settled && matches!(state, Some(DeliveryState::Received(_)))) {
+            return Ok(());
+        }
+        let mut runs = std::mem::take(&mut self.settled_runs);
+        self.channel.take_unsettled(first, last.unwrap_or(first), &mut runs);
+        let Some(state) = state else {
+            let fault = || Fault::session(INVALID_FIELD, "a disposition needs a state");
+            return if runs.is_empty() { Ok(()) } else { Err(fault()) };
+        };
+        let verdict = cx.shared.terms.dialect.verdict(&state, cx.now);
+        let mut is_applied = true;
+        for Run { n, value: Sent { handle, tag }, .. } in runs.drain(..) {
+            self.with_link(handle, cx, |link, channel, cx| {
+                // An earlier run may have detached the link.
+                let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { return Ok(()) };
+                let cx = &mut cx.for_subscriber(&mut channel.stats);
+                let verdict = verdict.as_ref().map_err(Clone::clone);
+                let result = verdict.and_then(|it| queue.settle(tag..tag + u64::from(n), it, cx));
+                is_applied &= result.is_ok();
+                result
+            })?;
+        }
+        self.settled_runs = runs;
+        self.mark_starved();
+        if !settled && is_applied {
+            let state = Some(without_details(state));
+            Disposition { role: Role::Sender, settled: true, state, ..*disposition }
+                .put(cx.out.buf(), self.channel.number);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_detach<B: Broker>(
+        &mut self,
+        detach: &Detach<'_>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        // Responses, and the answers to earlier flows, go first.
+        self.flush(cx)?;
+        let mut link =
+            self.links.remove(&detach.handle).ok_or_else(|| unattached(detach.handle))?;
+        self.by_serial.remove(&link.identity.key.incarnation);
+        self.by_consumer.retain(|_, handle| *handle != detach.handle);
+        link.detach(detach.closed, None, &mut self.channel, cx);
+        self.mark_starved();
+        Ok(())
+    }
+
+    /// Handles an event for the link with this key.
+    pub(crate) fn on_event<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        event: Event,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let handle = self.handle_of(key);
+        let is_live = |handle: &u32| !matches!(self.links[handle].state, State::Detached);
+        let Some(handle) = handle.filter(is_live) else {
+            on_orphan(key, event, cx);
+            return Ok(());
+        };
+        if let Event::Answer { answer, .. } = event {
+            return self.wake(handle, Some(Wake::Answer(answer)), cx);
+        }
+        self.with_link(handle, cx, |link, channel, cx| {
+            match (event, &mut link.state) {
+                (Event::Reply { block, .. }, State::Outgoing(it)) => it.reply(&block, channel, cx),
+                (Event::Cancelled { .. }, _) => return Err(queue_deleted()),
+                (event, state) => unreachable!("{event:?} does not fit {state:?}"),
+            }
+            Ok(())
+        })
+    }
+
+    /// Handles a notice for the link with this key, unless that has ended.
+    pub(crate) fn on_notice<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        notice: Notice,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Some(handle) = self.handle_of(key) else { return Ok(()) };
+        if let Notice::ReplyChecked { is_alive, .. } = notice {
+            return self.wake(handle, Some(Wake::ReplyChecked { is_alive }), cx);
+        }
+        self.with_link(handle, cx, |link, _, _| match (notice, &mut link.state) {
+            (Notice::Consumer { notice, .. }, State::Outgoing(it)) => it.on_notice(notice),
+            (Notice::QueueDeleted { .. }, State::Incoming(_)) => Err(queue_deleted()),
+            _ => Ok(()),
+        })
+    }
+
+    /// Applies a queue's response to the publishes of a link, unless that has ended.
+    pub(crate) fn on_confirm<B: Broker>(
+        &mut self,
+        confirm: &Confirm,
+        unstored: Option<Unstored>,
+        client: &mut ClientState,
+        broker: &B,
+    ) {
+        let Some(handle) = self.handle_of(confirm.channel) else { return };
+        let link = self.links.get_mut(&handle).and_then(|it| it.incoming()?.publishing());
+        let (Some(link), stats) = (link, &mut self.channel.stats) else { return };
+        match unstored {
+            Some(why) => link.publisher.on_unstored(confirm, why, client, stats, broker),
+            None => link.publisher.on_confirm(confirm, client, stats),
+        }
+        self.confirmed.insert(handle);
+    }
+
+    /// Sends the outcomes and the credit that follow from those responses.
+    pub(crate) fn flush_confirmed(&mut self, cx: &mut Context<'_, ()>) {
+        while let Some(handle) = self.confirmed.pop_first() {
+            if let Some(link) = self.links.get_mut(&handle).and_then(Link::incoming) {
+                link.flush(&mut self.channel, cx);
+            }
+        }
+    }
+
+    /// Publishes a message again, once the backend has decided on its permissions.
+    pub(crate) fn republish<B: Broker>(
+        &mut self,
+        message: &Undecided,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Some(handle) = self.handle_of(message.link) else { return Ok(()) };
+        self.with_link(handle, cx, |link, channel, cx| {
+            link.incoming()
+                .map_or(Ok(()), |it| it.accept(message.receipt, &message.payload, channel, cx))
+        })
+    }
+
+    #[inline]
+    pub(crate) fn deliver(
+        &mut self,
+        run: (Recipient<'_, '_>, &Delivery),
+        parts: (&mut ClientState, &mut Outbound),
+        terms: &Terms,
+        now: Timestamp,
+        out: &mut Output,
+    ) {
+        let handle = self.by_consumer[&run.1.consumer];
+        let Some(link) = self.links.get_mut(&handle).and_then(Link::outgoing) else {
+            unreachable!("each consumer has an attached link");
+        };
+        link.deliver(run, parts, now, &mut Wire { channel: &mut self.channel, terms, out });
+        self.marked.insert(handle);
+    }
+
+    /// Sends all that is due, and passes the credit of the marked links to their queues.
+    pub(crate) fn flush<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        self.flush_marked(cx)?;
+        if !self.answering.is_empty() {
+            for handle in std::mem::take(&mut self.answering) {
+                self.forward_responses(handle, cx)?;
+            }
+            self.flush_marked(cx)?;
+        }
+        self.channel.update_window(!cx.shared.alarm.is_clear(), cx.out);
+        Ok(())
+    }
+
+    fn flush_marked<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        let mut first = self.channel.unfinished.filter(|handle| self.marked.remove(handle));
+        while let Some(handle) = first.take().or_else(|| self.marked.pop_first()) {
+            let Some(link) = self.links.get_mut(&handle) else { continue };
+            match &mut link.state {
+                State::Incoming(incoming) => {
+                    incoming.flush(&mut self.channel, cx);
+                    if incoming.requests().is_some_and(|it| !it.responses.is_empty()) {
+                        self.answering.insert(handle);
+                    }
+                }
+                State::Outgoing(outgoing) => match outgoing.flush(&mut self.channel, cx) {
+                    Ok(true) => _ = self.starved.insert(handle),
+                    Ok(false) => {}
+                    Err(fault) => self.fail_link(handle, fault, cx)?,
+                },
+                State::Attaching(_) | State::Detached => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes the responses of a link's requests to the link of the same name.
+    fn forward_responses<B: Broker>(&mut self, handle: u32, cx: &mut Context<'_, B>) -> Handled {
+        let Some(name) = self.links.get(&handle).map(|it| it.identity.name.clone()) else {
+            return Ok(());
+        };
+        let (mut requests, mut pair) = (None, None);
+        for (at, link) in self.links.iter_mut().filter(|(_, link)| link.identity.name == name) {
+            match &mut link.state {
+                State::Incoming(it) if *at == handle => requests = it.requests(),
+                State::Outgoing(it) if it.carries_responses() => pair = Some((*at, it)),
+                _ => {}
+            }
+        }
+        let Some(requests) = requests else { return Ok(()) };
+        let Some((pair_handle, pair)) = pair else {
+            let text = "a management request needs a receiver with the name of its sender";
+            return Err(Fault::session(PRECONDITION_FAILED, text));
+        };
+        let wire = &mut Wire { channel: &mut self.channel, terms: &cx.shared.terms, out: cx.out };
+        while requests.responses.pop_front_if(|it| pair.respond(it, wire)).is_some() {}
+        self.marked.extend([handle, pair_handle]);
+        Ok(())
+    }
+
+    /// Requeues the deliveries that have exceeded their consumer timeout, and tells the client.
+    pub(crate) fn check_ack_timeouts<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+        for (handle, link) in &mut self.links {
+            let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { continue };
+            let late = queue.time_out(&mut cx.for_subscriber(&mut self.channel.stats));
+            if !late.is_empty() {
+                self.channel.put_released(*handle, &late, cx.out);
+            }
+        }
+    }
+
+    pub(crate) fn check_visibility_timeouts<B: Broker>(
+        &mut self,
+        input: Input,
+        cx: &mut Context<'_, B>,
+    ) {
+        self.visit_subscribers(cx, |it, cx| it.check_visibility_timeouts(input, cx));
+    }
+
+    pub(crate) fn visit_subscribers<B: Broker>(
+        &mut self,
+        cx: &mut Context<'_, B>,
+        mut visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
+        for queue in self.links.values_mut().filter_map(|link| link.outgoing()?.queue()) {
+            visit(&mut queue.credit.subscriber, &mut cx.for_subscriber(&mut self.channel.stats));
+        }
+    }
+
+    pub(crate) fn clear_routes(&mut self) {
+        let all = self.links.values_mut().filter_map(|link| link.incoming()?.publishing());
+        all.for_each(|it| it.publisher.clear_routes());
+    }
+
+    /// Detaches the links whose queue the user may no longer read.
+    pub(crate) fn check_permissions<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        for handle in Vec::from_iter(self.by_consumer.values().copied()) {
+            self.with_link(handle, cx, |link, _, cx| {
+                let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { return Ok(()) };
+                let topology = cx.broker.topology();
+                let access = Access::new(&cx.shared.client, &topology);
+                Ok(access.check_queue(Permission::Read, &queue.plan.queue)?)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Ends all links, and releases the session from the channel limits.
+    pub(crate) fn close<B: Broker>(mut self, cx: &mut Context<'_, B>) {
+        self.channel.forget_all();
+        for link in self.links.values_mut() {
+            link.release(Ending::Session, &mut self.channel, cx);
+        }
+        let (client, consumers) = (&mut cx.shared.client, self.by_consumer.len() as u32);
+        let call = Call::CloseChannel { user: client.user_name.clone(), consumers };
+        client.call(self.key, call, cx.broker);
+        client.counters.channels_closed += 1;
+        self.channel.stats.close(self.key, client, cx.broker);
+    }
+
+    pub(crate) fn channel_info(&mut self, consumers: &Consumers) -> ChannelInfo {
+        self.channel.stats.flush();
+        let mut info = ChannelInfo {
+            key: self.key,
+            consumers: Vec::new(),
+            unacked: 0,
+            unconfirmed: 0,
+            uncommitted: 0,
+            uncommitted_acks: 0,
+            prefetch: 0,
+            global_prefetch: 0,
+            confirm: true,
+            transactional: false,
+            waiting: false,
+            counters: self.channel.stats.totals,
+            flows: self.channel.stats.info(),
+        };
+        for link in self.links.values_mut() {
+            info.unconfirmed += link.incoming().map_or(0, |it| it.n_unconfirmed());
+            if let Some(queue) = link.outgoing().and_then(|it| it.queue()) {
+                let subscriber = queue.credit.subscriber.info(consumers);
+                info.consumers.extend(subscriber.consumers);
+                info.unacked += subscriber.unacked;
+            }
+        }
+        info
+    }
+
+    pub(crate) fn info(&self, handle_max: u32) -> SessionView {
+        let mut info = self.channel.info(handle_max);
+        for Link { identity, state } in self.links.values() {
+            match state {
+                State::Incoming(it) => info.incoming.push(it.info(identity)),
+                State::Outgoing(it) => info.outgoing.push(it.info(identity)),
+                State::Attaching(_) | State::Detached => {}
+            }
+        }
+        info
+    }
+
+    fn wake<B: Broker>(
+        &mut self,
+        handle: u32,
+        wake: Option<Wake>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        self.with_link(handle, cx, |link, channel, cx| link.wake(wake, channel, cx))?;
+        if let Some(queue) = self.links.get_mut(&handle).and_then(|it| it.outgoing()?.queue()) {
+            self.by_consumer.insert(queue.credit.id(), handle);
+        }
+        Ok(())
+    }
+
+    /// Marks a link and runs `work` on it. A fault of the link detaches it.
+    #[inline]
+    fn with_link<'c, B: Broker>(
+        &mut self,
+        handle: u32,
+        cx: &mut Context<'c, B>,
+        work: impl FnOnce(&mut Link, &mut Channel, &mut Context<'c, B>) -> Handled,
+    ) -> Handled {
+        let link = self.links.get_mut(&handle).ok_or_else(|| unattached(handle))?;
+        self.marked.insert(handle);
+        work(link, &mut self.channel, cx).or_else(|fault| self.fail_link(handle, fault, cx))
+    }
+
+    /// Detaches a link, unless the fault ends more than that.
+    #[cold]
+    fn fail_link<B: Broker>(
+        &mut self,
+        handle: u32,
+        fault: Box<Fault>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Some(link) = self.links.get_mut(&handle).filter(|_| fault.scope == Scope::Link) else {
+            return Err(fault);
+        };
+        link.detach(true, Some(&fault), &mut self.channel, cx);
+        self.by_consumer.retain(|_, other| *other != handle);
+        self.mark_starved();
+        Ok(())
+    }
+
+    fn mark_starved(&mut self) {
+        while let Some(handle) = self.starved.pop_first() {
+            self.marked.insert(handle);
+        }
+    }
+
+    fn handle_of(&self, key: ChannelKey) -> Option<u32> {
+        self.by_serial.get(&key.incarnation).copied()
+    }
+}
+
+/// Handles an event for a link that has ended: deletes a queue that was declared for it. Only those
+/// have reserved names.
+pub(crate) fn on_orphan<B: Broker>(key: ChannelKey, event: Event, cx: &mut Context<'_, B>) {
+    if let Event::Answer { answer: Answer::Declared(Ok(declared)), .. } = event
+        && names::is_reserved(&declared.queue.name)
+        && declared.queue.exclusive_owner == Some(key.connection)
+    {
+        delete_temporary(declared.queue, key, cx);
+    }
+}
+
+/// Returns the outcome that confirms a client's. Some clients take an error in it for a failure.
+fn without_details(outcome: DeliveryState<'_>) -> DeliveryState<'_> {
+    match outcome {
+        DeliveryState::Rejected(_) => DeliveryState::Rejected(None),
+        DeliveryState::Modified(Modified { delivery_failed, undeliverable_here, .. }) => {
+            let modified = Modified { delivery_failed, undeliverable_here, ..Modified::default() };
+            DeliveryState::Modified(modified)
+        }
+        other => other,
+    }
+}
+
+#[cold]
+fn unattached(handle: u32) -> Box<Fault> {
+    Fault::session(UNATTACHED_HANDLE, format!("handle {handle} is not attached"))
+}
+
+fn queue_deleted() -> Box<Fault> {
+    Fault::link(RESOURCE_DELETED, "the queue has been deleted or has no leader")
+}

@@ -1,0 +1,304 @@
+//! The sessions of a connection: begins and ends them, and passes frames and events to them. This
+//! is on the hot path.
+//!
+//! The broker uses the client's channel numbers. A method's error closes the connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
+use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
+use leveret_engine::{ChannelKey, Confirm, Delivery, Timestamp};
+use leveret_frontend::{Answer, Broker, Call, ClientState, Event, Notice, Output, Unstored};
+
+use crate::channel::Channel;
+use crate::fault::{Fault, Handled, Scope};
+use crate::session::{Session, on_orphan};
+use crate::shared::{Context, Shared, channel_of};
+
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    by_channel: BTreeMap<u16, Box<Session>>,
+    /// The session whose `begin` waits for the channel limits. No frame is processed meanwhile.
+    beginning: Option<Box<Session>>,
+    /// The channels that the broker has ended. Their frames are ignored until the client's `end`.
+    ending: BTreeSet<u16>,
+    /// The sessions that the next flush visits.
+    marked: BTreeSet<u16>,
+    /// The sessions whose queues have responded to publishes in this turn.
+    confirmed: BTreeSet<u16>,
+}
+
+impl Sessions {
+    pub(crate) fn len(&self) -> usize {
+        self.by_channel.len()
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.beginning.is_some()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Session> {
+        self.by_channel.values().map(|session| &**session)
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Session> {
+        self.by_channel.values_mut().map(|session| &mut **session)
+    }
+
+    /// Handles any frame with a body but `close`.
+    #[inline]
+    pub(crate) fn on_frame<B: Broker>(
+        &mut self,
+        frame: Frame<'_>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Frame { channel, body, .. } = frame;
+        match descriptor_code(body)? {
+            Transfer::CODE => {
+                let (transfer, payload) = Transfer::decode(body)?;
+                self.with_session(channel, cx, |it, cx| it.on_transfer(&transfer, payload, cx))
+            }
+            Disposition::CODE => {
+                let (disposition, _) = Disposition::decode(body)?;
+                self.with_session(channel, cx, |it, cx| it.on_disposition(&disposition, cx))
+            }
+            _ => self.on_other_frame(channel, body, cx),
+        }
+    }
+
+    #[inline(never)]
+    fn on_other_frame<B: Broker>(
+        &mut self,
+        channel: u16,
+        body: &[u8],
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        match &Performative::decode(body)?.0 {
+            Performative::Flow(flow) => {
+                self.with_session(channel, cx, |it, cx| it.on_flow(flow, cx))
+            }
+            Performative::Attach(attach) => {
+                self.with_session(channel, cx, |it, cx| it.on_attach(attach, body, cx))
+            }
+            Performative::Detach(detach) => {
+                self.with_session(channel, cx, |it, cx| it.on_detach(detach, cx))
+            }
+            Performative::Begin(begin) => self.begin(channel, begin, cx),
+            Performative::End(_) => {
+                self.with_session(channel, cx, Session::flush)?;
+                if !self.ending.remove(&channel) {
+                    self.end(channel, None, cx);
+                }
+                Ok(())
+            }
+            _ => Err(Fault::connection(ILLEGAL_STATE, "the connection is open already")),
+        }
+    }
+
+    fn begin<B: Broker>(
+        &mut self,
+        channel: u16,
+        begin: &Begin<'_>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let max = cx.shared.sessions_max();
+        if channel >= max {
+            let text = format!("channel {channel} exceeds the limit of {max} sessions");
+            return Err(Fault::connection(FRAMING_ERROR, text));
+        }
+        let is_used = self.by_channel.contains_key(&channel) || self.ending.contains(&channel);
+        if is_used || begin.remote_channel.is_some() {
+            return Err(Fault::connection(
+                ILLEGAL_STATE,
+                format!("channel {channel} cannot begin"),
+            ));
+        }
+        let key = cx.shared.next_key(channel);
+        let state = Channel::new(channel, begin, !cx.shared.alarm.is_clear());
+        self.beginning = Some(Box::new(Session::new(key, state)));
+        let call = Call::OpenChannel { user: cx.shared.client.user_name.clone() };
+        match cx.shared.client.call(key, call, cx.broker) {
+            Some(answer) => self.on_event(key, Event::Answer { channel: key, answer }, cx),
+            None => Ok(()),
+        }
+    }
+
+    fn end<B: Broker>(&mut self, channel: u16, fault: Option<&Fault>, cx: &mut Context<'_, B>) {
+        let Some(session) = self.by_channel.remove(&channel) else {
+            unreachable!("only an open session ends");
+        };
+        session.close(cx);
+        End { error: fault.map(Fault::to_error) }.put(cx.out.buf(), channel);
+        if let Some(fault) = fault {
+            cx.log(channel, "end", fault);
+            self.ending.insert(channel);
+        }
+    }
+
+    /// Handles an event for the session or link with this key.
+    pub(crate) fn on_event<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        event: Event,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        if let Event::Answer { answer: Answer::Opened(result), .. } = event {
+            let Some(session) = self.beginning.take() else { unreachable!("no session begins") };
+            result?;
+            cx.shared.client.counters.channels_opened += 1;
+            session.channel.put_begin(cx.shared.settings.links_max - 1, cx.out);
+            self.marked.insert(session.channel.number);
+            self.by_channel.insert(session.channel.number, session);
+        } else if let Some(channel) = self.open_channel(key) {
+            self.with_session(channel, cx, |it, cx| it.on_event(key, event, cx))?;
+        } else {
+            on_orphan(key, event, cx);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_notice<B: Broker>(
+        &mut self,
+        notice: Notice,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let key = match &notice {
+            Notice::Consumer { channel, .. }
+            | Notice::QueueDeleted { channel, .. }
+            | Notice::ReplyChecked { channel, .. } => *channel,
+            Notice::Unstored { confirm, why } => {
+                self.on_confirm(confirm, Some(*why), &mut cx.shared.client, cx.broker);
+                return Ok(());
+            }
+            // The deliveries have marked their links.
+            Notice::Delivered => return Ok(()),
+        };
+        let Some(channel) = self.open_channel(key) else { return Ok(()) };
+        self.with_session(channel, cx, |it, cx| it.on_notice(key, notice, cx))
+    }
+
+    /// Applies a queue's response to publishes. [`Self::flush_confirmed`] must end the turn.
+    pub(crate) fn on_confirm<B: Broker>(
+        &mut self,
+        confirm: &Confirm,
+        unstored: Option<Unstored>,
+        client: &mut ClientState,
+        broker: &B,
+    ) {
+        if let Some(session) =
+            channel_of(confirm.channel).and_then(|it| self.by_channel.get_mut(&it))
+        {
+            session.on_confirm(confirm, unstored, client, broker);
+            self.confirmed.insert(session.channel.number);
+        }
+    }
+
+    /// Sends the outcomes of a whole turn, so that adjacent ones share a disposition.
+    pub(crate) fn flush_confirmed(&mut self, cx: &mut Context<'_, ()>) {
+        while let Some(channel) = self.confirmed.pop_first() {
+            if let Some(session) = self.by_channel.get_mut(&channel) {
+                session.flush_confirmed(cx);
+            }
+        }
+    }
+
+    /// Publishes the message that has waited for an authentication backend, if that has decided.
+    pub(crate) fn poll_undecided<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        while let Some(message) = cx.shared.undecided.take_if(|it| it.inquiry.poll().is_some()) {
+            if let Some(channel) = self.open_channel(message.link) {
+                self.with_session(channel, cx, |it, cx| it.republish(&message, cx))?;
+            }
+            if cx.shared.undecided.is_none() {
+                cx.shared.client.end_inquiry(cx.now);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends messages to their link. Returns `false` if it is gone.
+    #[inline]
+    pub(crate) fn deliver(
+        &mut self,
+        delivery: &Delivery,
+        shared: &mut Shared,
+        now: Timestamp,
+        out: &mut Output,
+    ) -> bool {
+        let Shared { client, consumers, terms, outbound, .. } = shared;
+        let Some(recipient) = consumers.recipient(delivery, now) else { return false };
+        let channel = recipient.channel() - 1;
+        let Some(session) = self.by_channel.get_mut(&channel) else {
+            unreachable!("each consumer has a session");
+        };
+        session.deliver((recipient, delivery), (client, outbound), terms, now, out);
+        self.marked.insert(channel);
+        true
+    }
+
+    pub(crate) fn mark_all(&mut self) {
+        self.marked.extend(self.by_channel.keys());
+    }
+
+    /// Flushes the marked sessions.
+    pub(crate) fn flush<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        if std::mem::take(&mut cx.shared.has_new_token) {
+            for channel in Vec::from_iter(self.by_channel.keys().copied()) {
+                self.with_session(channel, cx, |session, cx| {
+                    session.clear_routes();
+                    session.check_permissions(cx)
+                })?;
+            }
+        }
+        while let Some(channel) = self.marked.pop_first() {
+            if let Some(Err(fault)) = self.by_channel.get_mut(&channel).map(|it| it.flush(cx)) {
+                self.fail(channel, fault, cx)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends all sessions without a frame, because the connection closes.
+    pub(crate) fn close<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+        let Self { by_channel, beginning, .. } = std::mem::take(self);
+        by_channel.into_values().chain(beginning).for_each(|session| session.close(cx));
+        cx.shared.undecided = None;
+    }
+
+    /// Marks a session and runs `work` on it. A fault of the session ends it.
+    #[inline]
+    fn with_session<'c, B: Broker>(
+        &mut self,
+        channel: u16,
+        cx: &mut Context<'c, B>,
+        work: impl FnOnce(&mut Session, &mut Context<'c, B>) -> Handled,
+    ) -> Handled {
+        match self.by_channel.get_mut(&channel) {
+            Some(session) => {
+                self.marked.insert(channel);
+                work(session, cx).or_else(|fault| self.fail(channel, fault, cx))
+            }
+            None if self.ending.contains(&channel) => Ok(()),
+            None => {
+                Err(Fault::connection(ILLEGAL_STATE, format!("channel {channel} has no session")))
+            }
+        }
+    }
+
+    #[cold]
+    fn fail<B: Broker>(
+        &mut self,
+        channel: u16,
+        fault: Box<Fault>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        if fault.scope == Scope::Connection {
+            return Err(fault);
+        }
+        self.end(channel, Some(&fault), cx);
+        Ok(())
+    }
+
+    fn open_channel(&self, key: ChannelKey) -> Option<u16> {
+        channel_of(key).filter(|channel| self.by_channel.contains_key(channel))
+    }
+}

@@ -1,0 +1,60 @@
+//! The settings that AMQP 1.0 has besides those of `ConnectionConfig`.
+
+use std::fmt;
+use std::sync::Arc;
+
+/// The settings of one connection.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The name of this node.
+    pub node_name: String,
+    /// The vhost of a client that names none.
+    pub default_vhost: Arc<str>,
+    /// The login of SASL `ANONYMOUS`, which is not offered without one.
+    pub anonymous_login: Option<Login>,
+    /// The most sessions of the connection; at least 1.
+    pub sessions_max: u16,
+    /// The most links of a session; at least 1.
+    pub links_max: u32,
+    /// Whether the addresses of RabbitMQ 3.x are accepted.
+    pub permits_address_v1: bool,
+}
+
+/// The defaults of the configuration, but without an anonymous login.
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            node_name: String::new(),
+            default_vhost: "/".into(),
+            anonymous_login: None,
+            sessions_max: 1024,
+            links_max: 256,
+            permits_address_v1: false,
+        }
+    }
+}
+
+/// A user name and a password.
+#[derive(Clone)]
+pub struct Login {
+    /// The user name.
+    pub user: String,
+    /// The password or token.
+    pub password: Vec<u8>,
+}
+
+/// Hides the password.
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// The way in which a client is connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// TCP, with or without TLS.
+    Tcp,
+    /// WebSocket, with or without TLS.
+    WebSocket,
+}

@@ -1,0 +1,158 @@
+//! The state that all sessions and links of a connection share.
+
+use std::sync::Arc;
+
+use leveret_amqp10::{Inbound, Outbound};
+use leveret_codec::Table;
+use leveret_engine::{ChannelKey, Timestamp};
+use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
+use leveret_frontend::{
+    Access, AlarmState, Broker, ChannelException, ChannelStats, ClientState, ConnectionConfig,
+    Deferred, Output,
+};
+
+use crate::dialect::{Dialect, Environment, RabbitMq};
+use crate::fault::Fault;
+use crate::limits::FRAME_MAX_CEILING;
+use crate::settings::Settings;
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) client: ClientState,
+    pub(crate) consumers: Consumers,
+    pub(crate) config: Arc<ConnectionConfig>,
+    pub(crate) settings: Settings,
+    pub(crate) terms: Terms,
+    pub(crate) alarm: AlarmState,
+    /// Whether the token was renewed in this call, so that permissions must be checked again.
+    pub(crate) has_new_token: bool,
+    /// The message that waits for an authentication backend. No frame is processed meanwhile.
+    pub(crate) undecided: Option<Box<Undecided>>,
+    /// The bytes of incomplete incoming messages.
+    pub(crate) partial_bytes: usize,
+    /// The bytes of direct replies that wait for a session window.
+    pub(crate) held_reply_bytes: usize,
+    pub(crate) inbound: Inbound,
+    pub(crate) outbound: Outbound,
+    /// The buffer for the exchange and routing key of a message that has its own.
+    pub(crate) address: Vec<u8>,
+    last_serial: u32,
+}
+
+/// The results of the handshake.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    pub(crate) dialect: &'static dyn Dialect,
+    /// Empty before the client has chosen one.
+    pub(crate) mechanism: &'static str,
+    pub(crate) container_id: String,
+    pub(crate) client_properties: Table,
+    /// The largest frame that the broker sends.
+    pub(crate) frame_max: u32,
+    /// The client's idle timeout; 0 means none.
+    pub(crate) idle_ms: u32,
+}
+
+/// The fields of a transfer that its message still needs when it is complete.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Receipt {
+    pub(crate) delivery_id: u32,
+    pub(crate) is_settled: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Undecided {
+    pub(crate) inquiry: Deferred<()>,
+    pub(crate) link: ChannelKey,
+    pub(crate) receipt: Receipt,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// The environment of a frame or an event.
+pub(crate) struct Context<'a, B> {
+    pub(crate) shared: &'a mut Shared,
+    pub(crate) broker: &'a mut B,
+    pub(crate) out: &'a mut Output,
+    pub(crate) now: Timestamp,
+}
+
+impl Shared {
+    pub(crate) fn new(client: ClientState, config: Arc<ConnectionConfig>) -> Self {
+        let terms = Terms {
+            dialect: &RabbitMq,
+            mechanism: "",
+            container_id: String::new(),
+            client_properties: Table::new(),
+            frame_max: 0,
+            idle_ms: 0,
+        };
+        Self {
+            client,
+            consumers: Consumers::new(Arc::clone(&config), Role::Application),
+            config,
+            settings: Settings::default(),
+            terms,
+            alarm: AlarmState::Clear,
+            has_new_token: false,
+            undecided: None,
+            partial_bytes: 0,
+            held_reply_bytes: 0,
+            inbound: Inbound::default(),
+            outbound: Outbound::default(),
+            address: Vec::new(),
+            last_serial: 0,
+        }
+    }
+
+    /// Returns the largest frame that a client may send after its login.
+    pub(crate) fn frame_max(&self) -> u32 {
+        Some(self.config.frame_max).filter(|bytes| *bytes > 0).unwrap_or(FRAME_MAX_CEILING)
+    }
+
+    /// Returns the most sessions. Their channels are below this number.
+    pub(crate) fn sessions_max(&self) -> u16 {
+        let channel_max = Some(self.config.channel_max).filter(|n| *n > 0);
+        self.settings.sessions_max.min(channel_max.unwrap_or(u16::MAX))
+    }
+
+    /// Returns the key of a new session or link. The frontend numbers channels from 1.
+    pub(crate) fn next_key(&mut self, channel: u16) -> ChannelKey {
+        self.last_serial = self.last_serial.wrapping_add(1);
+        ChannelKey { number: channel + 1, incarnation: self.last_serial, ..self.client.key() }
+    }
+}
+
+/// Returns the channel of a session's or link's key, or `None` for the connection's own.
+pub(crate) fn channel_of(key: ChannelKey) -> Option<u16> {
+    key.number.checked_sub(1)
+}
+
+impl<B: Broker> Context<'_, B> {
+    pub(crate) fn for_subscriber<'s>(
+        &'s mut self,
+        stats: &'s mut ChannelStats,
+    ) -> SubscribeContext<'s, B> {
+        let Shared { client, consumers, .. } = &mut *self.shared;
+        SubscribeContext { client, consumers, stats, broker: self.broker, now: self.now }
+    }
+
+    /// Lets the dialect plan with a view of the topology.
+    pub(crate) fn plan<T>(&mut self, plan: impl FnOnce(&Environment<'_>) -> T) -> T {
+        let (random, shared) = (self.broker.random(), &*self.shared);
+        let topology = self.broker.topology();
+        plan(&Environment {
+            access: Access::new(&shared.client, &topology),
+            topology: &topology,
+            settings: &shared.settings,
+            container_id: &shared.terms.container_id,
+            random,
+        })
+    }
+
+    /// Logs the fault that ends a session or a link. `method` is the frame that carries it.
+    pub(crate) fn log(&mut self, channel: u16, method: &str, fault: &Fault) {
+        let ClientState { user_name: user, vhost, .. } = &self.shared.client;
+        let reply = &fault.to_reply();
+        self.broker.channel_failed(&ChannelException { user, vhost, channel, method, reply });
+    }
+}

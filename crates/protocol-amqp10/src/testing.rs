@@ -1,0 +1,212 @@
+//! A test harness and the fuzzing entry point: one connection on a [`FakeNode`], in virtual time.
+
+use std::io::IoSlice;
+use std::sync::Arc;
+
+use leveret_amqp10::{
+    Attach, Begin, Flow, Frame, FrameKind, Open, Performative, ProtocolHeader, Role, Sasl,
+    SaslInit, Source, Target,
+};
+use leveret_engine::{ConnectionId, Timestamp};
+use leveret_frontend::testing::FakeNode;
+use leveret_frontend::{ConnectionConfig, Output, Peer, Protocol};
+
+use crate::{Connection, Settings, Transport};
+
+/// The id of a harness's connection.
+pub const ID: ConnectionId = ConnectionId(1);
+
+/// A window that no test exhausts.
+pub const WIDE: u32 = 1 << 30;
+
+/// A node with the vhost `/` and the user `guest`, and a connection to it.
+#[derive(Debug)]
+pub struct World {
+    /// The node, which also holds the time.
+    pub node: FakeNode,
+    /// The connection under test.
+    pub connection: Connection,
+    /// Whether the node's events, such as confirms, are held back.
+    pub holds_events: bool,
+    out: Output,
+    unread: Vec<u8>,
+    received: Vec<u8>,
+}
+
+/// Returns the bytes from the first header to `open`.
+#[must_use]
+pub fn login(mechanism: &str, response: &[u8], open: &Open<'_>) -> Vec<u8> {
+    let mut bytes = ProtocolHeader::Sasl.bytes().to_vec();
+    SaslInit { mechanism, initial_response: Some(response), hostname: None }.put(&mut bytes);
+    bytes.extend(ProtocolHeader::Amqp.bytes());
+    open.put(&mut bytes, 0);
+    bytes
+}
+
+/// Returns the attach of a client that sends to `address`.
+#[must_use]
+pub fn sender(handle: u32, address: Option<&str>) -> Attach<'_> {
+    let target = Some(Target { address, ..Target::default() }.into());
+    Attach { name: "link", handle, target, initial_delivery_count: Some(0), ..Attach::default() }
+}
+
+/// Returns the attach of a client that receives from `address`.
+#[must_use]
+pub fn receiver(handle: u32, address: &str) -> Attach<'_> {
+    let source = Some(Source { address: Some(address), ..Source::default() });
+    Attach { name: "link", handle, role: Role::Receiver, source, ..Attach::default() }
+}
+
+/// Returns a flow that lets a link send `limit` messages since its attach.
+#[must_use]
+pub fn credit(handle: u32, limit: u32) -> Flow<'static> {
+    let (handle, link_credit) = (Some(handle), Some(limit));
+    Flow { incoming_window: WIDE, handle, link_credit, ..Flow::default() }
+}
+
+impl World {
+    /// Accepts a connection from `peer`.
+    #[must_use]
+    pub fn new(settings: Settings, config: ConnectionConfig, peer: Peer) -> Self {
+        let node = FakeNode::new(Timestamp(1_700_000_000_000));
+        let mut connection = Connection::new(ID, Arc::new(config), peer, node.now);
+        connection.configure(settings, Transport::Tcp);
+        let (out, unread, received) = Default::default();
+        Self { node, connection, holds_events: false, out, unread, received }
+    }
+
+    /// Accepts a connection over loopback.
+    #[must_use]
+    pub fn local(settings: Settings) -> Self {
+        let peer = Peer { address: "127.0.0.1:1".into(), loopback: true, ..Peer::default() };
+        Self::new(settings, ConnectionConfig::default(), peer)
+    }
+
+    /// Logs in as `guest`, begins a session on channel 0, and discards the answers.
+    pub fn open(&mut self, open: &Open<'_>) {
+        self.send(login("PLAIN", b"\0guest\0guest", open));
+        self.put(Begin { incoming_window: WIDE, ..Begin::default() });
+        self.take_frames();
+    }
+
+    /// Sends a frame on channel 0, and runs until idle.
+    pub fn put<'a>(&mut self, performative: impl Into<Performative<'a>>) {
+        let mut bytes = Vec::new();
+        performative.into().put(&mut bytes, 0);
+        self.send(bytes);
+    }
+
+    /// Sends bytes, and runs until idle.
+    pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
+        self.unread.extend_from_slice(bytes.as_ref());
+        while self.step() {}
+    }
+
+    /// Advances the clock, stopping at every deadline.
+    pub fn pass(&mut self, ms: u64) {
+        let end = self.node.now.plus(ms);
+        while self.node.now < end {
+            let next = self.connection.next_deadline().into_iter().chain(self.node.next_deadline());
+            self.node.now = next.min().unwrap_or(end).clamp(self.node.now.plus(1), end);
+            self.node.tick();
+            self.connection.tick(self.node.now, &mut self.node, &mut self.out);
+            self.send([]);
+        }
+    }
+
+    /// Takes the kinds and bodies of the frames that the client has received, without the headers.
+    ///
+    /// # Panics
+    /// The output is not a sequence of protocol headers and valid frames.
+    pub fn take_frames(&mut self) -> Vec<(FrameKind, Vec<u8>)> {
+        let (received, mut frames) = (std::mem::take(&mut self.received), Vec::new());
+        let mut rest = &received[..];
+        while !rest.is_empty() {
+            if rest.first_chunk().and_then(ProtocolHeader::decode).is_some() {
+                rest = &rest[8..];
+                continue;
+            }
+            let Ok(Some((Frame { kind, body, .. }, len))) = Frame::split(rest, u32::MAX) else {
+                panic!("not a frame: {rest:?}");
+            };
+            let is_valid = match kind {
+                FrameKind::Amqp => body.is_empty() || Performative::decode(body).is_ok(),
+                FrameKind::Sasl => Sasl::decode(body).is_ok(),
+            };
+            assert!(is_valid, "{body:?}");
+            frames.push((kind, body.to_vec()));
+            rest = &rest[len..];
+        }
+        frames
+    }
+
+    /// Runs one turn. Returns whether anything happened.
+    fn step(&mut self) -> bool {
+        let Self { node, connection, out, .. } = self;
+        let mut is_active = false;
+        if !self.unread.is_empty() && connection.wants_read() {
+            let n_used = connection.receive(&self.unread, node.now, node, out);
+            is_active = self.unread.drain(..n_used).len() > 0;
+        }
+        node.flush();
+        while !self.holds_events
+            && let Some((_, event)) = node.next_event()
+        {
+            connection.event(event, node.now, node, out);
+            node.flush();
+            is_active = true;
+        }
+        connection.batch_end(out);
+        connection.set_delivery_time(node.now);
+        if let Some((_, queue, deliveries)) = node.next_deliveries() {
+            for delivery in deliveries.iter().filter(|it| !connection.deliver(it, out)) {
+                // The queue would offer them again and again while a cancellation is deferred.
+                node.answer_calls(node.n_deferred());
+                node.give_back(queue, delivery);
+            }
+            is_active = true;
+        }
+        while let Some((_, notice)) = node.next_notice() {
+            connection.notice(notice, node.now, node, out);
+            node.flush();
+            is_active = true;
+        }
+        connection.batch_end(out);
+        while !out.is_empty() {
+            let mut slices = [IoSlice::new(&[])];
+            out.chunks(&mut slices);
+            self.received.extend_from_slice(&slices[0]);
+            let n_written = slices[0].len();
+            out.advance(n_written);
+        }
+        is_active
+    }
+}
+
+/// Feeds `data` to a connection. The first byte selects whether it has a session, whether the node
+/// answers late, and how the rest is split into reads.
+///
+/// # Panics
+/// An invariant is violated: the output does not parse, or a message stays unacknowledged.
+pub fn fuzz_connection(data: &[u8]) {
+    let [choice, input @ ..] = data else { return };
+    let mut world = World::local(Settings { permits_address_v1: true, ..Settings::default() });
+    if choice & 3 != 0 {
+        world.open(&Open { max_frame_size: 512, ..Open::default() });
+    }
+    world.node.defer = choice & 4 != 0;
+    for part in input.chunks(usize::from(choice >> 3) * 16 + 1) {
+        world.send(part);
+        world.node.answer_calls(1);
+        world.pass(10);
+    }
+    world.node.defer = false;
+    world.node.answer_calls(world.node.n_deferred());
+    world.pass(40_000);
+    world.take_frames();
+    world.connection.closed(world.node.now, &mut world.node);
+    world.node.answer_calls(world.node.n_deferred());
+    world.node.connection_gone(ID);
+    world.send([]);
+    assert!(world.node.contents().iter().all(|(_, _, n_unacked)| *n_unacked == 0));
+}

@@ -1,0 +1,183 @@
+//! Tests of links on which the client receives.
+
+use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols};
+use leveret_frontend::Protocol as _;
+
+use super::*;
+use crate::limits::{HELD_MAX, UNSENT_REPLY_BYTES_MAX};
+
+fn settled(attach: &Attach<'static>) -> Attach<'static> {
+    Attach { snd_settle_mode: SenderSettleMode::Settled, ..*attach }
+}
+
+#[test]
+fn credit_is_absolute_and_drain_voids_the_rest() {
+    for kind in ["classic", "quorum"] {
+        let mut world = with_queue(kind, &[]);
+        world.publish(["a", "b", "c"]);
+        world.attach(&receiver(1, "/queues/q"));
+        world.put(credit(1, 1));
+        world.put(outcome(0, DeliveryState::Accepted));
+        world.put(Flow { echo: true, ..credit(1, 1) });
+        assert_eq!(world.lines(), ["a", "credit 0 after 1"]);
+        world.put(Flow { drain: true, ..credit(1, 1_000_000) });
+        assert_eq!(world.lines(), ["b", "c", "drained 0 after 1000000"]);
+        world.publish(["d"]);
+        assert_eq!(world.counts(), (1, 2));
+    }
+}
+
+#[test]
+fn drain_spans_portions_and_a_closed_window() {
+    let mut world = with_queue("classic", &[]);
+    world.publish(["a", "b"]);
+    world.attach(&receiver(1, "/queues/q"));
+    world.put(Flow { drain: true, incoming_window: 1, ..credit(1, 5) });
+    assert_eq!((world.lines(), world.counts()), (vec!["a".to_owned()], (1, 1)));
+    world.put(window(9));
+    assert_eq!(world.lines(), ["b", "drained 0 after 5"]);
+    world.put(Flow { drain: true, incoming_window: 2, ..credit(1, 7) });
+    assert_eq!(world.lines(), ["drained 0 after 7"]);
+}
+
+#[test]
+fn settled_message_stays_in_its_queue_until_its_last_frame() {
+    let mut world = World::local(Settings::default());
+    world.open(&Open { max_frame_size: 512, ..Open::default() });
+    world.declare("classic", &[]);
+    world.publish([[b'a'; 600], [b'b'; 600]]);
+    world.attach(&settled(&receiver(1, "/queues/q")));
+    world.put(Flow { incoming_window: 3, ..credit(1, 9) });
+    assert_eq!((world.lines().len(), world.counts()), (3, (0, 1)));
+    world.put(Detach { handle: 1, ..Detach::default() });
+    assert_eq!(world.counts(), (1, 0));
+}
+
+#[test]
+fn message_over_the_links_maximum_stays_in_its_queue() {
+    let mut world = with_queue("classic", &[]);
+    world.publish([&b"a"[..], &[0; 500], b"c"]);
+    world.attach(&Attach { max_message_size: Some(200), ..settled(&receiver(1, "/queues/q")) });
+    world.put(credit(1, 9));
+    assert_eq!(world.lines(), ["a", "detach amqp:link:message-size-exceeded"]);
+    assert_eq!(world.counts(), (2, 0));
+}
+
+#[test]
+fn links_share_a_small_window() {
+    let mut world = with_queue("classic", &[]);
+    for handle in [1, 2] {
+        world.attach(&receiver(handle, "/queues/q"));
+        world.put(Flow { incoming_window: 1, ..credit(handle, 2) });
+    }
+    world.publish(["a", "a", "a", "a"]);
+    for limit in 2..=5 {
+        assert_eq!(world.lines().iter().filter(|line| *line == "a").count(), 1);
+        world.put(window(limit));
+    }
+    assert_eq!(world.counts(), (0, 4));
+}
+
+#[test]
+fn outcomes_count_failures_and_an_unsettled_one_is_confirmed() {
+    let (mut world, why) =
+        (with_queue("quorum", &[]), MapBuf::new(|map| map.entry("x-why", "busy")));
+    world.publish(["a"]);
+    world.attach(&receiver(1, "/queues/q"));
+    world.put(credit(1, 9));
+    world.put(outcome(0, DeliveryState::Released));
+    let modified =
+        Modified { delivery_failed: true, message_annotations: why.view(), ..Modified::default() };
+    world.put(outcome(1, DeliveryState::Modified(modified)));
+    let (_, last) = world.take_frames().pop().unwrap();
+    let head = Message::decode(Transfer::decode(&last).unwrap().1).unwrap().head;
+    assert_eq!((head.header.delivery_count, head.header.first_acquirer), (1, false));
+    assert_eq!(head.annotations.get("x-why"), Some("busy".into()));
+    world.put(Disposition {
+        settled: false,
+        ..outcome(2, DeliveryState::Rejected(Some(Error::new("e", ""))))
+    });
+    assert_eq!((world.lines(), world.counts()), (vec!["2..=2 rejected".to_owned()], (0, 0)));
+}
+
+#[test]
+fn invalid_outcome_requeues_the_message() {
+    let reserved = MapBuf::new(|map| map.entry("why", "busy"));
+    let modified = Modified { message_annotations: reserved.view(), ..Modified::default() };
+    for (state, expected) in [
+        (Some(DeliveryState::Modified(modified)), "detach amqp:invalid-field"),
+        (None, "end amqp:invalid-field"),
+    ] {
+        let mut world = with_queue("classic", &[]);
+        world.publish(["a"]);
+        world.attach(&receiver(1, "/queues/q"));
+        world.put(credit(1, 1));
+        world.put(Disposition { state, ..outcome(0, DeliveryState::Accepted) });
+        assert_eq!(world.lines(), ["a", expected]);
+        assert_eq!(world.counts(), (1, 0));
+    }
+}
+
+#[test]
+fn consumer_timeout_releases_the_delivery_and_keeps_the_link() {
+    let mut world = with_queue("quorum", &[]);
+    let properties = MapBuf::new(|map| map.entry("rabbitmq:consumer-timeout", 1000_u32));
+    world.publish(["a"]);
+    world.attach(&Attach { properties: properties.view(), ..receiver(1, "/queues/q") });
+    world.put(credit(1, 1));
+    world.pass(2000);
+    assert_eq!(world.lines(), ["a", "0..=0 released?"]);
+    assert!(world.connection.sessions()[0].outgoing[0].is_timed_out);
+    world.put(outcome(0, DeliveryState::Accepted));
+    world.put(credit(1, 2));
+    assert_eq!(world.lines(), ["a"]);
+}
+
+#[test]
+fn filter_reads_ahead_and_only_applied_ones_are_confirmed() {
+    let mut world = with_queue("stream", &[]);
+    for n in 0..2 * HELD_MAX as u32 {
+        let map = MapBuf::new(|map| map.string_entry("n", n));
+        let head = Head { application_properties: map.view(), ..Head::default() };
+        world.transfer(transfer(TO_QUEUE, n), &message(&head, n.to_string().as_bytes()));
+    }
+    let filter = MapBuf::new(|map| {
+        map.entry("rabbitmq:stream-offset-spec", "first");
+        for (key, sql) in [("invalid", "n >"), ("sql-filter", "n > 4000 AND n % 40 = 1")] {
+            map.symbol(key);
+            map.described(0x120, |out| out.string(sql));
+        }
+    });
+    let source =
+        Some(Source { address: Some("/queues/q"), filter: filter.view(), ..Source::default() });
+    world.attach(&Attach { source, ..receiver(1, "") });
+    let confirmed = world.connection.sessions()[0].outgoing[0].filters.clone();
+    let confirmed = Value::decode(&confirmed).unwrap().as_map().unwrap();
+    let keys = Vec::from_iter(confirmed.named().map(|(key, _)| key));
+    assert_eq!(keys, ["rabbitmq:stream-offset-spec", "sql-filter"]);
+    world.put(credit(1, 1));
+    assert_eq!(world.lines(), ["4001"]);
+    world.put(Flow { drain: true, ..credit(1, 9) });
+    assert_eq!(world.lines(), ["4041", "4081", "drained 0 after 9"]);
+}
+
+#[test]
+fn direct_replies_need_credit_and_room() {
+    let mut world = opened();
+    let capabilities = Symbols::new(&["rabbitmq:volatile-queue"]);
+    let source =
+        Source { dynamic: true, expiry_policy: "link-detach", capabilities, ..Source::default() };
+    world.attach(&Attach { source: Some(source), ..settled(&receiver(1, "")) });
+    let address = world.connection.sessions()[0].outgoing[0].link.address.clone();
+    world.attach(&sender(TO_QUEUE, address.as_deref()));
+    world.put(credit(1, 1));
+    world.publish(["a", "dropped"]);
+    assert_eq!(world.lines(), ["0..=1 accepted", "a"]);
+
+    world.put(Flow { incoming_window: 1, ..credit(1, WIDE) });
+    let body = vec![0; 125 * 1024];
+    let n_fitting = UNSENT_REPLY_BYTES_MAX / body.len();
+    (0..n_fitting + 9).for_each(|_| world.publish([&body]));
+    let n_taken = world.connection.counters().replies as usize;
+    assert!((n_fitting..n_fitting + 3).contains(&n_taken), "{n_taken}");
+}

@@ -1,0 +1,80 @@
+//! The further protocols of the AMQP ports, which a connection's first bytes select.
+//!
+//! Every connection starts as AMQP 0-9-1, so that protocol pays one comparison and no read of its
+//! own. A connection that turns out to speak another one is handed over with its input.
+
+use std::sync::Arc;
+
+use leveret_codec::ProtocolHeader;
+use leveret_engine::Timestamp;
+use leveret_engine::view::BoxFuture;
+
+use super::connection_task::{Context, Peer, Transport};
+
+/// A connection, after the handshakes of its transport.
+pub(crate) struct Arrival {
+    pub(crate) stream: Box<dyn Transport>,
+    /// The bytes that have been read from it.
+    pub(crate) input: Vec<u8>,
+    pub(crate) peer: Peer,
+    pub(crate) context: Arc<Context>,
+    /// The start of its handshake timeout.
+    pub(crate) at: Timestamp,
+}
+
+/// A protocol that shares the AMQP ports.
+pub(crate) struct Guest {
+    /// The starts of its connections. None is a prefix of an AMQP 0-9-1 header.
+    pub(crate) prefixes: &'static [&'static [u8]],
+    pub(crate) serve: Box<dyn Fn(Arrival) -> BoxFuture<'static, ()> + Send + Sync>,
+}
+
+/// The protocol that a connection's input so far indicates.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Detection {
+    /// AMQP 0-9-1, which also answers all unknown input.
+    Host,
+    /// The input is the start of an AMQP 0-9-1 header, but may become another.
+    PerhapsHost,
+    /// The input is the start of a guest's prefix only.
+    PerhapsGuest,
+    /// The guest with this index.
+    Guest(usize),
+}
+
+pub(super) fn detect(guests: &[Guest], input: &[u8]) -> Detection {
+    match ProtocolHeader::recognise(input) {
+        Some(ProtocolHeader::Supported) => return Detection::Host,
+        None => return Detection::PerhapsHost,
+        Some(ProtocolHeader::Unsupported) => {}
+    }
+    let is_complete = |guest: &Guest| guest.prefixes.iter().any(|it| input.starts_with(it));
+    let is_begun = |guest: &Guest| guest.prefixes.iter().any(|it| it.starts_with(input));
+    match guests.iter().position(is_complete) {
+        Some(index) => Detection::Guest(index),
+        None if guests.iter().any(is_begun) => Detection::PerhapsGuest,
+        None => Detection::Host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_prefix_selects_a_guest() {
+        let serve = |_| -> BoxFuture<'static, ()> { Box::pin(async {}) };
+        let guests = [Guest { prefixes: leveret_protocol_amqp10::HEADERS, serve: Box::new(serve) }];
+        for (input, expected) in [
+            (&b"AMQP\0\0\x09\x01\x01"[..], Detection::Host),
+            (b"AMQP\0", Detection::PerhapsHost),
+            (b"AMQP\0\x01\0", Detection::PerhapsGuest),
+            (b"AMQP\0\x01\0\0", Detection::Guest(0)),
+            (b"AMQP\x03\x01\0\0more", Detection::Guest(0)),
+            (b"AMQP\x03\x02", Detection::Host),
+            (b"GET / HTTP/1.1", Detection::Host),
+        ] {
+            assert_eq!(detect(&guests, input), expected, "{input:?}");
+        }
+    }
+}
