@@ -4,7 +4,7 @@ use super::job::{Job, Plan};
 use crate::node::Node;
 use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key_in};
 use leveret_engine::dead_letter::{Death, may_come_from};
-use leveret_engine::record::sections::{SectionKind, Sections, SectionsBuf};
+use leveret_engine::record::sections::{SectionKind, SectionsBuf};
 use leveret_engine::view::{
     Properties, Redrive, RedriveFailure, Registry as _, Scan, WorkbenchError,
 };
@@ -146,17 +146,16 @@ impl Selector {
             None => record.address().to_vec(),
         };
         let body = replay.as_ref().and_then(|it| it.body.as_deref());
-        // The sections may describe the body, and that of AMQP 1.0 repeats the properties.
-        let has_stale_section = record.sections().get(SectionKind::AMQP_10).is_some()
-            && properties != record.properties();
-        let sections = if body.is_some() || has_stale_section {
-            Sections::NONE
+        // Sections may describe the body. Only that of AMQP 1.0 detects edits, and follows them.
+        let sections = if body.is_some() {
+            let kept = SectionsBuf::new(record.sections().get(SectionKind::AMQP_10).as_slice());
+            kept.unwrap_or_else(|error| unreachable!("a stored section is valid: {error}"))
         } else {
-            record.sections().carried()
+            record.sections().carried().into()
         };
         let body = body.unwrap_or_else(|| record.body().bytes()).to_vec();
-        batch.bytes += body.len() + properties.len() + sections.as_bytes().len();
-        let (id, properties, sections) = (message.id(), properties.to_vec(), sections.into());
+        batch.bytes += body.len() + properties.len() + sections.view().as_bytes().len();
+        let (id, properties) = (message.id(), properties.to_vec());
         batch.copies.push(MessageCopy {
             id,
             position,
