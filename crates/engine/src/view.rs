@@ -383,7 +383,6 @@ pub trait Proposer: Send + Sync {
     fn sessions(&self) -> Option<&dyn sessions::Sessions> {
         None
     }
-
     /// Returns the shovels and federation links, if the broker runs them.
     fn links(&self) -> Option<Arc<dyn Links>> {
         None

@@ -231,7 +231,8 @@ impl Authenticator {
     pub(crate) fn protocol_logins(&self) -> Vec<ProtocolLogins> {
         let mut all: Vec<_> = self.login_counts().iter().map(ProtocolLogins::of).collect();
         all.extend(self.logins.lock().others.iter().map(|(family, counts)| ProtocolLogins {
-            label: family.to_ascii_lowercase(),
+            // AMQP 0-9-1 is counted apart, so this family is the other version.
+            label: if *family == "AMQP" { "amqp10".into() } else { family.to_ascii_lowercase() },
             succeeded: counts.succeeded,
             failed: counts.failed,
         }));

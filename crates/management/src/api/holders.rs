@@ -114,7 +114,7 @@ pub(super) async fn survey(
             node: app.node.name().to_owned(),
             connection_name: connection.as_ref().map(|it| it.name.clone()),
             user_provided_name: connection.and_then(|it| it.user_provided_name),
-            channel: view.id.channel,
+            channel: super::sessions::channel_number(app, view.id.connection, view.id.channel),
             ack_required: !view.no_ack,
             prefetch_count: view.prefetch,
             ..assess(&view, now)

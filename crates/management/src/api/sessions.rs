@@ -13,6 +13,12 @@ pub(super) fn container_id(app: &App, connection: ConnectionId) -> Option<String
     app.propose.sessions()?.container_id(connection).as_deref().map(str::to_owned)
 }
 
+/// Returns the number by which the client of a local connection knows a channel or session.
+pub(super) fn channel_number(app: &App, connection: ConnectionId, key_number: u16) -> u16 {
+    // The keys of sessions count from 1, and their channels from 0.
+    key_number.saturating_sub(container_id(app, connection).is_some().into())
+}
+
 /// Lists the sessions of a local connection that the caller may see.
 pub(super) async fn list(app: &App, connection: ConnectionId) -> ApiResult {
     let sessions = app.propose.sessions().filter(|it| it.container_id(connection).is_some());

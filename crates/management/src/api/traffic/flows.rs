@@ -4,6 +4,7 @@
 use super::{exchange_target, may_see, queue_target};
 use crate::aggregate::{ApiRequest, PeerResults};
 use crate::api::connections::host_and_port;
+use crate::api::sessions;
 use crate::api::{ApiResult, App, queues, reply, stats};
 use crate::caller::Caller;
 use crate::list::ListQuery;
@@ -169,11 +170,10 @@ fn channels(app: &App, caller: &Caller, target: &Target) -> Vec<ChannelFlow> {
 fn channel_to_api(app: &App, flow: &FlowView) -> ChannelFlow {
     let (connection, number) = (format!("{} -> {}", flow.peer, flow.local), flow.channel.number);
     let (peer_host, peer_port) = host_and_port(&flow.peer);
-    let is_session = crate::api::sessions::container_id(app, flow.channel.connection).is_some();
+    let is_session = sessions::container_id(app, flow.channel.connection).is_some();
     let channel_details = ChannelDetails {
         name: (!is_session).then(|| format!("{connection} ({number})")),
-        // The keys of a session count from 1, and its channel from 0.
-        number: number.saturating_sub(is_session.into()),
+        number: sessions::channel_number(app, flow.channel.connection, number),
         node: Some(app.node.name().to_owned()),
         connection_name: Some(connection),
         peer_host: Some(peer_host),
