@@ -62,7 +62,7 @@ pub(super) async fn examine(target: &Target, report: &mut Report) -> anyhow::Res
     }
 
     let path = "/api/connections?columns=protocol,user,auth_mechanism,ssl_protocol";
-    for_each_item(target, path, |item| connection(item, report)).await?;
+    for_each_item(target, path, |item| connection(item, is_leveret, report)).await?;
     let path = "/api/queues?columns=name,vhost,type,arguments,messages,exclusive";
     let judge = if is_leveret { features::queue } else { queue };
     for_each_item(target, path, |item| judge(item, report)).await?;
@@ -74,7 +74,7 @@ pub(super) async fn examine(target: &Target, report: &mut Report) -> anyhow::Res
     Ok(())
 }
 
-fn connection(connection: &Value, report: &mut Report) {
+fn connection(connection: &Value, is_leveret: bool, report: &mut Report) {
     let user = format!("user {}", text(connection, "user"));
     match text(connection, "protocol") {
         // Plugins open direct connections, and have findings of their own.
@@ -83,14 +83,21 @@ fn connection(connection: &Value, report: &mut Report) {
             report.works("protocols", &format!("clients use {protocol}")).at(&user);
         }
         protocol => {
-            let next = "move these clients to AMQP 0-9-1, or keep them on RabbitMQ";
+            let next = "move these clients to AMQP, MQTT or STOMP, or keep them on RabbitMQ";
             return report.lacks("protocols", &format!("clients use {protocol}"), next).at(user);
         }
     }
     let mechanism = text(connection, "auth_mechanism");
-    if !matches!(mechanism, "" | "PLAIN" | "AMQPLAIN" | "EXTERNAL") {
+    let is_amqp_1 = text(connection, "protocol").contains("AMQP 1");
+    let is_known = matches!(mechanism, "" | "PLAIN" | "AMQPLAIN" | "EXTERNAL");
+    if !(is_known || is_amqp_1 && mechanism == "ANONYMOUS") {
         let summary = format!("clients log in with the SASL mechanism {mechanism}");
         report.lacks("authentication", &summary, "use PLAIN, AMQPLAIN or EXTERNAL").at(&user);
+    }
+    if is_amqp_1 && !is_leveret {
+        let summary = "`leveret migrate` does not carry all parts of AMQP 1.0 messages";
+        let next = "empty these clients' queues first, or move them with an AMQP 1.0 shovel";
+        report.differs("messages", summary, next).at(&user);
     }
     let version = text(connection, "ssl_protocol");
     if matches!(version, "sslv3" | "tlsv1" | "tlsv1.1") {

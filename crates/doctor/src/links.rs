@@ -25,11 +25,8 @@ pub(super) fn parameter(entry: &Value, skipped: Option<&str>, report: &mut Repor
 
 /// Judges a shovel by the protocols of its two ends.
 pub(super) fn shovel(name: &str, protocols: [&str; 2], report: &mut Report) {
-    if protocols.contains(&"amqp10") {
-        report.works(SHOVELS, "shovels over AMQP 1.0").at(name);
-    } else {
-        report.works(SHOVELS, "shovels over AMQP 0-9-1").at(name);
-    }
+    let version = if protocols.contains(&"amqp10") { "1.0" } else { "0-9-1" };
+    report.works(SHOVELS, &format!("shovels over AMQP {version}")).at(name);
 }
 
 /// Records an upstream, a set of upstreams or a policy that federates.
@@ -47,9 +44,13 @@ pub(super) fn await_status(report: &mut Report) {
 pub(super) fn shovel_status(row: &Value, report: &mut Report) {
     // RabbitMQ's static shovels are not among the definitions.
     if text(row, "type") == "static" && text(row, "leveret_state").is_empty() {
-        shovel(&label(row), ["src_protocol", "dest_protocol"].map(|key| text(row, key)), report);
+        shovel(&label(row), protocols_of(row), report);
     }
     state(SHOVELS, row, &label(row), report);
+}
+
+fn protocols_of(row: &Value) -> [&str; 2] {
+    ["src_protocol", "dest_protocol"].map(|key| text(row, key))
 }
 
 /// Judges a row of `/api/federation-links`.
@@ -71,13 +72,7 @@ fn state(topic: &'static str, row: &Value, name: &str, report: &mut Report) {
         ("restart_federation_link", "start_federation_upstream")
     };
     let found = match text(row, "leveret_state") {
-        "running" if topic == SHOVELS => {
-            return shovel(
-                name,
-                ["src_protocol", "dest_protocol"].map(|key| text(row, key)),
-                report,
-            );
-        }
+        "running" if topic == SHOVELS => return shovel(name, protocols_of(row), report),
         "running" => return federation(name, report),
         "starting" => return report.skip(&format!("{topic}: {name} is starting")),
         "failed" => {
@@ -124,6 +119,7 @@ mod tests {
             ("shovel", "amqp091", None, "works | shovels"),
             ("shovel", "local", None, "works | shovels"),
             ("shovel", "amqp10", None, "works | shovels over AMQP 1.0"),
+            ("shovel", "amqp10", Some("no URI"), "unsupported | skipped: no URI"),
             ("shovel", "amqp091", Some("no URI"), "unsupported | skipped: no URI"),
             ("federation-upstream", "", None, "works | federated"),
         ] {

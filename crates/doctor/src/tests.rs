@@ -379,7 +379,9 @@ async fn mock(
         ("/api/connections", Some("1")) => {
             page(2, json!({"protocol": "AMQP 0-9-1", "user": "a", "ssl_protocol": "tlsv1.1"}))
         }
-        ("/api/connections", Some("2")) => page(2, json!({"protocol": "AMQP 1.0", "user": "b"})),
+        ("/api/connections", Some("2")) => {
+            page(2, json!({"protocol": "AMQP 1.0", "user": "b", "auth_mechanism": "ANONYMOUS"}))
+        }
         ("/api/queues", Some("1")) => {
             page(1, json!({"name": "s", "type": "stream", "messages": 1}))
         }
@@ -413,6 +415,7 @@ fn running_broker_is_read_in_pages() {
             ("unsupported tls", "user a"),
             ("unsupported plugins", "my_plugin"),
             ("differs plugins", "rabbitmq_stream"),
+            ("differs messages: `leveret migrate` does not carry", "user b"),
             ("differs cluster", "two nodes"),
             ("differs messages", "streams"),
         ],
