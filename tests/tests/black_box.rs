@@ -1,5 +1,6 @@
 //! Black-box tests of the broker over real sockets, one module per topic.
 
+mod amqp10_views;
 mod auth_backends;
 mod auth_ldap;
 mod bad_input;

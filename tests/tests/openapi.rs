@@ -1,6 +1,7 @@
 //! Checks a broker's requests and responses against its own OpenAPI document.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+use crate::amqp10_views::Peer;
 use boon::{Compiler, Schemas};
 use leveret_api::{self as api, read, read_list, to_json};
 use leveret_tests::{Broker, Client, Management, TIMEOUT, eventually};
@@ -8,9 +9,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The operations that this test does not see succeed, each with the reason.
-const NOT_EXERCISED: [(&str, &str); 5] = [
+const NOT_EXERCISED: [(&str, &str); 4] = [
     ("POST /api/login", "takes a form, which the test client cannot send"),
-    ("GET /api/connections/{name}/sessions", "always fails"),
     ("DELETE /api/queues/quorum/{vhost}/{name}/replicas/delete", "needs a cluster"),
     ("POST /api/leveret/queues/{vhost}/{name}/leader", "needs a cluster"),
     ("POST /api/leveret/queues/{vhost}/{name}/promote", "needs a cluster"),
@@ -296,8 +296,27 @@ fn create_messages(checker: &mut Checker) {
     checker.set("redrives/{id}", &redrive.id.to_string());
 }
 
+/// Lists the sessions of an AMQP 1.0 client that has a link in each direction.
+fn list_sessions(broker: &Broker, checker: &mut Checker) {
+    let mut peer = Peer::connect(broker);
+    peer.attach_sender("spare");
+    peer.attach_receiver("spare");
+    let connection = eventually("the connection is listed", TIMEOUT, || {
+        let all = read_list::<api::Connection>(&checker.call("GET /api/connections"));
+        all.into_iter().find(|connection| connection.container_id.is_some())
+    });
+    checker.set("connections/{name}", &connection.name);
+    let sessions = checker.call("GET /api/connections/{name}/sessions");
+    assert_eq!(read_list::<api::Amqp10Session>(&sessions)[0].outgoing_links.len(), 1);
+    drop(peer);
+    eventually("its consumer is gone", TIMEOUT, || {
+        (checker.api.get("/api/queues/%2F/spare")["consumers"] == 0).then_some(())
+    });
+}
+
 /// Connects a client that has a channel and a consumer.
 fn connect(broker: &Broker, checker: &mut Checker) -> Client {
+    list_sessions(broker, checker);
     let mut client = Client::connect(broker);
     client.open(7);
     client.consume(7, "spare", "tag", false);
@@ -320,7 +339,10 @@ fn connect(broker: &Broker, checker: &mut Checker) -> Client {
 fn read_all(checker: &mut Checker) {
     for operation in checker.operations() {
         let Some(route) = operation.strip_prefix("GET ") else { continue };
-        if NOT_EXERCISED.iter().any(|(named, _)| *named == operation) {
+        // `list_sessions` has read that route, which needs a connection of another protocol.
+        if route.ends_with("/sessions")
+            || NOT_EXERCISED.iter().any(|(named, _)| *named == operation)
+        {
             continue;
         }
         // The federation link is not down while it tries to connect.

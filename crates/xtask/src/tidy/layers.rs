@@ -112,8 +112,8 @@ const LAYERS: &[Layer] = &[
     Layer {
         package: SERVER,
         may_use: &[
-            API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT,
-            LINKS, PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR, TLS,
+            API, AMQP10, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT,
+            CLIENT, LINKS, PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR, TLS,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },
