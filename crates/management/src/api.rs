@@ -27,6 +27,7 @@ mod redrives;
 mod replicas;
 mod routes;
 mod sessions;
+pub mod service_bus;
 mod stats;
 mod status;
 mod stuck;

@@ -49,7 +49,7 @@ impl AuthenticatedUser {
     }
 }
 
-/// An authenticated user with at least one tag that grants API access.
+/// An authenticated user. As an extractor it requires a tag that grants API access.
 pub(crate) struct Caller {
     user: Arc<User>,
 }
@@ -133,12 +133,17 @@ impl Caller {
         Self::admit(user, extensions)
     }
 
-    /// Records the authenticated user for the audit log, and checks for a management tag.
-    fn admit(user: Arc<User>, extensions: &Extensions) -> Result<Self, ApiError> {
+    /// Returns an authenticated user as a caller whatever its tags, and records it for the audit log.
+    pub(crate) fn of(user: Arc<User>, extensions: &Extensions) -> Self {
         if let Some(AuthenticatedUser(slot)) = extensions.get() {
             slot.get_or_init(|| Arc::clone(&user));
         }
-        let caller = Self { user };
+        Self { user }
+    }
+
+    /// Like [`Self::of`], and checks for a management tag.
+    fn admit(user: Arc<User>, extensions: &Extensions) -> Result<Self, ApiError> {
+        let caller = Self::of(user, extensions);
         if caller.has_any(&API_TAGS) {
             return Ok(caller);
         }

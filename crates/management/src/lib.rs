@@ -50,6 +50,8 @@ mod tests;
 #[doc(hidden)]
 pub use api::SavedMessage;
 #[doc(hidden)]
+pub use api::service_bus;
+#[doc(hidden)]
 pub use api::extended_message_json;
 pub use api::{DefinitionNote, examine_definitions};
 pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parameters};

@@ -28,7 +28,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// Returns a queue as a list item. With `disable_stats`, statistics are omitted.
-fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
+pub(super) fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
     let queue_stats = app.registry.queue_figures(queue.id);
     let policies = [&queue.policy, &queue.operator_policy].map(Option::as_deref);
     let mut value = Queue {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
 /// The timeout for request headers, which is also the idle timeout. It bounds how long silent
@@ -76,15 +77,25 @@ pub(crate) async fn run_behind(
             let Some(Peer { remote, .. }) = admission.client(&mut stream, peer).await else {
                 return;
             };
-            let client = Client::Network(remote);
-            let stream = WriteTimeout::new(stream, SEND_TIMEOUT);
-            let Some(tls) = tls else { return serve(stream, client, router, closing).await };
-            match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-                Ok(Ok(stream)) => serve(stream, client, router, closing).await,
-                Ok(Err(error)) => warn!(client = %remote, %error, "TLS handshake failed"),
-                Err(_) => warn!(client = %remote, "TLS handshake timed out"),
-            }
+            serve_client(stream, Client::Network(remote), tls, router, closing).await;
         });
+    }
+}
+
+/// Serves a network client, after the TLS handshake if there is one.
+pub(super) async fn serve_client<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    stream: S,
+    client: Client,
+    tls: Option<TlsAcceptor>,
+    router: Router,
+    closing: watch::Receiver<bool>,
+) {
+    let stream = WriteTimeout::new(stream, SEND_TIMEOUT);
+    let Some(tls) = tls else { return serve(stream, client, router, closing).await };
+    match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+        Ok(Ok(stream)) => serve(stream, client, router, closing).await,
+        Ok(Err(error)) => warn!(%client, %error, "TLS handshake failed"),
+        Err(_) => warn!(%client, "TLS handshake timed out"),
     }
 }
 

@@ -1,0 +1,92 @@
+//! The administration API of Azure Service Bus, and the import of an emulator's `Config.json`.
+//!
+//! The API has no route of the management API: the server offers it on the AMQP ports. A caller
+//! shows a shared access signature, and has the permissions of that key's user.
+
+mod caller;
+mod changes;
+mod counts;
+mod documents;
+mod failure;
+mod import;
+mod resource;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Query, Request};
+use axum::http::header::{CONTENT_TYPE, HOST, IF_MATCH};
+use axum::http::{Method, StatusCode};
+use axum::middleware::{from_fn, map_response};
+use axum::response::{IntoResponse, Response};
+use leveret_service_bus::{SasKeys, atom};
+
+use self::caller::KeyHolder;
+use self::documents::{Documents, Page};
+use self::failure::Failure;
+use self::resource::Resource;
+use super::App;
+use crate::{State, audit};
+
+pub use import::{ImportError, import_entities};
+
+/// The largest request body.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+
+/// Returns the router of the administration API. `scheme` is that of the URLs in its responses.
+pub fn service_bus_router(state: State, keys: Arc<SasKeys>, scheme: &'static str) -> Router {
+    let app = Arc::new(state);
+    let handle = move |request: Request| async move {
+        // The task leaves the connection threads, and completes a change if the client goes away.
+        let answered = tokio::spawn(async move { answer(&app, &keys, scheme, request).await });
+        match answered.await {
+            Ok(result) => result.into_response(),
+            Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+        }
+    };
+    let router = Router::new().fallback(handle);
+    router.layer(from_fn(audit::log)).layer(map_response(super::add_security_headers))
+}
+
+async fn answer(
+    app: &App,
+    keys: &SasKeys,
+    scheme: &str,
+    request: Request,
+) -> Result<Response, Failure> {
+    let (parts, body) = request.into_parts();
+    let path = resource::decode(parts.uri.path())?;
+    let holder = KeyHolder::authenticate(app, keys, &parts, &path).await?;
+    let resource = Resource::parse(&path)?;
+    let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
+    let documents = Documents { app, vhost: holder.vhost(), origin: format!("{scheme}://{host}") };
+    match parts.method {
+        Method::GET => {
+            let Query(page) = Query::<Page>::try_from_uri(&parts.uri)
+                .map_err(|error| Failure::bad_request(error.body_text()))?;
+            Ok(xml(StatusCode::OK, documents.get(&resource, page).await?))
+        }
+        Method::PUT => {
+            let too_large = |_| {
+                let detail = format!("A request can have at most {BODY_BYTES_MAX} bytes.");
+                Failure::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
+            };
+            let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(too_large)?;
+            let content = atom::read(&leveret_text::decode_text(&body))?;
+            holder.check_forwarding(&content)?;
+            let is_update = parts.headers.contains_key(IF_MATCH);
+            holder.carry_out(|planner| changes::put(planner, &resource, &content, is_update)).await?;
+            let status = if is_update { StatusCode::OK } else { StatusCode::CREATED };
+            Ok(xml(status, documents.get(&resource, Page::default()).await?))
+        }
+        Method::DELETE => {
+            holder.carry_out(|planner| changes::delete(planner, &resource)).await?;
+            Ok(StatusCode::OK.into_response())
+        }
+        _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, PUT or DELETE.")),
+    }
+}
+
+fn xml(status: StatusCode, body: String) -> Response {
+    (status, [(CONTENT_TYPE, "application/atom+xml;charset=utf-8")], body).into_response()
+}

@@ -1,0 +1,107 @@
+//! The caller of the administration API: the user of the key that has signed the request.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use leveret_engine::AuthError;
+use leveret_engine::auth::{Credentials, LoginError, LoginProtocol, LoginRequest};
+use leveret_service_bus::atom::Content;
+use leveret_service_bus::{Error, Grant, Plan, Planner, SasKeys};
+
+use super::changes;
+use super::failure::Failure;
+use crate::Client;
+use crate::api::App;
+use crate::caller::Caller;
+
+/// The headers with the tokens for the targets of forwarding.
+const SUPPLEMENTARY: [&str; 2] =
+    ["ServiceBusSupplementaryAuthorization", "ServiceBusDlqSupplementaryAuthorization"];
+
+pub(super) struct KeyHolder<'a> {
+    app: &'a App,
+    caller: Caller,
+    grant: Grant,
+    /// The grants of the request's further tokens for the same user and vhost.
+    supplementary: Vec<Grant>,
+}
+
+impl<'a> KeyHolder<'a> {
+    /// Checks that the request's token covers `path`, and that its user may enter its vhost.
+    pub(super) async fn authenticate(
+        app: &'a App,
+        keys: &SasKeys,
+        parts: &Parts,
+        path: &str,
+    ) -> Result<Self, Failure> {
+        let verify = |header: &str| {
+            let token = parts.headers.get(header)?.to_str().ok()?;
+            Some(keys.verify(token, app.propose.now()))
+        };
+        let missing = || Failure::unauthorized("The request has no shared access signature.");
+        let grant = verify("Authorization").ok_or_else(missing)?;
+        let grant = grant.map_err(|error| Failure::unauthorized(error.to_string()))?;
+        if !grant.covers(path) && !grant.covers(parts.uri.path()) {
+            return Err(not_covered(path));
+        }
+        let client = parts.extensions.get::<Client>();
+        let login = LoginRequest {
+            protocol: LoginProtocol::Http,
+            user: &grant.user,
+            proof: Credentials::Certificate,
+            address: &client.map(Client::address).unwrap_or_default(),
+            loopback: client.is_some_and(Client::is_loopback),
+        };
+        let user = app.propose.authenticate(&login).await.map_err(|error| refused(&error))?;
+        let caller = Caller::of(user, &parts.extensions);
+        let may_enter = || app.read(|topology| topology.check_vhost(caller.user(), &grant.vhost));
+        caller.authorize(may_enter).await.map_err(|error| Failure::unauthorized(error.explain()))?;
+        let others = SUPPLEMENTARY.into_iter().filter_map(|header| verify(header)?.ok());
+        let supplementary =
+            others.filter(|it| it.user == grant.user && it.vhost == grant.vhost).collect();
+        Ok(Self { app, caller, grant, supplementary })
+    }
+
+    pub(super) fn vhost(&self) -> &Arc<str> {
+        &self.grant.vhost
+    }
+
+    /// Checks that a token covers each entity to which `content` forwards.
+    pub(super) fn check_forwarding(&self, content: &Content) -> Result<(), Failure> {
+        let Content::Entity { description, .. } = content else { return Ok(()) };
+        let grants = || self.supplementary.iter().chain([&self.grant]);
+        let mut targets = description.forward_to.iter().chain(&description.forward_dead_letters_to);
+        let uncovered = targets.find(|target| !grants().any(|grant| grant.covers(target)));
+        uncovered.map_or(Ok(()), |target| Err(not_covered(target)))
+    }
+
+    /// Plans a change, checks the user's permissions for it and makes it.
+    pub(super) async fn carry_out(
+        &self,
+        plan: impl FnOnce(&Planner<'_>) -> Result<Plan, Error>,
+    ) -> Result<(), Failure> {
+        let Self { app, caller, .. } = self;
+        let plan = changes::plan(app, self.vhost(), caller.name(), plan)?;
+        let permitted = || app.read(|it| plan.authorise(it, caller.user(), self.vhost()));
+        caller.authorize(permitted).await?;
+        changes::execute(app, plan).await
+    }
+}
+
+fn not_covered(path: &str) -> Failure {
+    Failure::unauthorized(format!("The token is not valid for '{}'.", path.trim_matches('/')))
+}
+
+fn refused(error: &LoginError) -> Failure {
+    match error {
+        LoginError::Refused(AuthError::LoopbackOnly) => {
+            Failure::unauthorized("The key's user can only log in via localhost.")
+        }
+        LoginError::Refused(_) => Failure::unauthorized("The key's user cannot log in."),
+        LoginError::Unavailable(_) => Failure::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "The authentication backend is unavailable.",
+        ),
+    }
+}

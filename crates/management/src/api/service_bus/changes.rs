@@ -1,0 +1,78 @@
+//! Turns a request into a plan of topology commands, and proposes them.
+
+use std::sync::Arc;
+
+use leveret_engine::BrokerError;
+use leveret_service_bus::atom::Content;
+use leveret_service_bus::{Error, Kind, Plan, Planner, Rule, read};
+
+use super::failure::Failure;
+use super::resource::Resource;
+use crate::State;
+
+pub(super) fn put(
+    planner: &Planner<'_>,
+    resource: &Resource<'_>,
+    content: &Content,
+    is_update: bool,
+) -> Result<Plan, Error> {
+    let mismatch = || Error::Invalid("The description does not suit the path.".to_owned());
+    let (kind, description, first_rule) = match (content, *resource) {
+        (Content::Entity { kind, description, first_rule }, _) => (kind, description, first_rule),
+        (Content::Rule(rule), Resource::Rule { topic, subscription, name }) => {
+            let rule = Rule { name: name.to_owned(), ..rule.clone() };
+            let plan = if is_update { Planner::update_rule } else { Planner::create_rule };
+            return plan(planner, topic, subscription, &rule);
+        }
+        (Content::Rule(_), _) => return Err(mismatch()),
+    };
+    match (kind, *resource, is_update) {
+        (Kind::Queue, Resource::Entity(name), false) => planner.create_queue(name, description),
+        (Kind::Queue, Resource::Entity(name), true) => planner.update_queue(name, description),
+        (Kind::Topic, Resource::Entity(name), false) => planner.create_topic(name, description),
+        (Kind::Topic, Resource::Entity(name), true) => planner.update_topic(name, description),
+        (Kind::Subscription, Resource::Subscription { topic, name }, false) => {
+            planner.create_subscription(topic, name, description, first_rule.as_slice())
+        }
+        (Kind::Subscription, Resource::Subscription { topic, name }, true) => {
+            planner.update_subscription(topic, name, description)
+        }
+        _ => Err(mismatch()),
+    }
+}
+
+pub(super) fn delete(planner: &Planner<'_>, resource: &Resource<'_>) -> Result<Plan, Error> {
+    match *resource {
+        Resource::Entity(name) if read::queue(planner.vhost, name).is_ok() => {
+            planner.delete_queue(name)
+        }
+        Resource::Entity(name) => planner.delete_topic(name),
+        Resource::Subscription { topic, name } => planner.delete_subscription(topic, name),
+        Resource::Rule { topic, subscription, name } => {
+            planner.delete_rule(topic, subscription, name)
+        }
+        _ => Err(Error::Invalid("Only an entity or a rule can be deleted.".to_owned())),
+    }
+}
+
+/// Runs `plan` on the current state of a vhost.
+pub(super) fn plan<T>(
+    state: &State,
+    vhost: &str,
+    user: &Arc<str>,
+    plan: impl FnOnce(&Planner<'_>) -> Result<T, Error>,
+) -> Result<T, Failure> {
+    state.read(|topology| {
+        let missing = || BrokerError::VhostNotFound(vhost.into());
+        let vhost = topology.vhost(vhost).ok_or_else(missing)?;
+        Ok(plan(&Planner { vhost, user })?)
+    })
+}
+
+/// Proposes a plan's commands in order, and stops at the first that fails.
+pub(super) async fn execute(state: &State, plan: Plan) -> Result<(), Failure> {
+    for command in plan.commands {
+        state.propose.propose_command(command).await?;
+    }
+    Ok(())
+}

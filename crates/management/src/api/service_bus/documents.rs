@@ -1,0 +1,159 @@
+//! The responses that describe entities and rules, singly or as pages of a list.
+
+use std::sync::Arc;
+
+use leveret_engine::topology::Vhost;
+use leveret_engine::{BrokerError, Exchange, QueueMeta};
+use leveret_service_bus::atom::{self, Entry};
+use leveret_service_bus::{Description, Error, Kind, Rule, dead_letter_queue, read};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+
+use super::counts;
+use super::failure::Failure;
+use super::resource::Resource;
+use crate::api::App;
+
+/// The most entries of one page, as in Azure. A longer list has a link to its next page.
+const PAGE_ENTRIES_MAX: usize = 100;
+
+/// The characters that are escaped in a path. The JavaScript SDK does not decode names.
+const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'$').remove(b'.').remove(b'-').remove(b'_').remove(b'~');
+
+/// The part of a list that a request asks for.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+pub(super) struct Page {
+    #[serde(rename = "$skip", default)]
+    skip: usize,
+    #[serde(rename = "$top")]
+    top: Option<usize>,
+}
+
+impl Page {
+    fn len(self) -> usize {
+        self.top.unwrap_or(PAGE_ENTRIES_MAX).clamp(1, PAGE_ENTRIES_MAX)
+    }
+
+    /// Returns the page's items, and one more if the list goes on.
+    fn of<T>(self, all: Vec<T>) -> impl Iterator<Item = T> {
+        all.into_iter().skip(self.skip).take(self.len() + 1)
+    }
+}
+
+/// What the topology knows of an entry.
+struct Found {
+    path: String,
+    title: String,
+    subject: Subject,
+}
+
+enum Subject {
+    Complete(String),
+    /// A queue or a subscription, which lacks its counts.
+    Queue(Kind, Description, Arc<QueueMeta>, Option<Arc<QueueMeta>>),
+}
+
+pub(super) struct Documents<'a> {
+    pub(super) app: &'a App,
+    pub(super) vhost: &'a Arc<str>,
+    /// The scheme and the host of the request.
+    pub(super) origin: String,
+}
+
+impl Documents<'_> {
+    pub(super) async fn get(&self, resource: &Resource<'_>, page: Page) -> Result<String, Failure> {
+        let (list, found) = self.app.read(|topology| {
+            let missing = || BrokerError::VhostNotFound(Arc::clone(self.vhost));
+            let vhost = topology.vhost(self.vhost).ok_or_else(missing)?;
+            Ok::<_, Failure>(find(vhost, resource, page)?)
+        })?;
+        let has_more = found.len() > page.len();
+        let mut entries = Vec::new();
+        for Found { path, title, subject } in found.into_iter().take(page.len()) {
+            let content = match subject {
+                Subject::Complete(content) => content,
+                Subject::Queue(kind, description, queue, dead_letters) => {
+                    let counts = counts::of(self.app, &queue, dead_letters.as_deref()).await;
+                    atom::queue(kind, &description, counts)
+                }
+            };
+            entries.push(Entry { url: self.url(&path), title, content });
+        }
+        let Some(list) = list else { return Ok(entries.iter().map(Entry::to_xml).collect()) };
+        let (url, top) = (self.url(&list), page.len());
+        let next = has_more.then(|| format!("{url}?$skip={}&$top={top}", page.skip + top));
+        Ok(atom::feed(&list, &url, next.as_deref(), &entries))
+    }
+
+    fn url(&self, path: &str) -> String {
+        format!("{}/{}", self.origin, utf8_percent_encode(path, ESCAPED))
+    }
+}
+
+/// Returns the path of a resource that is a list, and the resource's entries.
+fn find(
+    vhost: &Vhost,
+    resource: &Resource<'_>,
+    page: Page,
+) -> Result<(Option<String>, Vec<Found>), Error> {
+    let one = |found| (None, vec![found]);
+    Ok(match *resource {
+        Resource::Namespace => one(Found {
+            path: "$namespaceinfo".to_owned(),
+            title: vhost.name().to_string(),
+            subject: Subject::Complete(atom::namespace(vhost.name())),
+        }),
+        Resource::Queues => {
+            let found = page.of(read::queues(vhost)).map(|it| of_queue(vhost, Kind::Queue, it));
+            (Some("$Resources/queues".to_owned()), found.collect())
+        }
+        Resource::Topics => {
+            let found = page.of(read::topics(vhost)).map(|it| of_topic(vhost, it));
+            (Some("$Resources/topics".to_owned()), found.collect::<Result<_, _>>()?)
+        }
+        Resource::Entity(name) => one(match read::queue(vhost, name) {
+            Ok(queue) => of_queue(vhost, Kind::Queue, queue),
+            Err(_) => of_topic(vhost, read::topic(vhost, name)?)?,
+        }),
+        Resource::Subscriptions { topic } => {
+            let queues = page.of(read::subscriptions(vhost, topic)?);
+            let found = queues.map(|(_, queue)| of_queue(vhost, Kind::Subscription, queue));
+            (Some(format!("{topic}/Subscriptions")), found.collect())
+        }
+        Resource::Subscription { topic, name } => {
+            one(of_queue(vhost, Kind::Subscription, read::subscription(vhost, topic, name)?))
+        }
+        Resource::Rules { topic, subscription } => {
+            let owner = &read::subscription(vhost, topic, subscription)?.name;
+            let rules = page.of(read::rules(vhost, topic, subscription)?);
+            (Some(format!("{owner}/Rules")), rules.map(|rule| of_rule(owner, &rule)).collect())
+        }
+        Resource::Rule { topic, subscription, name } => {
+            let owner = &read::subscription(vhost, topic, subscription)?.name;
+            one(of_rule(owner, &read::rule(vhost, topic, subscription, name)?))
+        }
+    })
+}
+
+fn of_queue(vhost: &Vhost, kind: Kind, queue: &Arc<QueueMeta>) -> Found {
+    let own_name = queue.name.rsplit('/').next().filter(|_| kind == Kind::Subscription);
+    let dead_letters = vhost.queue(&dead_letter_queue(&queue.name)).cloned();
+    let description = Description::of_queue(queue, vhost);
+    Found {
+        path: queue.name.to_string(),
+        title: own_name.unwrap_or(&queue.name).to_owned(),
+        subject: Subject::Queue(kind, description, Arc::clone(queue), dead_letters),
+    }
+}
+
+fn of_topic(vhost: &Vhost, topic: &Exchange) -> Result<Found, Error> {
+    let n_subscriptions = read::subscriptions(vhost, topic.name())?.len();
+    let subject = Subject::Complete(atom::topic(&Description::of_topic(topic), n_subscriptions));
+    Ok(Found { path: topic.name().to_string(), title: topic.name().to_string(), subject })
+}
+
+fn of_rule(subscription: &str, rule: &Rule) -> Found {
+    let (path, title) = (format!("{subscription}/Rules/{}", rule.name), rule.name.clone());
+    Found { path, title, subject: Subject::Complete(atom::rule(rule)) }
+}

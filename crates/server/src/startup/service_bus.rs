@@ -1,0 +1,129 @@
+//! Converts `[service_bus]` to its keys, its entities and its administration API.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_management::State;
+use leveret_management::service_bus::{import_entities, service_bus_router};
+use leveret_node::Node;
+use leveret_service_bus::emulator::{self, Declaration};
+use leveret_service_bus::{EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, SasKey, SasKeys};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::{error, info, warn};
+
+use crate::config::Config;
+use crate::config::additions::Additions;
+use crate::config::definitions::DefinitionsError;
+use crate::net::guests::Guest;
+use crate::net::http_guest;
+use crate::net::tls::Certificates;
+
+/// The pause before a cluster node tries again to create the entities.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Returns the shared access keys, or `None` if Service Bus is off.
+pub(super) fn keys(config: &Config, additions: &Additions) -> Option<Arc<SasKeys>> {
+    let section = &additions.service_bus;
+    let default_vhost = section.vhost(config);
+    let own = section.keys.iter().map(|(name, it)| {
+        let vhost = if it.vhost.is_empty() { default_vhost } else { &it.vhost };
+        SasKey::new(name, &it.key.0, &it.user, vhost)
+    });
+    let user = &config.auth.default_user;
+    let public = (section.emulator_key)
+        .then(|| SasKey::new(EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, user, default_vhost));
+    Some(Arc::new(SasKeys::new(own.chain(public).collect()))).filter(|keys| !keys.is_empty())
+}
+
+/// The transport security of an AMQP listener.
+pub(super) enum Port {
+    Tls,
+    /// It has none. Some SDKs use HTTPS on it all the same, which these certificates then serve.
+    Plain(Option<Certificates>),
+}
+
+/// Returns the guests that serve the administration API on an AMQP listener.
+pub(super) fn guests(
+    keys: &Arc<SasKeys>,
+    state: &State,
+    port: Port,
+    closing: &watch::Receiver<bool>,
+) -> Vec<Guest> {
+    let guest = |scheme, tls| {
+        let router = service_bus_router(state.clone(), Arc::clone(keys), scheme);
+        http_guest::guest(router, tls, closing.clone())
+    };
+    match port {
+        Port::Tls => vec![guest("https", None)],
+        Port::Plain(None) => vec![guest("http", None)],
+        Port::Plain(tls) => vec![guest("http", None), guest("https", tls)],
+    }
+}
+
+/// The content of the file `service_bus.entities`.
+pub(crate) struct Entities {
+    path: PathBuf,
+    vhost: String,
+    declared: Vec<Declaration>,
+}
+
+impl Entities {
+    /// Reads the file, if one is configured.
+    pub(crate) fn read(
+        config: &Config,
+        additions: &Additions,
+    ) -> Result<Option<Self>, DefinitionsError> {
+        let section = &additions.service_bus;
+        if section.entities.is_empty() {
+            return Ok(None);
+        }
+        let path = PathBuf::from(&section.entities);
+        let refused = |reason| DefinitionsError::Refused { path: path.clone(), reason };
+        let bytes = std::fs::read(&path).map_err(|error| refused(error.to_string()))?;
+        let declared = emulator::read(&leveret_management::decode_text(&bytes)).map_err(refused)?;
+        Ok(Some(Self { path, vhost: section.vhost(config).to_owned(), declared }))
+    }
+
+    /// Creates or updates the entities. A cluster node does so in the background, since the cluster
+    /// may need it to reach the feature level or a majority.
+    pub(super) async fn import(
+        self,
+        (node, state): (&Arc<Node>, &State),
+        background: &mut JoinSet<()>,
+    ) -> Result<(), DefinitionsError> {
+        if node.membership().is_some() {
+            background.spawn(self.import_in_cluster(Arc::clone(node), state.clone()));
+            return Ok(());
+        }
+        let imported = import_entities(state, &self.vhost, &self.declared).await;
+        imported.map_err(|it| DefinitionsError::Refused { path: self.path.clone(), reason: it.text })?;
+        self.log_success();
+        Ok(())
+    }
+
+    async fn import_in_cluster(self, node: Arc<Node>, state: State) {
+        let (file, mut has_warned) = (self.path.display(), false);
+        loop {
+            let reason = if node.feature_level() < FeatureLevel::V2 {
+                "the cluster is below feature level 2".to_owned()
+            } else {
+                match import_entities(&state, &self.vhost, &self.declared).await {
+                    Ok(()) => return self.log_success(),
+                    Err(error) if error.is_transient => error.text,
+                    Err(it) => return error!(%file, "cannot import Service Bus entities: {}", it.text),
+                }
+            };
+            if !std::mem::replace(&mut has_warned, true) {
+                warn!(%file, "the import of Service Bus entities waits: {reason}");
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn log_success(&self) {
+        info!(file = %self.path.display(), n = self.declared.len(), "Service Bus entities imported");
+    }
+}
