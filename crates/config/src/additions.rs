@@ -6,6 +6,7 @@
 
 use super::amqp10::Amqp10;
 use super::mqtt::Mqtt;
+use super::service_bus::ServiceBus;
 use super::sign_on::WebOAuth;
 use super::stomp::Stomp;
 use super::websocket::{WebListener, WebStomp};
@@ -29,6 +30,8 @@ pub struct Additions {
     pub amqp10: Amqp10,
     /// AMQP 1.0 over WebSocket, which is VMware's plugin `rabbitmq_web_amqp`.
     pub web_amqp: WebListener,
+    /// Azure Service Bus clients, on the listeners of `[amqp]`. They are refused until it has a key.
+    pub service_bus: ServiceBus,
     /// STOMP, which is RabbitMQ's plugin `rabbitmq_stomp`. Except for the listeners, its keys also
     /// apply over WebSocket.
     pub stomp: Stomp,
@@ -76,7 +79,8 @@ impl Additions {
             &mut masked.amqp10.anonymous_pass,
             &mut masked.web_amqp.tls.password,
         ];
-        for secret in secrets.into_iter().filter(|secret| !secret.0.is_empty()) {
+        let keys = masked.service_bus.keys.values_mut().map(|it| &mut it.key);
+        for secret in secrets.into_iter().chain(keys).filter(|secret| !secret.0.is_empty()) {
             *secret = Secret("***".to_owned());
         }
         let mut shown = Json::Null;

@@ -50,6 +50,7 @@ mod protocols;
 mod rabbitmq;
 pub mod reference;
 mod renamed;
+pub mod service_bus;
 pub mod shovels;
 pub mod sign_on;
 pub mod stomp;

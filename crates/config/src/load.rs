@@ -177,6 +177,7 @@ impl Merged {
         validate(&config)?;
         super::mqtt::validate(&config, &additions)?;
         additions.amqp10.validate()?;
+        warnings.extend(additions.service_bus.validate(&config)?);
         additions.stomp.validate(&config, &additions.web_stomp.listener)?;
         super::websocket::validate(&config, &additions)?;
         warnings.extend(check_parts(&config, &additions)?);

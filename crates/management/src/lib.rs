@@ -50,9 +50,9 @@ mod tests;
 #[doc(hidden)]
 pub use api::SavedMessage;
 #[doc(hidden)]
-pub use api::service_bus;
-#[doc(hidden)]
 pub use api::extended_message_json;
+#[doc(hidden)]
+pub use api::service_bus;
 pub use api::{DefinitionNote, examine_definitions};
 pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parameters};
 #[doc(hidden)]

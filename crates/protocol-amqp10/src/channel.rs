@@ -156,6 +156,11 @@ impl Channel {
         }
     }
 
+    /// Puts back a delivery that [`Self::take_unsettled`] has returned.
+    pub(crate) fn restore(&mut self, id: u64, value: Sent) {
+        self.unsettled.restore(Run { first: id, n: 1, value });
+    }
+
     /// Tells the client that the broker has taken back these deliveries of a link.
     pub(crate) fn put_released(&self, handle: u32, tags: &[Range<u64>], out: &mut Output) {
         for run in self.unsettled.iter().filter(|run| run.value.handle == handle) {
@@ -178,6 +183,19 @@ impl Channel {
         let own =
             Vec::from_iter(self.unsettled.iter().filter(|it| it.value.handle == handle).copied());
         own.iter().for_each(|run| self.unsettled.take_range(run.first, run.n, |_| ()));
+    }
+
+    pub(crate) fn n_unsettled(&self) -> u64 {
+        self.unsettled.len()
+    }
+
+    /// Forgets the deliveries for which `is_held` is false.
+    pub(crate) fn retain(&mut self, is_held: impl Fn(Sent) -> bool) {
+        for run in Vec::from_iter(self.unsettled.iter().copied()) {
+            for at in (0..run.n).filter(|at| !is_held(run.value.advanced(*at))) {
+                self.unsettled.take_range(run.first + u64::from(at), 1, |_| ());
+            }
+        }
     }
 
     /// Forgets all deliveries at once, before the session's links end.

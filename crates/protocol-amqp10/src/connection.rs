@@ -8,17 +8,19 @@ use std::sync::Arc;
 use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Close, Frame, FrameKind, Transfer, descriptor_code, put_heartbeat};
 use leveret_engine::view::sessions::SessionView;
-use leveret_engine::{Command, ConnectionId, Delivery, Timestamp, Topology};
+use leveret_engine::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{Input, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
     ConnectionEnd, ConnectionInfo, ConnectionState, Container, ErrorReply, Event, Notice, Output,
-    OwnHolders, Peer, Protocol, Put, Watchers,
+    OwnHolders, Peer, Protocol, Put, Unstored, Watchers,
 };
 
+use crate::desk::{Desk, Wake};
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
 use crate::idle::IdleTimers;
+use crate::late_login::LateLogin;
 use crate::limits::{ALARM_GRACE_BYTES, CLOSE_WAIT_MS};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
@@ -36,6 +38,10 @@ pub struct Connection {
 struct Control {
     phase: Phase,
     sessions: Sessions,
+    /// Set from `open` until a login that follows it is complete.
+    late_login: Option<Box<LateLogin>>,
+    /// Set from the first request in the dialect of Service Bus on.
+    desk: Option<Box<Desk>>,
     idle: IdleTimers,
     name: &'static str,
     /// The bytes of transfers since the current alarm was raised.
@@ -80,7 +86,7 @@ impl Connection {
     ) {
         let (control, cx) =
             (&mut self.control, &mut Context { shared: &mut self.shared, broker, out, now });
-        if let Err(fault) = work(control, cx).and_then(|()| control.sessions.flush(cx)) {
+        if let Err(fault) = work(control, cx).and_then(|()| control.flush(cx)) {
             control.fail(&fault, cx);
         }
         cx.shared.client.flush_settles(cx.broker);
@@ -92,10 +98,89 @@ impl Connection {
 }
 
 impl Control {
+    #[inline]
+    fn flush<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        if cx.shared.bus.is_none() || !matches!(self.phase, Phase::Running) {
+            return self.sessions.flush(cx);
+        }
+        self.desk.get_or_insert_default().serve(&mut self.sessions, cx);
+        self.advance_login(None, cx)?;
+        self.sessions.flush(cx)?;
+        // A link that has failed in the flush may have left locks.
+        self.desk.get_or_insert_default().serve(&mut self.sessions, cx);
+        Ok(())
+    }
+
+    /// Runs a late login as far as possible.
+    fn advance_login<B: Broker>(
+        &mut self,
+        answer: Option<Answer>,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Some(login) = &mut self.late_login else { return Ok(()) };
+        match login.advance(answer, cx) {
+            Ok(false) => Ok(()),
+            Ok(true) => {
+                self.late_login = None;
+                self.sessions.count_early(cx)
+            }
+            Err((fault, end)) => {
+                end.into_iter().for_each(|end| self.set_end(end));
+                Err(fault)
+            }
+        }
+    }
+
+    /// Lets a late login examine a frame. Returns whether the frame may be processed now.
+    #[cold]
+    fn screen<B: Broker>(&mut self, frame: &Frame<'_>, cx: &mut Context<'_, B>) -> Handled<bool> {
+        let Some(login) = &mut self.late_login else { return Ok(true) };
+        login.screen(frame, cx)?;
+        self.advance_login(None, cx)?;
+        Ok(self.wants_read(cx.shared))
+    }
+
+    /// Ends all sessions and requests. `is_lost` says that the client has not asked for that.
+    fn close_sessions<B: Broker>(&mut self, is_lost: bool, cx: &mut Context<'_, B>) {
+        if let Some(bus) = &mut cx.shared.bus {
+            bus.is_lost = is_lost;
+        }
+        self.late_login = None;
+        self.sessions.close(cx);
+        if cx.shared.bus.is_some() {
+            self.desk.take().unwrap_or_default().close(cx);
+        }
+    }
+
+    fn on_confirm<B: Broker>(
+        &mut self,
+        confirm: &Confirm,
+        unstored: Option<Unstored>,
+        cx: &mut Context<'_, B>,
+    ) {
+        let client = &mut cx.shared.client;
+        match self.desk.as_mut().filter(|desk| desk.owns(confirm.channel)) {
+            Some(desk) => desk.on_confirm(confirm, unstored, client, cx.broker),
+            None => self.sessions.on_confirm(confirm, unstored, client, cx.broker),
+        }
+    }
+
+    fn on_notice<B: Broker>(&mut self, notice: Notice, cx: &mut Context<'_, B>) -> Handled {
+        match (notice, &mut self.desk) {
+            (Notice::Unstored { confirm, why }, _) => self.on_confirm(&confirm, Some(why), cx),
+            (Notice::Found { channel, ticket, result }, Some(desk)) => {
+                desk.wake(channel, Wake::Found { ticket, result }, &mut self.sessions, cx);
+            }
+            (notice, _) => return self.sessions.on_notice(notice, cx),
+        }
+        Ok(())
+    }
+
     fn wants_read(&self, shared: &Shared) -> bool {
         match &self.phase {
             Phase::Running => {
                 shared.undecided.is_none()
+                    && !self.late_login.as_ref().is_some_and(|login| login.is_running())
                     && !self.sessions.is_waiting()
                     && !shared.alarm.is_blocked()
                     && !shared.client.has_too_many_unconfirmed()
@@ -136,6 +221,10 @@ impl Control {
     fn receive_frame<B: Broker>(&mut self, input: &[u8], cx: &mut Context<'_, B>) -> usize {
         let (result, n_used) = match Frame::split(input, cx.shared.frame_max()) {
             Ok(None) => return 0,
+            Ok(Some((frame, len))) if self.late_login.is_some() => match self.screen(&frame, cx) {
+                Ok(false) => return 0,
+                screened => (screened.and_then(|_| self.on_frame(frame, cx)), len),
+            },
             Ok(Some((frame, len))) => (self.on_frame(frame, cx), len),
             Err(error) => (Err(error.into()), input.len()),
         };
@@ -174,7 +263,7 @@ impl Control {
             close.error.map_or("close", |error| error.description.unwrap_or(error.condition));
         let text = text[..text.floor_char_boundary(u8::MAX.into())].to_owned();
         self.set_end(ConnectionEnd::ByClient { code: 200, text });
-        self.sessions.close(cx);
+        self.close_sessions(false, cx);
         self.phase = Phase::Leaving;
         let client = &mut cx.shared.client;
         let call = Call::Command(Command::DeleteOwned { connection: client.id });
@@ -223,6 +312,10 @@ impl Control {
             let receive_ms = u64::from(cx.shared.config.heartbeat) * 1000;
             self.idle = IdleTimers::new(cx.shared.terms.idle_ms.into(), receive_ms, cx.now);
             self.phase = Phase::Running;
+            if cx.shared.terms.is_login_late {
+                let deadline = cx.now.plus(cx.shared.config.handshake_timeout_ms);
+                self.late_login = Some(Box::new(LateLogin::new(deadline)));
+            }
         }
     }
 
@@ -239,7 +332,7 @@ impl Control {
     fn on_event<B: Broker>(&mut self, event: Event, cx: &mut Context<'_, B>) -> Handled {
         let key = match &event {
             Event::Settled(confirm) => {
-                self.sessions.on_confirm(confirm, None, &mut cx.shared.client, cx.broker);
+                self.on_confirm(confirm, None, cx);
                 return Ok(());
             }
             Event::Answer { channel, .. }
@@ -259,7 +352,15 @@ impl Control {
         };
         match event {
             Event::Answer { answer, .. } if channel_of(key).is_none() => {
-                self.on_own_answer(answer, cx)
+                if self.late_login.is_some() {
+                    return self.advance_login(Some(answer), cx);
+                }
+                self.on_own_answer(answer, cx);
+            }
+            Event::Answer { answer, .. }
+                if let Some(desk) = self.desk.as_mut().filter(|desk| desk.owns(key)) =>
+            {
+                desk.wake(key, Wake::Answer(answer), &mut self.sessions, cx);
             }
             event if matches!(self.phase, Phase::Running) => {
                 self.sessions.poll_undecided(cx)?;
@@ -301,6 +402,13 @@ impl Control {
         if cx.shared.client.token_deadline().is_some_and(|at| now >= at) {
             return Err(Fault::connection(UNAUTHORIZED_ACCESS, "credential expired"));
         }
+        if let Some(login) = &mut self.late_login
+            && login.deadline().is_some_and(|at| now >= at)
+        {
+            login.time_out(cx.shared)?;
+            self.advance_login(None, cx)?;
+        }
+        self.sessions.check_expiries(cx)?;
         if self.idle.take_beat(now, cx.out.total()) {
             put_heartbeat(cx.out.buf());
         }
@@ -310,9 +418,11 @@ impl Control {
         let input = if is_held_back { Input::HeldBack } else { Input::Processed };
         if cx.shared.consumers.take_visibility_timeout(now, input) {
             self.sessions.iter_mut().for_each(|it| it.check_visibility_timeouts(input, cx));
+            self.desk.iter_mut().for_each(|it| it.locks.check_visibility_timeouts(input, cx));
         }
         if cx.shared.consumers.take_ack_timeout(now) {
             self.sessions.iter_mut().for_each(|session| session.check_ack_timeouts(cx));
+            self.desk.iter_mut().for_each(|desk| desk.locks.check_ack_timeouts(cx));
         }
         Ok(())
     }
@@ -331,7 +441,7 @@ impl Control {
 
     fn put_close<B: Broker>(&mut self, fault: &Fault, cx: &mut Context<'_, B>) {
         self.set_end(fault.to_end());
-        self.sessions.close(cx);
+        self.close_sessions(true, cx);
         Close { error: Some(fault.to_error()) }.put(cx.out.buf(), 0);
         self.phase = Phase::Closing(cx.now.plus(CLOSE_WAIT_MS));
     }
@@ -345,6 +455,7 @@ impl Control {
     fn state(&self, shared: &Shared) -> ConnectionState {
         match &self.phase {
             Phase::Handshake(handshake, _) => handshake.state(),
+            Phase::Running if self.late_login.is_some() => ConnectionState::Opening,
             Phase::Running => shared.alarm.connection_state(),
             Phase::Leaving | Phase::Closing(_) | Phase::Refused(_) => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
@@ -393,6 +504,8 @@ impl Protocol for Connection {
         let control = Control {
             phase: Phase::Handshake(Box::new(Handshake::SaslHeader), until),
             sessions: Sessions::default(),
+            late_login: None,
+            desk: None,
             idle: IdleTimers::default(),
             name: Self::NAME,
             alarm_bytes: 0,
@@ -433,7 +546,7 @@ impl Protocol for Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        self.turn(now, broker, out, |control, cx| control.sessions.on_notice(notice, cx));
+        self.turn(now, broker, out, |control, cx| control.on_notice(notice, cx));
     }
 
     /// Only links publish, so no channel is open for this.
@@ -480,7 +593,7 @@ impl Protocol for Connection {
         self.control.set_end(end);
         self.control.phase = Phase::Closed;
         self.turn(now, broker, &mut Output::new(), |control, cx| {
-            control.sessions.close(cx);
+            control.close_sessions(true, cx);
             Ok(())
         });
     }
@@ -512,7 +625,9 @@ impl Protocol for Connection {
             Phase::Running => {
                 let access = [client.token_deadline(), client.decisions_deadline()];
                 let timers = [self.control.idle.next_deadline(), consumers.next_deadline()];
-                access.into_iter().chain(timers).flatten().min()
+                let login = self.control.late_login.as_ref().and_then(|login| login.deadline());
+                let bus = self.shared.bus.as_ref().and_then(|bus| bus.next_deadline());
+                access.into_iter().chain(timers).chain([login, bus]).flatten().min()
             }
             // A backend has its own timeout.
             Phase::Handshake(handshake, until) => handshake.wants_input().then_some(*until),
@@ -559,6 +674,7 @@ impl Protocol for Connection {
     ) {
         self.turn(now, broker, out, |control, cx| {
             control.sessions.iter_mut().for_each(|it| it.visit_subscribers(cx, &mut visit));
+            control.desk.iter_mut().for_each(|it| it.locks.visit_subscribers(cx, &mut visit));
             Ok(())
         });
     }

@@ -4,6 +4,7 @@
 //! A dialect has no state and no effects. It returns plans, which sessions and links carry out.
 
 mod rabbitmq;
+pub(crate) mod service_bus;
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,13 +12,16 @@ use std::sync::Arc;
 use leveret_amqp10::{
     Attach, Converted, DELIVERY_TAG_BYTES_MAX, DeliveryState, MapBuf, Outbound, Payload, Stored,
 };
-use leveret_engine::{QueueMeta, Settlement, Timestamp, Topology};
+use leveret_engine::{QueueMeta, Reason, Record, Seq, Settlement, Timestamp, Topology};
 use leveret_expression::Condition;
 use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::{Access, ErrorReply, RefusalReason};
 
+use self::service_bus::locks::{LockToken, Locking};
+use self::service_bus::{Bus, Counter, Place};
 use crate::fault::{Fault, Handled};
 use crate::job::Op;
+use crate::link::Identity;
 use crate::settings::Settings;
 
 pub(crate) use rabbitmq::RabbitMq;
@@ -42,15 +46,19 @@ pub(crate) trait Dialect: fmt::Debug + Send + Sync {
     fn encode<'a>(
         &self,
         converter: &'a mut Outbound,
-        stored: &Stored<'a>,
+        message: (&Stored<'a>, &Record<'_>),
         history: History,
     ) -> Payload<'a>;
 
     /// Returns the tag of the delivery that a link sends at this delivery count.
-    fn delivery_tag<'t>(&self, count: u32, buffer: &'t mut TagBuffer) -> &'t [u8];
+    fn delivery_tag<'t>(&self, count: u32, token: LockToken, buffer: &'t mut TagBuffer)
+    -> &'t [u8];
 
     /// Returns the properties of the flow that tells a single active consumer its state.
     fn activity(&self, is_active: bool) -> MapBuf;
+
+    /// Returns whether the second link carries the responses to the requests of the first.
+    fn pairs(&self, requests: &Identity, responses: &Identity) -> bool;
 }
 
 pub(crate) type TagBuffer = [u8; DELIVERY_TAG_BYTES_MAX];
@@ -61,7 +69,9 @@ pub(crate) struct Environment<'a> {
     pub(crate) topology: &'a Topology,
     pub(crate) settings: &'a Settings,
     pub(crate) container_id: &'a str,
+    pub(crate) bus: Option<&'a Bus>,
     pub(crate) random: [u8; 16],
+    pub(crate) now: Timestamp,
 }
 
 /// A link that is attached once `ops` have succeeded.
@@ -75,7 +85,9 @@ pub(crate) struct Plan {
 pub(crate) enum Purpose {
     /// The client publishes. The link ends with `queue`, if it has one.
     Publish { route: Route, queue: Option<Arc<str>> },
-    /// The client sends requests, whose responses go to the link of the same name.
+    /// The client sends batches to a Service Bus entity.
+    Send(Place),
+    /// The client sends requests, whose responses go to the link that the dialect pairs with it.
     Requests(Node),
     /// The client consumes. The last operation subscribes.
     Consume(Consumption),
@@ -105,13 +117,18 @@ pub(crate) struct Consumption {
     /// The client's filters that are applied.
     pub(crate) filter: MapBuf,
     pub(crate) capabilities: &'static [&'static str],
+    /// Set if the deliveries are locks of Service Bus.
+    pub(crate) locking: Option<Locking>,
 }
 
-/// The earlier deliveries of a message.
+/// A message's stay in its queue.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct History {
     pub(crate) is_redelivered: bool,
     pub(crate) n_failed: u32,
+    pub(crate) position: Seq,
+    /// The lock of this delivery, and its end.
+    pub(crate) lock: Option<(LockToken, Timestamp)>,
 }
 
 /// A settlement, and the changes to the message that come with it.
@@ -121,10 +138,24 @@ pub(crate) struct Verdict {
     pub(crate) delay_ms: Option<u64>,
     /// The fields of a 0-9-1 table.
     pub(crate) headers: Vec<u8>,
+    /// The reason for a dead letter.
+    pub(crate) reason: Option<Reason>,
 }
 
-/// A node that answers requests. It plans each from its encoded message.
-pub(crate) type Node = fn(&[u8], &Environment<'_>) -> Handled<Operation>;
+impl Verdict {
+    pub(crate) fn plain(how: Settlement) -> Self {
+        Self { how, delay_ms: None, headers: Vec::new(), reason: None }
+    }
+}
+
+/// A node that answers requests.
+#[derive(Debug)]
+pub(crate) enum Node {
+    /// It plans each from its encoded message, and the link runs them in order.
+    Planner(fn(&[u8], &Environment<'_>) -> Handled<Operation>),
+    /// The connection's [`Desk`](crate::desk::Desk) answers them.
+    Desk(Counter),
+}
 
 /// A planned request.
 pub(crate) struct Operation {

@@ -23,6 +23,8 @@ use crate::settings::Login;
 use crate::shared::{Context, Shared};
 
 const ANONYMOUS: &str = "ANONYMOUS";
+/// The name that some Service Bus SDKs use for `ANONYMOUS`.
+const TOKEN_FOLLOWS: &str = "MSSBCBS";
 const CAPABILITIES: &[&str] = &["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"];
 
 /// The step that a handshake waits for.
@@ -99,10 +101,17 @@ impl Handshake {
             (Self::Open, FrameKind::Amqp) if frame.body.is_empty() => {}
             (Self::Open, FrameKind::Amqp) => {
                 let (open, _) = Open::decode(frame.body).map_err(invalid)?;
-                *self = Self::Requested(on_open(&open, cx).map_err(|fault| {
+                let vhost = on_open(&open, cx).map_err(|fault| {
                     put_open(cx.shared, cx.out);
                     Refusal::Explained(fault)
-                })?);
+                })?;
+                *self = if cx.shared.terms.is_login_late {
+                    cx.shared.terms.late_vhost = Some(vhost);
+                    put_open(cx.shared, cx.out);
+                    Self::Done
+                } else {
+                    Self::Requested(vhost)
+                };
             }
             (Self::SaslInit | Self::SaslResponse, FrameKind::Sasl) => {
                 self.on_sasl(Sasl::decode(frame.body).map_err(invalid)?, cx.shared, cx.out)?;
@@ -151,6 +160,12 @@ impl Handshake {
             _ => return Err(invalid("a SASL frame is out of order")),
         };
         let login = match (Mechanism::parse(shared.terms.mechanism), response) {
+            (None, _) if shared.settings.service_bus.is_some() => {
+                shared.terms.is_login_late = true;
+                SaslOutcome { code: SaslOutcome::OK, additional_data: None }.put(out.buf());
+                *self = Self::AmqpHeader;
+                return Ok(());
+            }
             (None, _) => shared.settings.anonymous_login.clone(),
             (Some(Mechanism::External), _) => shared
                 .client
@@ -178,11 +193,12 @@ impl Handshake {
         cx: &mut Context<'_, B>,
     ) -> Result<(), Refusal> {
         loop {
-            let Shared { client, terms, .. } = &mut *cx.shared;
+            let Shared { client, terms, bus, .. } = &mut *cx.shared;
             *self = match (&mut *self, answer.take()) {
                 (Self::Claimed(Login { user, password }), _) => {
                     let mut request: LoginRequest<'_> = client.peer.log_in(user, password);
-                    if terms.mechanism == Mechanism::External.name() {
+                    // A token is verified already, as a certificate is.
+                    if terms.mechanism == Mechanism::External.name() || bus.is_some() {
                         request.proof = Credentials::Certificate;
                     }
                     let result = cx.broker.authenticate(&request, cx.now);
@@ -191,11 +207,19 @@ impl Handshake {
                 }
                 (Self::Authenticating(name, result), _) => {
                     let Some(result) = result.poll() else { return Ok(()) };
-                    client.set_user(
-                        result.map_err(|it| refuse_login(name, &it.to_string(), cx.out))?,
-                    );
-                    SaslOutcome { code: SaslOutcome::OK, additional_data: None }.put(cx.out.buf());
-                    Self::AmqpHeader
+                    let vhost = terms.late_vhost.take();
+                    client.set_user(result.map_err(|error| match vhost {
+                        Some(_) => login_refused(name, &error.to_string()),
+                        None => refuse_login(name, &error.to_string(), cx.out),
+                    })?);
+                    vhost.map_or_else(
+                        || {
+                            let code = SaslOutcome::OK;
+                            SaslOutcome { code, additional_data: None }.put(cx.out.buf());
+                            Self::AmqpHeader
+                        },
+                        Self::Requested,
+                    )
                 }
                 (Self::Requested(vhost), _) => {
                     if cx.broker.topology().vhost(vhost).is_none() {
@@ -228,7 +252,9 @@ impl Handshake {
             return inquiry.map(Self::Authorizing).ok_or_else(|| refuse_vhost(error));
         }
         client.end_inquiry(cx.now);
-        put_open(cx.shared, cx.out);
+        if !cx.shared.terms.is_login_late {
+            put_open(cx.shared, cx.out);
+        }
         Ok(Self::Done)
     }
 }
@@ -237,8 +263,13 @@ fn mechanisms(shared: &Shared) -> Vec<&'static str> {
     let has_certificate = shared.client.peer.certificate_name.is_some();
     let usable = shared.config.mechanisms.iter();
     let usable = usable.filter(|it| has_certificate || **it != Mechanism::External);
-    let anonymous = shared.settings.anonymous_login.as_ref().map(|_| ANONYMOUS);
-    usable.map(|it| it.name()).chain(anonymous).collect()
+    let anonymous: &[&str] = match (&shared.settings.service_bus, &shared.settings.anonymous_login)
+    {
+        (Some(_), _) => &[ANONYMOUS, TOKEN_FOLLOWS],
+        (None, Some(_)) => &[ANONYMOUS],
+        (None, None) => &[],
+    };
+    usable.map(|it| it.name()).chain(anonymous.iter().copied()).collect()
 }
 
 /// Parses `identity\0user\0password`. The identity must be empty or the user.
@@ -313,6 +344,10 @@ fn invalid(reason: impl std::fmt::Display) -> Refusal {
 
 fn refuse_login(user: &str, reason: &str, out: &mut Output) -> Refusal {
     SaslOutcome { code: SaslOutcome::AUTH, additional_data: None }.put(out.buf());
+    login_refused(user, reason)
+}
+
+fn login_refused(user: &str, reason: &str) -> Refusal {
     Refusal::Now(ConnectionEnd::LoginRefused { user: user.to_owned(), reason: reason.to_owned() })
 }
 

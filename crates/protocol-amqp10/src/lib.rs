@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
 //! | `handshake` | the protocol headers, SASL and `open` |
+//! | `late_login` | the login by a Service Bus token, which follows `open` |
 //! | `sessions`, `session` | pass frames and events to their session and link, and end those |
 //! | `channel` | a session's windows and unsettled deliveries |
 //! | `link` | a link from its attach to its detach, in either direction |
 //! | `job` | the operations of an attach or a request that may wait for the node |
 //! | `dialect` | the meaning of addresses, outcomes and annotations, and the management nodes |
+//! | `desk`, `outbox` | the requests and the batches of Service Bus |
 //!
 //! `leveret-amqp10` has the wire format and the conversion of messages. This crate is internal.
 
@@ -21,13 +23,16 @@
 
 mod channel;
 mod connection;
+mod desk;
 mod dialect;
 mod fault;
 mod handshake;
 mod idle;
 mod job;
+mod late_login;
 mod limits;
 mod link;
+mod outbox;
 mod selector;
 mod session;
 mod sessions;

@@ -53,3 +53,31 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 /// The bytes of an `attach` frame, parts of which its link keeps; a larger one is refused.
 pub(crate) const ATTACH_BYTES_MAX: usize = 32 * 1024;
+
+/// The frames, and their bytes, that a connection without a user may send. They allow a few
+/// attempts to put a token, and bound its sessions and links. A further one closes it.
+pub(crate) const ANONYMOUS_FRAMES_MAX: usize = 128;
+pub(crate) const ANONYMOUS_BYTES_MAX: usize = 64 * 1024;
+
+/// The paths for which a Service Bus connection has tokens; a token for a further one is refused.
+/// One SDK puts two for each receiver.
+pub(crate) const TOKENS_MAX: usize = 4096;
+
+/// The size of such a token; a longer one is refused.
+pub(crate) const TOKEN_BYTES_MAX: usize = 2048;
+
+/// The size of a request to `$management`, which may hold messages to schedule or a session's
+/// state; a larger one detaches the link.
+pub(crate) const DESK_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The milliseconds for which a receiver waits for a session if it names no timeout, and the most
+/// that it may name. Its attach is then refused.
+pub(crate) const SESSION_WAIT_MS_DEFAULT: u64 = 60_000;
+pub(crate) const SESSION_WAIT_MS_MAX: u64 = 600_000;
+
+/// The most rules in one response, as in Azure. The SDK asks for further pages.
+pub(crate) const RULES_PAGE_MAX: usize = 100;
+
+/// The deliveries of a session without a lock at which they are forgotten. A settlement of one of
+/// them fails either way.
+pub(crate) const UNLOCKED_KEPT_MAX: u64 = 1024;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `attaching` | runs the dialect's plan, and answers the attach |
 //! | `incoming` | credit and frames of a link on which the client sends |
-//! | `publishing`, `requests` | the two destinations of its messages |
+//! | `publishing`, `sending`, `requests` | the destinations of its messages |
 //! | `outgoing` | credit, drain and echo of a link on which the client receives |
 //! | `sender` | its transfer frames, and the messages that wait for the session window |
 //! | `feed` | its queue |
@@ -16,24 +16,30 @@ mod outgoing;
 mod publishing;
 mod requests;
 mod sender;
+mod sending;
 
 use std::sync::Arc;
 
 use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
-use leveret_amqp10::{Attach, Detach, Flow, Role};
-use leveret_engine::{ChannelKey, QueueMeta};
+use leveret_amqp10::{AnyTarget, Attach, Detach, Flow, Role};
+use leveret_engine::session::SessionNotice;
+use leveret_engine::{ChannelKey, QueueId, QueueMeta};
 use leveret_frontend::{Broker, Call, Output};
 
 use crate::channel::Channel;
+use crate::dialect::service_bus::is_token_link;
+use crate::dialect::service_bus::locks::Locking;
 use crate::fault::{Fault, Handled};
 use crate::job::Wake;
 use crate::limits::ATTACH_BYTES_MAX;
 use crate::shared::Context;
 use attaching::Attaching;
 
+pub(crate) use feed::QueueFeed;
 pub(crate) use incoming::Incoming;
 pub(crate) use outgoing::Outgoing;
-pub(crate) use sender::Wire;
+pub(crate) use publishing::publish_converted;
+pub(crate) use sender::{Wire, stored};
 
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -48,7 +54,7 @@ pub(crate) struct Identity {
     /// The broker uses the client's handle.
     pub(crate) handle: u32,
     pub(crate) name: String,
-    address: Option<String>,
+    pub(crate) address: Option<String>,
     /// The queue that is deleted with the link.
     temporary_queue: Option<Arc<QueueMeta>>,
 }
@@ -174,12 +180,67 @@ impl Link {
         }
     }
 
+    /// Applies the queue's decision on the link's session. [`Self::wake`] must follow.
+    pub(crate) fn on_session_notice<B: Broker>(
+        &mut self,
+        notice: SessionNotice,
+        cx: &Context<'_, B>,
+    ) -> Handled {
+        let Some((locking, queue)) = self.locking() else { return Ok(()) };
+        locking.on_notice(notice, queue, &*cx.broker, cx.now)
+    }
+
+    /// Fails if the token or the session lock of a Service Bus link has expired. Otherwise makes
+    /// sure that it is checked again in time.
+    pub(crate) fn check_expiry<B>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        let (Some(bus), now) = (&mut cx.shared.bus, cx.now) else { return Ok(()) };
+        let address = match &self.state {
+            State::Attaching(attaching) => address_of(&attaching.attach()),
+            State::Incoming(_) | State::Outgoing(_) => self.identity.address.as_deref(),
+            State::Detached => return Ok(()),
+        };
+        if !is_token_link(address) {
+            bus.tokens.check(address.unwrap_or_default(), now)?;
+        }
+        if let Some((locking, _)) = self.locking()
+            && let Some(at) = locking.check(now)?
+        {
+            bus.check_links_at(at);
+        }
+        Ok(())
+    }
+
+    /// Returns the locks of a Service Bus receiver that has subscribed, and its queue.
+    fn locking(&mut self) -> Option<(&mut Locking, QueueId)> {
+        match &mut self.state {
+            State::Attaching(attaching) => attaching.locking(),
+            State::Outgoing(outgoing) => {
+                let feed = outgoing.queue()?;
+                Some((feed.plan.locking.as_mut()?, feed.credit.queue()))
+            }
+            State::Incoming(_) | State::Detached => None,
+        }
+    }
+
     pub(crate) fn incoming(&mut self) -> Option<&mut Incoming> {
         if let State::Incoming(incoming) = &mut self.state { Some(incoming) } else { None }
     }
 
+    pub(crate) fn feed(&self) -> Option<&QueueFeed> {
+        if let State::Outgoing(outgoing) = &self.state { outgoing.feed() } else { None }
+    }
+
     pub(crate) fn outgoing(&mut self) -> Option<&mut Outgoing> {
         if let State::Outgoing(outgoing) = &mut self.state { Some(outgoing) } else { None }
+    }
+}
+
+/// Returns the address of the broker's end of a link.
+pub(crate) fn address_of<'a>(attach: &Attach<'a>) -> Option<&'a str> {
+    match (attach.role, attach.target) {
+        (Role::Sender, Some(AnyTarget::Node(target))) => target.address,
+        (Role::Sender, _) => None,
+        (Role::Receiver, _) => attach.source?.address,
     }
 }
 

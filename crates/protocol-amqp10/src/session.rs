@@ -10,23 +10,30 @@ use leveret_amqp10::condition::{
 use leveret_amqp10::{
     Attach, DeliveryState, Detach, Disposition, Flow, Modified, Outbound, Role, Transfer,
 };
+use leveret_engine::session::SessionError;
 use leveret_engine::view::sessions::SessionView;
 use leveret_engine::{ChannelKey, Confirm, ConsumerId, Delivery, Permission, Timestamp, names};
 use leveret_frontend::subscriber::{Consumers, Input, Recipient, SubscribeContext, Subscriber};
 use leveret_frontend::{
-    Access, Answer, Broker, Call, ChannelInfo, ClientState, Event, Notice, Output, Run, Unstored,
+    Access, Answer, Broker, Call, ChannelInfo, ChannelStats, ClientState, Event, Notice, Output,
+    Publisher, Run, RunValue as _, Unstored,
 };
 
 use crate::channel::{Channel, Sent};
+use crate::dialect::service_bus::condition::lock_lost;
+use crate::dialect::service_bus::verdict;
 use crate::fault::{Fault, Handled, Scope};
 use crate::job::Wake;
-use crate::link::{Ending, Link, State, Wire, delete_temporary};
+use crate::limits::UNLOCKED_KEPT_MAX;
+use crate::link::{Ending, Link, QueueFeed, State, Wire, delete_temporary};
 use crate::shared::{Context, Terms, Undecided};
 
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) key: ChannelKey,
     pub(crate) channel: Channel,
+    /// Whether the channel limits count it, which they do from the login on.
+    pub(crate) is_counted: bool,
     /// By handle.
     links: BTreeMap<u32, Link>,
     /// The handles by the incarnation of their key.
@@ -50,6 +57,7 @@ impl Session {
         Self {
             key,
             channel,
+            is_counted: false,
             links,
             by_serial,
             by_consumer,
@@ -137,6 +145,10 @@ impl Session {
             let fault = || Fault::session(INVALID_FIELD, "a disposition needs a state");
             return if runs.is_empty() { Ok(()) } else { Err(fault()) };
         };
+        if cx.shared.bus.is_some() {
+            self.settle_locks(&runs, disposition, state, cx);
+            return Ok(());
+        }
         let verdict = cx.shared.terms.dialect.verdict(&state, cx.now);
         let mut is_applied = true;
         for Run { n, value: Sent { handle, tag }, .. } in runs.drain(..) {
@@ -158,6 +170,58 @@ impl Session {
                 .put(cx.out.buf(), self.channel.number);
         }
         Ok(())
+    }
+
+    /// Applies an outcome to locks of Service Bus. Each may fail by itself, and keeps its link.
+    fn settle_locks<B: Broker>(
+        &mut self,
+        runs: &[Run<Sent>],
+        disposition: &Disposition<'_>,
+        outcome: DeliveryState<'_>,
+        cx: &mut Context<'_, B>,
+    ) {
+        let verdict = cx.shared.terms.dialect.verdict(&outcome, cx.now);
+        let channel = self.channel.number;
+        let answer = |(first, last), result: Handled, out: &mut Output| {
+            let state = Some(match &result {
+                Ok(()) => without_details(outcome),
+                Err(fault) => DeliveryState::Rejected(Some(fault.to_error())),
+            });
+            if !disposition.settled {
+                Disposition {
+                    role: Role::Sender,
+                    first,
+                    last,
+                    settled: true,
+                    state,
+                    ..*disposition
+                }
+                .put(out.buf(), channel);
+            }
+        };
+        for (id, Sent { handle, tag }) in runs.iter().flat_map(deliveries_of) {
+            let Some(feed) = self.links.get_mut(&handle).and_then(|it| it.outgoing()?.queue())
+            else {
+                unreachable!("the deliveries of a link end with it");
+            };
+            let own = &mut cx.for_subscriber(&mut self.channel.stats);
+            let result = match (&verdict, &feed.plan.locking) {
+                (Err(fault), _) => Err(fault.clone()),
+                (_, Some(locking)) if locking.has_expired(own.now) => {
+                    Err(SessionError::LockLost.into())
+                }
+                (Ok(verdict), _) => verdict::apply(verdict, &mut feed.credit, tag, own),
+            };
+            // The client may settle it in another way.
+            if result.is_err() && feed.credit.subscriber.is_unacked(tag) {
+                self.channel.restore(id, Sent { handle, tag });
+            }
+            answer((id as u32, None), result, cx.out);
+        }
+        if runs.is_empty() {
+            answer((disposition.first, disposition.last), Err(lock_lost()), cx.out);
+        }
+        self.mark_starved();
     }
 
     pub(crate) fn on_detach<B: Broker>(
@@ -213,6 +277,10 @@ impl Session {
         if let Notice::ReplyChecked { is_alive, .. } = notice {
             return self.wake(handle, Some(Wake::ReplyChecked { is_alive }), cx);
         }
+        if let Notice::Session { notice, .. } = notice {
+            self.with_link(handle, cx, |link, _, cx| link.on_session_notice(notice, cx))?;
+            return self.wake(handle, None, cx);
+        }
         self.with_link(handle, cx, |link, _, _| match (notice, &mut link.state) {
             (Notice::Consumer { notice, .. }, State::Outgoing(it)) => it.on_notice(notice),
             (Notice::QueueDeleted { .. }, State::Incoming(_)) => Err(queue_deleted()),
@@ -229,11 +297,11 @@ impl Session {
         broker: &B,
     ) {
         let Some(handle) = self.handle_of(confirm.channel) else { return };
-        let link = self.links.get_mut(&handle).and_then(|it| it.incoming()?.publishing());
-        let (Some(link), stats) = (link, &mut self.channel.stats) else { return };
+        let link = self.links.get_mut(&handle).and_then(|it| it.incoming()?.publisher());
+        let (Some(publisher), stats) = (link, &mut self.channel.stats) else { return };
         match unstored {
-            Some(why) => link.publisher.on_unstored(confirm, why, client, stats, broker),
-            None => link.publisher.on_confirm(confirm, client, stats),
+            Some(why) => publisher.on_unstored(confirm, why, client, stats, broker),
+            None => publisher.on_confirm(confirm, client, stats),
         }
         self.confirmed.insert(handle);
     }
@@ -312,22 +380,25 @@ impl Session {
         Ok(())
     }
 
-    /// Passes the responses of a link's requests to the link of the same name.
+    /// Passes the responses of a link's requests to the link that the dialect pairs with it.
     fn forward_responses<B: Broker>(&mut self, handle: u32, cx: &mut Context<'_, B>) -> Handled {
-        let Some(name) = self.links.get(&handle).map(|it| it.identity.name.clone()) else {
-            return Ok(());
+        let Some(own) = self.links.get(&handle).map(|it| &it.identity) else { return Ok(()) };
+        let is_pair = |link: &Link| {
+            matches!(&link.state, State::Outgoing(it) if it.carries_responses())
+                && cx.shared.terms.dialect.pairs(own, &link.identity)
         };
+        let pair_handle = self.links.iter().find(|(_, link)| is_pair(link)).map(|(at, _)| *at);
         let (mut requests, mut pair) = (None, None);
-        for (at, link) in self.links.iter_mut().filter(|(_, link)| link.identity.name == name) {
+        for (at, link) in &mut self.links {
             match &mut link.state {
                 State::Incoming(it) if *at == handle => requests = it.requests(),
-                State::Outgoing(it) if it.carries_responses() => pair = Some((*at, it)),
+                State::Outgoing(it) if Some(*at) == pair_handle => pair = Some((*at, it)),
                 _ => {}
             }
         }
         let Some(requests) = requests else { return Ok(()) };
         let Some((pair_handle, pair)) = pair else {
-            let text = "a management request needs a receiver with the name of its sender";
+            let text = "a management request needs a receiver that is paired with its sender";
             return Err(Fault::session(PRECONDITION_FAILED, text));
         };
         let wire = &mut Wire { channel: &mut self.channel, terms: &cx.shared.terms, out: cx.out };
@@ -341,7 +412,8 @@ impl Session {
         for (handle, link) in &mut self.links {
             let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { continue };
             let late = queue.time_out(&mut cx.for_subscriber(&mut self.channel.stats));
-            if !late.is_empty() {
+            // A client of Service Bus learns of a lost lock when it settles.
+            if !late.is_empty() && cx.shared.bus.is_none() {
                 self.channel.put_released(*handle, &late, cx.out);
             }
         }
@@ -353,6 +425,49 @@ impl Session {
         cx: &mut Context<'_, B>,
     ) {
         self.visit_subscribers(cx, |it, cx| it.check_visibility_timeouts(input, cx));
+        if cx.shared.bus.is_some() {
+            self.forget_lost_locks();
+        }
+    }
+
+    fn forget_lost_locks(&mut self) {
+        let n_locks = |link: &Link| link.feed().map(|feed| feed.credit.subscriber.n_locks());
+        let n_locks: u64 = self.links.values().filter_map(n_locks).sum();
+        if self.channel.n_unsettled() >= n_locks + UNLOCKED_KEPT_MAX {
+            let feed = |handle| self.links.get(&handle).and_then(Link::feed);
+            self.channel.retain(|Sent { handle, tag }| {
+                feed(handle).is_some_and(|feed| feed.credit.subscriber.is_unacked(tag))
+            });
+        }
+    }
+
+    /// Detaches the links whose token or session lock has expired.
+    pub(crate) fn check_expiries<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        for handle in Vec::from_iter(self.links.keys().copied()) {
+            self.with_link(handle, cx, |link, _, cx| link.check_expiry(cx))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the first receiving link whose key and queue are `is_wanted`.
+    pub(crate) fn find_feed(
+        &mut self,
+        is_wanted: impl Fn(ChannelKey, &QueueFeed) -> bool,
+    ) -> Option<(&mut QueueFeed, &mut ChannelStats)> {
+        let mut links = self.links.values_mut();
+        let link =
+            links.find(|it| it.feed().is_some_and(|feed| is_wanted(it.identity.key, feed)))?;
+        Some((link.outgoing()?.queue()?, &mut self.channel.stats))
+    }
+
+    /// Passes the desk's response to the link of its request, unless that has ended.
+    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>) {
+        let Some(handle) = self.handle_of(link) else { return };
+        if let Some(requests) = self.links.get_mut(&handle).and_then(|it| it.incoming()?.requests())
+        {
+            requests.on_response(response);
+            self.marked.insert(handle);
+        }
     }
 
     pub(crate) fn visit_subscribers<B: Broker>(
@@ -366,8 +481,8 @@ impl Session {
     }
 
     pub(crate) fn clear_routes(&mut self) {
-        let all = self.links.values_mut().filter_map(|link| link.incoming()?.publishing());
-        all.for_each(|it| it.publisher.clear_routes());
+        let all = self.links.values_mut().filter_map(|link| link.incoming()?.publisher());
+        all.for_each(Publisher::clear_routes);
     }
 
     /// Detaches the links whose queue the user may no longer read.
@@ -390,9 +505,11 @@ impl Session {
             link.release(Ending::Session, &mut self.channel, cx);
         }
         let (client, consumers) = (&mut cx.shared.client, self.by_consumer.len() as u32);
-        let call = Call::CloseChannel { user: client.user_name.clone(), consumers };
-        client.call(self.key, call, cx.broker);
-        client.counters.channels_closed += 1;
+        if self.is_counted {
+            let call = Call::CloseChannel { user: client.user_name.clone(), consumers };
+            client.call(self.key, call, cx.broker);
+            client.counters.channels_closed += 1;
+        }
         self.channel.stats.close(self.key, client, cx.broker);
     }
 
@@ -442,7 +559,10 @@ impl Session {
         wake: Option<Wake>,
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        self.with_link(handle, cx, |link, channel, cx| link.wake(wake, channel, cx))?;
+        self.with_link(handle, cx, |link, channel, cx| {
+            link.wake(wake, channel, cx)?;
+            link.check_expiry(cx)
+        })?;
         if let Some(queue) = self.links.get_mut(&handle).and_then(|it| it.outgoing()?.queue()) {
             self.by_consumer.insert(queue.credit.id(), handle);
         }
@@ -499,6 +619,11 @@ pub(crate) fn on_orphan<B: Broker>(key: ChannelKey, event: Event, cx: &mut Conte
     {
         delete_temporary(declared.queue, key, cx);
     }
+}
+
+/// Returns the id and the delivery of each element of a run.
+fn deliveries_of(run: &Run<Sent>) -> impl Iterator<Item = (u64, Sent)> {
+    (0..run.n).map(|at| (run.first + u64::from(at), run.value.advanced(at)))
 }
 
 /// Returns the outcome that confirms a client's. Some clients take an error in it for a failure.

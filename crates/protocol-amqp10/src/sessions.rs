@@ -8,10 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
 use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
 use leveret_engine::{ChannelKey, Confirm, Delivery, Timestamp};
-use leveret_frontend::{Answer, Broker, Call, ClientState, Event, Notice, Output, Unstored};
+use leveret_frontend::{
+    Answer, Broker, Call, ChannelStats, ClientState, Event, Notice, Output, Unstored,
+};
 
 use crate::channel::Channel;
 use crate::fault::{Fault, Handled, Scope};
+use crate::link::QueueFeed;
 use crate::session::{Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
 
@@ -80,6 +83,12 @@ impl Sessions {
             Performative::Attach(attach) => {
                 self.with_session(channel, cx, |it, cx| it.on_attach(attach, body, cx))
             }
+            // The Python SDK of Service Bus detaches some links after their session has ended.
+            Performative::Detach(_)
+                if cx.shared.bus.is_some() && !self.by_channel.contains_key(&channel) =>
+            {
+                Ok(())
+            }
             Performative::Detach(detach) => {
                 self.with_session(channel, cx, |it, cx| it.on_detach(detach, cx))
             }
@@ -115,7 +124,30 @@ impl Sessions {
         }
         let key = cx.shared.next_key(channel);
         let state = Channel::new(channel, begin, !cx.shared.alarm.is_clear());
-        self.beginning = Some(Box::new(Session::new(key, state)));
+        let session = Box::new(Session::new(key, state));
+        if cx.shared.client.user.is_none() {
+            self.insert(session, cx);
+            return Ok(());
+        }
+        self.beginning = Some(session);
+        self.count(key, cx)
+    }
+
+    /// Counts the sessions that have begun before the login.
+    pub(crate) fn count_early<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        Vec::from_iter(self.iter().map(|it| it.key))
+            .into_iter()
+            .try_for_each(|it| self.count(it, cx))
+    }
+
+    fn insert<B>(&mut self, session: Box<Session>, cx: &mut Context<'_, B>) {
+        session.channel.put_begin(cx.shared.settings.links_max - 1, cx.out);
+        self.marked.insert(session.channel.number);
+        self.by_channel.insert(session.channel.number, session);
+    }
+
+    /// Checks the channel limits for a session.
+    fn count<B: Broker>(&mut self, key: ChannelKey, cx: &mut Context<'_, B>) -> Handled {
         let call = Call::OpenChannel { user: cx.shared.client.user_name.clone() };
         match cx.shared.client.call(key, call, cx.broker) {
             Some(answer) => self.on_event(key, Event::Answer { channel: key, answer }, cx),
@@ -143,12 +175,15 @@ impl Sessions {
         cx: &mut Context<'_, B>,
     ) -> Handled {
         if let Event::Answer { answer: Answer::Opened(result), .. } = event {
-            let Some(session) = self.beginning.take() else { unreachable!("no session begins") };
             result?;
             cx.shared.client.counters.channels_opened += 1;
-            session.channel.put_begin(cx.shared.settings.links_max - 1, cx.out);
-            self.marked.insert(session.channel.number);
-            self.by_channel.insert(session.channel.number, session);
+            if let Some(session) = self.beginning.take_if(|it| it.key == key) {
+                self.insert(session, cx);
+            }
+            let Some(session) = channel_of(key).and_then(|it| self.by_channel.get_mut(&it)) else {
+                unreachable!("the node answers before the session ends");
+            };
+            session.is_counted = true;
         } else if let Some(channel) = self.open_channel(key) {
             self.with_session(channel, cx, |it, cx| it.on_event(key, event, cx))?;
         } else {
@@ -165,13 +200,11 @@ impl Sessions {
         let key = match &notice {
             Notice::Consumer { channel, .. }
             | Notice::QueueDeleted { channel, .. }
+            | Notice::Session { channel, .. }
             | Notice::ReplyChecked { channel, .. } => *channel,
-            Notice::Unstored { confirm, why } => {
-                self.on_confirm(confirm, Some(*why), &mut cx.shared.client, cx.broker);
-                return Ok(());
-            }
-            // The deliveries have marked their links.
-            Notice::Delivered => return Ok(()),
+            Notice::Unstored { .. } => unreachable!("it is a confirm"),
+            // The deliveries have marked their links, and the request of a result has ended.
+            Notice::Delivered | Notice::Found { .. } => return Ok(()),
         };
         let Some(channel) = self.open_channel(key) else { return Ok(()) };
         self.with_session(channel, cx, |it, cx| it.on_notice(key, notice, cx))
@@ -233,6 +266,34 @@ impl Sessions {
         session.deliver((recipient, delivery), (client, outbound), terms, now, out);
         self.marked.insert(channel);
         true
+    }
+
+    /// Returns the first receiving link whose key and queue are `is_wanted`.
+    pub(crate) fn find_feed(
+        &mut self,
+        is_wanted: impl Fn(ChannelKey, &QueueFeed) -> bool,
+    ) -> Option<(&mut QueueFeed, &mut ChannelStats)> {
+        self.by_channel.values_mut().find_map(|session| session.find_feed(&is_wanted))
+    }
+
+    /// Passes the desk's response to the link of its request, unless that has ended.
+    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>) {
+        if let Some(session) = channel_of(link).and_then(|it| self.by_channel.get_mut(&it)) {
+            session.respond(link, response);
+            self.marked.insert(session.channel.number);
+        }
+    }
+
+    /// Detaches the Service Bus links whose token or session lock has expired.
+    pub(crate) fn check_expiries<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        let Some(bus) = &mut cx.shared.bus else { return Ok(()) };
+        let is_due = bus.links_deadline.take_if(|at| *at <= cx.now).is_some();
+        if bus.tokens.expire(cx.now) || is_due {
+            for channel in Vec::from_iter(self.by_channel.keys().copied()) {
+                self.with_session(channel, cx, Session::check_expiries)?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn mark_all(&mut self) {

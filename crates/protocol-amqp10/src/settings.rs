@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use leveret_service_bus::SasKeys;
+
 /// The settings of one connection.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -18,6 +20,8 @@ pub struct Settings {
     pub links_max: u32,
     /// Whether the addresses of RabbitMQ 3.x are accepted.
     pub permits_address_v1: bool,
+    /// The keys of Service Bus clients, if that dialect is on.
+    pub service_bus: Option<Arc<SasKeys>>,
 }
 
 /// The defaults of the configuration, but without an anonymous login.
@@ -30,6 +34,7 @@ impl Default for Settings {
             sessions_max: 1024,
             links_max: 256,
             permits_address_v1: false,
+            service_bus: None,
         }
     }
 }

@@ -11,6 +11,7 @@ use leveret_frontend::{
     Deferred, Output,
 };
 
+use crate::dialect::service_bus::Bus;
 use crate::dialect::{Dialect, Environment, RabbitMq};
 use crate::fault::Fault;
 use crate::limits::FRAME_MAX_CEILING;
@@ -23,6 +24,8 @@ pub(crate) struct Shared {
     pub(crate) config: Arc<ConnectionConfig>,
     pub(crate) settings: Settings,
     pub(crate) terms: Terms,
+    /// Set once the client has chosen the dialect of Service Bus.
+    pub(crate) bus: Option<Box<Bus>>,
     pub(crate) alarm: AlarmState,
     /// Whether the token was renewed in this call, so that permissions must be checked again.
     pub(crate) has_new_token: bool,
@@ -51,6 +54,12 @@ pub(crate) struct Terms {
     pub(crate) frame_max: u32,
     /// The client's idle timeout; 0 means none.
     pub(crate) idle_ms: u32,
+    /// Whether the login follows `open`; see [`LateLogin`](crate::late_login::LateLogin).
+    pub(crate) is_login_late: bool,
+    /// The vhost that such a login opens.
+    pub(crate) late_vhost: Option<Arc<str>>,
+    /// The random part of the connection's lock tokens.
+    pub(crate) nonce: u32,
 }
 
 /// The fields of a transfer that its message still needs when it is complete.
@@ -58,6 +67,7 @@ pub(crate) struct Terms {
 pub(crate) struct Receipt {
     pub(crate) delivery_id: u32,
     pub(crate) is_settled: bool,
+    pub(crate) is_batch: bool,
 }
 
 #[derive(Debug)]
@@ -85,6 +95,9 @@ impl Shared {
             client_properties: Table::new(),
             frame_max: 0,
             idle_ms: 0,
+            is_login_late: false,
+            late_vhost: None,
+            nonce: 0,
         };
         Self {
             client,
@@ -92,6 +105,7 @@ impl Shared {
             config,
             settings: Settings::default(),
             terms,
+            bus: None,
             alarm: AlarmState::Clear,
             has_new_token: false,
             undecided: None,
@@ -145,7 +159,9 @@ impl<B: Broker> Context<'_, B> {
             topology: &topology,
             settings: &shared.settings,
             container_id: &shared.terms.container_id,
+            bus: shared.bus.as_deref(),
             random,
+            now: self.now,
         })
     }
 

@@ -7,6 +7,7 @@ mod cork;
 pub(crate) mod deadline;
 pub(crate) mod guests;
 pub mod http;
+pub(crate) mod http_guest;
 pub(crate) mod link_peer;
 pub mod listener;
 pub mod proxy;

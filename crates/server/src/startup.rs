@@ -12,6 +12,7 @@ mod mqtt;
 pub(crate) mod old_volume;
 mod recovery;
 pub(crate) mod reload;
+pub(crate) mod service_bus;
 pub(crate) mod service_manager;
 pub(crate) mod services;
 mod settings;

@@ -6,8 +6,7 @@
 use leveret_engine::{Table, Value};
 use serde_json::Value as Json;
 
-use crate::atom::CORRELATED;
-use crate::{Correlation, Description, Filter, Kind, Rule, Sql};
+use crate::{CORRELATED, Correlation, Description, Filter, Kind, Rule, Sql};
 
 /// A queue, a topic or a subscription of the file.
 #[derive(Clone, Debug, PartialEq)]

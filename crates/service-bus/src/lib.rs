@@ -14,14 +14,18 @@
 //! | verify a token | [`SasKeys`] |
 //! | read entities | [`read`], [`Description`] |
 //! | change entities | [`Planner`] |
+//! | read and write the XML of the administration API | [`atom`] |
+//! | read a `Config.json` | [`emulator`] |
 
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod address;
 mod arguments;
+pub mod atom;
 mod description;
 pub mod duration;
+pub mod emulator;
 mod error;
 mod names;
 mod plan;

@@ -30,7 +30,7 @@ pub const DEFER_MS: u64 = u64::MAX;
 pub const DEFERRED: Timestamp = Timestamp(253_402_300_799_000);
 
 /// The lowest [`Schedule::id`]. No sequence number is as high.
-pub(super) const FIRST_ID: u64 = 1 << 62;
+pub const FIRST_ID: u64 = 1 << 62;
 
 /// The version of [`SectionKind::SCHEDULE`]: the due time and the id, each a little-endian `u64`.
 const SCHEDULE_VERSION: u8 = 1;

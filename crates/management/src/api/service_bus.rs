@@ -75,7 +75,9 @@ async fn answer(
             let content = atom::read(&leveret_text::decode_text(&body))?;
             holder.check_forwarding(&content)?;
             let is_update = parts.headers.contains_key(IF_MATCH);
-            holder.carry_out(|planner| changes::put(planner, &resource, &content, is_update)).await?;
+            holder
+                .carry_out(|planner| changes::put(planner, &resource, &content, is_update))
+                .await?;
             let status = if is_update { StatusCode::OK } else { StatusCode::CREATED };
             Ok(xml(status, documents.get(&resource, Page::default()).await?))
         }

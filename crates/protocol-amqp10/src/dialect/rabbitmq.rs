@@ -14,11 +14,13 @@ use leveret_amqp10::{
     Value, to_table,
 };
 use leveret_codec::{Properties, SHORT_STRING_MAX};
-use leveret_engine::{Settlement, Timestamp};
+use leveret_engine::{Record, Settlement, Timestamp};
 use leveret_frontend::RefusalReason;
 
+use super::service_bus::locks::LockToken;
 use super::{Dialect, Environment, History, Plan, TagBuffer, Verdict};
 use crate::fault::{Fault, Handled};
+use crate::link::Identity;
 
 #[derive(Debug)]
 pub(crate) struct RabbitMq;
@@ -42,6 +44,7 @@ impl Dialect for RabbitMq {
         let (condition, problem) = match reason {
             RefusalReason::MaxLength => (RESOURCE_LIMIT_EXCEEDED, "exceeded its maximum length"),
             RefusalReason::Unavailable => (PRECONDITION_FAILED, "is unavailable"),
+            RefusalReason::SessionRequired => (PRECONDITION_FAILED, "requires a group-id"),
         };
         let subject = queue.map_or_else(|| "a target".to_owned(), |it| format!("queue '{it}'"));
         let info = MapBuf::new(|map| {
@@ -61,14 +64,14 @@ impl Dialect for RabbitMq {
                 return Err(Fault::link(NOT_IMPLEMENTED, "the delivery state is not an outcome"));
             }
         };
-        Ok(Verdict { how, delay_ms: None, headers: Vec::new() })
+        Ok(Verdict::plain(how))
     }
 
     fn encode<'a>(
         &self,
         converter: &'a mut Outbound,
-        stored: &Stored<'a>,
-        History { is_redelivered, n_failed }: History,
+        (stored, _): (&Stored<'a>, &Record<'_>),
+        History { is_redelivered, n_failed, .. }: History,
     ) -> Payload<'a> {
         let has_died = || {
             Properties::new(stored.properties)
@@ -81,7 +84,7 @@ impl Dialect for RabbitMq {
         converter.convert(stored, &additions)
     }
 
-    fn delivery_tag<'t>(&self, count: u32, buffer: &'t mut TagBuffer) -> &'t [u8] {
+    fn delivery_tag<'t>(&self, count: u32, _: LockToken, buffer: &'t mut TagBuffer) -> &'t [u8] {
         let tag = &mut buffer[..size_of::<u32>()];
         tag.copy_from_slice(&count.to_be_bytes());
         tag
@@ -89,6 +92,10 @@ impl Dialect for RabbitMq {
 
     fn activity(&self, is_active: bool) -> MapBuf {
         MapBuf::new(|map| map.entry("rabbitmq:active", is_active))
+    }
+
+    fn pairs(&self, requests: &Identity, responses: &Identity) -> bool {
+        requests.name == responses.name
     }
 }
 
@@ -108,5 +115,5 @@ fn verdict_of_modified(modified: &Modified<'_>, now: Timestamp) -> Handled<Verdi
     let due = annotations.get("x-opt-delivery-time").and_then(Value::as_timestamp);
     let delay_ms = due.and_then(|at| u64::try_from(at).ok()?.checked_sub(now.0));
     let delay_ms = delay_ms.filter(|ms| *ms > 0 && !modified.undeliverable_here);
-    Ok(Verdict { how, delay_ms, headers: to_table(annotations).to_bytes() })
+    Ok(Verdict { how, delay_ms, headers: to_table(annotations).to_bytes(), reason: None })
 }

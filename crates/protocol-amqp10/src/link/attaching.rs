@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::NOT_IMPLEMENTED;
 use leveret_amqp10::{
-    AnyTarget, Attach, DeliveryState, Role, SenderSettleMode, Source, Symbols, Target,
+    AnyTarget, Attach, DeliveryState, MapBuf, Role, SenderSettleMode, Source, Symbols, Target,
 };
 use leveret_engine::{ChannelKey, QueueId};
 use leveret_frontend::{Access, Broker, REPLY_PREFIX};
@@ -15,12 +15,14 @@ use super::outgoing::Feed;
 use super::publishing::Publishing;
 use super::requests::Requests;
 use super::sender::Sender;
+use super::sending::Sending;
 use super::{Credit, Identity, Incoming, Outgoing, State};
 use crate::channel::Channel;
-use crate::dialect::{Plan, Purpose};
+use crate::dialect::service_bus::locks::Locking;
+use crate::dialect::{Node, Plan, Purpose};
 use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake, missing_queue};
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::limits::{DESK_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::shared::Context;
 
 const OUTCOMES: &[&str] =
@@ -65,6 +67,12 @@ impl Attaching {
         self.credit = Some(Credit { echo, ..credit });
     }
 
+    /// Returns the locks of a Service Bus receiver that has subscribed, and its queue.
+    pub(super) fn locking(&mut self) -> Option<(&mut Locking, QueueId)> {
+        let Some(Purpose::Consume(consumption)) = &mut self.purpose else { return None };
+        Some((consumption.locking.as_mut()?, self.job.results.subscriber.as_ref()?.queue()))
+    }
+
     /// Runs the plan. Once it is complete, answers the attach and returns the link's next state.
     pub(super) fn advance<B: Broker>(
         &mut self,
@@ -73,7 +81,9 @@ impl Attaching {
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled<Option<State>> {
-        if !self.job.advance(wake, &mut channel.stats, cx)? {
+        if !self.job.advance(wake, &mut channel.stats, cx)?
+            || self.locking().is_some_and(|(locking, _)| locking.waits_for_session())
+        {
             return Ok(None);
         }
         let results = std::mem::take(&mut self.job.results);
@@ -87,9 +97,18 @@ impl Attaching {
                 let bytes_max = cx.shared.config.max_message_size;
                 answer.accept_sender(Destination::Queues(publishing.into()), bytes_max, cx)
             }
+            (Some(Purpose::Send(place)), None) => {
+                let sending = Sending::new(key, place, cx.broker)?;
+                let bytes_max = cx.shared.config.max_message_size;
+                answer.accept_sender(Destination::Entity(sending.into()), bytes_max, cx)
+            }
             (Some(Purpose::Requests(node)), None) => {
+                let bytes_max = match node {
+                    Node::Planner(_) => REQUEST_BYTES_MAX,
+                    Node::Desk(_) => DESK_REQUEST_BYTES_MAX,
+                };
                 let requests = Requests::new(key, answer.attach.handle, node);
-                answer.accept_sender(Destination::Node(requests), REQUEST_BYTES_MAX as u64, cx)
+                answer.accept_sender(Destination::Node(requests), bytes_max as u64, cx)
             }
             (Some(Purpose::Consume(consumption)), Some(subscriber)) => {
                 let feed = QueueFeed::new(consumption, subscriber);
@@ -168,10 +187,12 @@ impl Answer<'_> {
         let plan = if let Feed::Queue(queue) = &feed { Some(&queue.plan) } else { None };
         // rabbitmq: `mixed` becomes `unsettled`, and responses are always settled
         let is_settled = self.attach.snd_settle_mode == SenderSettleMode::Settled || plan.is_none();
+        let grant = plan.and_then(|it| it.locking.as_ref()?.grant());
+        let filter = grant.as_ref().map(|(filter, _)| filter).or_else(|| Some(&plan?.filter));
         let source = Source {
             address: self.identity.address.as_deref(),
             distribution_mode: plan.map(|it| if it.is_stream { "copy" } else { "move" }),
-            filter: plan.map(|it| it.filter.view()).unwrap_or_default(),
+            filter: filter.map(MapBuf::view).unwrap_or_default(),
             default_outcome: Some(DeliveryState::Released),
             outcomes: Symbols::new(OUTCOMES),
             ..source
@@ -181,11 +202,12 @@ impl Answer<'_> {
             snd_settle_mode: mode,
             source: Some(source),
             initial_delivery_count: Some(0),
+            properties: grant.as_ref().map(|(_, it)| it.view()).unwrap_or_default(),
             offered_capabilities: Symbols::new(plan.map(|it| it.capabilities).unwrap_or_default()),
             ..Attach { name, handle, rcv_settle_mode, target, ..Attach::default() }
         };
         answer.put(cx.out.buf(), self.channel);
-        let sender = Sender::new(handle, is_settled, self.attach.max_message_size);
+        let sender = Sender::new(self.identity, is_settled, self.attach.max_message_size);
         State::Outgoing(Outgoing::new(sender, feed).into())
     }
 

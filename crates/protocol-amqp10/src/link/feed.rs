@@ -9,18 +9,19 @@ use std::ops::Range;
 
 use leveret_amqp10::Outbound;
 use leveret_amqp10::condition::INVALID_FIELD;
-use leveret_engine::{Delivery, Settlement, Timestamp};
-use leveret_frontend::Broker;
+use leveret_engine::{Delivery, Seq, Settlement, Timestamp};
 use leveret_frontend::subscriber::{
     Consumer, CreditSubscriber, DeliverySink, LinkFlow, Modification, ModifyError, Outgoing,
     SubscribeContext, Tags, failed_deliveries,
 };
+use leveret_frontend::{Broker, ChannelStats};
 
 use super::sender::{Parts, Sender, Wire, stored};
 use crate::dialect::{Consumption, History, Verdict};
 use crate::fault::{Fault, Handled};
 use crate::limits::HELD_MAX;
 use crate::selector::selects;
+use crate::shared::Context;
 
 #[derive(Debug)]
 pub(crate) struct QueueFeed {
@@ -33,7 +34,10 @@ pub(crate) struct QueueFeed {
 }
 
 impl QueueFeed {
-    pub(super) fn new(plan: Consumption, credit: CreditSubscriber) -> Self {
+    pub(super) fn new(plan: Consumption, mut credit: CreditSubscriber) -> Self {
+        if plan.locking.is_some() {
+            credit.subscriber.use_locks();
+        }
         Self { plan, credit, granted: Some((0, false)), has_timed_out: false }
     }
 
@@ -61,7 +65,7 @@ impl QueueFeed {
     pub(crate) fn settle<B: Broker>(
         &mut self,
         mut tags: Range<u64>,
-        Verdict { how, delay_ms, headers }: &Verdict,
+        Verdict { how, delay_ms, headers, .. }: &Verdict,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Handled {
         self.has_timed_out = false;
@@ -102,6 +106,30 @@ impl QueueFeed {
         }
     }
 
+    /// Ends the consumer of a Service Bus link. Its message locks pass to the connection. A session
+    /// is free at once, and its messages have failed only if its lock or the connection was lost.
+    pub(super) fn release_locks<B: Broker>(
+        mut self,
+        serial: u32,
+        stats: &mut ChannelStats,
+        cx: &mut Context<'_, B>,
+    ) {
+        let (Some(locking), Some(bus)) = (&self.plan.locking, &cx.shared.bus) else {
+            unreachable!("the link has no locks");
+        };
+        let has_failed = bus.is_lost || locking.has_expired(cx.now);
+        let outlive = locking.session.is_none() && locking.lock_ms.is_some();
+        let subscriber = &mut self.credit.subscriber;
+        if outlive && subscriber.n_locks() > 0 {
+            subscriber.stop_consuming(&mut cx.for_subscriber(stats));
+            cx.shared.bus.get_or_insert_default().orphaned.push((serial, self.credit));
+        } else if has_failed {
+            subscriber.close(&mut cx.for_subscriber(stats));
+        } else {
+            subscriber.close_in_order(&mut cx.for_subscriber(stats));
+        }
+    }
+
     /// Requeues the deliveries that have exceeded the consumer timeout, and returns their tags in
     /// ascending order.
     pub(crate) fn time_out<B: Broker>(
@@ -124,10 +152,13 @@ pub(super) struct Sink<'a, 'w> {
     pub(super) converter: &'a mut Outbound,
     pub(super) wire: &'a mut Wire<'w>,
     pub(super) now: Timestamp,
+    pub(super) first_tag: u64,
 }
 
 impl<'b> DeliverySink<'b> for Sink<'_, '_> {
-    fn begin_run(&mut self, _: &Consumer, _: &'b Delivery, _first_tag: u64) {}
+    fn begin_run(&mut self, _: &Consumer, _: &'b Delivery, first_tag: u64) {
+        self.first_tag = first_tag;
+    }
 
     #[inline]
     fn send(&mut self, _: &Consumer, message: Outgoing<'b, '_>) {
@@ -139,8 +170,13 @@ impl<'b> DeliverySink<'b> for Sink<'_, '_> {
             return;
         }
         let n_failed = failed_deliveries(self.delivery, &record);
-        let history = History { is_redelivered: redelivered, n_failed };
-        let payload = self.wire.terms.dialect.encode(self.converter, &stored, history);
+        let (terms, position) =
+            (self.wire.terms, Seq(self.delivery.first_seq.0 + tag - self.first_tag));
+        let locking = self.plan.locking.as_ref().filter(|_| !self.sender.is_settled);
+        let lock =
+            locking.map(|it| (self.sender.lock_token(tag, terms), it.locked_until(self.now)));
+        let history = History { is_redelivered: redelivered, n_failed, position, lock };
+        let payload = terms.dialect.encode(self.converter, (&stored, &record), history);
         let tag = (!self.plan.is_stream).then_some(tag);
         self.sender.send(Parts::of_record(tag, payload, &record), self.wire);
     }

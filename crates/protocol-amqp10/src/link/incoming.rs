@@ -6,12 +6,13 @@ use leveret_amqp10::condition::{
     INVALID_FIELD, MESSAGE_SIZE_EXCEEDED, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED,
     TRANSFER_LIMIT_EXCEEDED,
 };
-use leveret_amqp10::{Attach, Flow, SenderSettleMode, Transfer};
+use leveret_amqp10::{Attach, BATCH_FORMAT, Flow, SenderSettleMode, Transfer};
 use leveret_engine::view::sessions::{IncomingLinkView, LinkState};
-use leveret_frontend::Broker;
+use leveret_frontend::{Broker, Publisher};
 
 use super::publishing::Publishing;
 use super::requests::Requests;
+use super::sending::Sending;
 use super::{Credit, Identity};
 use crate::channel::Channel;
 use crate::fault::{Fault, Handled};
@@ -35,6 +36,7 @@ pub(crate) struct Incoming {
 #[derive(Debug)]
 pub(super) enum Destination {
     Queues(Box<Publishing>),
+    Entity(Box<Sending>),
     Node(Requests),
 }
 
@@ -107,13 +109,16 @@ impl Incoming {
         let exceeded = || Fault::link(TRANSFER_LIMIT_EXCEEDED, "the link has no credit");
         self.credit = self.credit.checked_sub(1).ok_or_else(exceeded)?;
         self.delivery_count = self.delivery_count.wrapping_add(1);
-        if transfer.message_format.is_some_and(|format| format != 0) {
+        let format = transfer.message_format.unwrap_or(0);
+        let is_batch = format == BATCH_FORMAT && matches!(self.destination, Destination::Entity(_));
+        if format != 0 && !is_batch {
             return Err(Fault::link(NOT_IMPLEMENTED, "only message-format 0 is supported"));
         }
         let missing = || Fault::link(INVALID_FIELD, "the first transfer needs a delivery-id");
         Ok(Receipt {
             delivery_id: transfer.delivery_id.ok_or_else(missing)?,
             is_settled: transfer.settled.unwrap_or(self.settle_mode == SenderSettleMode::Settled),
+            is_batch,
         })
     }
 
@@ -133,6 +138,7 @@ impl Incoming {
         }
         match &mut self.destination {
             Destination::Queues(publishing) => publishing.publish(receipt, payload, channel, cx),
+            Destination::Entity(sending) => sending.publish(receipt, payload, channel, cx),
             Destination::Node(requests) => requests.push(receipt, payload, channel, cx),
         }
     }
@@ -148,11 +154,18 @@ impl Incoming {
 
     /// Sends the outcomes that are known, and the credit that is due.
     pub(crate) fn flush<B>(&mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        let credit_of = |publisher: &Publisher| {
+            let has_room = publisher.unconfirmed() < PUBLISHER_CREDIT.into();
+            (PUBLISHER_CREDIT, if has_room { PUBLISHER_CREDIT } else { 0 })
+        };
         let (full, allowed) = match &mut self.destination {
             Destination::Queues(publishing) => {
                 publishing.flush(channel, cx);
-                let has_room = publishing.publisher.unconfirmed() < PUBLISHER_CREDIT.into();
-                (PUBLISHER_CREDIT, if has_room { PUBLISHER_CREDIT } else { 0 })
+                credit_of(&publishing.publisher)
+            }
+            Destination::Entity(sending) => {
+                sending.flush(channel, cx);
+                credit_of(&sending.outbox.publisher)
             }
             Destination::Node(requests) => {
                 (REQUESTS_MAX, REQUESTS_MAX.saturating_sub(requests.n_unanswered()))
@@ -170,13 +183,19 @@ impl Incoming {
 
     pub(super) fn release<B: Broker>(mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
         self.take_partial(cx.shared);
-        if let Destination::Queues(publishing) = self.destination {
-            publishing.release(channel, cx);
+        match self.destination {
+            Destination::Queues(publishing) => publishing.release(channel, cx),
+            Destination::Entity(sending) => sending.release(channel, cx),
+            Destination::Node(_) => {}
         }
     }
 
-    pub(crate) fn publishing(&mut self) -> Option<&mut Publishing> {
-        if let Destination::Queues(it) = &mut self.destination { Some(it) } else { None }
+    pub(crate) fn publisher(&mut self) -> Option<&mut Publisher> {
+        match &mut self.destination {
+            Destination::Queues(it) => Some(&mut it.publisher),
+            Destination::Entity(it) => Some(&mut it.outbox.publisher),
+            Destination::Node(_) => None,
+        }
     }
 
     pub(crate) fn requests(&mut self) -> Option<&mut Requests> {
@@ -184,7 +203,11 @@ impl Incoming {
     }
 
     pub(crate) fn n_unconfirmed(&self) -> u64 {
-        if let Destination::Queues(it) = &self.destination { it.publisher.unconfirmed() } else { 0 }
+        match &self.destination {
+            Destination::Queues(it) => it.publisher.unconfirmed(),
+            Destination::Entity(it) => it.outbox.publisher.unconfirmed(),
+            Destination::Node(_) => 0,
+        }
     }
 
     pub(crate) fn info(&self, identity: &Identity) -> IncomingLinkView {

@@ -122,7 +122,15 @@ impl Outgoing {
         let Feed::Queue(queue) = &mut self.feed else { unreachable!("only a queue delivers") };
         let QueueFeed { plan, credit, .. } = &mut **queue;
         let mut stats = std::mem::take(&mut wire.channel.stats);
-        let sink = &mut Sink { plan, delivery, sender: &mut self.sender, converter, wire, now };
+        let sink = &mut Sink {
+            plan,
+            delivery,
+            sender: &mut self.sender,
+            converter,
+            wire,
+            now,
+            first_tag: 0,
+        };
         credit.subscriber.deliver(recipient, client, &mut stats, sink);
         wire.channel.stats = stats;
     }
@@ -143,7 +151,7 @@ impl Outgoing {
             }
             let (start, held_before) = (wire.out.total(), self.sender.held_bytes());
             let stored = stored(&record, record.properties());
-            let payload = terms.dialect.encode(outbound, &stored, History::default());
+            let payload = terms.dialect.encode(outbound, (&stored, &record), History::default());
             self.sender.send(Parts::of_record(None, payload, &record), wire);
             wire.out.mark_direct_replies(start);
             *held_reply_bytes += self.sender.held_bytes() - held_before;
@@ -185,6 +193,9 @@ impl Outgoing {
         if let Feed::Queue(queue) = &mut self.feed {
             let cx = &mut cx.for_subscriber(&mut channel.stats);
             queue.ack_sent(&mut self.sender, cx);
+            if let Some(locking) = &mut queue.plan.locking {
+                locking.lock_ms = queue.credit.subscriber.lock_ms(cx.consumers);
+            }
             if !queue.plan.is_stream {
                 let n_kept = self.sender.credit as usize;
                 queue.requeue_held(&mut self.sender, n_kept, cx);
@@ -266,14 +277,17 @@ impl Outgoing {
         channel.forget(self.sender.handle);
         match self.feed {
             Feed::Queue(mut queue) => {
-                let cx = &mut cx.for_subscriber(&mut channel.stats);
-                queue.ack_sent(&mut self.sender, cx);
+                let own = &mut cx.for_subscriber(&mut channel.stats);
+                queue.ack_sent(&mut self.sender, own);
                 // The messages that are requeued next must not come back.
-                queue.grant(0, false, false, cx);
-                queue.requeue_held(&mut self.sender, 0, cx);
+                queue.grant(0, false, false, own);
+                queue.requeue_held(&mut self.sender, 0, own);
                 match ending {
-                    Ending::Detach => queue.credit.detach(cx),
-                    Ending::Session => _ = queue.credit.subscriber.close(cx),
+                    _ if queue.plan.locking.is_some() => {
+                        queue.release_locks(key.incarnation, &mut channel.stats, cx);
+                    }
+                    Ending::Detach => queue.credit.detach(own),
+                    Ending::Session => _ = queue.credit.subscriber.close(own),
                 }
             }
             Feed::Replies => {
@@ -288,10 +302,14 @@ impl Outgoing {
         if let Feed::Queue(queue) = &mut self.feed { Some(queue) } else { None }
     }
 
+    pub(crate) fn feed(&self) -> Option<&QueueFeed> {
+        if let Feed::Queue(queue) = &self.feed { Some(queue) } else { None }
+    }
+
     pub(crate) fn info(&self, identity: &Identity) -> OutgoingLinkView {
         let Sender { handle, is_settled, bytes_max, delivery_count, credit, .. } = self.sender;
         let (name, address) = (identity.name.clone(), identity.address.clone());
-        let queue = if let Feed::Queue(queue) = &self.feed { Some(queue) } else { None };
+        let queue = self.feed();
         let mut filters = Vec::new();
         if let Some(map) = queue.map(|it| it.plan.filter.view()).filter(|map| !map.is_empty()) {
             Writer::new(&mut filters).value(map);

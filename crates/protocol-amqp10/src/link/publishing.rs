@@ -7,10 +7,10 @@ use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTH
 use leveret_amqp10::{Converted, DeliveryState, Disposition, Error, InboundOptions, Message, Role};
 use leveret_codec::SHORT_STRING_MAX;
 use leveret_engine::record::sections::Sections;
-use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId};
+use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Timestamp};
 use leveret_frontend::{
-    Broker, ErrorReply, Output, PublishContext, PublishError, PublishHooks, PublishOutcome,
-    Publisher, Request, Run, RunValue, TagRuns,
+    Broker, ChannelStats, ClientState, ErrorReply, Output, PublishContext, PublishError,
+    PublishHooks, PublishOutcome, Publisher, Request, Run, RunValue, TagRuns,
 };
 
 use crate::channel::Channel;
@@ -83,22 +83,10 @@ impl Publishing {
             Ok(address) => address,
             Err(fault) => return reject(receipt, fault, channel.number, cx.out),
         };
-        let Converted { properties, body, encoded_section, .. } = converted;
-        let shared_body = (body.len() >= BODY_BY_REFERENCE).then(|| Bytes::copy_from_slice(body));
-        let body = shared_body.as_ref().map_or(Body::Inline(body), Body::Shared);
-        let message = leveret_frontend::Message { address, mandatory: false, properties, body };
-        if !encoded_section.is_empty() {
-            let sections = Sections::parse(encoded_section);
-            let invalid =
-                |error| Fault::link(INTERNAL_ERROR, format!("invalid section: {error:?}"));
-            cx.broker.set_sections(sections.map_err(invalid)?);
-        }
-        let (stats, broker, now) = (&mut channel.stats, &mut *cx.broker, cx.now);
-        let context = &mut PublishContext { client, stats, broker, hooks: Hooks, now };
-        let published = self.publisher.publish(&message, context);
-        if !encoded_section.is_empty() {
-            cx.broker.set_sections(Sections::NONE);
-        }
+        let invalid = |error| Fault::link(INTERNAL_ERROR, format!("invalid section: {error:?}"));
+        let sections = Sections::parse(converted.encoded_section).map_err(invalid)?;
+        let (message, parts) = ((address, &converted, sections), (client, &mut channel.stats));
+        let published = publish_converted(&mut self.publisher, message, parts, cx.broker, cx.now);
         if let Err(error) = published {
             return self.on_refusal(error, receipt, payload, channel.number, cx);
         }
@@ -197,9 +185,38 @@ impl Route {
     }
 }
 
+/// Publishes a converted message to an address, with these extension sections.
+#[inline]
+pub(crate) fn publish_converted<B: Broker>(
+    publisher: &mut Publisher,
+    (address, converted, sections): (&[u8], &Converted<'_>, Sections<'_>),
+    (client, stats): (&mut ClientState, &mut ChannelStats),
+    broker: &mut B,
+    now: Timestamp,
+) -> Result<(), Box<PublishError>> {
+    let Converted { properties, body, .. } = *converted;
+    let shared_body = (body.len() >= BODY_BY_REFERENCE).then(|| Bytes::copy_from_slice(body));
+    let body = shared_body.as_ref().map_or(Body::Inline(body), Body::Shared);
+    let message = leveret_frontend::Message { address, mandatory: false, properties, body };
+    if !sections.is_empty() {
+        broker.set_sections(sections);
+    }
+    let context = &mut PublishContext { client, stats, broker, hooks: Hooks, now };
+    let published = publisher.publish(&message, context);
+    if !sections.is_empty() {
+        broker.set_sections(Sections::NONE);
+    }
+    published
+}
+
 /// Rejects one message. The client would not learn of that for a pre-settled one, so its link ends.
 #[cold]
-fn reject(receipt: Receipt, fault: Box<Fault>, channel: u16, out: &mut Output) -> Handled {
+pub(super) fn reject(
+    receipt: Receipt,
+    fault: Box<Fault>,
+    channel: u16,
+    out: &mut Output,
+) -> Handled {
     if receipt.is_settled {
         return Err(fault);
     }

@@ -1,4 +1,5 @@
-//! The requests of a link to a management node. They run one at a time, in order.
+//! The requests of a link to a management node. They run one at a time, in order, or at the
+//! connection's desk.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -10,6 +11,7 @@ use leveret_frontend::{Access, Broker};
 
 use super::publishing::put_outcome;
 use crate::channel::Channel;
+use crate::dialect::service_bus::Request;
 use crate::dialect::{Completed, Node, Operation, Respond};
 use crate::fault::Handled;
 use crate::job::{Job, Wake};
@@ -21,6 +23,8 @@ pub(crate) struct Requests {
     node: Node,
     waiting: VecDeque<Vec<u8>>,
     running: Option<(Box<Job>, Respond)>,
+    /// The number of requests that the desk has not answered.
+    n_at_desk: usize,
     /// The responses that their link has not taken.
     pub(crate) responses: VecDeque<Vec<u8>>,
 }
@@ -28,11 +32,19 @@ pub(crate) struct Requests {
 impl Requests {
     pub(super) fn new(key: ChannelKey, handle: u32, node: Node) -> Self {
         let (waiting, responses) = Default::default();
-        Self { key, handle, node, waiting, running: None, responses }
+        Self { key, handle, node, waiting, running: None, n_at_desk: 0, responses }
     }
 
     pub(super) fn n_unanswered(&self) -> u32 {
-        (self.waiting.len() + usize::from(self.running.is_some()) + self.responses.len()) as u32
+        let n_started = usize::from(self.running.is_some()) + self.n_at_desk;
+        (self.waiting.len() + n_started + self.responses.len()) as u32
+    }
+
+    /// Takes the desk's response to one of the link's requests.
+    pub(crate) fn on_response(&mut self, response: Vec<u8>) {
+        assert!(self.n_at_desk > 0, "the desk answers a request twice");
+        self.n_at_desk -= 1;
+        self.responses.push_back(response);
     }
 
     pub(super) fn push<B: Broker>(
@@ -44,6 +56,12 @@ impl Requests {
     ) -> Handled {
         if !receipt.is_settled {
             put_outcome(receipt.delivery_id, 1, DeliveryState::Accepted, channel.number, cx.out);
+        }
+        if let (Node::Desk(counter), Some(bus)) = (&self.node, &mut cx.shared.bus) {
+            let (counter, payload) = (counter.clone(), payload.to_vec());
+            bus.inbox.push(Request { link: self.key, counter, payload });
+            self.n_at_desk += 1;
+            return Ok(());
         }
         self.waiting.push_back(payload.to_vec());
         self.advance(None, channel, cx)
@@ -58,8 +76,10 @@ impl Requests {
         loop {
             let (mut job, respond) = if let Some(running) = self.running.take() {
                 running
-            } else if let Some(request) = self.waiting.pop_front() {
-                let Operation { ops, respond } = cx.plan(|env| (self.node)(&request, env))?;
+            } else if let Node::Planner(plan) = self.node
+                && let Some(request) = self.waiting.pop_front()
+            {
+                let Operation { ops, respond } = cx.plan(|env| plan(&request, env))?;
                 (Box::new(Job::new(self.key, self.handle, ops)), respond)
             } else {
                 return Ok(());

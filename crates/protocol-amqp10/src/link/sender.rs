@@ -13,13 +13,17 @@ use leveret_engine::record::sections::SectionKind;
 use leveret_engine::{BODY_BY_REFERENCE, Body, Record};
 use leveret_frontend::Output;
 
+use super::Identity;
 use crate::channel::{Channel, Sent};
 use crate::dialect::TagBuffer;
+use crate::dialect::service_bus::locks::LockToken;
 use crate::shared::Terms;
 
 #[derive(Debug)]
 pub(super) struct Sender {
     pub(super) handle: u32,
+    /// The incarnation of the link's key.
+    serial: u32,
     pub(super) is_settled: bool,
     /// The client's maximum message size.
     pub(super) bytes_max: Option<u64>,
@@ -70,7 +74,7 @@ struct Progress {
 
 /// Returns the parts of a record, with the properties that its consumer sees.
 #[inline]
-pub(super) fn stored<'a>(record: &Record<'a>, properties: &'a [u8]) -> Stored<'a> {
+pub(crate) fn stored<'a>(record: &Record<'a>, properties: &'a [u8]) -> Stored<'a> {
     let section = record.sections().get(SectionKind(SECTION_KIND));
     Stored {
         properties,
@@ -136,9 +140,10 @@ impl Held {
 }
 
 impl Sender {
-    pub(super) fn new(handle: u32, is_settled: bool, bytes_max: Option<u64>) -> Self {
+    pub(super) fn new(link: &Identity, is_settled: bool, bytes_max: Option<u64>) -> Self {
         Self {
-            handle,
+            handle: link.handle,
+            serial: link.key.incarnation,
             is_settled,
             bytes_max: bytes_max.filter(|bytes| *bytes > 0),
             delivery_count: 0,
@@ -149,6 +154,12 @@ impl Sender {
             unfinished: None,
             held_bytes: 0,
         }
+    }
+
+    /// Returns the token of the delivery with this tag of the subscriber.
+    #[inline]
+    pub(super) fn lock_token(&self, tag: u64, terms: &Terms) -> LockToken {
+        LockToken { nonce: terms.nonce, owner: self.serial, tag }
     }
 
     /// Returns whether every message is completely written.
@@ -240,12 +251,13 @@ impl Sender {
         progress: &mut Progress,
         Wire { channel, terms, out }: &mut Wire<'_>,
     ) -> bool {
-        let mut tag = TagBuffer::default();
+        let (mut tag, token) =
+            (TagBuffer::default(), self.lock_token(message.tag.unwrap_or(0), terms));
         let delivery = Delivery {
             channel: channel.number,
             handle: self.handle,
             id: progress.delivery_id,
-            tag: terms.dialect.delivery_tag(progress.delivery_count, &mut tag),
+            tag: terms.dialect.delivery_tag(progress.delivery_count, token, &mut tag),
             message_format: 0,
             settled: self.is_settled,
         };

@@ -51,6 +51,7 @@ fn check(options: &Serve) -> anyhow::Result<String> {
     // A listener among the additions may borrow the TLS settings of a service that has none.
     crate::startup::listeners::load_tls(config, &loaded.additions)?;
     crate::startup::old_volume::check(config, &loaded.additions, &loaded.unread_data)?;
+    crate::startup::service_bus::Entities::read(config, &loaded.additions)?;
     let definitions = check_definitions(config)?;
     let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];
     lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::config::additions::Additions;
-use crate::config::amqp10::{ANONYMOUS, Amqp10};
+use crate::config::amqp10::ANONYMOUS;
 use crate::net::connection_task::serve_arrival;
 use crate::net::guests::Guest;
 use crate::net::listener::protocol::ProtocolListener;
@@ -14,11 +14,11 @@ use tokio::sync::watch::Receiver;
 
 /// Returns the protocol as a guest of the AMQP ports.
 pub(super) fn guest(additions: &Additions, config: Receiver<Arc<Config>>) -> Guest {
-    let section = additions.amqp10.clone();
+    let additions = additions.clone();
     Guest {
         prefixes: HEADERS,
         serve: Box::new(move |arrival| {
-            let settings = settings(&section, &config.borrow());
+            let settings = settings(&additions, &config.borrow());
             serve_arrival(arrival, |it: &mut Connection| it.configure(settings, Transport::Tcp))
         }),
     }
@@ -28,17 +28,18 @@ pub(super) fn web_listener(
     additions: &Additions,
     config: Receiver<Arc<Config>>,
 ) -> ProtocolListener {
-    let section = Arc::new(additions.amqp10.clone());
+    let additions = Arc::new(additions.clone());
     let subprotocols =
         Subprotocols { names: SUBPROTOCOLS, is_required: true, framing: Framing::Stream };
     let configure = move |connection: &mut Connection, _| {
-        connection.configure(settings(&section, &config.borrow()), Transport::WebSocket);
+        connection.configure(settings(&additions, &config.borrow()), Transport::WebSocket);
     };
     ProtocolListener::new(configure).over_websocket(&additions.web_amqp, subprotocols)
 }
 
 /// Returns the settings of a new connection, which follow a reload of the mechanisms.
-fn settings(section: &Amqp10, config: &Config) -> Settings {
+fn settings(additions: &Additions, config: &Config) -> Settings {
+    let section = &additions.amqp10;
     let mechanisms = &config.amqp.auth_mechanisms;
     let is_offered = mechanisms.is_empty() || mechanisms.iter().any(|name| name == ANONYMOUS);
     let user = Some(&section.anonymous_user).filter(|user| is_offered && !user.is_empty());
@@ -50,5 +51,6 @@ fn settings(section: &Amqp10, config: &Config) -> Settings {
         sessions_max: section.session_max_per_connection,
         links_max: section.link_max_per_session,
         permits_address_v1: section.permit_address_v1,
+        service_bus: super::service_bus::keys(config, additions),
     }
 }

@@ -1,11 +1,14 @@
 //! The TCP listeners. They are bound early, so that an unusable address fails the start before
 //! recovery, and they listen only once the broker is ready.
 
+use super::service_bus::{self, Port};
 use super::services::{Listener, ListenerKind, Role};
 use super::{Server, StartError, amqp10};
 use crate::config::Config;
 use crate::config::additions::Additions;
+use crate::config::tls::TlsService;
 use crate::net::connection_task::Context;
+use crate::net::guests::Guest;
 use crate::net::http;
 use crate::net::listener::{self, Bound, ListenError, accept, address};
 use crate::net::proxy::Proxies;
@@ -81,9 +84,9 @@ impl Server {
             let closing = self.closing.subscribe();
             match kind.role() {
                 Role::Amqp => {
-                    let guest = amqp10::guest(&self.live.additions, self.live.config.subscribe());
+                    let guests = self.guests(config, state, tls.is_some());
                     let mut acceptor = self.acceptor(tls, &context, &workers);
-                    acceptor.guests = Some(Arc::new([guest]));
+                    acceptor.guests = Some(guests.into());
                     let serve = move |socket| -> BoxFuture<'static, ()> {
                         Box::pin(acceptor.clone().run::<Connection>(socket))
                     };
@@ -124,6 +127,18 @@ impl Server {
             };
         }
         Ok(())
+    }
+
+    /// Returns the further protocols of an AMQP listener.
+    fn guests(&self, config: &Config, state: &State, has_tls: bool) -> Vec<Guest> {
+        let mut guests = vec![amqp10::guest(&self.live.additions, self.live.config.subscribe())];
+        if let Some(keys) = service_bus::keys(config, &self.live.additions) {
+            let certificates = (!config.amqp.tls_listen.is_empty())
+                .then(|| self.live.acceptors.subscribe(TlsService::Amqp));
+            let port = if has_tls { Port::Tls } else { Port::Plain(certificates) };
+            guests.extend(service_bus::guests(&keys, state, port, &self.closing.subscribe()));
+        }
+        guests
     }
 
     fn acceptor(

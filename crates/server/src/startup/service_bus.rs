@@ -99,7 +99,8 @@ impl Entities {
             return Ok(());
         }
         let imported = import_entities(state, &self.vhost, &self.declared).await;
-        imported.map_err(|it| DefinitionsError::Refused { path: self.path.clone(), reason: it.text })?;
+        imported
+            .map_err(|it| DefinitionsError::Refused { path: self.path.clone(), reason: it.text })?;
         self.log_success();
         Ok(())
     }
@@ -113,7 +114,9 @@ impl Entities {
                 match import_entities(&state, &self.vhost, &self.declared).await {
                     Ok(()) => return self.log_success(),
                     Err(error) if error.is_transient => error.text,
-                    Err(it) => return error!(%file, "cannot import Service Bus entities: {}", it.text),
+                    Err(it) => {
+                        return error!(%file, "cannot import Service Bus entities: {}", it.text);
+                    }
                 }
             };
             if !std::mem::replace(&mut has_warned, true) {

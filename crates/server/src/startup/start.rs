@@ -3,6 +3,7 @@
 
 use super::listeners::{self, BoundListener};
 use super::recovery::{self, RecoveredNode};
+use super::service_bus::Entities;
 use super::services::Listener;
 use super::settings::limit;
 use super::{Live, Protocol, Server, ServerInfo, StartError, definitions, timers};
@@ -119,6 +120,8 @@ impl Server {
         )
         .map_err(StartError::AuthBackends)?;
 
+        let entities = Entities::read(&config, &additions)?;
+
         // Open the control socket before any port, so that a reachable broker always has one.
         let starting = app.starting_router();
         let mut plane = ControlPlane::open(app, data_dir.path(), starting);
@@ -156,6 +159,9 @@ impl Server {
         let state = server.management_state(&config);
         definitions::load(&state, &config.definitions).await?;
         server.start_feature_level(config.cluster.feature_level_max).await?;
+        if let Some(entities) = entities {
+            entities.import((&server.node, &state), &mut server.background).await?;
+        }
         server.links.stop_if_restored().await.map_err(|error| {
             let reason = format!("cannot stop the links of the restored backup: {error}");
             StartError::Agreement(leveret_cluster::OpenError::Kept(reason))

@@ -5,8 +5,7 @@ use roxmltree::{Document, Node, ParsingOptions};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::CORRELATED;
-use crate::{Correlation, Description, Error, Filter, Kind, Rule, Sql};
+use crate::{CORRELATED, Correlation, Description, Error, Filter, Kind, Rule, Sql};
 
 /// The most elements of a request. It also bounds the depth to which the parser recurses.
 pub const ELEMENTS_MAX: usize = 256;
@@ -100,7 +99,9 @@ fn correlation(node: Node<'_, '_>) -> Result<Correlation, Error> {
                 }
             }
             (key, _) => {
-                return Err(Error::Invalid(format!("A correlation filter cannot compare '{key}'.")));
+                return Err(Error::Invalid(format!(
+                    "A correlation filter cannot compare '{key}'."
+                )));
             }
         }
     }

@@ -33,7 +33,8 @@ fn a_written_rule_is_read_back() {
     correlation.properties.insert("time", Value::Timestamp(1_700_000_000));
     let mut sql = Sql::new("a < @b");
     sql.parameters.insert("@b", Value::Long(7));
-    for filter in [Filter::True, Filter::False, Filter::Sql(sql), Filter::Correlation(correlation)] {
+    for filter in [Filter::True, Filter::False, Filter::Sql(sql), Filter::Correlation(correlation)]
+    {
         for action in [None, Some(Sql::new("SET a = 1"))] {
             let written = Rule { name: "r".to_owned(), filter: filter.clone(), action };
             assert_eq!(read(&entry(rule(&written))), Ok(Content::Rule(written)));

@@ -7,8 +7,7 @@ use leveret_engine::{Table, Value};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::CORRELATED;
-use crate::{Description, Filter, Kind, Rule, Sql};
+use crate::{CORRELATED, Description, Filter, Kind, Rule, Sql};
 
 const ATOM: &str = r#" xmlns="http://www.w3.org/2005/Atom""#;
 
@@ -251,8 +250,9 @@ impl Xml {
         self.element(tag, "", |xml| {
             for (key, value) in table.iter() {
                 let (kind, text) = typed(value);
-                let attributes =
-                    format!(r#" i:type="d6p1:{kind}" xmlns:d6p1="http://www.w3.org/2001/XMLSchema""#);
+                let attributes = format!(
+                    r#" i:type="d6p1:{kind}" xmlns:d6p1="http://www.w3.org/2001/XMLSchema""#
+                );
                 xml.element("KeyValueOfstringanyType", "", |xml| {
                     xml.leaf("Key", key);
                     xml.element("Value", &attributes, |xml| xml.text(&text));

@@ -81,7 +81,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: PROTOCOL,
-        may_use: &[FRONTEND, ENGINE, AMQP10, CODEC, EXPRESSION],
+        may_use: &[FRONTEND, ENGINE, AMQP10, CODEC, EXPRESSION, SERVICE_BUS],
         reason: "connections and channels see queues only through the engine",
     },
     Layer {
@@ -96,7 +96,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: MANAGEMENT,
-        may_use: &[API, ENGINE, AMQP10, TEXT],
+        may_use: &[API, ENGINE, AMQP10, SERVICE_BUS, TEXT],
         reason: "the HTTP API reads and commands through the engine's traits",
     },
     Layer {
@@ -118,8 +118,26 @@ const LAYERS: &[Layer] = &[
     Layer {
         package: SERVER,
         may_use: &[
-            API, AMQP10, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT,
-            CLIENT, LINKS, PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR, TLS,
+            API,
+            AMQP10,
+            CODEC,
+            STORE,
+            ENGINE,
+            FRONTEND,
+            PROTOCOL,
+            CLUSTER,
+            NODE,
+            MANAGEMENT,
+            CLIENT,
+            LINKS,
+            PERF,
+            CTL,
+            GIT_COMMIT,
+            CONFIG,
+            AUTH,
+            DOCTOR,
+            TLS,
+            SERVICE_BUS,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },

@@ -56,7 +56,10 @@ impl<'a> KeyHolder<'a> {
         let user = app.propose.authenticate(&login).await.map_err(|error| refused(&error))?;
         let caller = Caller::of(user, &parts.extensions);
         let may_enter = || app.read(|topology| topology.check_vhost(caller.user(), &grant.vhost));
-        caller.authorize(may_enter).await.map_err(|error| Failure::unauthorized(error.explain()))?;
+        caller
+            .authorize(may_enter)
+            .await
+            .map_err(|error| Failure::unauthorized(error.explain()))?;
         let others = SUPPLEMENTARY.into_iter().filter_map(|header| verify(header)?.ok());
         let supplementary =
             others.filter(|it| it.user == grant.user && it.vhost == grant.vhost).collect();

@@ -111,7 +111,11 @@ fn update(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<Plan>, E
     plan.map(Some)
 }
 
-fn put_rule(planner: &Planner<'_>, owner: &Declaration, rule: &Rule) -> Result<Option<Plan>, Error> {
+fn put_rule(
+    planner: &Planner<'_>,
+    owner: &Declaration,
+    rule: &Rule,
+) -> Result<Option<Plan>, Error> {
     let Declaration { topic, name, .. } = owner;
     match read::rule(planner.vhost, topic, name, &rule.name) {
         Ok(current) if current == *rule => Ok(None),

@@ -14,10 +14,22 @@ pub(super) enum Resource<'a> {
     Topics,
     /// A queue or a topic, whose name may contain slashes.
     Entity(&'a str),
-    Subscriptions { topic: &'a str },
-    Subscription { topic: &'a str, name: &'a str },
-    Rules { topic: &'a str, subscription: &'a str },
-    Rule { topic: &'a str, subscription: &'a str, name: &'a str },
+    Subscriptions {
+        topic: &'a str,
+    },
+    Subscription {
+        topic: &'a str,
+        name: &'a str,
+    },
+    Rules {
+        topic: &'a str,
+        subscription: &'a str,
+    },
+    Rule {
+        topic: &'a str,
+        subscription: &'a str,
+        name: &'a str,
+    },
 }
 
 /// Removes the percent escapes of a path.
@@ -67,7 +79,10 @@ mod tests {
             ("/A/b/Subscriptions/", Some(Resource::Subscriptions { topic })),
             ("/A/b/subscriptions/S", Some(Resource::Subscription { topic, name: "S" })),
             ("/A/b/subscriptions/S/rules", Some(Resource::Rules { topic, subscription })),
-            ("/A/b/Subscriptions/S/Rules/R", Some(Resource::Rule { topic, subscription, name: "R" })),
+            (
+                "/A/b/Subscriptions/S/Rules/R",
+                Some(Resource::Rule { topic, subscription, name: "R" }),
+            ),
             ("/A/b/Subscriptions/S/other", None),
             ("/", None),
         ] {

@@ -14,7 +14,7 @@ use leveret_frontend::{REPLY_PREFIX, encode_address};
 use super::address::{self, OldAddress};
 use super::filter::Filters;
 use super::management;
-use crate::dialect::{Consumption, Environment, Plan, Purpose, Route};
+use crate::dialect::{Consumption, Environment, Node, Plan, Purpose, Route};
 use crate::fault::{Fault, Handled};
 use crate::job::{NewConsumer, Op};
 
@@ -50,7 +50,7 @@ fn plan_target(attach: &Attach<'_>, target: &Target<'_>, env: &Environment<'_>) 
     }
     Ok(match target.address.unwrap_or_default() {
         "" => without_ops(Purpose::Publish { route: Route::Anonymous, queue: None }),
-        MANAGEMENT => without_ops(Purpose::Requests(management::serve)),
+        MANAGEMENT => without_ops(Purpose::Requests(Node::Planner(management::serve))),
         text if address::is_version_2(text) => {
             let mut encoded = Vec::new();
             address::write_target(text, &mut encoded)?;
@@ -112,7 +112,8 @@ fn plan_source(attach: &Attach<'_>, source: &Source<'_>, env: &Environment<'_>) 
     }
     ops.push(Op::Subscribe(NewConsumer { queue: Arc::clone(&queue), is_stream, arguments }.into()));
     let capabilities = if is_stream { FILTER_CAPABILITIES } else { &[] };
-    let consumption = Consumption { queue, is_stream, condition, filter: confirmed, capabilities };
+    let consumption =
+        Consumption { queue, is_stream, condition, filter: confirmed, capabilities, locking: None };
     Ok(Plan { ops, purpose: Purpose::Consume(consumption) })
 }
 

@@ -1,0 +1,194 @@
+//! Answers the requests of a Service Bus connection to `$cbs` and to each entity's `$management`.
+//!
+//! They belong to the connection and not to their link, because a request may name a lock of any
+//! session, or of a link that has ended. Each has a key of its own, under which the node answers.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `operation` | starts a request, and continues it with the node's answers |
+//! | `locks` | finds the message of a lock token, and keeps the locks that have no link |
+//! | `rules` | the rules of a subscription |
+//! | `response` | reads requests and writes responses |
+
+mod locks;
+mod operation;
+mod response;
+mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leveret_amqp10::condition::UNAUTHORIZED_ACCESS;
+use leveret_engine::queue::lookup::{Found, LookupError};
+use leveret_engine::{ChannelKey, Confirm};
+use leveret_frontend::{Answer, Broker, ChannelStats, ClientState, Deferred, Unstored};
+
+use self::locks::Locks;
+use self::operation::{Operation, Step, Wait};
+use crate::dialect::service_bus::{Counter, Request};
+use crate::fault::Handled;
+use crate::sessions::Sessions;
+use crate::shared::Context;
+
+#[derive(Debug, Default)]
+pub(crate) struct Desk {
+    /// By the serial of their key. The credit of their links limits them.
+    tasks: BTreeMap<u32, Task>,
+    /// The tasks whose publishes have new responses.
+    confirmed: BTreeSet<u32>,
+    pub(crate) locks: Locks,
+    stats: ChannelStats,
+}
+
+#[derive(Debug)]
+struct Task {
+    key: ChannelKey,
+    request: Request,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    /// An authentication backend decides on a permission. The request then starts again.
+    Undecided(Deferred<()>),
+    Started(Wait),
+}
+
+/// An answer of the node to a request.
+pub(crate) enum Wake {
+    Answer(Answer),
+    Found { ticket: u64, result: Result<Found, LookupError> },
+    Confirmed,
+}
+
+impl Desk {
+    pub(crate) fn owns(&self, key: ChannelKey) -> bool {
+        self.tasks.contains_key(&key.incarnation)
+    }
+
+    /// Starts the requests that have arrived, and continues those whose messages are stored.
+    pub(crate) fn serve<B: Broker>(&mut self, sessions: &mut Sessions, cx: &mut Context<'_, B>) {
+        self.locks.adopt(cx.shared);
+        let inbox = cx.shared.bus.as_mut().map(|bus| std::mem::take(&mut bus.inbox));
+        for request in inbox.into_iter().flatten() {
+            let key = cx.shared.next_key(request.link.number - 1);
+            self.start(key, request, sessions, cx);
+        }
+        while let Some(serial) = self.confirmed.pop_first() {
+            if let Some(key) = self.tasks.get(&serial).map(|task| task.key) {
+                self.wake(key, Wake::Confirmed, sessions, cx);
+            }
+        }
+    }
+
+    fn start<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        request: Request,
+        sessions: &mut Sessions,
+        cx: &mut Context<'_, B>,
+    ) {
+        let step = loop {
+            let step = self.operation(key, sessions, cx).start(&request);
+            let is_refused = step.as_ref().is_err_and(|it| it.condition == UNAUTHORIZED_ACCESS);
+            let inquiry = is_refused.then(|| cx.shared.client.inquire(key, cx.broker)).flatten();
+            let Some(mut inquiry) = inquiry else { break step };
+            if inquiry.poll().is_none() {
+                let state = State::Undecided(inquiry);
+                self.tasks.insert(key.incarnation, Task { key, request, state });
+                return;
+            }
+        };
+        cx.shared.client.end_inquiry(cx.now);
+        self.follow(key, request, step, sessions, cx);
+    }
+
+    /// Continues a request, unless an earlier error has ended it.
+    pub(crate) fn wake<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        wake: Wake,
+        sessions: &mut Sessions,
+        cx: &mut Context<'_, B>,
+    ) {
+        let Some(mut task) = self.tasks.remove(&key.incarnation) else { return };
+        if let State::Undecided(inquiry) = &mut task.state
+            && inquiry.poll().is_some()
+        {
+            return self.start(key, task.request, sessions, cx);
+        }
+        match task.state {
+            State::Undecided(_) => _ = self.tasks.insert(key.incarnation, task),
+            State::Started(wait) => {
+                let step = self.operation(key, sessions, cx).resume(wait, wake);
+                self.follow(key, task.request, step, sessions, cx);
+            }
+        }
+    }
+
+    /// Applies a queue's response to the messages that a request schedules.
+    pub(crate) fn on_confirm<B: Broker>(
+        &mut self,
+        confirm: &Confirm,
+        unstored: Option<Unstored>,
+        client: &mut ClientState,
+        broker: &B,
+    ) {
+        let serial = confirm.channel.incarnation;
+        let Some(Task { state: State::Started(Wait::Stored { outbox, .. }), .. }) =
+            self.tasks.get_mut(&serial)
+        else {
+            unreachable!("only a request that schedules messages gets confirms");
+        };
+        let (publisher, stats) = (&mut outbox.publisher, &mut self.stats);
+        match unstored {
+            Some(why) => publisher.on_unstored(confirm, why, client, stats, broker),
+            None => publisher.on_confirm(confirm, client, stats),
+        }
+        self.confirmed.insert(serial);
+    }
+
+    /// Keeps a request that waits, or sends its response.
+    fn follow<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        request: Request,
+        step: Handled<Step>,
+        sessions: &mut Sessions,
+        cx: &mut Context<'_, B>,
+    ) {
+        let result = match step {
+            Ok(Step::Wait(wait)) => {
+                let state = State::Started(wait);
+                self.tasks.insert(key.incarnation, Task { key, request, state });
+                return;
+            }
+            Ok(Step::Done(reply)) => Ok(reply),
+            Err(fault) => Err(fault),
+        };
+        if let (Counter::Tokens, Err(fault)) = (&request.counter, &result) {
+            cx.log(key.number - 1, "put-token", fault);
+        }
+        self.stats.flush();
+        sessions.respond(request.link, response::encode(&request, &result));
+    }
+
+    fn operation<'a, 'c, B>(
+        &'a mut self,
+        key: ChannelKey,
+        sessions: &'a mut Sessions,
+        cx: &'a mut Context<'c, B>,
+    ) -> Operation<'a, 'c, B> {
+        Operation { key, locks: &mut self.locks, stats: &mut self.stats, sessions, cx }
+    }
+
+    /// Abandons all requests and returns all locked messages, after the sessions have closed.
+    pub(crate) fn close<B: Broker>(mut self, cx: &mut Context<'_, B>) {
+        for task in self.tasks.into_values() {
+            if let State::Started(Wait::Stored { mut outbox, .. }) = task.state {
+                outbox.publisher.close(&mut cx.shared.client);
+            }
+        }
+        self.locks.adopt(cx.shared);
+        self.locks.close(cx);
+    }
+}

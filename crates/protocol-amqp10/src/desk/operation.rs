@@ -1,0 +1,496 @@
+//! Starts a request, and continues it with the node's answers.
+//!
+//! *Invariant:* a request checks permissions before it has any effect, so it can start again once
+//! an authentication backend has decided.
+
+use std::collections::VecDeque;
+
+use leveret_amqp10::condition::{INTERNAL_ERROR, NOT_ALLOWED, NOT_IMPLEMENTED};
+use leveret_amqp10::{Map, MapBuf, Message, Value};
+use leveret_engine::limits::LOOKUP_NUMBERS_MAX;
+use leveret_engine::queue::lookup::{self, Found, FoundMessage, Lookup};
+use leveret_engine::session::{SessionAnswer, SessionCall, SessionError, SessionId};
+use leveret_engine::{ChannelKey, Command, ConsumerId, Permission, QueueId, Timestamp};
+use leveret_frontend::subscriber::{SessionLock, failed_deliveries};
+use leveret_frontend::{Answer, Broker, Call, ChannelStats, Request as NodeRequest};
+use leveret_service_bus::read;
+
+use super::Wake;
+use super::locks::{DeferredLock, Locks};
+use super::response::{Reply, field, items};
+use super::rules::Rules;
+use crate::dialect::Environment;
+use crate::dialect::service_bus::condition::{ARGUMENT_ERROR, entity_not_found, lock_lost};
+use crate::dialect::service_bus::locks::LockToken;
+use crate::dialect::service_bus::message::{self, Facts, timestamp};
+use crate::dialect::service_bus::{Counter, Place, PlaceKind, Request, verdict};
+use crate::fault::{Fault, Handled};
+use crate::link::stored;
+use crate::outbox::{Outbox, cannot_schedule, due_of};
+use crate::sessions::Sessions;
+use crate::shared::Context;
+
+pub(super) struct Operation<'a, 'c, B> {
+    pub(super) key: ChannelKey,
+    pub(super) locks: &'a mut Locks,
+    pub(super) stats: &'a mut ChannelStats,
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) cx: &'a mut Context<'c, B>,
+}
+
+pub(super) enum Step {
+    Done(Reply),
+    Wait(Wait),
+}
+
+/// The answers that a request waits for.
+#[derive(Debug)]
+pub(super) enum Wait {
+    /// The confirms of the scheduled messages with these ids. A topic has no `queue`.
+    Stored { outbox: Box<Outbox<()>>, ids: Vec<u64>, queue: Option<QueueId> },
+    /// The results of `n_open` lookups.
+    Found { n_open: usize, then: Then },
+    /// The result of a command, which these follow.
+    Applied(VecDeque<Command>),
+}
+
+/// The use of the results of a request's lookups.
+#[derive(Debug)]
+pub(super) enum Then {
+    /// The only result is the response.
+    Relay,
+    /// The results are ignored.
+    Reply(Reply),
+    /// The only result lists session ids after this many.
+    ListSessions { skip: u32 },
+    /// The only result has the deferred messages that are now locked.
+    Receive { queue: QueueId, holder: u64, keeps_locks: bool },
+    /// Each result renews the lock at the index of its ticket.
+    Renew(Vec<(LockToken, Timestamp)>, QueueId),
+    /// Each result ends the lock at the index of its ticket.
+    Settle(Vec<LockToken>),
+}
+
+impl<B: Broker> Operation<'_, '_, B> {
+    pub(super) fn start(&mut self, request: &Request) -> Handled<Step> {
+        let message = Message::decode(&request.payload)?;
+        let (fields, body) = (message.head.application_properties, message.body.value());
+        let (name, body) = (field(fields, "operation", Value::as_text)?, body.unwrap_or_default());
+        let unsupported =
+            || Fault::link(NOT_IMPLEMENTED, format!("The operation '{name}' is not supported."));
+        let place = match &request.counter {
+            Counter::Tokens if name == "put-token" => return self.put_token(fields, body),
+            Counter::Tokens => return Err(unsupported()),
+            Counter::Entity(place) => place,
+        };
+        let body = body.as_map().unwrap_or_default();
+        match name.strip_prefix("com.microsoft:").unwrap_or(name) {
+            "renew-lock" => self.renew_locks(place, body),
+            "update-disposition" => self.settle(place, body),
+            "peek-message" => self.peek(place, body),
+            "schedule-message" => self.schedule(place, body),
+            "cancel-scheduled-message" => self.cancel_scheduled(place, body),
+            "receive-by-sequence-number" => self.receive_deferred(place, body),
+            "renew-session-lock" => self.renew_session(place, body),
+            "get-session-state" => {
+                self.ask_as_owner(place, body, |owner| SessionCall::GetState { owner })
+            }
+            "set-session-state" => {
+                let state = session_state(body)?;
+                self.ask_as_owner(place, body, |owner| SessionCall::SetState { owner, state })
+            }
+            "get-message-sessions" => self.list_sessions(place, body),
+            "add-rule" => self.change_rule(place, body, false),
+            "remove-rule" => self.change_rule(place, body, true),
+            "enumerate-rules" => {
+                self.cx.plan(|env| Rules::of(place, env)?.list(body)).map(Step::Done)
+            }
+            _ => Err(unsupported()),
+        }
+    }
+
+    pub(super) fn resume(&mut self, wait: Wait, wake: Wake) -> Handled<Step> {
+        match (wait, wake) {
+            (wait, Wake::Answer(Answer::Noted)) => Ok(Step::Wait(wait)),
+            (Wait::Stored { outbox, ids, queue }, Wake::Confirmed) => {
+                self.await_stored(outbox, ids, queue)
+            }
+            (Wait::Found { n_open, then }, Wake::Found { ticket, result }) => {
+                self.on_found(then, (ticket as usize, result?), n_open - 1)
+            }
+            (Wait::Applied(rest), Wake::Answer(Answer::Applied(result))) => {
+                result?;
+                self.apply(rest)
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn put_token(&mut self, fields: Map<'_>, body: Value<'_>) -> Handled<Step> {
+        let audience = field(fields, "name", Value::as_text)?;
+        // The token's `type` is ignored: one SDK calls a shared access signature `jwt`.
+        let token = body.as_bytes().and_then(|bytes| str::from_utf8(bytes).ok());
+        let token = body.as_text().or(token).unwrap_or_default();
+        let shared = &mut *self.cx.shared;
+        let (Some(bus), Some(keys)) = (&mut shared.bus, &shared.settings.service_bus) else {
+            unreachable!("only a listener with keys selects the dialect");
+        };
+        bus.tokens.put(keys, token, audience, self.cx.now)?;
+        Ok(Step::Done(Reply::TokenAccepted))
+    }
+
+    /// Returns the queue of a place, if the user may read it.
+    fn readable(&mut self, place: &Place) -> Handled<QueueId> {
+        if !matches!(place.kind, PlaceKind::Queue | PlaceKind::SubQueue) {
+            return Err(Fault::link(NOT_ALLOWED, "The operation needs a queue or a subscription."));
+        }
+        self.cx.plan(|env| match env.access.find_queue(&place.name) {
+            Some(_) => Ok(env.access.readable_queue(&place.name)?.id),
+            None => Err(entity_not_found(&place.name)),
+        })
+    }
+
+    /// Sends lookups, each with its index as its ticket unless it is left out.
+    fn look_up(
+        &mut self,
+        lookups: impl IntoIterator<Item = Option<(QueueId, Lookup)>>,
+        then: Then,
+    ) -> Handled<Step> {
+        self.cx.shared.client.flush_settles(self.cx.broker);
+        let mut n_open = 0;
+        for (ticket, lookup) in (0..).zip(lookups) {
+            let Some((queue, lookup)) = lookup else { continue };
+            self.cx.broker.request(self.key, NodeRequest::Lookup { queue, ticket, lookup });
+            n_open += 1;
+        }
+        wait_for(n_open, then)
+    }
+
+    fn on_found(&mut self, then: Then, result: (usize, Found), n_open: usize) -> Handled<Step> {
+        let (index, found) = result;
+        let then = match (then, found) {
+            (Then::Relay, Found::Messages(found)) if found.is_empty() => {
+                Then::Reply(Reply::NoContent)
+            }
+            (Then::Relay, Found::Messages(found)) => {
+                Then::Reply(self.list_messages(&found, false)?)
+            }
+            (Then::Relay, Found::Numbers(numbers)) => Then::Reply(list_numbers(&numbers)),
+            (Then::Relay, Found::Session(SessionAnswer::State(state))) => {
+                let state = state.as_deref().map(Value::Binary);
+                Then::Reply(Reply::with("session-state", |out| out.value(state)))
+            }
+            (Then::Relay, Found::Session(SessionAnswer::Stored)) => Then::Reply(Reply::empty()),
+            (Then::ListSessions { skip }, Found::Session(SessionAnswer::Ids(ids))) => {
+                Then::Reply(list_ids(&ids, skip))
+            }
+            (Then::Receive { queue, holder, keeps_locks }, Found::Messages(found)) => {
+                return self.on_locked(&found, (queue, holder), keeps_locks);
+            }
+            (Then::Renew(mut all, queue), Found::LockedUntil(until)) => {
+                let (token, now) = (all[index].0, self.cx.now);
+                let lock = self.locks.deferred(queue, token, now).ok_or_else(lock_lost)?;
+                self.locks.keep(token, DeferredLock { until, ..lock }, now);
+                all[index].1 = until;
+                Then::Renew(all, queue)
+            }
+            (Then::Settle(tokens), Found::Done) => {
+                self.locks.forget(tokens[index]);
+                Then::Settle(tokens)
+            }
+            (Then::Reply(reply), Found::Done) => Then::Reply(reply),
+            _ => return Err(unexpected()),
+        };
+        wait_for(n_open, then)
+    }
+
+    fn renew_locks(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        let (queue, mut all, mut lookups) = (self.readable(place)?, Vec::new(), Vec::new());
+        for token in lock_tokens(body)? {
+            if let Some(DeferredLock { holder, until, .. }) =
+                self.locks.deferred(queue, token, self.cx.now)
+            {
+                lookups.push(Some((queue, Lookup::Renew { numbers: vec![token.tag], holder })));
+                all.push((token, until));
+                continue;
+            }
+            let until =
+                self.locks.with_subscriber((queue, token), self.sessions, self.cx, |it, cx| {
+                    it.subscriber.renew_lock(token.tag, cx).ok_or_else(lock_lost)
+                })?;
+            lookups.push(None);
+            all.push((token, until));
+        }
+        self.look_up(lookups, Then::Renew(all, queue))
+    }
+
+    fn settle(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        let (queue, tokens) = (self.readable(place)?, lock_tokens(body)?);
+        let (verdict, mut lookups) = (verdict::of_request(body)?, Vec::new());
+        for &token in &tokens {
+            let deferred = self.locks.deferred(queue, token, self.cx.now);
+            if deferred.is_none() {
+                self.locks.with_subscriber((queue, token), self.sessions, self.cx, |it, cx| {
+                    verdict::apply(&verdict, it, token.tag, cx)
+                })?;
+            }
+            lookups.push(deferred.map(|DeferredLock { holder, .. }| {
+                let (how, headers) = (verdict::for_deferred(&verdict), verdict.headers.clone());
+                (queue, Lookup::Settle { numbers: vec![token.tag], holder, how, headers })
+            }));
+        }
+        self.look_up(lookups, Then::Settle(tokens))
+    }
+
+    fn peek(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        if place.kind == PlaceKind::Empty {
+            return Ok(Step::Done(Reply::NoContent));
+        }
+        let queue = self.readable(place)?;
+        let from = field(body, "from-sequence-number", Value::as_i64)?.max(1).cast_unsigned();
+        let n = field(body, "message-count", Value::as_u64)?.try_into().unwrap_or(u32::MAX);
+        let lookup = Lookup::Peek { from, n, session: session_id(body).map(Box::from) };
+        self.look_up([Some((queue, lookup))], Then::Relay)
+    }
+
+    fn schedule(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        if !place.can_schedule {
+            return Err(cannot_schedule(place));
+        }
+        let messages = items(body, "messages", |entry| entry.as_map()?.get("message")?.as_bytes())?;
+        let has_time =
+            |payload: &&[u8]| Message::decode(payload).is_ok_and(|it| due_of(&it).is_some());
+        if !messages.iter().all(has_time) {
+            return Err(Fault::link(ARGUMENT_ERROR, "A message is invalid, or has no due time."));
+        }
+        let find = |env: &Environment<'_>| env.access.find_queue(&place.name).map(|it| it.id);
+        let queue = self.cx.plan(find).filter(|_| place.kind == PlaceKind::Queue);
+        let mut outbox = Box::new(Outbox::new(self.key, place.clone(), self.cx.broker)?);
+        let ids = outbox.publish(messages.iter().copied(), (), self.stats, self.cx)?;
+        self.await_stored(outbox, ids, queue)
+    }
+
+    /// Answers with the sequence numbers of scheduled messages once they are stored. A topic has
+    /// none, so the ids that its subscriptions' copies share stand for them.
+    fn await_stored(
+        &mut self,
+        mut outbox: Box<Outbox<()>>,
+        ids: Vec<u64>,
+        queue: Option<QueueId>,
+    ) -> Handled<Step> {
+        let mut stored = None;
+        outbox.flush(&mut self.cx.shared.client, self.stats, |(), result| stored = Some(result));
+        match (stored.transpose()?, queue) {
+            (None, _) => Ok(Step::Wait(Wait::Stored { outbox, ids, queue })),
+            (Some(()), Some(queue)) if ids.len() <= LOOKUP_NUMBERS_MAX => {
+                self.look_up([Some((queue, Lookup::Locate(ids)))], Then::Relay)
+            }
+            (Some(()), _) => Ok(Step::Done(list_numbers(&ids))),
+        }
+    }
+
+    fn cancel_scheduled(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        let (numbers, (exchange, _)) = (sequence_numbers(body)?, place.target()?);
+        let queues: Vec<QueueId> = self.cx.plan(|env| -> Handled<_> {
+            env.access.check_exchange(Permission::Write, exchange)?;
+            let missing = || entity_not_found(&place.name);
+            if place.kind == PlaceKind::Queue {
+                return Ok(vec![env.access.find_queue(&place.name).ok_or_else(missing)?.id]);
+            }
+            let vhost = env.topology.vhost(env.access.vhost_name()).ok_or_else(missing)?;
+            Ok(read::subscriptions(vhost, &place.name)?.iter().map(|(_, it)| it.id).collect())
+        })?;
+        // In a subscription, a sequence number would name an unrelated message.
+        let is_known = |number: &u64| place.kind == PlaceKind::Queue || *number >= lookup::FIRST_ID;
+        let numbers: Vec<u64> = numbers.into_iter().filter(is_known).collect();
+        let lookups =
+            queues.into_iter().map(|queue| Some((queue, Lookup::Cancel(numbers.clone()))));
+        self.look_up(lookups, Then::Reply(Reply::empty()))
+    }
+
+    fn receive_deferred(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        let (queue, numbers) = (self.readable(place)?, sequence_numbers(body)?);
+        let needs_session = |env: &Environment<'_>| {
+            env.topology.queue_by_id(queue).is_some_and(|it| it.requires_session())
+        };
+        let session = if self.cx.plan(needs_session) {
+            self.with_session(queue, body, |_, _, _| Ok(()))?;
+            session_id(body).map(Box::from)
+        } else {
+            None
+        };
+        // The SDKs send 0 for receive-and-delete.
+        let keeps_locks = body.get("receiver-settle-mode").and_then(Value::as_u64) != Some(0);
+        let holder = u128::from_le_bytes(self.cx.broker.random()) as u64;
+        let lookup = Lookup::Lock { numbers, holder, session };
+        self.look_up([Some((queue, lookup))], Then::Receive { queue, holder, keeps_locks })
+    }
+
+    fn on_locked(
+        &mut self,
+        found: &[FoundMessage],
+        (queue, holder): (QueueId, u64),
+        keeps_locks: bool,
+    ) -> Handled<Step> {
+        let reply = self.list_messages(found, keeps_locks)?;
+        if !keeps_locks {
+            let numbers = found.iter().map(|message| message.number).collect();
+            let (how, headers) = (lookup::Verdict::Complete, Vec::new());
+            let lookup = Lookup::Settle { numbers, holder, how, headers };
+            return self.look_up([Some((queue, lookup))], Then::Reply(reply));
+        }
+        for message in found {
+            let until = message.locked_until.ok_or_else(unexpected)?;
+            let lock = DeferredLock { queue, holder, until };
+            self.locks.keep(self.token_of(message), lock, self.cx.now);
+        }
+        Ok(Step::Done(reply))
+    }
+
+    fn token_of(&self, message: &FoundMessage) -> LockToken {
+        let nonce = self.cx.shared.terms.nonce;
+        LockToken { nonce, owner: self.key.incarnation, tag: message.number }
+    }
+
+    fn list_messages(&mut self, found: &[FoundMessage], shows_locks: bool) -> Handled<Reply> {
+        let mut entries = Vec::new();
+        for message in found {
+            let delivery = message.delivery().ok_or_else(unexpected)?;
+            let record = delivery.block.record(delivery.first);
+            let until = message.locked_until.filter(|_| shows_locks);
+            let facts = Facts {
+                number: message.number,
+                enqueued_at: lookup::enqueued_at(&record),
+                state: message.state,
+                n_failed: failed_deliveries(&delivery, &record),
+                lock: until.map(|until| (self.token_of(message), until)),
+            };
+            let stored = stored(&record, record.properties());
+            let payload = message::encode(&mut self.cx.shared.outbound, &stored, &facts);
+            entries.push(MapBuf::new(|entry| {
+                entry.string_entry("message", Value::Binary(&payload.parts().concat()));
+                if let Some((token, _)) = facts.lock {
+                    entry.string_entry("lock-token", Value::Uuid(token.to_uuid()));
+                }
+            }));
+        }
+        Ok(Reply::with("messages", |out| {
+            out.list(|list| entries.iter().for_each(|entry| list.value(entry.view())));
+        }))
+    }
+
+    /// Runs `work` on the lock of the request's session, which a link of this connection must hold.
+    fn with_session<T>(
+        &mut self,
+        queue: QueueId,
+        body: Map<'_>,
+        work: impl FnOnce(&mut SessionLock, ConsumerId, &Context<'_, B>) -> Handled<T>,
+    ) -> Handled<T> {
+        let (id, now) = (field(body, "session-id", Value::as_text)?, self.cx.now);
+        let is_held = |lock: &SessionLock| {
+            lock.id().is_some_and(|own| **own == *id) && !lock.has_expired(now)
+        };
+        let found = self.sessions.find_feed(|_, feed| {
+            let lock = feed.plan.locking.as_ref().and_then(|it| it.session.as_ref());
+            feed.credit.queue() == queue && lock.is_some_and(is_held)
+        });
+        let (feed, _) = found.ok_or(SessionError::LockLost)?;
+        let lock = feed.plan.locking.as_mut().and_then(|it| it.session.as_mut());
+        work(lock.ok_or_else(unexpected)?, feed.credit.id(), self.cx)
+    }
+
+    fn renew_session(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        let queue = self.readable(place)?;
+        let until = self.with_session(queue, body, |lock, _, cx| {
+            Ok(lock.renew(queue, &*cx.broker, cx.now)?)
+        })?;
+        Ok(Step::Done(Reply::with("expiration", |out| out.value(timestamp(until)))))
+    }
+
+    fn ask_as_owner(
+        &mut self,
+        place: &Place,
+        body: Map<'_>,
+        call: impl FnOnce(ConsumerId) -> SessionCall,
+    ) -> Handled<Step> {
+        let queue = self.readable(place)?;
+        let call = self.with_session(queue, body, |_, owner, _| Ok(call(owner)))?;
+        self.look_up([Some((queue, Lookup::Session(call)))], Then::Relay)
+    }
+
+    fn list_sessions(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        let queue = self.readable(place)?;
+        let number = |key| field(body, key, |value| u32::try_from(value.as_u64()?).ok());
+        let (skip, top) = (number("skip")?, number("top")?);
+        let lookup = Lookup::Session(SessionCall::List { skip, top });
+        self.look_up([Some((queue, lookup))], Then::ListSessions { skip })
+    }
+
+    fn change_rule(&mut self, place: &Place, body: Map<'_>, is_removal: bool) -> Handled<Step> {
+        let commands = self.cx.plan(|env| Rules::of(place, env)?.change(body, is_removal))?;
+        self.apply(commands)
+    }
+
+    /// Proposes commands one after the other.
+    fn apply(&mut self, mut commands: VecDeque<Command>) -> Handled<Step> {
+        let Some(command) = commands.pop_front() else { return Ok(Step::Done(Reply::empty())) };
+        let wait = Wait::Applied(commands);
+        match self.cx.shared.client.call(self.key, Call::Command(command), self.cx.broker) {
+            Some(answer) => self.resume(wait, Wake::Answer(answer)),
+            None => Ok(Step::Wait(wait)),
+        }
+    }
+}
+
+/// Waits for the open lookups, or answers if there are none.
+fn wait_for(n_open: usize, then: Then) -> Handled<Step> {
+    Ok(Step::Done(match then {
+        _ if n_open > 0 => return Ok(Step::Wait(Wait::Found { n_open, then })),
+        Then::Reply(reply) => reply,
+        Then::Settle(_) => Reply::empty(),
+        Then::Renew(all, _) => Reply::with("expirations", |out| {
+            out.array(|array| all.iter().for_each(|(_, until)| array.value(timestamp(*until))));
+        }),
+        Then::Relay | Then::ListSessions { .. } | Then::Receive { .. } => return Err(unexpected()),
+    }))
+}
+
+fn list_numbers(numbers: &[u64]) -> Reply {
+    Reply::with("sequence-numbers", |out| {
+        out.array(|array| numbers.iter().for_each(|number| array.long(number.cast_signed())));
+    })
+}
+
+fn list_ids(ids: &[SessionId], skip: u32) -> Reply {
+    if ids.is_empty() {
+        return Reply::NoContent;
+    }
+    Reply::Body(MapBuf::new(|map| {
+        map.string_entry("skip", Value::Int(skip.saturating_add(ids.len() as u32).cast_signed()));
+        map.string("sessions-ids");
+        map.array(|array| ids.iter().for_each(|id| array.string(id)));
+    }))
+}
+
+fn lock_tokens(body: Map<'_>) -> Handled<Vec<LockToken>> {
+    items(body, "lock-tokens", |token| token.as_uuid().map(LockToken::from_uuid))
+}
+
+fn sequence_numbers(body: Map<'_>) -> Handled<Vec<u64>> {
+    items(body, "sequence-numbers", Value::as_u64)
+}
+
+fn session_id(body: Map<'_>) -> Option<&str> {
+    body.get("session-id").and_then(Value::as_text)
+}
+
+fn session_state(body: Map<'_>) -> Handled<Option<Vec<u8>>> {
+    match body.get("session-state") {
+        None | Some(Value::Null) => Ok(None),
+        Some(_) => field(body, "session-state", Value::as_bytes).map(|it| Some(it.to_vec())),
+    }
+}
+
+fn unexpected() -> Box<Fault> {
+    Fault::link(INTERNAL_ERROR, "The node's answer does not fit the request.")
+}

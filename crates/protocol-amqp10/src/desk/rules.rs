@@ -1,0 +1,155 @@
+//! The requests that add, remove and list the rules of a subscription.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use leveret_amqp10::condition::NOT_ALLOWED;
+use leveret_amqp10::{Map, Style, Value, Writer, to_table, write_table};
+use leveret_engine::{BrokerError, Command};
+use leveret_service_bus::{Address, Correlation, Filter, Planner, Rule, Sql, SubQueue, read};
+
+use super::response::{Reply, field};
+use crate::dialect::Environment;
+use crate::dialect::service_bus::Place;
+use crate::dialect::service_bus::condition::ARGUMENT_ERROR;
+use crate::fault::{Fault, Handled};
+use crate::limits::RULES_PAGE_MAX;
+
+/// The system properties of a correlation filter: in a request and in a rule. A response lists them
+/// in this order.
+const CORRELATED: [(&str, &str); 8] = [
+    ("correlation-id", "CorrelationId"),
+    ("message-id", "MessageId"),
+    ("to", "To"),
+    ("reply-to", "ReplyTo"),
+    ("label", "Label"),
+    ("session-id", "SessionId"),
+    ("reply-to-session-id", "ReplyToSessionId"),
+    ("content-type", "ContentType"),
+];
+
+const RULE: u64 = 0x137_0000_0004;
+const EMPTY_ACTION: u64 = 0x137_0000_0005;
+const SQL_ACTION: u64 = 0x137_0000_0006;
+const SQL_FILTER: u64 = 0x13_7000_0006;
+const TRUE_FILTER: u64 = 0x13_7000_0007;
+const FALSE_FILTER: u64 = 0x13_7000_0008;
+const CORRELATION_FILTER: u64 = 0x13_7000_0009;
+
+/// Azure's only version of its SQL.
+const COMPATIBILITY_LEVEL: i32 = 20;
+
+/// The rules of one subscription.
+pub(super) struct Rules<'a> {
+    env: &'a Environment<'a>,
+    planner: Planner<'a>,
+    queue: &'a str,
+    topic: &'a str,
+    subscription: &'a str,
+}
+
+impl<'a> Rules<'a> {
+    pub(super) fn of(place: &'a Place, env: &'a Environment<'a>) -> Handled<Self> {
+        let queue = &*place.name;
+        let Address {
+            entity: topic,
+            subscription: Some(subscription),
+            sub_queue: SubQueue::Main,
+            ..
+        } = Address::parse(queue)?
+        else {
+            return Err(Fault::link(NOT_ALLOWED, "Only a subscription has rules."));
+        };
+        let name = env.access.vhost_name();
+        let vhost = env.topology.vhost(name);
+        let vhost = vhost.ok_or_else(|| BrokerError::VhostNotFound(Arc::clone(name)))?;
+        let planner = Planner { vhost, user: &env.access.user()?.name };
+        Ok(Self { env, planner, queue, topic, subscription })
+    }
+
+    /// Returns the commands that add a rule, or with `is_removal` remove one.
+    pub(super) fn change(&self, body: Map<'_>, is_removal: bool) -> Handled<VecDeque<Command>> {
+        let Self { env, planner, topic, subscription, .. } = self;
+        let name = field(body, "rule-name", Value::as_text)?;
+        let plan = if is_removal {
+            planner.delete_rule(topic, subscription, name)?
+        } else {
+            let rule = read_rule(name, field(body, "rule-description", Value::as_map)?)?;
+            planner.create_rule(topic, subscription, &rule)?
+        };
+        plan.authorise(env.topology, env.access.user()?, env.access.vhost_name())?;
+        plan.commands.into_iter().map(|command| Ok(command.into_legacy()?)).collect()
+    }
+
+    pub(super) fn list(&self, body: Map<'_>) -> Handled<Reply> {
+        self.env.access.readable_queue(self.queue)?;
+        let number = |key| body.get(key).and_then(Value::as_u64).map(|n| n as usize);
+        let top = number("top").unwrap_or(RULES_PAGE_MAX).min(RULES_PAGE_MAX);
+        let all = read::rules(self.planner.vhost, self.topic, self.subscription)?;
+        Ok(Reply::with("rules", |out| {
+            out.list(|list| {
+                for rule in all.iter().skip(number("skip").unwrap_or(0)).take(top) {
+                    list.map(|entry| {
+                        entry.string("rule-description");
+                        write_rule(rule, entry);
+                    });
+                }
+            });
+        }))
+    }
+}
+
+fn read_rule(name: &str, description: Map<'_>) -> Handled<Rule> {
+    let part = |key| description.get(key).and_then(Value::as_map);
+    let filter = match (part("sql-filter"), part("correlation-filter")) {
+        (Some(sql), None) => Filter::Sql(Sql::new(field(sql, "expression", Value::as_text)?)),
+        (None, Some(fields)) => Filter::Correlation(read_correlation(fields)?),
+        _ => return Err(Fault::link(ARGUMENT_ERROR, "A rule needs exactly one filter.")),
+    };
+    let action = part("sql-rule-action").and_then(|action| action.get("expression")?.as_text());
+    let action = action.filter(|text| !text.is_empty()).map(Sql::new);
+    Ok(Rule { name: name.to_owned(), filter, action })
+}
+
+fn read_correlation(fields: Map<'_>) -> Handled<Correlation> {
+    let properties = to_table(fields.get("properties").and_then(Value::as_map).unwrap_or_default());
+    let mut filter = Correlation { properties, ..Correlation::default() };
+    for (key, name) in CORRELATED {
+        if fields.get(key).is_some_and(|value| !value.is_null()) {
+            filter.system.insert(name, field(fields, key, Value::as_text)?);
+        }
+    }
+    Ok(filter)
+}
+
+fn write_rule(rule: &Rule, out: &mut Writer<'_>) {
+    described_list(out, RULE, |fields| {
+        match &rule.filter {
+            Filter::True => described_list(fields, TRUE_FILTER, |_| {}),
+            Filter::False => described_list(fields, FALSE_FILTER, |_| {}),
+            Filter::Sql(sql) => write_sql(fields, SQL_FILTER, sql),
+            Filter::Correlation(filter) => described_list(fields, CORRELATION_FILTER, |fields| {
+                for (_, name) in CORRELATED {
+                    fields.value(filter.system.get(name).and_then(|value| value.as_str()));
+                }
+                write_table(fields, &filter.properties, Style::Arguments);
+            }),
+        }
+        match &rule.action {
+            Some(sql) => write_sql(fields, SQL_ACTION, sql),
+            None => described_list(fields, EMPTY_ACTION, |_| {}),
+        }
+        fields.string(&rule.name);
+    });
+}
+
+fn write_sql(out: &mut Writer<'_>, descriptor: u64, sql: &Sql) {
+    described_list(out, descriptor, |fields| {
+        fields.string(&sql.expression);
+        fields.int(COMPATIBILITY_LEVEL);
+    });
+}
+
+fn described_list(out: &mut Writer<'_>, descriptor: u64, fill: impl FnOnce(&mut Writer<'_>)) {
+    out.described(descriptor, |value| value.list(fill));
+}

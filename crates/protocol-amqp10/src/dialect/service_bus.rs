@@ -1,0 +1,157 @@
+//! The dialect of Azure Service Bus, which a link to `$cbs` selects before any login.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `terminus` | plans a link to an entity |
+//! | `message` | adds the broker's annotations to a message |
+//! | `verdict` | the effects of settlements |
+//! | `tokens` | the shared access signatures of a connection |
+//! | `locks` | lock tokens, and the locks of a receiving link |
+//!
+//! `crate::desk` answers the requests to `$cbs` and `$management`.
+
+pub(crate) mod condition;
+pub(crate) mod locks;
+pub(crate) mod message;
+mod terminus;
+pub(crate) mod tokens;
+pub(crate) mod verdict;
+
+use std::sync::Arc;
+
+use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
+use leveret_amqp10::{Attach, Converted, DeliveryState, MapBuf, Outbound, Payload, Stored};
+use leveret_engine::{ChannelKey, Record, Timestamp};
+use leveret_frontend::RefusalReason;
+use leveret_frontend::subscriber::CreditSubscriber;
+
+use self::locks::LockToken;
+use self::tokens::Tokens;
+use super::{Dialect, Environment, History, Plan, TagBuffer, Verdict};
+use crate::fault::{Fault, Handled};
+use crate::link::Identity;
+
+pub(crate) use terminus::is_token_link;
+
+#[derive(Debug)]
+pub(crate) struct ServiceBus;
+
+/// The state of a connection in this dialect that its links reach.
+#[derive(Debug, Default)]
+pub(crate) struct Bus {
+    pub(crate) tokens: Tokens,
+    /// The requests that the desk has not started.
+    pub(crate) inbox: Vec<Request>,
+    /// The subscribers with locks whose links have ended, by the serial of those, until the desk
+    /// takes them.
+    pub(crate) orphaned: Vec<(u32, CreditSubscriber)>,
+    /// Whether the connection ends without the client's `close`.
+    pub(crate) is_lost: bool,
+    /// A time at or before the next end of a session lock, or of a wait for a session.
+    pub(crate) links_deadline: Option<Timestamp>,
+}
+
+/// A request to `$cbs` or `$management`. It has no `Debug` output, since it may contain a token.
+pub(crate) struct Request {
+    /// The link on which it has arrived.
+    pub(crate) link: ChannelKey,
+    pub(crate) counter: Counter,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// A node that answers requests.
+#[derive(Clone, Debug)]
+pub(crate) enum Counter {
+    Tokens,
+    Entity(Place),
+}
+
+/// An entity as it was when a link was attached to it.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    /// The name of its queue or exchange.
+    pub(crate) name: Arc<str>,
+    pub(crate) kind: PlaceKind,
+    /// Whether it holds a scheduled message until that is due.
+    pub(crate) can_schedule: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PlaceKind {
+    Queue,
+    /// A subscription or a dead-letter queue, to which no client sends.
+    SubQueue,
+    Topic,
+    /// A transfer dead-letter queue, which never has messages.
+    Empty,
+}
+
+impl Bus {
+    pub(crate) fn check_links_at(&mut self, at: Timestamp) {
+        self.links_deadline = Some(self.links_deadline.map_or(at, |other| other.min(at)));
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        self.links_deadline.into_iter().chain(self.tokens.next_expiry()).min()
+    }
+}
+
+impl std::fmt::Debug for Request {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Request").field("counter", &self.counter).finish_non_exhaustive()
+    }
+}
+
+impl Dialect for ServiceBus {
+    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+        terminus::plan(attach, env)
+    }
+
+    fn queue_address(&self, name: &str) -> String {
+        name.to_owned()
+    }
+
+    fn route(&self, _: &Converted<'_>, _: &mut Vec<u8>) -> Handled {
+        Err(Fault::link(NOT_ALLOWED, "A sender needs the address of a queue or a topic."))
+    }
+
+    fn refusal(&self, queue: Option<&str>, reason: RefusalReason) -> (Box<Fault>, MapBuf) {
+        let (condition, problem) = match reason {
+            RefusalReason::MaxLength => (RESOURCE_LIMIT_EXCEEDED, "has reached its maximum size"),
+            RefusalReason::Unavailable => (condition::SERVER_BUSY, "is unavailable"),
+            RefusalReason::SessionRequired => {
+                (NOT_ALLOWED, "requires sessions, so a message needs a SessionId")
+            }
+        };
+        let subject = queue.map_or_else(|| "The entity".to_owned(), |it| format!("'{it}'"));
+        (Fault::link(condition, format!("{subject} {problem}.")), MapBuf::default())
+    }
+
+    fn verdict(&self, outcome: &DeliveryState<'_>, _: Timestamp) -> Handled<Verdict> {
+        verdict::of_outcome(outcome)
+    }
+
+    fn encode<'a>(
+        &self,
+        converter: &'a mut Outbound,
+        (stored, record): (&Stored<'a>, &Record<'_>),
+        history: History,
+    ) -> Payload<'a> {
+        message::encode(converter, stored, &message::Facts::of_delivery(record, history))
+    }
+
+    fn delivery_tag<'t>(&self, _: u32, token: LockToken, buffer: &'t mut TagBuffer) -> &'t [u8] {
+        let tag = token.to_tag();
+        buffer[..tag.len()].copy_from_slice(&tag);
+        &buffer[..tag.len()]
+    }
+
+    fn activity(&self, _: bool) -> MapBuf {
+        MapBuf::default()
+    }
+
+    /// Not every SDK names its reply link in a request.
+    fn pairs(&self, requests: &Identity, responses: &Identity) -> bool {
+        requests.address == responses.address
+    }
+}

@@ -1,0 +1,90 @@
+//! Encodes a message with the annotations and properties that Service Bus adds.
+
+use leveret_amqp10::{Additions, Outbound, Payload, Stored, Value};
+use leveret_codec::Properties;
+use leveret_engine::annotation::{DESCRIPTION_HEADER, REASON_HEADER};
+use leveret_engine::queue::lookup::{self, State};
+use leveret_engine::{Record, Timestamp};
+use smallvec::SmallVec;
+
+use super::locks::LockToken;
+use crate::dialect::History;
+
+/// The application properties of a dead letter. A client sets them in its `rejected`.
+pub(super) const REASON: &str = "DeadLetterReason";
+pub(super) const DESCRIPTION: &str = "DeadLetterErrorDescription";
+
+type Entries<'a> = SmallVec<[(&'a str, Value<'a>); 4]>;
+
+/// What the queue knows of a message.
+pub(crate) struct Facts {
+    pub(crate) number: u64,
+    pub(crate) enqueued_at: Option<Timestamp>,
+    pub(crate) state: State,
+    pub(crate) n_failed: u32,
+    pub(crate) lock: Option<(LockToken, Timestamp)>,
+}
+
+impl Facts {
+    pub(super) fn of_delivery(record: &Record<'_>, history: History) -> Self {
+        Self {
+            number: lookup::sequence_number(history.position),
+            enqueued_at: lookup::enqueued_at(record),
+            state: State::Active,
+            n_failed: history.n_failed,
+            lock: history.lock,
+        }
+    }
+}
+
+pub(crate) fn encode<'a>(
+    converter: &'a mut Outbound,
+    stored: &Stored<'a>,
+    facts: &Facts,
+) -> Payload<'a> {
+    let state = match facts.state {
+        State::Active => 0,
+        State::Deferred => 1,
+        State::Scheduled => 2,
+    };
+    let mut annotations = Entries::new();
+    annotations.push(("x-opt-sequence-number", Value::Long(facts.number.cast_signed())));
+    annotations.push(("x-opt-message-state", Value::Int(state)));
+    annotations.extend(facts.enqueued_at.map(|at| ("x-opt-enqueued-time", timestamp(at))));
+    annotations.extend(facts.lock.map(|(_, until)| ("x-opt-locked-until", timestamp(until))));
+    let token = facts.lock.map(|(token, _)| ("x-opt-lock-token", Value::Uuid(token.to_uuid())));
+    let additions = Additions {
+        delivery_count: facts.n_failed,
+        first_acquirer: false,
+        omit_route: true,
+        delivery_annotations: token.as_slice(),
+        annotations: &annotations,
+        application_properties: &cause_of_death(stored.properties),
+    };
+    converter.convert(stored, &additions)
+}
+
+pub(crate) fn timestamp(at: Timestamp) -> Value<'static> {
+    Value::Timestamp(at.0.cast_signed())
+}
+
+/// Returns the properties that say why a message was dead-lettered: the texts of its receiver or of
+/// a rule, or else the limit that it has reached.
+fn cause_of_death(properties: &[u8]) -> Entries<'_> {
+    let headers = Properties::new(properties).headers().unwrap_or_default();
+    let text = |name: &str| headers.get(name).and_then(|value| value.as_str());
+    let texts = match (text(REASON_HEADER), text(DESCRIPTION_HEADER), text("x-last-death-reason")) {
+        (None, None, Some("delivery_limit")) => {
+            ["MaxDeliveryCountExceeded", "The message was delivered too often."].map(Some)
+        }
+        (None, None, Some("expired")) => {
+            ["TTLExpiredException", "The message expired before it was received."].map(Some)
+        }
+        (None, None, Some("maxlen")) => {
+            ["MaxLengthExceeded", "The queue exceeded its maximum length."].map(Some)
+        }
+        (reason, description, _) => [reason, description],
+    };
+    let named = [REASON, DESCRIPTION].into_iter().zip(texts);
+    named.filter_map(|(name, text)| Some((name, Value::String(text?)))).collect()
+}

@@ -1,0 +1,128 @@
+//! Plans a link to `$cbs`, to an entity or to an entity's `$management`.
+
+use std::sync::Arc;
+
+use leveret_amqp10::condition::{NOT_ALLOWED, NOT_IMPLEMENTED};
+use leveret_amqp10::{AnyTarget, Attach, MapBuf, Role, Value};
+use leveret_codec::Table;
+use leveret_engine::{BrokerError, QueueKind, QueueMeta};
+use leveret_frontend::subscriber::SessionLock;
+use leveret_service_bus::{Address, Entity, SubQueue, path_of};
+
+use super::condition::ARGUMENT_ERROR;
+use super::locks::{Locking, SESSION_FILTER};
+use super::{Counter, Place, PlaceKind};
+use crate::dialect::{Consumption, Environment, Node, Plan, Purpose};
+use crate::fault::{Fault, Handled};
+use crate::job::{NewConsumer, Op};
+use crate::limits::{SESSION_WAIT_MS_DEFAULT, SESSION_WAIT_MS_MAX};
+
+/// Returns whether a link is one of the pair that carries tokens.
+pub(crate) fn is_token_link(address: Option<&str>) -> bool {
+    address.is_some_and(|address| path_of(address).eq_ignore_ascii_case("$cbs"))
+}
+
+pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+    if matches!(attach.target, Some(AnyTarget::Coordinator(_))) {
+        return Err(Fault::link(NOT_IMPLEMENTED, "Transactions are not supported."));
+    }
+    let text = crate::link::address_of(attach);
+    if is_token_link(text) {
+        return Ok(to_counter(attach.role, Counter::Tokens));
+    }
+    let text = text.ok_or_else(|| Fault::link(ARGUMENT_ERROR, "A link needs an address."))?;
+    let Some(bus) = env.bus else { unreachable!("the dialect has its state") };
+    bus.tokens.check(text, env.now)?;
+    let (address, vhost) = (Address::parse(text)?, env.access.vhost_name());
+    let missing = || BrokerError::VhostNotFound(Arc::clone(vhost));
+    let entity = address.resolve(env.topology.vhost(vhost).ok_or_else(missing)?)?;
+    let place = place_of(&entity, &address);
+    match (attach.role, entity) {
+        _ if address.is_management => Ok(to_counter(attach.role, Counter::Entity(place))),
+        (Role::Sender, _) => {
+            let (exchange, _) = place.target()?;
+            Ok(Plan {
+                ops: vec![Op::CheckWrite(exchange.to_owned())],
+                purpose: Purpose::Send(place),
+            })
+        }
+        (Role::Receiver, Entity::Queue(queue)) => receive_from(&queue, attach, env),
+        // Nothing is ever paired with this link.
+        (Role::Receiver, Entity::EmptyQueue(_)) => {
+            Ok(Plan { ops: Vec::new(), purpose: Purpose::Responses })
+        }
+        (Role::Receiver, Entity::Topic(_)) => {
+            Err(not_allowed(&place.name, "is a topic; receive from one of its subscriptions"))
+        }
+    }
+}
+
+impl Place {
+    /// Returns the exchange and the routing key of its messages. Fails if none may be sent to it.
+    pub(crate) fn target(&self) -> Handled<(&str, &str)> {
+        match self.kind {
+            PlaceKind::Queue => Ok(("", &self.name)),
+            PlaceKind::Topic => Ok((&self.name, "")),
+            PlaceKind::SubQueue | PlaceKind::Empty => {
+                Err(Fault::link(NOT_ALLOWED, "Messages can be sent only to a queue or a topic."))
+            }
+        }
+    }
+}
+
+fn place_of(entity: &Entity, address: &Address<'_>) -> Place {
+    let is_part = address.subscription.is_some() || address.sub_queue != SubQueue::Main;
+    let (name, kind, can_schedule) = match entity {
+        Entity::Queue(queue) if is_part => (&queue.name, PlaceKind::SubQueue, false),
+        Entity::Queue(queue) => (&queue.name, PlaceKind::Queue, queue.is_service_bus()),
+        Entity::Topic(topic) => (&topic.name, PlaceKind::Topic, topic.is_service_bus_topic()),
+        Entity::EmptyQueue(queue) => (&queue.name, PlaceKind::Empty, false),
+    };
+    Place { name: Arc::clone(name), kind, can_schedule }
+}
+
+fn to_counter(role: Role, counter: Counter) -> Plan {
+    let purpose = match role {
+        Role::Sender => Purpose::Requests(Node::Desk(counter)),
+        Role::Receiver => Purpose::Responses,
+    };
+    Plan { ops: Vec::new(), purpose }
+}
+
+fn receive_from(queue: &QueueMeta, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+    if queue.kind == QueueKind::Stream {
+        return Err(not_allowed(&queue.name, "is a stream, whose messages cannot be settled"));
+    }
+    if queue.forward_target().is_some() {
+        return Err(not_allowed(&queue.name, "forwards its messages; receive from its target"));
+    }
+    let wanted = attach.source.and_then(|source| source.filter.get(SESSION_FILTER));
+    let mut arguments = Table::new();
+    let locking = match (wanted.map(Value::undescribed), queue.requires_session()) {
+        (None, false) => Locking::default(),
+        (Some(id), true) if id.is_null() || id.as_text().is_some() => {
+            let session = SessionLock::request(&mut arguments, id.as_text())?;
+            let wait_ms = attach.properties.get("com.microsoft:timeout").and_then(Value::as_u64);
+            let wait_ms = wait_ms.filter(|ms| *ms > 0).unwrap_or(SESSION_WAIT_MS_DEFAULT);
+            Locking::of_session(session, env.now.plus(wait_ms.min(SESSION_WAIT_MS_MAX)))
+        }
+        (Some(_), true) => return Err(Fault::link(ARGUMENT_ERROR, "A session id is a string.")),
+        (Some(_), false) => return Err(not_allowed(&queue.name, "has no sessions")),
+        (None, true) => return Err(not_allowed(&queue.name, "needs a session receiver")),
+    };
+    let name = || Arc::clone(&queue.name);
+    let consumer = NewConsumer { queue: name(), is_stream: false, arguments };
+    let consumption = Consumption {
+        queue: name(),
+        is_stream: false,
+        condition: None,
+        filter: MapBuf::default(),
+        capabilities: &[],
+        locking: Some(locking),
+    };
+    Ok(Plan { ops: vec![Op::Subscribe(consumer.into())], purpose: Purpose::Consume(consumption) })
+}
+
+fn not_allowed(name: &str, problem: &str) -> Box<Fault> {
+    Fault::link(NOT_ALLOWED, format!("'{name}' {problem}."))
+}

@@ -1,0 +1,86 @@
+//! The shared access signatures of a connection. All belong to the user and the vhost of the first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
+use leveret_engine::Timestamp;
+use leveret_service_bus::{Grant, SasKeys, path_of};
+
+use crate::fault::{Fault, Handled};
+use crate::limits::{TOKEN_BYTES_MAX, TOKENS_MAX};
+
+#[derive(Debug, Default)]
+pub(crate) struct Tokens {
+    /// The user and the vhost.
+    owner: Option<(Arc<str>, Arc<str>)>,
+    /// By scope.
+    grants: BTreeMap<String, Grant>,
+    expiries: BTreeSet<(Timestamp, String)>,
+}
+
+impl Tokens {
+    pub(crate) fn owner(&self) -> Option<&(Arc<str>, Arc<str>)> {
+        self.owner.as_ref()
+    }
+
+    /// Adds a token for `audience`, or replaces the one with the same scope.
+    pub(crate) fn put(
+        &mut self,
+        keys: &SasKeys,
+        token: &str,
+        audience: &str,
+        now: Timestamp,
+    ) -> Handled {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(refused(format!("A token has at most {TOKEN_BYTES_MAX} bytes.")));
+        }
+        let grant = keys.verify(token, now).map_err(|error| refused(error.to_string()))?;
+        if !grant.covers(audience) {
+            return Err(refused(format!("The token is not valid for '{}'.", path_of(audience))));
+        }
+        let owner = (Arc::clone(&grant.user), Arc::clone(&grant.vhost));
+        if self.owner.as_ref().is_some_and(|first| *first != owner) {
+            return Err(refused("All keys of one connection must have the same user and vhost."));
+        }
+        if self.grants.len() >= TOKENS_MAX && !self.grants.contains_key(&grant.scope) {
+            let text = format!("A connection has tokens for at most {TOKENS_MAX} paths.");
+            return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
+        }
+        self.owner = Some(owner);
+        let expiry = (grant.expires_at, grant.scope.clone());
+        if let Some(replaced) = self.grants.insert(grant.scope.clone(), grant) {
+            self.expiries.remove(&(replaced.expires_at, replaced.scope));
+        }
+        self.expiries.insert(expiry);
+        Ok(())
+    }
+
+    /// Fails unless an unexpired token covers an address.
+    pub(crate) fn check(&self, address: &str, now: Timestamp) -> Handled {
+        if self.grants.values().any(|grant| now < grant.expires_at && grant.covers(address)) {
+            return Ok(());
+        }
+        Err(refused(format!("The connection has no valid token for '{}'.", path_of(address))))
+    }
+
+    pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
+        self.expiries.first().map(|(at, _)| *at)
+    }
+
+    /// Removes the tokens that have expired, and returns whether there were any.
+    pub(crate) fn expire(&mut self, now: Timestamp) -> bool {
+        let n_before = self.grants.len();
+        while self.next_expiry().is_some_and(|at| at <= now)
+            && let Some((_, scope)) = self.expiries.pop_first()
+        {
+            self.grants.remove(&scope);
+        }
+        assert_eq!(self.grants.len(), self.expiries.len(), "each token has one expiry");
+        self.grants.len() < n_before
+    }
+}
+
+fn refused(text: impl Into<String>) -> Box<Fault> {
+    Fault::link(UNAUTHORIZED_ACCESS, text)
+}

@@ -1,0 +1,119 @@
+//! Complete, abandon, defer and dead-letter, whether they come as outcomes or as requests.
+
+use leveret_amqp10::condition::{NOT_ALLOWED, NOT_IMPLEMENTED};
+use leveret_amqp10::{DeliveryState, Map, Value, to_table};
+use leveret_codec::SHORT_STRING_MAX;
+use leveret_engine::queue::lookup::{self, DEFER_MS, LookupError};
+use leveret_engine::{Reason, Settlement};
+use leveret_frontend::Broker;
+use leveret_frontend::subscriber::{CreditSubscriber, Modification, ModifyError, SubscribeContext};
+
+use super::condition::{ARGUMENT_ERROR, lock_lost};
+use super::message::{DESCRIPTION, REASON};
+use crate::dialect::Verdict;
+use crate::fault::{Fault, Handled};
+
+pub(super) fn of_outcome(outcome: &DeliveryState<'_>) -> Handled<Verdict> {
+    match outcome {
+        DeliveryState::Accepted => Ok(Verdict::plain(Settlement::Ack)),
+        DeliveryState::Released => Ok(Verdict::plain(Settlement::Requeue)),
+        DeliveryState::Modified(it) if it.undeliverable_here => defer(it.message_annotations),
+        DeliveryState::Modified(it) => abandon(it.message_annotations),
+        DeliveryState::Rejected(error) => {
+            let info = error.map(|error| error.info).unwrap_or_default();
+            dead_letter(info.get(REASON), info.get(DESCRIPTION), info)
+        }
+        DeliveryState::Received(_) | DeliveryState::Other(_) => {
+            Err(Fault::link(NOT_IMPLEMENTED, "Transactions are not supported."))
+        }
+    }
+}
+
+/// Reads the body of `update-disposition`.
+pub(crate) fn of_request(body: Map<'_>) -> Handled<Verdict> {
+    let changes = body.get("properties-to-modify").and_then(Value::as_map).unwrap_or_default();
+    match body.get("disposition-status").and_then(Value::as_text) {
+        Some("completed") => Ok(Verdict::plain(Settlement::Ack)),
+        Some("abandoned") => abandon(changes),
+        Some("defered") => defer(changes),
+        Some("suspended") => {
+            dead_letter(body.get("deadletter-reason"), body.get("deadletter-description"), changes)
+        }
+        _ => Err(Fault::link(ARGUMENT_ERROR, "The disposition-status is missing or unknown.")),
+    }
+}
+
+fn abandon(changes: Map<'_>) -> Handled<Verdict> {
+    Ok(Verdict { headers: headers(changes)?, ..Verdict::plain(Settlement::RequeueFailed) })
+}
+
+fn defer(changes: Map<'_>) -> Handled<Verdict> {
+    let (delay_ms, headers) = (Some(DEFER_MS), headers(changes)?);
+    Ok(Verdict { delay_ms, headers, ..Verdict::plain(Settlement::Requeue) })
+}
+
+fn dead_letter(
+    reason: Option<Value<'_>>,
+    description: Option<Value<'_>>,
+    changes: Map<'_>,
+) -> Handled<Verdict> {
+    let [reason, description] =
+        [reason, description].map(|text| text.and_then(Value::as_text).unwrap_or_default());
+    let too_long = || {
+        let text = "The reason and the description have at most 4,096 bytes each.";
+        Fault::link(ARGUMENT_ERROR, text)
+    };
+    let reason = Some(Reason::whole(reason, description).ok_or_else(too_long)?);
+    Ok(Verdict { reason, headers: headers(changes)?, ..Verdict::plain(Settlement::RejectFailed) })
+}
+
+/// Converts the properties to modify to the fields of a table.
+fn headers(changes: Map<'_>) -> Handled<Vec<u8>> {
+    if !changes.iter().all(|(key, _)| key.as_text().is_some_and(|it| it.len() <= SHORT_STRING_MAX))
+    {
+        return Err(Fault::link(ARGUMENT_ERROR, "The name of a property has at most 255 bytes."));
+    }
+    let mut table = to_table(changes);
+    table.remove(REASON);
+    table.remove(DESCRIPTION);
+    Ok(table.to_bytes())
+}
+
+/// Settles a locked delivery. After an error it is as it was.
+pub(crate) fn apply<B: Broker>(
+    verdict: &Verdict,
+    credit: &mut CreditSubscriber,
+    tag: u64,
+    cx: &mut SubscribeContext<'_, B>,
+) -> Handled {
+    if !credit.subscriber.is_locked(tag, cx.now) {
+        return Err(lock_lost());
+    }
+    if verdict.reason.is_some() || verdict.delay_ms.is_some() {
+        let topology = cx.broker.topology();
+        let queue = topology.queue_by_id(credit.queue()).ok_or(LookupError::QueueDeleted)?;
+        if verdict.reason.is_some() && queue.settings.dead_letter.is_none() {
+            let text = format!("'{}' has no dead-letter queue for the message.", queue.name);
+            return Err(Fault::link(NOT_ALLOWED, text));
+        }
+        if verdict.delay_ms.is_some() && !queue.is_service_bus() {
+            return Err(LookupError::NotServiceBus.into());
+        }
+    }
+    let Verdict { how, delay_ms, headers, reason } = verdict;
+    let change = Modification { reason: reason.clone(), delay_ms: *delay_ms, headers };
+    credit.settle_modified(tag, *how, change, cx).map_err(|error| match error {
+        ModifyError::UnknownTag => lock_lost(),
+        ModifyError::Refused(error) => Fault::link(ARGUMENT_ERROR, error.to_string()),
+    })
+}
+
+/// Returns the effect on a deferred message, which stays deferred unless it leaves its queue.
+pub(crate) fn for_deferred(verdict: &Verdict) -> lookup::Verdict {
+    match verdict.how {
+        Settlement::Ack => lookup::Verdict::Complete,
+        Settlement::RequeueFailed => lookup::Verdict::Abandon,
+        Settlement::RejectFailed => lookup::Verdict::DeadLetter(verdict.reason.clone()),
+        _ => lookup::Verdict::Release,
+    }
+}

@@ -1,0 +1,65 @@
+//! The messages of a Service Bus sender. Each transfer is a batch, and gets one outcome.
+
+use leveret_amqp10::{DeliveryState, split_batch};
+use leveret_engine::ChannelKey;
+use leveret_frontend::Broker;
+
+use super::publishing::{put_outcome, reject};
+use crate::channel::Channel;
+use crate::dialect::service_bus::Place;
+use crate::fault::Handled;
+use crate::outbox::Outbox;
+use crate::shared::{Context, Receipt, Undecided};
+
+#[derive(Debug)]
+pub(super) struct Sending {
+    key: ChannelKey,
+    pub(super) outbox: Outbox<Receipt>,
+}
+
+impl Sending {
+    pub(super) fn new(key: ChannelKey, place: Place, broker: &mut impl Broker) -> Handled<Self> {
+        Ok(Self { key, outbox: Outbox::new(key, place, broker)? })
+    }
+
+    pub(super) fn publish<B: Broker>(
+        &mut self,
+        receipt: Receipt,
+        payload: &[u8],
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let (outbox, stats) = (&mut self.outbox, &mut channel.stats);
+        let published = if receipt.is_batch {
+            let messages = split_batch(payload).map_err(Into::into);
+            messages.and_then(|messages| outbox.publish(messages, receipt, stats, cx))
+        } else {
+            outbox.publish(std::iter::once(payload), receipt, stats, cx)
+        };
+        let Err(fault) = published else { return Ok(()) };
+        let Some(inquiry) = cx.shared.client.inquire(self.key, cx.broker) else {
+            return reject(receipt, fault, channel.number, cx.out);
+        };
+        let undecided = Undecided { inquiry, link: self.key, receipt, payload: payload.into() };
+        cx.shared.undecided = Some(Box::new(undecided));
+        Ok(())
+    }
+
+    pub(super) fn flush<B>(&mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        self.outbox.flush(&mut cx.shared.client, &mut channel.stats, |receipt, result| {
+            let state = match &result {
+                Ok(()) => DeliveryState::Accepted,
+                Err(fault) => DeliveryState::Rejected(Some(fault.to_error())),
+            };
+            if !receipt.is_settled {
+                put_outcome(receipt.delivery_id, 1, state, channel.number, cx.out);
+            }
+        });
+    }
+
+    /// Sends the outcomes that are known, and abandons the others.
+    pub(super) fn release<B>(mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        self.flush(channel, cx);
+        self.outbox.publisher.close(&mut cx.shared.client);
+    }
+}

@@ -1,0 +1,188 @@
+//! Publishes batches of Service Bus messages to one entity, and gives each batch one result.
+//!
+//! Every message is persistent. A batch with an invalid message is refused whole. One that a queue
+//! refuses in part fails, and the accepted part stays.
+
+use std::collections::BTreeMap;
+
+use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
+use leveret_amqp10::{Converted, Inbound, InboundOptions, Message};
+use leveret_engine::queue::lookup::Schedule;
+use leveret_engine::record::sections::{Sections, SectionsBuf};
+use leveret_engine::{ChannelKey, Timestamp};
+use leveret_frontend::{
+    Broker, ChannelStats, ClientState, ErrorReply, PublishOutcome, Publisher, encode_address,
+};
+
+use crate::dialect::Dialect as _;
+use crate::dialect::service_bus::condition::entity_not_found;
+use crate::dialect::service_bus::{Place, PlaceKind, ServiceBus};
+use crate::fault::{Fault, Handled};
+use crate::link::publish_converted;
+use crate::shared::{Context, Shared};
+
+/// `T` identifies a batch to its sender.
+#[derive(Debug)]
+pub(crate) struct Outbox<T> {
+    pub(crate) publisher: Publisher,
+    place: Place,
+    address: Vec<u8>,
+    last_tag: u64,
+    /// By the publisher's tag of their last message.
+    open: BTreeMap<u64, Batch<T>>,
+}
+
+#[derive(Debug)]
+struct Batch<T> {
+    owner: T,
+    first_tag: u64,
+    n_unanswered: u64,
+    result: Handled,
+}
+
+impl<T> Outbox<T> {
+    pub(crate) fn new(key: ChannelKey, place: Place, broker: &mut impl Broker) -> Handled<Self> {
+        let (exchange, routing_key) = place.target()?;
+        let address = encode_address(exchange.as_bytes(), routing_key.as_bytes());
+        let mut publisher = Publisher::new(key);
+        publisher.enable_outcomes(broker);
+        Ok(Self { publisher, place, address, last_tag: 0, open: BTreeMap::new() })
+    }
+
+    /// Publishes encoded messages, and returns the ids of those with a due time. After an error
+    /// none is published; otherwise [`Self::flush`] reports the batch.
+    pub(crate) fn publish<'m, B: Broker>(
+        &mut self,
+        messages: impl Iterator<Item = &'m [u8]> + Clone,
+        owner: T,
+        stats: &mut ChannelStats,
+        cx: &mut Context<'_, B>,
+    ) -> Handled<Vec<u64>> {
+        // The first message is checked as it is published.
+        for payload in messages.clone().skip(1) {
+            prepare(payload, &self.place, &mut cx.shared.inbound, cx.broker, cx.now)?;
+        }
+        let (first_tag, mut ids, mut result) = (self.last_tag + 1, Vec::new(), Ok(()));
+        for payload in messages {
+            match self.publish_one(payload, stats, cx) {
+                Ok(id) => ids.extend(id),
+                Err(fault) if self.last_tag < first_tag => return Err(fault),
+                Err(fault) => {
+                    result = Err(fault);
+                    break;
+                }
+            }
+        }
+        if self.last_tag < first_tag {
+            self.publisher.confirm_at_once();
+            self.last_tag += 1;
+        }
+        let n_unanswered = self.last_tag + 1 - first_tag;
+        self.open.insert(self.last_tag, Batch { owner, first_tag, n_unanswered, result });
+        Ok(ids)
+    }
+
+    fn publish_one<B: Broker>(
+        &mut self,
+        payload: &[u8],
+        stats: &mut ChannelStats,
+        cx: &mut Context<'_, B>,
+    ) -> Handled<Option<u64>> {
+        let Shared { client, inbound, .. } = &mut *cx.shared;
+        let (converted, scheduled) = prepare(payload, &self.place, inbound, cx.broker, cx.now)?;
+        let sections = match &scheduled {
+            Some((_, sections)) => sections.view(),
+            None => sections_of(&converted)?,
+        };
+        let (message, parts) = ((&self.address[..], &converted, sections), (client, stats));
+        publish_converted(&mut self.publisher, message, parts, cx.broker, cx.now)
+            .map_err(ErrorReply::from)?;
+        self.last_tag += 1;
+        Ok(scheduled.as_ref().map(|(id, _)| *id))
+    }
+
+    /// Reports the batches whose queues have all responded.
+    pub(crate) fn flush(
+        &mut self,
+        client: &mut ClientState,
+        stats: &mut ChannelStats,
+        mut report: impl FnMut(T, Handled),
+    ) {
+        let Self { publisher, place, open, .. } = self;
+        publisher.flush_outcomes(client, stats, |mut tags, outcome| {
+            while !tags.is_empty() {
+                let Some((&last, batch)) = open.range_mut(tags.start..).next() else {
+                    unreachable!("each tag belongs to a batch");
+                };
+                assert!(batch.first_tag <= tags.start, "a batch has ended before its outcome");
+                let end = tags.end.min(last + 1);
+                batch.n_unanswered -= end - std::mem::replace(&mut tags.start, end);
+                if batch.result.is_ok() {
+                    batch.result = result_of(outcome, place);
+                }
+                if batch.n_unanswered == 0
+                    && let Some(Batch { owner, result, .. }) = open.remove(&last)
+                {
+                    report(owner, result);
+                }
+            }
+        });
+    }
+}
+
+/// Converts a message. For one with a due time it also returns an id and the sections to store.
+fn prepare<'a>(
+    payload: &'a [u8],
+    place: &Place,
+    inbound: &'a mut Inbound,
+    broker: &mut impl Broker,
+    now: Timestamp,
+) -> Handled<(Converted<'a>, Option<(u64, SectionsBuf)>)> {
+    let message = Message::decode(payload)?;
+    let options =
+        InboundOptions { force_durable: true, allow_any_annotation: true, ..Default::default() };
+    let converted = inbound.convert(&message, &options);
+    let converted = converted.map_err(|it| Fault::link(it.condition(), it.to_string()))?;
+    // Further routing keys would reach queues that the token does not cover.
+    if !converted.cc.is_empty() {
+        return Err(Fault::link(NOT_ALLOWED, "The annotation x-cc is not supported."));
+    }
+    let due = match due_of(&message) {
+        Some(due) if place.can_schedule => due,
+        Some(due) if due > now => return Err(cannot_schedule(place)),
+        _ => return Ok((converted, None)),
+    };
+    let schedule = Schedule::new(due, now, broker.random())?;
+    let sections = schedule.added_to(sections_of(&converted)?).map_err(too_large)?;
+    Ok((converted, Some((schedule.id, sections))))
+}
+
+pub(crate) fn due_of(message: &Message<'_>) -> Option<Timestamp> {
+    let ms = message.head.annotations.get("x-opt-scheduled-enqueue-time")?.as_timestamp()?;
+    Some(Timestamp(u64::try_from(ms).unwrap_or(0)))
+}
+
+pub(crate) fn cannot_schedule(place: &Place) -> Box<Fault> {
+    let text = format!("'{}' is not a Service Bus entity, so it cannot schedule.", place.name);
+    Fault::link(NOT_ALLOWED, text)
+}
+
+fn sections_of<'a>(converted: &Converted<'a>) -> Handled<Sections<'a>> {
+    Sections::parse(converted.encoded_section).map_err(too_large)
+}
+
+fn too_large(error: impl std::fmt::Display) -> Box<Fault> {
+    Fault::link(RESOURCE_LIMIT_EXCEEDED, format!("The properties are too large: {error}."))
+}
+
+fn result_of(outcome: &PublishOutcome, place: &Place) -> Handled {
+    match outcome {
+        PublishOutcome::Accepted => Ok(()),
+        // No subscription wants the message.
+        PublishOutcome::Released if place.kind == PlaceKind::Topic => Ok(()),
+        PublishOutcome::Released => Err(entity_not_found(&place.name)),
+        PublishOutcome::Rejected { queue, reason } => {
+            Err(ServiceBus.refusal(queue.as_deref(), *reason).0)
+        }
+    }
+}
