@@ -32,23 +32,29 @@ pub struct LatencySample {
 /// Tracks the currently sampled message.
 #[derive(Debug, Default)]
 pub(super) struct LatencySampler {
-    /// The message's position, its stage and the start of that stage.
-    at: Option<(Seq, Stage, Timestamp)>,
+    at: Option<Sampled>,
     /// The queue's delivery count when the latest sampled message was delivered.
     n_delivered: u64,
-    /// The weight of the current sample.
-    n: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sampled {
+    seq: Seq,
+    stage: Stage,
+    /// The start of that stage.
+    since: Timestamp,
+    /// The weight of the sample, once it is delivered.
+    n: u32,
 }
 
 impl LatencySampler {
     /// Starts tracking a published message, unless one is tracked already that this message does
     /// not overtake by priority.
     pub(super) fn on_published(&mut self, seq: Seq, now: Timestamp) {
-        let passes = |(other, stage, _): (Seq, Stage, Timestamp)| {
-            stage == Stage::Queue && seq.level() > other.level()
-        };
+        let passes =
+            |other: Sampled| other.stage == Stage::Queue && seq.level() > other.seq.level();
         if self.at.is_none_or(passes) {
-            self.at = Some((seq, Stage::Queue, now));
+            self.at = Some(Sampled { seq, stage: Stage::Queue, since: now, n: 0 });
         }
     }
 
@@ -60,18 +66,20 @@ impl LatencySampler {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if let Some((seq, Stage::Queue, since)) = self.sample_in(range) {
-            self.n = n_delivered - std::mem::replace(&mut self.n_delivered, n_delivered);
-            self.at = Some((seq, Stage::Consumer, now));
-            fx.timed = Some(LatencySample { stage: Stage::Queue, ms: now.since(since), n: self.n });
+        if let Some(Sampled { seq, stage: Stage::Queue, since, .. }) = self.sample_in(range) {
+            let n = n_delivered - std::mem::replace(&mut self.n_delivered, n_delivered);
+            let n = u32::try_from(n).unwrap_or(u32::MAX);
+            self.at = Some(Sampled { seq, stage: Stage::Consumer, since: now, n });
+            fx.timed =
+                Some(LatencySample { stage: Stage::Queue, ms: now.since(since), n: n.into() });
         }
     }
 
     /// Records an acknowledgement.
     pub(super) fn on_acked(&self, range: SeqRange, now: Timestamp, fx: &mut Effects) {
-        if let Some((_, Stage::Consumer, since)) = self.sample_in(range) {
+        if let Some(Sampled { stage: Stage::Consumer, since, n, .. }) = self.sample_in(range) {
             fx.timed =
-                Some(LatencySample { stage: Stage::Consumer, ms: now.since(since), n: self.n });
+                Some(LatencySample { stage: Stage::Consumer, ms: now.since(since), n: n.into() });
         }
     }
 
@@ -82,7 +90,7 @@ impl LatencySampler {
         }
     }
 
-    fn sample_in(&self, range: SeqRange) -> Option<(Seq, Stage, Timestamp)> {
-        self.at.filter(|(seq, ..)| range.contains(*seq))
+    fn sample_in(&self, range: SeqRange) -> Option<Sampled> {
+        self.at.filter(|sampled| range.contains(sampled.seq))
     }
 }

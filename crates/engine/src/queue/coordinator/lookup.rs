@@ -187,7 +187,7 @@ impl Queue {
                 Some(true) => self.discard_deferred(*seq, DropReason::Expired, fx),
                 None => {}
             }
-            missing.get_or_insert(seq.index() + 1);
+            missing.get_or_insert_with(|| seq.index() + 1);
         }
         missing.map_or(Ok(()), |number| Err(LookupError::NotFound(number)))
     }
