@@ -137,7 +137,6 @@ impl Node {
             &state, &stats, &auth, &alarms, &events, &proposer, &deletions, &acks, &dedup,
             &executor, &proxies, &leader, &origin, &coordinator, &router, &dispatcher, &applier,
         );
-
         events.set_sink(Arc::downgrade(&router) as _);
         state.set_dispatcher(Arc::downgrade(&dispatcher) as _);
         applier.changes().open_queues(now);
@@ -146,8 +145,7 @@ impl Node {
             state, stats, auth, alarms, cluster_events, proposer, deletions, acks, dedup, replicas,
             leader, origin, coordinator, dispatcher, applier, views, admin, commit, clients, health,
             letters,
-            #[cfg(test)]
-            internals: tests::Internals { remote, executor, proxies, router },
+            #[cfg(test)] internals: tests::Internals { remote, executor, proxies, router },
         });
         node.applier.attach(Arc::downgrade(&node.applier) as _, now);
         node

@@ -23,7 +23,7 @@ impl LookupHandler {
 
     /// Does one step, and returns its result with the queue's epoch.
     ///
-    /// `awaits` is the op of an earlier [`Progress::Changed`]. Within its epoch the step only checks
+    /// `awaits` is the op of an earlier [`Progress::Changed`]. In its epoch the step only checks
     /// whether that op is durable. A later leader may lack it, and executes the lookup again.
     pub(crate) fn step(
         &self,
