@@ -56,7 +56,7 @@ impl Peer {
         peer
     }
 
-    /// Passes the bytes that `write` appends to the session one at a time, and describes the events.
+    /// Passes the bytes of `write` to the session one at a time, and describes the events.
     fn feed(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<String>, Error> {
         let (mut wire, mut events) = (Vec::new(), Vec::new());
         write(&mut wire);
