@@ -520,6 +520,10 @@ impl<'a> Session<'a> {
         if self.source.is_usable() {
             self.consumer.cancel(&mut self.source);
             self.intake.stop_shedding(&mut self.source);
+            // A queue whose messages were once in a stream would deliver these again.
+            if let Some(tag) = self.gate.release(u64::MAX) {
+                self.source.ack(tag, true);
+            }
             self.window.ack_prefix(u64::MAX, &mut self.source);
             self.window.ack_overtakers(u64::MAX, &mut self.source);
             // Every attempt may fail in the same way. RabbitMQ 4.3 counts a closed channel against
