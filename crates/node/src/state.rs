@@ -40,9 +40,10 @@ use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::timeline::Inbox;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::{
-    ChannelKey, Confirm, ConsumerId, ConsumerNotice, QueueId, QueueMeta, Timestamp, Topology,
+    ChannelKey, Confirm, ConfirmOutcome, ConsumerId, ConsumerNotice, QueueId, QueueMeta, Timestamp,
+    Topology,
 };
-use leveret_frontend::{ConnectionConfig, Event, Notice, Unstored};
+use leveret_frontend::{ConnectionConfig, Event, Notice, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -402,6 +403,19 @@ impl NodeState {
         if !self.connections.notify_unstored(confirm, why) {
             self.confirm_publisher(confirm, turn);
         }
+    }
+
+    /// Confirms a message whose queue was deleted after routing, just as a deletion confirms
+    /// outstanding publishes.
+    // rabbitmq: publisher confirms
+    pub(crate) fn confirm_deleted(
+        &self,
+        queue: QueueId,
+        (channel, first_tag): (ChannelKey, u64),
+        turn: &mut Turn<'_>,
+    ) {
+        let confirm = Confirm { channel, first_tag, n: 1, outcome: ConfirmOutcome::Accepted };
+        self.confirm_unstored(confirm, Unstored { queue, cause: UnstoredCause::Deleted }, turn);
     }
 
     /// Returns the default ack timeout in milliseconds. Queue arguments and policies override it.

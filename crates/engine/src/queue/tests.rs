@@ -1,8 +1,10 @@
 //! Queue tests: one scenario per rule, and property tests against a reference model.
 
+mod amendments;
 mod annotations;
 mod arrival;
 mod browse;
+mod credit;
 mod deduplication;
 mod demand;
 mod disk;

@@ -294,3 +294,165 @@ impl CreditSubscriber {
         self.subscriber.close_with(how, cx);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use leveret_engine::{Command, ConnectionId, PeerAddress, QueueDeclare, Table, Timestamp};
+
+    use super::super::{Consumer, Consumers, DeliverySink, Outgoing, Role};
+    use super::*;
+    use crate::testing::FakeNode;
+    use crate::{
+        Answer, ChannelStats, ClientState, Event, Message, Notice, Peer, PublishContext,
+        PublishHooks, PublishOutcome, Publisher, RefusalReason,
+    };
+
+    const KEY: ChannelKey = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
+
+    struct Discard;
+
+    impl<'b> DeliverySink<'b> for Discard {
+        fn begin_run(&mut self, _: &Consumer, _: &'b Delivery, _: u64) {}
+
+        fn send(&mut self, _: &Consumer, _: Outgoing<'b, '_>) {}
+    }
+
+    impl PublishHooks for Discard {
+        fn return_message(&mut self, _: &[u8], _: &leveret_engine::NewRecord<'_>) {}
+    }
+
+    /// A connection to a node with the queue `q`, which holds at most three messages.
+    struct Bench {
+        node: FakeNode,
+        client: ClientState,
+        consumers: Consumers,
+        stats: ChannelStats,
+    }
+
+    impl Bench {
+        fn new() -> Self {
+            let (mut node, mut arguments) = (FakeNode::new(Timestamp(0)), Table::default());
+            arguments.insert("x-max-length", 3);
+            arguments.insert("x-overflow", "reject-publish");
+            let declare = QueueDeclare {
+                vhost: "/".into(),
+                name: "q".into(),
+                server_named: false,
+                durable: true,
+                exclusive_owner: None,
+                auto_delete: false,
+                arguments,
+                user: "guest".into(),
+                id: None,
+            };
+            node.apply(&Command::DeclareQueue(declare)).unwrap();
+            let mut client = ClientState::new(KEY.connection, Peer::default());
+            let user =
+                node.topology().authenticate("guest", b"guest", PeerAddress { loopback: true });
+            client.set_user(user.unwrap());
+            client.vhost = "/".into();
+            let consumers = Consumers::new(Arc::default(), Role::Application);
+            Self { node, client, consumers, stats: ChannelStats::default() }
+        }
+
+        fn cx(&mut self) -> SubscribeContext<'_, FakeNode> {
+            let Self { node, client, consumers, stats } = self;
+            SubscribeContext { now: node.now, client, consumers, stats, broker: node }
+        }
+
+        /// Publishes one message for each routing key, and returns the outcomes.
+        fn publish(&mut self, keys: &str) -> Vec<(Range<u64>, PublishOutcome)> {
+            let (Self { node, client, stats, .. }, mut publisher) = (self, Publisher::new(KEY));
+            publisher.enable_outcomes(node);
+            for key in keys.bytes() {
+                let (address, body) = (&[0, 1, key], leveret_engine::Body::Inline(b""));
+                let message = Message { address, mandatory: false, properties: &[0, 0], body };
+                let (hooks, now) = (Discard, node.now);
+                let mut context = PublishContext { client, stats, broker: &mut *node, hooks, now };
+                publisher.publish(&message, &mut context).unwrap();
+            }
+            node.flush();
+            while let Some((_, Event::Settled(confirm))) = node.next_event() {
+                publisher.on_confirm(&confirm, client, stats);
+            }
+            while let Some((_, Notice::Unstored { confirm, why })) = node.next_notice() {
+                publisher.on_unstored(&confirm, why, client, stats, node);
+            }
+            let mut all = Vec::new();
+            publisher.flush_outcomes(client, stats, |tags, it| all.push((tags, it.clone())));
+            all
+        }
+
+        fn subscribe(&mut self) -> CreditSubscriber {
+            let mut arguments = Table::default();
+            arguments.insert("x-consumer-timeout", 1000);
+            let wanted =
+                Subscription { queue: "q", tag: "t", no_ack: false, exclusive: false, arguments };
+            let (mut link, call) =
+                CreditSubscriber::subscribe(KEY, wanted, &mut self.cx()).unwrap();
+            let Some(Answer::Consuming(result)) = self.node.call(KEY, call) else { panic!() };
+            link.on_subscribed(result, &mut self.cx()).unwrap();
+            link
+        }
+
+        fn deliver(&mut self, link: &mut CreditSubscriber) {
+            while let Some((_, _, deliveries)) = self.node.next_deliveries() {
+                for delivery in &deliveries {
+                    let to = self.consumers.recipient(delivery, self.node.now).unwrap();
+                    link.subscriber.deliver(to, &mut self.client, &mut self.stats, &mut Discard);
+                }
+            }
+        }
+
+        fn events(&mut self, link: &mut CreditSubscriber) -> Vec<CreditEvent> {
+            let event = |(_, notice)| match notice {
+                Notice::Consumer { notice, .. } => link.on_notice(notice),
+                _ => None,
+            };
+            std::iter::from_fn(|| self.node.next_notice()).filter_map(event).collect()
+        }
+    }
+
+    #[test]
+    fn outcomes_tell_unroutable_and_refused_messages_from_stored_ones() {
+        use PublishOutcome::{Accepted, Rejected, Released};
+        let full = Rejected { queue: Some("q".into()), reason: RefusalReason::MaxLength };
+        let expected = [(1..3, Accepted), (3..5, Released), (5..6, Accepted), (6..7, full)];
+        assert_eq!(Bench::new().publish("qqxxqq"), expected);
+    }
+
+    #[test]
+    fn skipped_delivery_outdates_a_drain_which_then_goes_on() {
+        let mut bench = Bench::new();
+        bench.publish("qqq");
+        let mut link = bench.subscribe();
+        link.flow(LinkFlow { limit: 1, drain: true, echo: false }, &mut bench.cx());
+        bench.deliver(&mut link);
+        link.skip([1], &mut bench.cx());
+        assert_eq!((bench.events(&mut link), link.credit()), (vec![], 1));
+        bench.deliver(&mut link);
+        assert_eq!(bench.events(&mut link), [CreditEvent::Drained { available: 1 }]);
+        link.flow(LinkFlow { limit: 9, drain: true, echo: true }, &mut bench.cx());
+        bench.deliver(&mut link);
+        assert_eq!(bench.events(&mut link), [CreditEvent::Drained { available: 0 }]);
+        assert_eq!((link.delivery_count(), bench.node.contents()), (9, vec![("q".into(), 0, 2)]));
+    }
+
+    #[test]
+    fn timeout_releases_the_deliveries_and_keeps_the_consumer() {
+        let mut bench = Bench::new();
+        bench.publish("qq");
+        let (mut link, mut released) = (bench.subscribe(), Vec::new());
+        link.flow(LinkFlow { limit: 2, ..LinkFlow::default() }, &mut bench.cx());
+        bench.deliver(&mut link);
+        bench.node.now = Timestamp(1000);
+        link.release_timed_out(&mut bench.cx(), |tags| released.extend(tags));
+        assert_eq!(released, [1, 2]);
+        link.subscriber.settle(Tags::One(1), Settlement::Ack, &mut bench.cx()).unwrap();
+        link.flow(LinkFlow { limit: 4, ..LinkFlow::default() }, &mut bench.cx());
+        bench.deliver(&mut link);
+        assert_eq!(link.delivery_count(), 4);
+    }
+}

@@ -18,14 +18,13 @@ use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::traffic::Source;
 use leveret_engine::view::{BoxFuture, DeleteConditions};
 use leveret_engine::{
-    Annotation, AuthError, Block, BrokerError, ChannelKey, Command, Confirm, ConfirmOutcome,
-    ConsumerId, ConsumerSpec, Delivery, Effects, Exchange, HandOver, NewRecord, Queue,
-    QueueDeclare, QueueId, QueueMeta, RouteDecision, Routed, Seq, Settle, Timestamp, Topology,
-    TraceContext, TraceSampler, User,
+    Annotation, AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec,
+    Delivery, Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta,
+    RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
 use leveret_frontend::{
     Answer, Broker, Call, ChannelException, ClientState, Counts, Event, FlowsInfo, NodeProcess,
-    Request, Screening, Tap, Unstored, UnstoredCause,
+    Request, Screening, Tap,
 };
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
@@ -402,12 +401,8 @@ impl Broker for NodeBroker<'_, '_> {
             Push::Full(batch) => flush_publishes(services, self.handle, self.turn, batch),
             Push::Gone => {
                 services.state.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
-                // rabbitmq: a deletion confirms outstanding publishes
-                if let Some((channel, first_tag)) = confirm {
-                    let confirm =
-                        Confirm { channel, first_tag, n: 1, outcome: ConfirmOutcome::Accepted };
-                    let why = Unstored { queue, cause: UnstoredCause::Deleted };
-                    services.state.confirm_unstored(confirm, why, self.turn);
+                if let Some((channel, tag)) = confirm {
+                    services.state.confirm_deleted(queue, (channel, tag), self.turn);
                 }
             }
         }

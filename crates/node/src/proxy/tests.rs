@@ -6,6 +6,7 @@ mod credit;
 mod demand;
 mod elections;
 mod failover;
+mod flows;
 mod leftovers;
 mod outages;
 mod pauses;

@@ -7,7 +7,7 @@ use leveret_engine::{
     Body, Budget, ChannelCredit, ChannelKey, ConfirmOutcome, ConsumerId, ConsumerSpec, Delivery,
     HandOver, NewRecord, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
 };
-use leveret_frontend::{Answer, Broker, Call, Event};
+use leveret_frontend::{Answer, Broker, Call, Event, Notice, Request};
 
 use crate::client::{Batches, NodeBroker};
 use crate::node::Node;
@@ -122,6 +122,17 @@ impl Client {
         self.answers.extend(answer);
     }
 
+    pub(crate) fn request(&mut self, request: Request) {
+        let channel = self.channel;
+        self.turn(|broker| broker.request(channel, request));
+    }
+
+    /// Takes the received notices.
+    pub(crate) fn notices(&mut self) -> Vec<Notice> {
+        self.look();
+        std::mem::take(&mut self.mail.notices)
+    }
+
     /// Takes the response to the last call.
     pub(crate) fn answer(&mut self) -> Answer {
         self.look();
@@ -208,10 +219,8 @@ impl Client {
                         }) {}
                     }
                     Source::Proxy(consumer) => {
-                        self.node
-                            .origin()
-                            .consumers()
-                            .take_deliveries(consumer, budget, &mut taken);
+                        let consumers = self.node.origin().consumers();
+                        while consumers.take_deliveries(consumer, budget, &mut taken) {}
                     }
                 }
                 self.node.dispatcher().finish(&mut turn);

@@ -50,7 +50,7 @@ pub(in crate::queue) struct Consumer {
     pub(in crate::queue) assigned: VecDeque<Assigned>,
     assigned_n: u32,
     assigned_bytes: u64,
-    /// The most messages that may be assigned: [`ASSIGN_WINDOW_RECORDS`], or less for want of credit.
+    /// The most messages that may be assigned: [`ASSIGN_WINDOW_RECORDS`], or its credit if less.
     window: u32,
     /// `Some` in credit mode.
     grant: Option<Box<Grant>>,

@@ -64,6 +64,13 @@ pub(super) fn spec(id: u64) -> ConsumerSpec {
     }
 }
 
+/// Returns a consumer in credit mode.
+pub(super) fn credit_spec(id: u64) -> ConsumerSpec {
+    let mut spec = spec(id);
+    spec.arguments.insert(crate::CREDIT_ARGUMENT, true);
+    spec
+}
+
 /// The description of a test message. Even ids are persistent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Draft {
