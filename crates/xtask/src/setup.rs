@@ -33,7 +33,7 @@ struct Need {
     brew: &'static str,
 }
 
-const NEEDS: [Need; 16] = [
+const NEEDS: [Need; 17] = [
     Need {
         name: "a C compiler",
         why: "the allocator and the TLS primitives are C",
@@ -183,6 +183,15 @@ const NEEDS: [Need; 16] = [
         dnf: "golang-github-prometheus",
         brew: "prometheus",
     },
+    Need {
+        name: "Python's header files",
+        why: "pip compiles Qpid Proton, for the tests of AMQP 1.0",
+        scope: Scope::Test,
+        present: has_python_headers,
+        apt: "python3-dev",
+        dnf: "python3-devel",
+        brew: "",
+    },
 ];
 
 /// Debian packages that start a system service of the same name. The tests run their own servers.
@@ -304,6 +313,12 @@ fn is_libclang(file: &Path) -> bool {
 fn has_python() -> bool {
     let program = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 10))";
     process::output_of("python3", &["-c", program]).is_some()
+}
+
+fn has_python_headers() -> bool {
+    let program = "import sysconfig; print(sysconfig.get_path('include'))";
+    let folder = process::output_of("python3", &["-c", program]);
+    folder.is_some_and(|folder| Path::new(&folder).join("Python.h").exists())
 }
 
 /// Only Linux has network namespaces; elsewhere those tests report that they did not run.
