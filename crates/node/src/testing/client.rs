@@ -173,6 +173,17 @@ impl Client {
         self.answers.extend(answer);
     }
 
+    pub(crate) fn request(&mut self, request: Request) {
+        let channel = self.channel;
+        self.turn(|broker| broker.request(channel, request));
+    }
+
+    /// Takes the received notices.
+    pub(crate) fn notices(&mut self) -> Vec<Notice> {
+        self.look();
+        std::mem::take(&mut self.mail.notices)
+    }
+
     /// Takes the response to the last call.
     pub(crate) fn answer(&mut self) -> Answer {
         self.look();

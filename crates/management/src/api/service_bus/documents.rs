@@ -148,9 +148,9 @@ fn of_queue(vhost: &Vhost, kind: Kind, queue: &Arc<QueueMeta>) -> Found {
 }
 
 fn of_topic(vhost: &Vhost, topic: &Exchange) -> Result<Found, Error> {
-    let n_subscriptions = read::subscriptions(vhost, topic.name())?.len();
+    let n_subscriptions = read::subscriptions(vhost, &topic.name)?.len();
     let subject = Subject::Complete(atom::topic(&Description::of_topic(topic), n_subscriptions));
-    Ok(Found { path: topic.name().to_string(), title: topic.name().to_string(), subject })
+    Ok(Found { path: topic.name.to_string(), title: topic.name.to_string(), subject })
 }
 
 fn of_rule(subscription: &str, rule: &Rule) -> Found {
