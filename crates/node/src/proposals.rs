@@ -10,6 +10,7 @@ use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, IsrChange};
 use leveret_cluster::{
     ClusterCallback, LogCommand, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
 };
+use leveret_engine::dead_letter::forward;
 use leveret_engine::{BrokerError, Command, Outcome, Timestamp, TopologyCommand};
 use parking_lot::Mutex;
 
@@ -53,6 +54,12 @@ impl MetadataProposer {
         if let Some(key) = basic.new_policy_key().filter(|_| may_have_old_peers) {
             let text = format!("{key} needs feature level 1, and the cluster is at level 0");
             return Some(Err(BrokerError::Validation(text.into())));
+        }
+        if let Command::DeclareQueue(declare) = basic.inner()
+            && forward::target_of(&declare.arguments).is_some()
+            && self.state.peers().feature_level() < FeatureLevel::V2
+        {
+            return Some(Err(BrokerError::Validation("forwarding needs feature level 2".into())));
         }
         if let Err(error) = self.rehearse(&command) {
             return Some(Err(error));

@@ -23,8 +23,7 @@ impl Vhost {
 
     /// Checks that the limits of a topic allow a new binding. Other exchanges have none.
     pub(super) fn check_rule_limits(&self, spec: &BindingSpec) -> Result<(), BrokerError> {
-        let Some(Index::Rules(index)) = self.exchanges.get(&*spec.source).map(|it| &it.index)
-        else {
+        let Some(Index::Rules(index)) = self.exchanges.get(&spec.source).map(|it| &it.index) else {
             return Ok(());
         };
         let target = match &spec.destination {
