@@ -5,6 +5,8 @@ mod open;
 mod outcome;
 
 use crate::auth::PasswordHash;
+use crate::dead_letter::forward;
+use crate::exchange::rules;
 use crate::ids::{ConnectionId, QueueId};
 use crate::parameter::ParameterValue;
 use crate::settings::QueueKind;
@@ -252,6 +254,17 @@ impl Command {
             Self::PutPolicy(spec) | Self::PutOperatorPolicy(spec) => {
                 crate::policy::level_1_key(&spec.definition)
             }
+            _ => None,
+        }
+    }
+
+    /// Returns the name of a feature of level 2, if the command declares something that has one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn level_2_feature(&self) -> Option<&'static str> {
+        match self.inner() {
+            Self::DeclareExchange(it) => (&*it.kind == rules::TYPE).then_some(rules::TYPE),
+            Self::DeclareQueue(it) => forward::target_of(&it.arguments).map(|_| "forwarding"),
             _ => None,
         }
     }

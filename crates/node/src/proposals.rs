@@ -10,7 +10,6 @@ use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, IsrChange};
 use leveret_cluster::{
     ClusterCallback, LogCommand, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
 };
-use leveret_engine::dead_letter::forward;
 use leveret_engine::{BrokerError, Command, Outcome, Timestamp, TopologyCommand};
 use parking_lot::Mutex;
 
@@ -55,11 +54,11 @@ impl MetadataProposer {
             let text = format!("{key} needs feature level 1, and the cluster is at level 0");
             return Some(Err(BrokerError::Validation(text.into())));
         }
-        if let Command::DeclareQueue(declare) = basic.inner()
-            && forward::target_of(&declare.arguments).is_some()
+        if let Some(feature) = basic.level_2_feature()
             && self.state.peers().feature_level() < FeatureLevel::V2
         {
-            return Some(Err(BrokerError::Validation("forwarding needs feature level 2".into())));
+            let text = format!("{feature} needs feature level 2");
+            return Some(Err(BrokerError::Validation(text.into())));
         }
         if let Err(error) = self.rehearse(&command) {
             return Some(Err(error));

@@ -66,8 +66,7 @@ impl DeadLetter {
 }
 
 /// Returns the forwarding target in a queue's arguments. Only a Service Bus queue has one.
-#[must_use]
-pub fn target_of(arguments: &Table) -> Option<DeadLetterTarget> {
+pub(crate) fn target_of(arguments: &Table) -> Option<DeadLetterTarget> {
     let text = |name| arguments.get(name).and_then(Value::as_str).map(Arc::from);
     let exchange = text(FORWARD_EXCHANGE.name())?;
     let is_service_bus = arguments.get(SERVICE_BUS.name()) == Some(&Value::Bool(true));
