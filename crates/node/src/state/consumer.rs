@@ -105,7 +105,7 @@ impl Inbox {
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
     }
 
-    /// Returns the arguments with which a consumer resumes: it owns the session that it was granted.
+    /// Returns the arguments with which a consumer resumes, as the owner of a granted session.
     fn arguments(&self, spec: &ConsumerSpec) -> Table {
         let mut arguments = spec.arguments.clone();
         self.session.iter().for_each(|id| SessionClaim::Owned(id).write(&mut arguments));

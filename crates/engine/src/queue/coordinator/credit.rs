@@ -104,7 +104,9 @@ impl Queue {
         let (channel, was_active) = (consumer.spec.channel, grant.was_active);
         let available = self.is_report_due(consumer, grant).then(|| match self.is_stream() {
             true => consumer.reader.n_ahead(&self.messages),
-            false => self.groups.sessions().map_or(self.messages.ready().n, |it| it.n_ready(id)),
+            false => {
+                self.groups.sessions().map_or_else(|| self.messages.ready().n, |it| it.n_ready(id))
+            }
         });
         let is_probing = available.is_none() && grant.flow().probe != Probe::None;
         // While deliveries are held, the first consumer to resume only stands in for another.
