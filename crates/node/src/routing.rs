@@ -64,7 +64,7 @@ struct Targets {
 impl Targets {
     /// Returns the blocks to publish to one of the queues, each with one record.
     fn blocks<'a>(&'a self, queue: QueueId, message: &InternalMessage<'a>) -> &'a [Block] {
-        self.copies.get(&queue).map_or_else(|| std::slice::from_ref(message.block), |it| it)
+        self.copies.get(&queue).map_or_else(|| std::slice::from_ref(message.block), Vec::as_slice)
     }
 
     /// Returns the number of publishes to all queues.
