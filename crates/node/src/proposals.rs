@@ -54,6 +54,12 @@ impl MetadataProposer {
             let text = format!("{key} needs feature level 1, and the cluster is at level 0");
             return Some(Err(BrokerError::Validation(text.into())));
         }
+        if let Some(feature) = basic.level_2_feature()
+            && self.state.peers().feature_level() < FeatureLevel::V2
+        {
+            let text = format!("{feature} needs feature level 2");
+            return Some(Err(BrokerError::Validation(text.into())));
+        }
         if let Err(error) = self.rehearse(&command) {
             return Some(Err(error));
         }

@@ -65,8 +65,7 @@ impl DeadLetter {
     }
 }
 
-/// Returns the forwarding target in a queue's arguments. Only a Service Bus queue has one, because
-/// such queues do not exist below feature level 2.
+/// Returns the forwarding target in a queue's arguments. Only a Service Bus queue has one.
 pub(crate) fn target_of(arguments: &Table) -> Option<DeadLetterTarget> {
     let text = |name| arguments.get(name).and_then(Value::as_str).map(Arc::from);
     let exchange = text(FORWARD_EXCHANGE.name())?;
