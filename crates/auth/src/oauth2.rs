@@ -185,7 +185,8 @@ impl Keys {
         if self.verify_issuer && !token.provider.is_issuer(claims["iss"].as_str()) {
             return Err(TokenError::Issuer);
         }
-        let name = token.audience.user_name(claims).ok_or(TokenError::NoUser)?;
+        // rabbitmq: the name of a token that has none
+        let name = token.audience.user_name(claims).unwrap_or("unknown");
         let expires_at = Timestamp(expires.saturating_mul(1000));
         let (grant, tags) = scopes::grant(token.audience, claims, expires_at)?;
         let grant = grant.on_wall_clock(self.clock.wall_offset().clone());

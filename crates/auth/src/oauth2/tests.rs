@@ -133,6 +133,12 @@ fn token_yields_user_and_permissions() {
 }
 
 #[test]
+fn token_without_a_user_name_is_accepted() {
+    let issuer = Issuer::new("k1");
+    assert_eq!(refusal(&keys(&issuer, ""), &issuer.sign(&with("sub", Value::Null))), None);
+}
+
+#[test]
 fn invalid_tokens_are_rejected() {
     let (issuer, other) = (Issuer::new("k1"), Issuer::new("k1"));
     let keys = keys(&issuer, "issuer = 'https://issuer'");
@@ -147,7 +153,6 @@ fn invalid_tokens_are_rejected() {
         (with("aud", Value::Null), TokenError::Audience),
         (with("iss", "https://else"), TokenError::Issuer),
         (with("iss", Value::Null), TokenError::Issuer),
-        (with("sub", Value::Null), TokenError::NoUser),
     ] {
         assert_eq!(refusal(&keys, &issuer.sign(&claims)), Some(why), "{claims}");
     }
