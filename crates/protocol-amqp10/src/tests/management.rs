@@ -110,3 +110,14 @@ fn missing_permission_refuses_a_link_and_ends_the_session_of_a_request() {
     assert_eq!(world.lines(), ["refusal", "detach amqp:unauthorized-access"]);
     assert_eq!(world.request("PUT /queues/q", &[]), "end amqp:unauthorized-access");
 }
+
+#[test]
+fn body_may_precede_the_properties() {
+    let (mut world, mut bytes) = (paired(1), Vec::new());
+    put_value(&mut bytes, |out| out.null());
+    let properties =
+        Properties { subject: Some("DELETE"), to: Some("/exchanges/x"), ..Properties::default() };
+    Head { properties, ..Head::default() }.encode(&mut bytes);
+    world.transfer(transfer(0, 0), &bytes);
+    assert_eq!(world.lines(), ["0..=0 accepted", "204 null"]);
+}

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::UNAUTHORIZED_ACCESS;
 use leveret_amqp10::{
-    DecodeError, Head, Map, MapBuf, Message, Properties, Style, Value, Writer, put_value, to_table,
-    write_table,
+    DecodeError, Head, Map, MapBuf, Properties, Style, Value, Writer, descriptor_code, put_value,
+    to_table, write_table,
 };
 use leveret_codec::{ReplyCode, SHORT_STRING_MAX, Table};
 use leveret_engine::view::DeleteConditions;
@@ -18,6 +18,10 @@ use super::address::{decode, encode};
 use crate::dialect::{Completed, Environment, Operation};
 use crate::fault::{Fault, Handled, Scope, explanation};
 use crate::job::Op;
+
+/// The descriptors of the sections that may be a request's body.
+const DATA: u64 = 0x75;
+const VALUE: u64 = 0x77;
 
 /// A request that is understood: its operation, and the kind of its response.
 type Planned = (Option<Op>, Kind);
@@ -45,18 +49,7 @@ struct Response {
 }
 
 pub(super) fn serve(payload: &[u8], env: &Environment<'_>) -> Handled<Operation> {
-    let mut completed = Vec::new();
-    let request = match Message::decode(payload) {
-        // Qpid Proton leaves out a null body.
-        Err(DecodeError::MissingBody) => {
-            completed.extend_from_slice(payload);
-            put_value(&mut completed, |out| out.null());
-            Message::decode(&completed)?
-        }
-        other => other?,
-    };
-    let Properties { message_id, subject, to, .. } = request.head.properties;
-    let body = request.body.sections().next().unwrap_or_default();
+    let (Properties { message_id, subject, to, .. }, body) = parse(payload)?;
     let (op, kind) = plan(subject.unwrap_or_default(), to.unwrap_or_default(), body, env)
         .unwrap_or_else(|text| (None, Kind::Known(Response::text(400, &text))));
     let mut id = Vec::new();
@@ -69,6 +62,22 @@ pub(super) fn serve(payload: &[u8], env: &Environment<'_>) -> Handled<Operation>
         Ok(response.encode(Value::decode(&id)?))
     };
     Ok(Operation { ops: Vec::from_iter(op), respond: Box::new(respond) })
+}
+
+/// Returns the properties and the body of a request. Its sections may have any order, because the
+/// official Python client puts a null body first.
+fn parse(mut payload: &[u8]) -> Result<(Properties<'_>, Value<'_>), DecodeError> {
+    let (mut properties, mut body) = Default::default();
+    while !payload.is_empty() {
+        let (section, rest) = Value::split(payload)?;
+        match descriptor_code(payload)? {
+            Properties::CODE => properties = Properties::decode(payload)?.0,
+            DATA | VALUE => body = section.undescribed(),
+            _ => {}
+        }
+        payload = rest;
+    }
+    Ok((properties, body))
 }
 
 fn plan(
