@@ -23,6 +23,9 @@ use crate::job::Op;
 const DATA: u64 = 0x75;
 const VALUE: u64 = 0x77;
 
+/// The format code of a boolean with an octet. The official JavaScript client reads no other form.
+const BOOLEAN_OCTET: u8 = 0x56;
+
 /// A request that is understood: its operation, and the kind of its response.
 type Planned = (Option<Op>, Kind);
 
@@ -369,7 +372,8 @@ fn write_queue(map: &mut Writer<'_>, queue: &QueueMeta, reply: &TopologyReply, n
 
 fn write_flags(map: &mut Writer<'_>, flags: [bool; 3]) {
     for (key, flag) in ["durable", "auto_delete", "exclusive"].into_iter().zip(flags) {
-        map.string_entry(key, flag);
+        map.string(key);
+        map.encoded(&[BOOLEAN_OCTET, flag.into()]);
     }
 }
 
