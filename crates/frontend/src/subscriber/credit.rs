@@ -26,7 +26,6 @@ pub struct CreditSubscriber {
     kind: QueueKind,
     /// The value that [`Self::delivery_count`] may reach.
     limit: u64,
-    n_skipped: u64,
     n_voided: u64,
     /// The number of the last flow that the node was sent.
     n_flows: u64,
@@ -111,7 +110,7 @@ impl CreditSubscriber {
         let kind = cx.broker.topology().queue_by_id(queue).map_or(QueueKind::Classic, |it| it.kind);
         let mut subscriber = Subscriber::new(key, 0);
         subscriber.await_answer(Pending::Subscribe(Box::new(consumer)));
-        let (limit, n_skipped, n_voided, n_flows) = Default::default();
+        let (limit, n_voided, n_flows) = Default::default();
         let (is_draining, echo_since, is_active) = Default::default();
         let new = Self {
             subscriber,
@@ -119,7 +118,6 @@ impl CreditSubscriber {
             queue,
             kind,
             limit,
-            n_skipped,
             n_voided,
             n_flows,
             is_draining,
@@ -155,10 +153,10 @@ impl CreditSubscriber {
         self.queue
     }
 
-    /// Returns the number of deliveries that were not skipped, plus the credit that was voided.
+    /// Returns the number of deliveries, plus the credit that was voided.
     #[must_use]
     pub fn delivery_count(&self) -> u64 {
-        (self.subscriber.outstanding.last_tag() - self.n_skipped).saturating_add(self.n_voided)
+        self.subscriber.outstanding.last_tag().saturating_add(self.n_voided)
     }
 
     /// Returns the number of messages that the consumer may still receive.
@@ -174,27 +172,6 @@ impl CreditSubscriber {
         }
         (self.limit, self.is_draining) = (flow.limit, flow.drain);
         self.send_flow(cx);
-    }
-
-    /// Acknowledges deliveries that the protocol has filtered out, and gives their credit back.
-    /// Call it once for each, in the turn of [`Notice::Delivered`](crate::Notice::Delivered).
-    pub fn skip<B: Broker>(
-        &mut self,
-        tags: impl IntoIterator<Item = u64>,
-        cx: &mut SubscribeContext<'_, B>,
-    ) {
-        let before = self.n_skipped;
-        for tag in tags {
-            self.n_skipped += 1;
-            if self.subscriber.is_unacked(tag) {
-                let settled = self.subscriber.settle(Tags::One(tag), Settlement::Ack, cx);
-                debug_assert!(settled.is_ok(), "{settled:?}");
-            }
-        }
-        assert!(self.n_skipped <= self.subscriber.outstanding.last_tag(), "skipped twice");
-        if self.n_skipped > before {
-            self.send_flow(cx);
-        }
     }
 
     fn send_flow<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
@@ -424,20 +401,20 @@ mod tests {
     }
 
     #[test]
-    fn skipped_delivery_outdates_a_drain_which_then_goes_on() {
+    fn further_credit_outdates_a_drain_which_then_goes_on() {
         let mut bench = Bench::new();
         bench.publish("qqq");
         let mut link = bench.subscribe();
         link.flow(LinkFlow { limit: 1, drain: true, echo: false }, &mut bench.cx());
         bench.deliver(&mut link);
-        link.skip([1], &mut bench.cx());
+        link.flow(LinkFlow { limit: 2, drain: true, echo: false }, &mut bench.cx());
         assert_eq!((bench.events(&mut link), link.credit()), (vec![], 1));
         bench.deliver(&mut link);
         assert_eq!(bench.events(&mut link), [CreditEvent::Drained { available: 1 }]);
         link.flow(LinkFlow { limit: 9, drain: true, echo: true }, &mut bench.cx());
         bench.deliver(&mut link);
         assert_eq!(bench.events(&mut link), [CreditEvent::Drained { available: 0 }]);
-        assert_eq!((link.delivery_count(), bench.node.contents()), (9, vec![("q".into(), 0, 2)]));
+        assert_eq!((link.delivery_count(), bench.node.contents()), (9, vec![("q".into(), 0, 3)]));
     }
 
     #[test]
