@@ -172,7 +172,12 @@ impl Registry for NodeViews {
                 prefetch: consumer.spec.prefetch,
                 unacked: consumer.unacked,
                 timeout_ms,
-                arguments: consumer.spec.arguments.clone(),
+                arguments: {
+                    // The marker of credit mode is not the client's.
+                    let mut own = consumer.spec.arguments.clone();
+                    own.remove(leveret_engine::CREDIT_ARGUMENT);
+                    own
+                },
                 user: Arc::clone(&consumer.spec.user),
             }));
         }

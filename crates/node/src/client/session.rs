@@ -264,6 +264,15 @@ impl<P: Protocol> ClientSession<P> {
         self.services.state.connections().hide(&self.handle);
     }
 
+    /// Ends a session that has consumed no input, in place of [`Self::disconnect`], because its
+    /// client speaks another protocol. It counts as neither opened nor closed.
+    #[doc(hidden)]
+    pub fn withdraw(self) {
+        assert!(!self.was_open, "an open connection holds resources");
+        self.services.state.connections().remove(self.handle.id);
+        self.services.state.ids().withdraw_connection();
+    }
+
     /// Returns the protocol state machine.
     pub fn protocol(&self) -> &P {
         &self.connection

@@ -24,6 +24,10 @@ pub(crate) struct Ids {
     /// This node's [`first_id`], which is added to both counters.
     base: u64,
     connections: AtomicU64,
+    /// The connection ids that were given up for another protocol on the same socket.
+    withdrawn: AtomicU64,
+    /// The highest count of opened connections that has been reported, so that none is lower.
+    reported: AtomicU64,
     consumers: AtomicU64,
 }
 
@@ -37,8 +41,14 @@ impl Ids {
         ConnectionId(self.base + self.connections.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
+    pub(crate) fn withdraw_connection(&self) {
+        self.withdrawn.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn n_connections_opened(&self) -> u64 {
-        self.connections.load(Ordering::Relaxed)
+        let n_ids = self.connections.load(Ordering::Relaxed);
+        let n = n_ids.saturating_sub(self.withdrawn.load(Ordering::Relaxed));
+        self.reported.fetch_max(n, Ordering::Relaxed).max(n)
     }
 
     pub(crate) fn consumer(&self) -> ConsumerId {

@@ -214,11 +214,12 @@ pub(crate) async fn serve_host<P: Protocol, S: Transport>(
     let mut task = Task::<P, S>::open(stream, &peer, &context, &span, at);
     task.guests = guests;
     let end = task.run(&peer, &span).await;
-    task.finish(&end, &span).await;
     let (End::Guest(index), Some(guests)) = (&end, task.guests.take()) else {
+        task.finish(&end, &span).await;
         return span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
     };
-    drop((task.session, task.timer));
+    task.session.withdraw();
+    drop(task.timer);
     let (stream, input) = (Box::new(task.stream), task.pending);
     (guests[*index].serve)(Arrival { stream, input, peer, context, at }).await;
 }
