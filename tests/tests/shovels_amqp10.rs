@@ -153,7 +153,7 @@ fn every_ack_mode_moves_messages_in_order_in_every_direction() {
         let last = eventually("the large one", TIMEOUT, || clients[to].get(1, "to", true));
         assert!(last.body == large);
         wait_for_status(&here, r#""forwarded":51"#);
-        Management(here.management()).request("DELETE", SHOVEL, "");
+        assert_eq!(Management(here.management()).request("DELETE", SHOVEL, "").0, 204);
         eventually("the shovel leaves", TIMEOUT, || {
             (clients[from].counts(1, "from") == (0, 0)).then_some(())
         });
@@ -209,7 +209,9 @@ fn released_and_rejected_messages_wait_at_the_source() {
     define(&here, &merged([destination(&there), address]));
     wait_for_status(&here, "returns messages");
     let binding = "/api/bindings/%2F/e/amq.direct/q/to";
-    Management(there.management()).request("POST", binding, r#"{"routing_key": "k"}"#);
+    let (status, _) =
+        Management(there.management()).request("POST", binding, r#"{"routing_key": "k"}"#);
+    assert_eq!(status, 201);
     wait_for_status(&here, "nacks messages");
     expect(&mut remote, "to", 0..3);
     let status = Management(here.management()).get("/api/shovels");
