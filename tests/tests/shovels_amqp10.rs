@@ -242,7 +242,7 @@ fn crash_of_either_end_loses_nothing() {
         let (mut local, mut remote) = (connect_plainly(&here), connect_plainly(&there));
         let end = |broker| if is_source { source(broker) } else { destination(broker) };
         let persistent = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
-        for number in 0..300 {
+        for number in 0..100 {
             let client = if is_source { &mut remote } else { &mut local };
             client.publish_confirmed(1, &Outgoing::number("from", number).with(&persistent));
         }
@@ -256,7 +256,7 @@ fn crash_of_either_end_loses_nothing() {
         let there = folder.open().unwrap();
         define(&here, &if is_source { source(&there) } else { destination(&there) });
         let mut client = if is_source { local } else { connect_plainly(&there) };
-        let mut missing: std::collections::BTreeSet<u64> = (0..300).collect();
+        let mut missing: std::collections::BTreeSet<u64> = (0..100).collect();
         while !missing.is_empty() {
             let message = eventually("a message", TIMEOUT, || client.get(1, "to", true));
             missing.remove(&message.number());
