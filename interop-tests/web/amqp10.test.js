@@ -20,7 +20,7 @@ async function connected(vhost, body) {
     await body(connection);
   } finally {
     connection.close();
-    await once(connection, 'connection_close');
+    if (connection.is_remote_open()) await once(connection, 'connection_close');
   }
 }
 
@@ -52,13 +52,13 @@ test('the workbench finds a message by its subject, and shows its types and its 
     for (const subject of ['other', '<i>new</i>']) {
       sender.send({
         subject, message_id: 'm1', group_id: 'customer-7', creation_time: new Date(1e12), body: { order: 4711, items: ['tea', 'milk'] },
-        application_properties: { tenant: 'acme', attempt: rhea.types.wrap_ushort(3) }, message_annotations: { 'x-trace': 'abc' }, footer: { checksum: 'f00d' },
+        application_properties: { tenant: 'acme', attempt: rhea.types.wrap_ushort(3) }, message_annotations: { 'x-trace': 'abc' },
       });
       await once(sender, 'accepted');
     }
   });
   await open(`queues/${vhost}/orders/messages?properties=${encodeURIComponent('subject=<i>new</i>')}`);
   await page.locator('.result:not(.heads) summary').click();
-  for (const text of ['subject: <i>new</i>', 'attempt: 3 ushort', '2001-09-09T01:46:40.000Z', 'checksum: f00d', '"order": 4711']) await page.locator('.message').getByText(text).first().waitFor();
+  for (const text of ['subject: <i>new</i>', 'attempt: 3 ushort', '2001-09-09T01:46:40.000Z', 'x-trace: abc', '"order": 4711']) await page.locator('.message').getByText(text).first().waitFor();
   await picture(page, 'amqp10-message');
 }, TALL));

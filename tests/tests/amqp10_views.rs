@@ -1,5 +1,5 @@
-//! What operators see of AMQP 1.0: connections, sessions, links and messages in the HTTP API, the
-//! metrics and `leveret ctl`.
+//! What operators see of AMQP 1.0: connections, sessions, links and messages in the HTTP API and
+//! in `leveret ctl`.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use leveret_amqp10::{
@@ -175,8 +175,10 @@ fn connection_lists_its_sessions_and_links_and_no_channels() {
     assert_eq!([&receiver["queue_name"], &receiver["max_message_size"]], ["q", "unlimited"]);
     assert_eq!([&sender["delivery_count"], &receiver["credit"]], [1, 4]);
     assert_eq!(api.get("/api/channels"), json!([]));
+    assert_eq!(api.get("/api/overview")["object_totals"]["channels"], 0);
     let consumer = &api.get("/api/consumers")[0];
     assert_eq!([&consumer["consumer_tag"], &consumer["prefetch_count"]], [&json!("1"), &json!(0)]);
+    assert_eq!(consumer["arguments"], json!({}));
     let details = &consumer["channel_details"];
     assert_eq!([&details["name"], &details["connection_name"]], [&Value::Null, &json!(name)]);
     let stats = &api.get("/api/queues/%2F/q")["message_stats"];

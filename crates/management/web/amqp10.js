@@ -56,11 +56,11 @@ export function sessionTables() {
 
 /**
  * @param {TypedValues} values
- * @returns {HTMLElement[]} a line for each, with its type unless that is string
+ * @returns {HTMLElement[]} a line for each, with its type unless that is evident
  */
 function typedPairs(values) {
   const shown = ({ type, value }) => (type === "timestamp" ? new Date(Number(value)).toJSON() ?? value : value);
-  return Object.entries(values).map(([name, typed]) => h("div", { class: "mono" }, `${name}: ${shown(typed)}`, typed.type === "string" ? null : [" ", tag(typed.type)]));
+  return Object.entries(values).map(([name, typed]) => h("div", { class: "mono" }, `${name}: ${shown(typed)}`, ["string", "timestamp"].includes(typed.type) ? null : [" ", tag(typed.type)]));
 }
 
 /**

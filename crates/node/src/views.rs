@@ -63,6 +63,13 @@ impl NodeViews {
         })
     }
 
+    /// Returns the sessions of AMQP 1.0, which are opened like channels but not listed as such.
+    fn n_sessions(&self) -> u64 {
+        let handles = self.state.connections().all();
+        let all = handles.iter().filter_map(|handle| handle.details());
+        all.filter(|it| it.container_id.is_some()).map(|it| it.connection.channels as u64).sum()
+    }
+
     /// Returns the deliveries and the consumers of [`Registry::totals`] by protocol.
     fn deliveries_by_protocol(
         &self,
@@ -187,11 +194,12 @@ impl Registry for NodeViews {
     fn totals(&self) -> Totals {
         let counters = self.stats.connections().connection_counters();
         let (cells, deleted) = self.state.queues().all_and_deleted();
+        let n_open = counters.channels_opened.saturating_sub(counters.channels_closed);
         let mut totals = Totals {
             connections: self.state.connections().len() as u64,
             connections_opened: self.state.ids().n_connections_opened(),
             connections_closed: counters.connections_closed,
-            channels: counters.channels_opened.saturating_sub(counters.channels_closed),
+            channels: n_open.saturating_sub(self.n_sessions()),
             channels_opened: counters.channels_opened,
             channels_closed: counters.channels_closed,
             received_bytes: counters.bytes_received,

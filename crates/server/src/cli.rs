@@ -25,7 +25,7 @@ use leveret_doctor::DoctorArgs;
 use leveret_perf::PerfArgs;
 use std::path::PathBuf;
 
-/// A RabbitMQ-compatible message broker for AMQP 0-9-1.
+/// A RabbitMQ-compatible message broker for AMQP, MQTT and STOMP.
 #[derive(Debug, Parser)]
 #[command(name = "leveret", version = crate::version::text(), max_term_width = 100)]
 #[command(arg_required_else_help = true, subcommand_required = true)]

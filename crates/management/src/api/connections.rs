@@ -16,7 +16,7 @@ use leveret_api::{
     to_json,
 };
 use leveret_engine::view::{AMQP_0_9_1, ChannelView, ConnectionView, ConsumerView, TlsView};
-use leveret_engine::{ConnectionId, QueueId};
+use leveret_engine::{CREDIT_ARGUMENT, ConnectionId, QueueId};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -484,6 +484,9 @@ fn consumer_to_api(
         // The connection is on another node.
         None => channel_details.leveret_number = Some(consumer.channel.connection.0),
     }
+    // The broker, not the client, marks the consumer of a link with this argument.
+    let mut arguments = json::table(&consumer.arguments);
+    arguments.retain(|name, _| name != CREDIT_ARGUMENT);
     Consumer {
         consumer_tag: consumer.tag.to_string(),
         ack_required: !consumer.no_ack,
@@ -492,7 +495,7 @@ fn consumer_to_api(
         exclusive: consumer.exclusive,
         prefetch_count: consumer.prefetch,
         consumer_timeout: consumer.timeout_ms,
-        arguments: json::table(&consumer.arguments),
+        arguments,
         queue: QueueName {
             name: consumer.queue_name.to_string(),
             vhost: consumer.vhost.to_string(),
