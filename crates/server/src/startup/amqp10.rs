@@ -28,11 +28,11 @@ pub(super) fn web_listener(
     additions: &Additions,
     config: Receiver<Arc<Config>>,
 ) -> ProtocolListener {
-    let additions = Arc::new(additions.clone());
+    let own = Arc::new(additions.clone());
     let subprotocols =
         Subprotocols { names: SUBPROTOCOLS, is_required: true, framing: Framing::Stream };
     let configure = move |connection: &mut Connection, _| {
-        connection.configure(settings(&additions, &config.borrow()), Transport::WebSocket);
+        connection.configure(settings(&own, &config.borrow()), Transport::WebSocket);
     };
     ProtocolListener::new(configure).over_websocket(&additions.web_amqp, subprotocols)
 }
