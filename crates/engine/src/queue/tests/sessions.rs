@@ -62,7 +62,8 @@ impl Bench {
                 persistent: true,
                 priority: 0,
                 expires_at: None,
-                body: Body::Inline(&number.to_le_bytes()),
+                // 500 of them fill a chunk.
+                body: Body::Inline(&[&number.to_le_bytes()[..], &[0; 132]].concat()),
             });
         }
         let n = batch.block.len();
