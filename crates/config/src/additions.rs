@@ -30,7 +30,7 @@ pub struct Additions {
     pub amqp10: Amqp10,
     /// AMQP 1.0 over WebSocket, which is VMware's plugin `rabbitmq_web_amqp`.
     pub web_amqp: WebListener,
-    /// Azure Service Bus clients, on the listeners of `[amqp]`. They are refused until it has a key.
+    /// Azure Service Bus clients, on the listeners of `[amqp]`. It is off without a key.
     pub service_bus: ServiceBus,
     /// STOMP, which is RabbitMQ's plugin `rabbitmq_stomp`. Except for the listeners, its keys also
     /// apply over WebSocket.

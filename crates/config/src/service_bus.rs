@@ -13,8 +13,8 @@ const KEY_BYTES_MIN: usize = 16;
 #[serde(deny_unknown_fields, default)]
 pub struct ServiceBus {
     /// Whether the public key of Microsoft's emulator (`RootManageSharedAccessKey` and
-    /// `SAS_KEY_VALUE`) logs in as `auth.default_user`, to whom `auth.loopback_users` applies. It is
-    /// for development only.
+    /// `SAS_KEY_VALUE`) logs in as `auth.default_user`, to whom `auth.loopback_users` applies. It
+    /// is for development only.
     pub emulator_key: bool,
     /// Path of a `Config.json` in the format of Microsoft's emulator. Its queues, topics,
     /// subscriptions and rules are created or updated at every start.

@@ -133,7 +133,7 @@ impl Caller {
         Self::admit(user, extensions)
     }
 
-    /// Returns an authenticated user as a caller whatever its tags, and records it for the audit log.
+    /// Makes an authenticated user a caller whatever its tags, and records it for the audit log.
     pub(crate) fn of(user: Arc<User>, extensions: &Extensions) -> Self {
         if let Some(AuthenticatedUser(slot)) = extensions.get() {
             slot.get_or_init(|| Arc::clone(&user));

@@ -7,6 +7,7 @@ mod batch;
 mod broker;
 mod commands;
 mod confirm_sampler;
+mod flush;
 mod leased;
 mod requests;
 mod session;

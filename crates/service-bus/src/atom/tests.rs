@@ -1,3 +1,5 @@
+//! Tests of the documents of the administration API.
+
 use leveret_engine::Value;
 
 use super::*;
