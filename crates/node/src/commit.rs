@@ -317,13 +317,14 @@ impl GroupCommit {
             let is_current = || cell.journal.is_current(generation, Scope::Replica);
             match ticket {
                 None => {
-                    let has_groups = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                    let frees_messages = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                        let had_hidden = queue.has_hidden_messages(last);
                         if is_current() {
                             queue.mark_durable(last, now, fx);
                         }
-                        queue.has_groups()
+                        had_hidden || queue.has_groups()
                     });
-                    if has_groups {
+                    if frees_messages {
                         self.executor.retry_gets(&cell, &mut turn);
                     }
                 }

@@ -90,12 +90,6 @@ impl Client {
         std::mem::take(&mut self.replies)
     }
 
-    /// Takes the received notices.
-    pub(crate) fn notices(&mut self) -> Vec<Notice> {
-        self.look();
-        std::mem::take(&mut self.mail.notices)
-    }
-
     fn turn<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.own, self.now);
         let mut broker =

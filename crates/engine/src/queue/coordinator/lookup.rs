@@ -216,6 +216,14 @@ impl Queue {
             return Err(LookupError::LockLost(lost));
         }
         let is_deferred = |it: &u64| self.is_in_state(position(*it), State::Deferred, now);
+        // A failover can undo a deferral that was not durable yet.
+        let is_alive = |at| {
+            let level = self.messages.level(LEVEL).filter(|level| level.is_live(at));
+            level.is_some_and(|it| it.marks.as_ref().is_none_or(|marks| marks.death(at).is_none()))
+        };
+        if let Some(lost) = numbers.iter().find(|it| !is_deferred(it) && is_alive(position(**it))) {
+            return Err(LookupError::LockLost(*lost));
+        }
         Ok(numbers.iter().copied().filter(is_deferred).map(numbered_seq).collect())
     }
 

@@ -412,6 +412,13 @@ fn lock_of_a_deferred_message_is_renewed_or_expires_as_a_failure() {
 }
 
 #[test]
+fn lock_is_lost_if_its_message_is_active_again() {
+    let mut it = Fixture::new(|_| {});
+    it.publish(0..1);
+    assert_eq!(it.settle(1, 7, Verdict::Complete), Err(LookupError::LockLost(1)));
+}
+
+#[test]
 fn deferred_message_is_dead_lettered_with_its_whole_reason() {
     let text = "é".repeat(WHOLE_REASON_BYTES_MAX / 2);
     assert_eq!(Reason::whole("", &format!("{text}a")), None);

@@ -7,7 +7,7 @@ use leveret_engine::view::Registry;
 use leveret_engine::{Command, QueueId, Settlement};
 
 use super::annotations::{consumer, next};
-use crate::testing::amqp::table;
+use crate::testing::amqp::{Standalone, short, table};
 use crate::testing::{Client, World, bodies};
 
 const DELAY_MS: u64 = 20_000;
@@ -170,4 +170,18 @@ fn lookup_of_a_deleted_queue_fails() {
     let (vhost, name) = ("/".into(), "main".into());
     world.commit_topology(0, Command::DeleteQueue { vhost, name, id: None });
     assert_eq!(look_up(&mut world, 0, queue, lock(7)), Err(LookupError::QueueDeleted));
+}
+
+#[test]
+fn get_waits_until_an_earlier_publish_is_durable_on_a_standalone_broker() {
+    let broker = Standalone::new();
+    broker.queue("q", &[("x-queue-type", "quorum".into()), ("x-service-bus", true.into())]);
+    let mut client = broker.connect();
+    client.publish("", "q", &[]).method(1, (60, 70), &[vec![0, 0], short("q"), vec![1]].concat());
+    for n_received in [0, 1] {
+        client.send(broker.now);
+        client.read();
+        assert_eq!(client.received.len(), n_received);
+        broker.sync();
+    }
 }
