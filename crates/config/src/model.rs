@@ -186,7 +186,7 @@ pub struct Amqp {
     /// value on every node.
     pub product_version: String,
     /// SASL mechanisms to offer: `PLAIN`, `AMQPLAIN`, `EXTERNAL`, and for AMQP 1.0 `ANONYMOUS`. An
-    /// empty list means all, but `EXTERNAL` only if the listener has `verify_peer`. On untrusted
+    /// empty list means all, but `EXTERNAL` only for AMQP 0-9-1 with `verify_peer`. On untrusted
     /// networks, list only those in use.
     #[serde(deserialize_with = "values::one_or_many")]
     pub auth_mechanisms: Vec<String>,

@@ -424,7 +424,7 @@ impl Control {
             self.sessions.iter_mut().for_each(|session| session.check_ack_timeouts(cx));
             self.desk.iter_mut().for_each(|desk| desk.locks.check_ack_timeouts(cx));
         }
-        Ok(())
+        self.sessions.tick(cx)
     }
 
     /// Closes the connection for a fault, with a frame if the client has the broker's `open`.
@@ -627,7 +627,8 @@ impl Protocol for Connection {
                 let timers = [self.control.idle.next_deadline(), consumers.next_deadline()];
                 let login = self.control.late_login.as_ref().and_then(|login| login.deadline());
                 let bus = self.shared.bus.as_ref().and_then(|bus| bus.next_deadline());
-                access.into_iter().chain(timers).chain([login, bus]).flatten().min()
+                let links = self.control.sessions.next_deadline(&self.shared);
+                access.into_iter().chain(timers).chain([login, bus, links]).flatten().min()
             }
             // A backend has its own timeout.
             Phase::Handshake(handshake, until) => handshake.wants_input().then_some(*until),

@@ -260,9 +260,10 @@ impl Handshake {
 }
 
 fn mechanisms(shared: &Shared) -> Vec<&'static str> {
-    let has_certificate = shared.client.peer.certificate_name.is_some();
+    let has_external =
+        shared.settings.offers_external && shared.client.peer.certificate_name.is_some();
     let usable = shared.config.mechanisms.iter();
-    let usable = usable.filter(|it| has_certificate || **it != Mechanism::External);
+    let usable = usable.filter(|it| has_external || **it != Mechanism::External);
     let anonymous: &[&str] = match (&shared.settings.service_bus, &shared.settings.anonymous_login)
     {
         (Some(_), _) => &[ANONYMOUS, TOKEN_FOLLOWS],

@@ -45,6 +45,15 @@ pub(crate) const UNSETTLED_MAX: u64 = 1_000_000;
 /// without credit is. Replies have no queue to wait in.
 pub(crate) const UNSENT_REPLY_BYTES_MAX: usize = 128 * 1024 * 1024;
 
+/// The time in milliseconds for which a publishing link outlives its queue, in a session with a
+/// management link. The official Python client fails a deletion if the detach comes with its
+/// response.
+pub(crate) const DELETED_DETACH_MS: u64 = 100;
+
+/// The time in milliseconds between the attach of a stream's link and its first message. The
+/// official Python client would call its handler before it has returned the consumer.
+pub(crate) const STREAM_START_MS: u64 = 25;
+
 /// The requests of a management link that have no response on the wire. It is the link's credit.
 pub(crate) const REQUESTS_MAX: u32 = 8;
 

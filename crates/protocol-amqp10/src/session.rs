@@ -315,6 +315,12 @@ impl Session {
         }
     }
 
+    pub(crate) fn has_management_link(&mut self) -> bool {
+        self.links
+            .values_mut()
+            .any(|link| link.incoming().is_some_and(|it| it.requests().is_some()))
+    }
+
     /// Publishes a message again, once the backend has decided on its permissions.
     pub(crate) fn republish<B: Broker>(
         &mut self,
@@ -599,7 +605,7 @@ impl Session {
         Ok(())
     }
 
-    fn mark_starved(&mut self) {
+    pub(crate) fn mark_starved(&mut self) {
         while let Some(handle) = self.starved.pop_first() {
             self.marked.insert(handle);
         }

@@ -3,7 +3,7 @@
 //!
 //! The broker uses the client's channel numbers. A method's error closes the connection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
 use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
@@ -14,6 +14,7 @@ use leveret_frontend::{
 
 use crate::channel::Channel;
 use crate::fault::{Fault, Handled, Scope};
+use crate::limits::DELETED_DETACH_MS;
 use crate::link::QueueFeed;
 use crate::session::{Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
@@ -29,6 +30,8 @@ pub(crate) struct Sessions {
     marked: BTreeSet<u16>,
     /// The sessions whose queues have responded to publishes in this turn.
     confirmed: BTreeSet<u16>,
+    /// The notices of deleted queues that are put off, each with its time, the earliest first.
+    postponed: VecDeque<(Timestamp, ChannelKey, Notice)>,
 }
 
 impl Sessions {
@@ -206,6 +209,38 @@ impl Sessions {
             // The deliveries have marked their links, and the request of a result has ended.
             Notice::Delivered | Notice::Found { .. } => return Ok(()),
         };
+        let session = channel_of(key).and_then(|channel| self.by_channel.get_mut(&channel));
+        if matches!(notice, Notice::QueueDeleted { .. })
+            && session.is_some_and(|it| it.has_management_link())
+        {
+            self.postponed.push_back((cx.now.plus(DELETED_DETACH_MS), key, notice));
+            return Ok(());
+        }
+        self.pass_notice(key, notice, cx)
+    }
+
+    /// Returns when [`Self::tick`] is due.
+    pub(crate) fn next_deadline(&self, shared: &Shared) -> Option<Timestamp> {
+        self.postponed.front().map(|(at, ..)| *at).into_iter().chain(shared.next_start).min()
+    }
+
+    pub(crate) fn tick<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        if cx.shared.next_start.take_if(|at| *at <= cx.now).is_some() {
+            self.iter_mut().for_each(Session::mark_starved);
+            self.mark_all();
+        }
+        while let Some((_, key, notice)) = self.postponed.pop_front_if(|(at, ..)| *at <= cx.now) {
+            self.pass_notice(key, notice, cx)?;
+        }
+        Ok(())
+    }
+
+    fn pass_notice<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        notice: Notice,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
         let Some(channel) = self.open_channel(key) else { return Ok(()) };
         self.with_session(channel, cx, |it, cx| it.on_notice(key, notice, cx))
     }

@@ -14,6 +14,9 @@ pub struct Settings {
     pub default_vhost: Arc<str>,
     /// The login of SASL `ANONYMOUS`, which is not offered without one.
     pub anonymous_login: Option<Login>,
+    /// Whether SASL `EXTERNAL` is offered, if the listener has it. Qpid Proton prefers it even to a
+    /// password that it was given.
+    pub offers_external: bool,
     /// The most sessions of the connection; at least 1.
     pub sessions_max: u16,
     /// The most links of a session; at least 1.
@@ -31,6 +34,7 @@ impl Default for Settings {
             node_name: String::new(),
             default_vhost: "/".into(),
             anonymous_login: None,
+            offers_external: false,
             sessions_max: 1024,
             links_max: 256,
             permits_address_v1: false,

@@ -35,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) partial_bytes: usize,
     /// The bytes of direct replies that wait for a session window.
     pub(crate) held_reply_bytes: usize,
+    /// The earliest time at which a link may start to read its stream.
+    pub(crate) next_start: Option<Timestamp>,
     pub(crate) inbound: Inbound,
     pub(crate) outbound: Outbound,
     /// The buffer for the exchange and routing key of a message that has its own.
@@ -111,6 +113,7 @@ impl Shared {
             undecided: None,
             partial_bytes: 0,
             held_reply_bytes: 0,
+            next_start: None,
             inbound: Inbound::default(),
             outbound: Outbound::default(),
             address: Vec::new(),

@@ -111,7 +111,7 @@ impl Attaching {
                 answer.accept_sender(Destination::Node(requests), bytes_max as u64, cx)
             }
             (Some(Purpose::Consume(consumption)), Some(subscriber)) => {
-                let feed = QueueFeed::new(consumption, subscriber);
+                let feed = QueueFeed::new(consumption, subscriber, cx.now);
                 answer.accept_receiver(Feed::Queue(feed.into()), None, cx)
             }
             (Some(Purpose::Replies), None) => {

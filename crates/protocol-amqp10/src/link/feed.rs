@@ -19,7 +19,7 @@ use leveret_frontend::{Broker, ChannelStats};
 use super::sender::{Parts, Sender, Wire, stored};
 use crate::dialect::{Consumption, History, Verdict};
 use crate::fault::{Fault, Handled};
-use crate::limits::HELD_MAX;
+use crate::limits::{HELD_MAX, STREAM_START_MS};
 use crate::selector::selects;
 use crate::shared::Context;
 
@@ -31,14 +31,17 @@ pub(crate) struct QueueFeed {
     pub(super) granted: Option<(u64, bool)>,
     /// Whether a consumer timeout has fired since the client's last settlement.
     pub(super) has_timed_out: bool,
+    /// The time before which it takes no message.
+    pub(super) starts_at: Option<Timestamp>,
 }
 
 impl QueueFeed {
-    pub(super) fn new(plan: Consumption, mut credit: CreditSubscriber) -> Self {
+    pub(super) fn new(plan: Consumption, mut credit: CreditSubscriber, now: Timestamp) -> Self {
         if plan.locking.is_some() {
             credit.subscriber.use_locks();
         }
-        Self { plan, credit, granted: Some((0, false)), has_timed_out: false }
+        let starts_at = plan.is_stream.then(|| now.plus(STREAM_START_MS));
+        Self { plan, credit, granted: Some((0, false)), has_timed_out: false, starts_at }
     }
 
     /// Returns the number of messages to take from the queue, if `n_sendable` could be sent now.

@@ -189,8 +189,13 @@ impl Outgoing {
             self.report(channel, cx);
         }
         let wanted = if self.drain == Drain::Dry { 0 } else { self.sender.free_credit() };
-        let room = if self.sender.is_idle() { channel.room() } else { 0 };
+        let mut room = if self.sender.is_idle() { channel.room() } else { 0 };
         if let Feed::Queue(queue) = &mut self.feed {
+            queue.starts_at.take_if(|at| *at <= cx.now);
+            if let Some(at) = queue.starts_at {
+                cx.shared.next_start = Some(cx.shared.next_start.map_or(at, |other| other.min(at)));
+                room = 0;
+            }
             let cx = &mut cx.for_subscriber(&mut channel.stats);
             queue.ack_sent(&mut self.sender, cx);
             if let Some(locking) = &mut queue.plan.locking {

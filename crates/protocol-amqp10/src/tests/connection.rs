@@ -16,7 +16,8 @@ fn last_line(mut world: World, mechanism: &str, response: &[u8]) -> String {
 #[test]
 fn each_mechanism_logs_in_only_under_its_conditions() {
     let guest = Some(Login { user: "guest".into(), password: b"guest".into() });
-    let settings = Settings { anonymous_login: guest, ..Settings::default() };
+    let settings =
+        Settings { anonymous_login: guest, offers_external: true, ..Settings::default() };
     let mechanisms = vec![Mechanism::Plain, Mechanism::AmqPlain, Mechanism::External];
     let world = |loopback, certificate: Option<&str>| {
         let peer =

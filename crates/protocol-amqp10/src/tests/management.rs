@@ -3,7 +3,7 @@
 use leveret_amqp10::{MapBuf, put_value};
 
 use super::*;
-use crate::limits::{REQUEST_BYTES_MAX, REQUESTS_MAX};
+use crate::limits::{DELETED_DETACH_MS, REQUEST_BYTES_MAX, REQUESTS_MAX};
 
 fn paired(response_credit: u32) -> World {
     let mut world = opened();
@@ -120,4 +120,15 @@ fn body_may_precede_the_properties() {
     Head { properties, ..Head::default() }.encode(&mut bytes);
     world.transfer(transfer(0, 0), &bytes);
     assert_eq!(world.lines(), ["0..=0 accepted", "204 null"]);
+}
+
+#[test]
+fn sender_to_a_deleted_queue_is_detached_after_the_response() {
+    let mut world = paired(2);
+    world.request("PUT /queues/q", &[]);
+    world.attach(&sender(2, Some("/queues/q")));
+    let response = world.request("DELETE /queues/q", &[]);
+    assert!(response.starts_with("200") && !response.contains("detach"), "{response}");
+    world.pass(DELETED_DETACH_MS);
+    assert_eq!(world.lines(), ["detach amqp:resource-deleted"]);
 }

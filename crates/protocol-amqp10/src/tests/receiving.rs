@@ -4,7 +4,7 @@ use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols
 use leveret_frontend::Protocol as _;
 
 use super::*;
-use crate::limits::{HELD_MAX, UNSENT_REPLY_BYTES_MAX};
+use crate::limits::{HELD_MAX, STREAM_START_MS, UNSENT_REPLY_BYTES_MAX};
 
 fn settled(attach: &Attach<'static>) -> Attach<'static> {
     Attach { snd_settle_mode: SenderSettleMode::Settled, ..*attach }
@@ -156,6 +156,8 @@ fn filter_reads_ahead_and_only_applied_ones_are_confirmed() {
     let keys = Vec::from_iter(confirmed.named().map(|(key, _)| key));
     assert_eq!(keys, ["rabbitmq:stream-offset-spec", "sql-filter"]);
     world.put(credit(1, 1));
+    assert!(world.lines().is_empty());
+    world.pass(STREAM_START_MS);
     assert_eq!(world.lines(), ["4001"]);
     world.put(Flow { drain: true, ..credit(1, 9) });
     assert_eq!(world.lines(), ["4041", "4081", "drained 0 after 9"]);

@@ -8,6 +8,7 @@ use crate::net::guests::Guest;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
+use leveret_frontend::Mechanism;
 use leveret_protocol_amqp10::{Connection, HEADERS, Login, SUBPROTOCOLS, Settings, Transport};
 use std::sync::Arc;
 use tokio::sync::watch::Receiver;
@@ -48,6 +49,7 @@ fn settings(additions: &Additions, config: &Config) -> Settings {
         node_name: config.node_name.clone(),
         default_vhost: config.auth.default_vhost.as_str().into(),
         anonymous_login: user.map(|user| Login { user: user.clone(), password: password.into() }),
+        offers_external: mechanisms.iter().any(|name| name == Mechanism::External.name()),
         sessions_max: section.session_max_per_connection,
         links_max: section.link_max_per_session,
         permits_address_v1: section.permit_address_v1,
