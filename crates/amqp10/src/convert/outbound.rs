@@ -5,7 +5,7 @@ use super::keys::Keys;
 use super::section::Section;
 use super::to_basic::ToBasic;
 use super::values::{string_or_binary, ttl};
-use super::{Basic, ENCODED_TYPE, PERSISTENT, from_basic, release};
+use super::{Basic, ENCODED_TYPE, MESSAGE_ID_HEADER, PERSISTENT, from_basic, release};
 use crate::message::{ANNOTATIONS, DELIVERY_ANNOTATIONS, EncodedHead, decode_tail, put_entries};
 use crate::types::code;
 use crate::{Head, Header, Value, Writer, put_data_head};
@@ -44,6 +44,8 @@ pub struct Additions<'a> {
     pub annotations: &'a [(&'a str, Value<'a>)],
     /// Application properties to add or replace, which changes the bare message.
     pub application_properties: &'a [(&'a str, Value<'a>)],
+    /// The `message-id` of a message that has none, which also changes the bare message.
+    pub default_message_id: Option<&'a [u8]>,
 }
 
 /// An encoded message in three parts, so that its body need not be copied.
@@ -151,6 +153,13 @@ impl Outbound {
             _ => Shape::Data,
         };
 
+        let adds_id = additions.default_message_id.is_some()
+            && basic.message_id.is_none()
+            && !from_basic::headers(&basic).any(|it| it.key == MESSAGE_ID_HEADER.as_bytes());
+        if adds_id {
+            basic.message_id = additions.default_message_id;
+        }
+
         let out = &mut self.prefix;
         out.clear();
         put_header(out, &basic, additions);
@@ -161,7 +170,7 @@ impl Outbound {
         }
 
         let extra = additions.application_properties;
-        if let Some(section) = section.filter(|it| it.is_current && extra.is_empty()) {
+        if let Some(section) = section.filter(|it| it.is_current && extra.is_empty() && !adds_id) {
             let sent = section.annotations();
             put_annotations(out, stored, additions, sent.is_empty(), |map, seen| {
                 write_sent(map, seen, sent.iter(), |_, _| true);

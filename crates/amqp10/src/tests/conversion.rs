@@ -302,6 +302,7 @@ fn additions_replace_fields_with_and_without_a_section() {
         delivery_annotations: &[("x-token", UUID)],
         annotations: &[("x-a", Value::Int(2))],
         application_properties: &[("a", Value::Int(2))],
+        default_message_id: None,
     };
     for subject in [None, Some("s")] {
         let head = Head {

@@ -53,6 +53,7 @@ pub(crate) fn encode<'a>(
     annotations.extend(facts.enqueued_at.map(|at| ("x-opt-enqueued-time", timestamp(at))));
     annotations.extend(facts.lock.map(|(_, until)| ("x-opt-locked-until", timestamp(until))));
     let token = facts.lock.map(|(token, _)| ("x-opt-lock-token", Value::Uuid(token.to_uuid())));
+    let id = default_id(facts);
     let additions = Additions {
         delivery_count: facts.n_failed,
         first_acquirer: false,
@@ -60,8 +61,18 @@ pub(crate) fn encode<'a>(
         delivery_annotations: token.as_slice(),
         annotations: &annotations,
         application_properties: &cause_of_death(stored.properties),
+        default_message_id: Some(&id[..]),
     };
     converter.convert(stored, &additions)
+}
+
+/// Returns the id of a message that was sent without one: 32 hexadecimal digits, as in Azure, and
+/// the same at each delivery from its queue. The JavaScript SDK cannot settle without an id.
+fn default_id(facts: &Facts) -> [u8; 32] {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let enqueued_ms = facts.enqueued_at.map_or(0, |at| at.0);
+    let bits = u128::from(enqueued_ms) << 64 | u128::from(facts.number);
+    std::array::from_fn(|index: usize| DIGITS[((bits >> (124 - 4 * index)) & 0xf) as usize])
 }
 
 pub(crate) fn timestamp(at: Timestamp) -> Value<'static> {
