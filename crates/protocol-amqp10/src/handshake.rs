@@ -124,9 +124,17 @@ impl Handshake {
     fn on_header(
         &mut self,
         header: [u8; 8],
-        shared: &Shared,
+        shared: &mut Shared,
         out: &mut Output,
     ) -> Result<(), Refusal> {
+        // The JavaScript SDK of Service Bus skips SASL if it has a token instead of a key.
+        if matches!(self, Self::SaslHeader)
+            && shared.settings.service_bus.is_some()
+            && header == ProtocolHeader::Amqp.bytes()
+        {
+            shared.terms.is_login_late = true;
+            *self = Self::AmqpHeader;
+        }
         let is_first = matches!(self, Self::SaslHeader);
         let expected = if is_first { ProtocolHeader::Sasl } else { ProtocolHeader::Amqp }.bytes();
         out.buf().extend_from_slice(&expected);

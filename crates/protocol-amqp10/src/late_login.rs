@@ -85,7 +85,9 @@ impl LateLogin {
 
     fn claim_anonymous(&mut self, shared: &Shared) -> Handled {
         let text = "anonymous logins are off: log in with SASL, or put a token to $cbs";
-        let login = shared.settings.anonymous_login.clone();
+        // A client that has skipped SASL has not asked for the anonymous login.
+        let has_asked = !shared.terms.mechanism.is_empty();
+        let login = shared.settings.anonymous_login.clone().filter(|_| has_asked);
         let login = login.ok_or_else(|| Fault::connection(UNAUTHORIZED_ACCESS, text))?;
         self.steps = Some(Handshake::Claimed(login));
         Ok(())
