@@ -169,7 +169,7 @@ impl Desk {
             cx.log(key.number - 1, "put-token", fault);
         }
         self.stats.flush();
-        sessions.respond(request.link, response::encode(&request, &result));
+        sessions.respond(request.link, response::encode(&request, &result), cx.shared);
     }
 
     fn operation<'a, 'c, B>(
@@ -190,5 +190,7 @@ impl Desk {
         }
         self.locks.adopt(cx.shared);
         self.locks.close(cx);
+        let key = cx.shared.next_key(0);
+        self.stats.close(key, &cx.shared.client, cx.broker);
     }
 }

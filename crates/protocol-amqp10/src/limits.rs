@@ -41,8 +41,9 @@ pub(crate) const HELD_MAX: u64 = 2048;
 /// The unsettled deliveries of a session at which its links get no further messages.
 pub(crate) const UNSETTLED_MAX: u64 = 1_000_000;
 
-/// The bytes of a connection's unsent direct replies beyond which a further one is dropped, as one
-/// without credit is. Replies have no queue to wait in.
+/// The bytes of a connection's unsent direct replies and management responses, which have no queue
+/// to wait in. Beyond them a reply is dropped, as one without credit is, and a request detaches its
+/// link.
 pub(crate) const UNSENT_REPLY_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The time in milliseconds for which a publishing link outlives its queue, in a session with a

@@ -25,8 +25,8 @@ use crate::dialect::service_bus::verdict;
 use crate::fault::{Fault, Handled, Scope};
 use crate::job::Wake;
 use crate::limits::UNLOCKED_KEPT_MAX;
-use crate::link::{Ending, Link, QueueFeed, State, Wire, delete_temporary};
-use crate::shared::{Context, Terms, Undecided};
+use crate::link::{Ending, Incoming, Link, QueueFeed, State, Wire, delete_temporary};
+use crate::shared::{Context, Shared, Terms, Undecided};
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -360,8 +360,15 @@ impl Session {
             }
             self.flush_marked(cx)?;
         }
-        self.channel.update_window(!cx.shared.alarm.is_clear(), cx.out);
+        // A Service Bus receiver needs transfers for its tokens and locks, and may clear the alarm.
+        let is_closed =
+            !cx.shared.alarm.is_clear() && (cx.shared.bus.is_none() || self.publishes());
+        self.channel.update_window(is_closed, cx.out);
         Ok(())
+    }
+
+    fn publishes(&mut self) -> bool {
+        self.links.values_mut().any(|link| link.incoming().and_then(Incoming::publisher).is_some())
     }
 
     fn flush_marked<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
@@ -408,7 +415,11 @@ impl Session {
             return Err(Fault::session(PRECONDITION_FAILED, text));
         };
         let wire = &mut Wire { channel: &mut self.channel, terms: &cx.shared.terms, out: cx.out };
-        while requests.responses.pop_front_if(|it| pair.respond(it, wire)).is_some() {}
+        while let Some(taken) = requests.responses.pop_front_if(|it| pair.respond(it, wire)) {
+            // Only an idle link takes a response, so it holds no other.
+            cx.shared.held_reply_bytes += pair.held_bytes();
+            cx.shared.held_reply_bytes -= taken.len();
+        }
         self.marked.extend([handle, pair_handle]);
         Ok(())
     }
@@ -422,6 +433,9 @@ impl Session {
             if !late.is_empty() && cx.shared.bus.is_none() {
                 self.channel.put_released(*handle, &late, cx.out);
             }
+        }
+        if cx.shared.bus.is_some() {
+            self.forget_lost_locks();
         }
     }
 
@@ -467,11 +481,11 @@ impl Session {
     }
 
     /// Passes the desk's response to the link of its request, unless that has ended.
-    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>) {
+    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
         let Some(handle) = self.handle_of(link) else { return };
         if let Some(requests) = self.links.get_mut(&handle).and_then(|it| it.incoming()?.requests())
         {
-            requests.on_response(response);
+            requests.on_response(response, shared);
             self.marked.insert(handle);
         }
     }

@@ -312,9 +312,9 @@ impl Sessions {
     }
 
     /// Passes the desk's response to the link of its request, unless that has ended.
-    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>) {
+    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
         if let Some(session) = channel_of(link).and_then(|it| self.by_channel.get_mut(&it)) {
-            session.respond(link, response);
+            session.respond(link, response, shared);
             self.marked.insert(session.channel.number);
         }
     }

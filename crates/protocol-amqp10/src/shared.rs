@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     pub(crate) undecided: Option<Box<Undecided>>,
     /// The bytes of incomplete incoming messages.
     pub(crate) partial_bytes: usize,
-    /// The bytes of direct replies that wait for a session window.
+    /// The bytes of direct replies and management responses that wait for a window or for credit.
     pub(crate) held_reply_bytes: usize,
     /// The earliest time at which a link may start to read its stream.
     pub(crate) next_start: Option<Timestamp>,

@@ -473,11 +473,26 @@ fn list_ids(ids: &[SessionId], skip: u32) -> Reply {
 }
 
 fn lock_tokens(body: Map<'_>) -> Handled<Vec<LockToken>> {
-    items(body, "lock-tokens", |token| token.as_uuid().map(LockToken::from_uuid))
+    named_messages(body, "lock-tokens", |token| token.as_uuid().map(LockToken::from_uuid))
 }
 
 fn sequence_numbers(body: Map<'_>) -> Handled<Vec<u64>> {
-    items(body, "sequence-numbers", Value::as_u64)
+    named_messages(body, "sequence-numbers", Value::as_u64)
+}
+
+/// Reads the list of messages that a request is about. Each may become a lookup, or be copied for
+/// every subscription of a topic, before the node sees how many there are.
+fn named_messages<'a, T>(
+    body: Map<'a>,
+    key: &str,
+    read: impl FnMut(Value<'a>) -> Option<T>,
+) -> Handled<Vec<T>> {
+    let all = items(body, key, read)?;
+    if all.len() > LOOKUP_NUMBERS_MAX {
+        let text = format!("'{key}' has at most {LOOKUP_NUMBERS_MAX} entries.");
+        return Err(Fault::link(ARGUMENT_ERROR, text));
+    }
+    Ok(all)
 }
 
 fn session_id(body: Map<'_>) -> Option<&str> {

@@ -186,7 +186,7 @@ impl Incoming {
         match self.destination {
             Destination::Queues(publishing) => publishing.release(channel, cx),
             Destination::Entity(sending) => sending.release(channel, cx),
-            Destination::Node(_) => {}
+            Destination::Node(requests) => requests.release(cx.shared),
         }
     }
 

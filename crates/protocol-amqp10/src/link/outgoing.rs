@@ -159,6 +159,10 @@ impl Outgoing {
         }
     }
 
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.sender.held_bytes()
+    }
+
     pub(crate) fn carries_responses(&self) -> bool {
         matches!(self.feed, Feed::Responses)
     }
@@ -237,7 +241,10 @@ impl Outgoing {
                 cx.out.mark_direct_replies(start);
                 cx.shared.held_reply_bytes -= held_before - self.sender.held_bytes();
             }
-            Feed::Responses => self.sender.resume(|_| false, wire),
+            Feed::Responses => {
+                self.sender.resume(|_| false, wire);
+                cx.shared.held_reply_bytes -= held_before - self.sender.held_bytes();
+            }
         }
     }
 
@@ -299,7 +306,7 @@ impl Outgoing {
                 cx.shared.held_reply_bytes -= self.sender.held_bytes();
                 cx.broker.close_reply(key);
             }
-            Feed::Responses => {}
+            Feed::Responses => cx.shared.held_reply_bytes -= self.sender.held_bytes(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use leveret_amqp10::DeliveryState;
+use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
 use leveret_engine::ChannelKey;
 use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::{Access, Broker};
@@ -13,9 +14,10 @@ use super::publishing::put_outcome;
 use crate::channel::Channel;
 use crate::dialect::service_bus::Request;
 use crate::dialect::{Completed, Node, Operation, Respond};
-use crate::fault::Handled;
+use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake};
-use crate::shared::{Context, Receipt};
+use crate::limits::UNSENT_REPLY_BYTES_MAX;
+use crate::shared::{Context, Receipt, Shared};
 
 pub(crate) struct Requests {
     key: ChannelKey,
@@ -41,10 +43,19 @@ impl Requests {
     }
 
     /// Takes the desk's response to one of the link's requests.
-    pub(crate) fn on_response(&mut self, response: Vec<u8>) {
+    pub(crate) fn on_response(&mut self, response: Vec<u8>, shared: &mut Shared) {
         assert!(self.n_at_desk > 0, "the desk answers a request twice");
         self.n_at_desk -= 1;
+        self.hold(response, shared);
+    }
+
+    fn hold(&mut self, response: Vec<u8>, shared: &mut Shared) {
+        shared.held_reply_bytes += response.len();
         self.responses.push_back(response);
+    }
+
+    pub(super) fn release(self, shared: &mut Shared) {
+        shared.held_reply_bytes -= self.responses.iter().map(Vec::len).sum::<usize>();
     }
 
     pub(super) fn push<B: Broker>(
@@ -54,6 +65,11 @@ impl Requests {
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled {
+        if cx.shared.held_reply_bytes >= UNSENT_REPLY_BYTES_MAX {
+            let text =
+                format!("the connection's unsent responses exceed {UNSENT_REPLY_BYTES_MAX} bytes");
+            return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
+        }
         if !receipt.is_settled {
             put_outcome(receipt.delivery_id, 1, DeliveryState::Accepted, channel.number, cx.out);
         }
@@ -92,7 +108,7 @@ impl Requests {
                 Ok(true) => Ok(complete(job.results.reply, cx)),
                 Err(error) => Err(error),
             };
-            self.responses.push_back(respond(result)?);
+            self.hold(respond(result)?, cx.shared);
         }
     }
 }

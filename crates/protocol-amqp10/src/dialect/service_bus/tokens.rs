@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_engine::Timestamp;
-use leveret_service_bus::{Grant, SasKeys, path_of};
+use leveret_service_bus::{SasKeys, path_of};
 
 use crate::fault::{Fault, Handled};
 use crate::limits::{TOKEN_BYTES_MAX, TOKENS_MAX};
@@ -14,8 +14,8 @@ use crate::limits::{TOKEN_BYTES_MAX, TOKENS_MAX};
 pub(crate) struct Tokens {
     /// The user and the vhost.
     owner: Option<(Arc<str>, Arc<str>)>,
-    /// By scope.
-    grants: BTreeMap<String, Grant>,
+    /// The expiry of each token, by its scope in lower case.
+    grants: BTreeMap<String, Timestamp>,
     expiries: BTreeSet<(Timestamp, String)>,
 }
 
@@ -43,22 +43,25 @@ impl Tokens {
         if self.owner.as_ref().is_some_and(|first| *first != owner) {
             return Err(refused("All keys of one connection must have the same user and vhost."));
         }
-        if self.grants.len() >= TOKENS_MAX && !self.grants.contains_key(&grant.scope) {
+        let scope = grant.scope.to_ascii_lowercase();
+        if self.grants.len() >= TOKENS_MAX && !self.grants.contains_key(&scope) {
             let text = format!("A connection has tokens for at most {TOKENS_MAX} paths.");
             return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
         }
         self.owner = Some(owner);
-        let expiry = (grant.expires_at, grant.scope.clone());
-        if let Some(replaced) = self.grants.insert(grant.scope.clone(), grant) {
-            self.expiries.remove(&(replaced.expires_at, replaced.scope));
+        if let Some(replaced) = self.grants.insert(scope.clone(), grant.expires_at) {
+            self.expiries.remove(&(replaced, scope.clone()));
         }
-        self.expiries.insert(expiry);
+        self.expiries.insert((grant.expires_at, scope));
         Ok(())
     }
 
-    /// Fails unless an unexpired token covers an address.
+    /// Fails unless an unexpired token is for an address, or for some of its leading segments.
+    /// Every link is checked at each expiry, so this does not visit all tokens.
     pub(crate) fn check(&self, address: &str, now: Timestamp) -> Handled {
-        if self.grants.values().any(|grant| now < grant.expires_at && grant.covers(address)) {
+        let path = path_of(address).to_ascii_lowercase();
+        let ends = path.match_indices('/').map(|(at, _)| at).chain([0, path.len()]);
+        if ends.filter_map(|end| self.grants.get(&path[..end])).any(|expiry| now < *expiry) {
             return Ok(());
         }
         Err(refused(format!("The connection has no valid token for '{}'.", path_of(address))))

@@ -4,7 +4,7 @@ use leveret_amqp10::condition::{NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{DeliveryState, Map, Value, to_table};
 use leveret_codec::SHORT_STRING_MAX;
 use leveret_engine::queue::lookup::{self, DEFER_MS, LookupError};
-use leveret_engine::{Reason, Settlement};
+use leveret_engine::{Amendment, Reason, Settlement};
 use leveret_frontend::Broker;
 use leveret_frontend::subscriber::{CreditSubscriber, Modification, ModifyError, SubscribeContext};
 
@@ -67,7 +67,8 @@ fn dead_letter(
     Ok(Verdict { reason, headers: headers(changes)?, ..Verdict::plain(Settlement::RejectFailed) })
 }
 
-/// Converts the properties to modify to the fields of a table.
+/// Converts the properties to modify to the fields of a table, and checks those before a request
+/// copies them for each of its locks.
 fn headers(changes: Map<'_>) -> Handled<Vec<u8>> {
     if !changes.iter().all(|(key, _)| key.as_text().is_some_and(|it| it.len() <= SHORT_STRING_MAX))
     {
@@ -76,7 +77,9 @@ fn headers(changes: Map<'_>) -> Handled<Vec<u8>> {
     let mut table = to_table(changes);
     table.remove(REASON);
     table.remove(DESCRIPTION);
-    Ok(table.to_bytes())
+    let amendment = Amendment { headers: table.to_bytes(), ..Amendment::default() };
+    amendment.check().map_err(|error| Fault::link(ARGUMENT_ERROR, error.to_string()))?;
+    Ok(amendment.headers)
 }
 
 /// Settles a locked delivery. After an error it is as it was.
