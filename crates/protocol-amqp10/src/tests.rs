@@ -4,6 +4,7 @@ mod connection;
 mod management;
 mod publishing;
 mod receiving;
+mod service_bus;
 
 use leveret_amqp10::{
     Attach, DeliveryState, Disposition, Error, Flow, FrameKind, Head, Message, Open, Performative,
