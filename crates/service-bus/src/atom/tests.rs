@@ -1,5 +1,3 @@
-//! Tests of reading and writing the XML of the administration API.
-
 //! Tests of the documents of the administration API.
 
 use leveret_engine::Value;
