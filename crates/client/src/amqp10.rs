@@ -17,7 +17,7 @@ use std::ops::Range;
 use bytes::BytesMut;
 use leveret_amqp10::{
     Attach, Begin, Close, Delivery, DeliveryState, Detach, Disposition, End, Flow, Frame,
-    FrameKind, Open, Performative, Role, Transfer, Value, descriptor_code,
+    FrameKind, Open, Performative, Role, Transfer, descriptor_code,
 };
 
 pub use self::error::{Error, Scope};
@@ -81,7 +81,6 @@ pub struct Session {
     received_frame_bytes_max: u32,
     sent_frame_bytes_max: u32,
     message_bytes_max: usize,
-    product: String,
     idle: Idle,
     windows: Windows,
     links: Vec<Link>,
@@ -98,7 +97,6 @@ impl Session {
             received_frame_bytes_max: settings.frame_bytes_max,
             sent_frame_bytes_max: 0,
             message_bytes_max: settings.message_bytes_max,
-            product: String::new(),
             idle: Idle::new(settings.idle_timeout_ms),
             windows: Windows::default(),
             links: Vec::new(),
@@ -117,12 +115,6 @@ impl Session {
     #[must_use]
     pub fn is_closed(&self) -> bool {
         matches!(self.phase, Phase::Closed)
-    }
-
-    /// Returns the product name and version that the peer reports.
-    #[must_use]
-    pub fn product(&self) -> &str {
-        &self.product
     }
 
     /// Consumes all whole frames of `input`. Returns whether there was more than heartbeats.
@@ -315,8 +307,6 @@ impl Session {
         let least = leveret_amqp10::FRAME_BYTES_MIN;
         self.sent_frame_bytes_max = open.max_frame_size.clamp(least, SENT_FRAME_BYTES_MAX);
         self.idle.set_peer_timeout(open.idle_time_out);
-        let text = |key| open.properties.get(key).and_then(Value::as_text);
-        self.product = [text("product"), text("version")].map(Option::unwrap_or_default).join(" ");
     }
 
     fn on_begin(&mut self, begin: &Begin<'_>) -> Result<(), Error> {
