@@ -280,6 +280,24 @@ fn stream_is_resumed_after_a_restart_of_the_shovel() {
 }
 
 #[test]
+fn start_at_next_is_kept_before_a_message_has_moved() {
+    let Some(here) = Broker::own(&Options::default()) else { return };
+    let stream = arguments([("x-queue-type", text("stream"))]);
+    let mut client = connect(&here, stream, FieldTable::default());
+    publish(&mut client, 0..5);
+    let settings = json!({
+        "src-consumer-args": {"x-stream-offset": "next"},
+        "dest-queue": "later", "dest-predeclared": true,
+    });
+    define(&here, &merged([source(&here), settings]));
+    wait_for_status(&here, "no queue 'later'");
+    publish(&mut client, 5..10);
+    let management = Management(here.management());
+    assert_eq!(management.request("PUT", "/api/queues/%2F/later", r#"{"durable": true}"#).0, 201);
+    expect(&mut client, "later", 5..10);
+}
+
+#[test]
 fn shovel_is_refused_below_feature_level_2() {
     let held = Options::default().set("LEVERET_CLUSTER_FEATURE_LEVEL_MAX", "1");
     let Some(broker) = Broker::own(&held) else { return };

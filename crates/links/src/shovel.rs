@@ -9,6 +9,7 @@ mod tap;
 
 use std::time::Duration;
 
+use leveret_codec::Value;
 use leveret_engine::Timestamp;
 use leveret_engine::link::Countdown;
 use leveret_engine::parameter::ParameterValue;
@@ -19,7 +20,7 @@ use crate::amqp::{ACCESS_REFUSED, Connection, Node, Publishing, Reply, Request};
 use crate::supervisor::log;
 use crate::transfer::stream::Stream;
 use crate::transfer::{
-    self, AckMode, Extras, Limit, Progress, Redial, Transfer, Unroutable, store_of,
+    self, AckMode, Extras, Limit, Progress, Redial, STREAM_OFFSET, Transfer, Unroutable, store_of,
 };
 use crate::{Ending, Link, LinkContext, LinkError};
 use definition::{Definition, DeleteAfter, Origin, Target};
@@ -358,7 +359,7 @@ impl Shovel {
                 queue
             }
             Origin::Node(_) => {
-                connection.during(Box::pin(self.check_stream_position(cx))).await??;
+                connection.during(Box::pin(self.locate_in_node(cx))).await??;
                 Reply::default()
             }
         };
@@ -377,19 +378,33 @@ impl Shovel {
         Ok(Feed { queue: reply.queue, binds })
     }
 
-    /// Checks a stored position in an AMQP 1.0 source, whose first message shows whether it is a
-    /// stream. The check needs a link, and so a connection, of its own.
-    async fn check_stream_position(&self, cx: &LinkContext) -> Result<(), LinkError> {
-        if self.progress.may_be_stream() {
+    /// Checks the stored position in an AMQP 1.0 source, or resolves a start such as `next`. Each
+    /// reader needs a link, and so a connection, of its own.
+    ///
+    /// A source without `x-stream-offset` is not read ahead, which would redeliver the messages of
+    /// a queue. Its first message shows whether it is a stream.
+    async fn locate_in_node(&self, cx: &LinkContext) -> Result<(), LinkError> {
+        let may_be_stream = self.progress.may_be_stream();
+        if may_be_stream {
             self.progress.expect_stream(self.definition.selection_digest(), None);
         }
-        if self.progress.record().stream.is_none() {
+        let start = self.definition.consumer_arguments.get(STREAM_OFFSET);
+        let is_relative = start.and_then(Value::as_str).is_some_and(|it| it != "first");
+        let has_position = self.progress.record().stream.is_some();
+        let needs_reader = has_position || may_be_stream && is_relative;
+        if !needs_reader {
             return Ok(());
         }
         let mut reader = self.open_source(cx).await?;
-        let stream = Stream { cx, connection: &mut reader, queue: &Reply::default(), id: None };
-        let located = stream.locate(None, &self.progress).await;
+        let mut second = if has_position { None } else { Some(self.open_source(cx).await?) };
+        let queue = &Reply::default();
+        let stream =
+            Stream { cx, connection: &mut reader, second: second.as_mut(), queue, id: None };
+        let located = stream.locate(start, &self.progress).await;
         reader.close().await;
+        if let Some(second) = second {
+            second.close().await;
+        }
         located.map(drop)
     }
 

@@ -77,7 +77,13 @@ impl Survey<'_> {
     }
 
     async fn locate(&mut self, id: Option<u64>) -> Result<bool, LinkError> {
-        let stream = Stream { cx: self.cx, connection: self.connection, queue: self.queue, id };
+        let stream = Stream {
+            cx: self.cx,
+            connection: self.connection,
+            second: None,
+            queue: self.queue,
+            id,
+        };
         stream.locate(self.definition.consumer_arguments.get(STREAM_OFFSET), self.progress).await
     }
 

@@ -45,6 +45,8 @@ pub(super) fn digest(body_bytes: u64, start: &[u8]) -> u64 {
 pub(crate) struct Stream<'a> {
     pub(crate) cx: &'a LinkContext,
     pub(crate) connection: &'a mut Connection,
+    /// The connection of the second reader, if each can have only one, as with AMQP 1.0.
+    pub(crate) second: Option<&'a mut Connection>,
     pub(crate) queue: &'a Reply,
     /// The id, if the broker has told it.
     pub(crate) id: Option<u64>,
@@ -66,14 +68,21 @@ impl Stream<'_> {
             Ok(Some((next, landmark))) => progress.set_stream_offset(next, landmark),
             Ok(None) => {}
             Err(error) if self.id.is_none() && error.reply_code() == Some(PRECONDITION_FAILED) => {
-                self.connection.close_data_channel().await?;
+                self.close_readers().await?;
                 progress.rule_out_stream();
                 return Ok(false);
             }
             Err(error) => return Err(error),
         }
-        self.connection.close_data_channel().await?;
+        self.close_readers().await?;
         Ok(true)
+    }
+
+    async fn close_readers(&mut self) -> Result<(), LinkError> {
+        if let Some(second) = &mut self.second {
+            second.close_data_channel().await?;
+        }
+        self.connection.close_data_channel().await
     }
 
     /// Returns the position, or the first offset if the stream is another one.
@@ -131,6 +140,9 @@ impl Stream<'_> {
         silence: Duration,
     ) -> Result<Probe, LinkError> {
         self.connection.open_for_consuming().await?;
+        if let Some(second) = &mut self.second {
+            second.open_for_consuming().await?;
+        }
         for (tag, offset, prefetch_count) in readers.iter().cloned() {
             let arguments = Table(vec![(STREAM_OFFSET.to_owned(), offset)]);
             let consume = basic::Consume {
@@ -140,8 +152,10 @@ impl Stream<'_> {
                 ..Default::default()
             };
             let qos = basic::Qos { prefetch_count, global: false };
-            self.connection.send(&AMQPClass::Basic(AMQPMethod::Qos(qos)));
-            self.connection.send(&AMQPClass::Basic(AMQPMethod::Consume(consume)));
+            let second = self.second.as_deref_mut().filter(|_| tag == AT_END);
+            let connection = second.unwrap_or(&mut *self.connection);
+            connection.send(&AMQPClass::Basic(AMQPMethod::Qos(qos)));
+            connection.send(&AMQPClass::Basic(AMQPMethod::Consume(consume)));
         }
         let patience = if self.queue.n_messages == 0 { PATIENCE_IF_EMPTY } else { PATIENCE };
         let mut probe = Probe::default();
@@ -154,7 +168,7 @@ impl Stream<'_> {
                 Some(_) => silence,
                 None => patience,
             };
-            match timeout(limit, probe.read(self.connection)).await {
+            match timeout(limit, probe.read(self.connection, self.second.as_deref_mut())).await {
                 Ok(read) => read?,
                 Err(_) => break,
             }
@@ -184,14 +198,21 @@ struct Arriving {
 }
 
 impl Probe {
-    /// Waits for events of the readers, and handles them.
-    async fn read(&mut self, connection: &mut Connection) -> Result<(), LinkError> {
+    /// Waits for events of the readers, and handles them. The messages of two connections do not
+    /// interleave, because AMQP 1.0 hands over each one whole.
+    async fn read(
+        &mut self,
+        first: &mut Connection,
+        mut second: Option<&mut Connection>,
+    ) -> Result<(), LinkError> {
         poll_fn(|cx| {
-            let mut has_read = false;
-            let has_progressed = connection.poll_step(cx, Reading::On, |event| {
-                has_read = true;
-                self.accept(event)
-            })?;
+            let (mut has_read, mut has_progressed) = (false, false);
+            for connection in std::iter::once(&mut *first).chain(second.as_deref_mut()) {
+                has_progressed |= connection.poll_step(cx, Reading::On, |event| {
+                    has_read = true;
+                    self.accept(event)
+                })?;
+            }
             if has_read {
                 return Poll::Ready(Ok(()));
             }
