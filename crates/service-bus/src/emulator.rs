@@ -6,7 +6,7 @@
 use leveret_engine::{Table, Value};
 use serde_json::Value as Json;
 
-use crate::{CORRELATED, Correlation, Description, Filter, Kind, Rule, Sql};
+use crate::{CORRELATED, Correlation, Description, Filter, Kind, Rule, Sql, check_property_name};
 
 /// A queue, a topic or a subscription of the file.
 #[derive(Clone, Debug, PartialEq)]
@@ -139,6 +139,7 @@ fn correlation(object: &Json) -> Result<Correlation, String> {
 fn table(object: Option<&Json>) -> Result<Table, String> {
     let mut table = Table::default();
     for (key, value) in entries(object)? {
+        check_property_name(key).map_err(|error| error.to_string())?;
         let value = match value {
             Json::String(text) => Some(text.as_str().into()),
             Json::Bool(flag) => Some(Value::Bool(*flag)),
@@ -231,9 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_key_is_an_error_that_names_its_place() {
+    fn an_invalid_key_is_an_error_that_names_its_place() {
+        let name = "n".repeat(256);
+        let long = format!(r#"{{"CorrelationFilter": {{"Properties": {{"{name}": 1}}}}}}"#);
         for (properties, expected) in [
             (r#"{"CorrelationFilter": {"Lable": "a"}}"#, "cannot compare `Lable`"),
+            (long.as_str(), "at most 255 bytes"),
             (r#"{"SqlFiltre": {}}"#, "unknown key `SqlFiltre`"),
             (r#"{"FilterType": "Sql", "CorrelationFilter": {}}"#, "`FilterType` must be"),
         ] {

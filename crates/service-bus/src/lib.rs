@@ -40,6 +40,6 @@ pub use error::Error;
 pub use leveret_engine::exchange::rules::{
     CORRELATED, Correlation, DEFAULT_RULE, Filter, Rule, Sql,
 };
-pub use names::{dead_letter_queue, subscription_queue};
+pub use names::{check_property_name, dead_letter_queue, subscription_queue};
 pub use plan::{Need, Plan, Planner};
 pub use token::{EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, Grant, SasKey, SasKeys, TokenError};

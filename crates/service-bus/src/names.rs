@@ -88,3 +88,14 @@ fn is_segment(text: &str) -> bool {
 fn invalid(name: &str, rule: &str) -> Error {
     Error::Invalid(format!("The name '{name:.300}' is not valid: {rule}."))
 }
+
+/// Checks the name of a property or a parameter in a rule, which is stored as the key of a table.
+///
+/// # Errors
+/// It is too long for that.
+pub fn check_property_name(name: &str) -> Result<(), Error> {
+    if name.len() > usize::from(u8::MAX) {
+        return Err(Error::Invalid("The name of a property has at most 255 bytes.".to_owned()));
+    }
+    Ok(())
+}

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use leveret_amqp10::condition::NOT_ALLOWED;
 use leveret_amqp10::{Map, Style, Value, Writer, to_table, write_table};
 use leveret_engine::{BrokerError, Command};
-use leveret_service_bus::{Address, Correlation, Filter, Planner, Rule, Sql, SubQueue, read};
+use leveret_service_bus::{
+    Address, Correlation, Filter, Planner, Rule, Sql, SubQueue, check_property_name, read,
+};
 
 use super::response::{Reply, field};
 use crate::dialect::Environment;
@@ -112,8 +114,9 @@ fn read_rule(name: &str, description: Map<'_>) -> Handled<Rule> {
 }
 
 fn read_correlation(fields: Map<'_>) -> Handled<Correlation> {
-    let properties = to_table(fields.get("properties").and_then(Value::as_map).unwrap_or_default());
-    let mut filter = Correlation { properties, ..Correlation::default() };
+    let properties = fields.get("properties").and_then(Value::as_map).unwrap_or_default();
+    properties.named().try_for_each(|(name, _)| check_property_name(name))?;
+    let mut filter = Correlation { properties: to_table(properties), ..Correlation::default() };
     for (key, name) in CORRELATED {
         if fields.get(key).is_some_and(|value| !value.is_null()) {
             filter.system.insert(name, field(fields, key, Value::as_text)?);

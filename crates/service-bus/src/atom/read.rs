@@ -5,7 +5,9 @@ use roxmltree::{Document, Node, ParsingOptions};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::{CORRELATED, Correlation, Description, Error, Filter, Kind, Rule, Sql};
+use crate::{
+    CORRELATED, Correlation, Description, Error, Filter, Kind, Rule, Sql, check_property_name,
+};
 
 /// The most elements of a request. It also bounds the depth to which the parser recurses.
 pub const ELEMENTS_MAX: usize = 256;
@@ -115,6 +117,7 @@ fn pairs(list: Option<Node<'_, '_>>) -> Result<Table, Error> {
         let (Some(key), Some(node)) = (child(pair, "Key").map(text), child(pair, "Value")) else {
             return Err(Error::Invalid("A property needs a Key and a Value.".to_owned()));
         };
+        check_property_name(&key)?;
         let (kind, text) = (type_of(node), text(node));
         let value = typed(kind, &text).ok_or_else(|| {
             Error::Invalid(format!(
