@@ -20,6 +20,8 @@ pub(super) const PERSISTENCE: &str = "x-cache-persistence";
 pub(super) const PROPERTY: &str = "x-deduplication-property";
 pub(crate) const MESSAGE_ID: &str = "message_id";
 const HEADER: &str = "x-deduplication-header";
+/// The header with an AMQP 1.0 `message-id` that is binary or too long for the property.
+const MESSAGE_ID_HEADER: &str = "x-message-id";
 
 /// The low bits of a [`Stamp`], which order the keys of one millisecond.
 const STAMP_SEQUENCE_BITS: u32 = 16;
@@ -46,7 +48,15 @@ impl KeySource {
         if let Some(header) = properties.headers().and_then(|headers| headers.get(HEADER)) {
             return key(header);
         }
-        let id = (self == Self::HeaderOrMessageId).then(|| properties.message_id()).flatten();
+        if self == Self::Header {
+            return None;
+        }
+        let id = properties.message_id().or_else(|| {
+            match properties.headers()?.get(MESSAGE_ID_HEADER)? {
+                ValueView::LongString(id) | ValueView::ByteArray(id) => Some(id),
+                _ => None,
+            }
+        });
         key(ValueView::LongString(id.filter(|id| !id.is_empty())?))
     }
 }
@@ -363,6 +373,15 @@ mod tests {
         fn sees_key(&mut self, key: impl Into<Value>, now: u64) -> bool {
             self.sees(&[(HEADER, key.into())], now)
         }
+    }
+
+    #[test]
+    fn id_that_does_not_fit_its_property_is_a_key_too() {
+        let id = [(MESSAGE_ID_HEADER, Value::LongString(vec![0xff; 300]))];
+        let mut by_id = seen_keys(&[(SIZE, Value::Int(9)), (PROPERTY, MESSAGE_ID.into())]);
+        let mut by_header = seen_keys(&[(SIZE, Value::Int(9))]);
+        assert_eq!([0, 1].map(|now| by_id.sees(&id, now)), [false, true]);
+        assert_eq!([0, 1].map(|now| by_header.sees(&id, now)), [false, false]);
     }
 
     #[test]
