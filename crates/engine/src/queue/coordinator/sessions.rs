@@ -13,7 +13,7 @@ use crate::queue::lookup::{Found, Progress};
 use crate::queue::storage::messages::transition::Transition;
 use crate::queue::storage::ops::QueueOp;
 use crate::session::{
-    SessionAnswer, SessionCall, SessionClaim, SessionError, SessionId, SessionNotice, id_of,
+    SessionAnswer, SessionCall, SessionClaim, SessionError, SessionNotice, id_of,
 };
 use crate::time::Timestamp;
 use std::ops::ControlFlow;
@@ -25,12 +25,6 @@ impl Queue {
     #[must_use]
     pub fn requires_session(&self) -> bool {
         self.groups.sessions().is_some()
-    }
-
-    /// Returns the session that a consumer owns.
-    #[must_use]
-    pub fn session_of(&self, consumer: ConsumerId) -> Option<&SessionId> {
-        self.groups.sessions()?.of(consumer)
     }
 
     /// Takes the answers to consumers' claims. The caller sends them before it unlocks the queue.
