@@ -128,10 +128,12 @@ impl Queue {
         if self.replica.is_paused() {
             return Err(LookupError::Unavailable);
         }
+        // Only a session's owner asks for its messages, and an earlier owner's locks are over.
+        let takes_over = session.is_some() && self.requires_session();
         let is_deferred = |it: &&u64| self.is_in_state(position(**it), State::Deferred, now);
         if let Some(unknown) = numbers.iter().find(|it| !is_deferred(it)) {
             return Err(LookupError::NotFound(*unknown));
-        } else if let Some(locked) = self.locked_by_other(holder, numbers, now) {
+        } else if !takes_over && let Some(locked) = self.locked_by_other(holder, numbers, now) {
             return Err(LookupError::Locked(locked));
         }
         let mut seen = BTreeSet::new();

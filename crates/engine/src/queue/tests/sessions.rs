@@ -9,7 +9,7 @@ use crate::limits::{SESSION_INDEX_RUNS_MAX, SESSION_PAGE_MAX};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::failover::{ConsumerWait, Resumed};
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
-use crate::queue::lookup::{Found, Lookup, LookupError, Progress};
+use crate::queue::lookup::{DEFER_MS, Found, Lookup, LookupError, Progress};
 use crate::queue::storage::ops::encode::{read_ops, write_op};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::storage::recovery::Recovery;
@@ -187,6 +187,31 @@ fn delayed_and_expired_messages_do_not_hold_up_their_session() {
     bench.settle(1, 3, 1, Settlement::Ack);
     bench.tick(100);
     assert_eq!(bench.take_numbers(1), [-3]);
+}
+
+#[test]
+fn next_owner_takes_over_the_lock_of_a_deferred_message() {
+    let mut bench = bench();
+    let stored = bench.queue.settings().clone();
+    let settings =
+        EffectiveSettings { requires_session: true, is_service_bus: true, ..stored.into() };
+    bench.queue.configure(settings, bench.now, &mut bench.fx);
+    bench.send(["x", "x"]);
+    bench.consume(ConsumerSpec { prefetch: 1, ..claiming(1, Named("x")) });
+    assert_eq!(bench.take_numbers(1), [1]);
+    let annotation = Annotation { reason: None, delay_ms: Some(DEFER_MS) };
+    bench.queue.annotate(Seq(0), &annotation, bench.now, &mut bench.fx);
+    bench.settle(1, 0, 1, Settlement::Requeue);
+    assert_eq!(bench.take_numbers(1), [2]);
+    let mut look_up = |lookup: Lookup| bench.queue.look_up(&lookup, bench.now, &mut bench.fx);
+    let lock =
+        |holder, id: &str| Lookup::Lock { numbers: vec![1], holder, session: Some(id.into()) };
+    for holder in [7, 8] {
+        assert!(matches!(look_up(lock(holder, "x")), Progress::Answered(Ok(Found::Messages(_)))));
+    }
+    assert_eq!(look_up(lock(9, "y")), Progress::Answered(Err(LookupError::NotFound(1))));
+    let renewed = look_up(Lookup::Renew { numbers: vec![1], holder: 7 });
+    assert_eq!(renewed, Progress::Answered(Err(LookupError::LockLost(1))));
 }
 
 #[test]
