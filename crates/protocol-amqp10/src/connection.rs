@@ -118,8 +118,8 @@ impl Control {
         cx: &mut Context<'_, B>,
     ) -> Handled {
         let Some(login) = &mut self.late_login else { return Ok(()) };
-        match login.advance(answer, cx) {
-            Ok(false) => Ok(()),
+        let result = match login.advance(answer, cx) {
+            Ok(false) => return Ok(()),
             Ok(true) => {
                 self.late_login = None;
                 self.sessions.count_early(cx)
@@ -128,7 +128,13 @@ impl Control {
                 end.into_iter().for_each(|end| self.set_end(end));
                 Err(fault)
             }
+        };
+        if let Some(desk) = &mut self.desk {
+            // An SDK reports the response to its token, and takes a mere close for an outage.
+            desk.on_login(&result, &mut self.sessions, cx);
+            self.sessions.flush(cx)?;
         }
+        result
     }
 
     /// Lets a late login examine a frame. Returns whether the frame may be processed now.
@@ -573,6 +579,12 @@ impl Protocol for Connection {
 
     fn refresh_settings(&mut self, topology: &Topology) {
         self.shared.consumers.refresh_settings(topology);
+        if self.shared.bus.is_some() {
+            self.control
+                .sessions
+                .iter_mut()
+                .for_each(|it| it.refresh_locks(&self.shared.consumers));
+        }
     }
 
     fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {

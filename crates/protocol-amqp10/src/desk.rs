@@ -58,6 +58,7 @@ pub(crate) enum Wake {
     Answer(Answer),
     Found { ticket: u64, result: Result<Found, LookupError> },
     Confirmed,
+    LoggedIn(Handled),
 }
 
 impl Desk {
@@ -67,7 +68,7 @@ impl Desk {
 
     /// Starts the requests that have arrived, and continues those whose messages are stored.
     pub(crate) fn serve<B: Broker>(&mut self, sessions: &mut Sessions, cx: &mut Context<'_, B>) {
-        self.locks.adopt(cx.shared);
+        self.locks.adopt(cx);
         let inbox = cx.shared.bus.as_mut().map(|bus| std::mem::take(&mut bus.inbox));
         for request in inbox.into_iter().flatten() {
             let key = cx.shared.next_key(request.link.number - 1);
@@ -122,6 +123,19 @@ impl Desk {
                 let step = self.operation(key, sessions, cx).resume(wait, wake);
                 self.follow(key, task.request, step, sessions, cx);
             }
+        }
+    }
+
+    /// Answers the tokens that have arrived before the login was decided.
+    pub(crate) fn on_login<B: Broker>(
+        &mut self,
+        result: &Handled,
+        sessions: &mut Sessions,
+        cx: &mut Context<'_, B>,
+    ) {
+        let waits = |task: &&Task| matches!(task.state, State::Started(Wait::Login));
+        for key in Vec::from_iter(self.tasks.values().filter(waits).map(|task| task.key)) {
+            self.wake(key, Wake::LoggedIn(result.clone()), sessions, cx);
         }
     }
 
@@ -188,7 +202,7 @@ impl Desk {
                 outbox.publisher.close(&mut cx.shared.client);
             }
         }
-        self.locks.adopt(cx.shared);
+        self.locks.adopt(cx);
         self.locks.close(cx);
         let key = cx.shared.next_key(0);
         self.stats.close(key, &cx.shared.client, cx.broker);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Converted, Inbound, InboundOptions, Message};
+use leveret_codec::ReplyCode;
 use leveret_engine::queue::lookup::Schedule;
 use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::{ChannelKey, Timestamp};
@@ -95,8 +96,12 @@ impl<T> Outbox<T> {
             None => sections_of(&converted)?,
         };
         let (message, parts) = ((&self.address[..], &converted, sections), (client, stats));
-        publish_converted(&mut self.publisher, message, parts, cx.broker, cx.now)
-            .map_err(ErrorReply::from)?;
+        publish_converted(&mut self.publisher, message, parts, cx.broker, cx.now).map_err(
+            |error| match ErrorReply::from(error) {
+                reply if reply.code == ReplyCode::NOT_FOUND => entity_not_found(&self.place.name),
+                reply => reply.into(),
+            },
+        )?;
         self.last_tag += 1;
         Ok(scheduled.as_ref().map(|(id, _)| *id))
     }

@@ -500,6 +500,11 @@ impl Session {
         }
     }
 
+    pub(crate) fn refresh_locks(&mut self, consumers: &Consumers) {
+        let feeds = self.links.values_mut().filter_map(|link| link.outgoing()?.queue());
+        feeds.for_each(|feed| feed.refresh_lock(consumers));
+    }
+
     pub(crate) fn clear_routes(&mut self) {
         let all = self.links.values_mut().filter_map(|link| link.incoming()?.publisher());
         all.for_each(Publisher::clear_routes);

@@ -3,6 +3,8 @@
 //! As there, the file may have comments and the case of its keys is ignored. Unlike there, an
 //! unknown key is an error, because a misspelt filter would match every message.
 
+use std::collections::BTreeSet;
+
 use leveret_engine::{Table, Value};
 use serde_json::Value as Json;
 
@@ -47,6 +49,11 @@ pub fn read(text: &str) -> Result<Vec<Declaration>, String> {
         for subscription in within(&name, subscriptions)? {
             all.push(within(&name, entity(Kind::Subscription, &name, subscription))?);
         }
+    }
+    let mut seen = BTreeSet::new();
+    let key = |it: &Declaration| [&it.topic, &it.name].map(|name| name.to_ascii_lowercase());
+    if let Some(second) = all.iter().find(|it| !seen.insert(key(it))) {
+        return Err(format!("{:?} is declared twice; names ignore case", second.name));
     }
     Ok(all)
 }
@@ -214,6 +221,12 @@ mod tests {
         let [queue] = &all.unwrap()[..] else { panic!("not one queue") };
         assert_eq!((queue.kind, &*queue.name), (Kind::Queue, "q"));
         assert_eq!(queue.description.max_delivery_count, 3);
+    }
+
+    #[test]
+    fn queues_and_topics_share_their_names() {
+        let error = file(r#""Queues": [{"Name": "a"}], "Topics": [{"Name": "A"}]"#).unwrap_err();
+        assert!(error.contains("declared twice"), "{error}");
     }
 
     #[test]

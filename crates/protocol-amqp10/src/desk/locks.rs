@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_engine::queue::lookup::{Lookup, Verdict};
-use leveret_engine::{QueueId, Timestamp};
+use leveret_engine::{ConsumerId, QueueId, Timestamp};
 use leveret_frontend::subscriber::{CreditSubscriber, Input, SubscribeContext, Subscriber};
 use leveret_frontend::{Broker, ChannelStats, Request};
 
@@ -12,7 +12,7 @@ use crate::dialect::service_bus::condition::lock_lost;
 use crate::dialect::service_bus::locks::LockToken;
 use crate::fault::Handled;
 use crate::sessions::Sessions;
-use crate::shared::{Context, Shared};
+use crate::shared::Context;
 
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
@@ -29,14 +29,20 @@ pub(super) struct DeferredLock {
     pub(super) queue: QueueId,
     /// The number by which the leader knows this receipt of the message.
     pub(super) holder: u64,
+    /// The consumer that holds the message's session, if its queue has sessions.
+    pub(super) owner: Option<ConsumerId>,
     pub(super) until: Timestamp,
 }
 
 impl Locks {
-    /// Takes over the locks of the links that have ended.
-    pub(super) fn adopt(&mut self, shared: &mut Shared) {
-        if let Some(bus) = &mut shared.bus {
-            self.orphans.extend(bus.orphaned.drain(..));
+    /// Takes over the locks of the links that have ended, and ends those of their sessions.
+    pub(super) fn adopt<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+        let Some(bus) = &mut cx.shared.bus else { unreachable!("the dialect has its state") };
+        self.orphans.extend(bus.orphaned.drain(..));
+        for owner in std::mem::take(&mut bus.former_owners) {
+            let ended = self.of_session(owner, cx.now);
+            ended.iter().for_each(|(token, _)| self.forget(*token));
+            unlock(ended, cx);
         }
     }
 
@@ -71,6 +77,16 @@ impl Locks {
         now: Timestamp,
     ) -> Option<DeferredLock> {
         self.deferred.get(&token).copied().filter(|lock| lock.queue == queue && now < lock.until)
+    }
+
+    /// Returns the locks of the deferred messages that the owner of a session has received.
+    pub(super) fn of_session(
+        &self,
+        owner: ConsumerId,
+        now: Timestamp,
+    ) -> Vec<(LockToken, DeferredLock)> {
+        let all = self.deferred.iter().map(|(token, lock)| (*token, *lock));
+        all.filter(|(_, lock)| lock.owner == Some(owner) && now < lock.until).collect()
     }
 
     /// Records a new or renewed lock of a deferred message, and forgets those that have ended.
@@ -126,15 +142,23 @@ impl Locks {
         self.visit_subscribers(cx, |subscriber, cx| {
             if is_lost { _ = subscriber.close(cx) } else { subscriber.close_in_order(cx) }
         });
-        let mut by_holder: BTreeMap<_, Vec<u64>> = BTreeMap::new();
-        for (token, lock) in self.deferred.iter().filter(|(_, lock)| cx.now < lock.until) {
-            by_holder.entry((lock.queue, lock.holder)).or_default().push(token.tag);
-        }
-        let key = cx.shared.next_key(0);
-        for ((queue, holder), numbers) in by_holder {
-            let (how, headers) = (Verdict::Release, Vec::new());
-            let lookup = Lookup::Settle { numbers, holder, how, headers };
-            cx.broker.request(key, Request::Lookup { queue, ticket: 0, lookup });
-        }
+        unlock(self.deferred, cx);
+    }
+}
+
+/// Ends locks of deferred messages without waiting. If that fails, they end with their time.
+fn unlock<B: Broker>(
+    locks: impl IntoIterator<Item = (LockToken, DeferredLock)>,
+    cx: &mut Context<'_, B>,
+) {
+    let mut by_holder: BTreeMap<_, Vec<u64>> = BTreeMap::new();
+    for (token, lock) in locks.into_iter().filter(|(_, lock)| cx.now < lock.until) {
+        by_holder.entry((lock.queue, lock.holder)).or_default().push(token.tag);
+    }
+    let key = cx.shared.next_key(0);
+    for ((queue, holder), numbers) in by_holder {
+        let (how, headers) = (Verdict::Release, Vec::new());
+        let lookup = Lookup::Settle { numbers, holder, how, headers };
+        cx.broker.request(key, Request::Lookup { queue, ticket: 0, lookup });
     }
 }

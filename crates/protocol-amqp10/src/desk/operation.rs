@@ -52,6 +52,8 @@ pub(super) enum Wait {
     Found { n_open: usize, then: Then },
     /// The result of a command, which these follow.
     Applied(VecDeque<Command>),
+    /// The login of the token's user.
+    Login,
 }
 
 /// The use of the results of a request's lookups.
@@ -64,7 +66,7 @@ pub(super) enum Then {
     /// The only result lists session ids after this many.
     ListSessions { skip: u32 },
     /// The only result has the deferred messages that are now locked.
-    Receive { queue: QueueId, holder: u64, keeps_locks: bool },
+    Receive { lock: DeferredLock, keeps_locks: bool },
     /// Each result renews the lock at the index of its ticket.
     Renew(Vec<(LockToken, Timestamp)>, QueueId),
     /// Each result ends the lock at the index of its ticket.
@@ -122,6 +124,9 @@ impl<B: Broker> Operation<'_, '_, B> {
                 result?;
                 self.apply(rest)
             }
+            (Wait::Login, Wake::LoggedIn(result)) => {
+                result.map(|()| Step::Done(Reply::TokenAccepted))
+            }
             _ => Err(unexpected()),
         }
     }
@@ -136,7 +141,8 @@ impl<B: Broker> Operation<'_, '_, B> {
             unreachable!("only a listener with keys selects the dialect");
         };
         bus.tokens.put(keys, token, audience, self.cx.now)?;
-        Ok(Step::Done(Reply::TokenAccepted))
+        let is_logged_in = shared.client.user.is_some();
+        Ok(if is_logged_in { Step::Done(Reply::TokenAccepted) } else { Step::Wait(Wait::Login) })
     }
 
     /// Returns the queue of a place, if the user may read it.
@@ -184,8 +190,8 @@ impl<B: Broker> Operation<'_, '_, B> {
             (Then::ListSessions { skip }, Found::Session(SessionAnswer::Ids(ids))) => {
                 Then::Reply(list_ids(&ids, skip))
             }
-            (Then::Receive { queue, holder, keeps_locks }, Found::Messages(found)) => {
-                return self.on_locked(&found, (queue, holder), keeps_locks);
+            (Then::Receive { lock, keeps_locks }, Found::Messages(found)) => {
+                return self.on_locked(&found, lock, keeps_locks);
             }
             (Then::Renew(mut all, queue), Found::LockedUntil(until)) => {
                 let (token, now) = (all[index].0, self.cx.now);
@@ -313,23 +319,21 @@ impl<B: Broker> Operation<'_, '_, B> {
         let needs_session = |env: &Environment<'_>| {
             env.topology.queue_by_id(queue).is_some_and(|it| it.requires_session())
         };
-        let session = if self.cx.plan(needs_session) {
-            self.with_session(queue, body, |_, _, _| Ok(()))?;
-            session_id(body).map(Box::from)
-        } else {
-            None
-        };
+        let has_sessions = self.cx.plan(needs_session);
+        let owner = has_sessions.then(|| self.with_session(queue, body, |_, owner, _| Ok(owner)));
+        let (owner, session) = (owner.transpose()?, session_id(body).filter(|_| has_sessions));
         // The SDKs send 0 for receive-and-delete.
         let keeps_locks = body.get("receiver-settle-mode").and_then(Value::as_u64) != Some(0);
         let holder = u128::from_le_bytes(self.cx.broker.random()) as u64;
-        let lookup = Lookup::Lock { numbers, holder, session };
-        self.look_up([Some((queue, lookup))], Then::Receive { queue, holder, keeps_locks })
+        let lookup = Lookup::Lock { numbers, holder, session: session.map(Box::from) };
+        let lock = DeferredLock { queue, holder, owner, until: self.cx.now };
+        self.look_up([Some((queue, lookup))], Then::Receive { lock, keeps_locks })
     }
 
     fn on_locked(
         &mut self,
         found: &[FoundMessage],
-        (queue, holder): (QueueId, u64),
+        lock @ DeferredLock { queue, holder, .. }: DeferredLock,
         keeps_locks: bool,
     ) -> Handled<Step> {
         let reply = self.list_messages(found, keeps_locks)?;
@@ -341,8 +345,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         }
         for message in found {
             let until = message.locked_until.ok_or_else(unexpected)?;
-            let lock = DeferredLock { queue, holder, until };
-            self.locks.keep(self.token_of(message), lock, self.cx.now);
+            self.locks.keep(self.token_of(message), DeferredLock { until, ..lock }, self.cx.now);
         }
         Ok(Step::Done(reply))
     }
@@ -401,9 +404,15 @@ impl<B: Broker> Operation<'_, '_, B> {
 
     fn renew_session(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
         let queue = self.readable(place)?;
-        let until = self.with_session(queue, body, |lock, _, cx| {
-            Ok(lock.renew(queue, &*cx.broker, cx.now)?)
+        let (owner, until) = self.with_session(queue, body, |lock, owner, cx| {
+            Ok((owner, lock.renew(queue, &*cx.broker, cx.now)?))
         })?;
+        // The SDKs renew no message of a session. If the leader refuses, its settlement fails.
+        for (token, lock) in self.locks.of_session(owner, self.cx.now) {
+            self.locks.keep(token, DeferredLock { until, ..lock }, self.cx.now);
+            let lookup = Lookup::Renew { numbers: vec![token.tag], holder: lock.holder };
+            self.cx.broker.request(self.key, NodeRequest::Lookup { queue, ticket: 0, lookup });
+        }
         Ok(Step::Done(Reply::with("expiration", |out| out.value(timestamp(until)))))
     }
 

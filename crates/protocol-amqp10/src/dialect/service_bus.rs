@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Attach, Converted, DeliveryState, MapBuf, Outbound, Payload, Stored};
-use leveret_engine::{ChannelKey, Record, Timestamp};
+use leveret_engine::{ChannelKey, ConsumerId, Record, Timestamp};
 use leveret_frontend::RefusalReason;
 use leveret_frontend::subscriber::CreditSubscriber;
 
@@ -45,6 +45,9 @@ pub(crate) struct Bus {
     /// The subscribers with locks whose links have ended, by the serial of those, until the desk
     /// takes them.
     pub(crate) orphaned: Vec<(u32, CreditSubscriber)>,
+    /// The consumers whose sessions have ended, until the desk has unlocked their deferred
+    /// messages.
+    pub(crate) former_owners: Vec<ConsumerId>,
     /// Whether the connection ends without the client's `close`.
     pub(crate) is_lost: bool,
     /// A time at or before the next end of a session lock, or of a wait for a session.

@@ -11,8 +11,8 @@ use leveret_amqp10::Outbound;
 use leveret_amqp10::condition::INVALID_FIELD;
 use leveret_engine::{Delivery, Seq, Settlement, Timestamp};
 use leveret_frontend::subscriber::{
-    Consumer, CreditSubscriber, DeliverySink, LinkFlow, Modification, ModifyError, Outgoing,
-    SubscribeContext, Tags, failed_deliveries,
+    Consumer, Consumers, CreditSubscriber, DeliverySink, LinkFlow, Modification, ModifyError,
+    Outgoing, SubscribeContext, Tags, failed_deliveries,
 };
 use leveret_frontend::{Broker, ChannelStats};
 
@@ -42,6 +42,13 @@ impl QueueFeed {
         }
         let starts_at = plan.is_stream.then(|| now.plus(STREAM_START_MS));
         Self { plan, credit, granted: Some((0, false)), has_timed_out: false, starts_at }
+    }
+
+    /// Reads how long the next delivery is locked, if the link has locks.
+    pub(crate) fn refresh_lock(&mut self, consumers: &Consumers) {
+        if let Some(locking) = &mut self.plan.locking {
+            locking.lock_ms = self.credit.subscriber.lock_ms(consumers);
+        }
     }
 
     /// Returns the number of messages to take from the queue, if `n_sendable` could be sent now.
@@ -122,6 +129,9 @@ impl QueueFeed {
         };
         let has_failed = bus.is_lost || locking.has_expired(cx.now);
         let outlive = locking.session.is_none() && locking.lock_ms.is_some();
+        if locking.session.is_some() {
+            cx.shared.bus.get_or_insert_default().former_owners.push(self.credit.id());
+        }
         let subscriber = &mut self.credit.subscriber;
         if outlive && subscriber.n_locks() > 0 {
             subscriber.stop_consuming(&mut cx.for_subscriber(stats));

@@ -202,9 +202,7 @@ impl Outgoing {
             }
             let cx = &mut cx.for_subscriber(&mut channel.stats);
             queue.ack_sent(&mut self.sender, cx);
-            if let Some(locking) = &mut queue.plan.locking {
-                locking.lock_ms = queue.credit.subscriber.lock_ms(cx.consumers);
-            }
+            queue.refresh_lock(cx.consumers);
             if !queue.plan.is_stream {
                 let n_kept = self.sender.credit as usize;
                 queue.requeue_held(&mut self.sender, n_kept, cx);

@@ -1,5 +1,6 @@
 //! The messages of a Service Bus sender. Each transfer is a batch, and gets one outcome.
 
+use leveret_amqp10::condition::NOT_FOUND;
 use leveret_amqp10::{DeliveryState, split_batch};
 use leveret_engine::ChannelKey;
 use leveret_frontend::Broker;
@@ -37,6 +38,11 @@ impl Sending {
             outbox.publish(std::iter::once(payload), receipt, stats, cx)
         };
         let Err(fault) = published else { return Ok(()) };
+        if fault.condition == NOT_FOUND {
+            // The next link finds an entity that takes the name, whatever its kind.
+            reject(receipt, fault.clone(), channel.number, cx.out)?;
+            return Err(fault);
+        }
         let Some(inquiry) = cx.shared.client.inquire(self.key, cx.broker) else {
             return reject(receipt, fault, channel.number, cx.out);
         };

@@ -215,7 +215,8 @@ fn key_of_a_second_user_is_refused() {
 #[test]
 fn token_of_a_missing_user_closes_the_connection() {
     let other = token(&key("other"), "q", HOUR_S);
-    assert_eq!(put_token(&mut without_token(), &other, "q"), ["close amqp:unauthorized-access"]);
+    let answers = put_token(&mut without_token(), &other, "q");
+    assert_eq!(answers, [UNAUTHORIZED, "close amqp:unauthorized-access"]);
 }
 
 #[test]

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use leveret_service_bus::emulator::Declaration;
-use leveret_service_bus::{DEFAULT_RULE, Description, Error, Kind, Plan, Planner, Rule, read};
+use leveret_service_bus::{
+    DEFAULT_RULE, Description, Error, Kind, Plan, Planner, Rule, path_of, read,
+};
 
 use super::changes;
 use super::failure::Failure;
@@ -36,10 +38,11 @@ pub async fn import_entities(
     let import = Import { state, vhost, user: USER.into() };
     for entity in entities {
         import.step(entity, |planner| create(planner, entity)).await?;
+        import.step(entity, |planner| stop_old_forwarding(planner, entity)).await?;
     }
-    // Only now do all targets of forwarding exist.
+    // Only now do all targets of forwarding exist, and no former target can close a cycle.
     for entity in entities {
-        import.step(entity, |planner| update(planner, entity)).await?;
+        import.step(entity, |planner| update(planner, entity, &entity.description)).await?;
         for rule in &entity.rules {
             import.step(entity, |planner| put_rule(planner, entity, rule)).await?;
         }
@@ -98,8 +101,25 @@ fn create(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<Plan>, E
     plan.map(Some)
 }
 
-fn update(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<Plan>, Error> {
-    let Declaration { kind, topic, name, description, .. } = entity;
+/// Ends the forwarding of an entity to a target that the file no longer names for it.
+fn stop_old_forwarding(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<Plan>, Error> {
+    let (mut now, wanted) = (current(planner, entity)?, &entity.description);
+    for (target, wanted) in [
+        (&mut now.forward_to, &wanted.forward_to),
+        (&mut now.forward_dead_letters_to, &wanted.forward_dead_letters_to),
+    ] {
+        target
+            .take_if(|it| !wanted.as_ref().is_some_and(|to| path_of(to).eq_ignore_ascii_case(it)));
+    }
+    update(planner, entity, &now)
+}
+
+fn update(
+    planner: &Planner<'_>,
+    entity: &Declaration,
+    description: &Description,
+) -> Result<Option<Plan>, Error> {
+    let Declaration { kind, topic, name, .. } = entity;
     if current(planner, entity)?.properties(*kind) == description.properties(*kind) {
         return Ok(None);
     }
