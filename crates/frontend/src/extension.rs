@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_engine::queue::lookup::{Found, Lookup, LookupError};
 use leveret_engine::session::SessionNotice;
 use leveret_engine::{
-    Amendment, ChannelKey, Confirm, ConsumerId, ConsumerNotice, Flow, QueueId, Seq,
+    Amendment, ChannelKey, Confirm, ConsumerId, ConsumerNotice, Flow, QueueId, Seq, SeqRange,
 };
 
 /// A request to the node that does not block its channel. Any answer is a [`Notice`].
@@ -21,6 +21,17 @@ pub enum Request {
         consumer: ConsumerId,
         /// Its credit.
         flow: Flow,
+    },
+    /// Returns deliveries that the client never saw to their places, without counting or delaying
+    /// them. The consumer is served again after its next [`Request::Flow`]. During a change of
+    /// leader they are requeued instead.
+    PutBack {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer, which is in credit mode.
+        consumer: ConsumerId,
+        /// The messages, in the order of their delivery.
+        ranges: Vec<SeqRange>,
     },
     /// Amends a delivered message, whose requeue or rejection must follow in the same turn.
     Amend {

@@ -684,6 +684,10 @@ impl Broker for FakeNode {
                 self.with_credit.insert(to);
                 self.with_queue(queue, |queue, fx| queue.set_flow(consumer, flow, None, now, fx));
             }
+            Request::PutBack { queue, consumer, ranges } => {
+                self.flush();
+                self.with_queue(queue, |it, fx| it.return_undelivered(consumer, &ranges, now, fx));
+            }
             Request::Amend { queue, position, amendment } => {
                 let result =
                     self.with_queue(queue, |it, fx| it.amend(position, &amendment, now, fx));

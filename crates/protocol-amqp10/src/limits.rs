@@ -38,6 +38,10 @@ pub(crate) const PARTIAL_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// session window is closed. A filter reads this far ahead of its credit.
 pub(crate) const HELD_MAX: u64 = 2048;
 
+/// The time in milliseconds after which held messages return to their queue, unless it is a stream.
+/// Until then they stay, so that a window which reopens at once costs no second delivery.
+pub(crate) const HELD_MS_MAX: u64 = 100;
+
 /// The unsettled deliveries of a session at which its links get no further messages.
 pub(crate) const UNSETTLED_MAX: u64 = 1_000_000;
 

@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) partial_bytes: usize,
     /// The bytes of direct replies and management responses that wait for a window or for credit.
     pub(crate) held_reply_bytes: usize,
-    /// The earliest time at which a link may start to read its stream.
+    /// The earliest time at which a link starts to read its stream, or puts back held messages.
     pub(crate) next_start: Option<Timestamp>,
     pub(crate) inbound: Inbound,
     pub(crate) outbound: Outbound,

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use leveret_engine::{
     AmendError, Amendment, Annotation, BrokerError, ChannelKey, ConsumerId, ConsumerNotice,
-    Delivery, Flow, Probe, QueueId, QueueKind, Reason, Record, Report, Settlement,
+    Delivery, Flow, Probe, QueueId, QueueKind, Reason, Record, Report, SeqRange, Settlement,
 };
 
 use super::subscription::Pacing;
@@ -244,6 +244,30 @@ impl CreditSubscriber {
             cx.broker.request(key, Request::Amend { queue, position, amendment });
         }
         self.subscriber.settle(Tags::One(tag), how, cx).map_err(|_| ModifyError::UnknownTag)
+    }
+
+    /// Returns deliveries that the client never saw to their places in the queue. The consumer gets
+    /// no further message before the next [`Self::flow`].
+    pub fn put_back<B: Broker>(
+        &mut self,
+        tags: impl Iterator<Item = u64>,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        let mut ranges: Vec<SeqRange> = Vec::new();
+        for tag in tags {
+            let Some(next) = self.subscriber.outstanding.take_unseen(tag, cx.broker) else {
+                continue;
+            };
+            match ranges.last_mut() {
+                Some(last) if last.end() == next.first => last.n += next.n,
+                _ => ranges.push(next),
+            }
+        }
+        if !ranges.is_empty() {
+            cx.client.flush_settles(cx.broker);
+            let request = Request::PutBack { queue: self.queue, consumer: self.id, ranges };
+            cx.broker.request(self.subscriber.key, request);
+        }
     }
 
     /// Requeues the deliveries that have exceeded their consumer timeout, and passes their tags to

@@ -9,7 +9,7 @@ use leveret_codec::{Properties, ValueView};
 use leveret_engine::annotation::RECEIPT_HEADER;
 use leveret_engine::limits::LOCK_DEFAULT_MS;
 use leveret_engine::view::holders::{HeldDelivery, HolderView, Survey};
-use leveret_engine::{ConsumerId, QueueId, Settle, Settlement, Timestamp};
+use leveret_engine::{ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp};
 
 use super::ack_timeout::{self, TimedOut};
 use super::activity::{Activity, Moment, Source, source_of};
@@ -260,6 +260,14 @@ impl Outstanding {
         if let Some(receipts) = &mut self.receipts {
             receipts.on_settle(run, how, broker);
         }
+    }
+
+    /// Forgets a delivery that the client never saw. Returns its position, unless the broker has
+    /// taken it back already.
+    pub(super) fn take_unseen<B: Broker>(&mut self, tag: u64, broker: &mut B) -> Option<SeqRange> {
+        let run = self.unacked.take(tag)?;
+        self.forget(&run, Settlement::Requeue, broker);
+        Some(run.range())
     }
 
     /// Requeues the deliveries of a holder for an operator, and returns their number. That is no

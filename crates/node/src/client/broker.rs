@@ -657,7 +657,10 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn request(&mut self, channel: ChannelKey, request: Request) {
-        if matches!(request, Request::Flow { .. } | Request::Lookup { .. }) {
+        if matches!(
+            request,
+            Request::Flow { .. } | Request::PutBack { .. } | Request::Lookup { .. }
+        ) {
             self.flush();
         }
         requests::serve(self.services, (self.handle, channel), request, self.turn);

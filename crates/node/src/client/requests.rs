@@ -20,6 +20,11 @@ pub(super) fn serve(
             handle.note_credit();
             set_flow(services, (queue, consumer), flow, turn);
         }
+        Request::PutBack { queue, consumer, ranges } => {
+            if !state.is_deleted(queue) {
+                services.origin.settles().put_back((queue, consumer), &ranges, turn);
+            }
+        }
         Request::Amend { queue, position, amendment } => {
             if !state.is_deleted(queue) {
                 services.proxies.annotations().hold(queue, position, amendment, turn.now);

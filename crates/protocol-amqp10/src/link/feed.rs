@@ -19,7 +19,7 @@ use leveret_frontend::{Broker, ChannelStats};
 use super::sender::{Parts, Sender, Wire, stored};
 use crate::dialect::{Consumption, History, Verdict};
 use crate::fault::{Fault, Handled};
-use crate::limits::{HELD_MAX, STREAM_START_MS};
+use crate::limits::{HELD_MAX, HELD_MS_MAX, STREAM_START_MS};
 use crate::selector::selects;
 use crate::shared::Context;
 
@@ -33,6 +33,8 @@ pub(crate) struct QueueFeed {
     pub(super) has_timed_out: bool,
     /// The time before which it takes no message.
     pub(super) starts_at: Option<Timestamp>,
+    /// The time at which the held messages return to the queue.
+    pub(super) holds_until: Option<Timestamp>,
 }
 
 impl QueueFeed {
@@ -41,7 +43,14 @@ impl QueueFeed {
             credit.subscriber.use_locks();
         }
         let starts_at = plan.is_stream.then(|| now.plus(STREAM_START_MS));
-        Self { plan, credit, granted: Some((0, false)), has_timed_out: false, starts_at }
+        Self {
+            plan,
+            credit,
+            granted: Some((0, false)),
+            has_timed_out: false,
+            starts_at,
+            holds_until: None,
+        }
     }
 
     /// Reads how long the next delivery is locked, if the link has locks.
@@ -104,16 +113,33 @@ impl QueueFeed {
         }
     }
 
-    /// Requeues the held messages beyond the first `n_kept`, which the client has never seen.
-    pub(super) fn requeue_held<B: Broker>(
+    /// Returns the held messages beyond the first `n_kept` to their places in the queue, which then
+    /// waits for a new grant.
+    pub(super) fn put_back_held<B: Broker>(
         &mut self,
         sender: &mut Sender,
         n_kept: usize,
         cx: &mut SubscribeContext<'_, B>,
     ) {
-        for tag in sender.shed(n_kept) {
-            _ = self.credit.subscriber.settle(Tags::One(tag), Settlement::Requeue, cx);
+        if sender.n_held() > n_kept {
+            self.credit.put_back(sender.shed(n_kept), cx);
+            self.granted = None;
         }
+    }
+
+    /// Puts back the held messages that lack credit, or all once they have waited for
+    /// [`HELD_MS_MAX`], so that they do not time out unseen. Returns whether that time was over.
+    pub(super) fn limit_held<B: Broker>(
+        &mut self,
+        sender: &mut Sender,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> bool {
+        let is_over = sender.n_held() > 0 && self.holds_until.is_some_and(|at| at <= cx.now);
+        let n_kept = if is_over { 0 } else { sender.credit as usize };
+        self.put_back_held(sender, n_kept, cx);
+        let until = self.holds_until.unwrap_or(cx.now.plus(HELD_MS_MAX));
+        self.holds_until = (sender.n_held() > 0).then_some(until);
+        is_over
     }
 
     /// Ends the consumer of a Service Bus link. Its message locks pass to the connection. A session

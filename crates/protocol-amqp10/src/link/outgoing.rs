@@ -189,6 +189,15 @@ impl Outgoing {
             let text = format!("message size {size} is larger than the link's max size {max}");
             return Err(Fault::link(MESSAGE_SIZE_EXCEEDED, text));
         }
+        if let Feed::Queue(queue) = &mut self.feed
+            && !queue.plan.is_stream
+        {
+            let cx = &mut cx.for_subscriber(&mut channel.stats);
+            // The queue is not dry after all.
+            if queue.limit_held(&mut self.sender, cx) && self.drain != Drain::Off {
+                self.drain = Drain::Requested;
+            }
+        }
         if !self.sender.waits_for_window() {
             self.report(channel, cx);
         }
@@ -196,17 +205,13 @@ impl Outgoing {
         let mut room = if self.sender.is_idle() { channel.room() } else { 0 };
         if let Feed::Queue(queue) = &mut self.feed {
             queue.starts_at.take_if(|at| *at <= cx.now);
-            if let Some(at) = queue.starts_at {
+            if let Some(at) = queue.starts_at.or(queue.holds_until) {
                 cx.shared.next_start = Some(cx.shared.next_start.map_or(at, |other| other.min(at)));
                 room = 0;
             }
             let cx = &mut cx.for_subscriber(&mut channel.stats);
             queue.ack_sent(&mut self.sender, cx);
             queue.refresh_lock(cx.consumers);
-            if !queue.plan.is_stream {
-                let n_kept = self.sender.credit as usize;
-                queue.requeue_held(&mut self.sender, n_kept, cx);
-            }
             let portion = queue.portion(wanted.min(room));
             // Without a portion, only an echo shows that there is nothing to drain.
             let echo =
@@ -291,7 +296,7 @@ impl Outgoing {
                 queue.ack_sent(&mut self.sender, own);
                 // The messages that are requeued next must not come back.
                 queue.grant(0, false, false, own);
-                queue.requeue_held(&mut self.sender, 0, own);
+                queue.put_back_held(&mut self.sender, 0, own);
                 match ending {
                     _ if queue.plan.locking.is_some() => {
                         queue.release_locks(key.incarnation, &mut channel.stats, cx);

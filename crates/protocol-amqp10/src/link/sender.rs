@@ -178,6 +178,11 @@ impl Sender {
         u64::from(self.credit).saturating_sub(self.held.len() as u64)
     }
 
+    /// Returns the number of messages that have no frame on the wire.
+    pub(super) fn n_held(&self) -> usize {
+        self.held.len()
+    }
+
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
     }

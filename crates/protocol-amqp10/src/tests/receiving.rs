@@ -4,7 +4,7 @@ use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols
 use leveret_frontend::Protocol as _;
 
 use super::*;
-use crate::limits::{HELD_MAX, STREAM_START_MS, UNSENT_REPLY_BYTES_MAX};
+use crate::limits::{HELD_MAX, HELD_MS_MAX, STREAM_START_MS, UNSENT_REPLY_BYTES_MAX};
 
 fn settled(attach: &Attach<'static>) -> Attach<'static> {
     Attach { snd_settle_mode: SenderSettleMode::Settled, ..*attach }
@@ -51,6 +51,26 @@ fn settled_message_stays_in_its_queue_until_its_last_frame() {
     assert_eq!((world.lines().len(), world.counts()), (3, (0, 1)));
     world.put(Detach { handle: 1, ..Detach::default() });
     assert_eq!(world.counts(), (1, 0));
+}
+
+#[test]
+fn message_that_waits_for_the_window_returns_to_its_queue_untouched() {
+    for kind in ["classic", "quorum"] {
+        let mut world = World::local(Settings::default());
+        world.open(&Open { max_frame_size: 512, ..Open::default() });
+        world.declare(kind, &[]);
+        world.publish([&[b'a'; 600][..], &[b'b'; 600], b"c"]);
+        world.attach(&receiver(1, "/queues/q"));
+        world.put(Flow { incoming_window: 3, ..credit(1, 9) });
+        assert_eq!(world.counts(), (0, 3));
+        world.pass(2 * HELD_MS_MAX);
+        assert_eq!(world.counts(), (1, 2));
+        world.put(window(9));
+        let (_, last) = world.take_frames().pop().unwrap();
+        let last = Message::decode(Transfer::decode(&last).unwrap().1).unwrap();
+        assert_eq!(last.body.only_data(), Some(&b"c"[..]));
+        assert_eq!((last.head.header.delivery_count, last.head.header.first_acquirer), (0, true));
+    }
 }
 
 #[test]

@@ -26,6 +26,10 @@ pub(crate) struct SettleForwarder {
     proxies: Arc<ProxyTable>,
 }
 
+fn requeue(consumer: ConsumerId, range: SeqRange) -> Settle {
+    Settle { consumer: Some(consumer), range, how: Settlement::Requeue }
+}
+
 impl SettleForwarder {
     pub(super) fn new(
         state: &Arc<NodeState>,
@@ -208,6 +212,80 @@ impl SettleForwarder {
         }
     }
 
+    /// Returns deliveries that a consumer's client never saw to their places. Requeues them if the
+    /// consumer is not with the queue's current leader.
+    pub(crate) fn put_back(
+        &self,
+        (queue, consumer): (QueueId, ConsumerId),
+        ranges: &[SeqRange],
+        turn: &mut Turn<'_>,
+    ) {
+        let cell = self.state.queues().get(queue);
+        let is_done = match (self.peers.leader_of(queue), &cell) {
+            (Leads::Here, Some(cell)) => self.put_back_here(cell, consumer, ranges, turn),
+            (Leads::There(leader), _) if self.peers.is_reachable(leader) => {
+                self.put_back_at(leader, (queue, consumer), ranges)
+            }
+            _ => false,
+        };
+        if is_done {
+            return;
+        }
+        let settles = Vec::from_iter(ranges.iter().map(|range| requeue(consumer, *range)));
+        if !self.settle_proxied(queue, &settles, turn)
+            && let Some(cell) = &cell
+        {
+            self.settle_local(cell, &settles, turn);
+        }
+    }
+
+    /// Returns `false`, and does nothing, if an earlier leader may have delivered the messages.
+    fn put_back_here(
+        &self,
+        cell: &Arc<QueueCell>,
+        consumer: ConsumerId,
+        ranges: &[SeqRange],
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let now = turn.now;
+        self.executor.with_queue(cell, turn, |queue, fx| {
+            let is_moving = self.proxies.get(cell.id).is_some_and(|proxy| {
+                let state = proxy.state.lock();
+                !state.earlier.is_empty() || state.consumers.contains_key(&consumer)
+            });
+            if is_moving || !queue.is_leader() || queue.consumer(consumer).is_none() {
+                return false;
+            }
+            if let Some(driver) = cell.replica.lock().as_mut() {
+                ranges.iter().for_each(|range| driver.forget_local_unacked(row(*range)));
+            }
+            queue.return_undelivered(consumer, ranges, now, fx);
+            true
+        })
+    }
+
+    /// Returns `false`, and does nothing, unless the consumer is registered with `leader`. Its inbox
+    /// is returned too, because those deliveries would overtake the others.
+    fn put_back_at(
+        &self,
+        leader: NodeId,
+        (queue, consumer): (QueueId, ConsumerId),
+        ranges: &[SeqRange],
+    ) -> bool {
+        let Some(proxy) = self.proxies.get(queue) else { return false };
+        let mut state = proxy.state.lock();
+        let proxied = state.consumers.get(&consumer).filter(|it| it.attached_to() == Some(leader));
+        let Some(proxied) = proxied else { return false };
+        let (waiting, bytes) = proxied.withdraw(leader).unwrap_or_default();
+        ranges.iter().for_each(|range| state.note_forwarded(&requeue(consumer, *range)));
+        let untaken = ranges.iter().copied().chain(waiting).collect();
+        self.peers.send_request(leader, ProxyRequest::PutBack { queue, consumer, untaken });
+        if bytes > 0 {
+            self.peers.send_request(leader, ProxyRequest::Room { queue, consumer, bytes });
+        }
+        true
+    }
+
     /// Requeues a delivery for a consumer that its connection does not know. Either the queue is
     /// being deleted, or this node has just become the leader and the consume answer is still in
     /// the mailbox.
@@ -219,7 +297,7 @@ impl SettleForwarder {
         turn: &mut Turn<'_>,
     ) {
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
-        let settle = Settle { consumer: Some(delivery.consumer), range, how: Settlement::Requeue };
+        let settle = requeue(delivery.consumer, range);
         match source {
             Source::Queue(cell) => self.settle_local(cell, &[settle], turn),
             Source::Proxy(consumer) => _ = self.settle_proxied(consumer.queue, &[settle], turn),

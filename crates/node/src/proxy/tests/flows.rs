@@ -2,7 +2,7 @@
 
 use leveret_engine::{
     AmendError, Amendment, CREDIT_ARGUMENT, Command, ConsumerId, ConsumerNotice, ConsumerSpec,
-    Flow, ParameterValue, Probe, QueueId, Report, Settlement, Table,
+    Flow, ParameterValue, Probe, QueueId, Report, SeqRange, Settlement, Table,
 };
 use leveret_frontend::{Broker as _, Notice, Request, Unstored, UnstoredCause};
 
@@ -103,6 +103,26 @@ fn lowered_credit_returns_the_inbox_unacknowledged_and_in_order() {
         let rest = scene.client.take();
         assert_eq!(bodies(&rest), ["b", "c"]);
         assert!(rest.iter().all(|delivery| !delivery.redelivered));
+    }
+}
+
+#[test]
+fn deliveries_that_are_put_back_keep_their_order_and_are_new() {
+    for on in [0, 1] {
+        let mut scene = Scene::new(on, false, &["a", "b", "c"]);
+        scene.flow(2, Probe::None);
+        scene.run(200);
+        let taken = scene.client.take();
+        let ranges = taken.iter().map(|it| SeqRange { first: it.first_seq, n: it.n }).collect();
+        scene.flow(1, Probe::None);
+        scene.run(200);
+        let (queue, consumer) = (scene.queue, scene.consumer);
+        scene.client.request(Request::PutBack { queue, consumer, ranges });
+        scene.flow(3, Probe::None);
+        scene.run(200);
+        let again = scene.client.take();
+        assert_eq!(bodies(&again), ["a", "b", "c"]);
+        assert!(again.iter().all(|delivery| !delivery.redelivered));
     }
 }
 
