@@ -6,7 +6,7 @@
 use leveret_codec::{ArrayView, TableView, TableWriter, ValueView};
 
 use super::DEATHS_HEADER;
-use super::values::{FIELD_LEVELS, Slot, digits, milliseconds, put_value, text, ttl};
+use super::values::{FIELD_LEVELS, Slot, digits, milliseconds, put_value, symbol, text, ttl};
 use crate::{Map, Value, Writer};
 
 /// The fields of `x-death` with their names in `x-opt-deaths`.
@@ -64,7 +64,7 @@ fn write_death(map: &mut Writer<'_>, death: TableView<'_>) {
         map.entry("queue", &*text(queue));
     }
     if let Some(reason) = bytes("reason") {
-        map.entry("reason", Value::Symbol(&text(reason)));
+        map.entry("reason", Value::Symbol(&symbol(reason)));
     }
     if let Some(count) = death.get("count").and_then(ValueView::as_i64) {
         map.entry("count", u64::try_from(count).unwrap_or(0));

@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use super::keys::Keys;
 use super::values::{
-    FIELD_LEVELS, Style, milliseconds, parse_urn, string_or_binary, text, write_view,
+    FIELD_LEVELS, Style, milliseconds, parse_urn, string_or_binary, symbol, text, write_view,
 };
 use super::{
     Basic, CC_ANNOTATION, CC_HEADER, DEATHS_ANNOTATION, DEATHS_HEADER, QUEUE_PREFIX,
@@ -96,7 +96,7 @@ pub(super) fn write_annotations<'a>(
             _ => key,
         };
         if is_annotation(name) && is_wanted(key) && seen.add(name) {
-            map.symbol(&text(name));
+            map.symbol(&symbol(name));
             match value {
                 ValueView::Array(array) if key == DEATHS_HEADER.as_bytes() => {
                     deaths::write_annotation(map, array);
@@ -188,8 +188,8 @@ impl<'a> Texts<'a> {
         });
         Self {
             reply_to,
-            content_type: basic.content_type.map(text),
-            content_encoding: basic.content_encoding.map(text),
+            content_type: basic.content_type.map(symbol),
+            content_encoding: basic.content_encoding.map(symbol),
             group_id: basic.app_id.map(text),
         }
     }

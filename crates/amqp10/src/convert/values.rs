@@ -30,7 +30,8 @@ pub(super) const FIELD_LEVELS: usize = TABLE_DEPTH_MAX - 1;
 /// The types that a field table's keys and long strings get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// Keys are symbols. A long string is a string if it is UTF-8 of at most 255 bytes without NUL.
+    /// Keys are symbols if they are ASCII. A long string is a string if it is UTF-8 of at most 255
+    /// bytes without NUL.
     Message,
     /// Keys are strings, and so is every long string that is UTF-8.
     Arguments,
@@ -206,9 +207,11 @@ fn write_entries<B: Buffer>(
 ) {
     let mut seen = Keys::default();
     for (key, value) in table.iter().map_while(Result::ok).filter(|(key, _)| seen.add(*key)) {
-        match style {
-            Style::Message => map.symbol(&text(key)),
-            Style::Arguments => map.string(&text(key)),
+        let key = text(key);
+        if style == Style::Message && key.is_ascii() {
+            map.symbol(&key);
+        } else {
+            map.string(&key);
         }
         write_view(map, value, style, levels);
     }
@@ -222,6 +225,12 @@ pub(super) fn string_or_binary(bytes: &[u8]) -> Value<'_> {
 /// Returns bytes for a place that only text can take, escaped if they are not UTF-8.
 pub(super) fn text(bytes: &[u8]) -> Cow<'_, str> {
     str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string().into(), Cow::Borrowed)
+}
+
+/// Returns bytes for a place that only a symbol can take, escaped if they are not ASCII.
+// spec: 1.6.21 symbol
+pub(super) fn symbol(bytes: &[u8]) -> Cow<'_, str> {
+    if bytes.is_ascii() { text(bytes) } else { bytes.escape_ascii().to_string().into() }
 }
 
 pub(super) fn seconds(ms: i64) -> u64 {

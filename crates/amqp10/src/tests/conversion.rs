@@ -223,6 +223,28 @@ fn any_header_reaches_1_0() {
 }
 
 #[test]
+fn symbols_from_0_9_1_are_ascii() {
+    let headers = table(|headers| {
+        headers.string("x-é", "v");
+        headers.table("x-t", |inner| inner.long("é", 1));
+    });
+    let text = Some("é".as_bytes());
+    let basic = PropertiesWriter {
+        headers: Some(&headers),
+        content_type: text,
+        content_encoding: text,
+        ..PropertiesWriter::default()
+    };
+    let bytes = Record::published(&basic, b"").deliver();
+    let head = Message::decode(&bytes).unwrap().head;
+    assert_eq!(head.annotations.get(r"x-\xc3\xa9"), Some("v".into()));
+    let inner = head.annotations.get("x-t").unwrap().as_map().unwrap();
+    assert!(matches!(inner.iter().next(), Some((Value::String("é"), _))));
+    let Properties { content_type, content_encoding, .. } = head.properties;
+    assert_eq!([content_type, content_encoding], [Some(r"\xc3\xa9"); 2]);
+}
+
+#[test]
 fn encoded_body_has_its_type_and_data_with_that_type_stays_data() {
     let sent = b"\0\x53\x76\x45\0\x53\x76\x45\0\x53\x78\x40";
     let record = Record::of(sent);

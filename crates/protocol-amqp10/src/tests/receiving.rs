@@ -184,6 +184,22 @@ fn filter_reads_ahead_and_only_applied_ones_are_confirmed() {
 }
 
 #[test]
+fn offset_beyond_the_signed_range_is_beyond_the_end() {
+    for (offset, n_expected) in [(1, 1), (1 << 63, 0), (u64::MAX, 0)] {
+        let mut world = with_queue("stream", &[]);
+        world.publish(["a", "b"]);
+        let filter =
+            MapBuf::new(|map| map.entry("rabbitmq:stream-offset-spec", Value::ULong(offset)));
+        let source =
+            Some(Source { address: Some("/queues/q"), filter: filter.view(), ..Source::default() });
+        world.attach(&Attach { source, ..receiver(1, "") });
+        world.put(credit(1, 9));
+        world.pass(STREAM_START_MS);
+        assert_eq!(world.lines().len(), n_expected, "{offset}");
+    }
+}
+
+#[test]
 fn direct_replies_need_credit_and_room() {
     let mut world = opened();
     let capabilities = Symbols::new(&["rabbitmq:volatile-queue"]);

@@ -264,8 +264,8 @@ impl SettleForwarder {
         })
     }
 
-    /// Returns `false`, and does nothing, unless the consumer is registered with `leader`. Its inbox
-    /// is returned too, because those deliveries would overtake the others.
+    /// Returns `false`, and does nothing, unless the consumer is registered with `leader`. Its
+    /// inbox is returned too, because those deliveries would overtake the others.
     fn put_back_at(
         &self,
         leader: NodeId,

@@ -45,6 +45,9 @@ impl Filters {
         let is_text = |it: Value<'_>| it.as_text().is_some();
         match (descriptor.as_text(), descriptor.as_u64()) {
             (Some("rabbitmq:stream-offset-spec"), _) => {
+                // An argument is signed, and a negative offset means the first message.
+                let is_huge = matches!(value, Value::ULong(it) if i64::try_from(it).is_err());
+                let value = if is_huge { Value::Long(i64::MAX) } else { value };
                 self.add_argument("x-stream-offset", value, stream)
             }
             (Some("rabbitmq:stream-filter"), _)
