@@ -53,6 +53,10 @@ pub struct Routed {
     pub(crate) targets: Vec<Target>,
     pub(crate) topic: TopicScratch,
     pub(crate) copies: Vec<RuleCopy>,
+    /// For each copy the slot of its queue, unless it is a dead letter.
+    pub(crate) copy_slots: Vec<Option<u32>>,
+    /// Whether the message has passed a Service Bus topic.
+    pub(crate) has_passed_topic: bool,
     /// The distinct exchanges, in the order in which they were found.
     visited: Vec<u32>,
     /// A bit set of the exchanges in `visited`, used once there is more than one.
@@ -75,6 +79,8 @@ impl Routed {
             targets: Vec::new(),
             topic: TopicScratch::default(),
             copies: Vec::new(),
+            copy_slots: Vec::new(),
+            has_passed_topic: false,
             visited: Vec::new(),
             seen: Vec::new(),
             repeated: false,
@@ -130,6 +136,17 @@ impl Routed {
         self.n_backing += 1;
     }
 
+    pub(crate) fn add_copy(&mut self, copy: RuleCopy, slot: Option<u32>) {
+        self.copies.push(copy);
+        self.copy_slots.push(slot);
+    }
+
+    /// Removes a queue from a finished result.
+    pub(crate) fn remove_queue(&mut self, at: usize) {
+        self.slots.swap_remove(at);
+        self.queues.swap_remove(at);
+    }
+
     pub(crate) fn refuse(&mut self) {
         self.refused = true;
     }
@@ -151,6 +168,7 @@ impl Routed {
         self.visited.clear();
         self.visited.push(exchange);
         self.depends_only_on_keys = true;
+        self.has_passed_topic = false;
         self.refused = false;
         self.n_backing = 0;
         self.repeated = false;
@@ -226,7 +244,7 @@ impl Routed {
     #[inline]
     fn forget_copies(&mut self) {
         if !self.copies.is_empty() {
-            self.copies = Vec::new();
+            (self.copies, self.copy_slots) = (Vec::new(), Vec::new());
         }
     }
 }

@@ -206,6 +206,7 @@ impl Router {
         };
         let input = || RuleInput::of_record(&record, now);
         let has_exchange = vhost.route_with(message.exchange, &routable, input, pass, &mut routed);
+        vhost.divert_sessionless(&input(), &mut routed);
         let queues = vhost.routed(&routed).filter(|queue| wanted(queue));
         targets.cells.extend(queues.filter_map(|queue| self.state.queues().get(queue.id)));
         for copy in routed.copies() {

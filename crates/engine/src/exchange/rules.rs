@@ -29,6 +29,9 @@ pub const DEAD_LETTER_FAULTS: &str = "x-dead-letter-filter-errors";
 /// The reason of the dead letter of a message for which a rule fails.
 pub const FAULT_REASON: &str = "FilterEvaluationError";
 
+/// The reason of the dead letter of a message that lacks the session id which its queue requires.
+pub const NO_SESSION_REASON: &str = "Session id is null";
+
 /// The name of the rule with which a subscription starts.
 pub const DEFAULT_RULE: &str = "$Default";
 
@@ -56,6 +59,10 @@ pub const CORRELATED: [&str; 8] = [
 const FALSE_FILTER: &str = "x-false-filter";
 const CORRELATION_FILTER: &str = "x-correlation-filter";
 const CORRELATION_PROPERTIES: &str = "x-correlation-properties";
+
+/// The only key of a table that stands for a timestamp, which exported definitions would turn into
+/// a number.
+const TIMESTAMP: &str = "timestamp";
 
 /// The arguments with the text and with the parameters.
 const SQL_FILTER: [&str; 2] = ["x-sql-filter", "x-sql-filter-parameters"];
@@ -166,7 +173,7 @@ impl Rule {
             Filter::False => arguments.insert(FALSE_FILTER, Value::Bool(true)),
             Filter::Sql(sql) => sql.write(&mut arguments, SQL_FILTER),
             Filter::Correlation(Correlation { system, properties }) => {
-                arguments.insert(CORRELATION_FILTER, Value::Table(system.clone()));
+                arguments.insert(CORRELATION_FILTER, stored(system));
                 insert_unless_empty(&mut arguments, CORRELATION_PROPERTIES, properties);
             }
         }
@@ -305,12 +312,35 @@ fn typed<'a, T>(
 }
 
 fn table(arguments: &Table, name: &str) -> Result<Option<Table>, String> {
-    typed(arguments, name, "a table", |value| value.as_table().cloned())
+    typed(arguments, name, "a table", |value| value.as_table().map(restored))
+}
+
+/// Returns a table of values as a binding stores it.
+fn stored(values: &Table) -> Value {
+    let mut values = values.clone();
+    for (_, value) in &mut values.0 {
+        if let Value::Timestamp(seconds) = *value {
+            let seconds = Value::Long(seconds.cast_signed());
+            *value = Value::Table(Table(vec![(TIMESTAMP.into(), seconds)]));
+        }
+    }
+    Value::Table(values)
+}
+
+/// Reverses [`stored`].
+fn restored(values: &Table) -> Table {
+    let mut values = values.clone();
+    for (_, value) in &mut values.0 {
+        if let Some(seconds) = value.as_table().and_then(|it| it.get(TIMESTAMP)?.as_i64()) {
+            *value = Value::Timestamp(seconds.cast_unsigned());
+        }
+    }
+    values
 }
 
 fn insert_unless_empty(arguments: &mut Table, name: &str, table: &Table) {
     if !table.is_empty() {
-        arguments.insert(name, Value::Table(table.clone()));
+        arguments.insert(name, stored(table));
     }
 }
 

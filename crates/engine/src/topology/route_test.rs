@@ -162,6 +162,7 @@ impl RouteTest {
         while let Some(slot) = routed.visited(test.n_exchanges) {
             test.n_exchanges += 1;
             let entry = vhost.exchanges.at(slot)?;
+            let n_copies = routed.copies.len();
             let input = || RuleInput::of_properties(message.properties);
             vhost.route_through(slot, message, &input, &mut |_| RouteDecision::Route, &mut routed);
             if let Index::Random(_) = entry.index {
@@ -170,7 +171,8 @@ impl RouteTest {
                 routed.accept(true);
             }
             let mut reached = BTreeSet::from_iter(routed.targets.iter().copied());
-            let copied = BTreeSet::from_iter(routed.copies.drain(..).map(|copy| copy.queue));
+            let copied =
+                BTreeSet::from_iter(routed.copies.iter().skip(n_copies).map(|copy| copy.queue));
             let all = vhost.queues.iter().take(if copied.is_empty() { 0 } else { usize::MAX });
             let copied = all.filter(|(_, queue)| copied.contains(&queue.meta.id));
             reached.extend(copied.map(|(slot, _)| Target::queue(slot)));

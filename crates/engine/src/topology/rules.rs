@@ -1,14 +1,22 @@
 //! Admits the rules of a Service Bus topic, and turns their results into copies for queues.
 
 use super::vhost::Vhost;
+use crate::annotation::Reason;
 use crate::command::{BindingSpec, Destination};
 use crate::error::BrokerError;
-use crate::exchange::rules::{DEAD_LETTER_FAULTS, Matched, Rule, RuleCopy, RuleIndex, RuleInput};
+use crate::exchange::rules::{
+    DEAD_LETTER_FAULTS, FAULT_REASON, Matched, NO_SESSION_REASON, Rule, RuleCopy, RuleIndex,
+    RuleInput,
+};
 use crate::exchange::targets::Target;
 use crate::exchange::{Index, check};
 use crate::ids::QueueId;
+use crate::queue_meta::QueueMeta;
 use crate::router::Routed;
+use crate::session;
 use leveret_codec::Value;
+
+const NO_SESSION_TEXT: &str = "The entity requires sessions, but the message has no session id.";
 
 impl Vhost {
     /// Returns the number of a topic's rules, and of those with SQL.
@@ -50,22 +58,59 @@ impl Vhost {
         for (target, mut copy) in copies {
             if let Some(queue) = self.live_queue(target.slot()) {
                 copy.queue = queue;
-                out.copies.push(copy);
+                out.add_copy(copy, Some(target.slot()));
             }
         }
         for (target, description) in faults {
-            let queue = self.queue_for_faults(target);
-            out.copies.extend(queue.map(|queue| RuleCopy::of_fault(queue, input, &description)));
+            let reason = Reason::new(FAULT_REASON.as_bytes(), description.as_bytes());
+            if let Some(queue) = self.queue_for_faults(target) {
+                out.add_copy(RuleCopy::dead_letter(queue, input, &reason), None);
+            }
         }
         out.copies.len() > n_before
+    }
+
+    /// Sends a routed message that has no session id to the dead-letter queues of the queues that
+    /// require one. Their refusal would fail a publish that other subscriptions have stored, or
+    /// hold up the letters behind this one for ever.
+    #[doc(hidden)]
+    pub fn divert_sessionless(&self, input: &RuleInput<'_>, out: &mut Routed) {
+        let letters_of = |queue: &QueueMeta| {
+            let requires = queue.arguments.get(session::QUEUE_ARGUMENT).and_then(Value::as_bool);
+            if requires == Some(true) { self.dead_letter_queue(queue) } else { None }
+        };
+        let reason = || Reason::new(NO_SESSION_REASON.as_bytes(), NO_SESSION_TEXT.as_bytes());
+        for (slot, copy) in out.copy_slots.iter().zip(&mut out.copies) {
+            if let Some(queue) = slot.and_then(|slot| letters_of(&self.queues.at(slot)?.meta))
+                && session::id_of(&copy.properties).is_none()
+            {
+                let (properties, sections) = (&copy.properties[..], copy.sections.view());
+                let changed = RuleInput { properties, sections, body: &[], now: input.now };
+                *copy = RuleCopy::dead_letter(queue, &changed, &reason());
+            }
+        }
+        for at in (0..out.slots().len()).rev() {
+            let entry = self.queues.at(out.slots()[at]);
+            let Some(queue) = entry.and_then(|entry| letters_of(&entry.meta)) else { continue };
+            out.depends_on_more_than_keys();
+            if session::id_of(input.properties).is_none() {
+                out.remove_queue(at);
+                out.add_copy(RuleCopy::dead_letter(queue, input, &reason()), None);
+            }
+        }
     }
 
     /// Returns the dead-letter queue of a destination, if it has one and wants its rules' faults.
     fn queue_for_faults(&self, target: Target) -> Option<QueueId> {
         let queue = &self.queues.at(target.slot()).filter(|_| !target.is_exchange())?.meta;
         let is_wanted = queue.arguments.get(DEAD_LETTER_FAULTS) != Some(&Value::Bool(false));
+        self.dead_letter_queue(queue).filter(|_| is_wanted)
+    }
+
+    /// Returns the queue to which a queue dead-letters through the default exchange.
+    fn dead_letter_queue(&self, queue: &QueueMeta) -> Option<QueueId> {
         let letters = queue.settings.dead_letter.as_ref().filter(|it| it.exchange.is_empty());
-        let name = letters.filter(|_| is_wanted)?.routing_key.as_ref()?;
+        let name = letters?.routing_key.as_ref()?;
         let is_internal = super::vhost::is_backing_queue_name(name.as_bytes());
         self.live_queue(self.queues.slot(&**name).filter(|_| !is_internal)?)
     }

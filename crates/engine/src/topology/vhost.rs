@@ -304,6 +304,9 @@ impl Vhost {
             position += 1;
         }
         out.finish(&self.queue_ids);
+        if out.has_passed_topic {
+            self.divert_sessionless(&input(), out);
+        }
         true
     }
 
@@ -353,11 +356,11 @@ impl Vhost {
             entry.index.route(message, out)
         };
         let mut has_copies = false;
-        if let Index::Rules(rules) = &entry.index
-            && !rules.is_constant()
-            && !is_duplicate
-        {
-            (has_copies, repeated) = (self.apply_rules(rules, &input(), out), true);
+        if let Index::Rules(rules) = &entry.index {
+            out.has_passed_topic = true;
+            if !rules.is_constant() && !is_duplicate {
+                (has_copies, repeated) = (self.apply_rules(rules, &input(), out), true);
+            }
         }
         if !self.deleting.is_empty() {
             out.targets.retain(|to| to.is_exchange() || !self.deleting.contains_key(&to.slot()));

@@ -3,8 +3,8 @@
 //! The changes are made to the AMQP 1.0 sections. Only the changed fields are then carried over to
 //! the 0-9-1 properties, so that those keep whatever AMQP 1.0 cannot express.
 
+use super::RuleInput;
 use super::fields::{Fields, PARTITION_KEY};
-use super::{FAULT_REASON, RuleInput};
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::QueueId;
@@ -63,9 +63,8 @@ impl RuleCopy {
         block
     }
 
-    /// Returns the dead letter of a message for which a rule has failed.
-    pub(crate) fn of_fault(queue: QueueId, input: &RuleInput<'_>, description: &str) -> Self {
-        let reason = Reason::new(FAULT_REASON.as_bytes(), description.as_bytes());
+    /// Returns the dead letter of a message that cannot enter its queue.
+    pub(crate) fn dead_letter(queue: QueueId, input: &RuleInput<'_>, reason: &Reason) -> Self {
         let properties = reason.write_into(input.properties);
         Self { queue, properties, sections: input.sections.carried().into(), expiry: Expiry::Never }
     }

@@ -311,3 +311,39 @@ fn forwarding_that_could_lose_messages_is_refused() {
     assert_eq!(queue.forward_target().unwrap().routing_key.as_deref(), Some("next"));
     assert!(queue.effective_settings(Default::default()).forwards);
 }
+
+#[test]
+fn message_without_a_session_goes_to_the_dead_letters_of_a_session_subscription() {
+    let mut topology = with_rules([bind("s", "plain", Filter::True, None)]);
+    let arguments = [
+        ("x-queue-type", "quorum".into()),
+        ("x-requires-session", Value::Bool(true)),
+        ("x-dead-letter-exchange", "".into()),
+        ("x-dead-letter-routing-key", "dead".into()),
+    ];
+    let sessions = topology.declare(durable("sessions", &arguments)).id;
+    let [plain, dead] = ["s", "dead"].map(|name| topology.queue("/", name).unwrap().id);
+    run(&mut topology, bind("sessions", "plain", Filter::True, None));
+    let writer = PropertiesWriter { app_id: Some(b"g"), ..Default::default() };
+    let routed = publish(&topology, &(writer.to_bytes().unwrap(), Vec::new()));
+    assert!(routed.queues().len() == 2 && !routed.depends_only_on_keys());
+
+    run(&mut topology, bind("sessions", "a", Filter::True, Some("SET sys.SessionId = 'g'")));
+    run(&mut topology, bind("sessions", "b", Filter::True, Some("SET b = 1")));
+    let routed = publish(&topology, &order("", 0));
+    assert_eq!(routed.queues(), [plain]);
+    assert_eq!(Vec::from_iter(routed.copies().iter().map(|it| it.queue)), [sessions, dead, dead]);
+    let reason = Value::from("Session id is null");
+    assert_eq!(headers(&routed.copies()[2]).get("x-dead-letter-reason"), Some(&reason));
+}
+
+#[test]
+fn timestamp_in_a_rule_is_stored_in_a_form_that_json_keeps() {
+    let properties = table(&[("at", Value::Timestamp(7))]);
+    let filter = Filter::Correlation(Correlation { properties, ..Default::default() });
+    let rule = Rule { name: "r".into(), filter, action: None };
+    let arguments = rule.arguments();
+    let wanted = table(&[("at", Value::Table(table(&[("timestamp", Value::Long(7))])))]);
+    assert_eq!(arguments.get("x-correlation-properties"), Some(&Value::Table(wanted)));
+    assert_eq!(Rule::from_binding(b"r", &arguments), Ok(rule));
+}

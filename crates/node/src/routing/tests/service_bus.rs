@@ -134,3 +134,14 @@ fn topics_and_forwarding_are_refused_below_feature_level_2() {
         assert!(refusal.unwrap_err().to_string().contains("needs feature level 2"));
     }
 }
+
+#[test]
+fn forwarded_message_without_a_session_is_dead_lettered_by_its_target() {
+    let mut broker = Standalone::new();
+    let (arguments, dead) = (forwarding("", "next"), broker.queue("dead", &[]));
+    let sessions = [("x-requires-session", Value::Bool(true))];
+    broker.queue("next", &[&arguments[..5], &sessions[..]].concat());
+    let source = broker.queue("q", &arguments);
+    publish(&mut broker, ("", "q"));
+    assert_eq!((take_numbers(&broker, dead), n_messages(&broker, source)), (vec![0, 1, 2], 0));
+}
