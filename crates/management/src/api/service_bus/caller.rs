@@ -85,6 +85,7 @@ impl<'a> KeyHolder<'a> {
         plan: impl FnOnce(&Planner<'_>) -> Result<Plan, Error>,
     ) -> Result<(), Failure> {
         let Self { app, caller, .. } = self;
+        let _turn = changes::wait_for_turn(self.vhost()).await;
         let plan = changes::plan(app, self.vhost(), caller.name(), plan)?;
         let permitted = || app.read(|it| plan.authorise(it, caller.user(), self.vhost()));
         caller.authorize(permitted).await?;

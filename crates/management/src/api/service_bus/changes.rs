@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_engine::BrokerError;
 use leveret_service_bus::atom::Content;
 use leveret_service_bus::{Error, Kind, Plan, Planner, Rule, read};
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::failure::Failure;
 use super::resource::Resource;
@@ -53,6 +54,13 @@ pub(super) fn delete(planner: &Planner<'_>, resource: &Resource<'_>) -> Result<P
         }
         _ => Err(Error::Invalid("Only an entity or a rule can be deleted.".to_owned())),
     }
+}
+
+/// Waits until this node makes no other change in a vhost. Two plans from the same state could
+/// otherwise both take one name. Vhosts share a fixed number of locks.
+pub(super) async fn wait_for_turn(vhost: &str) -> MutexGuard<'static, ()> {
+    static LOCKS: [Mutex<()>; 64] = [const { Mutex::const_new(()) }; 64];
+    LOCKS[vhost.bytes().map(usize::from).sum::<usize>() % LOCKS.len()].lock().await
 }
 
 /// Runs `plan` on the current state of a vhost.
