@@ -137,7 +137,7 @@ impl QueueFeed {
         let is_over = sender.n_held() > 0 && self.holds_until.is_some_and(|at| at <= cx.now);
         let n_kept = if is_over { 0 } else { sender.credit as usize };
         self.put_back_held(sender, n_kept, cx);
-        let until = self.holds_until.unwrap_or(cx.now.plus(HELD_MS_MAX));
+        let until = self.holds_until.unwrap_or_else(|| cx.now.plus(HELD_MS_MAX));
         self.holds_until = (sender.n_held() > 0).then_some(until);
         is_over
     }
