@@ -10,7 +10,6 @@ from azure.servicebus.exceptions import (
     MessagingEntityNotFoundError,
     ServiceBusAuthenticationError,
     ServiceBusAuthorizationError,
-    ServiceBusError,
 )
 from clients import KEY, key_of, take, texts
 from nodes import curl
@@ -45,7 +44,7 @@ def test_a_key_has_the_permissions_of_its_user(bus):
     bus.send("for the reader")
     with pytest.raises(REFUSED):
         send_with(key_of("reader"), bus)
-    with pytest.raises(ServiceBusError, match="access to vhost '/' refused for user 'stranger'"):
+    with pytest.raises(ServiceBusAuthenticationError):
         send_with(key_of("stranger"), bus)
     for user in ("reader", "stranger"):
         with bus.broker.admin(key_of(user)) as admin, pytest.raises(HttpResponseError) as refusal:
