@@ -255,10 +255,10 @@ async fn peer_added_during_start_frames_gets_one_frame_connection() {
             while transport.peers.lock().is_empty() {
                 std::thread::yield_now();
             }
-            transport.start_frames(Incarnation(1), Arc::clone(&frames) as _);
+            transport.start_frames(Incarnation(1), frames);
         });
-        // This test, the transport, and one sender per node.
-        assert_eq!(Arc::strong_count(&frames) as u64, 2 + NODES);
+        // The transport, and one sender per node.
+        assert_eq!(Arc::strong_count(transport.frames.get().unwrap()) as u64, 1 + NODES);
     }
 }
 

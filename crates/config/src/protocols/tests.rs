@@ -103,8 +103,11 @@ fn mqtt_listens_only_when_asked_and_enforces_its_restrictions() {
     let read = mqtt(&format!("{listener}{text}")).unwrap();
     assert_eq!(read.ssl_cert_client_id_from, crate::mqtt::ClientIdFrom::SubjectAlternativeName);
     assert_eq!(read.ssl_cert_login_san_type, crate::SanType::Uri);
-    for key in ["mqtt.ssl_cert_client_id_from", "mqtt.allow_anonymus"] {
-        assert!(mqtt(&format!("{listener}{key} = false")).unwrap_err().contains(key));
+    for (key, expected) in [
+        ("mqtt.ssl_cert_client_id_from", "mqtt.conf:2: unknown variant `false`"),
+        ("mqtt.allow_anonymus", "mqtt.allow_anonymus"),
+    ] {
+        assert!(mqtt(&format!("{listener}{key} = false")).unwrap_err().contains(expected));
     }
     let terms = "[{rabbitmq_mqtt, [{tcp_listeners, [1885]}, {vhost, <<\"v\">>}]}].";
     let read = load("mqtt.config", terms, "rabbitmq_management").unwrap().mqtt;
