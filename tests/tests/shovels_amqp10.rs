@@ -280,6 +280,15 @@ fn stream_is_resumed_after_a_restart_of_the_shovel() {
 }
 
 #[test]
+fn stream_without_a_start_is_refused() {
+    let Some(here) = Broker::own(&Options::default()) else { return };
+    let stream = arguments([("x-queue-type", text("stream"))]);
+    let _client = connect(&here, stream, FieldTable::default());
+    define(&here, &source(&here));
+    wait_for_status(&here, "set 'x-stream-offset'");
+}
+
+#[test]
 fn start_at_next_is_kept_before_a_message_has_moved() {
     let Some(here) = Broker::own(&Options::default()) else { return };
     let stream = arguments([("x-queue-type", text("stream"))]);

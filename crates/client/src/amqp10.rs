@@ -226,6 +226,12 @@ impl Session {
         link.sent_bytes.is_none()
     }
 
+    /// Returns whether the peer has attached a link to a stream of leveret or RabbitMQ.
+    #[must_use]
+    pub fn is_stream(&self, link: LinkIndex) -> bool {
+        self.links.get(link).is_some_and(|link| link.is_stream)
+    }
+
     /// Returns the number of further messages that a link may carry.
     #[must_use]
     pub fn credit(&self, link: LinkIndex) -> u32 {

@@ -69,6 +69,7 @@ pub(super) struct Link {
     /// Whether the peer has answered with a terminus. Otherwise its detach follows.
     is_accepted: bool,
     pub(super) is_detached: bool,
+    pub(super) is_stream: bool,
     delivery_count: u32,
     pub(super) credit: u32,
     /// The bytes sent of an incomplete message.
@@ -87,6 +88,7 @@ impl Link {
             peer_handle: None,
             is_accepted: false,
             is_detached: false,
+            is_stream: false,
             delivery_count: 0,
             credit: 0,
             sent_bytes: None,
@@ -106,6 +108,9 @@ impl Link {
             self.is_accepted = attach.target.is_some();
         } else {
             self.is_accepted = attach.source.is_some();
+            // rabbitmq: only a stream offers filters; other brokers also copy from their topics
+            self.is_stream = attach.source.is_some_and(|it| it.distribution_mode == Some("copy"))
+                && attach.offered_capabilities.contains("AMQP_FILTEX_PROP_V1_0");
             self.delivery_count = attach.initial_delivery_count.unwrap_or(0);
         }
     }

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::endpoint::Endpoint;
 use crate::hash::fnv1a;
-use crate::transfer::{MESSAGE_BYTES_MAX, WINDOW_MESSAGES_MAX};
+use crate::transfer::{MESSAGE_BYTES_MAX, STREAM_OFFSET, WINDOW_MESSAGES_MAX};
 use crate::{Host, LinkError};
 
 /// The room in a message for all but its body.
@@ -78,6 +78,8 @@ pub(super) struct Amqp10 {
     answers: VecDeque<Answer>,
     /// The response that waits for the broker's attach.
     on_attached: Option<Answer>,
+    /// Whether the receiving link has named its start in a stream.
+    has_offset: bool,
     receiver: Receiver,
     sender: Sender,
 }
@@ -127,6 +129,7 @@ impl Amqp10 {
             has_heard: true,
             answers: VecDeque::new(),
             on_attached: None,
+            has_offset: false,
             receiver: Receiver::default(),
             sender: Sender::new(node),
         })
@@ -181,6 +184,12 @@ impl Amqp10 {
             Ok(())
         });
         receiver.end_batch(session, output);
+        if self.session.is_stream(LINK) && !self.has_offset {
+            return Err(LinkError::new(
+                "the source is a stream, so set 'x-stream-offset' in 'src-consumer-args': without \
+                 a stored start, a reconnect would skip messages",
+            ));
+        }
         let has_answered = self.answer(control, &mut handle)?;
         if self.session.is_closed() {
             control.on_closed();
@@ -270,7 +279,9 @@ impl Amqp10 {
         if !is_first {
             return self.answers.push_back(answer);
         }
-        let (filter, properties) = receiver::link_maps(&(&consume.arguments).into());
+        let arguments: leveret_codec::Table = (&consume.arguments).into();
+        self.has_offset = arguments.contains_key(STREAM_OFFSET);
+        let (filter, properties) = receiver::link_maps(&arguments);
         let options = LinkOptions {
             name: consume.consumer_tag.as_str(),
             role: Role::Receiver,
