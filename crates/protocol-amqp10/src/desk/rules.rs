@@ -7,7 +7,8 @@ use leveret_amqp10::condition::NOT_ALLOWED;
 use leveret_amqp10::{Map, Style, Value, Writer, to_table, write_table};
 use leveret_engine::{BrokerError, Command};
 use leveret_service_bus::{
-    Address, Correlation, Filter, Planner, Rule, Sql, SubQueue, check_property_name, read,
+    Address, CORRELATED, Correlation, Filter, Planner, Rule, Sql, SubQueue, check_property_name,
+    read,
 };
 
 use super::response::{Reply, field};
@@ -17,17 +18,17 @@ use crate::dialect::service_bus::condition::ARGUMENT_ERROR;
 use crate::fault::{Fault, Handled};
 use crate::limits::RULES_PAGE_MAX;
 
-/// The system properties of a correlation filter: in a request and in a rule. A response lists them
-/// in this order.
-const CORRELATED: [(&str, &str); 8] = [
-    ("correlation-id", "CorrelationId"),
-    ("message-id", "MessageId"),
-    ("to", "To"),
-    ("reply-to", "ReplyTo"),
-    ("label", "Label"),
-    ("session-id", "SessionId"),
-    ("reply-to-session-id", "ReplyToSessionId"),
-    ("content-type", "ContentType"),
+/// The keys of a request for the system properties in [`CORRELATED`]. A response has no keys, and
+/// lists the properties in this order.
+const REQUEST_KEYS: [&str; CORRELATED.len()] = [
+    "correlation-id",
+    "message-id",
+    "to",
+    "reply-to",
+    "label",
+    "session-id",
+    "reply-to-session-id",
+    "content-type",
 ];
 
 const RULE: u64 = 0x137_0000_0004;
@@ -117,7 +118,7 @@ fn read_correlation(fields: Map<'_>) -> Handled<Correlation> {
     let properties = fields.get("properties").and_then(Value::as_map).unwrap_or_default();
     properties.named().try_for_each(|(name, _)| check_property_name(name))?;
     let mut filter = Correlation { properties: to_table(properties), ..Correlation::default() };
-    for (key, name) in CORRELATED {
+    for (key, name) in REQUEST_KEYS.into_iter().zip(CORRELATED) {
         if fields.get(key).is_some_and(|value| !value.is_null()) {
             filter.system.insert(name, field(fields, key, Value::as_text)?);
         }
@@ -132,7 +133,7 @@ fn write_rule(rule: &Rule, out: &mut Writer<'_>) {
             Filter::False => described_list(fields, FALSE_FILTER, |_| {}),
             Filter::Sql(sql) => write_sql(fields, SQL_FILTER, sql),
             Filter::Correlation(filter) => described_list(fields, CORRELATION_FILTER, |fields| {
-                for (_, name) in CORRELATED {
+                for name in CORRELATED {
                     fields.value(filter.system.get(name).and_then(|value| value.as_str()));
                 }
                 write_table(fields, &filter.properties, Style::Arguments);
