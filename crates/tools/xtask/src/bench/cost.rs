@@ -1,0 +1,132 @@
+//! `cargo xtask bench cost`: the instructions, allocations and system calls per message.
+//!
+//! The broker runs under callgrind, whose counts depend on the machine's speed only through the
+//! broker's timers. They show a change of a few per cent, which timings on a shared machine cannot.
+//! A load with several clients would batch differently from run to run, so each load has one client
+//! of each kind.
+
+mod baseline;
+mod profile;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+
+use self::baseline::Baseline;
+use self::profile::Counts;
+use super::runner::Runner;
+use crate::broker::Broker;
+use crate::checkout::Checkout;
+use crate::process;
+
+/// The word that selects this benchmark on the command line.
+pub(super) const NAME: &str = "cost";
+
+const BASELINE: &str = "crates/tools/xtask/benchmarks/cost.json";
+
+/// A load: its name in the baseline, its number of messages, and the options of `leveret perf`.
+/// `N` in the options stands for that number.
+type Load = (&'static str, u64, &'static str);
+
+const LOADS: [Load; 8] = [
+    ("rpc", 5_000, "--pattern rpc --size 256 --messages N"),
+    ("drain", 5_000, "--size 256 --persistent --prefill N --prefetch 1 --ack-every 1"),
+    ("churn", 2_000, "--pattern churn --size 256 --messages N"),
+    ("get", 5_000, "--pattern get --size 256 --messages N"),
+    ("confirm", 2_000, "--size 1k --persistent --properties --confirms 1 -y 0 --messages N"),
+    (
+        "confirms",
+        100_000,
+        "--size 1k --persistent --properties --confirms 1000 --ack-every 100 --messages N",
+    ),
+    ("topic", 200_000, "--size 256 --properties --topic-keys 1000 --messages N"),
+    ("flood", 1_000_000, "--size 16 --messages N"),
+];
+
+/// Measures every load. With `saves` it stores the results as the baseline; otherwise it fails if
+/// one exceeds the baseline.
+pub(super) fn run(checkout: &Checkout, runner: &Runner, saves: bool) -> anyhow::Result<()> {
+    let file = checkout.root().join(BASELINE);
+    let stored = if saves { Baseline::default() } else { Baseline::read(&file)? };
+    let mut measured = Baseline::default();
+    println!("| load | instructions | allocations | system calls |\n|---|---:|---:|---:|");
+    for load @ (name, ..) in LOADS {
+        let cost = measure(runner, load).with_context(|| format!("cannot measure `{name}`"))?;
+        println!("{}", stored.row(name, cost));
+        measured.insert(name, cost);
+    }
+    if saves {
+        return measured.write(&file);
+    }
+    let worse = stored.exceeded_by(&measured);
+    ensure!(
+        worse.is_empty(),
+        "above the baseline: {}; if that is intended, run again with --save-baseline",
+        worse.join(", ")
+    );
+    Ok(())
+}
+
+/// Returns the counts per message of a load on a new broker.
+fn measure(runner: &Runner, (_, n_messages, options): Load) -> anyhow::Result<Counts> {
+    let mut profiled = Profiled::start(runner)?;
+    let uri = profiled.broker.address().uri();
+    let mut count = |n: u64| {
+        let n = n.to_string();
+        let load: Vec<_> = options.split(' ').map(|it| if it == "N" { &*n } else { it }).collect();
+        runner.perf(&load, &["--uri", &uri, "--durable", "--duration", "600s"])?;
+        profiled.take_counts()
+    };
+    // The first run fills caches and buffers. The second has the fixed costs of the third.
+    let n_few = n_messages / 10;
+    count(n_few)?;
+    let few = count(n_few)?;
+    Ok(count(n_few + n_messages)?.per_message_beyond(few, n_messages))
+}
+
+/// A broker under callgrind.
+struct Profiled {
+    broker: Broker,
+    /// The name of the dumps, without their number.
+    dump: PathBuf,
+    n_dumps: u32,
+}
+
+impl Profiled {
+    fn start(runner: &Runner) -> anyhow::Result<Self> {
+        let dump = runner.dir.join("callgrind.out");
+        let mut valgrind = process::command("valgrind");
+        valgrind
+            .args(["--tool=callgrind", "--instr-atstart=no", "--collect-systime=yes"])
+            .args(["--compress-strings=no", "--dump-line=no", "--fair-sched=yes"])
+            .arg(format!("--callgrind-out-file={}", dump.display()))
+            .arg(&runner.program)
+            // A second thread would add a watchdog, whose cost grows with the duration.
+            .env("LEVERET_WORKER_THREADS", "1");
+        let broker = runner.fresh_broker_under(valgrind).context("`cost` needs valgrind")?;
+        monitor(&broker, "instrumentation on")?;
+        Ok(Self { broker, dump, n_dumps: 0 })
+    }
+
+    /// Returns the counts since the previous call.
+    fn take_counts(&mut self) -> anyhow::Result<Counts> {
+        monitor(&self.broker, "dump")?;
+        self.n_dumps += 1;
+        read_dump(&self.dump.with_extension(format!("out.{}", self.n_dumps)))
+    }
+}
+
+/// Runs a command of callgrind's monitor in the broker.
+fn monitor(broker: &Broker, command: &str) -> anyhow::Result<()> {
+    let mut vgdb = process::command("vgdb");
+    let output = vgdb.arg(format!("--pid={}", broker.id())).args(command.split(' ')).output();
+    let output = output.context("cannot start vgdb, which comes with valgrind")?;
+    ensure!(output.status.success(), "vgdb failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+fn read_dump(file: &Path) -> anyhow::Result<Counts> {
+    let text = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    Counts::parse(&String::from_utf8_lossy(&text))
+}
