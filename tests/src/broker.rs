@@ -107,8 +107,7 @@ pub fn leveret() -> PathBuf {
     });
     found.unwrap_or_else(|| {
         panic!(
-            "no leveret binary in the target directory: build it with \
-             `cargo build -p leveret-server --bin leveret` (same profile and target folder)"
+            "no leveret binary in the target directory: run the tests with `cargo test`, which builds it"
         )
     })
 }

@@ -1,12 +1,8 @@
 //! The black-box test harness: broker processes, an AMQP client that can send invalid input, and
 //! waits with timeouts. It uses the broker only through its binary and its sockets.
 //!
-//! The tests run the `leveret` binary in their target directory, or the one named by `LEVERET_BIN`.
-//! Building the tests does not rebuild it:
-//!
-//! ```text
-//! cargo build -p leveret-server --bin leveret && cargo test -p leveret-tests
-//! ```
+//! The tests run the binary that `LEVERET_BIN` names, or else the `leveret` in their target
+//! directory, which `.cargo/runner` builds before they start.
 //!
 //! With `LEVERET_TEST_AMQP=HOST:PORT`, the tests run against an external broker, which may be
 //! RabbitMQ. `LEVERET_TEST_MANAGEMENT=HOST:PORT` names its management API, and

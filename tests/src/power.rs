@@ -52,11 +52,7 @@ pub struct CutStats {
 pub fn library() -> PathBuf {
     let mut library = crate::leveret();
     library.set_file_name("libleveret_power_loss.so");
-    assert!(
-        library.is_file(),
-        "there is no {}: build it with `cargo build -p leveret-power-loss`",
-        library.display()
-    );
+    assert!(library.is_file(), "there is no {}: build it with `cargo build`", library.display());
     library
 }
 
