@@ -36,5 +36,5 @@ jobs:
             target/cargo-semver-checks-*
             target/released
             target/rocksdb
-          key: tools-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'crates/tools/xtask/src/rocksdb.rs') }}
+          key: tools-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', '.cargo/c++', 'crates/tools/xtask/src/upgrade/release.rs') }}
       - run: cargo xtask test ${{ inputs.all && '--all' || '' }}

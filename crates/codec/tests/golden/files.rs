@@ -2,7 +2,7 @@
 
 #![expect(clippy::expect_used, reason = "a test fails by panicking")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// One direction of one connection.
 pub(crate) struct Golden {
@@ -19,7 +19,12 @@ pub(crate) fn directory() -> PathBuf {
 
 /// Loads all golden streams, sorted by name.
 pub(crate) fn load() -> Vec<Golden> {
-    let mut all: Vec<_> = std::fs::read_dir(directory())
+    load_from(&directory())
+}
+
+/// Like [`load`], for the fuzzer, which is in another package.
+pub(crate) fn load_from(directory: &Path) -> Vec<Golden> {
+    let mut all: Vec<_> = std::fs::read_dir(directory)
         .expect("read the golden directory")
         .map(|entry| entry.expect("read a directory entry").path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "hex"))

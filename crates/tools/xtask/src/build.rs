@@ -1,9 +1,9 @@
-//! `cargo xtask build`: builds an optimised binary against the prebuilt RocksDB.
+//! `cargo xtask build`: builds an optimised binary.
 
 use std::path::PathBuf;
 
 use crate::checkout::Checkout;
-use crate::{process, rocksdb, setup};
+use crate::{process, setup};
 
 /// The optimised profiles of the workspace's `Cargo.toml`.
 #[derive(Clone, Copy)]
@@ -24,7 +24,6 @@ pub(crate) fn binary(checkout: &Checkout, profile: Profile) -> anyhow::Result<Pa
         Profile::Release => "release",
     };
     setup::run(setup::Scope::Run)?;
-    rocksdb::prepare(checkout)?;
     let mut cargo = process::cargo(checkout.root(), &["build", "--locked", "--profile", profile]);
     process::show(cargo.args(["--package", "leveret-server", "--bin", "leveret"]))?;
     Ok(checkout.target().join(profile).join("leveret"))
@@ -33,4 +32,10 @@ pub(crate) fn binary(checkout: &Checkout, profile: Profile) -> anyhow::Result<Pa
 pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
     println!("{}", binary(checkout, Profile::Release)?.display());
     Ok(())
+}
+
+/// Builds the crate that links RocksDB, with the features that its tests select.
+pub(crate) fn rocksdb(checkout: &Checkout) -> anyhow::Result<()> {
+    let build = ["build", "--package", "leveret-store", "--package", "leveret-features"];
+    process::show(&mut process::cargo(checkout.root(), &build))
 }

@@ -17,6 +17,7 @@ mod checkout;
 mod conda;
 mod deny;
 mod differential;
+mod features;
 mod fmt;
 mod fuzz;
 mod installed;
@@ -28,7 +29,6 @@ mod package;
 mod process;
 mod programs;
 mod release;
-mod rocksdb;
 mod run;
 mod setup;
 mod soak;
@@ -38,6 +38,7 @@ mod tidy;
 mod unit;
 mod upgrade;
 mod workflows;
+mod workspace;
 
 use std::process::ExitCode;
 
@@ -55,7 +56,7 @@ struct Cli {
 enum Command {
     /// Install the tools that the tests need, or print the command that installs them.
     Setup,
-    /// Compile RocksDB once for all profiles.
+    /// Compile only RocksDB, for the dev profile. Every build does this by itself.
     Rocksdb,
     /// Build the release binary and print its path.
     Build,
@@ -69,6 +70,8 @@ enum Command {
     Lint,
     /// Check crate layering, the node's import order, file headers and sizes, and links in docs.
     Tidy,
+    /// Check that `cargo build` and the tests of each package share their compiled code.
+    Features,
     /// Check the licences and sources of all dependencies.
     Deny(deny::Options),
     /// Build the broker and the programs that test it, with the dev profile.
@@ -124,7 +127,8 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
     let checkout = Checkout::find()?;
     let compiles = matches!(
         command,
-        Command::Lint
+        Command::Rocksdb
+            | Command::Lint
             | Command::Programs
             | Command::Api
             | Command::Unit(_)
@@ -137,17 +141,17 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
     );
     if compiles {
         setup::run(setup::Scope::Run)?;
-        rocksdb::prepare(&checkout)?;
     }
     match command {
         Command::Setup => setup::run(setup::Scope::Test),
-        Command::Rocksdb => rocksdb::prepare(&checkout),
+        Command::Rocksdb => build::rocksdb(&checkout),
         Command::Build => build::run(&checkout),
         Command::Run(options) => run::run(&checkout, &options),
         Command::Test(options) => test::run(&checkout, &options),
         Command::Fmt(options) => fmt::run(&checkout, &options),
         Command::Lint => lint::run(&checkout),
         Command::Tidy => tidy::run(&checkout),
+        Command::Features => features::run(&checkout),
         Command::Deny(options) => deny::run(&checkout, &options),
         Command::Programs => programs::run(&checkout),
         Command::Api => api::run(&checkout),

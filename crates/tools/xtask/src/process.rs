@@ -5,27 +5,14 @@ use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use crate::{programs, rocksdb};
+use crate::programs;
 
 /// Interval at which a child is polled for its exit.
 const POLL: Duration = Duration::from_millis(20);
-
-/// Cargo settings that shorten a build which is not edited and repeated. They apply only to the
-/// workspace's crates, so the compiled dependencies remain those of every other build.
-const FOR_ONE_RUN: [(&str, &str); 2] =
-    [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "0")];
-
-static BUILDS_FOR_ONE_RUN: AtomicBool = AtomicBool::new(false);
-
-/// Makes all later builds omit incremental data and debug info, unless the user has set either.
-pub(crate) fn build_for_one_run() {
-    BUILDS_FOR_ONE_RUN.store(true, Ordering::Relaxed);
-}
 
 /// Returns a command without the variables that `cargo run` set for this process. Build scripts
 /// that watch them would otherwise rerun on every switch between `cargo` and `cargo xtask`.
@@ -40,24 +27,18 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(&name);
         }
     }
-    if BUILDS_FOR_ONE_RUN.load(Ordering::Relaxed) {
-        command.envs(FOR_ONE_RUN.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
-    }
     command
 }
 
-/// Returns a cargo command that runs in `root` and links the prebuilt RocksDB.
+/// Returns a cargo command that runs in `root`.
 pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
     let mut cargo = command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(root).args(args);
-    rocksdb::link(&mut cargo);
     cargo
 }
 
-/// Builds a workspace binary with the dev profile and the same dependency features as the tests.
-///
-/// Tests enable more features of some dependencies, and a build without them would compile their
-/// dependents twice. Cargo resolves examples like tests, so the smallest example is built too.
+/// Builds a binary with the dev profile. The whole workspace is selected, so that the dependencies
+/// have the same features as in the tests.
 ///
 /// # Errors
 /// Fails if the build fails.
@@ -65,7 +46,7 @@ pub(crate) fn build(root: &Path, program: &str) -> anyhow::Result<()> {
     if programs::is_built(program) {
         return Ok(());
     }
-    show(&mut cargo(root, &["build", "--workspace", "--bin", program, "--example", "fuzz_smoke"]))
+    show(&mut cargo(root, &["build", "--workspace", "--bin", program]))
 }
 
 /// Prints a command line and runs it with inherited output.

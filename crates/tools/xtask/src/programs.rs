@@ -23,7 +23,6 @@ static LAPIN_TESTS: OnceLock<PathBuf> = OnceLock::new();
 pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
     let build = ["build", "--workspace", "--message-format=json-render-diagnostics"];
     let mut cargo = process::cargo(checkout.root(), &build);
-    // The test target also selects the dependency features of the tests; see `process::build`.
     cargo.args(["--test", LAPIN_TARGET]).args(BINARIES.iter().flat_map(|name| ["--bin", name]));
     let output = cargo.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
     ensure!(output.status.success(), "the build failed ({})", output.status);

@@ -31,12 +31,11 @@ struct Step {
 }
 
 /// The cheap steps, which report most mistakes within seconds, and the builds that others need.
-const FIRST: [Step; 6] = [
+const FIRST: [Step; 5] = [
     Step::same("setup", "system tools"),
     Step::same("fmt", "rustfmt"),
     Step::same("tidy", "layering, import order, headers, links"),
     Step::same("deny", "licences and sources of dependencies"),
-    Step::same("rocksdb", "the RocksDB library"),
     Step::same("programs", "the broker and the programs that test it"),
 ];
 
@@ -50,7 +49,8 @@ const FOREGROUND: [Step; 5] = [
 ];
 
 /// These steps get only idle processor time, so they must not depend on timing.
-const BACKGROUND: [Step; 4] = [
+const BACKGROUND: [Step; 5] = [
+    Step::same("features", "each crate is compiled once"),
     Step::same("lint", "clippy, ruff, mypy, ESLint"),
     Step::same("unit --no-run", "building the Rust tests"),
     Step::same("api", "the Rust API against the last release"),
@@ -84,7 +84,6 @@ pub(crate) fn left_out(output: &str) -> Vec<&str> {
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
-    process::build_for_one_run();
     let started = Instant::now();
     let progress = Progress { all: options.all, outcomes: Mutex::default() };
     progress.run(&FIRST, crate::run_line);

@@ -3,6 +3,7 @@
 //! This module lists the files and prints the findings; each kind of rule has a submodule. Function
 //! length is checked by clippy's `too_many_lines`.
 
+mod doc_tests;
 mod docs;
 mod imports;
 mod layers;
@@ -73,6 +74,7 @@ fn check_file(root: &Path, path: &str, text: &str) -> anyhow::Result<Vec<Finding
     let mut findings = words::check(path, text);
     if path.ends_with(".rs") {
         findings.extend(source::check(path, text));
+        findings.extend(doc_tests::check(root, path, text));
         findings.extend(node::check(path, text));
         findings.extend(queue::check(path, text));
         findings.extend(docs::check_comments(path, text, |named| root.join(named).exists()));

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::checkout::Checkout;
-use crate::{long_runs, process};
+use crate::{long_runs, process, workspace};
 
 /// The number of concurrent tests. `.config/nextest.toml` limits the busy ones to one per core.
 const THREADS: &str = "NEXTEST_TEST_THREADS";
@@ -24,10 +24,6 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     } else {
         &["test"]
     };
-    // The black-box tests need the binary and the preload library, which no test runner builds.
-    process::build(checkout.root(), "leveret")?;
-    let preloaded = ["build", "--package", "leveret-power-loss"];
-    process::show(&mut process::cargo(checkout.root(), &preloaded))?;
     let mut tests = process::cargo(checkout.root(), runner);
     // Without `--tests`, both runners would also link every example. Doc tests run separately.
     tests.args(["--workspace", "--tests"]);
@@ -44,7 +40,18 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     }
     process::show(&mut tests)?;
     if options.args.is_empty() {
-        process::show(&mut process::cargo(checkout.root(), &["test", "--workspace", "--doc"]))?;
+        run_doc_tests(checkout)?;
     }
     Ok(())
+}
+
+/// `cargo test --doc` would also start rustdoc for each crate that has `doctest = false`.
+fn run_doc_tests(checkout: &Checkout) -> anyhow::Result<()> {
+    let mut cargo = process::cargo(checkout.root(), &["test", "--doc"]);
+    for package in workspace::packages(checkout.root())? {
+        if package.has_doc_tests {
+            cargo.arg("--package").arg(package.name);
+        }
+    }
+    process::show(&mut cargo)
 }

@@ -23,6 +23,7 @@ const CTL: &str = "leveret-ctl";
 const DOCTOR: &str = "leveret-doctor";
 const ENGINE: &str = "leveret-engine";
 const EXPRESSION: &str = "leveret-expression";
+const FEATURES: &str = "leveret-features";
 const FRONTEND: &str = "leveret-frontend";
 const GIT_COMMIT: &str = "leveret-git-commit";
 const LINKS: &str = "leveret-links";
@@ -155,6 +156,18 @@ const LAYERS: &[Layer] = &[
         reason: "black-box tests and the simulator may see all that ships",
     },
     Layer {
+        package: "leveret-fuzz",
+        may_use: &[
+            AMQP10, AUTH, CLUSTER, CODEC, CONFIG, EXPRESSION, NODE, PROTOCOL, SERVER, STORE, TLS,
+        ],
+        reason: "the fuzzer calls the parsers",
+    },
+    Layer {
+        package: FEATURES,
+        may_use: &[AMQP10, CODEC, TLS],
+        reason: "a change in these crates rebuilds the tests of every crate",
+    },
+    Layer {
         package: "leveret-power-loss",
         may_use: &[],
         reason: "the preloaded library only intercepts file operations",
@@ -182,8 +195,11 @@ pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
             format!("package `{package}` is not in the table of layers (tidy/layers.rs)"),
         )]);
     };
+    let is_in_product =
+        |name| manifest.get("dependencies").is_some_and(|all| all.get(name).is_some());
     Ok(super::manifest::dependencies(&manifest)
         .filter(|(name, _)| name.starts_with("leveret-") && *name != package)
+        .filter(|(name, _)| *name != FEATURES || is_in_product(name))
         .filter(|(name, _)| !layer.may_use.contains(&row_of(name)))
         .map(|(name, _)| {
             let what = format!("{package} must not use {name}: {}", layer.reason);
@@ -228,6 +244,14 @@ mod tests {
             [dev-dependencies]\nleveret-engine.workspace = true\n\
             [target.'cfg(unix)'.dependencies]\nleveret-node.workspace = true\n";
         assert_eq!(check_lines(text).len(), 2);
+    }
+
+    #[test]
+    fn only_tests_may_use_the_crate_of_shared_features() {
+        let text = "[package]\nname = 'leveret-text'\n\
+            [dev-dependencies]\nleveret-features.workspace = true\n";
+        assert!(check_lines(text).is_empty());
+        assert_eq!(check_lines(&text.replace("dev-", "")).len(), 1);
     }
 
     #[test]

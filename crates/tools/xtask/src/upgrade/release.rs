@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::Context;
 
 use crate::checkout::Checkout;
-use crate::{api, process, rocksdb};
+use crate::{api, process, workspace};
 
 /// A release that the upgrade tests run.
 pub(crate) struct Release {
@@ -88,16 +88,21 @@ fn cached(checkout: &Checkout, release: &Release, name: &str) -> anyhow::Result<
     let (source, target) = (work.join("source"), work.join("target"));
     export(checkout.root(), commit, &source)?;
     copy_dependencies(&checkout.target().join("debug"), &target.join("debug"))?;
-    let cargo = || cargo(checkout.root(), release, &source, &target);
-    // The targets of `process::build`, which select the features that the copied dependencies have.
+    // The compiler wrapper keeps RocksDB's objects there, should the release need to rebuild them.
+    let objects = checkout.target().join("rocksdb");
+    fs::create_dir_all(&objects)?;
+    std::os::unix::fs::symlink(objects, target.join("rocksdb"))?;
+    use_profiles_of(checkout.root(), &source)?;
+    let cargo = || cargo(&source, &target);
+    // The example selects the features of the tests, which the copied dependencies have.
     let build = ["build", "--locked", "--workspace", "--bin", BINARY, "--example", "fuzz_smoke"];
-    process::show(cargo()?.args(build))?;
+    process::show(cargo().args(build))?;
     // Renames, so that an interrupted run leaves nothing partial in the cache.
     fs::rename(target.join("debug").join(BINARY), cache.join(BINARY))
         .context("the release built no binary")?;
     let api = cache.join(api::folder_name());
     if commit == LAST.commit && !api.exists() {
-        api::document(checkout, cargo()?, &work.join("api"))?;
+        api::document(checkout, cargo(), &work.join("api"))?;
         fs::rename(work.join("api"), api)?;
     }
     fs::remove_dir_all(&work)?;
@@ -172,20 +177,31 @@ fn unit_hash(path: &Path) -> Option<&str> {
     Some(hash)
 }
 
+/// Gives the release the profiles of the checkout, with which the copied dependencies were built.
+/// Its own crates are not optimised: that would take most of the build's time, and the tests' load
+/// is light.
+fn use_profiles_of(root: &Path, source: &Path) -> anyhow::Result<()> {
+    let read = |tree: &Path| -> anyhow::Result<toml::Table> {
+        Ok(fs::read_to_string(tree.join("Cargo.toml"))?.parse()?)
+    };
+    let mut dev = read(root)?["profile"]["dev"].clone();
+    let overrides = dev.get_mut("package").and_then(toml::Value::as_table_mut);
+    let overrides = overrides.context("the dev profile has no package settings")?;
+    overrides.retain(|name, _| !name.starts_with("leveret-"));
+    for package in workspace::packages(source)? {
+        overrides.insert(package.name, toml::toml!(opt - level = 0).into());
+    }
+    let mut manifest = read(source)?;
+    manifest.insert("profile".into(), toml::Table::from_iter([("dev".into(), dev)]).into());
+    Ok(fs::write(source.join("Cargo.toml"), manifest.to_string())?)
+}
+
 /// Returns cargo, without a subcommand, for the release's sources.
-fn cargo(root: &Path, release: &Release, source: &Path, target: &Path) -> anyhow::Result<Command> {
+fn cargo(source: &Path, target: &Path) -> Command {
     let mut cargo = process::cargo(source, &[]);
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", target);
     cargo.env("CARGO_INCREMENTAL", "0");
-    for name in release.unoptimised {
-        cargo.arg("--config").arg(format!("profile.dev.package.leveret-{name}.opt-level=0"));
-    }
-    let rocksdb_of = |tree| rocksdb::locked_version(tree, "librocksdb-sys");
-    if rocksdb_of(source)? != rocksdb_of(root)? {
-        // The compiled library is of another version, so the release compiles its own.
-        cargo.env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
-    }
-    Ok(cargo)
+    cargo
 }
 
 #[cfg(test)]

@@ -1,44 +1,19 @@
-//! Fuzzes an AMQP 1.0 connection with random, partly corrupted sessions, on a stable toolchain.
-//!
-//! Run `cargo run --release -p leveret-protocol-amqp10 --example fuzz_amqp10_connections --
-//! [SECONDS] [SEED]`. SECONDS defaults to 20. If an invariant is violated, it prints the input and
-//! panics.
-
-#![expect(clippy::print_stdout, reason = "the fuzzer prints its results")]
-#![expect(clippy::disallowed_methods, reason = "the fuzzer runs for a given wall-clock time")]
-#![expect(clippy::expect_used, reason = "the fuzzer reports failures by panicking")]
-
-use std::panic::{catch_unwind, resume_unwind};
-use std::time::{Duration, Instant};
+//! Fuzzes an AMQP 1.0 connection with random, partly corrupted sessions.
 
 use leveret_amqp10::{
     Attach, Begin, DeliveryState, Detach, Disposition, End, Flow, Head, MapBuf, Modified, Open,
     Properties, Role, SenderSettleMode, Source, Symbols, Transfer, put_data, put_value,
 };
 use leveret_protocol_amqp10::testing::{WIDE, credit, fuzz_connection, login, receiver, sender};
+use rand::Rng as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+
+use crate::run::Run;
 
 const ADDRESSES: [&str; 6] = ["q", "q", "/queues/q", "/topic/k", "/management", "/exchanges/none"];
 
-fn main() {
-    let mut arguments = std::env::args().skip(1);
-    let mut number = |default: u64| match arguments.next() {
-        Some(text) => text.parse().expect("SECONDS and SEED are numbers"),
-        None => default,
-    };
-    let (limit, seed) = (Duration::from_secs(number(20)), number(1));
-    let (start, mut random) = (Instant::now(), StdRng::seed_from_u64(seed));
-    let mut n_sessions = 0;
-    while start.elapsed() < limit {
-        let input = session(&mut random);
-        if let Err(panic) = catch_unwind(|| fuzz_connection(&input)) {
-            println!("input: \"{}\"", input.escape_ascii());
-            resume_unwind(panic);
-        }
-        n_sessions += 1;
-    }
-    println!("AMQP 1.0 connections: {n_sessions} sessions, seed {seed}");
+pub(crate) fn fuzz(run: &Run) {
+    run.fuzz(session, fuzz_connection);
 }
 
 /// Generates frames in random order for four links, with a few corrupted bytes.

@@ -1,19 +1,11 @@
-//! Fuzzes a STOMP connection with random, partly corrupted sessions, on a stable toolchain.
-//!
-//! Run `cargo run --release -p leveret-protocol-stomp --example fuzz_stomp -- [SECONDS] [SEED]`.
-//! SECONDS defaults to 20. If an invariant is violated, it prints the input and panics.
-
-#![expect(clippy::print_stdout, reason = "the fuzzer prints its results")]
-#![expect(clippy::disallowed_methods, reason = "the fuzzer runs for a given wall-clock time")]
-#![expect(clippy::expect_used, reason = "the fuzzer reports failures by panicking")]
-
-use std::panic::{catch_unwind, resume_unwind};
-use std::time::{Duration, Instant};
+//! Fuzzes a STOMP connection with random, partly corrupted sessions.
 
 use leveret_protocol_stomp::testing::{CONNECT, fuzz_connection};
+use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+
+use crate::run::Run;
 
 /// The starts of frames that refer to the same queues, subscriptions and transactions.
 const HEADS: &[&str] = &[
@@ -49,24 +41,9 @@ const HEADERS: &[&str] = &[
     "a\\c:\\r\\\\",
 ];
 
-fn main() {
-    let mut arguments = std::env::args().skip(1);
-    let mut number = |default: u64| match arguments.next() {
-        Some(text) => text.parse().expect("SECONDS and SEED are numbers"),
-        None => default,
-    };
-    let (limit, seed) = (Duration::from_secs(number(20)), number(1));
-    let (start, mut random, id) = (Instant::now(), StdRng::seed_from_u64(seed), session_id());
-    let mut n_sessions = 0;
-    while start.elapsed() < limit {
-        let input = session(&mut random, &id);
-        if let Err(panic) = catch_unwind(|| fuzz_connection(&input)) {
-            println!("input: \"{}\"", input.escape_ascii());
-            resume_unwind(panic);
-        }
-        n_sessions += 1;
-    }
-    println!("STOMP: {n_sessions} sessions, seed {seed}");
+pub(crate) fn fuzz(run: &Run) {
+    let id = session_id();
+    run.fuzz(|random| session(random, &id), fuzz_connection);
 }
 
 /// Returns the id that the fake node gives each first session.

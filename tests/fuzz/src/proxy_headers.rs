@@ -1,21 +1,11 @@
-//! Fuzzes the PROXY protocol header reader with corrupted headers, on a stable toolchain.
-//!
-//! Run `cargo run --release -p leveret-server --example fuzz_proxy_headers -- [SECONDS] [SEED]`.
-//! SECONDS defaults to 20. The example panics if the result depends on how the input is cut into
-//! pieces or on the bytes behind the header.
-
-#![expect(clippy::print_stdout, reason = "the counts are the output")]
-#![expect(clippy::disallowed_methods, reason = "the run is limited by wall-clock time")]
-#![expect(clippy::expect_used, reason = "failures are reported by panicking")]
-
-use std::time::{Duration, Instant};
+//! Fuzzes the PROXY protocol header reader with corrupted headers. The result must depend neither
+//! on how the input is cut into pieces nor on the bytes behind the header.
 
 use leveret_server::net::proxy::header::{HEADER_BYTES_MAX, Header, HeaderError, HeaderReader};
+use rand::Rng as _;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 
-/// Inputs between two reads of the clock.
-const BATCH: u64 = 1_000;
+use crate::run::Run;
 
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
@@ -29,30 +19,20 @@ const SAMPLES: [&[u8]; 7] = [
     b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x24src.dst.port\x20\0\x15\x01\0\0\0\0\x21\0\x07TLSv1.3\x23\0\x03AES",
 ];
 
-fn main() {
-    let mut arguments = std::env::args().skip(1);
-    let mut number = |default: u64| match arguments.next() {
-        Some(text) => text.parse().expect("SECONDS and SEED are numbers"),
-        None => default,
-    };
-    let (limit, seed) = (Duration::from_secs(number(20)), number(1));
-    let (start, mut n, mut n_accepted) = (Instant::now(), 0, 0);
-    let mut random = StdRng::seed_from_u64(seed);
-    while start.elapsed() < limit {
-        for _ in 0..BATCH {
-            let input = corrupt_header(&mut random);
-            let _guard = PrintOnPanic(&input);
-            let whole = read(&input, input.len());
-            assert_eq!(read(&input, random.random_range(1..40)), whole);
-            if let Ok((n_taken, Some(_))) = whole {
-                assert!(n_taken <= HEADER_BYTES_MAX);
-                assert_eq!(read(&input[..n_taken], n_taken), whole);
-                n_accepted += 1;
-            }
-        }
-        n += BATCH;
-    }
-    println!("proxy headers: {n} inputs, {n_accepted} accepted, seed {seed}");
+pub(crate) fn fuzz(run: &Run) {
+    let generate =
+        |random: &mut StdRng| [vec![random.random_range(1..40)], corrupt_header(random)].concat();
+    run.fuzz_parser(generate, |input| check(usize::from(input[0]), &input[1..]));
+}
+
+/// Returns whether the input starts with a valid header.
+fn check(piece_bytes: usize, input: &[u8]) -> bool {
+    let whole = read(input, input.len());
+    assert_eq!(read(input, piece_bytes), whole);
+    let Ok((n_taken, Some(_))) = whole else { return false };
+    assert!(n_taken <= HEADER_BYTES_MAX);
+    assert_eq!(read(&input[..n_taken], n_taken), whole);
+    true
 }
 
 /// Feeds `input` in pieces. Returns the number of bytes taken, and the header if it is complete.
@@ -67,17 +47,6 @@ fn read(input: &[u8], piece_bytes: usize) -> Result<(usize, Option<Header>), Hea
         assert_eq!(n, piece.len(), "an incomplete header takes all bytes");
     }
     Ok((n_taken, None))
-}
-
-/// Prints the input when it is dropped during a panic.
-struct PrintOnPanic<'a>(&'a [u8]);
-
-impl Drop for PrintOnPanic<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            println!("input: \"{}\"", self.0.escape_ascii());
-        }
-    }
 }
 
 /// Returns a header with some bytes changed, cut or inserted. The length of a version 2 header is

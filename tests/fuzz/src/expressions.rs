@@ -1,19 +1,11 @@
-//! Fuzzes the parser and the evaluator with random, partly corrupted SQL, on a stable toolchain.
-//!
-//! Run `cargo run --release -p leveret-expression --example fuzz_expressions -- [SECONDS] [SEED]`.
-//! SECONDS defaults to 20. If an invariant is violated, it prints the input and panics.
-
-#![expect(clippy::print_stdout, reason = "the fuzzer prints its results")]
-#![expect(clippy::disallowed_methods, reason = "the fuzzer runs for a given wall-clock time")]
-#![expect(clippy::expect_used, reason = "the fuzzer reports failures by panicking")]
-
-use std::panic::{catch_unwind, resume_unwind};
-use std::time::{Duration, Instant};
+//! Fuzzes the parser and the evaluator of SQL filters and actions with partly corrupted text.
 
 use leveret_expression::{Action, Condition, Context, Error, Field, Message, Value};
+use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+
+use crate::run::Run;
 
 /// Each `#` stands for another expression.
 const FORMS: &str = "(#)|NOT #|-#|# AND #|# OR #|(# = #)|(# < #)|# + #|# - #|# * #|# / #|# % #|\
@@ -43,38 +35,19 @@ impl Message for Extremes {
     }
 }
 
-fn main() {
-    let mut arguments = std::env::args().skip(1);
-    let mut number = |default: u64| match arguments.next() {
-        Some(text) => text.parse().expect("SECONDS and SEED are numbers"),
-        None => default,
-    };
-    let (limit, seed) = (Duration::from_secs(number(20)), number(1));
-    let (start, mut random) = (Instant::now(), StdRng::seed_from_u64(seed));
-    let (mut n_inputs, mut n_valid) = (0, 0);
-    while start.elapsed() < limit {
-        let input = input(&mut random);
-        match catch_unwind(|| check(&input)) {
-            Ok(is_valid) => n_valid += u64::from(is_valid),
-            Err(panic) => {
-                println!("input: {input:?}");
-                resume_unwind(panic);
-            }
-        }
-        n_inputs += 1;
-    }
-    println!("expressions: {n_inputs} inputs, {n_valid} valid, seed {seed}");
+pub(crate) fn fuzz(run: &Run) {
+    run.fuzz_parser(input, |input| check(&String::from_utf8_lossy(input)));
 }
 
 /// Generates an expression with a few corrupted bytes.
-fn input(random: &mut StdRng) -> String {
+fn input(random: &mut StdRng) -> Vec<u8> {
     let depth = random.random_range(0..6);
     let mut bytes = expression(random, depth).into_bytes();
     for _ in 0..random.random_range(0..3) {
         let at = random.random_range(0..bytes.len());
         bytes[at] = random.random();
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    bytes
 }
 
 fn expression(random: &mut StdRng, depth: u32) -> String {
