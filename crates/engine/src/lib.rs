@@ -21,6 +21,8 @@ pub mod ids;
 pub mod limits;
 pub mod settings;
 pub mod time;
+#[doc(hidden)]
+pub mod version;
 
 pub use ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 #[doc(hidden)]
@@ -43,6 +45,8 @@ pub mod command;
 pub mod exchange;
 #[doc(hidden)]
 pub mod footprint;
+#[doc(hidden)]
+pub mod json;
 #[doc(hidden)]
 pub mod link;
 pub mod names;

@@ -2,11 +2,8 @@
 
 use leveret_codec::{Table, Value};
 use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest, User};
+use leveret_engine::version::PRODUCT_VERSION;
 use std::sync::Arc;
-
-/// The RabbitMQ version that is advertised by default; see
-/// `docs/internals/decisions/003-advertised-version.md`.
-pub const PRODUCT_VERSION: &str = "4.3.6";
 
 /// RabbitMQ's extensions to AMQP 0-9-1. All are supported.
 const CAPABILITIES: [&str; 9] = [

@@ -66,7 +66,7 @@ pub use broker::{
     Answer, Broker, Call, CloseReason, Counts, Declared, Event, Screening, Tap, TapEvent, Watchers,
 };
 pub use client::ClientState;
-pub use config::{ConnectionConfig, Mechanism, PRODUCT_VERSION, Peer};
+pub use config::{ConnectionConfig, Mechanism, Peer};
 pub use confirms::{ConfirmTracker, Confirmation};
 #[doc(hidden)]
 pub use declarer::Declarer;
@@ -79,6 +79,7 @@ pub use info::{
     FlowsInfo, MessageCounters,
 };
 pub use internal::InternalClient;
+pub use leveret_engine::version::PRODUCT_VERSION;
 pub use output::Output;
 #[doc(hidden)]
 pub use protocol::{Container, OwnHolders};

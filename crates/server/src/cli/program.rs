@@ -179,8 +179,12 @@ pub(crate) fn local_host() -> LocalHost {
 }
 
 fn doctor_host() -> leveret_doctor::Host {
-    let (check_files, memory_total) = (config_commands::check_files, resources::memory_total());
-    leveret_doctor::Host { check_parts, check_files, memory_total }
+    leveret_doctor::Host {
+        check_parts,
+        check_files: config_commands::check_files,
+        examine_definitions: leveret_management::examine_definitions,
+        memory_total: resources::memory_total(),
+    }
 }
 
 /// Hashes a password with the named algorithm, or else with the one that this environment

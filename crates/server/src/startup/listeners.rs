@@ -17,10 +17,10 @@ use crate::net::workers::Workers;
 use axum::Router;
 use axum::response::Redirect;
 use axum::routing::get;
+use leveret_api::sign_on::SignOn;
 use leveret_auth::oauth2::sign_on;
 use leveret_engine::view::BoxFuture;
 use leveret_management::State;
-use leveret_management::sign_on::SignOn;
 use leveret_protocol::Connection;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -176,7 +176,8 @@ impl Server {
 }
 
 fn api_router(config: &Config, state: &State, sign_on: SignOn) -> Router {
-    let mut router = sign_on.add_to(leveret_management::router(state.clone()));
+    let router = leveret_management::router(state.clone());
+    let mut router = leveret_management::sign_on::add_to(router, sign_on);
     if config.management.disable_basic_auth {
         router = leveret_management::without_basic_auth(router);
     }

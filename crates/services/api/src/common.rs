@@ -4,6 +4,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The response header that warns when an accepted policy or parameter will not take full effect.
+pub const WARNING_HEADER: &str = "leveret-warning";
+
 /// One page of a list. A list has this form if the query has `page`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -6,6 +6,7 @@ use crate::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The definitions of a cluster or of one virtual host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -102,4 +103,44 @@ pub struct ExchangeDefinition {
     pub auto_delete: bool,
     pub internal: bool,
     pub arguments: Object,
+}
+
+/// An entry of a definitions document that is not imported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DefinitionNote {
+    /// Whether the entry fails the whole import. Otherwise only the entry is skipped.
+    pub is_fatal: bool,
+    /// The entry's list, such as `queues`.
+    pub section: &'static str,
+    /// The entry's name, if it has one.
+    pub name: Option<String>,
+    /// The line on which the entry starts, from 1.
+    pub line: usize,
+    /// The reason.
+    pub reason: String,
+}
+
+impl DefinitionNote {
+    /// Creates the note of an entry that is skipped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skipped(
+        section: &'static str,
+        name: Option<String>,
+        line: usize,
+        reason: String,
+    ) -> Self {
+        Self { is_fatal: false, section, name, line, reason }
+    }
+}
+
+impl fmt::Display for DefinitionNote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { section, line, reason, .. } = self;
+        match &self.name {
+            Some(name) => write!(f, "line {line}: '{name}' in {section}: {reason}"),
+            None => write!(f, "line {line}: entry in {section}: {reason}"),
+        }
+    }
 }

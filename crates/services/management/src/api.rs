@@ -66,11 +66,8 @@ type App = Arc<State>;
 type ApiResult = Result<Response, ApiError>;
 
 pub(crate) use definitions::import_bytes as import_definitions;
-pub use definitions::{DefinitionNote, dry_run_definitions, examine_definitions};
-pub use messages::saved::SavedMessage;
+pub use definitions::{dry_run_definitions, examine_definitions};
 pub use messages::{extended_message_json, message_json};
-pub use node::PLUGINS;
-pub use parameters::redact_parameters;
 pub use policies::WARNING;
 
 pub(crate) fn router(state: App) -> Router {

@@ -65,11 +65,7 @@ impl Fields {
 
     /// Returns an optional string field.
     pub(crate) fn text(&self, key: &str) -> Result<Option<&str>, ApiError> {
-        match self.get(key) {
-            None => Ok(None),
-            Some(Value::String(text)) => Ok(Some(text)),
-            Some(other) => Err(ApiError::bad_request(format!("{key} is not a string: {other}"))),
-        }
+        Ok(json::optional_text(&self.0, key)?)
     }
 
     /// Returns a required string field.
@@ -123,7 +119,7 @@ impl Fields {
 
     /// Fails if `arguments` contains a `null`.
     pub(crate) fn reject_null_arguments(&self) -> Result<(), ApiError> {
-        self.get("arguments").map_or(Ok(()), json::reject_null)
+        Ok(self.get("arguments").map_or(Ok(()), json::reject_null)?)
     }
 
     /// Returns a list of strings, given as a JSON array or as a comma-separated string.

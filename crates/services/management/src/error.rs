@@ -4,6 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leveret_api::ErrorBody;
 use leveret_engine::BrokerError;
+use leveret_engine::json::JsonError;
 use leveret_engine::view::{ReplicaChangeError, WorkbenchError};
 use serde_json::{Value, json};
 
@@ -146,6 +147,15 @@ pub(crate) fn bad_pattern(reason: &str, at: usize) -> String {
 /// Converts a string to a list of code points, which is how RabbitMQ renders an Erlang string.
 pub(crate) fn code_points(text: &str) -> Value {
     text.chars().map(u32::from).collect()
+}
+
+impl From<JsonError> for ApiError {
+    fn from(error: JsonError) -> Self {
+        match error {
+            JsonError::Invalid(reason) => Self::bad_request(reason),
+            JsonError::BadValue { word, subject } => Self::bad_value(word, &subject),
+        }
+    }
 }
 
 impl From<BrokerError> for ApiError {

@@ -48,22 +48,19 @@ mod fake;
 mod tests;
 
 #[doc(hidden)]
-pub use api::SavedMessage;
-#[doc(hidden)]
 pub use api::extended_message_json;
 #[doc(hidden)]
 pub use api::service_bus;
-pub use api::{DefinitionNote, examine_definitions};
-pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parameters};
+pub use api::{WARNING, dry_run_definitions, examine_definitions, message_json};
 #[doc(hidden)]
 pub use audit::redact_path;
 pub use hashing::PasswordHasher;
+pub use leveret_api::{DefinitionNote, PLUGINS};
+pub use leveret_engine::json::redact_parameters;
 pub use leveret_text::decode_text;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]
 pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
 pub use samples::{SAMPLE_INTERVAL, Samples};
-#[doc(hidden)]
-pub use timestamp::format_unix_ms;
 
 use axum::Router;
 use leveret_engine::view::{Cluster, NodeView, Proposer, Registry};

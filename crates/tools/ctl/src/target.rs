@@ -13,12 +13,12 @@ use crate::failure::Failure;
 use crate::reason;
 use crate::socket_path::SocketPath;
 use anyhow::bail;
+use leveret_api::WARNING_HEADER;
 use leveret_api::{ErrorBody, read, read_list, to_json};
 use leveret_client::http::{
     self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, header,
 };
 use leveret_client::tls::TlsError;
-use leveret_management::WARNING;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -161,7 +161,7 @@ impl Target {
         let response = http::send(builder, RESPONSE_BYTES_MAX).await;
         let response = response.map_err(|error| self.explain(error, &base))?;
         self.missing.note(request.path, &response.headers);
-        if let Some(warning) = response.headers.get(WARNING) {
+        if let Some(warning) = response.headers.get(WARNING_HEADER) {
             let warning = String::from_utf8_lossy(warning.as_bytes());
             let _ =
                 writeln!(std::io::stderr(), "warning: {}", leveret_client::escape::line(&warning));

@@ -1,7 +1,7 @@
 //! Reads text line by line, in the encodings and with the line ends of [`decode_text`], for input
 //! that may be too long to hold in memory or may never end.
 
-use leveret_management::decode_text;
+use leveret_text::decode_text;
 use std::collections::VecDeque;
 use std::io::{self, BufRead, ErrorKind};
 

@@ -1,5 +1,6 @@
 //! Examines a running RabbitMQ or leveret with GET requests. Long lists are read in pages.
 
+use super::Host;
 use super::features::{self, Evidence, entries, label, text};
 use super::links;
 use super::report::Report;
@@ -25,14 +26,18 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 ///
 /// # Errors
 /// Fails if a needed part of the API is unavailable, because an incomplete report could pass in CI.
-pub(super) async fn examine(target: &Target, report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn examine(
+    target: &Target,
+    host: Host,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let overview = get(target, "/api/overview").await?;
     ensure!(overview.get("management_version").is_some(), "the URL is not a management API");
     let needs_tag = "cannot export the definitions, which needs the administrator tag";
     let definitions = get(target, "/api/definitions").await.context(needs_tag)?;
     ensure!(definitions.get("vhosts").is_some(), "the response has no definitions");
     let topology = dry_run_topology(&Config::default());
-    features::definitions(topology, "", definitions.to_string().as_bytes(), report);
+    features::definitions(topology, "", definitions.to_string().as_bytes(), host, report);
 
     let nodes = get(target, "/api/nodes?columns=name,enabled_plugins").await?;
     let nodes = nodes.as_array().context("the response has no list of nodes")?;

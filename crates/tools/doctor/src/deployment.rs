@@ -64,7 +64,7 @@ impl Deployment {
         }
         settings(&mut merged, report);
         self.cluster(&merged.config, report);
-        let covered = self.definitions(&merged.config, &files, report);
+        let covered = self.definitions(&merged.config, &files, host, report);
         match merged.validate(host.check_parts) {
             Ok(loaded) => {
                 let warnings = loaded.warnings.iter();
@@ -136,7 +136,13 @@ impl Deployment {
         features::cluster(n_listed.max(n_deployed).max(hint.unwrap_or(0)), report);
     }
 
-    fn definitions(&self, config: &Config, files: &Files, report: &mut Report) -> Vec<PathBuf> {
+    fn definitions(
+        &self,
+        config: &Config,
+        files: &Files,
+        host: Host,
+        report: &mut Report,
+    ) -> Vec<PathBuf> {
         let (mut topology, mut covered) = (Some(dry_run_topology(config)), Vec::new());
         for named in &config.definitions.load {
             let Some(path) = self.find(Path::new(named), files) else {
@@ -149,7 +155,8 @@ impl Deployment {
             });
             for (path, bytes) in read {
                 let before = topology.take().unwrap_or_else(|| dry_run_topology(config));
-                topology = features::definitions(before, &path.to_string_lossy(), &bytes, report);
+                topology =
+                    features::definitions(before, &path.to_string_lossy(), &bytes, host, report);
                 covered.push(path);
             }
         }

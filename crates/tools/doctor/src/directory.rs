@@ -68,7 +68,7 @@ pub(super) fn examine(source: &Path, host: Host, report: &mut Report) -> anyhow:
         deployments.iter().flat_map(|it| it.examine(host, report)).collect();
     let others = paths.iter().filter(|path| has_extension(path, "json"));
     let others = others.filter(|path| !covered.iter().any(|other| is_within(path, other)));
-    let n_others = others.filter(|path| unconfigured_definitions(path, report)).count();
+    let n_others = others.filter(|path| unconfigured_definitions(path, host, report)).count();
     match (deployments.len() + n_others + n_found, manifests.first_unread()) {
         (0, Some(reason)) => bail!("{reason}"),
         (0, None) => bail!(
@@ -171,7 +171,7 @@ fn variables(directory: &Path) -> BTreeMap<String, String> {
 }
 
 /// Examines a file that no configuration loads, if it holds definitions. Returns whether it does.
-fn unconfigured_definitions(path: &Path, report: &mut Report) -> bool {
+fn unconfigured_definitions(path: &Path, host: Host, report: &mut Report) -> bool {
     let Some((_, bytes)) = definitions::read_all(path).ok().and_then(|mut files| files.pop())
     else {
         return false;
@@ -184,7 +184,7 @@ fn unconfigured_definitions(path: &Path, report: &mut Report) -> bool {
         // The file is imported into a running broker, which has the vhosts and users.
         let mut topology = dry_run_topology(&Config::default());
         definitions::assume_referenced_objects(&mut topology, &bytes);
-        features::definitions(topology, &path.to_string_lossy(), &bytes, report);
+        features::definitions(topology, &path.to_string_lossy(), &bytes, host, report);
     }
     is_definitions
 }

@@ -1,10 +1,10 @@
 //! Judges the features that a deployment uses: definitions, plugins and the size of its cluster.
 
-use super::links;
 use super::report::{Report, Status};
+use super::{Host, links};
+use leveret_api::DefinitionNote;
 use leveret_config::plugins::{Support, support};
 use leveret_engine::Topology;
-use leveret_management::{DefinitionNote, examine_definitions};
 use leveret_text::decode_text;
 use serde_json::Value;
 
@@ -89,9 +89,10 @@ pub(super) fn definitions(
     topology: Topology,
     file: &str,
     bytes: &[u8],
+    host: Host,
     report: &mut Report,
 ) -> Option<Topology> {
-    let (topology, notes) = match examine_definitions(topology, bytes) {
+    let (topology, notes) = match (host.examine_definitions)(topology, bytes) {
         Ok(examined) => examined,
         Err(reason) => {
             report.lacks("definitions", &reason, "correct the file").at(file);

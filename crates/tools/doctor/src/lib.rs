@@ -44,10 +44,12 @@ pub use volume::refuse_as_source;
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
+use leveret_api::DefinitionNote;
 use leveret_client::escape;
 use leveret_config::Config;
 use leveret_config::load::CheckParts;
 use leveret_ctl::{Target, TlsOptions};
+use leveret_engine::Topology;
 use leveret_text::redact;
 use report::Status;
 use std::cell::OnceCell;
@@ -110,9 +112,16 @@ pub struct Host {
     pub check_parts: CheckParts,
     /// Loads the certificates and keys that a configuration names, without using the network.
     pub check_files: fn(&Config) -> anyhow::Result<()>,
+    /// Imports a definitions document into a topology, as a starting broker would.
+    pub examine_definitions: ExamineDefinitions,
     /// The number of bytes that relative memory limits refer to.
     pub memory_total: Option<u64>,
 }
+
+/// Returns the topology with the valid entries of a document and a note for each of the others, or
+/// the reason why the document is invalid as a whole.
+pub type ExamineDefinitions =
+    fn(Topology, &[u8]) -> Result<(Topology, Vec<DefinitionNote>), String>;
 
 /// Runs `leveret doctor`.
 pub fn run(args: &DoctorArgs, host: Host) -> ExitCode {
@@ -159,7 +168,7 @@ pub fn examine(args: &DoctorArgs, host: Host) -> anyhow::Result<Report> {
     let mut report = Report::new(&shown);
     let target = Target::remote(source, args.trust.clone());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(broker::examine(&target, &mut report))?;
+    runtime.block_on(broker::examine(&target, host, &mut report))?;
     Ok(report)
 }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 pub(super) const HOST: Host = Host {
     check_parts: leveret_auth::check_settings,
     check_files: |_| Ok(()),
+    examine_definitions: leveret_management::examine_definitions,
     memory_total: Some(8_000_000_000),
 };
 

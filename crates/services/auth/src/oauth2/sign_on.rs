@@ -9,10 +9,10 @@ use super::audience::Audience;
 use super::fetch::{discovery_url, trust};
 use crate::Clock;
 use client::{Client, Registration, Urls};
+use leveret_api::sign_on::{Flow, Resource, SignOn};
 use leveret_client::http::HttpUrl;
 use leveret_config::sign_on::{LogonType, WebOAuth, WebResource};
 use leveret_config::{Config, OAuth2, OAuthProvider};
-use leveret_management::sign_on::{Flow, Resource, SignOn};
 use std::sync::Arc;
 
 /// The parameters that the flow itself sets.

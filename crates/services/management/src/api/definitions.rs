@@ -4,8 +4,6 @@
 mod import;
 mod notes;
 
-pub use notes::DefinitionNote;
-
 use super::{
     ApiResult, App, bindings, exchanges, limits, no_content, parameters, permissions, policies,
     users, vhosts,
@@ -19,7 +17,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderValue, header};
 use import::{DryRun, ImportedLinks, Reporting, import_document};
-use leveret_api as api;
+use leveret_api::{self as api, DefinitionNote};
 use leveret_engine::QueueMeta;
 use leveret_engine::auth::User;
 use leveret_engine::command::Destination;

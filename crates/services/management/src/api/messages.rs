@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 pub(super) mod amqp10;
 pub(super) mod compressed;
-pub(super) mod properties;
-pub(super) mod saved;
+
+pub(super) use leveret_engine::json::{decode_payload, properties, saved};
 
 /// The AMQP reply code (INTERNAL_ERROR) that the backend reports on a timeout.
 const TIMED_OUT: u16 = 541;
@@ -301,7 +301,7 @@ pub(super) async fn publish(
         exchange: Arc::clone(&exchange.name),
         routing_key: routing_key.into(),
         body: payload(&fields)?,
-        properties: properties::read(&fields)?,
+        properties: properties::read(&fields.0)?,
     };
     let published = app.propose.publish(message).await.map_err(publish_error)?;
     match published {
@@ -328,15 +328,5 @@ fn payload(fields: &Fields) -> Result<Vec<u8>, ApiError> {
     let Some(Value::String(payload)) = fields.get("payload") else {
         return Err(ApiError::bad_request("payload_not_string"));
     };
-    decode_payload(payload, fields.required_text("payload_encoding")?)
-}
-
-pub(super) fn decode_payload(payload: &str, encoding: &str) -> Result<Vec<u8>, ApiError> {
-    match encoding {
-        "string" => Ok(payload.as_bytes().to_vec()),
-        "base64" => {
-            STANDARD.decode(payload).map_err(|_| ApiError::bad_value("not_base64", payload))
-        }
-        other => Err(ApiError::bad_value("unsupported_encoding", other)),
-    }
+    Ok(decode_payload(payload, fields.required_text("payload_encoding")?)?)
 }

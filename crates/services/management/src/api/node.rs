@@ -13,8 +13,8 @@ use crate::samples::Subject;
 use axum::extract::{Path, Query, State};
 use leveret_api::{
     Application, Capability, Extension, Listener, Membership, Name, Node, Object, ObjectTotals,
-    Overview, PeerConnection, RetentionPolicies, StoreStats, UnreachableNode, WebContext, read,
-    to_json,
+    Overview, PLUGINS, PeerConnection, RetentionPolicies, StoreStats, UnreachableNode, WebContext,
+    read, to_json,
 };
 use leveret_engine::command::Command;
 use leveret_engine::exchange::ExchangeKind;
@@ -32,17 +32,6 @@ const PROCESSES_MAX: u64 = 1 << 20;
 
 /// The version that stands in for the full Erlang version, by which tools recognise leveret.
 const FULL_VERSION: &str = concat!("leveret ", env!("CARGO_PKG_VERSION"));
-
-/// The RabbitMQ plugins whose features are built in, other than those of shovels and federation.
-pub const PLUGINS: [&str; 7] = [
-    "rabbitmq_consistent_hash_exchange",
-    "rabbitmq_delayed_message_exchange",
-    "rabbitmq_event_exchange",
-    "rabbitmq_management",
-    "rabbitmq_prometheus",
-    "rabbitmq_random_exchange",
-    "rabbitmq_recent_history_exchange",
-];
 
 /// The plugins of shovels and federation. They are apart because the length of [`PLUGINS`] is part
 /// of its released type.

@@ -11,7 +11,7 @@ use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_api::{GlobalParameter, Parameter, Policy, to_json};
 use leveret_engine::command::Command;
-use leveret_engine::parameter::{ParameterValue, owner, uris};
+use leveret_engine::parameter::ParameterValue;
 use leveret_engine::topology::{Topology, VHOST_BOUNDS, Vhost};
 use serde_json::Value;
 
@@ -48,15 +48,6 @@ pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Parameter> {
         let value = Policy { vhost: None, name: None, ..super::policies::to_api(policy) };
         parameter(OPERATOR_POLICY, &policy.name, to_json(&value))
     }))
-}
-
-/// Removes the credentials from the shovels and upstreams in a response of `/api/parameters`.
-pub fn redact_parameters(list: &mut Value) {
-    let is_link = |it: &&mut Value| it["component"].as_str().is_some_and(owner::is_owned);
-    for parameter in list.as_array_mut().into_iter().flatten().filter(is_link) {
-        let value = uris::without_secrets(&json::to_parameter(&parameter["value"]));
-        parameter["value"] = json::parameter(&value);
-    }
 }
 
 /// Checks that the caller may change a component. Operator policies and limits restrain

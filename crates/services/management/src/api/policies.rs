@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 /// The response header that warns when an accepted policy or parameter will not take full effect.
 /// These responses have no body in RabbitMQ, so the warning needs a header.
-pub const WARNING: HeaderName = HeaderName::from_static("leveret-warning");
+pub const WARNING: HeaderName = HeaderName::from_static(api::WARNING_HEADER);
 
 fn all(owner: PolicyOwner, vhost: &Vhost) -> Vec<Arc<Policy>> {
     match owner {

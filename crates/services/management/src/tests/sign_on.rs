@@ -2,10 +2,11 @@
 
 use crate::fake::{Fake, Reply, send};
 use crate::router;
-use crate::sign_on::{Flow, Params, Pending, Provider, ProviderError, Resource, SignOn};
+use crate::sign_on::add_to;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, header};
+use leveret_api::sign_on::{Flow, Params, Pending, Provider, ProviderError, Resource, SignOn};
 use serde_json::{Value, json};
 use std::future::ready;
 
@@ -39,7 +40,7 @@ impl Provider for Echo {
 fn with(flow: Flow) -> Router {
     let resources = vec![Resource { id: "mq".to_owned(), label: "Broker".to_owned(), flow }];
     let settings = SignOn { resources, offers_password: false, uses_logout_callback: false };
-    settings.add_to(router(Fake::new().state()))
+    add_to(router(Fake::new().state()), settings)
 }
 
 fn code_flow() -> Router {
@@ -64,7 +65,7 @@ async fn get(router: Router, path: &str, authorization: &str) -> Reply {
 #[tokio::test]
 async fn without_sign_on_the_page_offers_only_passwords() {
     let settings = SignOn { resources: vec![], offers_password: true, uses_logout_callback: false };
-    let plain = settings.add_to(router(Fake::new().state()));
+    let plain = add_to(router(Fake::new().state()), settings);
     let options = get(plain.clone(), "/sign-on/options", "Bearer t").await;
     assert_eq!(options.body["password"], true);
     assert_eq!(options.body["resources"], json!([]));

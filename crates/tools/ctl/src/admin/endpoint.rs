@@ -53,7 +53,7 @@ pub(super) fn add_defaults(invocation: &mut Invocation) -> anyhow::Result<()> {
 
 /// Returns the settings of one section. Version 1 has INI files and version 2 has TOML files.
 fn section(file: &[u8], name: &str) -> Option<Vec<(String, String)>> {
-    let text = leveret_management::decode_text(file);
+    let text = leveret_text::decode_text(file);
     if let Ok(file) = text.parse::<toml::Table>() {
         let plain =
             |value: &toml::Value| value.as_str().map_or_else(|| value.to_string(), Into::into);
@@ -138,7 +138,7 @@ impl Endpoint {
         let address = self.base.as_url().authority();
         let response = response.with_context(|| format!("no response from {address}"))?;
         self.missing.note(&format!("/api{path}"), &response.headers);
-        if let Some(warning) = response.headers.get(leveret_management::WARNING) {
+        if let Some(warning) = response.headers.get(leveret_api::WARNING_HEADER) {
             let warning = String::from_utf8_lossy(warning.as_bytes());
             let _ = writeln!(std::io::stderr(), "warning: {}", escape::line(&warning));
         }

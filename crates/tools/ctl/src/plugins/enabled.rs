@@ -3,7 +3,7 @@
 use super::{ENABLED_FILE, Names, parse_enabled, parse_names};
 use anyhow::Context as _;
 use leveret_config::plugins;
-use leveret_management::decode_text;
+use leveret_text::decode_text;
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};

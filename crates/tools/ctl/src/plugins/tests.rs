@@ -202,7 +202,7 @@ fn failures_have_rabbitmqs_exit_codes() {
 
 #[test]
 fn plugins_of_the_management_api_are_built_in() {
-    for name in leveret_management::PLUGINS {
+    for name in leveret_api::PLUGINS {
         assert_eq!(support(name), Support::BuiltIn, "{name}");
     }
 }

@@ -7,11 +7,11 @@ use super::{CtlArgs, Options, Verb, path_segment};
 use crate::failure::Failure;
 use crate::output::{print_json, print_line};
 use clap::{Args, Subcommand};
+use leveret_api::format_unix_ms as time;
 use leveret_api::{
     DropGroup, DroppedMessage, FoundMessage, MessageSearch, RecentDrops, RouteHop, RouteTest,
     TestedBinding, to_json,
 };
-use leveret_management::format_unix_ms as time;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -8,8 +8,12 @@ use crate::text_lines::TextLines;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_api::{ImportRequest, Imported, ImportedMessage, Published, read};
-use leveret_management::SavedMessage;
+use leveret_api::{
+    ImportRequest, Imported, ImportedMessage, PublishRequest, Published, read, to_json,
+};
+use leveret_engine::json::properties;
+use leveret_engine::json::saved::SavedMessage;
+use serde_json::{Map, Value};
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -123,7 +127,7 @@ impl TargetQueue<'_> {
         }
         let vhost = &self.options.vhost;
         let path = format!("/api/exchanges/{}/amq.default/publish", path_segment(vhost));
-        let request = message.into_publish_request(self.name);
+        let request = publish_request(&message, self.name);
         if !read::<Published>(&self.options.target.post(&path, &request).await?).routed {
             bail!("no queue {} in vhost {vhost}; see list_queues", self.name);
         }
@@ -152,5 +156,46 @@ impl TargetQueue<'_> {
         let imported = serde_json::from_value::<Imported>(response).ok();
         let imported = imported.filter(|it| it.put == messages.len() as u64);
         imported.with_context(|| format!("unexpected response from {path}"))
+    }
+}
+
+/// Returns a body for the publish route. RabbitMQ accepts it too.
+fn publish_request(message: &SavedMessage, routing_key: &str) -> Value {
+    let (payload, encoding) = if message.is_text() {
+        (String::from_utf8_lossy(message.body()).into_owned(), "string")
+    } else {
+        (STANDARD.encode(message.body()), "base64")
+    };
+    let shown = Some(properties::to_json(message.properties())).filter(Value::is_object);
+    to_json(&PublishRequest {
+        routing_key: routing_key.to_owned(),
+        properties: shown.unwrap_or_else(|| Map::new().into()),
+        properties_base64: Some(STANDARD.encode(message.properties())),
+        payload,
+        payload_encoding: encoding.to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn parse(line: &Value) -> SavedMessage {
+        SavedMessage::parse(&line.to_string()).unwrap()
+    }
+
+    #[test]
+    fn edits_of_an_exported_line_apply() {
+        let given = json!({"app_id": "a", "type": "t", "headers": {"x": 0.1, "y": 1, "z": 2}});
+        let line = json!({"properties": given, "payload": "", "payload_encoding": "string"});
+        let mut exported = publish_request(&parse(&line), "q");
+        assert_eq!(parse(&exported).properties(), parse(&line).properties());
+        exported["properties"] = json!({"app_id": "b", "headers": {"x": 0.1, "y": "two"}});
+        assert_eq!(properties::to_json(parse(&exported).properties()), exported["properties"]);
+
+        exported["properties"]["priority"] = "high".into();
+        let error = SavedMessage::parse(&exported.to_string()).unwrap_err();
+        assert_eq!(error, "the property priority has a value of the wrong type or size");
     }
 }

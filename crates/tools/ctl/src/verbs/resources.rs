@@ -322,7 +322,7 @@ async fn import(options: &Options, file: &str) -> anyhow::Result<()> {
         bytes = std::fs::read(file).with_context(|| format!("cannot read {file}"))?;
     }
     // The error must not quote the file, which holds passwords or their hashes.
-    let definitions: Value = serde_json::from_str(&leveret_management::decode_text(&bytes))
+    let definitions: Value = serde_json::from_str(&leveret_text::decode_text(&bytes))
         .with_context(|| format!("invalid JSON in the file {file}"))?;
     let target = &options.target;
     let work = target.call(Method::POST, "/api/definitions", Some(&definitions));

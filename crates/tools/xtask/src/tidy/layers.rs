@@ -76,7 +76,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CTL,
-        may_use: &[API, CLIENT, MANAGEMENT, CONFIG, CODEC],
+        may_use: &[API, CLIENT, CONFIG, ENGINE, CODEC, TEXT],
         reason: "the tools reach a broker through its HTTP API and AMQP",
     },
     Layer {
@@ -101,17 +101,17 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CONFIG,
-        may_use: &[FRONTEND, ENGINE, TEXT],
+        may_use: &[ENGINE, TEXT],
         reason: "the other edges read their settings from it, so their checks are passed in",
     },
     Layer {
         package: AUTH,
-        may_use: &[CONFIG, CLIENT, TLS, MANAGEMENT, ENGINE, TEXT],
+        may_use: &[API, CONFIG, CLIENT, TLS, ENGINE, TEXT],
         reason: "the backends see the node's users only through the engine's traits",
     },
     Layer {
         package: DOCTOR,
-        may_use: &[CONFIG, AUTH, CTL, CLIENT, MANAGEMENT, ENGINE, TEXT],
+        may_use: &[API, CONFIG, AUTH, CTL, CLIENT, ENGINE, TEXT],
         reason: "the doctor judges files and HTTP responses, and opens no store or listener",
     },
     Layer { package: GIT_COMMIT, may_use: &[], reason: "the macro runs inside the compiler" },
@@ -166,6 +166,10 @@ const LAYERS: &[Layer] = &[
     },
 ];
 
+/// Further dependencies that a package may have only for its tests, so that a change in them does
+/// not rebuild it in the product.
+const FOR_TESTS: &[(&str, &str)] = &[(DOCTOR, MANAGEMENT)];
+
 /// Checks the workspace dependencies of one member's manifest.
 pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
     let manifest: toml::Table =
@@ -185,11 +189,19 @@ pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
     Ok(super::manifest::dependencies(&manifest)
         .filter(|(name, _)| name.starts_with("leveret-") && *name != package)
         .filter(|(name, _)| !layer.may_use.contains(&row_of(name)))
+        .filter(|(name, _)| !is_for_tests(&manifest, layer, name))
         .map(|(name, _)| {
             let what = format!("{package} must not use {name}: {}", layer.reason);
             Finding::new(path, None, what)
         })
         .collect())
+}
+
+/// Returns whether [`FOR_TESTS`] allows a dependency, and the default build leaves it out.
+fn is_for_tests(manifest: &toml::Table, layer: &Layer, name: &str) -> bool {
+    let regular = manifest.get("dependencies").and_then(|table| table.get(name));
+    let is_left_out = regular.is_none_or(|entry| entry.get("optional") == Some(&true.into()));
+    is_left_out && FOR_TESTS.contains(&(layer.package, name))
 }
 
 /// Returns the package whose row applies. All client protocols, such as `leveret-protocol-stomp`,
@@ -228,6 +240,17 @@ mod tests {
             [dev-dependencies]\nleveret-engine.workspace = true\n\
             [target.'cfg(unix)'.dependencies]\nleveret-node.workspace = true\n";
         assert_eq!(check_lines(text).len(), 2);
+    }
+
+    #[test]
+    fn dependency_for_tests_is_refused_in_the_product() {
+        let manifest = |table: &str| {
+            format!(
+                "[package]\nname = 'leveret-doctor'\n[{table}]\nleveret-management.workspace = true\n"
+            )
+        };
+        assert!(check_lines(&manifest("dev-dependencies")).is_empty());
+        assert_eq!(check_lines(&manifest("dependencies")).len(), 1);
     }
 
     #[test]

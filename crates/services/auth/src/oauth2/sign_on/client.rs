@@ -3,11 +3,11 @@
 //! Anonymous users cause these requests, so discovery is cached and token requests are limited.
 
 use crate::Clock;
+use leveret_api::sign_on::{Params, Pending, Provider, ProviderError};
 use leveret_client::http::address::Address;
 use leveret_client::http::{HttpClient, HttpUrl, Method, Redirects, Trust, header, send};
 use leveret_config::Secret;
 use leveret_engine::Timestamp;
-use leveret_management::sign_on::{Params, Pending, Provider, ProviderError};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

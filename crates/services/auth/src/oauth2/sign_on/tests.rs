@@ -6,7 +6,7 @@ use crate::testing::web_server;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use leveret_management::sign_on::{Provider as _, ProviderError};
+use leveret_api::sign_on::{Provider as _, ProviderError};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::task::{Context, Waker};

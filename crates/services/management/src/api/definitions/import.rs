@@ -6,7 +6,7 @@
 //! exist.
 
 use super::is_reserved;
-use super::notes::{DefinitionNote, Notes, syntax_error};
+use super::notes::{Notes, syntax_error};
 use crate::api::link_owners::{self, Author, ParameterName};
 use crate::api::{App, limits, parameters, policies, users, vhosts};
 use crate::body::{Document, Fields};
@@ -15,6 +15,7 @@ use crate::error::ApiError;
 use crate::hashing::PasswordHasher;
 use crate::{decode_text, json, legacy};
 use axum::body::Bytes;
+use leveret_api::DefinitionNote;
 use leveret_engine::auth::{HashAlgorithm, User};
 use leveret_engine::command::{
     BindingSpec, Command, Destination, PermissionSpec, TopicPermissionSpec,

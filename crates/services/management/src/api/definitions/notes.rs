@@ -1,35 +1,9 @@
 //! The entries of a definitions document that an import skips or refuses, with their lines.
 
 use crate::body::Fields;
+use leveret_api::DefinitionNote;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use std::fmt;
-
-/// An entry of a definitions document that is not imported.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct DefinitionNote {
-    /// Whether the entry fails the whole import. Otherwise only the entry is skipped.
-    pub is_fatal: bool,
-    /// The entry's list, such as `queues`.
-    pub section: &'static str,
-    /// The entry's name, if it has one.
-    pub name: Option<String>,
-    /// The line on which the entry starts, from 1.
-    pub line: usize,
-    /// The reason.
-    pub reason: String,
-}
-
-impl fmt::Display for DefinitionNote {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { section, line, reason, .. } = self;
-        match &self.name {
-            Some(name) => write!(f, "line {line}: '{name}' in {section}: {reason}"),
-            None => write!(f, "line {line}: entry in {section}: {reason}"),
-        }
-    }
-}
 
 /// Collects the notes about one document.
 pub(super) struct Notes<'a> {
@@ -57,7 +31,7 @@ impl<'a> Notes<'a> {
         self.last = (offset, line);
         let name = entry.get("name").and_then(Value::as_str).map(str::to_owned);
         let at = self.all.len();
-        self.all.push(DefinitionNote { is_fatal: false, section, name, line, reason });
+        self.all.push(DefinitionNote::skipped(section, name, line, reason));
         &mut self.all[at]
     }
 }

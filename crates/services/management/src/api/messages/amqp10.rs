@@ -1,11 +1,9 @@
 //! Reads the AMQP 1.0 form of a stored message, for the workbench's views and searches.
 
-use leveret_amqp10::{
-    Additions, Body, BodyKind, Head, Map, Message, Outbound, SECTION_KIND, SECTION_VERSION, Stored,
-    Value,
-};
+use leveret_amqp10::{Additions, Body, BodyKind, Head, Map, Message, Outbound, Stored, Value};
 use leveret_api::{Amqp10Body, Amqp10Message, Amqp10Value};
-use leveret_engine::record::sections::{SectionKind, Sections};
+use leveret_engine::json::saved::stored_form;
+use leveret_engine::record::sections::Sections;
 use leveret_engine::view::Properties;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -38,9 +36,7 @@ pub(in crate::api) struct Amqp10Form<'a>(Stored<'a>);
 
 impl<'a> Amqp10Form<'a> {
     pub(in crate::api) fn new(properties: &'a [u8], body: &'a [u8], all: Sections<'a>) -> Self {
-        let section = all.get(SectionKind(SECTION_KIND)).filter(|it| it.version == SECTION_VERSION);
-        let section = section.map(|it| it.content);
-        Self(Stored { properties, body, section, ..Stored::default() })
+        Self(stored_form(properties, body, all))
     }
 
     /// Returns the message's parts, or `None` if its 0-9-1 form says it all.
@@ -74,13 +70,6 @@ impl<'a> Amqp10Form<'a> {
     /// Returns one of [`OWN_FIELDS`] as text, if it is set.
     pub(in crate::api) fn field(&self, name: &str) -> Option<String> {
         field_of(&Outbound::default().head(&self.0), name).map(text)
-    }
-
-    /// Whether consumers could decode the message. Deliveries trust a section's checksum instead.
-    pub(in crate::api) fn is_valid(&self) -> bool {
-        let (mut outbound, additions) = (Outbound::default(), Additions::default());
-        self.0.section.is_none()
-            || Message::decode(&outbound.convert(&self.0, &additions).parts().concat()).is_ok()
     }
 }
 
@@ -213,7 +202,7 @@ mod tests {
             });
             assert_eq!(leveret_api::to_json(&form.to_api(usize::MAX)), expected);
             assert_eq!([form.field("subject"), form.field("to")], [Some("a \"b\"".into()), None]);
-            assert!(form.is_valid());
+            assert!(leveret_engine::json::saved::is_decodable(&form.0));
         });
     }
 

@@ -69,7 +69,7 @@ impl RouteParameters {
             all.insert("headers".to_owned(), headers.into());
         }
         // The two bytes are the flags of a message without properties.
-        properties::edit(&[0, 0], &Value::Object(all))
+        Ok(properties::edit(&[0, 0], &Value::Object(all))?)
     }
 }
 

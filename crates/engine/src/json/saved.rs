@@ -1,20 +1,16 @@
 //! Reads a line of a message export as the publish route would, so that a tool can check a whole
 //! file before it publishes any of it.
 
-use super::amqp10::Amqp10Form;
-use super::{decode_payload, properties};
-use crate::body::Fields;
-use crate::error::ApiError;
+use super::{JsonError, decode_payload, optional_text, properties};
+use crate::limits::TTL_MS_MAX;
+use crate::record::sections::{SectionKind, Sections, SectionsBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_api::{PublishRequest, to_json};
-use leveret_engine::limits::TTL_MS_MAX;
-use leveret_engine::record::sections::{SectionKind, Sections, SectionsBuf};
-use leveret_engine::view::Properties;
+use leveret_amqp10::{Additions, Message, Outbound, SECTION_KIND, SECTION_VERSION, Stored};
+use leveret_codec::Properties;
 use serde_json::{Map, Value, json};
 
 /// A valid message from a file.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct SavedMessage {
     properties: Vec<u8>,
@@ -32,7 +28,7 @@ impl SavedMessage {
     pub fn parse(line: &str) -> Result<Self, String> {
         const SHAPE: &str = "expected one JSON object per line";
         let fields = match serde_json::from_str(line) {
-            Ok(Value::Object(fields)) => Fields(fields),
+            Ok(Value::Object(fields)) => fields,
             Ok(_) => return Err(SHAPE.to_owned()),
             Err(error) => {
                 return Err(format!("invalid JSON at column {}; {SHAPE}", error.column()));
@@ -50,11 +46,11 @@ impl SavedMessage {
         if fields.get("truncated") == Some(&Value::Bool(true)) {
             return Err("the payload is truncated; use export_messages".to_owned());
         }
-        let properties = read_properties(&fields).map_err(|error| describe(&error))?;
+        let properties = read_properties(&fields).map_err(describe)?;
         if Properties::new(&properties).expiration().is_some_and(|text| !is_expiration(text)) {
             return Err(format!("expiration is not a number of milliseconds up to {TTL_MS_MAX}"));
         }
-        let sections = fields.text("sections_base64").map_err(|error| error.reason())?;
+        let sections = optional_text(&fields, "sections_base64").map_err(describe)?;
         let sections = read_sections(sections, &properties, &body)?;
         Ok(Self { properties, body, sections, is_text: encoding == "string" })
     }
@@ -96,31 +92,19 @@ impl SavedMessage {
             headers[new_name] = properties::to_json(&self.properties)["headers"][name].clone();
         }
         let edited = properties::edit(&self.properties, &json!({"headers": headers}));
-        self.properties = edited.map_err(|error| error.reason())?;
+        self.properties = edited.map_err(describe)?;
         Ok(())
     }
 
-    /// Returns a body for the publish route. RabbitMQ accepts it too.
+    /// Returns whether the line has the body as text, and not in base64.
     #[must_use]
-    pub fn into_publish_request(self, routing_key: &str) -> Value {
-        let (payload, encoding) = if self.is_text {
-            (String::from_utf8_lossy(&self.body).into_owned(), "string")
-        } else {
-            (STANDARD.encode(&self.body), "base64")
-        };
-        let shown = Some(properties::to_json(&self.properties)).filter(Value::is_object);
-        to_json(&PublishRequest {
-            routing_key: routing_key.to_owned(),
-            properties: shown.unwrap_or_else(|| Map::new().into()),
-            properties_base64: Some(STANDARD.encode(&self.properties)),
-            payload,
-            payload_encoding: encoding.to_owned(),
-        })
+    pub fn is_text(&self) -> bool {
+        self.is_text
     }
 }
 
 /// Decodes the extension sections of an exported message with these properties and this body.
-pub(in crate::api) fn read_sections(
+pub fn read_sections(
     base64: Option<&str>,
     properties: &[u8],
     body: &[u8],
@@ -130,18 +114,40 @@ pub(in crate::api) fn read_sections(
     let sections = Sections::parse(&bytes).map_err(|_| invalid())?;
     let is_valid = sections == sections.carried()
         && sections.get(SectionKind::MQTT_STORE).is_none()
-        && Amqp10Form::new(properties, body, sections).is_valid();
+        && is_decodable(&stored_form(properties, body, sections));
     if is_valid { Ok(sections.into()) } else { Err(invalid()) }
+}
+
+/// Returns a message's parts as the AMQP 1.0 conversion takes them.
+#[must_use]
+pub fn stored_form<'a>(properties: &'a [u8], body: &'a [u8], sections: Sections<'a>) -> Stored<'a> {
+    let section = sections.get(SectionKind(SECTION_KIND));
+    let section = section.filter(|section| section.version == SECTION_VERSION);
+    let section = section.map(|section| section.content);
+    Stored { properties, body, section, ..Stored::default() }
+}
+
+/// Returns whether AMQP 1.0 consumers could decode a message. Deliveries trust a section's checksum
+/// instead.
+#[must_use]
+pub fn is_decodable(message: &Stored<'_>) -> bool {
+    if message.section.is_none() {
+        return true;
+    }
+    let mut outbound = Outbound::default();
+    let additions = Additions::default();
+    let encoded = outbound.convert(message, &additions).parts().concat();
+    Message::decode(&encoded).is_ok()
 }
 
 /// Reads the properties of a line. What a user has edited in `properties` overrides
 /// `properties_base64`, which still gives the AMQP types of the rest.
-fn read_properties(fields: &Fields) -> Result<Vec<u8>, ApiError> {
+fn read_properties(fields: &Map<String, Value>) -> Result<Vec<u8>, JsonError> {
     let encoded = properties::read(fields)?;
     // An empty object is a placeholder for the field, which RabbitMQ requires.
     let given =
         fields.get("properties").filter(|it| it.as_object().is_some_and(|it| !it.is_empty()));
-    let (Some(_), Some(given)) = (fields.text("properties_base64")?, given) else {
+    let (Some(_), Some(given)) = (optional_text(fields, "properties_base64")?, given) else {
         return Ok(encoded);
     };
     // Parsing can round a float, so both sides are parsed.
@@ -160,12 +166,13 @@ fn changed_keys(old: &Value, new: &Value) -> Map<String, Value> {
     keys.filter(|key| old[key] != new[key]).map(|key| (key.clone(), new[key].clone())).collect()
 }
 
-/// Returns the reason of an error in words. The API gives some as RabbitMQ's `[kind, key]`.
-fn describe(error: &ApiError) -> String {
-    let reason = error.reason();
-    match serde_json::from_str::<[String; 2]>(&reason) {
-        Ok([_, key]) => format!("the property {key} has a value of the wrong type or size"),
-        Err(_) => reason,
+/// Returns the reason of an error in words.
+fn describe(error: JsonError) -> String {
+    match error {
+        JsonError::Invalid(reason) => reason,
+        JsonError::BadValue { subject, .. } => {
+            format!("the property {subject} has a value of the wrong type or size")
+        }
     }
 }
 
@@ -193,19 +200,5 @@ mod tests {
             let error = SavedMessage::parse(&line(wrong).to_string()).unwrap_err();
             assert!(error.contains("extension sections"), "{error}");
         }
-    }
-
-    #[test]
-    fn edits_of_an_exported_line_apply() {
-        let given = json!({"app_id": "a", "type": "t", "headers": {"x": 0.1, "y": 1, "z": 2}});
-        let line = json!({"properties": given, "payload": "", "payload_encoding": "string"});
-        let mut exported = parse(&line).into_publish_request("q");
-        assert_eq!(parse(&exported).properties(), parse(&line).properties());
-        exported["properties"] = json!({"app_id": "b", "headers": {"x": 0.1, "y": "two"}});
-        assert_eq!(properties::to_json(parse(&exported).properties()), exported["properties"]);
-
-        exported["properties"]["priority"] = "high".into();
-        let error = SavedMessage::parse(&exported.to_string()).unwrap_err();
-        assert_eq!(error, "the property priority has a value of the wrong type or size");
     }
 }

@@ -1,16 +1,14 @@
 //! Converts message properties between JSON and their AMQP encoding.
 
-use crate::body::Fields;
-use crate::error::ApiError;
-use crate::json;
+use crate::json::{self, JsonError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_engine::view::{Properties, PropertiesWriter, Table, TableView, TableWriter};
+use leveret_codec::{Properties, PropertiesWriter, Table, TableView, TableWriter};
 use serde_json::{Map, Value};
 
 /// Converts encoded properties to JSON, omitting those that are not set.
 // rabbitmq: a message without properties has an empty list
-pub(in crate::api) fn to_json(bytes: &[u8]) -> Value {
+pub fn to_json(bytes: &[u8]) -> Value {
     let properties = Properties::new(bytes);
     let mut fields = Map::new();
     let mut put = |key: &str, value: Value| fields.insert(key.to_owned(), value);
@@ -50,16 +48,16 @@ pub(in crate::api) fn to_json(bytes: &[u8]) -> Value {
 
 /// Encodes the `properties` field of a request body. Unknown keys are ignored. The field
 /// `properties_base64` of an exported message takes precedence, because it keeps the AMQP types.
-pub(super) fn read(fields: &Fields) -> Result<Vec<u8>, ApiError> {
-    if let Some(text) = fields.text("properties_base64")? {
+pub fn read(fields: &Map<String, Value>) -> Result<Vec<u8>, JsonError> {
+    if let Some(text) = json::optional_text(fields, "properties_base64")? {
         let bytes = STANDARD.decode(text).ok().filter(|it| Properties::new(it).check().is_ok());
-        return bytes.ok_or_else(|| ApiError::bad_request("properties_base64 is invalid"));
+        return bytes.ok_or_else(|| JsonError::invalid("properties_base64 is invalid"));
     }
     let given = match fields.get("properties") {
         Some(Value::Object(given)) => given,
         // RabbitMQ renders an empty object as an empty list, and clients send that back.
         Some(Value::Array(values)) if values.is_empty() => &Map::new(),
-        _ => return Err(ApiError::bad_request("properties is not an object")),
+        _ => return Err(JsonError::invalid("properties is not an object")),
     };
     let text = |key| text(given, key);
     let headers = match given.get("headers") {
@@ -67,11 +65,11 @@ pub(super) fn read(fields: &Fields) -> Result<Vec<u8>, ApiError> {
         Some(Value::Object(headers)) => {
             headers.values().try_for_each(json::reject_null)?;
             let table = json::to_table(headers);
-            table.check().map_err(|error| ApiError::bad_request(error.to_string()))?;
+            table.check().map_err(|error| JsonError::invalid(error.to_string()))?;
             Some(table.to_bytes())
         }
         Some(Value::Array(values)) if values.is_empty() => Some(Vec::new()),
-        Some(_) => return Err(ApiError::bad_value("not_a_table", "headers")),
+        Some(_) => return Err(JsonError::bad_value("not_a_table", "headers")),
     };
     let writer = PropertiesWriter {
         content_type: text("content_type")?,
@@ -89,21 +87,21 @@ pub(super) fn read(fields: &Fields) -> Result<Vec<u8>, ApiError> {
         app_id: text("app_id")?,
         cluster_id: text("cluster_id")?,
     };
-    writer.to_bytes().map_err(|error| ApiError::bad_request(error.to_string()))
+    writer.to_bytes().map_err(|error| JsonError::invalid(error.to_string()))
 }
 
 /// Applies `changes` to encoded properties. A `null` removes a property or a header. Properties and
 /// headers that are not named keep their bytes.
-pub(in crate::api) fn edit(original: &[u8], changes: &Value) -> Result<Vec<u8>, ApiError> {
+pub fn edit(original: &[u8], changes: &Value) -> Result<Vec<u8>, JsonError> {
     let Value::Object(changes) = changes else {
-        return Err(ApiError::bad_request("properties is not an object"));
+        return Err(JsonError::invalid("properties is not an object"));
     };
     let old = Properties::new(original);
     let headers = match changes.get("headers") {
         None => old.headers().map(|headers| headers.as_bytes().to_vec()),
         Some(Value::Null) => None,
         Some(Value::Object(new)) => Some(edit_headers(old.headers().unwrap_or_default(), new)?),
-        Some(_) => return Err(ApiError::bad_value("not_a_table", "headers")),
+        Some(_) => return Err(JsonError::bad_value("not_a_table", "headers")),
     };
     let mut edit = Edit { changes, known: vec!["headers"] };
     let writer = PropertiesWriter {
@@ -125,9 +123,9 @@ pub(in crate::api) fn edit(original: &[u8], changes: &Value) -> Result<Vec<u8>, 
     if let Some(unknown) = changes.keys().find(|key| !edit.known.contains(&key.as_str())) {
         let known = edit.known.join(", ");
         let reason = format!("unknown property {unknown}; valid properties are {known}");
-        return Err(ApiError::bad_request(reason));
+        return Err(JsonError::invalid(reason));
     }
-    writer.to_bytes().map_err(|error| ApiError::bad_request(error.to_string()))
+    writer.to_bytes().map_err(|error| JsonError::invalid(error.to_string()))
 }
 
 /// The changes to a message's properties, and the names that have been looked up in them.
@@ -141,8 +139,8 @@ impl<'a> Edit<'a> {
         &mut self,
         key: &'static str,
         old: Option<T>,
-        read: impl FnOnce(&'a Map<String, Value>, &str) -> Result<Option<T>, ApiError>,
-    ) -> Result<Option<T>, ApiError> {
+        read: impl FnOnce(&'a Map<String, Value>, &str) -> Result<Option<T>, JsonError>,
+    ) -> Result<Option<T>, JsonError> {
         self.known.push(key);
         match self.changes.get(key) {
             None => Ok(old),
@@ -152,11 +150,11 @@ impl<'a> Edit<'a> {
     }
 }
 
-fn edit_headers(old: TableView<'_>, changes: &Map<String, Value>) -> Result<Vec<u8>, ApiError> {
+fn edit_headers(old: TableView<'_>, changes: &Map<String, Value>) -> Result<Vec<u8>, JsonError> {
     let mut set = changes.clone();
     set.retain(|_, value| !value.is_null());
     let set = json::to_table(&set);
-    set.check().map_err(|error| ApiError::bad_request(error.to_string()))?;
+    set.check().map_err(|error| JsonError::invalid(error.to_string()))?;
     let is_changed = |key| str::from_utf8(key).is_ok_and(|key| changes.contains_key(key));
     let mut bytes = Vec::new();
     let mut writer = TableWriter::new(&mut bytes);
@@ -167,26 +165,26 @@ fn edit_headers(old: TableView<'_>, changes: &Map<String, Value>) -> Result<Vec<
     Ok(bytes)
 }
 
-fn text<'a>(given: &'a Map<String, Value>, key: &str) -> Result<Option<&'a [u8]>, ApiError> {
+fn text<'a>(given: &'a Map<String, Value>, key: &str) -> Result<Option<&'a [u8]>, JsonError> {
     match given.get(key) {
         None => Ok(None),
         Some(Value::String(text)) => Ok(Some(text.as_bytes())),
-        Some(_) => Err(ApiError::bad_value("not_string", key)),
+        Some(_) => Err(JsonError::bad_value("not_string", key)),
     }
 }
 
-fn number<N: TryFrom<u64>>(given: &Map<String, Value>, key: &str) -> Result<Option<N>, ApiError> {
+fn number<N: TryFrom<u64>>(given: &Map<String, Value>, key: &str) -> Result<Option<N>, JsonError> {
     let number = match given.get(key) {
         None => return Ok(None),
         Some(value) => value.as_u64().and_then(|number| N::try_from(number).ok()),
     };
-    number.map(Some).ok_or_else(|| ApiError::bad_value("not_int", key))
+    number.map(Some).ok_or_else(|| JsonError::bad_value("not_int", key))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leveret_engine::view::Value as Field;
+    use leveret_codec::Value as Field;
     use serde_json::json;
 
     fn encode(headers: &[(&str, Field)], rest: PropertiesWriter<'_>) -> Vec<u8> {
