@@ -11,18 +11,18 @@
 //! - [`Queue`] stores messages as a log of [`Block`]s and assigns them to consumers. Its messages
 //!   change only through ops, which the node stores and replicates.
 //!
-//! The modules below are listed in reading order.
+//! This crate defines the [`queue`] module. It re-exports the others from the internal crate
+//! `leveret-model`.
 
 #![forbid(unsafe_code)]
 
 // Shared by both halves.
-pub mod error;
-pub mod ids;
-pub mod limits;
-pub mod settings;
-pub mod time;
-#[doc(hidden)]
-pub mod version;
+#[cfg(test)]
+mod limits;
+
+#[cfg(not(test))]
+pub use leveret_model::limits;
+pub use leveret_model::{error, ids, settings, time};
 
 pub use ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 #[doc(hidden)]
@@ -39,23 +39,11 @@ pub use error::{
 };
 
 // The topology half.
-mod arguments;
-pub mod auth;
-pub mod command;
-pub mod exchange;
+pub use leveret_model::{
+    auth, command, exchange, names, parameter, policy, queue_meta, router, topology,
+};
 #[doc(hidden)]
-pub mod footprint;
-#[doc(hidden)]
-pub mod json;
-#[doc(hidden)]
-pub mod link;
-pub mod names;
-pub mod parameter;
-pub mod policy;
-pub mod queue_meta;
-pub mod router;
-mod slab;
-pub mod topology;
+pub use leveret_model::{footprint, link};
 
 pub use auth::{PeerAddress, Resource, User};
 #[doc(hidden)]
@@ -73,20 +61,13 @@ pub use router::{Routable, Routed};
 pub use topology::{Examined, Topology, TopologyConfig, Vhost};
 
 // The queue half.
-mod amendment;
-pub mod annotation;
-pub mod block;
 pub mod browse;
-pub mod dead_letter;
-pub mod drops;
-pub mod firehose;
-mod format;
 pub mod queue;
-pub mod record;
-pub mod seq;
+
 #[doc(hidden)]
-pub mod session;
-mod wire;
+pub use leveret_model::session;
+use leveret_model::{amendment, format, wire};
+pub use leveret_model::{annotation, block, dead_letter, drops, firehose, record, seq};
 
 #[doc(hidden)]
 pub use amendment::{AmendError, Amendment};
@@ -122,13 +103,11 @@ pub use record::{BODY_BY_REFERENCE, Body, NewRecord, Record};
 pub use wire::Corrupt;
 
 // Events, tracing and management views.
-pub mod event;
 #[doc(hidden)]
-pub mod timeline;
-mod trace_context;
-pub mod view;
+pub use leveret_model::timeline;
+pub use leveret_model::{event, view};
 
-pub use trace_context::{TraceContext, TraceSampler};
+pub use leveret_model::{TraceContext, TraceSampler};
 
 // The stored forms of earlier releases.
 mod legacy;

@@ -30,8 +30,6 @@ pub mod effects;
 pub mod features;
 mod identity;
 pub mod latency;
-#[doc(hidden)]
-pub mod lookup;
 mod mishaps;
 mod replica;
 pub mod stats;
@@ -49,6 +47,8 @@ pub use crate::renamed::queue::*;
 pub use coordinator::Attempt;
 pub use coordinator::Queue;
 pub use delivery::settle::{Settle, Settlement};
+#[doc(hidden)]
+pub use leveret_model::queue::lookup;
 
 /// A read-only view of a consumer, for management.
 #[derive(Clone, Copy, Debug)]

@@ -1,14 +1,14 @@
 //! Measures routing and topology changes, in CPU time per call.
 //!
 //! ```text
-//! cargo run --release -p leveret-engine --example route_bench
+//! cargo run --release -p leveret-model --example route_bench
 //! ```
 
 #![expect(clippy::print_stdout, reason = "command-line program")]
 
 use leveret_codec::{Table, TableView, Value};
-use leveret_engine::command::VhostSpec;
-use leveret_engine::{
+use leveret_model::command::VhostSpec;
+use leveret_model::{
     BindingSpec, Command, ConnectionId, Destination, QueueDeclare, Routable, RouteDecision, Routed,
     Timestamp, Topology, TopologyConfig,
 };

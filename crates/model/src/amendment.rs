@@ -76,7 +76,7 @@ impl From<Annotation> for Amendment {
 }
 
 /// Returns the fields of `old` that `new` does not replace, followed by those of `new`.
-pub(crate) fn merge(old: &[u8], new: &[u8]) -> Vec<u8> {
+pub fn merge(old: &[u8], new: &[u8]) -> Vec<u8> {
     let fields = |table| TableView::new(table).fields().map_while(Result::ok);
     let replaced: BTreeSet<_> = fields(new).map(|field| field.key).collect();
     let mut merged = Vec::with_capacity(old.len() + new.len());
@@ -89,7 +89,7 @@ pub(crate) fn merge(old: &[u8], new: &[u8]) -> Vec<u8> {
 
 /// Like [`with_headers`], for a message that stays in its queue and so keeps its times.
 #[cold]
-pub(crate) fn delivered(record: &Record<'_>, headers: &[u8]) -> Block {
+pub fn delivered(record: &Record<'_>, headers: &[u8]) -> Block {
     let mut amended = with_headers(record, headers);
     amended.set_expiry(0, record.expires_at());
     let Some(at) = record.sections().arrival() else { return amended };
@@ -99,7 +99,7 @@ pub(crate) fn delivered(record: &Record<'_>, headers: &[u8]) -> Block {
 }
 
 /// Returns a block with a copy of `record`, into which `headers` are merged.
-pub(crate) fn with_headers(record: &Record<'_>, headers: &[u8]) -> Block {
+pub fn with_headers(record: &Record<'_>, headers: &[u8]) -> Block {
     let own = Properties::new(record.properties()).headers().unwrap_or_default();
     let table = merge(own.as_bytes(), headers);
     let changes = PropertyChanges { headers: Change::Set(&table), ..PropertyChanges::default() };

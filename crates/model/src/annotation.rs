@@ -79,7 +79,8 @@ impl Reason {
     }
 
     /// Restores a reason of either constructor from a disk or another node.
-    pub(crate) fn stored(summary: &[u8], description: &[u8]) -> Self {
+    #[doc(hidden)]
+    pub fn stored(summary: &[u8], description: &[u8]) -> Self {
         let [summary, description] =
             [summary, description].map(|text| clip(text, WHOLE_REASON_BYTES_MAX));
         Self { summary, description }

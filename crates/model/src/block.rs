@@ -69,6 +69,7 @@ impl Block {
     }
 
     /// Removes all records and keeps the allocation.
+    #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.index.clear();
@@ -80,6 +81,7 @@ impl Block {
     }
 
     /// Appends a record. The caller starts a new block once this one [is full](Self::is_full).
+    #[inline]
     pub fn push(&mut self, new: &NewRecord<'_>) {
         self.push_with(new, Sections::NONE);
     }
@@ -106,7 +108,9 @@ impl Block {
     }
 
     /// Appends a hole.
-    pub(crate) fn push_hole(&mut self) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn push_hole(&mut self) {
         self.make_room(HEAD);
         self.bytes.extend_from_slice(&HOLE_BYTES);
         self.holes += 1;
@@ -115,6 +119,7 @@ impl Block {
 
     /// Reserves `len` more bytes. The buffer doubles, but not beyond [`BLOCK_TARGET`] unless
     /// needed.
+    #[inline]
     fn make_room(&mut self, len: usize) {
         let needed = self.bytes.len() + len;
         let capacity = self.bytes.capacity();
@@ -124,17 +129,20 @@ impl Block {
         }
     }
 
+    #[inline]
     fn push_body(&mut self, body: Bytes) {
         let at = self.bodies.len() as u32;
         self.bytes.extend_from_slice(&at.to_le_bytes());
         self.bodies.push(body);
     }
 
+    #[inline]
     fn push_entry(&mut self, body_len: usize) {
         let bodies = self.index.last().map_or(0, |last| last.bodies) + body_len as u32;
         self.index.push(IndexEntry { end: self.bytes.len() as u32, bodies });
     }
 
+    #[inline]
     fn note_priority(&mut self, priority: u8) {
         if self.index.is_empty() {
             self.priorities = (priority, priority);
@@ -146,32 +154,38 @@ impl Block {
 
     /// Returns the number of records.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> u32 {
         self.index.len() as u32
     }
 
     /// Whether the block has no records.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.index.is_empty()
     }
 
     /// Returns the size of the records in bytes, excluding shared bodies.
     #[must_use]
+    #[inline]
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
     /// Whether the block has reached [`BLOCK_TARGET`].
     #[must_use]
+    #[inline]
     pub fn is_full(&self) -> bool {
         self.bytes.len() + self.shared_bytes() >= BLOCK_TARGET
     }
 
+    #[inline]
     fn shared_bytes(&self) -> usize {
         if self.bodies.is_empty() { 0 } else { self.bodies.iter().map(Bytes::len).sum() }
     }
 
+    #[inline]
     fn start_of(&self, at: u32) -> usize {
         match at.checked_sub(1) {
             Some(before) => self.index[before as usize].end as usize,
@@ -179,10 +193,12 @@ impl Block {
         }
     }
 
+    #[inline]
     fn bodies_before(&self, at: u32) -> u32 {
         at.checked_sub(1).map_or(0, |before| self.index[before as usize].bodies)
     }
 
+    #[inline]
     fn span(&self, at: u32) -> Range<usize> {
         self.start_of(at)..self.index[at as usize].end as usize
     }
@@ -197,6 +213,7 @@ impl Block {
         clippy::expect_used,
         reason = "blocks are only filled by push, append_from and from_parts"
     )]
+    #[inline]
     pub fn record(&self, at: u32) -> Record<'_> {
         Record::new(&self.bytes[self.span(at)], &self.bodies)
             .expect("a block holds only complete records")
@@ -205,6 +222,7 @@ impl Block {
     /// Returns the body bytes of these records in constant time. Includes the properties of records
     /// that were published to a quorum queue.
     #[must_use]
+    #[inline]
     pub fn body_bytes(&self, range: Range<u32>) -> u64 {
         u64::from(self.bodies_before(range.end) - self.bodies_before(range.start))
     }
@@ -228,6 +246,7 @@ impl Block {
 
     /// Returns the expiry of record `at`.
     #[must_use]
+    #[inline]
     pub fn expires_at(&self, at: u32) -> Option<Timestamp> {
         let start = self.start_of(at);
         record::expiry_from_bytes(&self.bytes[start + EXPIRES.start..start + EXPIRES.end])
@@ -235,28 +254,36 @@ impl Block {
 
     /// Whether any record has an expiry.
     #[must_use]
+    #[inline]
     pub fn any_expires(&self) -> bool {
         self.expiring > 0
     }
 
     /// Whether any record is persistent.
     #[must_use]
+    #[inline]
     pub fn any_persistent(&self) -> bool {
         self.persistent > 0
     }
 
     /// Whether all records other than holes are persistent.
-    pub(crate) fn all_persistent(&self) -> bool {
+    #[doc(hidden)]
+    #[inline]
+    pub fn all_persistent(&self) -> bool {
         self.persistent + self.holes == self.len()
     }
 
     /// Whether record `at` is persistent.
-    pub(crate) fn is_persistent(&self, at: u32) -> bool {
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_persistent(&self, at: u32) -> bool {
         record::is_persistent(&self.bytes[self.start_of(at)..])
     }
 
     /// Makes all records persistent.
-    pub(crate) fn make_persistent(&mut self) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn make_persistent(&mut self) {
         for at in 0..self.len() {
             if !self.is_persistent(at) && !self.is_hole(at) {
                 let span = self.span(at);
@@ -267,7 +294,9 @@ impl Block {
     }
 
     /// Includes the properties of all records in [`Self::body_bytes`].
-    pub(crate) fn count_properties(&mut self) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn count_properties(&mut self) {
         let mut sum = 0;
         for at in 0..self.len() {
             let span = self.span(at);
@@ -278,23 +307,30 @@ impl Block {
     }
 
     /// Returns the number of holes.
-    pub(crate) fn holes(&self) -> u32 {
+    #[doc(hidden)]
+    #[inline]
+    pub fn holes(&self) -> u32 {
         self.holes
     }
 
     /// Whether record `at` is a placeholder for an absent message.
     #[must_use]
+    #[inline]
     pub fn is_hole(&self, at: u32) -> bool {
         record::is_hole(&self.bytes[self.start_of(at)..])
     }
 
     /// Returns the size of the records in bytes, including shared bodies.
-    pub(crate) fn total_bytes(&self) -> usize {
+    #[doc(hidden)]
+    #[inline]
+    pub fn total_bytes(&self) -> usize {
         self.bytes.len() + self.shared_bytes()
     }
 
     /// Returns the size of record `at` in bytes, including a shared body.
-    pub(crate) fn record_bytes(&self, at: u32) -> usize {
+    #[doc(hidden)]
+    #[inline]
+    pub fn record_bytes(&self, at: u32) -> usize {
         let shared = (!self.bodies.is_empty()).then(|| self.record(at));
         let shared = shared.filter(|record| record.is_shared());
         self.span(at).len() + shared.map_or(0, |record| record.body_len())
@@ -302,17 +338,20 @@ impl Block {
 
     /// Returns the lowest and highest priority among the records.
     #[must_use]
+    #[inline]
     pub fn priorities(&self) -> (u8, u8) {
         self.priorities
     }
 
     /// Returns the priority of record `at`.
     #[must_use]
+    #[inline]
     pub fn priority(&self, at: u32) -> u8 {
         self.bytes[self.start_of(at) + PRIORITY]
     }
 
     /// Sets the expiry of record `at`.
+    #[inline]
     pub fn set_expiry(&mut self, at: u32, expires_at: Option<Timestamp>) {
         self.expiring -= u32::from(self.expires_at(at).is_some());
         self.expiring += u32::from(expires_at.is_some());
@@ -322,6 +361,7 @@ impl Block {
     }
 
     /// Caps the expiry of every record at `at`.
+    #[inline]
     pub fn limit_expiry(&mut self, at: Timestamp) {
         for record in 0..self.len() {
             if self.expires_at(record).is_none_or(|own| own > at) {
@@ -331,19 +371,24 @@ impl Block {
     }
 
     /// Stores the arrival time in every record's expiry field, which streams do not otherwise use.
-    pub(crate) fn stamp(&mut self, now: Timestamp) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn stamp(&mut self, now: Timestamp) {
         for record in 0..self.len() {
             self.set_expiry(record, Some(now));
         }
     }
 
     /// Returns the arrival time of record `at` of a stream.
-    pub(crate) fn arrived_at(&self, at: u32) -> Option<Timestamp> {
+    #[doc(hidden)]
+    #[inline]
+    pub fn arrived_at(&self, at: u32) -> Option<Timestamp> {
         self.expires_at(at)
     }
 
     /// Marks record `at` as having had failed deliveries; see [`Record::redelivered`] and
     /// [`Record::failures`].
+    #[inline]
     pub fn mark_redelivered(&mut self, at: u32, failures: u16) {
         let span = self.span(at);
         record::mark_redelivered(&mut self.bytes[span.clone()]);
@@ -352,7 +397,9 @@ impl Block {
 
     /// Returns and clears a dead letter's count of failed deliveries, so that its new queue can
     /// continue the count.
-    pub(crate) fn take_failures(&mut self) -> u16 {
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_failures(&mut self) -> u16 {
         if !self.is_redelivered() {
             return 0;
         }
@@ -363,16 +410,21 @@ impl Block {
 
     /// Whether the block is a single record marked as redelivered. Dead letters arrive one per
     /// block.
-    pub(crate) fn is_redelivered(&self) -> bool {
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_redelivered(&self) -> bool {
         self.len() == 1 && record::is_redelivered(&self.bytes)
     }
 
     /// Hides the first record's redelivered flag from consumers.
-    pub(crate) fn hide_redelivered(&mut self) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn hide_redelivered(&mut self) {
         record::hide_redelivered(&mut self.bytes);
     }
 
     /// Excludes the CC header of record `at` from routing; see [`Record::cc_spent`].
+    #[inline]
     pub fn mark_cc_spent(&mut self, at: u32) {
         let span = self.span(at);
         record::mark_cc_spent(&mut self.bytes[span]);
@@ -403,7 +455,8 @@ impl Block {
 
     /// Like [`Self::append_from`], and gives the records that have no arrival time this one.
     #[cold]
-    pub(crate) fn append_arrived(&mut self, other: &Self, range: Range<u32>, at: Timestamp) {
+    #[doc(hidden)]
+    pub fn append_arrived(&mut self, other: &Self, range: Range<u32>, at: Timestamp) {
         self.append_each(other, range, &arrival_section(at));
     }
 
@@ -463,12 +516,14 @@ impl Block {
     /// Returns the bytes of the records. With [`Self::shared_bodies`] they describe the whole
     /// block.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Returns the bodies held by reference, in record order.
     #[must_use]
+    #[inline]
     pub fn shared_bodies(&self) -> &[Bytes] {
         &self.bodies
     }

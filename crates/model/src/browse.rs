@@ -9,8 +9,7 @@ mod selection;
 use crate::dead_letter::{Death, first_death};
 use crate::exchange::deduplication::KeySource;
 use crate::ids::{QueueId, Seq};
-use crate::queue::delivery::return_headers::with_returns;
-use crate::queue::storage::ops::ReturnCounts;
+use crate::queue::{ReturnCounts, with_returns};
 use crate::record::Record;
 use crate::settings::DeliveryLimitRules;
 use crate::time::Timestamp;
@@ -20,7 +19,6 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-pub use crate::queue::storage::slice::Slice;
 pub use selection::{SELECTION_WORDS_MAX, Selection};
 
 /// The position at which a scan of a whole queue starts.

@@ -16,7 +16,8 @@ use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind};
 use std::sync::Arc;
 
 pub use crate::renamed::dead_letter::*;
-pub(crate) use origin::count_deaths;
+#[doc(hidden)]
+pub use origin::count_deaths;
 pub use origin::{Death, first_death, may_come_from};
 pub use republish::Republished;
 
@@ -44,13 +45,14 @@ pub struct DeadLetter {
     pub target: DeadLetterTarget,
     /// The position of the first message, if the source queue has parked the run. The caller must
     /// then report each message's outcome to
-    /// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter).
+    /// `Queue::confirm_dead_letter`.
     pub held_at: Option<Seq>,
 }
 
 impl DeadLetter {
     /// Adds the headers of a consumer's reason, if there is one, to a run of one message.
-    pub(crate) fn with_reason(self, reason: Option<&Reason>) -> Self {
+    #[doc(hidden)]
+    pub fn with_reason(self, reason: Option<&Reason>) -> Self {
         let Some(reason) = reason else { return self };
         debug_assert_eq!(self.n, 1, "a reason belongs to one message");
         let record = self.block.record(self.first);
@@ -59,7 +61,8 @@ impl DeadLetter {
     }
 
     /// Merges the headers of amendments, if there are any, into a run of one message.
-    pub(crate) fn with_headers(self, headers: Option<&[u8]>) -> Self {
+    #[doc(hidden)]
+    pub fn with_headers(self, headers: Option<&[u8]>) -> Self {
         let Some(headers) = headers else { return self };
         debug_assert_eq!(self.n, 1, "amended headers belong to one message");
         let block = amendment::with_headers(&self.block.record(self.first), headers);

@@ -5,7 +5,7 @@
 
 mod runs;
 
-use crate::queue::storage::ops::DropReason;
+use crate::queue::DropReason;
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -122,7 +122,8 @@ impl DropCause {
 
     /// Returns the cause for messages that leave a queue by a drop op and are not dead-lettered, or
     /// `None` if they continue elsewhere.
-    pub(crate) fn of_op(reason: DropReason) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn of_op(reason: DropReason) -> Option<Self> {
         Some(match reason {
             DropReason::DeliveryLimit => Self::DeliveryLimit,
             DropReason::Expired => Self::Expired,

@@ -11,7 +11,8 @@ pub(crate) mod fanout;
 pub mod federation;
 pub(crate) mod hash;
 pub(crate) mod headers;
-pub(crate) mod history;
+#[doc(hidden)]
+pub mod history;
 pub(crate) mod modulus_hash;
 pub(crate) mod random;
 pub(crate) mod retained;

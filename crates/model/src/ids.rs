@@ -38,6 +38,7 @@ impl QueueId {
 
     /// Whether the queue is transient.
     #[must_use]
+    #[inline]
     pub fn is_transient(self) -> bool {
         self.0 & Self::TRANSIENT != 0
     }
@@ -47,12 +48,14 @@ impl QueueId {
 
     /// Returns the low 20 bits of the boot number under which a transient queue was created.
     #[must_use]
+    #[inline]
     pub fn boot(self) -> u32 {
         ((self.0 & !Self::TRANSIENT) >> Self::TRANSIENT_COUNT_BITS) as u32
     }
 
     /// Returns whether this is a transient id that was allocated under the boot number `boot`.
     #[must_use]
+    #[inline]
     pub fn is_from_boot(self, boot: u64) -> bool {
         self.is_transient() && self.boot() == boot as u32 & 0xf_ffff
     }
@@ -97,6 +100,7 @@ impl Seq {
 
     /// Returns the position `index` of priority `level`.
     #[must_use]
+    #[inline]
     pub const fn new(level: u8, index: u64) -> Self {
         debug_assert!(index >> Self::INDEX_BITS == 0);
         Self((level as u64) << Self::INDEX_BITS | index)
@@ -104,18 +108,21 @@ impl Seq {
 
     /// Returns the priority level.
     #[must_use]
+    #[inline]
     pub const fn level(self) -> u8 {
         (self.0 >> Self::INDEX_BITS) as u8
     }
 
     /// Returns the index within the level.
     #[must_use]
+    #[inline]
     pub const fn index(self) -> u64 {
         self.0 & ((1 << Self::INDEX_BITS) - 1)
     }
 
     /// Returns the position `n` later in the same level.
     #[must_use]
+    #[inline]
     pub const fn plus(self, n: u64) -> Self {
         Self(self.0 + n)
     }
@@ -133,12 +140,14 @@ pub struct SeqRange {
 impl SeqRange {
     /// Returns the position after the last one.
     #[must_use]
+    #[inline]
     pub const fn end(self) -> Seq {
         self.first.plus(self.n as u64)
     }
 
     /// Whether `seq` is in the range.
     #[must_use]
+    #[inline]
     pub const fn contains(self, seq: Seq) -> bool {
         seq.0 >= self.first.0 && seq.0 < self.end().0
     }

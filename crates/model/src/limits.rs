@@ -35,22 +35,26 @@ pub const STREAM_FILTER_VALUES_MAX: usize = 255;
 pub const STREAM_FILTER_BYTES: std::ops::RangeInclusive<u64> = 16..=255;
 
 /// The most letters that one grant covers during a disk alarm. It bounds the size of their headers.
-pub(crate) const LETTER_GRANT_MESSAGES: u64 = 1024;
+#[doc(hidden)]
+pub const LETTER_GRANT_MESSAGES: u64 = 1024;
 
 /// The most body bytes that a grant covers, unless they are those of one letter. A target that
 /// nobody consumes thus takes little of the space that the grants of all queues share.
-pub(crate) const LETTER_GRANT_BATCH_BYTES: u64 = 512 * 1024;
+#[doc(hidden)]
+pub const LETTER_GRANT_BATCH_BYTES: u64 = 512 * 1024;
 
 /// The default delivery limit of a quorum queue, as in RabbitMQ 4.0 and later.
 pub const DELIVERY_LIMIT_DEFAULT: u32 = 20;
 
 /// The deliveries that a late consumer gets at a time. With one, a message that always times out
 /// would block all others.
-pub(crate) const LATE_WINDOW: u32 = 2;
+#[doc(hidden)]
+pub const LATE_WINDOW: u32 = 2;
 
 /// The full windows that may time out at a consumer that settles nothing, if its prefetch is
 /// smaller.
-pub(crate) const LATE_PROBES_MIN: u32 = DELIVERY_LIMIT_DEFAULT;
+#[doc(hidden)]
+pub const LATE_PROBES_MIN: u32 = DELIVERY_LIMIT_DEFAULT;
 
 /// The backtracking budget of a policy or permission pattern on one name. Names have at most 255
 /// bytes; a pattern that exceeds the budget counts as not matching.
@@ -131,7 +135,7 @@ pub const LETTER_OVERDUE_MS: u64 = 250;
 
 /// The maximum number of a queue's dead letters or due messages that wait for particular targets.
 /// Each costs about 100 bytes of memory. At the limit, messages for other targets wait too.
-pub const LETTERS_HELD_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1_000_000 };
+pub const LETTERS_HELD_MAX: u64 = 1_000_000;
 
 /// The maximum bytes of an annotation's `x-reason`. A longer one is cut.
 pub const REASON_BYTES_MAX: usize = 255;
@@ -142,7 +146,7 @@ pub const DESCRIPTION_BYTES_MAX: usize = 1024;
 
 /// The maximum memory of the reasons of one queue's messages, in bytes. Reasons are never paged
 /// out, and every checkpoint repeats them. A reason that does not fit is dropped.
-pub const QUEUE_REASON_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 32 << 20 };
+pub const QUEUE_REASON_BYTES_MAX: usize = 32 << 20;
 
 /// The maximum size of the extension sections that a message carries, in bytes: one section of the
 /// greatest length, with its head. Larger ones are refused where they are built.
@@ -151,11 +155,13 @@ pub const SECTIONS_BYTES_MAX: usize = u16::MAX as usize + 4;
 
 /// The maximum size of the headers that consumers have merged into one message, in bytes. They also
 /// count towards [`QUEUE_REASON_BYTES_MAX`]. An amendment that exceeds either is refused.
-pub(crate) const AMENDED_HEADER_BYTES_MAX: usize = 8 << 10;
+#[doc(hidden)]
+pub const AMENDED_HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// A message that arrives this many milliseconds after the first of its block stores its own
 /// arrival time, at a cost of 10 bytes.
-pub(crate) const ARRIVAL_PRECISION_MS: u64 = 1000;
+#[doc(hidden)]
+pub const ARRIVAL_PRECISION_MS: u64 = 1000;
 
 /// The maximum bytes of each part of a Service Bus dead-letter reason. A longer one is refused.
 #[doc(hidden)]
@@ -163,7 +169,7 @@ pub const WHOLE_REASON_BYTES_MAX: usize = 4096;
 
 /// The maximum number of scheduled messages in one queue. Further ones are refused.
 #[doc(hidden)]
-pub const SCHEDULED_MESSAGES_MAX: u64 = if cfg!(test) { 100 } else { DELAYED_MESSAGES_MAX };
+pub const SCHEDULED_MESSAGES_MAX: u64 = DELAYED_MESSAGES_MAX;
 
 /// The duration of a lock in a queue without a visibility timeout, in milliseconds.
 #[doc(hidden)]
@@ -178,7 +184,8 @@ pub const LOOKUP_MESSAGES_MAX: u32 = 256;
 pub const LOOKUP_NUMBERS_MAX: usize = 4096;
 
 /// The number of messages that one step of a lookup visits.
-pub(crate) const LOOKUP_STEP_MESSAGES: u32 = if cfg!(test) { 8 } else { 4096 };
+#[doc(hidden)]
+pub const LOOKUP_STEP_MESSAGES: u32 = 4096;
 
 /// The bytes from which a peek takes no further message.
 #[doc(hidden)]
@@ -207,7 +214,7 @@ pub const SESSION_ID_BYTES_MAX: usize = 255;
 /// The number of runs of consecutive messages of one session that a queue indexes. At the limit,
 /// later messages wait until earlier ones leave, whatever their session.
 #[doc(hidden)]
-pub const SESSION_INDEX_RUNS_MAX: usize = if cfg!(test) { 1024 } else { 250_000 };
+pub const SESSION_INDEX_RUNS_MAX: usize = 250_000;
 
 /// The maximum number of ids in a page of sessions.
 #[doc(hidden)]

@@ -26,7 +26,8 @@ use sections::Sections;
 pub const BODY_BY_REFERENCE: usize = 4096;
 
 /// The size of a record's fixed header.
-pub(crate) const HEAD: usize = 24;
+#[doc(hidden)]
+pub const HEAD: usize = 24;
 
 /// `delivery_mode` was 2.
 const PERSISTENT: u8 = 1;
@@ -81,6 +82,7 @@ pub enum Body<'a> {
 impl<'a> Body<'a> {
     /// Returns the bytes of the body.
     #[must_use]
+    #[inline]
     pub fn bytes(self) -> &'a [u8] {
         match self {
             Self::Inline(bytes) => bytes,
@@ -90,12 +92,14 @@ impl<'a> Body<'a> {
 
     /// Returns the length in bytes.
     #[must_use]
+    #[inline]
     pub fn len(self) -> usize {
         self.bytes().len()
     }
 
     /// Whether the body is empty.
     #[must_use]
+    #[inline]
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
@@ -123,6 +127,7 @@ pub struct NewRecord<'a> {
 impl NewRecord<'_> {
     /// Returns the size of the record in a block, in bytes.
     #[must_use]
+    #[inline]
     pub fn stored_len(&self) -> usize {
         let body = match self.body {
             Body::Inline(bytes) => bytes.len(),
@@ -162,6 +167,7 @@ pub struct Record<'a> {
 
 impl<'a> Record<'a> {
     /// Wraps the bytes of one record. Returns `None` if they are shorter than the header says.
+    #[inline]
     pub(crate) fn new(bytes: &'a [u8], bodies: &'a [Bytes]) -> Option<Self> {
         let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
         let record = Self { head, rest, bodies };
@@ -169,6 +175,7 @@ impl<'a> Record<'a> {
     }
 
     /// Like [`Self::new`], for bytes from outside a block: also validates the sections.
+    #[inline]
     pub(crate) fn checked(bytes: &'a [u8], bodies: &'a [Bytes]) -> Option<Self> {
         let is_valid = |sections: Sections<'_>| {
             sections.is_empty() || Sections::parse(sections.as_bytes()).is_ok()
@@ -178,28 +185,34 @@ impl<'a> Record<'a> {
 
     /// Parses the record at the start of stored bytes, and returns it with its length. Returns
     /// `None` if it is truncated or a hole.
+    #[inline]
     pub(crate) fn stored(bytes: &'a [u8]) -> Option<(Self, usize)> {
         let total = u32::from_le_bytes(*bytes.first_chunk::<4>()?) as usize;
         let record = Self::checked(bytes.get(..total)?, &[])?;
         (record.head[FLAGS] & !STORED_FLAGS == 0).then_some((record, total))
     }
 
+    #[inline]
     fn u32_at<const AT: usize>(&self) -> u32 {
         u32::from_le_bytes([self.head[AT], self.head[AT + 1], self.head[AT + 2], self.head[AT + 3]])
     }
 
+    #[inline]
     fn address_len(&self) -> usize {
         usize::from(u16::from_le_bytes([self.head[20], self.head[21]]))
     }
 
+    #[inline]
     fn properties_len(&self) -> usize {
         self.u32_at::<16>() as usize
     }
 
+    #[inline]
     fn metadata_end(&self) -> usize {
         self.address_len() + self.properties_len()
     }
 
+    #[inline]
     fn body_start(&self) -> usize {
         self.rest.len() - self.stored_body_len()
     }
@@ -213,19 +226,23 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the offset of the sections in the record's bytes.
+    #[inline]
     pub(crate) fn sections_offset(&self) -> usize {
         HEAD + self.metadata_end()
     }
 
+    #[inline]
     fn stored_body_len(&self) -> usize {
         if self.is_shared() { 4 } else { self.body_len() }
     }
 
+    #[inline]
     pub(crate) fn is_shared(&self) -> bool {
         self.head[FLAGS] & SHARED != 0
     }
 
     /// Returns the index of this record's body among the block's shared bodies.
+    #[inline]
     pub(crate) fn shared_index(&self) -> Option<usize> {
         let at = self.rest.last_chunk::<4>()?;
         self.is_shared().then(|| u32::from_le_bytes(*at) as usize)
@@ -242,6 +259,7 @@ impl<'a> Record<'a> {
     /// Returns exchange and routing key as short strings with their length bytes, as
     /// `basic.deliver` and `basic.get-ok` carry them.
     #[must_use]
+    #[inline]
     pub fn address(&self) -> &'a [u8] {
         let whole = self.whole_address();
         if self.head[FLAGS] & HIDDEN_KEYS == 0 {
@@ -252,6 +270,7 @@ impl<'a> Record<'a> {
 
     /// Returns the address followed by the hidden keys, in the format of [`NewRecord::address`].
     #[must_use]
+    #[inline]
     pub fn whole_address(&self) -> &'a [u8] {
         self.rest.get(..self.address_len()).unwrap_or_default()
     }
@@ -269,30 +288,35 @@ impl<'a> Record<'a> {
     /// Whether the CC header is excluded from routing, because the message was dead-lettered with
     /// another routing key.
     #[must_use]
+    #[inline]
     pub fn cc_spent(&self) -> bool {
         self.head[FLAGS] & CC_SPENT != 0
     }
 
     /// Returns the exchange that the message was published to.
     #[must_use]
+    #[inline]
     pub fn exchange(&self) -> &'a [u8] {
         short_string(self.address()).0
     }
 
     /// Returns the routing key that the message was published with.
     #[must_use]
+    #[inline]
     pub fn routing_key(&self) -> &'a [u8] {
         short_string(short_string(self.address()).1).0
     }
 
     /// Returns the property flags and values as received.
     #[must_use]
+    #[inline]
     pub fn properties(&self) -> &'a [u8] {
         self.rest.get(self.address_len()..self.metadata_end()).unwrap_or_default()
     }
 
     /// Returns the body.
     #[must_use]
+    #[inline]
     pub fn body(&self) -> Body<'a> {
         if let Some(body) = self.shared_index().and_then(|at| self.bodies.get(at)) {
             return Body::Shared(body);
@@ -302,12 +326,14 @@ impl<'a> Record<'a> {
 
     /// Returns the length of the body without accessing it.
     #[must_use]
+    #[inline]
     pub fn body_len(&self) -> usize {
         self.u32_at::<4>() as usize
     }
 
     /// Returns the bytes that the message adds to a queue's length: its body, plus its properties
     /// where those count.
+    #[inline]
     pub(crate) fn counted_len(&self) -> usize {
         let counts = self.head[FLAGS] & COUNTS_PROPERTIES != 0;
         self.body_len() + if counts { self.properties_len() } else { 0 }
@@ -315,6 +341,7 @@ impl<'a> Record<'a> {
 
     /// Whether `delivery_mode` was 2.
     #[must_use]
+    #[inline]
     pub fn persistent(&self) -> bool {
         self.head[FLAGS] & PERSISTENT != 0
     }
@@ -322,6 +349,7 @@ impl<'a> Record<'a> {
     /// Whether the message had a failed delivery in a queue that it was dead-lettered from. Its
     /// first delivery then already has `redelivered` set.
     #[must_use]
+    #[inline]
     pub fn redelivered(&self) -> bool {
         self.head[FLAGS] & REDELIVERED != 0
     }
@@ -329,6 +357,7 @@ impl<'a> Record<'a> {
     /// Returns the known number of failed deliveries in queues that the message was dead-lettered
     /// from.
     #[must_use]
+    #[inline]
     pub fn failures(&self) -> u16 {
         u16::from_le_bytes([self.head[FAILURES.start], self.head[FAILURES.start + 1]])
     }
@@ -336,18 +365,21 @@ impl<'a> Record<'a> {
     /// Whether the message had a failed delivery in any queue that it was dead-lettered from, even
     /// if that is hidden from consumers.
     #[must_use]
+    #[inline]
     pub fn failed_before(&self) -> bool {
         self.head[FLAGS] & (REDELIVERED | FAILED_BEFORE) != 0
     }
 
     /// Returns the `priority` property, or 0 if absent.
     #[must_use]
+    #[inline]
     pub fn priority(&self) -> u8 {
         self.head[PRIORITY]
     }
 
     /// Returns the expiry, from the message's own `expiration` or the queue's TTL.
     #[must_use]
+    #[inline]
     pub fn expires_at(&self) -> Option<Timestamp> {
         expiry_from_bytes(&self.head[EXPIRES])
     }
@@ -366,46 +398,55 @@ impl<'a> Record<'a> {
 }
 
 /// Whether the record that begins with `head` is persistent.
+#[inline]
 pub(crate) fn is_persistent(head: &[u8]) -> bool {
     head[FLAGS] & PERSISTENT != 0
 }
 
 /// Whether the record that begins with `head` is a hole.
+#[inline]
 pub(crate) fn is_hole(head: &[u8]) -> bool {
     head[FLAGS] & HOLE != 0
 }
 
 /// Makes a record persistent.
+#[inline]
 pub(crate) fn make_persistent(bytes: &mut [u8]) {
     bytes[FLAGS] |= PERSISTENT;
 }
 
 /// Includes a record's properties in [`Record::counted_len`].
+#[inline]
 pub(crate) fn count_properties(bytes: &mut [u8]) {
     bytes[FLAGS] |= COUNTS_PROPERTIES;
 }
 
 /// Sets the [`Record::redelivered`] flag in the bytes of a record.
+#[inline]
 pub(crate) fn mark_redelivered(bytes: &mut [u8]) {
     bytes[FLAGS] |= REDELIVERED;
 }
 
 /// Whether the record that begins with `head` is marked as redelivered.
+#[inline]
 pub(crate) fn is_redelivered(head: &[u8]) -> bool {
     head[FLAGS] & REDELIVERED != 0
 }
 
 /// Clears [`Record::redelivered`] while keeping [`Record::failed_before`] true.
+#[inline]
 pub(crate) fn hide_redelivered(bytes: &mut [u8]) {
     bytes[FLAGS] = bytes[FLAGS] & !REDELIVERED | FAILED_BEFORE;
 }
 
 /// Sets the [`Record::cc_spent`] flag in the bytes of a record.
+#[inline]
 pub(crate) fn mark_cc_spent(bytes: &mut [u8]) {
     bytes[FLAGS] |= CC_SPENT;
 }
 
 /// Returns the length of the first two short strings: exchange and routing key.
+#[inline]
 fn visible_len(address: &[u8]) -> usize {
     let (_, rest) = short_string(address);
     address.len() - short_string(rest).1.len()
@@ -415,6 +456,7 @@ fn visible_len(address: &[u8]) -> usize {
 const EXPIRY_MAX: u64 = (1 << 48) - 1;
 
 /// Encodes an expiry. 0 means never, so timestamp 0 is stored as 1.
+#[inline]
 pub(crate) fn expiry_to_bytes(at: Option<Timestamp>) -> [u8; 6] {
     let [b0, b1, b2, b3, b4, b5, ..] = at.map_or(0, |at| at.0.clamp(1, EXPIRY_MAX)).to_le_bytes();
     [b0, b1, b2, b3, b4, b5]
@@ -429,6 +471,7 @@ pub(crate) fn expiry_from_bytes(stored: &[u8]) -> Option<Timestamp> {
 }
 
 /// Splits a short string off the front.
+#[inline]
 pub(crate) fn short_string(bytes: &[u8]) -> (&[u8], &[u8]) {
     let Some((len, rest)) = bytes.split_first() else { return (&[], &[]) };
     rest.split_at_checked(usize::from(*len)).unwrap_or_default()

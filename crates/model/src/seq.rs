@@ -15,36 +15,42 @@ pub struct RangeSet {
 impl RangeSet {
     /// Creates an empty set.
     #[must_use]
+    #[inline]
     pub const fn new() -> Self {
         Self { ranges: BTreeMap::new(), len: 0 }
     }
 
     /// Returns the number of positions.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> u64 {
         self.len
     }
 
     /// Whether the set is empty.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Returns the number of ranges.
     #[must_use]
+    #[inline]
     pub fn n_ranges(&self) -> usize {
         self.ranges.len()
     }
 
     /// Returns the lowest range.
     #[must_use]
+    #[inline]
     pub fn first(&self) -> Option<Range<u64>> {
         self.ranges.first_key_value().map(|(start, end)| *start..*end)
     }
 
     /// Returns the highest range.
     #[must_use]
+    #[inline]
     pub fn last(&self) -> Option<Range<u64>> {
         self.ranges.last_key_value().map(|(start, end)| *start..*end)
     }
@@ -56,6 +62,7 @@ impl RangeSet {
 
     /// Whether `at` is in the set.
     #[must_use]
+    #[inline]
     pub fn contains(&self, at: u64) -> bool {
         self.ranges.range(..=at).next_back().is_some_and(|(_, end)| at < *end)
     }
@@ -76,6 +83,7 @@ impl RangeSet {
     }
 
     /// Returns the highest range that overlaps or touches `range`.
+    #[inline]
     fn last_touching(&self, range: &Range<u64>) -> Option<(u64, u64)> {
         let (start, end) = self.ranges.range(..=range.end).next_back()?;
         (*end >= range.start).then_some((*start, *end))

@@ -1,7 +1,7 @@
 //! The effective settings of a queue. [`crate::policy`] computes them from its arguments and
 //! policies.
 
-use crate::queue::storage::ops::DropReason;
+use crate::queue::DropReason;
 use serde::{Deserialize, Serialize};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub use crate::renamed::settings::*;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveSettings {
     /// Usually shared with the topology.
-    pub(crate) stored: Arc<QueueSettings>,
+    pub stored: Arc<QueueSettings>,
     /// The header whose value is a message's group. Never set for a stream.
     pub message_group_header: Option<Arc<str>>,
     /// The time after which an unsettled delivery is requeued as a failed attempt, in milliseconds.
@@ -39,6 +39,7 @@ pub struct EffectiveSettings {
 impl Deref for EffectiveSettings {
     type Target = QueueSettings;
 
+    #[inline]
     fn deref(&self) -> &QueueSettings {
         &self.stored
     }
@@ -119,17 +120,21 @@ pub struct QueueSettings {
 impl QueueSettings {
     /// Returns whether a publish that the full queue rejects is dead-lettered.
     #[must_use]
+    #[inline]
     pub fn dead_letters_refused(&self) -> bool {
         self.overflow == Overflow::RejectPublishDlx && self.dead_letter.is_some()
     }
 
     /// Returns whether messages that leave for this reason are dead-lettered.
-    pub(crate) fn dead_letters(&self, reason: DropReason) -> bool {
+    #[doc(hidden)]
+    #[inline]
+    pub fn dead_letters(&self, reason: DropReason) -> bool {
         self.dead_letter.is_some() && reason.death().is_some()
     }
 
     /// Returns the queue type.
     #[must_use]
+    #[inline]
     pub fn kind(&self) -> QueueKind {
         match (&self.stream, self.quorum_consumers) {
             (Some(_), _) => QueueKind::Stream,

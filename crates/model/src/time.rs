@@ -11,18 +11,21 @@ pub struct Timestamp(pub u64);
 impl Timestamp {
     /// Returns the time `ms` milliseconds later, saturating at the maximum.
     #[must_use]
+    #[inline]
     pub fn plus(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
 
     /// Returns the milliseconds since `earlier`, or 0 if `earlier` is later.
     #[must_use]
+    #[inline]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
     /// Returns whole seconds since the Unix epoch, the unit of AMQP timestamps.
     #[must_use]
+    #[inline]
     pub fn seconds(self) -> u64 {
         self.0 / 1000
     }

@@ -17,7 +17,8 @@ pub struct Corrupt {
 
 /// Appends an LEB128 varint: seven bits per byte, lowest first, with the top bit clear in the last
 /// byte.
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+#[inline]
+pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -27,7 +28,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 
 /// A cursor over stored bytes.
 #[derive(Clone, Debug)]
-pub(crate) struct Reader<'a> {
+pub struct Reader<'a> {
     rest: &'a [u8],
     len: usize,
     /// The underlying buffer, if slices of it can be retained without copying.
@@ -35,30 +36,34 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+    #[inline]
+    pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, len: bytes.len(), whole: None }
     }
 
     /// Creates a reader whose [`Self::take_bytes`] returns slices that keep all of `bytes` alive.
-    pub(crate) fn sharing(bytes: &'a Bytes) -> Self {
+    pub fn sharing(bytes: &'a Bytes) -> Self {
         Self { whole: Some(bytes), ..Self::new(bytes) }
     }
 
-    pub(crate) fn is_at_end(&self) -> bool {
+    #[inline]
+    pub fn is_at_end(&self) -> bool {
         self.rest.is_empty()
     }
 
     /// Returns the number of bytes read.
-    pub(crate) fn position(&self) -> usize {
+    #[inline]
+    pub fn position(&self) -> usize {
         self.len - self.rest.len()
     }
 
     /// Builds an error at the current offset.
-    pub(crate) fn corrupt(&self, what: &'static str) -> Corrupt {
+    pub fn corrupt(&self, what: &'static str) -> Corrupt {
         Corrupt { what, at: self.position() }
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, Corrupt> {
+    #[inline]
+    pub fn byte(&mut self) -> Result<u8, Corrupt> {
         let (first, rest) =
             self.rest.split_first().ok_or_else(|| self.corrupt("unexpected end of data"))?;
         self.rest = rest;
@@ -66,7 +71,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a varint written by [`put_varint`]. Rejects over-long encodings.
-    pub(crate) fn varint(&mut self) -> Result<u64, Corrupt> {
+    pub fn varint(&mut self) -> Result<u64, Corrupt> {
         let mut value = 0;
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.byte()?;
@@ -83,20 +88,23 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a varint that must fit 32 bits.
-    pub(crate) fn varint_u32(&mut self) -> Result<u32, Corrupt> {
+    #[inline]
+    pub fn varint_u32(&mut self) -> Result<u32, Corrupt> {
         let value = self.varint()?;
         u32::try_from(value).map_err(|_| self.corrupt("varint exceeds 32 bits"))
     }
 
     /// Reads an item count, and checks that the remaining input can hold that many items of at
     /// least `item` bytes.
-    pub(crate) fn count(&mut self, item: usize) -> Result<usize, Corrupt> {
+    #[inline]
+    pub fn count(&mut self, item: usize) -> Result<usize, Corrupt> {
         let n = usize::try_from(self.varint()?).ok();
         n.filter(|n| n.saturating_mul(item) <= self.rest.len())
             .ok_or_else(|| self.corrupt("item count exceeds the remaining data"))
     }
 
-    pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8], Corrupt> {
+    #[inline]
+    pub fn take(&mut self, n: usize) -> Result<&'a [u8], Corrupt> {
         let (front, rest) = self
             .rest
             .split_at_checked(n)
@@ -113,12 +121,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the version byte and checks that it is `known`.
-    pub(crate) fn version(&mut self, known: u8) -> Result<(), Corrupt> {
+    pub fn version(&mut self, known: u8) -> Result<(), Corrupt> {
         self.version_of(known..=known).map(|_| ())
     }
 
     /// Reads the version byte and checks that it is within `known`.
-    pub(crate) fn version_of(&mut self, known: RangeInclusive<u8>) -> Result<u8, Corrupt> {
+    pub fn version_of(&mut self, known: RangeInclusive<u8>) -> Result<u8, Corrupt> {
         let version = self.byte()?;
         let is_known = known.contains(&version);
         is_known.then_some(version).ok_or_else(|| self.corrupt("unknown format version"))

@@ -8,15 +8,7 @@ use crate::ids::{Seq, SeqRange};
 use crate::time::Timestamp;
 
 pub use crate::renamed::latency::*;
-
-/// A measured stage of a message's life.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// From publish to delivery.
-    Queue,
-    /// From delivery to acknowledgement.
-    Consumer,
-}
+pub use leveret_model::queue::Stage;
 
 /// One weighted latency measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use super::{invalid, max_age_ms};
 use crate::error::{ArgumentError, BrokerError, ResourceName, term};
 use crate::limits::STREAM_FILTER_VALUES_MAX;
 use crate::policy::kind_bit;
-use crate::queue::features::stream::{StreamFilter, StreamOffset, StreamRead};
+use crate::queue::{StreamFilter, StreamOffset, StreamRead};
 use crate::settings::QueueKind;
 use crate::time::Timestamp;
 use leveret_codec::{Table, Value};

@@ -43,7 +43,8 @@ impl Block {
     }
 
     /// Encodes the `kept` records of `span`. The ranges must be ascending and must not touch.
-    pub(crate) fn write_run(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
+    #[doc(hidden)]
+    pub fn write_run(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
         self.write_records(span, kept, out);
         if !self.bodies.is_empty() {
             for at in kept.iter().cloned().flatten() {
@@ -56,7 +57,8 @@ impl Block {
     }
 
     /// Like [`Self::write_run`], but without the trailing shared bodies.
-    pub(crate) fn write_records(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
+    #[doc(hidden)]
+    pub fn write_records(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
         put_varint(out, u64::from(span.end - span.start));
         put_varint(out, kept.len() as u64);
         let (mut at, mut bytes) = (span.start, 0);
@@ -74,12 +76,14 @@ impl Block {
     }
 
     /// Decodes the output of [`Self::write_run`]. Omitted positions become holes.
-    pub(crate) fn read_run(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
+    #[doc(hidden)]
+    pub fn read_run(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
         Self::read_records(reader, None)
     }
 
     /// Decodes a run whose shared bodies are read from `bodies`, or else follow the records.
-    pub(crate) fn read_records(
+    #[doc(hidden)]
+    pub fn read_records(
         reader: &mut Reader<'_>,
         mut bodies: Option<&mut Reader<'_>>,
     ) -> Result<Self, Corrupt> {

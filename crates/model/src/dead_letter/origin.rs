@@ -56,7 +56,8 @@ pub fn first_death(properties: &[u8]) -> Option<Death<'_>> {
 }
 
 /// Returns how often a message has died according to `x-death`: in `queue`, or else in all queues.
-pub(crate) fn count_deaths(properties: Properties<'_>, queue: Option<&str>) -> i64 {
+#[doc(hidden)]
+pub fn count_deaths(properties: Properties<'_>, queue: Option<&str>) -> i64 {
     let Some(ValueView::Array(deaths)) = properties.headers().and_then(|it| it.get(X_DEATH)) else {
         return 0;
     };

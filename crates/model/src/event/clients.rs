@@ -4,7 +4,7 @@
 use super::changes::put_arguments;
 use super::{Event, erlang_pid};
 use crate::ids::ConnectionId;
-use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
+use crate::queue::{ConsumerSpec, HandOver};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::topology::INTERNAL_USER;

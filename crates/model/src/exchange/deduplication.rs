@@ -27,11 +27,13 @@ const MESSAGE_ID_HEADER: &str = "x-message-id";
 const STAMP_SEQUENCE_BITS: u32 = 16;
 
 /// The deduplication key: a digest of the header's value, so that all keys have a fixed size.
-pub(crate) type Key = [u8; 16];
+#[doc(hidden)]
+pub type Key = [u8; 16];
 
 /// Where the key of a message comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum KeySource {
+#[doc(hidden)]
+pub enum KeySource {
     #[default]
     Header,
     /// The header if the message has it, so that an operator can replay a message under a new key.
@@ -39,12 +41,12 @@ pub(crate) enum KeySource {
 }
 
 impl KeySource {
-    pub(crate) fn new(takes_message_id: bool) -> Self {
+    pub fn new(takes_message_id: bool) -> Self {
         if takes_message_id { Self::HeaderOrMessageId } else { Self::Header }
     }
 
     /// Returns the key of a message, if it has one. An empty `message_id` is none.
-    pub(crate) fn key_of(self, properties: Properties<'_>) -> Option<Key> {
+    pub fn key_of(self, properties: Properties<'_>) -> Option<Key> {
         if let Some(header) = properties.headers().and_then(|headers| headers.get(HEADER)) {
             return key(header);
         }
@@ -63,7 +65,8 @@ impl KeySource {
 
 /// Returns the key of a message that has died `n_deaths` times. Each round of a retry loop has its
 /// own, because a returning dead letter is the only copy, and no duplicate of its earlier self.
-pub(crate) fn key_after_deaths(key: Key, n_deaths: i64) -> Key {
+#[doc(hidden)]
+pub fn key_after_deaths(key: Key, n_deaths: i64) -> Key {
     if n_deaths == 0 {
         return key;
     }

@@ -18,7 +18,9 @@ use std::sync::Arc;
 
 pub use crate::renamed::delay::*;
 
-pub(crate) use header::{delay_of, number};
+#[doc(hidden)]
+pub use header::delay_of;
+pub(crate) use header::number;
 
 /// The prefix of a backing queue's name. The exchange name follows it.
 pub const PREFIX: &str = "amq.delayed.";
@@ -35,7 +37,7 @@ pub(crate) fn exchange_of(queue: &str) -> Option<&str> {
 }
 
 /// A delayed message that is due. The backing queue keeps it until
-/// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter) reports that its
+/// `Queue::confirm_dead_letter` reports that its
 /// targets have it.
 #[derive(Clone, Debug)]
 pub struct DueMessage {

@@ -31,7 +31,7 @@ pub(crate) fn exchange_of(queue: &str) -> Option<&str> {
 }
 
 /// Returns whether this queue backs a recent history exchange.
-pub(crate) fn is_queue(name: &str) -> bool {
+pub fn is_queue(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 

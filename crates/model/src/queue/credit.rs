@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 ///
 /// A queue takes credit before it assigns a message, and gives it back when the message is settled
 /// or unassigned. A queue that is refused credit skips the consumer until
-/// [`credit_changed`](crate::queue::Queue::credit_changed) is called for it.
+/// `credit_changed` is called for it.
 ///
 /// After changing the limit or settling messages of the channel, the caller must therefore call
 /// [`Self::take_refused`] and, if it returns `true`, call `credit_changed` for every consumer of
@@ -28,23 +28,27 @@ pub struct ChannelCredit {
 impl ChannelCredit {
     /// Creates a limit of `limit` messages; 0 means unlimited.
     #[must_use]
+    #[inline]
     pub fn new(limit: u32) -> Self {
         Self { limit: AtomicU32::new(limit), ..Self::default() }
     }
 
     /// Sets the limit; 0 removes it. Messages already outstanding count against the new limit.
+    #[inline]
     pub fn set_limit(&self, limit: u32) {
         self.limit.store(limit, Ordering::SeqCst);
     }
 
     /// Returns the limit; 0 means unlimited.
     #[must_use]
+    #[inline]
     pub fn limit(&self) -> u32 {
         self.limit.load(Ordering::SeqCst)
     }
 
     /// Returns the number of outstanding messages.
     #[must_use]
+    #[inline]
     pub fn used(&self) -> u32 {
         self.used.load(Ordering::SeqCst)
     }
@@ -52,12 +56,14 @@ impl ChannelCredit {
     /// Reserves the credit for one consumer, or lifts the reservation. Without it a long queue
     /// would immediately reuse the credit freed by each ack, and starve the channel's other queues
     /// until it is empty.
+    #[inline]
     pub fn reserve_for(&self, consumer: Option<ConsumerId>) {
         self.kept_for.store(consumer.map_or(0, |id| id.0 + 1), Ordering::SeqCst);
     }
 
     /// Returns the consumer for which the credit is reserved.
     #[must_use]
+    #[inline]
     pub fn reserved_for(&self) -> Option<ConsumerId> {
         self.kept_for.load(Ordering::SeqCst).checked_sub(1).map(ConsumerId)
     }
@@ -90,6 +96,7 @@ impl ChannelCredit {
     }
 
     /// Takes credit for `n` messages that are already outstanding, even beyond the limit.
+    #[inline]
     pub fn force_take(&self, n: u32) {
         let more = |used: u32| Some(used.saturating_add(n));
         // The closure always returns `Some`, so this cannot fail.
@@ -111,6 +118,7 @@ impl ChannelCredit {
     }
 
     /// Gives back credit for `n` messages.
+    #[inline]
     pub fn give_back(&self, n: u32) {
         let given = self
             .used
@@ -119,6 +127,7 @@ impl ChannelCredit {
     }
 
     /// Whether a queue was refused since the last call.
+    #[inline]
     pub fn take_refused(&self) -> bool {
         self.refused.swap(false, Ordering::SeqCst)
     }

@@ -2,7 +2,7 @@
 //! peek, cancel scheduled messages, and receive and settle deferred ones.
 //!
 //! Every lookup may be repeated, also on a later leader, so its sender needs no record of what has
-//! been executed. [`Queue::look_up`] does one bounded step, and an [`OpenLookup`] collects the
+//! been executed. `Queue::look_up` does one bounded step, and an [`OpenLookup`] collects the
 //! steps. These types are sent between nodes: new variants go at the end.
 
 use crate::annotation::Reason;
@@ -12,10 +12,7 @@ use crate::limits::{
     DELAY_MS_MAX, LOCK_BYTES_MAX, LOOKUP_MESSAGES_MAX, LOOKUP_NUMBERS_MAX, PEEK_BYTES_MAX,
     SESSION_STATE_BYTES_MAX,
 };
-#[cfg(doc)]
-use crate::queue::Queue;
-use crate::queue::effects::Delivery;
-use crate::queue::storage::ops::{OpIndex, ReturnCounts};
+use crate::queue::{Delivery, OpIndex, ReturnCounts};
 use crate::record::Record;
 use crate::record::sections::{Section, SectionError, SectionKind, Sections, SectionsBuf};
 use crate::session::{SessionAnswer, SessionCall, SessionError};
@@ -212,7 +209,9 @@ pub struct FoundMessage {
 }
 
 impl FoundMessage {
-    pub(super) fn new(one: &Delivery, state: State, locked_until: Option<Timestamp>) -> Self {
+    /// Copies the first message of a delivery.
+    #[must_use]
+    pub fn new(one: &Delivery, state: State, locked_until: Option<Timestamp>) -> Self {
         Self {
             number: sequence_number(one.first_seq),
             state,
@@ -239,7 +238,7 @@ impl FoundMessage {
     }
 
     /// Returns the size of the message in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.packed.len()
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, rewrite};
 
-use crate::queue::storage::ops::ReturnCounts;
+use crate::queue::ReturnCounts;
 
 /// The header that counts all returns of a message.
 const ACQUIRED: &str = "x-acquired-count";

@@ -1,8 +1,7 @@
 //! The parameters with which a consumer starts and ends.
 
 use crate::ids::{ChannelKey, ConsumerId};
-use crate::queue::delivery::credit::ChannelCredit;
-use crate::queue::features::stream::StreamRead;
+use crate::queue::{ChannelCredit, StreamRead};
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

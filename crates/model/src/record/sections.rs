@@ -89,12 +89,14 @@ impl<'a> Sections<'a> {
     }
 
     /// Wraps the bytes of a block, which validated them when it was filled.
+    #[inline]
     pub(super) fn trusted(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
     /// Returns the encoded form.
     #[must_use]
+    #[inline]
     pub fn as_bytes(self) -> &'a [u8] {
         self.0
     }
@@ -108,12 +110,14 @@ impl<'a> Sections<'a> {
 
     /// Returns the section of this kind.
     #[must_use]
+    #[inline]
     pub fn get(self, kind: SectionKind) -> Option<Section<'a>> {
         split_first(self.starting_at(kind).0).map(|(it, _)| it).filter(|it| it.kind == kind)
     }
 
     /// Returns the sections that follow the message into another queue.
     #[must_use]
+    #[inline]
     pub fn carried(self) -> Self {
         self.starting_at(SectionKind::FIRST_CARRIED)
     }
@@ -135,6 +139,7 @@ impl<'a> Sections<'a> {
         SectionsBuf::new(&all)
     }
 
+    #[inline]
     fn starting_at(mut self, kind: SectionKind) -> Self {
         while let Some((_, rest)) = split_first(self.0).filter(|(first, _)| first.kind < kind) {
             self.0 = rest;
@@ -143,7 +148,9 @@ impl<'a> Sections<'a> {
     }
 
     /// Returns the time in [`SectionKind::ARRIVAL`].
-    pub(crate) fn arrival(self) -> Option<Timestamp> {
+    #[doc(hidden)]
+    #[inline]
+    pub fn arrival(self) -> Option<Timestamp> {
         let section = self.get(SectionKind::ARRIVAL).filter(|it| it.version == ARRIVAL_VERSION)?;
         super::expiry_from_bytes(section.content)
     }
@@ -187,11 +194,14 @@ impl From<Sections<'_>> for SectionsBuf {
 }
 
 /// Encodes the arrival section, which precedes all others.
-pub(crate) fn arrival_section(at: Timestamp) -> [u8; SECTION_HEAD + 6] {
+#[doc(hidden)]
+#[inline]
+pub fn arrival_section(at: Timestamp) -> [u8; SECTION_HEAD + 6] {
     let [b0, b1, b2, b3, b4, b5] = super::expiry_to_bytes(Some(at));
     [SectionKind::ARRIVAL.0, ARRIVAL_VERSION, 6, 0, b0, b1, b2, b3, b4, b5]
 }
 
+#[inline]
 fn split_first(bytes: &[u8]) -> Option<(Section<'_>, &[u8])> {
     let (&[kind, version, low, high], rest) = bytes.split_first_chunk::<SECTION_HEAD>()?;
     let (content, rest) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;

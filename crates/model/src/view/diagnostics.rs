@@ -1,7 +1,7 @@
 //! The values behind replication metrics and queue diagnosis: log positions, follower lag,
 //! backlogs, and the state of a queue's consumers and limits.
 
-use crate::queue::stats::QueueCounts;
+use crate::queue::QueueCounts;
 use std::sync::Arc;
 
 /// The log of this node's replica of a queue.

@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 use std::fmt;
 use std::sync::Arc;
 
-/// The length of a [rest](crate::queue::Queue::rest_consumer) that only the consumer's client ends.
+/// The length of a rest that only the consumer's client ends.
 pub const REST_UNTIL_SETTLED: u64 = u64::MAX;
 
 /// A node's holders and queues. The caller checks permissions.

@@ -5,7 +5,7 @@ use super::{BoxFuture, Redrive};
 use crate::auth::User;
 use crate::browse::{BrowsedMessage, Cursor, Era, MessageId, Selection};
 use crate::ids::{QueueId, Seq};
-use crate::queue::stats::QueueCounts;
+use crate::queue::QueueCounts;
 use crate::queue_meta::QueueMeta;
 use std::fmt::Debug;
 use std::ops::ControlFlow;

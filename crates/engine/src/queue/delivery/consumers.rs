@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-pub use super::spec::{ConsumerSpec, HandOver};
+pub use leveret_model::queue::{ConsumerSpec, HandOver};
 
 /// The maximum number of messages assigned to a consumer and not yet taken. It plays the role of
 /// RabbitMQ's check that the channel's writer is not congested. It covers a full read buffer of

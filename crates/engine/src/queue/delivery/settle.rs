@@ -1,6 +1,6 @@
-//! The ways to settle a delivery, and the rules for a returned message. Hot path for acks.
+//! Merges settlements, and holds the rules for a returned message. Hot path for acks.
 
-use crate::ids::{ConsumerId, QueueId, SeqRange};
+use crate::ids::QueueId;
 use crate::queue::features::annotations;
 use crate::queue::lookup::DEFERRED;
 use crate::queue::storage::level::Level;
@@ -8,32 +8,7 @@ use crate::settings::{DelayedRetry, QueueSettings, RetryKind};
 use crate::time::Timestamp;
 use std::ops::Range;
 
-/// How a client settles a delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Settlement {
-    /// `basic.ack`: the message is done.
-    Ack,
-    /// `basic.nack` or `basic.recover` with requeue: the message returns to its position.
-    Requeue,
-    /// `basic.reject` with requeue, or a closed channel or connection: the message returns to its
-    /// position and the delivery counts as failed.
-    RequeueFailed,
-    /// `basic.nack` without requeue: the message is dead-lettered or dropped.
-    Reject,
-    /// `basic.reject` without requeue: as `Reject`, and the dead letter is marked as redelivered.
-    RejectFailed,
-}
-
-/// A request to settle a range of delivered messages.
-#[derive(Clone, Copy, Debug)]
-pub struct Settle {
-    /// The consumer that took them; `None` for `basic.get`.
-    pub consumer: Option<ConsumerId>,
-    /// The messages.
-    pub range: SeqRange,
-    /// How they are settled.
-    pub how: Settlement,
-}
+pub use leveret_model::queue::{Settle, Settlement};
 
 /// Merges the first settlement with those that directly continue it. Returns the merged run and the
 /// remainder.

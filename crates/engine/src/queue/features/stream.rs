@@ -22,64 +22,13 @@ use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::storage::paging::READ_AHEAD;
 use crate::time::Timestamp;
-use leveret_codec::Properties;
 use std::sync::Arc;
 
+pub use leveret_model::queue::{StreamFilter, StreamOffset, StreamRead};
 pub(in crate::queue) use retention::{Batch, Segments};
-
-/// The header that holds a message's filter value.
-const FILTER_VALUE: &str = "x-stream-filter-value";
 
 /// The priority level of all messages in a stream.
 pub(in crate::queue) const LEVEL: u8 = 0;
-
-/// Where a stream consumer starts: `x-stream-offset`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StreamOffset {
-    /// At the oldest retained message.
-    First,
-    /// At the most recently published batch.
-    Last,
-    /// At the next message to be published.
-    #[default]
-    Next,
-    /// At this offset, or at the oldest retained message if that is later. The consumer waits for
-    /// an offset that does not exist yet.
-    At(u64),
-    /// At the first message that arrived at or after this time, or else at the next one.
-    Since(Timestamp),
-    /// As `Since`, for this many milliseconds before now.
-    Ago(u64),
-}
-
-/// A stream consumer's filter: `x-stream-filter`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StreamFilter {
-    /// The filter values to match.
-    pub values: Vec<Vec<u8>>,
-    /// Whether messages with a missing or empty filter value match too:
-    /// `x-stream-match-unfiltered`.
-    pub unfiltered: bool,
-}
-
-impl StreamFilter {
-    fn wants(&self, properties: &[u8]) -> bool {
-        let headers = Properties::new(properties).headers();
-        let value = headers.and_then(|headers| headers.get(FILTER_VALUE)?.as_bytes());
-        // rabbitmq: seen with 4.3
-        let value = value.unwrap_or_default();
-        self.unfiltered && value.is_empty() || self.values.iter().any(|wanted| wanted == value)
-    }
-}
-
-/// A consumer's stream options. Other queue types ignore them.
-#[derive(Clone, Debug, Default)]
-pub struct StreamRead {
-    /// The start offset.
-    pub from: StreamOffset,
-    /// The filter; `None` matches all messages.
-    pub filter: Option<Arc<StreamFilter>>,
-}
 
 /// A stream consumer's read position.
 #[derive(Debug, Default)]

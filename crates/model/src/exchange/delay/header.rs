@@ -11,7 +11,8 @@ const DELAY: &[u8] = b"x-delay";
 
 /// Returns the requested delay in milliseconds, at most [`DELAY_MS_MAX`], or `None` if the header
 /// is missing, not a number or not positive.
-pub(crate) fn delay_of(headers: Option<TableView<'_>>) -> Option<u64> {
+#[doc(hidden)]
+pub fn delay_of(headers: Option<TableView<'_>>) -> Option<u64> {
     let delay = u64::try_from(number(headers?.get(DELAY)?)?).ok()?;
     (delay > 0).then_some(delay.min(DELAY_MS_MAX))
 }
