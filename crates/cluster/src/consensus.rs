@@ -8,7 +8,7 @@ mod state;
 
 use std::sync::Weak;
 
-use leveret_engine::{Applied, BrokerError, Change, Command, Outcome, Timestamp, TopologyCommand};
+use leveret_model::{Applied, BrokerError, Change, Command, Outcome, Timestamp, TopologyCommand};
 
 use crate::ids::NodeId;
 pub use crate::legacy::raft::{MetadataEntry, StateSnapshot};

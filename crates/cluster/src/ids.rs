@@ -1,6 +1,6 @@
 //! Typed identifiers for nodes, processes, replicas, epochs and producers. No value is ever reused.
 
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

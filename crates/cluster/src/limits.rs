@@ -4,7 +4,7 @@
 //! The simulators shrink them, so that a few small messages reach each one. Without the
 //! `planted-bugs` feature they are constants.
 
-use leveret_engine::limits::DEAD_LETTERS_SENT_BYTES_MIN;
+use leveret_model::limits::DEAD_LETTERS_SENT_BYTES_MIN;
 
 /// The sizes at which a node applies backpressure or splits its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

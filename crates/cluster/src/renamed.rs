@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use leveret_engine::view::RaftView;
-use leveret_engine::{Change, OpIndex, Timestamp, Topology};
+use leveret_model::view::RaftView;
+use leveret_model::{Change, OpIndex, Timestamp, Topology};
 
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
 use crate::liveness::Lease;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::{
+use leveret_model::{
     BrokerError, Exchange, Permission, QueueKind, QueueMeta, Resource, ResourceName, Topology,
     User, Vhost,
 };

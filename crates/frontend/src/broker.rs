@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_codec::ReplyCode;
-use leveret_engine::auth::{LoginClient, LoginRequest, LoginResult};
-use leveret_engine::command::Outcome;
-use leveret_engine::drops::DropCause;
-use leveret_engine::exchange::ExchangeCounters;
-use leveret_engine::record::sections::Sections;
-use leveret_engine::topology::{RouteVersions, Vhost};
-use leveret_engine::view::BoxFuture;
-use leveret_engine::{
+use leveret_model::auth::{LoginClient, LoginRequest, LoginResult};
+use leveret_model::command::Outcome;
+use leveret_model::drops::DropCause;
+use leveret_model::exchange::ExchangeCounters;
+use leveret_model::record::sections::Sections;
+use leveret_model::topology::{RouteVersions, Vhost};
+use leveret_model::view::BoxFuture;
+use leveret_model::{
     Annotation, AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, Confirm,
     ConsumerId, ConsumerSpec, Delivery, Exchange, HandOver, NewRecord, QueueDeclare, QueueId,
     QueueMeta, Record, RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext,
@@ -203,7 +203,7 @@ pub trait Broker {
     fn annotate(&mut self, _queue: QueueId, _position: Seq, _annotation: Annotation) {}
 
     /// Asks a queue to prefer its other consumers to this one for `ms` milliseconds, or no longer
-    /// if `ms` is 0; see [`leveret_engine::Queue::rest_consumer`]. The request precedes later
+    /// if `ms` is 0; see `Queue::rest_consumer` of the engine. The request precedes later
     /// settlements, and is dropped if the queue's leader is unreachable.
     fn rest(&mut self, _queue: QueueId, _consumer: ConsumerId, _ms: u64) {}
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_engine::auth::Decisions;
-use leveret_engine::{
+use leveret_model::auth::Decisions;
+use leveret_model::{
     ChannelKey, ConnectionId, ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp, User,
 };
 

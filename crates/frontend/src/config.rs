@@ -1,8 +1,8 @@
 //! Connection settings, and the listener's information about the peer.
 
 use leveret_codec::{Table, Value};
-use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest, User};
-use leveret_engine::version::PRODUCT_VERSION;
+use leveret_model::auth::{Credentials, LoginProtocol, LoginRequest, User};
+use leveret_model::version::PRODUCT_VERSION;
 use std::sync::Arc;
 
 /// RabbitMQ's extensions to AMQP 0-9-1. All are supported.

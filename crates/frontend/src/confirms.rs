@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use leveret_engine::{Confirm, ConfirmOutcome};
+use leveret_model::{Confirm, ConfirmOutcome};
 
 use crate::stats::ExchangeIndex;
 use crate::tag_runs::{Run, RunValue, TagRuns};

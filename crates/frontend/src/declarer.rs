@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
-use leveret_engine::link::Description;
-use leveret_engine::view::DeleteConditions;
-use leveret_engine::{
+use leveret_model::link::Description;
+use leveret_model::view::DeleteConditions;
+use leveret_model::{
     BindingSpec, BrokerError, Command, Destination, Examined, ExchangeDeclare, Permission,
     QueueDeclare, QueueKind, ResourceName, Topology, names,
 };

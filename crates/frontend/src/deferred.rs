@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use leveret_engine::view::BoxFuture;
+use leveret_model::view::BoxFuture;
 
 /// A future that a connection polls in its own turns. Dropping it cancels the request.
 pub struct Deferred<T> {

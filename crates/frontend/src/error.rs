@@ -6,7 +6,7 @@ mod octets;
 use std::sync::Arc;
 
 use leveret_codec::{DecodeError, ReplyCode, SHORT_STRING_MAX};
-use leveret_engine::BrokerError;
+use leveret_model::BrokerError;
 
 use crate::config::Mechanism;
 use crate::limits::BODY_BYTES_CEILING;

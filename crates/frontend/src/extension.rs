@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use leveret_engine::queue::lookup::{Found, Lookup, LookupError};
-use leveret_engine::session::SessionNotice;
-use leveret_engine::{
+use leveret_model::queue::lookup::{Found, Lookup, LookupError};
+use leveret_model::session::SessionNotice;
+use leveret_model::{
     Amendment, ChannelKey, Confirm, ConsumerId, ConsumerNotice, Flow, QueueId, Seq, SeqRange,
 };
 

@@ -3,7 +3,7 @@
 // rabbitmq: rabbit_trace
 
 use leveret_codec::Properties;
-use leveret_engine::{Block, Delivery, NewRecord, QueueId, Record, Topology};
+use leveret_model::{Block, Delivery, NewRecord, QueueId, Record, Topology};
 
 use crate::broker::{Broker, Tap, TapEvent, Watchers};
 use crate::client::ClientState;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
-use leveret_engine::view::MessageStats;
-use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, QueueId, Timestamp};
+use leveret_model::view::MessageStats;
+use leveret_model::{ChannelKey, ConnectionId, ConsumerId, QueueId, Timestamp};
 
 /// Monotonic counters of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,13 +26,13 @@ pub struct ConnectionCounters {
 }
 
 /// The number of buckets in the body size histogram.
-pub(crate) const SIZE_CLASSES: usize = leveret_engine::view::MESSAGE_SIZE_BOUNDS.len() + 1;
+pub(crate) const SIZE_CLASSES: usize = leveret_model::view::MESSAGE_SIZE_BOUNDS.len() + 1;
 
 /// Returns the histogram bucket of a body size: the number of
-/// [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`] that it exceeds.
+/// [`leveret_model::view::MESSAGE_SIZE_BOUNDS`] that it exceeds.
 #[inline]
 pub(crate) fn size_class(bytes: u64) -> usize {
-    leveret_engine::view::MESSAGE_SIZE_BOUNDS.iter().map(|bound| usize::from(bytes > *bound)).sum()
+    leveret_model::view::MESSAGE_SIZE_BOUNDS.iter().map(|bound| usize::from(bytes > *bound)).sum()
 }
 
 /// Monotonic message counters, named as in RabbitMQ's `message_stats`.
@@ -65,7 +65,7 @@ pub struct MessageCounters {
     /// Body bytes published.
     pub publish_bytes: u64,
     /// A histogram of published body sizes. Bucket `i` counts the bodies that exceed exactly `i` of
-    /// the [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`].
+    /// the [`leveret_model::view::MESSAGE_SIZE_BOUNDS`].
     pub publish_sizes: [u64; SIZE_CLASSES],
     /// Body bytes delivered or fetched.
     pub deliver_bytes: u64,

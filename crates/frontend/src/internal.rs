@@ -18,9 +18,9 @@ mod responses;
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table, Value};
-use leveret_engine::auth::LoginResult;
-use leveret_engine::link::{IGNORE_CC, is_client_with};
-use leveret_engine::{
+use leveret_model::auth::LoginResult;
+use leveret_model::link::{IGNORE_CC, is_client_with};
+use leveret_model::{
     BrokerError, ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology,
 };
 

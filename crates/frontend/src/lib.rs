@@ -79,7 +79,7 @@ pub use info::{
     FlowsInfo, MessageCounters,
 };
 pub use internal::InternalClient;
-pub use leveret_engine::version::PRODUCT_VERSION;
+pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
 #[doc(hidden)]
 pub use protocol::{Container, OwnHolders};

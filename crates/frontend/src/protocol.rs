@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use leveret_engine::view::holders::{HolderId, HolderView, Survey};
-use leveret_engine::view::sessions::SessionView;
-use leveret_engine::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
+use leveret_model::view::holders::{HolderId, HolderView, Survey};
+use leveret_model::view::sessions::SessionView;
+use leveret_model::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
 use crate::config::{ConnectionConfig, Peer};

@@ -11,7 +11,7 @@ pub(crate) mod route;
 
 use bytes::Bytes;
 use leveret_codec::Summary;
-use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
+use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
 
 use crate::broker::{Broker, Screening};

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use leveret_engine::QueueId;
-use leveret_engine::exchange::ExchangeCounters;
-use leveret_engine::topology::{RouteDependencies, RouteVersions};
+use leveret_model::QueueId;
+use leveret_model::exchange::ExchangeCounters;
+use leveret_model::topology::{RouteDependencies, RouteVersions};
 use smallvec::SmallVec;
 
 use crate::limits::{ROUTE_ADDRESS_MAX, ROUTES_CACHED};
@@ -200,7 +200,7 @@ fn hash(address: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use leveret_engine::{Command, ExchangeDeclare, Table, Timestamp};
+    use leveret_model::{Command, ExchangeDeclare, Table, Timestamp};
 
     use super::*;
     use crate::Broker;

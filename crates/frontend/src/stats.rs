@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use leveret_engine::exchange::ExchangeCounters;
-use leveret_engine::view::MessageStats;
-use leveret_engine::{ChannelKey, Delivery, QueueId};
+use leveret_model::exchange::ExchangeCounters;
+use leveret_model::view::MessageStats;
+use leveret_model::{ChannelKey, Delivery, QueueId};
 
 use crate::broker::Broker;
 use crate::client::ClientState;
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn full_table_is_scanned_only_after_a_change_and_at_a_bounded_rate() {
-        let mut node = crate::testing::FakeNode::new(leveret_engine::Timestamp(1));
+        let mut node = crate::testing::FakeNode::new(leveret_model::Timestamp(1));
         let mut flows = ChannelStats::default();
         // None of the queues exists, so a scan empties the table.
         let mut scans = |node: &crate::testing::FakeNode| {
@@ -340,7 +340,7 @@ mod tests {
             flows.queues.is_empty()
         };
         assert_eq!([scans(&node), scans(&node)], [true, false]);
-        let change = leveret_engine::Command::SetTracing { vhost: "/".into(), on: false };
+        let change = leveret_model::Command::SetTracing { vhost: "/".into(), on: false };
         let n_scans = (0..10 * CALLS_PER_SCAN).filter(|_| {
             node.apply(&change).unwrap();
             scans(&node)

@@ -36,8 +36,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_codec::ReplyCode;
-use leveret_engine::view::holders::{HolderId, HolderView, Survey};
-use leveret_engine::{
+use leveret_model::view::holders::{HolderId, HolderView, Survey};
+use leveret_model::{
     BrokerError, ChannelKey, ConsumerId, Delivery, HandOver, QueueId, QueueKind, Settlement,
     Timestamp,
 };
@@ -258,7 +258,7 @@ impl Subscriber {
         cx.stats.evict_deleted_queues(cx.broker);
         let is_timed = cx.consumers.role() != Role::Operator;
         if is_timed && queue.requires_session() {
-            return Err(leveret_engine::session::receiver_required(&queue.resource()).into());
+            return Err(leveret_model::session::receiver_required(&queue.resource()).into());
         }
         let visibility_ms = if is_timed { visibility::timeout_ms(&queue, no_ack) } else { 0 };
         self.await_answer(Pending::Fetch { queue: queue.id, no_ack, visibility_ms });

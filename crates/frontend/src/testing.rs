@@ -7,23 +7,24 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_engine::QueueFormat;
-use leveret_engine::auth::{
+use leveret_engine::{Effects, Queue};
+use leveret_model::QueueFormat;
+use leveret_model::auth::{
     Credentials, HashAlgorithm, LoginRequest, PasswordHash, PeerAddress, User,
 };
-use leveret_engine::command::{Change, Outcome};
-use leveret_engine::exchange::{ExchangeCounters, RetainedMessage};
-use leveret_engine::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
-use leveret_engine::record::sections::{Sections, SectionsBuf};
-use leveret_engine::settings::DeliveryLimitRules;
-use leveret_engine::topology::RouteVersions;
-use leveret_engine::topology::default_commands;
-use leveret_engine::{
+use leveret_model::command::{Change, Outcome};
+use leveret_model::exchange::{ExchangeCounters, RetainedMessage};
+use leveret_model::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
+use leveret_model::record::sections::{Sections, SectionsBuf};
+use leveret_model::settings::DeliveryLimitRules;
+use leveret_model::topology::RouteVersions;
+use leveret_model::topology::default_commands;
+use leveret_model::{
     Annotation, AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm,
     ConfirmOutcome, ConfirmRun, ConnectionId, ConnectionLimit, ConsumerId, ConsumerNotice,
-    DeadLetter, Delivery, Destination, Effects, Exchange, ExchangeState, HandOver, NewRecord,
-    PublishBatch, Queue, QueueId, ResourceName, Routable, RouteDecision, Routed, Seq, SeqRange,
-    Settle, Settlement, Timestamp, Topology, TopologyConfig, TraceContext, TraceSampler,
+    DeadLetter, Delivery, Destination, Exchange, ExchangeState, HandOver, NewRecord, PublishBatch,
+    QueueId, ResourceName, Routable, RouteDecision, Routed, Seq, SeqRange, Settle, Settlement,
+    Timestamp, Topology, TopologyConfig, TraceContext, TraceSampler,
 };
 
 use crate::{
@@ -458,7 +459,7 @@ impl FakeNode {
 
     fn delete(
         &mut self,
-        queue: &leveret_engine::QueueMeta,
+        queue: &leveret_model::QueueMeta,
         if_unused: bool,
         if_empty: bool,
     ) -> Result<u64, BrokerError> {

@@ -1,6 +1,6 @@
 //! Unacknowledged deliveries, stored as runs of delivery tags.
 
-use leveret_engine::{ConsumerId, QueueId, Seq, SeqRange};
+use leveret_model::{ConsumerId, QueueId, Seq, SeqRange};
 
 use crate::tag_runs::{Run, RunValue, TagRuns};
 

@@ -98,7 +98,7 @@ pub fn sole_replicas(metadata: &Metadata, node: NodeId) -> usize {
 mod tests {
     use super::*;
     use crate::metadata::tests::support::{Queues, TestMetadata};
-    use leveret_engine::Table;
+    use leveret_model::Table;
 
     #[test]
     fn member_starts_afresh_only_if_its_cluster_works_without_it() {

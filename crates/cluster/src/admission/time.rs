@@ -4,7 +4,7 @@
 //! the new leader's clock is ahead, so a member does not keep its machine's wall clock.
 
 use crate::wire::CLOCK_SKEW_MAX_MS;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 /// The first protocol version whose nodes share the cluster time.
 const CLUSTER_TIME_VERSION: u16 = 5;

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::{Command, Timestamp, TopologyCommand};
+use leveret_model::{Command, Timestamp, TopologyCommand};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_engine::{BrokerError, Command, Timestamp, TopologyCommand};
+use leveret_model::{BrokerError, Command, Timestamp, TopologyCommand};
 
 use super::{
     ClusterCallback, ClusterCommandError, LogCommand, MetaConsensus, ProposalCallback,

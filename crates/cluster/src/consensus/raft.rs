@@ -35,8 +35,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread::{JoinHandle, ThreadId};
 
-use leveret_engine::view::RaftView;
-use leveret_engine::{BrokerError, Command, Timestamp, TopologyCommand, TopologyConfig};
+use leveret_model::view::RaftView;
+use leveret_model::{BrokerError, Command, Timestamp, TopologyCommand, TopologyConfig};
 use leveret_store::MetaStore;
 use openraft::{BasicNode, Raft, SnapshotPolicy};
 use parking_lot::Mutex;

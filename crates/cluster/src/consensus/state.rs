@@ -1,7 +1,7 @@
 //! The Raft log's entries and state. One log orders the changes of both the topology and the
 //! cluster metadata.
 
-use leveret_engine::{BrokerError, Command, Topology, TopologyCommand, TopologyConfig};
+use leveret_model::{BrokerError, Command, Topology, TopologyCommand, TopologyConfig};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterCommandError, ClusterResult, TopologyOutcome};

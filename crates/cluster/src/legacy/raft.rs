@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use leveret_engine::{BrokerError, Command, Timestamp, TopologyCommand};
+use leveret_model::{BrokerError, Command, Timestamp, TopologyCommand};
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::{ApplyResult, DurableState, LogCommand, OpenError, RaftOptions, RaftState};
@@ -129,7 +129,7 @@ impl RaftState {
     /// Returns a snapshot of the durable state.
     ///
     /// # Panics
-    /// As [`Topology::snapshot_commands`](leveret_engine::Topology::snapshot_commands).
+    /// As [`Topology::snapshot_commands`](leveret_model::Topology::snapshot_commands).
     #[must_use]
     pub fn snapshot(&self) -> StateSnapshot {
         let (commands, metadata) = (self.topology.snapshot_commands(), self.metadata.clone());

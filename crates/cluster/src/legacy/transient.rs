@@ -3,7 +3,7 @@
 //! A node converts what it receives at any level, because its peers learn of a rise at different
 //! times. The older form is unambiguous, so the frames need no version of their own.
 
-use leveret_engine::{Command, ExchangeDeclare};
+use leveret_model::{Command, ExchangeDeclare};
 
 use super::raft::has_older_forms;
 use crate::metadata::FeatureLevel;
@@ -66,8 +66,8 @@ impl TransientUpdate {
 
 #[cfg(test)]
 mod tests {
-    use leveret_engine::Table;
-    use leveret_engine::exchange::federation::TYPE;
+    use leveret_model::Table;
+    use leveret_model::exchange::federation::TYPE;
 
     use super::*;
     use crate::ids::Incarnation;

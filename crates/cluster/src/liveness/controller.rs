@@ -9,7 +9,7 @@ use super::restorer::Restorer;
 use super::{LEASE_MS, LEASE_OVER_MS};
 use crate::ids::{Incarnation, NodeId};
 use crate::metadata::{ClusterCommand, Metadata, NodeState};
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use std::collections::BTreeMap;
 
 /// The heartbeat interval of every node, in milliseconds.

@@ -11,7 +11,7 @@ mod moves;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use self::moves::Cuts;

@@ -4,7 +4,7 @@
 //! The lease only prevents duplicate deliveries. The safety of confirmed messages does not depend
 //! on clocks.
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use std::collections::VecDeque;
 
 /// How long a lease lasts after an acknowledged heartbeat was *sent*, in milliseconds. The

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::QueueId;
+use leveret_model::QueueId;
 
 use crate::bugs::Regression;
 use crate::ids::NodeId;

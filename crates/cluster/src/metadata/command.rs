@@ -2,7 +2,7 @@
 
 use super::{FeatureLevel, NodeRole, QueueAssignment, ReplicaRole, SyncMode};
 use crate::ids::{ConfigVersion, DataDirId, Epoch, Incarnation, NodeId, ReplicaId};
-use leveret_engine::{QueueId, Timestamp};
+use leveret_model::{QueueId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

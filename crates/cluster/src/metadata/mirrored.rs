@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::{Command, QueueId, QueueMeta, Topology};
+use leveret_model::{Command, QueueId, QueueMeta, Topology};
 
 use super::{ClusterCommand, Metadata, MetadataChanges, NodeRole, Placement, SyncMode};
 use crate::ids::NodeId;

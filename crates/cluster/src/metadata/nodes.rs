@@ -6,7 +6,7 @@ use super::{
 };
 use crate::bugs::Bug;
 use crate::ids::{DataDirId, Incarnation, NodeId};
-use leveret_engine::QueueId;
+use leveret_model::QueueId;
 use std::sync::Arc;
 
 /// The message store with which a node registers, compared with its last one.

@@ -6,8 +6,8 @@ use super::{
     SyncMode,
 };
 use crate::ids::NodeId;
-use leveret_engine::policy::effective_definition;
-use leveret_engine::{ParameterValue, QueueId, QueueKind, QueueMeta, Value};
+use leveret_model::policy::effective_definition;
+use leveret_model::{ParameterValue, QueueId, QueueKind, QueueMeta, Value};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use super::{
 use crate::bugs::Bug;
 use crate::ids::{Epoch, NodeId, ReplicaId};
 use crate::rare::Rare;
-use leveret_engine::QueueId;
+use leveret_model::QueueId;
 
 impl Metadata {
     /// Returns a replica for a new queue. The queue is empty, so a replica on a live node starts in

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::QueueId;
-use leveret_engine::view::Redundancy;
+use leveret_model::QueueId;
+use leveret_model::view::Redundancy;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -11,7 +11,7 @@ use crate::metadata::{
     ClusterCommand, ClusterReply, Handover, IsrChange, MetadataError, MetadataEvent, NodeRole,
     NodeState, QueueAssignment, SyncMode,
 };
-use leveret_engine::{ParameterValue, QueueId, QueueMeta, Table, Value};
+use leveret_model::{ParameterValue, QueueId, QueueMeta, Table, Value};
 use std::sync::Arc;
 
 fn integer(n: i64) -> ParameterValue {
@@ -509,7 +509,7 @@ fn standalone_node_has_no_assignments() {
     let mut meta = TestMetadata::default();
     let queue = Queues::new(&[("ha-mode", "all".into())]).declare("q", Table::new());
     meta.metadata.apply_topology_changes(
-        &[leveret_engine::command::Change::QueueAdded(queue.clone())],
+        &[leveret_model::command::Change::QueueAdded(queue.clone())],
         NodeId(0),
         &mut meta.changes,
     );

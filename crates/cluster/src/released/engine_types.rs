@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
-use leveret_engine::auth::{HashAlgorithm, PasswordHash};
-use leveret_engine::command::{ApplyTo, PolicySpec, UserLimit, VhostLimit, VhostSpec};
-use leveret_engine::error::{Compared, Inequivalent};
-use leveret_engine::settings::RetryKind;
-use leveret_engine::{
+use leveret_model::auth::{HashAlgorithm, PasswordHash};
+use leveret_model::command::{ApplyTo, PolicySpec, UserLimit, VhostLimit, VhostSpec};
+use leveret_model::error::{Compared, Inequivalent};
+use leveret_model::settings::RetryKind;
+use leveret_model::{
     ArgumentError, BrokerError, Command, ConnectionId, ConnectionLimit, DeadLetterStrategy,
     DeadLetterTarget, Deduplication, DelayedRetry, Outcome, Overflow, Permission, QueueDeclare,
     QueueId, QueueKind, QueueMeta, QueueSettings, RecordKind, ResourceKind, ResourceName,

@@ -2,7 +2,7 @@
 //! and the same frames in protocol 4. Neighbouring fields have different values, so that swapping
 //! two of them changes the bytes.
 
-use leveret_engine::{
+use leveret_model::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, OpIndex, Outcome,
     QueueId, Seq, SeqRange, Table, Timestamp, Value,
 };

@@ -4,8 +4,8 @@
 
 mod frames;
 
-use leveret_engine::command::{ApplyTo, PermissionSpec, PolicySpec, TopicPermissionSpec};
-use leveret_engine::{
+use leveret_model::command::{ApplyTo, PermissionSpec, PolicySpec, TopicPermissionSpec};
+use leveret_model::{
     Command, ExchangeDeclare, ParameterValue, QueueDeclare, QueueId, Table, Value,
 };
 

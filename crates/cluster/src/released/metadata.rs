@@ -1,7 +1,7 @@
 //! Every cluster command of the Raft log, and every variant in the nodes and queue assignments of a
 //! Raft snapshot.
 
-use leveret_engine::QueueId;
+use leveret_model::QueueId;
 
 use super::V0_1;
 use crate::ids::{ConfigVersion, DataDirId, Epoch, Incarnation, NodeId, ReplicaId};

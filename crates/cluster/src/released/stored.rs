@@ -1,6 +1,6 @@
 //! The stored form of a replica's log, its checkpoint head, and the payloads of snapshot parts.
 
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 
 use super::V0_1;
 use crate::ids::{Epoch, Incarnation, Position, ProducerId, ReplicaId};

@@ -13,7 +13,7 @@ use super::replica::{ISR_LAG_MS, Replica, Role};
 use crate::bugs::Regression;
 use crate::ids::{Epoch, NodeId, Position};
 use crate::metadata::{ClusterCommand, QueueAssignment};
-use leveret_engine::{OpIndex, Timestamp};
+use leveret_model::{OpIndex, Timestamp};
 use std::sync::Arc;
 
 /// How long an elected replica waits if no other in-sync replica responds, in milliseconds. Those

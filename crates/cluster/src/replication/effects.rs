@@ -5,7 +5,7 @@ use super::log::{Entry, WriteTicket};
 use super::messages::{ReplicaMessage, RetainedPositions, SnapshotPart};
 use crate::ids::{Epoch, NodeId, Position, ProducerId, ReplicaId};
 use crate::metadata::IsrChange;
-use leveret_engine::{OpIndex, QueueId};
+use leveret_model::{OpIndex, QueueId};
 
 /// The work that the caller must carry out, each list in order.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,7 @@ use super::producers::ProducerTable;
 use super::replica::{Replica, Role};
 use crate::bugs::Bug;
 use crate::ids::{Epoch, NodeId, Position, ProducerId, ReplicaId};
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 
 /// A follower's state in one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

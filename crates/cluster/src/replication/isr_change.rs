@@ -7,7 +7,7 @@
 use super::effects::Effects;
 use super::progress::Backoff;
 use crate::metadata::IsrChange;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 /// An ISR change. Once it is proposed, its outcome is unknown until the assignment changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -18,7 +18,7 @@ use crate::bugs::{Bug, Regression};
 use crate::ids::{ConfigVersion, Epoch, NodeId, Position, ProducerId};
 use crate::metadata::{IsrChange, QueueAssignment};
 use crate::rare::Rare;
-use leveret_engine::{OpIndex, Timestamp};
+use leveret_model::{OpIndex, Timestamp};
 use smallvec::SmallVec;
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 use crate::bugs::Bug;
 use crate::ids::{Epoch, Position, ProducerId};
 use crate::shared_bytes;
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::collections::VecDeque;

@@ -10,7 +10,7 @@ use super::messages::SnapshotPart;
 use crate::bugs::Bug;
 use crate::ids::{ConfigVersion, Epoch, NodeId};
 use crate::metadata::{QueueAssignment, ReplicaRole, SyncMode};
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 
 /// The `lacks_upto` of a complete replica.
 const NOTHING: OpIndex = OpIndex(0);

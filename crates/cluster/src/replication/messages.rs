@@ -4,7 +4,7 @@
 use super::log::Entry;
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
 use crate::shared_bytes;
-use leveret_engine::{OpIndex, QueueId};
+use leveret_model::{OpIndex, QueueId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

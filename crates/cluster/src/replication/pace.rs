@@ -8,7 +8,7 @@
 //!
 //! Only the timing of ISR changes depends on this module; rules R8 to R11 keep them safe.
 
-use leveret_engine::{OpIndex, Timestamp};
+use leveret_model::{OpIndex, Timestamp};
 
 /// The least time over which a follower is judged, in milliseconds.
 const PERIOD_MS: u64 = 1_000;

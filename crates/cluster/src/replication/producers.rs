@@ -3,7 +3,7 @@
 
 use super::log::{Entry, Payload, PublishRange};
 use crate::ids::ProducerId;
-use leveret_engine::seq::RangeSet;
+use leveret_model::seq::RangeSet;
 use std::collections::BTreeMap;
 use std::ops::Range;
 

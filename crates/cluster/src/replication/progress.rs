@@ -10,7 +10,7 @@ use super::pace::Pace;
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
 use crate::limits::Limits;
 use crate::rare::Rare;
-use leveret_engine::{OpIndex, QueueId, Timestamp};
+use leveret_model::{OpIndex, QueueId, Timestamp};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use crate::bugs::Bug;
 use crate::ids::{Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
 use crate::liveness::LEASE_OVER_MS;
 use crate::metadata::{Handover, LeaderRef, QueueAssignment};
-use leveret_engine::{OpIndex, QueueId, Timestamp};
+use leveret_model::{OpIndex, QueueId, Timestamp};
 use std::sync::Arc;
 
 /// How long a follower may be behind without progress before the leader proposes to remove it from

@@ -2,7 +2,7 @@
 
 use super::replica::{Replica, Role};
 use crate::ids::{Epoch, NodeId};
-use leveret_engine::{OpIndex, Timestamp};
+use leveret_model::{OpIndex, Timestamp};
 
 /// The state of a [`Replica`] beyond its log.
 #[derive(Clone, Debug, PartialEq, Eq)]

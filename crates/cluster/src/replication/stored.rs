@@ -19,7 +19,7 @@ use super::log::{Entry, Payload};
 use super::replica::RecoveredReplica;
 use crate::ids::{Position, ProducerId, ReplicaId};
 use crate::shared_bytes;
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 use super::handshake::{self, Connection, ConnectionKind, HandshakeError};
 use super::{Identity, Stream, StreamHandler, Transport};

@@ -3,10 +3,10 @@
 //!
 //! These messages share the order of the other proxy frames, and may be lost as they may.
 
-use leveret_engine::queue::lookup::{Lookup, Progress};
-use leveret_engine::queue::storage::ops::OpIndex;
-use leveret_engine::session::SessionNotice;
-use leveret_engine::{Amendment, ChannelKey, ConsumerId, ConsumerNotice, Flow, QueueId, Seq};
+use leveret_model::OpIndex;
+use leveret_model::queue::lookup::{Lookup, Progress};
+use leveret_model::session::SessionNotice;
+use leveret_model::{Amendment, ChannelKey, ConsumerId, ConsumerNotice, Flow, QueueId, Seq};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! The frames by which nodes share the keys of deduplication exchanges. Feature level 1.
 
-use leveret_engine::exchange::deduplication::{Stamp, StampedKey};
+use leveret_model::exchange::deduplication::{Stamp, StampedKey};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub enum DedupMessage {
 mod tests {
     use super::*;
     use crate::replication::wire::{Frame, HEADER_BYTES, PAYLOAD_BYTES_MAX};
-    use leveret_engine::Timestamp;
+    use leveret_model::Timestamp;
 
     #[test]
     fn messages_keep_their_bytes_and_need_version_4() {

@@ -4,7 +4,7 @@
 use super::HANDSHAKE_BYTES_MAX;
 use super::auth::Nonce;
 use crate::ids::{Incarnation, NodeId};
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 
 use crate::ids::{Epoch, ProducerId};
 use crate::shared_bytes;
-use leveret_engine::{
+use leveret_model::{
     Annotation, BrokerError, ChannelKey, Command, ConsumerId, HandOver, Outcome, QueueId, Seq,
     SeqRange, Table,
 };

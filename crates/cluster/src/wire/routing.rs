@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::{BindingSpec, ExchangeDeclare, QueueDeclare, QueueId};
+use leveret_model::{BindingSpec, ExchangeDeclare, QueueDeclare, QueueId};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Incarnation, NodeId};

@@ -13,7 +13,7 @@ use crate::replication::{
     Ack, Append, Conflict, Entry, OpBytes, Payload, PublishRange, ReplicaMessage, SnapshotAck,
     SnapshotPart, StaleEpoch,
 };
-use leveret_engine::{
+use leveret_model::{
     Annotation, BindingSpec, BrokerError, ChannelKey, Command, ConnectionId, ConsumerId,
     Destination, HandOver, OpIndex, Outcome, QueueId, Reason, ResourceName, Seq, SeqRange, Table,
     Timestamp, Value,

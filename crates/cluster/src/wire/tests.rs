@@ -2,7 +2,7 @@
 
 use super::samples::{frames, hello, messages};
 use super::*;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -157,7 +157,7 @@ fn of_routing(body: &Body) -> u16 {
 
 #[cfg(test)]
 mod tests {
-    use leveret_engine::Timestamp;
+    use leveret_model::Timestamp;
 
     use super::*;
     use crate::replication::wire::samples::hello;

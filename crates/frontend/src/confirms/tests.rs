@@ -1,7 +1,7 @@
 //! Tests of the confirms that a publisher receives, and of their order.
 
 use super::*;
-use leveret_engine::ChannelKey;
+use leveret_model::ChannelKey;
 
 fn confirm(first_tag: u64, n: u32, outcome: ConfirmOutcome) -> Confirm {
     Confirm { channel: ChannelKey::default(), first_tag, n, outcome }

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use leveret_codec::{ReplyCode, short_string};
-use leveret_engine::record::sections::Sections;
-use leveret_engine::{
+use leveret_model::record::sections::Sections;
+use leveret_model::{
     BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Confirm, ConsumerId, NewRecord, Timestamp,
 };
 

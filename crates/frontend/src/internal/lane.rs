@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use leveret_engine::ChannelKey;
+use leveret_model::ChannelKey;
 
 use super::channel::Channel;
 use super::request::{Request, Response};

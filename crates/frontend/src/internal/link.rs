@@ -7,7 +7,7 @@ use leveret_codec::Table;
 /// The facts that a shovel or federation link would tell a remote broker in its handshake.
 #[derive(Debug)]
 pub struct Introduction {
-    /// The client properties, with the capabilities of [`leveret_engine::link`].
+    /// The client properties, with the capabilities of [`leveret_model::link`].
     pub client_properties: Table,
     /// The credentials, unless the peer is [known](crate::Peer::known).
     pub login: Option<Login>,

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use leveret_engine::Delivery;
+use leveret_model::Delivery;
 
 use crate::subscriber::Outgoing;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_codec::{FRAME_OVERHEAD, ReplyCode, Table};
-use leveret_engine::Settlement;
+use leveret_model::Settlement;
 
 use super::message::{DeliveredRun, PackedMessage};
 use super::responses::OVERHEAD_BYTES;
@@ -115,7 +115,7 @@ impl Request {
 
     /// Returns the name of the AMQP method with the same effect, which the log shows.
     pub(super) fn method_name(&self) -> &'static str {
-        use leveret_engine::Destination::Queue;
+        use leveret_model::Destination::Queue;
         match self {
             Self::Open { .. } | Self::Close | Self::CloseChannel => "none",
             Self::OpenChannel { .. } => "channel.open",

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use leveret_engine::Delivery;
+use leveret_model::Delivery;
 
 use super::message::DeliveredRun;
 use super::request::Response;

@@ -3,11 +3,11 @@
 mod link;
 
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, ValueView, rewrite};
-use leveret_engine::auth::Grant;
-use leveret_engine::command::{
+use leveret_model::auth::Grant;
+use leveret_model::command::{
     PermissionSpec, TopicPermissionSpec, UserLimit, UserSpec, VhostLimit,
 };
-use leveret_engine::{
+use leveret_model::{
     BODY_BY_REFERENCE, BindingSpec, Destination, ExchangeDeclare, QueueDeclare, QueueId,
     Settlement, User,
 };

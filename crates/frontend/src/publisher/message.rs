@@ -5,7 +5,7 @@ use leveret_codec::{
     ArrayView, Change, DecodeError, Properties, PropertyChanges, SHORT_STRING_MAX, Summary,
     TableView, TableWriter, ValueView, rewrite,
 };
-use leveret_engine::{Body, Routed, Timestamp, names};
+use leveret_model::{Body, Routed, Timestamp, names};
 
 use crate::error::{ErrorReply, PublishError};
 use crate::limits::BODY_BYTES_CEILING;
@@ -17,7 +17,7 @@ pub const REPLY_PREFIX: &str = "amq.rabbitmq.reply-to.";
 pub(crate) const NO_PROPERTIES: &[u8] = &[0, 0];
 
 /// The maximum per-message TTL: ten years, as in RabbitMQ.
-const EXPIRATION_MS_MAX: u64 = leveret_engine::limits::TTL_MS_MAX;
+const EXPIRATION_MS_MAX: u64 = leveret_model::limits::TTL_MS_MAX;
 
 /// A complete published message in AMQP 0-9-1 encoding, borrowed from the protocol's buffers.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ pub struct Message<'a> {
     pub mandatory: bool,
     /// The encoded property flags and values, as received.
     pub properties: &'a [u8],
-    /// The payload. A body of [`leveret_engine::BODY_BY_REFERENCE`] bytes or more must be
+    /// The payload. A body of [`leveret_model::BODY_BY_REFERENCE`] bytes or more must be
     /// [`Body::Shared`].
     pub body: Body<'a>,
 }
@@ -59,7 +59,7 @@ pub struct PlainMessage<'a> {
     pub(super) properties: &'a [u8],
     pub(super) persistent: bool,
     pub(super) priority: u8,
-    /// The payload; shorter than [`leveret_engine::BODY_BY_REFERENCE`].
+    /// The payload; shorter than [`leveret_model::BODY_BY_REFERENCE`].
     pub body: &'a [u8],
 }
 

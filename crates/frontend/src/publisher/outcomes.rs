@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use leveret_engine::seq::RangeSet;
-use leveret_engine::{Confirm, ConfirmOutcome, session};
+use leveret_model::seq::RangeSet;
+use leveret_model::{Confirm, ConfirmOutcome, session};
 
 use super::Publisher;
 use crate::broker::Broker;

@@ -1,12 +1,12 @@
 //! The slow path of a publish, which a cached route skips: permission checks, routing, property
 //! rewriting, refusals and direct replies.
 
-use leveret_engine::drops::DropCause;
-use leveret_engine::exchange::rules::{RuleCopy, RuleInput};
-use leveret_engine::names::MQTT_QUEUE_PREFIX;
-use leveret_engine::record::sections::SectionsBuf;
-use leveret_engine::topology::RouteDependencies;
-use leveret_engine::{
+use leveret_model::drops::DropCause;
+use leveret_model::exchange::rules::{RuleCopy, RuleInput};
+use leveret_model::names::MQTT_QUEUE_PREFIX;
+use leveret_model::record::sections::SectionsBuf;
+use leveret_model::topology::RouteDependencies;
+use leveret_model::{
     BrokerError, ChannelKey, Exchange, NewRecord, Permission, QueueId, Record, ResourceName,
     Routable, RouteDecision, Routed, Timestamp,
 };

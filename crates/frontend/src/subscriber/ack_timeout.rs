@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use leveret_engine::seq::RangeSet;
-use leveret_engine::{ConsumerId, Timestamp};
+use leveret_model::seq::RangeSet;
+use leveret_model::{ConsumerId, Timestamp};
 
 use crate::error::ErrorReply;
 use crate::limits::{CONSUMER_TIMEOUT_TICK_MS, TIMED_OUT_RANGES_MAX};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::view::holders::Progress;
-use leveret_engine::{ConsumerId, QueueId, Settlement, Timestamp};
+use leveret_model::view::holders::Progress;
+use leveret_model::{ConsumerId, QueueId, Settlement, Timestamp};
 
 use super::consumers::Consumers;
 use super::delivery_times::DeliveryTimes;

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, rewrite};
-use leveret_engine::{Delivery, Record};
+use leveret_model::{Delivery, Record};
 
 /// Returns whether any message of a delivery was published with `BCC` keys.
 pub(super) fn is_in(delivery: &Delivery) -> bool {

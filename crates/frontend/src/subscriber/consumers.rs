@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_codec::Table;
-use leveret_engine::settings::DeliveryLimitRules;
-use leveret_engine::{ConsumerId, Delivery, QueueId, Settlement, Timestamp, Topology};
+use leveret_model::settings::DeliveryLimitRules;
+use leveret_model::{ConsumerId, Delivery, QueueId, Settlement, Timestamp, Topology};
 
 use super::Input;
 use super::ack_timeout::AckTimer;

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use leveret_engine::{
+use leveret_model::{
     AmendError, Amendment, Annotation, BrokerError, ChannelKey, ConsumerId, ConsumerNotice,
     Delivery, Flow, Probe, QueueId, QueueKind, Reason, Record, Report, SeqRange, Settlement,
 };
@@ -300,7 +300,7 @@ impl CreditSubscriber {
 mod tests {
     use std::sync::Arc;
 
-    use leveret_engine::{Command, ConnectionId, PeerAddress, QueueDeclare, Table, Timestamp};
+    use leveret_model::{Command, ConnectionId, PeerAddress, QueueDeclare, Table, Timestamp};
 
     use super::super::{Consumer, Consumers, DeliverySink, Outgoing, Role};
     use super::*;
@@ -321,7 +321,7 @@ mod tests {
     }
 
     impl PublishHooks for Discard {
-        fn return_message(&mut self, _: &[u8], _: &leveret_engine::NewRecord<'_>) {}
+        fn return_message(&mut self, _: &[u8], _: &leveret_model::NewRecord<'_>) {}
     }
 
     /// A connection to a node with the queue `q`, which holds at most three messages.
@@ -368,7 +368,7 @@ mod tests {
             let (Self { node, client, stats, .. }, mut publisher) = (self, Publisher::new(KEY));
             publisher.enable_outcomes(node);
             for key in keys.bytes() {
-                let (address, body) = (&[0, 1, key], leveret_engine::Body::Inline(b""));
+                let (address, body) = (&[0, 1, key], leveret_model::Body::Inline(b""));
                 let message = Message { address, mandatory: false, properties: &[0, 0], body };
                 let (hooks, now) = (Discard, node.now);
                 let mut context = PublishContext { client, stats, broker: &mut *node, hooks, now };

@@ -1,7 +1,7 @@
 //! The times of a channel's unacknowledged deliveries, to the second. Hot path: a run of deliveries
 //! costs one comparison, except for the first in each second.
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use std::ops::Range;
 
 /// The time for which deliveries share a mark, in milliseconds.

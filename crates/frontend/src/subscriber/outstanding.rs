@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use leveret_codec::{Properties, ValueView};
-use leveret_engine::annotation::RECEIPT_HEADER;
-use leveret_engine::limits::LOCK_DEFAULT_MS;
-use leveret_engine::view::holders::{HeldDelivery, HolderView, Survey};
-use leveret_engine::{ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp};
+use leveret_model::annotation::RECEIPT_HEADER;
+use leveret_model::limits::LOCK_DEFAULT_MS;
+use leveret_model::view::holders::{HeldDelivery, HolderView, Survey};
+use leveret_model::{ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp};
 
 use super::ack_timeout::{self, TimedOut};
 use super::activity::{Activity, Moment, Source, source_of};

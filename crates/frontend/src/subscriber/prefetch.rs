@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_engine::{ChannelCredit, ConsumerId, QueueId};
+use leveret_model::{ChannelCredit, ConsumerId, QueueId};
 
 use super::consumers::Consumers;
 

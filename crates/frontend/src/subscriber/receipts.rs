@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_codec::{Table, TableView};
-use leveret_engine::annotation::{AnnotationHeaders, with_receipt};
-use leveret_engine::{
+use leveret_model::annotation::{AnnotationHeaders, with_receipt};
+use leveret_model::{
     Annotation, ArgumentError, BrokerError, Permission, QueueId, QueueKind, QueueMeta, Reason,
     Settlement,
 };

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use leveret_engine::view::holders::REST_UNTIL_SETTLED;
-use leveret_engine::{ConsumerId, QueueId};
+use leveret_model::view::holders::REST_UNTIL_SETTLED;
+use leveret_model::{ConsumerId, QueueId};
 
 use super::Consumers;
 use crate::broker::Broker;

@@ -3,10 +3,10 @@
 //! The queue knows only the owner. The connection keeps the time, and ends the lock by closing the
 //! consumer. The deliveries of an owner have no timeouts of their own.
 
-use leveret_engine::session::{
+use leveret_model::session::{
     self, SessionClaim, SessionError, SessionId, SessionNotice, is_valid_id,
 };
-use leveret_engine::{BrokerError, QueueId, QueueMeta, Table, Timestamp};
+use leveret_model::{BrokerError, QueueId, QueueMeta, Table, Timestamp};
 
 use super::visibility;
 use crate::broker::Broker;
@@ -132,7 +132,7 @@ pub(super) fn check_claim(
 
 #[cfg(test)]
 mod tests {
-    use leveret_engine::{Command, Outcome, QueueDeclare};
+    use leveret_model::{Command, Outcome, QueueDeclare};
 
     use super::*;
     use crate::testing::FakeNode;

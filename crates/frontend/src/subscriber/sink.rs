@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use leveret_engine::{Delivery, Record, ReturnCounts, with_returns};
+use leveret_model::{Delivery, Record, ReturnCounts, with_returns};
 
 use super::bcc;
 use super::consumers::Consumer;

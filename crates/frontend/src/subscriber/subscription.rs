@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
-use leveret_engine::{
+use leveret_model::{
     ArgumentError, BrokerError, CREDIT_ARGUMENT, ChannelKey, ConsumerSpec, QueueKind, QueueMeta,
     StreamRead, link, names,
 };

@@ -1,8 +1,8 @@
 //! Tests of locks against the fake node.
 
 use leveret_codec::{Table, Value};
-use leveret_engine::queue::lookup::{DEFER_MS, Found, Lookup, State};
-use leveret_engine::{Body, Command, ConnectionId, NewRecord, QueueDeclare};
+use leveret_model::queue::lookup::{DEFER_MS, Found, Lookup, State};
+use leveret_model::{Body, Command, ConnectionId, NewRecord, QueueDeclare};
 
 use super::*;
 use crate::testing::FakeNode;

@@ -11,8 +11,8 @@ mod progress;
 
 use std::collections::BTreeMap;
 
-use leveret_engine::settings::DeliveryLimitRules;
-use leveret_engine::{ConsumerId, QueueId, QueueMeta, Timestamp};
+use leveret_model::settings::DeliveryLimitRules;
+use leveret_model::{ConsumerId, QueueId, QueueMeta, Timestamp};
 
 use self::progress::Progress;
 use super::{Input, SubscribeContext, Tags};

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use leveret_codec::{put_ack, put_body, put_content_header, put_publish};
-use leveret_engine::ConfirmOutcome;
-use leveret_engine::{
+use leveret_model::ConfirmOutcome;
+use leveret_model::{
     Block, Body, ChannelKey, Confirm, ConnectionId, ConsumerId, Delivery, Exchange, NewRecord,
     QueueId, ReturnCounts, RouteDecision, Seq, Settle, Timestamp,
 };
@@ -42,9 +42,9 @@ impl Broker for Sink {
 
     fn log_in(
         &self,
-        login: &leveret_engine::auth::LoginRequest<'_>,
+        login: &leveret_model::auth::LoginRequest<'_>,
         now: Timestamp,
-    ) -> Result<Arc<leveret_engine::User>, leveret_engine::AuthError> {
+    ) -> Result<Arc<leveret_model::User>, leveret_model::AuthError> {
         self.node.log_in(login, now)
     }
 
@@ -52,7 +52,7 @@ impl Broker for Sink {
         &self,
         vhost: &Arc<str>,
         exchange: &Exchange,
-    ) -> Arc<leveret_engine::exchange::ExchangeCounters> {
+    ) -> Arc<leveret_model::exchange::ExchangeCounters> {
         self.node.exchange_counters(vhost, exchange)
     }
 
@@ -71,11 +71,11 @@ impl Broker for Sink {
 
     fn tap(&mut self, _: &leveret_protocol::Tap<'_>) {}
 
-    fn followed(&self) -> leveret_engine::TraceSampler {
-        leveret_engine::TraceSampler::default()
+    fn followed(&self) -> leveret_model::TraceSampler {
+        leveret_model::TraceSampler::default()
     }
 
-    fn follow(&mut self, _: leveret_engine::TraceContext, _: &leveret_protocol::Tap<'_>) {}
+    fn follow(&mut self, _: leveret_model::TraceContext, _: &leveret_protocol::Tap<'_>) {}
 
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
         self.node.pass(exchange, record)

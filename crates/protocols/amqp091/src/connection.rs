@@ -22,11 +22,11 @@ mod token;
 use std::sync::Arc;
 
 use leveret_codec::Splitter;
-use leveret_engine::{ChannelKey, ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::{
     AlarmState, Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
     ConnectionInfo, ConnectionState, Output, Peer, Watchers,
 };
+use leveret_model::{ChannelKey, ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::channel::DeliveryEncoder;
 use crate::handshake::Login;

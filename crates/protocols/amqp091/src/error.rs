@@ -2,8 +2,8 @@
 //! because clients match on them. Errors common to all protocols arrive as an [`ErrorReply`].
 
 use leveret_codec::{DecodeError, ReplyCode, method_id};
-use leveret_engine::BrokerError;
 use leveret_frontend::{ErrorReply, PublishError, format_octets};
+use leveret_model::BrokerError;
 
 /// An error that closes a channel. The connection and its other channels stay open.
 #[derive(Debug, thiserror::Error)]

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
-use leveret_engine::auth::{Credentials, LoginRequest, LoginResult};
-use leveret_engine::{BrokerError, Timestamp};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ConnectionEnd, Deferred, ErrorReply, Mechanism, Output,
 };
+use leveret_model::auth::{Credentials, LoginRequest, LoginResult};
+use leveret_model::{BrokerError, Timestamp};
 
 use crate::connection::backend::BackendWait;
 use crate::connection::shared::Capabilities;
@@ -260,11 +260,8 @@ fn capabilities(properties: &Table) -> Capabilities {
         consumer_cancel_notify: has("consumer_cancel_notify"),
         authentication_failure_close: has("authentication_failure_close"),
         connection_blocked: has("connection.blocked"),
-        is_link: has(leveret_engine::link::CAPABILITY),
-        ignores_cc: leveret_engine::link::is_client_with(
-            properties,
-            leveret_engine::link::IGNORE_CC,
-        ),
+        is_link: has(leveret_model::link::CAPABILITY),
+        ignores_cc: leveret_model::link::is_client_with(properties, leveret_model::link::IGNORE_CC),
     }
 }
 

@@ -1,11 +1,11 @@
-//! Released paths whose items have moved to `leveret_frontend` or `leveret_engine`.
+//! Released paths whose items have moved to `leveret_frontend` or `leveret_model`.
 
-pub use leveret_engine::with_returns;
 pub use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
     ConnectionInfo, ConnectionState, ConsumerInfo, Counts, Declared, Event, FlowsInfo, Mechanism,
     MessageCounters, Output, PRODUCT_VERSION, Peer, Put, Tap, TapEvent, Watchers,
 };
+pub use leveret_model::with_returns;
 
 /// The old paths in [`crate::limits`].
 pub(crate) mod limits {

@@ -6,7 +6,7 @@ mod fuzz;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_engine::{ConnectionId, Timestamp};
+use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, ConnectionConfig, Event, Output, Peer};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
-use leveret_engine::auth::{AccessCheck, Authorizer, Subject, Unavailable, User};
-use leveret_engine::view::BoxFuture;
-use leveret_engine::{ChannelKey, ConnectionId};
+use leveret_model::auth::{AccessCheck, Authorizer, Subject, Unavailable, User};
+use leveret_model::view::BoxFuture;
+use leveret_model::{ChannelKey, ConnectionId};
 use leveret_protocol::testing::World;
 use leveret_protocol::{Answer, ConnectionConfig, Event, Mechanism, Peer};
 

@@ -26,11 +26,11 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use leveret_codec::{FrameKind, ReplyCode, Splitter};
-use leveret_engine::auth::{HashAlgorithm, PasswordHash};
-use leveret_engine::command::{
+use leveret_model::auth::{HashAlgorithm, PasswordHash};
+use leveret_model::command::{
     PermissionSpec, TopicPermissionSpec, UserLimit, UserSpec, VhostLimit,
 };
-use leveret_engine::{Command, ConnectionId};
+use leveret_model::{Command, ConnectionId};
 use leveret_protocol::testing::World;
 use leveret_protocol::{ConnectionConfig, Event, Peer};
 

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use leveret_amqp10::condition::WINDOW_VIOLATION;
 use leveret_amqp10::{Begin, DeliveryState, Disposition, Flow, Role};
-use leveret_engine::view::sessions::SessionView;
 use leveret_frontend::{ChannelStats, Output, Run, RunValue, TagRuns};
+use leveret_model::view::sessions::SessionView;
 
 use crate::fault::{Fault, Handled};
 use crate::limits::{INCOMING_WINDOW, UNSETTLED_MAX};

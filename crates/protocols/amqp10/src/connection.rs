@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Close, Frame, FrameKind, Transfer, descriptor_code, put_heartbeat};
-use leveret_engine::view::sessions::SessionView;
-use leveret_engine::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{Input, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
     ConnectionEnd, ConnectionInfo, ConnectionState, Container, ErrorReply, Event, Notice, Output,
     OwnHolders, Peer, Protocol, Put, Unstored, Watchers,
 };
+use leveret_model::view::sessions::SessionView;
+use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::desk::{Desk, Wake};
 use crate::fault::{Fault, Handled};

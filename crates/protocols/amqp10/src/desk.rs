@@ -18,9 +18,9 @@ mod rules;
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_amqp10::condition::UNAUTHORIZED_ACCESS;
-use leveret_engine::queue::lookup::{Found, LookupError};
-use leveret_engine::{ChannelKey, Confirm};
 use leveret_frontend::{Answer, Broker, ChannelStats, ClientState, Deferred, Unstored};
+use leveret_model::queue::lookup::{Found, LookupError};
+use leveret_model::{ChannelKey, Confirm};
 
 use self::locks::Locks;
 use self::operation::{Operation, Step, Wait};

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use leveret_amqp10::{
     Attach, Converted, DELIVERY_TAG_BYTES_MAX, DeliveryState, MapBuf, Outbound, Payload, Stored,
 };
-use leveret_engine::{QueueMeta, Reason, Record, Seq, Settlement, Timestamp, Topology};
 use leveret_expression::Condition;
 use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::{Access, ErrorReply, RefusalReason};
+use leveret_model::{QueueMeta, Reason, Record, Seq, Settlement, Timestamp, Topology};
 
 use self::service_bus::locks::{LockToken, Locking};
 use self::service_bus::{Bus, Counter, Place};

@@ -7,8 +7,8 @@ use leveret_amqp10::condition::{
 };
 use leveret_amqp10::{DecodeError, Error};
 use leveret_codec::ReplyCode;
-use leveret_engine::BrokerError;
 use leveret_frontend::{ConnectionEnd, ErrorReply};
+use leveret_model::BrokerError;
 
 /// The bytes of a description, which may repeat a client's text. An error then fits any frame.
 const DESCRIPTION_BYTES_MAX: usize = 255;

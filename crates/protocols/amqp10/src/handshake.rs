@@ -10,12 +10,12 @@ use leveret_amqp10::{
     SaslMechanisms, SaslOutcome, Symbols, to_table,
 };
 use leveret_codec::TableView;
-use leveret_engine::BrokerError;
-use leveret_engine::auth::{Credentials, LoginRequest, LoginResult};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ConnectionEnd, ConnectionState, Deferred, ErrorReply, Mechanism,
     Output,
 };
+use leveret_model::BrokerError;
+use leveret_model::auth::{Credentials, LoginRequest, LoginResult};
 
 use crate::fault::{Fault, Handled};
 use crate::limits::{IDLE_TIMEOUT_MS_MIN, INITIAL_FRAME_MAX};

@@ -1,7 +1,7 @@
 //! The idle timeouts of both directions.
 // spec: 2.4.5
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 use crate::limits::PAUSED_HEARTBEAT_MS;
 

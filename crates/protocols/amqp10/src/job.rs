@@ -8,15 +8,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
-use leveret_engine::auth::LoginResult;
-use leveret_engine::{
-    BrokerError, ChannelKey, Permission, QueueDeclare, QueueKind, QueueMeta, ResourceName, User,
-};
 use leveret_frontend::declarer::{Step, TopologyReply, TopologyRequest};
 use leveret_frontend::subscriber::{CreditSubscriber, Subscription};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ChannelStats, Declarer, Deferred, ErrorReply, REPLY_PREFIX,
     Request,
+};
+use leveret_model::auth::LoginResult;
+use leveret_model::{
+    BrokerError, ChannelKey, Permission, QueueDeclare, QueueKind, QueueMeta, ResourceName, User,
 };
 
 use crate::shared::Context;

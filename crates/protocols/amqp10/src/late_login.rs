@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Attach, Frame, descriptor_code};
-use leveret_engine::Timestamp;
 use leveret_frontend::{Answer, Broker, ConnectionEnd};
+use leveret_model::Timestamp;
 
 use crate::dialect::service_bus::{ServiceBus, is_token_link};
 use crate::fault::{Fault, Handled, explanation};

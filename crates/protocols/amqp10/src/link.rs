@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
 use leveret_amqp10::{AnyTarget, Attach, Detach, Flow, Role};
-use leveret_engine::session::SessionNotice;
-use leveret_engine::{ChannelKey, QueueId, QueueMeta};
 use leveret_frontend::{Broker, Call, Output};
+use leveret_model::session::SessionNotice;
+use leveret_model::{ChannelKey, QueueId, QueueMeta};
 
 use crate::channel::Channel;
 use crate::dialect::service_bus::is_token_link;

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Converted, Inbound, InboundOptions, Message};
 use leveret_codec::ReplyCode;
-use leveret_engine::queue::lookup::Schedule;
-use leveret_engine::record::sections::{Sections, SectionsBuf};
-use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::{
     Broker, ChannelStats, ClientState, ErrorReply, PublishOutcome, Publisher, encode_address,
 };
+use leveret_model::queue::lookup::Schedule;
+use leveret_model::record::sections::{Sections, SectionsBuf};
+use leveret_model::{ChannelKey, Timestamp};
 
 use crate::dialect::Dialect as _;
 use crate::dialect::service_bus::condition::entity_not_found;

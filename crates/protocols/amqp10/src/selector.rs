@@ -1,8 +1,8 @@
 //! Lets a condition read the sections of a message. This is on the hot path of filtered links.
 
 use leveret_amqp10::{Head, Value};
-use leveret_engine::Timestamp;
 use leveret_expression::{Condition, Context, Field, Message, Value as Operand};
+use leveret_model::Timestamp;
 
 pub(crate) fn selects(condition: &Condition, head: Head<'_>, now: Timestamp) -> bool {
     condition.matches(&Fields(head), Context { now_ms: now.0.cast_signed(), random: 0 })

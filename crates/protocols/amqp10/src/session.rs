@@ -10,14 +10,14 @@ use leveret_amqp10::condition::{
 use leveret_amqp10::{
     Attach, DeliveryState, Detach, Disposition, Flow, Modified, Outbound, Role, Transfer,
 };
-use leveret_engine::session::SessionError;
-use leveret_engine::view::sessions::SessionView;
-use leveret_engine::{ChannelKey, Confirm, ConsumerId, Delivery, Permission, Timestamp, names};
 use leveret_frontend::subscriber::{Consumers, Input, Recipient, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ChannelInfo, ChannelStats, ClientState, Event, Notice, Output,
     Publisher, Run, RunValue as _, Unstored,
 };
+use leveret_model::session::SessionError;
+use leveret_model::view::sessions::SessionView;
+use leveret_model::{ChannelKey, Confirm, ConsumerId, Delivery, Permission, Timestamp, names};
 
 use crate::channel::{Channel, Sent};
 use crate::dialect::service_bus::condition::lock_lost;

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
 use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
-use leveret_engine::{ChannelKey, Confirm, Delivery, Timestamp};
 use leveret_frontend::{
     Answer, Broker, Call, ChannelStats, ClientState, Event, Notice, Output, Unstored,
 };
+use leveret_model::{ChannelKey, Confirm, Delivery, Timestamp};
 
 use crate::channel::Channel;
 use crate::fault::{Fault, Handled, Scope};

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use leveret_amqp10::{Inbound, Outbound};
 use leveret_codec::Table;
-use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
 use leveret_frontend::{
     Access, AlarmState, Broker, ChannelException, ChannelStats, ClientState, ConnectionConfig,
     Deferred, Output,
 };
+use leveret_model::{ChannelKey, Timestamp};
 
 use crate::dialect::service_bus::Bus;
 use crate::dialect::{Dialect, Environment, RabbitMq};

@@ -7,9 +7,9 @@ use leveret_amqp10::{
     Attach, Begin, Flow, Frame, FrameKind, Open, Performative, ProtocolHeader, Role, Sasl,
     SaslInit, Source, Target,
 };
-use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::testing::FakeNode;
 use leveret_frontend::{ConnectionConfig, Output, Peer, Protocol};
+use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, Settings, Transport};
 

@@ -11,8 +11,8 @@ use leveret_amqp10::{
     Properties, Role, Sasl, Transfer, Value, put_data,
 };
 use leveret_codec::Table;
-use leveret_engine::{Command, QueueDeclare};
 use leveret_frontend::Container as _;
+use leveret_model::{Command, QueueDeclare};
 
 use crate::Settings;
 use crate::testing::{WIDE, World, credit, receiver, sender};

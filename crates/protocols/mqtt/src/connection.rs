@@ -19,14 +19,14 @@ mod turn;
 
 use std::sync::{Arc, LazyLock};
 
-use leveret_engine::view::holders::{HolderId, HolderView, Survey};
-use leveret_engine::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology};
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
     ConnectionEnd, ConnectionInfo, ConnectionState, Event, Notice, Output, OwnHolders, Peer,
     Protocol, Put, Subscriber, Watchers,
 };
+use leveret_model::view::holders::{HolderId, HolderView, Survey};
+use leveret_model::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology};
 
 use self::conversation::{Conversation, Phase};
 use self::framer::{Cut, Framer};

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use leveret_engine::BrokerError;
 use leveret_frontend::{ErrorReply, PublishError};
+use leveret_model::BrokerError;
 
 /// A reason code of MQTT 5. Older versions get the nearest code that they have, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_engine::Topology;
-use leveret_engine::names::MQTT_STORE;
 use leveret_frontend::Broker;
+use leveret_model::Topology;
+use leveret_model::names::MQTT_STORE;
 use parking_lot::Mutex;
 
 use crate::settings::Settings;

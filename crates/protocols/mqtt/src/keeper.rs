@@ -7,13 +7,13 @@ mod wills;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_engine::names::MQTT_STORE;
-use leveret_engine::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
     ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put, Subscriber, Watchers,
 };
+use leveret_model::names::MQTT_STORE;
+use leveret_model::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
 
 use self::janitor::Janitor;
 use self::log::Log;
@@ -64,9 +64,7 @@ impl Keeper {
 
     /// Returns the channel, the stream and the consumer of the only store.
     #[cfg(test)]
-    pub(crate) fn reader(
-        &self,
-    ) -> (ChannelKey, leveret_engine::QueueId, leveret_engine::ConsumerId) {
+    pub(crate) fn reader(&self) -> (ChannelKey, leveret_model::QueueId, leveret_model::ConsumerId) {
         let (number, shard) = self.shards.first_key_value().unwrap();
         let channel = ChannelKey { connection: self.id, number: LOG, incarnation: *number };
         (channel, shard.store.lock().stream.unwrap(), shard.log.consumer().unwrap())

@@ -11,7 +11,7 @@ pub(crate) mod inbound;
 pub(crate) mod outbound;
 
 use bytes::BufMut;
-use leveret_engine::record::sections::{SectionKind, Sections};
+use leveret_model::record::sections::{SectionKind, Sections};
 
 use crate::codec::cursor::Cursor;
 use crate::codec::encode::put_binary;

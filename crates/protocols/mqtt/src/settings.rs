@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::QueueKind;
+use leveret_model::QueueKind;
 
 /// The `[mqtt]` section of the configuration, which documents each key and has its default.
 #[derive(Clone, Default)]

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use leveret_engine::{QueueId, Timestamp};
+use leveret_model::{QueueId, Timestamp};
 
 use self::entry::{Entry, Kind, Owner, Stamp, StoredMessage, Value};
 use self::index::Index;

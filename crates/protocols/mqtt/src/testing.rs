@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use leveret_engine::{ChannelKey, ConnectionId, Timestamp};
 use leveret_frontend::testing::FakeNode;
 use leveret_frontend::{Answer, Event, Output, Peer, Protocol};
+use leveret_model::{ChannelKey, ConnectionId, Timestamp};
 
 use crate::codec::{self, encode};
 use crate::{Connection, Hub, Keeper, Settings};
@@ -97,7 +97,7 @@ impl World {
     fn cancel_keeper(&mut self) {
         use leveret_frontend::{Broker, Call};
         let (channel, queue, consumer) = self.keeper.reader();
-        let hand_over = leveret_engine::HandOver::AtOnce;
+        let hand_over = leveret_model::HandOver::AtOnce;
         self.node.call(channel, Call::Cancel { queue, consumer, hand_over });
         let (event, now) = (Event::Cancelled { channel, consumer }, self.node.now);
         self.keeper.event(event, now, &mut self.node, &mut Output::new());

@@ -7,7 +7,7 @@ mod operators;
 mod partitions;
 mod sessions;
 
-use leveret_engine::ConnectionId;
+use leveret_model::ConnectionId;
 
 use crate::testing::{World, packet, settings, text};
 

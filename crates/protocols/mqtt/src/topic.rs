@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::names::MQTT_QUEUE_PREFIX;
+use leveret_model::limits::NAME_BYTES_MAX;
+use leveret_model::names::MQTT_QUEUE_PREFIX;
 use smallvec::SmallVec;
 
 use crate::fault::Fault;

@@ -2,8 +2,8 @@
 
 use crate::names::{DEAD_LETTERS, split_subscription, strip_suffix};
 use crate::{Error, read, subscription_queue};
-use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::{Exchange, QueueMeta, Vhost};
+use leveret_model::limits::NAME_BYTES_MAX;
+use leveret_model::{Exchange, QueueMeta, Vhost};
 use std::sync::Arc;
 
 const MANAGEMENT: &str = "/$management";

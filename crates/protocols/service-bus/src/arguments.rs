@@ -1,8 +1,8 @@
 //! Converts between a [`Description`] and the arguments of queues and exchanges.
 
 use crate::{Description, dead_letter_queue};
-use leveret_engine::exchange::rules::{DEAD_LETTER_FAULTS, DEDUPLICATION};
-use leveret_engine::{DeadLetterTarget, Exchange, QueueMeta, Table, Value, Vhost};
+use leveret_model::exchange::rules::{DEAD_LETTER_FAULTS, DEDUPLICATION};
+use leveret_model::{DeadLetterTarget, Exchange, QueueMeta, Table, Value, Vhost};
 use std::collections::BTreeMap;
 
 const SERVICE_BUS: &str = "x-service-bus";

@@ -1,7 +1,7 @@
 //! The properties of a queue, a topic or a subscription, with Azure's names, defaults and ranges.
 
 use crate::{Error, duration, path_of};
-use leveret_engine::limits::TTL_MS_MAX;
+use leveret_model::limits::TTL_MS_MAX;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

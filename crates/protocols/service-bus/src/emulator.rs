@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_engine::{Table, Value};
+use leveret_model::{Table, Value};
 use serde_json::Value as Json;
 
 use crate::{CORRELATED, Correlation, Description, Filter, Kind, Rule, Sql, check_property_name};

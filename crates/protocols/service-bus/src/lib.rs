@@ -37,7 +37,7 @@ mod token;
 pub use address::{Address, Entity, SubQueue, path_of};
 pub use description::{Description, Kind};
 pub use error::Error;
-pub use leveret_engine::exchange::rules::{
+pub use leveret_model::exchange::rules::{
     CORRELATED, Correlation, DEFAULT_RULE, Filter, Rule, Sql,
 };
 pub use names::{check_property_name, dead_letter_queue, subscription_queue};

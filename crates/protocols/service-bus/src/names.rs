@@ -1,7 +1,7 @@
 //! The names of entities, and of the queues that stand for them.
 
 use crate::Error;
-use leveret_engine::limits::NAME_BYTES_MAX;
+use leveret_model::limits::NAME_BYTES_MAX;
 
 pub(crate) const SUBSCRIPTIONS: &str = "/Subscriptions/";
 pub(crate) const DEAD_LETTERS: &str = "/$DeadLetterQueue";

@@ -7,12 +7,12 @@ mod forwarding;
 
 use crate::arguments::{INCOMPLETE, is_service_bus, updated};
 use crate::{Description, Error, Rule, dead_letter_queue, names, read, subscription_queue};
-use leveret_engine::command::ArgumentsSpec;
-use leveret_engine::exchange::rules::{
+use leveret_model::command::ArgumentsSpec;
+use leveret_model::exchange::rules::{
     self, RULES_PER_TOPIC_MAX, SQL_RULES_PER_TOPIC_MAX, SUBSCRIPTIONS_PER_TOPIC_MAX,
 };
-use leveret_engine::topology::Binding;
-use leveret_engine::{
+use leveret_model::topology::Binding;
+use leveret_model::{
     BindingSpec, BrokerError, Command, Destination, Exchange, ExchangeDeclare, Permission,
     QueueDeclare, QueueMeta, Resource, ResourceKind, Table, Topology, TopologyCommand, User, Value,
     Vhost,

@@ -4,8 +4,8 @@
 use crate::arguments::{INCOMPLETE, is_service_bus};
 use crate::names::{DEAD_LETTERS, split_subscription, strip_suffix};
 use crate::{Entity, Error, Rule, subscription_queue};
-use leveret_engine::topology::Binding;
-use leveret_engine::{Exchange, QueueKind, QueueMeta, Vhost};
+use leveret_model::topology::Binding;
+use leveret_model::{Exchange, QueueKind, QueueMeta, Vhost};
 use std::sync::Arc;
 
 /// Returns a queue, which may be an ordinary one, but not a subscription or a dead-letter queue.

@@ -1,9 +1,9 @@
 //! Tests of addresses, tokens, descriptions and plans.
 
 use super::*;
-use leveret_engine::command::VhostSpec;
-use leveret_engine::exchange::rules::SUBSCRIPTIONS_PER_TOPIC_MAX;
-use leveret_engine::{Command, Permission, Timestamp, Topology, TopologyConfig, Vhost};
+use leveret_model::command::VhostSpec;
+use leveret_model::exchange::rules::SUBSCRIPTIONS_PER_TOPIC_MAX;
+use leveret_model::{Command, Permission, Timestamp, Topology, TopologyConfig, Vhost};
 
 type Change<'a> = &'a dyn Fn(Planner<'_>) -> Result<Plan, Error>;
 

@@ -4,7 +4,7 @@
 use crate::address::{after_host, path_of};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::hmac;
 use std::borrow::Cow;

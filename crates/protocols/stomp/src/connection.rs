@@ -9,13 +9,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf as _, BytesMut};
 use leveret_codec::Table;
-use leveret_engine::{ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{Consumers, Input, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
     AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
     ConnectionEnd, ConnectionInfo, ConnectionState, ErrorReply, Event, Mechanism, Notice, Output,
     OwnHolders, Peer, Protocol, Put, Watchers,
 };
+use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, Splitter, Version, padding_len};

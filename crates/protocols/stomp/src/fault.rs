@@ -1,8 +1,8 @@
 //! The errors that a client receives as ERROR frames. The messages are RabbitMQ's.
 
 use leveret_codec::ReplyCode;
-use leveret_engine::BrokerError;
 use leveret_frontend::{ConnectionEnd, ErrorReply, PublishError};
+use leveret_model::BrokerError;
 
 /// The result of handling a frame.
 pub(crate) type Outcome<T = ()> = Result<T, Box<Fault>>;

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use leveret_codec::ReplyCode;
-use leveret_engine::auth::{Credentials, LoginRequest, LoginResult};
-use leveret_engine::{BrokerError, Timestamp};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ClientState, ConnectionEnd, Deferred, ErrorReply, Mechanism, Peer,
 };
+use leveret_model::auth::{Credentials, LoginRequest, LoginResult};
+use leveret_model::{BrokerError, Timestamp};
 
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, Version};

@@ -1,7 +1,7 @@
 //! The heart-beats of both directions.
 // rabbitmq: the client's intervals apply, in whole seconds
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, parse_number};

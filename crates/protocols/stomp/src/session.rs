@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_codec::Table;
-use leveret_engine::view::DeleteConditions;
-use leveret_engine::{
-    BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Command, Confirm, ConsumerId, Delivery,
-    NewRecord, Timestamp,
-};
 use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
 use leveret_frontend::subscriber::{self, Consumers, Input, SubscribeContext, Tags};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ChannelInfo, ChannelStats, ClientState, Confirmation,
     ConnectionConfig, Declarer, Deferred, Message, Output, PublishContext, PublishHooks, Publisher,
     Put, Subscriber, check_body_size,
+};
+use leveret_model::view::DeleteConditions;
+use leveret_model::{
+    BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Command, Confirm, ConsumerId, Delivery,
+    NewRecord, Timestamp,
 };
 
 use crate::declare;
@@ -518,7 +518,7 @@ impl Session {
         let bind = owns_queue.then(|| {
             TopologyRequest::Bind(Binding {
                 source: exchange.to_owned(),
-                destination: leveret_engine::Destination::Queue(Arc::clone(&queue)),
+                destination: leveret_model::Destination::Queue(Arc::clone(&queue)),
                 key: key.to_owned(),
                 arguments: Table::new(),
             })

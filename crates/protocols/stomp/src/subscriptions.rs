@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use leveret_codec::{Properties, SHORT_STRING_MAX};
-use leveret_engine::{Body, Delivery, Settlement};
 use leveret_frontend::Output;
 use leveret_frontend::subscriber::{Consumer, DeliverySink, Outgoing};
+use leveret_model::{Body, Delivery, Settlement};
 
 use crate::destination::{self, TEMP_QUEUE};
 use crate::fault::{Fault, Outcome};

@@ -3,9 +3,9 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::testing::FakeNode;
 use leveret_frontend::{ConnectionConfig, Output, Peer, Protocol};
+use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, Settings, Transport, frame_len};
 

@@ -1,8 +1,8 @@
 //! Conversations with a connection on a fake node.
 
 use leveret_codec::{PropertiesWriter, Table, TableWriter, Value};
-use leveret_engine::{Body, Command, NewRecord, QueueDeclare};
 use leveret_frontend::{Broker as _, ConnectionEnd, Event, Peer, Protocol as _};
+use leveret_model::{Body, Command, NewRecord, QueueDeclare};
 
 use crate::limits::{
     CLOSE_WAIT_MS, DRAIN_SILENCE_MS, HEAD_BYTES_MAX, HEADERS_MAX, PAUSED_HEARTBEAT_MS,

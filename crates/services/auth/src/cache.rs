@@ -4,9 +4,9 @@
 use super::remote::{Account, RemoteBackend};
 use crate::Clock;
 use leveret_config::AuthCache;
-use leveret_engine::Timestamp;
-use leveret_engine::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
-use leveret_engine::view::BoxFuture;
+use leveret_model::Timestamp;
+use leveret_model::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
+use leveret_model::view::BoxFuture;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::collections::HashMap;

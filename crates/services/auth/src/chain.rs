@@ -13,12 +13,12 @@ use crate::oauth2::Keys;
 use crate::remote::RemoteBackend;
 use crate::{http, ldap, unusable};
 use leveret_config::{Auth, BackendKind, ConfigError, LdapTls};
-use leveret_engine::AuthError;
-use leveret_engine::auth::{
+use leveret_model::AuthError;
+use leveret_model::auth::{
     AuthBackends, Authorizer, Credentials, InternalUsers, LoginClient, LoginRequest, LoginResult,
     Subject, TokenError, Unavailable, User,
 };
-use leveret_engine::view::BoxFuture;
+use leveret_model::view::BoxFuture;
 use std::sync::Arc;
 use tracing::warn;
 

@@ -8,9 +8,9 @@ use leveret_client::http::{
     self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, header,
 };
 use leveret_config::{ConfigError, HttpAuth};
-use leveret_engine::ResourceKind;
-use leveret_engine::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
-use leveret_engine::view::BoxFuture;
+use leveret_model::ResourceKind;
+use leveret_model::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
+use leveret_model::view::BoxFuture;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,8 +21,8 @@ use super::remote::{Account, RemoteBackend};
 use super::unusable;
 use ldap3::Scope;
 use leveret_config::{ConfigError, LdapAuth, LdapBind, LdapTls};
-use leveret_engine::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
-use leveret_engine::view::BoxFuture;
+use leveret_model::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
+use leveret_model::view::BoxFuture;
 use std::sync::Arc;
 use tracing::warn;
 

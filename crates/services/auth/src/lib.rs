@@ -2,7 +2,7 @@
 //! cache backends, and [`oauth2`] with the web UI's single sign-on.
 //!
 //! The node applies the limit on failed logins and `loopback_users`, and calls the chain through
-//! [`leveret_engine::auth::AuthBackends`].
+//! [`leveret_model::auth::AuthBackends`].
 //!
 //! This crate is internal.
 
@@ -23,8 +23,8 @@ pub use chain::{Chain, accepts_internal_users};
 
 use leveret_config::additions::Additions;
 use leveret_config::{Config, ConfigError};
-use leveret_engine::Timestamp;
-use leveret_engine::auth::WallClockOffset;
+use leveret_model::Timestamp;
+use leveret_model::auth::WallClockOffset;
 
 /// The process clock, on which cached responses and tokens expire.
 pub trait Clock: Send + Sync {

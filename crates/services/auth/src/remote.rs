@@ -2,8 +2,8 @@
 
 use super::unusable;
 use leveret_config::{BackendTls, ConfigError, Verify};
-use leveret_engine::auth::{Authorizer, LoginClient, Unavailable};
-use leveret_engine::view::BoxFuture;
+use leveret_model::auth::{Authorizer, LoginClient, Unavailable};
+use leveret_model::view::BoxFuture;
 use leveret_tls::{IdentityFiles, Trust};
 use std::sync::Arc;
 

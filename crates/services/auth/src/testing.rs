@@ -4,8 +4,8 @@ use crate::Clock;
 use axum::Router;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use leveret_engine::Timestamp;
-use leveret_engine::auth::WallClockOffset;
+use leveret_model::Timestamp;
+use leveret_model::auth::WallClockOffset;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,6 +1,6 @@
 //! The values of `default_queue_type`.
 
-use leveret_engine::QueueKind;
+use leveret_model::QueueKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use crate::Definitions;
 use crate::files::has_extension;
-use leveret_engine::command::{UserSpec, VhostSpec};
-use leveret_engine::{BrokerError, Command, Topology};
+use leveret_model::command::{UserSpec, VhostSpec};
+use leveret_model::{BrokerError, Command, Topology};
 use leveret_text::decode_text;
 use serde_json::Value;
 use std::io;

@@ -593,7 +593,7 @@ impl Default for Amqp {
             consumer_max_per_channel: 0,
             default_consumer_prefetch: 0,
             consumer_timeout: 1_800_000,
-            product_version: leveret_engine::version::PRODUCT_VERSION.to_owned(),
+            product_version: leveret_model::version::PRODUCT_VERSION.to_owned(),
             auth_mechanisms: Vec::new(),
             cert_login_san: SanLogin::default(),
         }

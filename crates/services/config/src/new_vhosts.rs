@@ -1,9 +1,9 @@
 //! The `[new_vhosts]` section.
 
 use super::{Permissions, Secret, values};
-use leveret_engine::ParameterValue;
-use leveret_engine::auth::Pattern;
-use leveret_engine::command::ApplyTo;
+use leveret_model::ParameterValue;
+use leveret_model::auth::Pattern;
+use leveret_model::command::ApplyTo;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

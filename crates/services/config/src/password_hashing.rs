@@ -1,6 +1,6 @@
 //! The values of `auth.password_hashing`.
 
-use leveret_engine::auth::HashAlgorithm;
+use leveret_model::auth::HashAlgorithm;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

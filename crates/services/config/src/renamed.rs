@@ -1,7 +1,7 @@
 //! Released names of items that have been renamed.
 
 use crate::{DefaultQueueType, Events};
-use leveret_engine::QueueKind;
+use leveret_model::QueueKind;
 
 /// Renamed to `Events`.
 #[deprecated(note = "renamed to `Events`")]

@@ -1,7 +1,7 @@
 //! The `[shovels]` section: static shovels, in the keys of a shovel parameter.
 
-use leveret_engine::ParameterValue;
-use leveret_engine::parameter::uris;
+use leveret_model::ParameterValue;
+use leveret_model::parameter::uris;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

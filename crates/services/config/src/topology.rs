@@ -2,11 +2,11 @@
 
 use crate::vhost_defaults::{DrawSalt, VhostDefaults};
 use crate::{Config, Permissions};
-use leveret_engine::auth::PasswordHash;
-use leveret_engine::command::{PermissionSpec, VhostSpec};
-use leveret_engine::limits::TopologyLimits;
-use leveret_engine::topology::{TopologyConfig, default_commands};
-use leveret_engine::{Command, Topology, TopologyCommand};
+use leveret_model::auth::PasswordHash;
+use leveret_model::command::{PermissionSpec, VhostSpec};
+use leveret_model::limits::TopologyLimits;
+use leveret_model::topology::{TopologyConfig, default_commands};
+use leveret_model::{Command, Topology, TopologyCommand};
 use std::sync::Arc;
 
 /// Returns the topology's settings for a broker that has started `starts` times.

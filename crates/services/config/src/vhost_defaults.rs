@@ -1,9 +1,9 @@
 //! Converts the `[new_vhosts]` section to commands for a newly created vhost.
 
 use crate::{Config, NewPolicy, NewUser, NewVhosts};
-use leveret_engine::Command;
-use leveret_engine::auth::{HashAlgorithm, PasswordHash, Pattern, SALT_BYTES};
-use leveret_engine::command::{ApplyTo, PermissionSpec, PolicySpec, UserSpec, VhostLimit};
+use leveret_model::Command;
+use leveret_model::auth::{HashAlgorithm, PasswordHash, Pattern, SALT_BYTES};
+use leveret_model::command::{ApplyTo, PermissionSpec, PolicySpec, UserSpec, VhostLimit};
 use std::sync::Arc;
 
 /// Returns a new random salt for a password hash.

@@ -23,9 +23,9 @@ use std::time::Duration;
 use leveret_client::handshake::Agreed;
 use leveret_codec::amqp::{AMQPClass, channel, confirm, connection, queue};
 use leveret_codec::{FRAME_OVERHEAD, Table, Value, put_body, put_content_header, put_publish};
-use leveret_engine::Settlement;
-use leveret_engine::link::Description;
 use leveret_frontend::internal::PackedMessage;
+use leveret_model::Settlement;
+use leveret_model::link::Description;
 use tokio::time::{Sleep, sleep, timeout};
 
 use amqp10::Amqp10;

@@ -1,6 +1,6 @@
 //! Finds the reason why a shovel or upstream parameter can never run.
 
-use leveret_engine::parameter::ParameterValue;
+use leveret_model::parameter::ParameterValue;
 
 use crate::federation::{Selected, Upstream};
 use crate::{LinkError, Shovel};

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use leveret_client::handshake::Mechanism;
 use leveret_client::uri_syntax::{self, INVALID_IPV6, INVALID_PORT, UriParts};
 use leveret_codec::SHORT_STRING_MAX;
-use leveret_engine::parameter::{ParameterValue, uris};
+use leveret_model::parameter::{ParameterValue, uris};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 pub(crate) use options::Options;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::task::Context;
 
-use leveret_engine::QueueId;
-use leveret_engine::link::LinkProgress;
-use leveret_engine::topology::BindingWatch;
-use leveret_engine::view::BoxFuture;
 use leveret_frontend::InternalClient;
+use leveret_model::QueueId;
+use leveret_model::link::LinkProgress;
+use leveret_model::topology::BindingWatch;
+use leveret_model::view::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 

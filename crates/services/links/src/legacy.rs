@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use leveret_engine::QueueId;
-use leveret_engine::parameter::owner;
+use leveret_model::QueueId;
+use leveret_model::parameter::owner;
 
 use crate::placement::Placement;
 use crate::plan::{Definition, Definitions, Plan, Schedule};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::{BoxFuture, LinkId};
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::{BoxFuture, LinkId};
 use tokio::sync::watch;
 
 use crate::{Host, LinkError, LinkStatus};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::view::LinkId;
+use leveret_model::view::LinkId;
 
 use crate::hash::fnv1a;
 
@@ -43,7 +43,7 @@ fn mix(value: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use leveret_engine::view::LinkKind;
+    use leveret_model::view::LinkKind;
 
     use super::*;
     use crate::plan::shovel_id;

@@ -11,13 +11,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::parameter::owner::Owner;
-use leveret_engine::parameter::{ParameterValue, uris};
-use leveret_engine::policy::Policy;
-use leveret_engine::policy::federation::{UPSTREAM, UPSTREAM_SET};
-use leveret_engine::topology::Vhost;
-use leveret_engine::view::{LinkId, LinkKind};
-use leveret_engine::{Exchange, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_model::parameter::owner::Owner;
+use leveret_model::parameter::{ParameterValue, uris};
+use leveret_model::policy::Policy;
+use leveret_model::policy::federation::{UPSTREAM, UPSTREAM_SET};
+use leveret_model::topology::Vhost;
+use leveret_model::view::{LinkId, LinkKind};
+use leveret_model::{Exchange, QueueId, QueueMeta, Timestamp, Topology};
 
 use self::allowance::Allowance;
 pub use self::definition::{Definition, StaticShovel};

@@ -10,10 +10,10 @@ mod tap;
 use std::time::Duration;
 
 use leveret_codec::Value;
-use leveret_engine::Timestamp;
-use leveret_engine::link::Countdown;
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::{BoxFuture, LinkKind};
+use leveret_model::Timestamp;
+use leveret_model::link::Countdown;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::{BoxFuture, LinkKind};
 use tokio::time::{sleep, timeout};
 
 use crate::amqp::{ACCESS_REFUSED, Connection, Node, Publishing, Reply, Request};

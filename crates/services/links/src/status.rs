@@ -1,7 +1,7 @@
 //! The state and counters that a running link shares with the management API.
 
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::{LinkCounts, LinkState};
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::{LinkCounts, LinkState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

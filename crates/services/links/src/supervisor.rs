@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::Timestamp;
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::parameter::owner::Owner;
-use leveret_engine::view::{BoxFuture, LinkCounts, LinkId, LinkState, LinkView, Links};
+use leveret_model::Timestamp;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::parameter::owner::Owner;
+use leveret_model::view::{BoxFuture, LinkCounts, LinkId, LinkState, LinkView, Links};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;

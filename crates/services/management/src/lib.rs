@@ -15,6 +15,8 @@
 
 #![forbid(unsafe_code)]
 
+extern crate leveret_model as leveret_engine;
+
 mod aggregate;
 mod api;
 mod audit;

@@ -4,7 +4,7 @@ use super::report::{Report, Status};
 use super::{Host, links};
 use leveret_api::DefinitionNote;
 use leveret_config::plugins::{Support, support};
-use leveret_engine::Topology;
+use leveret_model::Topology;
 use leveret_text::decode_text;
 use serde_json::Value;
 

@@ -49,7 +49,7 @@ use leveret_client::escape;
 use leveret_config::Config;
 use leveret_config::load::CheckParts;
 use leveret_ctl::{Target, TlsOptions};
-use leveret_engine::Topology;
+use leveret_model::Topology;
 use leveret_text::redact;
 use report::Status;
 use std::cell::OnceCell;

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use leveret_engine::auth::{HashAlgorithm, PasswordHash};
-use leveret_engine::command::{
+use leveret_model::auth::{HashAlgorithm, PasswordHash};
+use leveret_model::command::{
     ApplyTo, BindingSpec, Destination, ExchangeDeclare, PermissionSpec, PolicySpec, QueueDeclare,
     TopicPermissionSpec, UserLimit, UserSpec, VhostLimit, VhostSpec,
 };
-use leveret_engine::{ConnectionId, ParameterValue, QueueId, QueueKind};
-use leveret_engine::{Table, Topology, TopologyConfig, Value};
+use leveret_model::{ConnectionId, ParameterValue, QueueId, QueueKind};
+use leveret_model::{Table, Topology, TopologyConfig, Value};
 
 use super::*;
 use crate::consensus::StateSnapshot;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use parking_lot::Mutex;
 use tracing::warn;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 

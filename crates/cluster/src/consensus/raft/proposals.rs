@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leveret_engine::view::RaftView;
-use leveret_engine::{BrokerError, Timestamp, TopologyCommand};
+use leveret_model::view::RaftView;
+use leveret_model::{BrokerError, Timestamp, TopologyCommand};
 use openraft::{BasicNode, LogId, RaftMetrics};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

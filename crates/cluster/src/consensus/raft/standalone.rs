@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::TopologyConfig;
+use leveret_model::TopologyConfig;
 use leveret_store::{MetaKey, MetaSnapshot, MetaStore};
 use openraft::{BasicNode, EntryPayload, Membership};
 

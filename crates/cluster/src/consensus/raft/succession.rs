@@ -1,7 +1,7 @@
 //! Shortens the failover after the Raft leader has stopped: starts the election early if its host
 //! refuses connections, and tells the next controller for how long it has been silent.
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use parking_lot::Mutex;
 
 use super::ELECTION_TIMEOUT_MS;

@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use leveret_engine::Outcome;
-use leveret_engine::Table;
-use leveret_engine::auth::{HashAlgorithm, PasswordHash};
-use leveret_engine::command::{BindingSpec, Destination, ExchangeDeclare, QueueDeclare};
-use leveret_engine::topology::default_commands;
+use leveret_model::Outcome;
+use leveret_model::Table;
+use leveret_model::auth::{HashAlgorithm, PasswordHash};
+use leveret_model::command::{BindingSpec, Destination, ExchangeDeclare, QueueDeclare};
+use leveret_model::topology::default_commands;
 use leveret_store::{MemoryMeta, MetaError, MetaKey, MetaSnapshot};
 
 use super::*;
@@ -28,7 +28,7 @@ use crate::consensus::{
     TopologyOutcome,
 };
 use crate::metadata::{Metadata, MetadataError};
-use leveret_engine::Topology;
+use leveret_model::Topology;
 
 /// Each channel carries one result.
 const CHANNEL_CAPACITY: usize = 1;

@@ -1,6 +1,6 @@
 //! Tests of the controller's response to partial partitions and stalled disks, in virtual time.
 
-use leveret_engine::{ParameterValue, QueueId, Table};
+use leveret_model::{ParameterValue, QueueId, Table};
 
 use super::*;
 use crate::liveness::{Controller, HEARTBEAT_MS, LEASE_MS};

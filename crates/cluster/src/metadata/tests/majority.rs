@@ -4,7 +4,7 @@ use super::support::{Queues, TestMetadata, store_of};
 use crate::bugs::Regression;
 use crate::ids::{DataDirId, NodeId};
 use crate::metadata::{ClusterCommand, ClusterReply, MetadataChanges, MetadataError, SyncMode};
-use leveret_engine::{QueueMeta, Table};
+use leveret_model::{QueueMeta, Table};
 use std::collections::HashSet;
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@ use crate::ids::{DataDirId, NodeId};
 use crate::metadata::{
     ClusterCommand, ClusterReply, FeatureLevel, Metadata, MetadataChanges, MetadataError, NodeRole,
 };
-use leveret_engine::command::{ApplyTo, PolicySpec, VhostSpec};
-use leveret_engine::{
+use leveret_model::command::{ApplyTo, PolicySpec, VhostSpec};
+use leveret_model::{
     Applied, Command, Outcome, ParameterValue, QueueDeclare, QueueMeta, Table, Timestamp, Topology,
     TopologyConfig,
 };

@@ -4,7 +4,7 @@ use super::*;
 use crate::limits::Limits;
 use crate::liveness::Controller;
 use crate::metadata::FeatureLevel;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 /// Metadata with one quorum queue, and the Raft leader's controller.
 struct Fixture {

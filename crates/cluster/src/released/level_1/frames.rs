@@ -1,7 +1,7 @@
 //! The frames that peer protocol 4 added, with every variant nested in them.
 
-use leveret_engine::exchange::deduplication::{Stamp, StampedKey};
-use leveret_engine::{
+use leveret_model::exchange::deduplication::{Stamp, StampedKey};
+use leveret_model::{
     Annotation, BindingSpec, ConsumerId, Destination, QueueDeclare, QueueId, Reason, Seq, SeqRange,
     Table, Timestamp, Value,
 };

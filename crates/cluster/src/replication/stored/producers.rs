@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::seq::RangeSet;
+use leveret_model::seq::RangeSet;
 
 use super::ReplicaDecodeError;
 use crate::ids::ProducerId;

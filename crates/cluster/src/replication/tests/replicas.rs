@@ -9,7 +9,7 @@ use crate::ids::{Epoch, Incarnation, NodeId, ProducerId};
 use crate::liveness::LEASE_MS;
 use crate::metadata::tests::support::{Queues, TestMetadata, store_of};
 use crate::metadata::{ClusterCommand, SyncMode};
-use leveret_engine::{OpIndex, ParameterValue, QueueMeta, Table, Timestamp};
+use leveret_model::{OpIndex, ParameterValue, QueueMeta, Table, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use super::super::{Effects, OpBytes, RecoveredReplica, Replica, ReplicaMessage, 
 use crate::ids::NodeId;
 use crate::metadata::tests::support::{Queues, TestMetadata};
 use crate::metadata::{ClusterCommand, QueueAssignment};
-use leveret_engine::{QueueId, Table, Timestamp};
+use leveret_model::{QueueId, Table, Timestamp};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

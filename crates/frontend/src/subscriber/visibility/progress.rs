@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 /// The times at which deliveries were settled or kept alive.
 ///

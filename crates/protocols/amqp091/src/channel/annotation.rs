@@ -1,8 +1,8 @@
 //! Annotations, which a consumer publishes to [`ANNOTATION_ADDRESS`] like messages.
 
-use leveret_engine::NewRecord;
 use leveret_frontend::subscriber::ANNOTATION_ADDRESS;
 use leveret_frontend::{Broker, Message, Screening, Staged};
+use leveret_model::NewRecord;
 
 use crate::channel::Channel;
 use crate::channel::content::Content;

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use leveret_codec::{Method, decode_method};
-use leveret_engine::{BODY_BY_REFERENCE, Body};
 use leveret_frontend::{Broker, Deferred, Message};
+use leveret_model::{BODY_BY_REFERENCE, Body};
 
 use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;

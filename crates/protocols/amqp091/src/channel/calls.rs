@@ -2,8 +2,8 @@
 //! asynchronously.
 
 use leveret_codec::amqp::{AMQPClass, channel};
-use leveret_engine::BrokerError;
 use leveret_frontend::{Answer, Broker, Call};
+use leveret_model::BrokerError;
 
 use crate::channel::{Channel, PendingCall, State};
 use crate::connection::shared::Context;

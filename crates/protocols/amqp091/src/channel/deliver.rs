@@ -8,9 +8,9 @@ use leveret_codec::{
     DeliveryFrames, FRAME_END, FRAME_OVERHEAD, ReplyCode, body_frame_head, put_body,
     put_content_header, put_deliver, put_delivery, put_get_ok, put_return,
 };
-use leveret_engine::{Block, Body, Delivery, NewRecord, Record};
 use leveret_frontend::subscriber::{Consumer, DeliverySink, FetchedMessage, Outgoing, Recipient};
 use leveret_frontend::{ClientState, Output};
+use leveret_model::{Block, Body, Delivery, NewRecord, Record};
 
 use crate::channel::Channel;
 use crate::connection::shared::Shared;

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use leveret_codec::{FRAME_END, Frame, FrameKind, Publish, Splitter, decode_content_header};
-use leveret_engine::{BODY_BY_REFERENCE, Body, NewRecord};
 use leveret_frontend::subscriber::ANNOTATION_ADDRESS;
 use leveret_frontend::{
     Broker, Message, Output, PlainMessage, PublishContext, PublishHooks, Publisher, Put, Staged,
 };
+use leveret_model::{BODY_BY_REFERENCE, Body, NewRecord};
 
 use crate::channel::authorize::Operation;
 use crate::channel::content::{Content, PartialMessage, expect_header};

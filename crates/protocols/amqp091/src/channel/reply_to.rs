@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use leveret_codec::amqp::basic;
-use leveret_engine::names;
 use leveret_frontend::Broker;
 use leveret_frontend::subscriber::{tag_in_use, tag_or_generated};
+use leveret_model::names;
 
 use crate::channel::Channel;
 use crate::connection::shared::Context;

@@ -6,10 +6,10 @@ use leveret_codec::amqp_types::{FieldTable, ShortString};
 use leveret_codec::{
     Table, Value, binding_arguments, declare_arguments, put_description, short_string,
 };
-use leveret_engine::Destination;
-use leveret_engine::view::DeleteConditions;
 use leveret_frontend::Broker;
 use leveret_frontend::declarer::{Binding, Step, TopologyReply, TopologyRequest};
+use leveret_model::Destination;
+use leveret_model::view::DeleteConditions;
 
 use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;

@@ -5,11 +5,11 @@
 //! rolled-back transaction must not change the exchange's state.
 
 use leveret_codec::amqp::{AMQPClass, tx};
-use leveret_engine::exchange::rules::RuleCopy;
-use leveret_engine::{Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
 use leveret_frontend::{
     Broker, ConfirmTracker, Screening, Staged, message_ttl, publish_copies, route_deferred_at,
 };
+use leveret_model::exchange::rules::RuleCopy;
+use leveret_model::{Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
 use smallvec::SmallVec;
 
 use crate::channel::Channel;

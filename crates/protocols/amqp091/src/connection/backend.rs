@@ -2,9 +2,9 @@
 //! The socket is not read meanwhile.
 
 use leveret_codec::amqp::connection;
-use leveret_engine::Timestamp;
-use leveret_engine::auth::LoginResult;
 use leveret_frontend::{Broker, Deferred, Mechanism, Output};
+use leveret_model::Timestamp;
+use leveret_model::auth::LoginResult;
 
 use crate::connection::{Connection, Phase};
 

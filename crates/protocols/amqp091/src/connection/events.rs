@@ -3,8 +3,8 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ReplyCode, put_method, short_string};
-use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::{Answer, Broker, ConnectionEnd, Event, Output, Put};
+use leveret_model::{ChannelKey, Timestamp};
 
 use crate::channel::Channel;
 use crate::connection::backend::BackendWait;

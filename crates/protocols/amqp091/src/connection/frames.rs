@@ -3,8 +3,8 @@
 
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, ReplyCode, decode_method, method_id};
-use leveret_engine::Timestamp;
 use leveret_frontend::{Broker, Output, format_octets};
+use leveret_model::Timestamp;
 
 use crate::channel::{Channel, State, buffered_frames};
 use crate::connection::shared::Context;

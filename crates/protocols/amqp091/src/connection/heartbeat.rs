@@ -5,7 +5,7 @@
 //! sent some while its socket is not read, because only a write can then detect that it is gone.
 // rabbitmq: heartbeats
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 use crate::limits::PAUSED_HEARTBEAT_MS;
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use leveret_engine::{ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
     ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put, Watchers,
 };
+use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::connection::Connection;
 use crate::connection::shared::Context;

@@ -2,9 +2,9 @@
 //! and delivery acknowledgements.
 
 use leveret_codec::put_heartbeat;
-use leveret_engine::Timestamp;
 use leveret_frontend::subscriber::Input;
 use leveret_frontend::{Broker, ConnectionEnd, Output};
+use leveret_model::Timestamp;
 
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Phase};

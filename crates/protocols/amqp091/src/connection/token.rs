@@ -3,9 +3,9 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ReplyCode, put_method};
-use leveret_engine::auth::{LoginError, LoginResult, TokenError};
-use leveret_engine::{AuthError, Timestamp, User};
 use leveret_frontend::{Broker, Deferred, ErrorReply, Output};
+use leveret_model::auth::{LoginError, LoginResult, TokenError};
+use leveret_model::{AuthError, Timestamp, User};
 
 use super::Connection;
 use super::backend::BackendWait;

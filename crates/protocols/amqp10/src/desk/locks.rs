@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_engine::queue::lookup::{Lookup, Verdict};
-use leveret_engine::{ConsumerId, QueueId, Timestamp};
 use leveret_frontend::subscriber::{CreditSubscriber, Input, SubscribeContext, Subscriber};
 use leveret_frontend::{Broker, ChannelStats, Request};
+use leveret_model::queue::lookup::{Lookup, Verdict};
+use leveret_model::{ConsumerId, QueueId, Timestamp};
 
 use crate::dialect::service_bus::condition::lock_lost;
 use crate::dialect::service_bus::locks::LockToken;

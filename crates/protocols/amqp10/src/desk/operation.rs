@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 
 use leveret_amqp10::condition::{INTERNAL_ERROR, NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{Map, MapBuf, Message, Value};
-use leveret_engine::limits::LOOKUP_NUMBERS_MAX;
-use leveret_engine::queue::lookup::{self, Found, FoundMessage, Lookup};
-use leveret_engine::session::{SessionAnswer, SessionCall, SessionError, SessionId};
-use leveret_engine::{ChannelKey, Command, ConsumerId, Permission, QueueId, Timestamp};
 use leveret_frontend::subscriber::{SessionLock, failed_deliveries};
 use leveret_frontend::{Answer, Broker, Call, ChannelStats, Request as NodeRequest};
+use leveret_model::limits::LOOKUP_NUMBERS_MAX;
+use leveret_model::queue::lookup::{self, Found, FoundMessage, Lookup};
+use leveret_model::session::{SessionAnswer, SessionCall, SessionError, SessionId};
+use leveret_model::{ChannelKey, Command, ConsumerId, Permission, QueueId, Timestamp};
 use leveret_service_bus::read;
 
 use super::Wake;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::NOT_ALLOWED;
 use leveret_amqp10::{Map, Style, Value, Writer, to_table, write_table};
-use leveret_engine::{BrokerError, Command};
+use leveret_model::{BrokerError, Command};
 use leveret_service_bus::{
     Address, CORRELATED, Correlation, Filter, Planner, Rule, Sql, SubQueue, check_property_name,
     read,

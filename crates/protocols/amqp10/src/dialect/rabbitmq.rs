@@ -14,8 +14,8 @@ use leveret_amqp10::{
     Value, to_table,
 };
 use leveret_codec::{Properties, SHORT_STRING_MAX};
-use leveret_engine::{Record, Settlement, Timestamp};
 use leveret_frontend::RefusalReason;
+use leveret_model::{Record, Settlement, Timestamp};
 
 use super::service_bus::locks::LockToken;
 use super::{Dialect, Environment, History, Plan, TagBuffer, Verdict};

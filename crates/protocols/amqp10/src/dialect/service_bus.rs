@@ -21,9 +21,9 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Attach, Converted, DeliveryState, MapBuf, Outbound, Payload, Stored};
-use leveret_engine::{ChannelKey, ConsumerId, Record, Timestamp};
 use leveret_frontend::RefusalReason;
 use leveret_frontend::subscriber::CreditSubscriber;
+use leveret_model::{ChannelKey, ConsumerId, Record, Timestamp};
 
 use self::locks::LockToken;
 use self::tokens::Tokens;

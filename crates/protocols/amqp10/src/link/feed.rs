@@ -9,12 +9,12 @@ use std::ops::Range;
 
 use leveret_amqp10::Outbound;
 use leveret_amqp10::condition::INVALID_FIELD;
-use leveret_engine::{Delivery, Seq, Settlement, Timestamp};
 use leveret_frontend::subscriber::{
     Consumer, Consumers, CreditSubscriber, DeliverySink, LinkFlow, Modification, ModifyError,
     Outgoing, SubscribeContext, Tags, failed_deliveries,
 };
 use leveret_frontend::{Broker, ChannelStats};
+use leveret_model::{Delivery, Seq, Settlement, Timestamp};
 
 use super::sender::{Parts, Sender, Wire, stored};
 use crate::dialect::{Consumption, History, Verdict};

@@ -7,8 +7,8 @@ use leveret_amqp10::condition::{
     TRANSFER_LIMIT_EXCEEDED,
 };
 use leveret_amqp10::{Attach, BATCH_FORMAT, Flow, SenderSettleMode, Transfer};
-use leveret_engine::view::sessions::{IncomingLinkView, LinkState};
 use leveret_frontend::{Broker, Publisher};
+use leveret_model::view::sessions::{IncomingLinkView, LinkState};
 
 use super::publishing::Publishing;
 use super::requests::Requests;

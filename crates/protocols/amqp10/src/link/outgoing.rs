@@ -5,10 +5,10 @@
 
 use leveret_amqp10::condition::{MESSAGE_SIZE_EXCEEDED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Flow, MapBuf, Outbound, Writer};
-use leveret_engine::view::sessions::{LinkState, OutgoingLinkView};
-use leveret_engine::{Block, ChannelKey, ConsumerNotice, Delivery, Timestamp};
 use leveret_frontend::subscriber::{CreditEvent, Recipient};
 use leveret_frontend::{Broker, ClientState};
+use leveret_model::view::sessions::{LinkState, OutgoingLinkView};
+use leveret_model::{Block, ChannelKey, ConsumerNotice, Delivery, Timestamp};
 
 use super::feed::{QueueFeed, Sink};
 use super::sender::{Parts, Sender, Wire, stored};

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Converted, DeliveryState, Disposition, Error, InboundOptions, Message, Role};
 use leveret_codec::SHORT_STRING_MAX;
-use leveret_engine::record::sections::Sections;
-use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Timestamp};
 use leveret_frontend::{
     Broker, ChannelStats, ClientState, ErrorReply, Output, PublishContext, PublishError,
     PublishHooks, PublishOutcome, Publisher, Request, Run, RunValue, TagRuns,
 };
+use leveret_model::record::sections::Sections;
+use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Timestamp};
 
 use crate::channel::Channel;
 use crate::dialect::{Dialect, Route};

@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use leveret_amqp10::{Delivery, Payload, SECTION_KIND, SECTION_VERSION, Stored};
-use leveret_engine::record::sections::SectionKind;
-use leveret_engine::{BODY_BY_REFERENCE, Body, Record};
 use leveret_frontend::Output;
+use leveret_model::record::sections::SectionKind;
+use leveret_model::{BODY_BY_REFERENCE, Body, Record};
 
 use super::Identity;
 use crate::channel::{Channel, Sent};

@@ -2,8 +2,8 @@
 
 use leveret_amqp10::condition::NOT_FOUND;
 use leveret_amqp10::{DeliveryState, split_batch};
-use leveret_engine::ChannelKey;
 use leveret_frontend::Broker;
+use leveret_model::ChannelKey;
 
 use super::publishing::{put_outcome, reject};
 use crate::channel::Channel;

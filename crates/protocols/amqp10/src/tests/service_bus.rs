@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use leveret_amqp10::{BATCH_FORMAT, Begin, Detach, MapBuf, Source, put_value};
-use leveret_engine::limits::LOOKUP_NUMBERS_MAX;
 use leveret_frontend::{Broker as _, ConnectionConfig, Event, Peer};
+use leveret_model::limits::LOOKUP_NUMBERS_MAX;
 use leveret_service_bus::{Description, Plan, Planner, SasKey, SasKeys};
 
 use super::*;

@@ -1,10 +1,10 @@
 //! The state of a connection between its CONNECT and its end, and the handling of each packet.
 
 use leveret_codec::ReplyCode;
-use leveret_engine::{ChannelKey, Confirm, Settlement, Timestamp};
 use leveret_frontend::{
     Answer, Broker, ChannelInfo, ClientState, ConnectionEnd, MessageCounters, Output,
 };
+use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
 
 use super::backlog::Reader;
 use super::deliveries::{Deliveries, Recipient};

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use leveret_engine::view::holders::{HeldDelivery, HolderId, HolderView, Survey};
-use leveret_engine::{
+use leveret_frontend::{Broker, Call, ClientState, ConsumerInfo, MessageCounters, Output};
+use leveret_model::view::holders::{HeldDelivery, HolderId, HolderView, Survey};
+use leveret_model::{
     ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Settle, Settlement,
     StreamRead, Table, Timestamp,
 };
-use leveret_frontend::{Broker, Call, ClientState, ConsumerInfo, MessageCounters, Output};
 use smallvec::SmallVec;
 
 use super::backlog::Backlog;

@@ -8,7 +8,7 @@
 //! before another message gets it.
 
 use foldhash::HashMap;
-use leveret_engine::{ConsumerId, QueueId, Seq, Settlement, Timestamp};
+use leveret_model::{ConsumerId, QueueId, Seq, Settlement, Timestamp};
 
 use super::saves::SaveNumber;
 use crate::codec::AckKind;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use leveret_engine::view::holders::{HolderView, Progress, REST_UNTIL_SETTLED};
-use leveret_engine::{ConsumerId, QueueId, Timestamp};
 use leveret_frontend::Broker;
+use leveret_model::view::holders::{HolderView, Progress, REST_UNTIL_SETTLED};
+use leveret_model::{ConsumerId, QueueId, Timestamp};
 
 use super::flights::Place;
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use leveret_engine::Topology;
-use leveret_engine::auth::{Credentials, LoginClient, LoginRequest, LoginResult};
 use leveret_frontend::{Broker, Deferred};
+use leveret_model::Topology;
+use leveret_model::auth::{Credentials, LoginClient, LoginRequest, LoginResult};
 
 use super::turn::Turn;
 use crate::codec::Connect;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
-use leveret_engine::names::server_named;
-use leveret_engine::{Command, Permission, QueueMeta, Timestamp};
 use leveret_frontend::{Access, Answer, Broker, Call};
+use leveret_model::names::server_named;
+use leveret_model::{Command, Permission, QueueMeta, Timestamp};
 use tracing::warn;
 
 use super::login::{self, Login};

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_engine::{BrokerError, QueueMeta, ResourceName, Timestamp};
 use leveret_frontend::{Answer, Broker, Call, Output};
+use leveret_model::{BrokerError, QueueMeta, ResourceName, Timestamp};
 use tracing::warn;
 
 use super::deliveries::Deliveries;

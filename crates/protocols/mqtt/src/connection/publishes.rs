@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use leveret_engine::{ChannelKey, Confirm};
 use leveret_frontend::{Broker, ClientState, Confirmation, Output, check_body_size};
+use leveret_model::{ChannelKey, Confirm};
 use tracing::warn;
 
 use super::saves::{SaveNumber, Saves};

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use leveret_engine::Timestamp;
 use leveret_frontend::Broker;
+use leveret_model::Timestamp;
 
 use super::session::Session;
 use super::turn::Turn;

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 use super::session::Session;
 use crate::codec::AckKind;

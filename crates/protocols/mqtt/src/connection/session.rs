@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_engine::{BrokerError, ConnectionId, Permission, QueueId, Timestamp, Topology};
 use leveret_frontend::{Access, Broker, ClientState};
+use leveret_model::{BrokerError, ConnectionId, Permission, QueueId, Timestamp, Topology};
 use tracing::warn;
 
 use super::turn::Turn;

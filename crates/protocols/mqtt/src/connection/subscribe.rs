@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use leveret_engine::limits::TTL_MS_MAX;
-use leveret_engine::{
+use leveret_frontend::{Access, Broker, Call, ClientState};
+use leveret_model::limits::TTL_MS_MAX;
+use leveret_model::{
     BindingSpec, BrokerError, Command, Destination, Permission, QueueDeclare, QueueKind, QueueMeta,
     ResourceKind, Table, Topology, Value, names,
 };
-use leveret_frontend::{Access, Broker, Call, ClientState};
 use tracing::warn;
 
 use super::plan::{Parts, Plan, Step};

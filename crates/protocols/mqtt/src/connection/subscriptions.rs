@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::BindingSpec;
+use leveret_model::BindingSpec;
 
 use crate::codec::Options;
 use crate::message::outbound::{Route, Stored, SubscriptionIds};

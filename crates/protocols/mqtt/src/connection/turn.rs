@@ -1,7 +1,7 @@
 //! The environment of one call into a connection.
 
-use leveret_engine::Timestamp;
 use leveret_frontend::{Answer, Broker, Call, ClientState, Deferred, Output};
+use leveret_model::Timestamp;
 
 use crate::codec::Version;
 use crate::hub::Hub;

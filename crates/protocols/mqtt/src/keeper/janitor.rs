@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_engine::{ChannelKey, QueueMeta, Timestamp};
 use leveret_frontend::{Broker, Call};
+use leveret_model::{ChannelKey, QueueMeta, Timestamp};
 
 use crate::hub::{Hub, SharedStore};
 use crate::limits::{DUTIES_PER_TURN, POLL_MS};

@@ -10,14 +10,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_engine::names::MQTT_STORE;
-use leveret_engine::record::sections::{Section, SectionKind, SectionsBuf};
-use leveret_engine::{
+use leveret_frontend::{Answer, Broker, Call};
+use leveret_model::names::MQTT_STORE;
+use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};
+use leveret_model::{
     BrokerError, ChannelKey, Confirm, ConfirmOutcome, ConsumerId, ConsumerSpec, Delivery,
     NewRecord, QueueDeclare, QueueId, SeqRange, Settle, Settlement, StreamOffset, StreamRead,
     Table, Timestamp, User,
 };
-use leveret_frontend::{Answer, Broker, Call};
 use tracing::{error, warn};
 
 use crate::hub::SharedStore;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_engine::{ChannelKey, Confirm, Timestamp, User};
 use leveret_frontend::{Broker, ClientState, Confirmation, Peer};
+use leveret_model::{ChannelKey, Confirm, Timestamp, User};
 use tracing::warn;
 
 use crate::hub::SharedStore;

@@ -5,13 +5,13 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 use leveret_codec::{PropertiesWriter, SHORT_STRING_MAX, TableWriter, ValueView};
-use leveret_engine::limits::TTL_MS_MAX;
-use leveret_engine::record::sections::Sections;
-use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use leveret_frontend::{
     Broker, ChannelStats, ClientState, Confirmation, FlowsInfo, PublishContext, PublishHooks,
     Publisher, TopicKeys,
 };
+use leveret_model::limits::TTL_MS_MAX;
+use leveret_model::record::sections::Sections;
+use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
 
 use super::{CORRELATION_ID, Marks, REPLY_TO_TOPIC, Section};

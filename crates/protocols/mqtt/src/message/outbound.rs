@@ -5,8 +5,8 @@ use std::io::Write as _;
 
 use bytes::BufMut;
 use leveret_codec::{SHORT_STRING_MAX, ValueView};
-use leveret_engine::{Body, Record, Timestamp};
 use leveret_frontend::Output;
+use leveret_model::{Body, Record, Timestamp};
 use smallvec::SmallVec;
 
 use super::{CORRELATION_ID, Marks, REPLY_TO_TOPIC, Section};

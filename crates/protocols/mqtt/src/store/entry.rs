@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_engine::{QueueId, Timestamp};
 use leveret_frontend::NodeProcess;
+use leveret_model::{QueueId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::properties::Properties;

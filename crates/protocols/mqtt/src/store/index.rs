@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 use super::entry::{Kind, Owner, Value};
 use crate::limits::EXPIRY_GRACE_MS;

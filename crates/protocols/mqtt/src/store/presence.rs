@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use foldhash::HashMap;
-use leveret_engine::ConnectionId;
+use leveret_model::ConnectionId;
 
 use super::entry::Stamp;
 

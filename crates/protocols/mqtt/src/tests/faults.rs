@@ -1,10 +1,10 @@
 //! Refusals, lost messages and damage, which must cost no acknowledged state.
 
-use leveret_engine::command::{PermissionSpec, VhostLimit};
-use leveret_engine::names::MQTT_STORE;
-use leveret_engine::record::sections::{Section, SectionKind, SectionsBuf};
-use leveret_engine::{Body, Command, ExchangeDeclare, NewRecord, Table, Timestamp};
 use leveret_frontend::Broker;
+use leveret_model::command::{PermissionSpec, VhostLimit};
+use leveret_model::names::MQTT_STORE;
+use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};
+use leveret_model::{Body, Command, ExchangeDeclare, NewRecord, Table, Timestamp};
 
 use super::*;
 use crate::Settings;

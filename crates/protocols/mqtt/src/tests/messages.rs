@@ -1,8 +1,8 @@
 //! Routing, retained messages and shared subscriptions.
 
-use leveret_engine::command::TopicPermissionSpec;
-use leveret_engine::{BindingSpec, Command, Destination, Table};
 use leveret_frontend::Event;
+use leveret_model::command::TopicPermissionSpec;
+use leveret_model::{BindingSpec, Command, Destination, Table};
 
 use super::*;
 use crate::limits::{COPIES_PER_STEP, TOPICS_PER_STEP};

@@ -1,7 +1,7 @@
 //! An operator's view of a client's deliveries, and their release.
 
-use leveret_engine::view::holders::{HolderView, Survey};
 use leveret_frontend::{OwnHolders, Protocol};
+use leveret_model::view::holders::{HolderView, Survey};
 
 use super::*;
 

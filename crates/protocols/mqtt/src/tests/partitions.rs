@@ -1,9 +1,9 @@
 //! Writes that arrive when the deletions that beat them are forgotten.
 
-use leveret_engine::names::MQTT_STORE;
-use leveret_engine::record::sections::{Section, SectionKind, SectionsBuf};
-use leveret_engine::{Body, NewRecord};
 use leveret_frontend::Broker;
+use leveret_model::names::MQTT_STORE;
+use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};
+use leveret_model::{Body, NewRecord};
 
 use super::*;
 use crate::hub::SharedStore;

@@ -34,8 +34,8 @@ fn nothing_outlasts_a_deleted_store() {
     let mut world = world();
     let (client, ..) = world.try_connect(&with_will(0, 0));
     world.send(client, &publish(0x33, "t", 1, "m"));
-    let (vhost, name) = ("/".into(), leveret_engine::names::MQTT_STORE.into());
-    world.node.apply(&leveret_engine::Command::DeleteQueue { vhost, name, id: None }).unwrap();
+    let (vhost, name) = ("/".into(), leveret_model::names::MQTT_STORE.into());
+    world.node.apply(&leveret_model::Command::DeleteQueue { vhost, name, id: None }).unwrap();
     let (next, is_present, _) = world.resume("a");
     assert!(world.is_closed(client) && !is_present);
     assert_eq!(world.subscribe(next, "#", 0).1, NOTHING);

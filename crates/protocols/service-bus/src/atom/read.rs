@@ -1,6 +1,6 @@
 //! Reads the entry of a `PUT` request. Namespaces are ignored, since the SDKs differ in them.
 
-use leveret_engine::{Table, Value};
+use leveret_model::{Table, Value};
 use roxmltree::{Document, Node, ParsingOptions};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

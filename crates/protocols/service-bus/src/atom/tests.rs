@@ -1,6 +1,6 @@
 //! Tests of the documents of the administration API.
 
-use leveret_engine::Value;
+use leveret_model::Value;
 
 use super::*;
 use crate::{Correlation, Description, Error, Filter, Kind, Rule, Sql};

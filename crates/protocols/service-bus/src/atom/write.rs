@@ -3,7 +3,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use leveret_engine::{Table, Value};
+use leveret_model::{Table, Value};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

@@ -2,7 +2,7 @@
 //! the engine's limit on forwards.
 
 use crate::{Entity, Error, read};
-use leveret_engine::{DeadLetterTarget, Destination, Exchange, Vhost};
+use leveret_model::{DeadLetterTarget, Destination, Exchange, Vhost};
 use std::collections::BTreeSet;
 
 /// Returns the route to the queue or the topic with this name.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::remote::Account;
 use leveret_config::AuthCache;
-use leveret_engine::auth::{AccessCheck, HashAlgorithm, LoginError, LoginProtocol, PasswordHash};
+use leveret_model::auth::{AccessCheck, HashAlgorithm, LoginError, LoginProtocol, PasswordHash};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 

@@ -10,8 +10,8 @@ use super::message::Search;
 use super::query::{Query, Text};
 use super::variables::Variables;
 use ldap3::Scope;
-use leveret_engine::auth::Pattern;
-use leveret_engine::view::BoxFuture;
+use leveret_model::auth::Pattern;
+use leveret_model::view::BoxFuture;
 use std::collections::{HashSet, VecDeque};
 
 /// The maximum number of groups that `in_group_nested` visits. More fail the request.

@@ -2,7 +2,7 @@
 
 use ldap3::Scope;
 use leveret_config::erlang::{self, Term};
-use leveret_engine::auth::Pattern;
+use leveret_model::auth::Pattern;
 use std::sync::Arc;
 
 /// A query with a boolean result. Each `dn` is a pattern with variables.

@@ -1,8 +1,8 @@
 //! The `${name}` variables of LDAP patterns. Clients choose their values, so each is escaped for
 //! the place where it is used, and is never expanded again.
 
-use leveret_engine::ResourceKind;
-use leveret_engine::auth::AccessCheck;
+use leveret_model::ResourceKind;
+use leveret_model::auth::AccessCheck;
 
 /// The variables of one query.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@
 use super::KeysError;
 use super::scopes::strings;
 use leveret_config::{OAuth2, ResourceServer};
-use leveret_engine::auth::TokenError;
+use leveret_model::auth::TokenError;
 use serde_json::Value;
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@ use super::{key, read_unverified, scopes};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_config::{OAuth2, ResourceServer};
-use leveret_engine::auth::Grant;
-use leveret_engine::{Permission, Timestamp};
+use leveret_model::auth::Grant;
+use leveret_model::{Permission, Timestamp};
 
 /// Parses the input as a key set, a PEM key and the claims of a token. Returns whether the claims
 /// grant a scope.

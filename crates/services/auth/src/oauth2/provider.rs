@@ -6,7 +6,7 @@ use super::key::{Key, read_inline, read_pem, read_set};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, Header, Validation};
 use leveret_config::{OAuth2, OAuthProvider};
-use leveret_engine::auth::TokenError;
+use leveret_model::auth::TokenError;
 use leveret_tls::FileWatch;
 use parking_lot::{Mutex, RwLock};
 use std::path::{Path, PathBuf};

@@ -5,8 +5,8 @@
 // rabbitmq: rabbit_auth_backend_oauth2, rabbit_oauth2_rar
 
 use super::audience::Audience;
-use leveret_engine::Timestamp;
-use leveret_engine::auth::{Grant, TokenError};
+use leveret_model::Timestamp;
+use leveret_model::auth::{Grant, TokenError};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use std::collections::BTreeSet;

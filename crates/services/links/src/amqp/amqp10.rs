@@ -17,8 +17,8 @@ use leveret_amqp10::{DeliveryState, Role, condition};
 use leveret_client::amqp10::{self as client, Error, LinkOptions, Scope, Session, Settings};
 use leveret_codec::amqp::{AMQPClass, basic, channel, confirm, connection};
 use leveret_codec::amqp_types::ShortString;
-use leveret_engine::Settlement;
 use leveret_frontend::internal::PackedMessage;
+use leveret_model::Settlement;
 use tokio::time::{Interval, MissedTickBehavior};
 
 pub(crate) use edits::{Edits, Forwarder};

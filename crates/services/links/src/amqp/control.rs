@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use leveret_codec::amqp::{AMQPClass, basic, channel, connection, queue};
 use leveret_codec::amqp_types::ShortString;
 use leveret_codec::{Frame, FrameKind, Method, decode_method, put_method};
-use leveret_engine::link::Description;
+use leveret_model::link::Description;
 
 use super::{DATA_CHANNEL, Reply, printable, violation};
 use crate::LinkError;

@@ -4,7 +4,7 @@ use std::task::Context;
 
 use leveret_codec::amqp::AMQPClass;
 use leveret_codec::{put_ack, put_nack};
-use leveret_engine::Settlement;
+use leveret_model::Settlement;
 
 use super::amqp10::Amqp10;
 use super::control::{Control, Outlet};

@@ -7,7 +7,7 @@ use leveret_client::handshake::{
     self, Agreed, Handshake, HandshakeError, Login, Mechanisms, Step, negotiate,
 };
 use leveret_codec::Table;
-use leveret_engine::link;
+use leveret_model::link;
 
 use super::control::closed;
 use super::wire::{FRAME_BYTES_MAX, Wire};

@@ -3,7 +3,7 @@
 use leveret_codec::amqp::{AMQPClass, exchange, queue};
 use leveret_codec::amqp_types::{FieldTable, ShortString};
 use leveret_codec::{SHORT_STRING_MAX, TABLE_DEPTH_MAX, Table, Value};
-use leveret_engine::parameter::ParameterValue;
+use leveret_model::parameter::ParameterValue;
 
 use crate::LinkError;
 

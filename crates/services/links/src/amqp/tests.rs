@@ -2,8 +2,8 @@
 
 use bytes::BytesMut;
 use leveret_codec::{FRAME_END, put_heartbeat, put_method};
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::LinkKind;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::LinkKind;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use leveret_client::handshake::Mechanism;
-use leveret_engine::parameter::uris;
+use leveret_model::parameter::uris;
 
 use super::{STRAY_AT, STRAY_PASSWORD, amqp10, decode};
 

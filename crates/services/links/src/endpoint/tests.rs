@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use leveret_engine::view::LinkKind;
+use leveret_model::view::LinkKind;
 use proptest::prelude::*;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;

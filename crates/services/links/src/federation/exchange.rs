@@ -14,9 +14,9 @@ mod session;
 use std::time::Duration;
 
 use leveret_codec::Value;
-use leveret_engine::Exchange;
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::BoxFuture;
+use leveret_model::Exchange;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

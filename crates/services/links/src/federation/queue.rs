@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leveret_codec::{Table, Value};
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::BoxFuture;
-use leveret_engine::{QueueId, QueueKind, QueueMeta};
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::BoxFuture;
+use leveret_model::{QueueId, QueueKind, QueueMeta};
 
 use self::headers::VisitRecorder;
 use self::lease::Lease;

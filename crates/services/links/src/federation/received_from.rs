@@ -3,7 +3,7 @@
 
 use leveret_codec::{ArrayView, ArrayWriter, TableView, TableWriter, ValueView};
 
-pub use leveret_engine::exchange::federation::RECEIVED_FROM;
+pub use leveret_model::exchange::federation::RECEIVED_FROM;
 
 /// The table that keeps, by header name, the values which a broker has had to replace.
 const INVALID_HEADERS: &str = "x-invalid-headers";

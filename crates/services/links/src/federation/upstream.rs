@@ -6,7 +6,7 @@ mod selection;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::parameter::ParameterValue;
+use leveret_model::parameter::ParameterValue;
 
 use crate::LinkError;
 use crate::endpoint::Endpoints;

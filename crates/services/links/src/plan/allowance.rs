@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::auth::Pattern;
-use leveret_engine::policy::Policy;
-use leveret_engine::{Table, footprint};
+use leveret_model::auth::Pattern;
+use leveret_model::policy::Policy;
+use leveret_model::{Table, footprint};
 
 use crate::federation::{Selected, Selector, Upstreams};
 use crate::supervisor::LINKS_MAX;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{Exchange, Timestamp};
+use leveret_model::parameter::ParameterValue;
+use leveret_model::{Exchange, Timestamp};
 
 use crate::amqp::Request;
 use crate::federation::{ExchangeLink, FederatedQueue, QueueLink, Selected};

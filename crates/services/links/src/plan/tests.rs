@@ -1,10 +1,10 @@
 //! Tests the plan against a real topology.
 
-use leveret_engine::command::{
+use leveret_model::command::{
     ApplyTo, PermissionSpec, PolicySpec, QueueDeclare, UserSpec, VhostSpec,
 };
-use leveret_engine::view::Table;
-use leveret_engine::{Command, ConnectionId, Timestamp, TopologyConfig};
+use leveret_model::view::Table;
+use leveret_model::{Command, ConnectionId, Timestamp, TopologyConfig};
 
 use super::*;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_engine::view::LinkId;
+use leveret_model::view::LinkId;
 
 use super::Definition;
 use crate::federation::{Selected, Upstream};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leveret_codec::Table;
-use leveret_engine::parameter::ParameterValue;
+use leveret_model::parameter::ParameterValue;
 
 use super::stamp::Overrides;
 use crate::LinkError;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use leveret_codec::{
     ArrayWriter, Field, Properties, PropertiesWriter, Table, TableView, TableWriter, ValueView,
 };
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::LinkKind;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::LinkKind;
 
 use super::definition::{Definition, expected, number, short_text};
 use crate::amqp::{Forwarder, printable, table_of};

@@ -5,8 +5,8 @@
 //! RabbitMQ.
 
 use leveret_codec::Table;
-use leveret_engine::link::Tap;
-use leveret_engine::view::LinkKind;
+use leveret_model::link::Tap;
+use leveret_model::view::LinkKind;
 
 use super::definition::Definition;
 use super::survey::COUNTED;

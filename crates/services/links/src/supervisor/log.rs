@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use leveret_engine::view::{LinkId, LinkKind, LinkState};
+use leveret_model::view::{LinkId, LinkKind, LinkState};
 use tracing::{info, warn};
 
 use crate::LinkContext;

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use leveret_engine::Timestamp;
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::{LinkCounts, LinkId, LinkState, LinkView};
+use leveret_model::Timestamp;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::view::{LinkCounts, LinkId, LinkState, LinkView};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};

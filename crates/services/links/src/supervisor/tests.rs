@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_engine::view::LinkKind;
+use leveret_model::view::LinkKind;
 use tokio::time::sleep;
 
 use super::pace::{TURN_TIME, TURNS_MAX};

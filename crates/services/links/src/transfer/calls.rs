@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll};
 
-use leveret_engine::link::Description;
+use leveret_model::link::Description;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::LinkError;

@@ -9,8 +9,8 @@
 
 use bytes::BytesMut;
 use leveret_codec::Properties;
-use leveret_engine::link::Landmark;
 use leveret_frontend::internal::PackedMessage;
+use leveret_model::link::Landmark;
 
 use super::progress::STREAM_OFFSET;
 use super::stream::digest;

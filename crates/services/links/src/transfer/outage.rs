@@ -6,7 +6,7 @@
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use leveret_engine::view::{BoxFuture, LinkState};
+use leveret_model::view::{BoxFuture, LinkState};
 use tokio::time::sleep;
 
 use crate::amqp::{Connection, Publishing};

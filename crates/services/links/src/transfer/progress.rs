@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::Timestamp;
-use leveret_engine::link::{Landmark, LinkProgress, StreamPosition};
+use leveret_model::Timestamp;
+use leveret_model::link::{Landmark, LinkProgress, StreamPosition};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};

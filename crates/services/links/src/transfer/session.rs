@@ -6,7 +6,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use leveret_engine::view::LinkState;
+use leveret_model::view::LinkState;
 use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
 

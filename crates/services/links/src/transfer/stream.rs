@@ -11,7 +11,7 @@ use std::time::Duration;
 use leveret_codec::amqp::AMQPClass;
 use leveret_codec::amqp::basic::{self, AMQPMethod};
 use leveret_codec::{Properties, Table, Value};
-use leveret_engine::link::{Landmark, StreamPosition};
+use leveret_model::link::{Landmark, StreamPosition};
 use tokio::time::timeout;
 
 use super::{Progress, STREAM_OFFSET};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, basic, channel, connection};
 use leveret_codec::{PropertiesWriter, put_body, put_content_header, put_deliver, put_return};
-use leveret_engine::view::{LinkKind, LinkState};
+use leveret_model::view::{LinkKind, LinkState};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 

@@ -201,7 +201,7 @@ fn items(response: Value) -> anyhow::Result<Vec<Value>> {
 
 /// Returns the upstreams without their credentials, and with the defaults that version 2 shows.
 fn upstreams(mut response: Value) -> anyhow::Result<Vec<Value>> {
-    leveret_engine::json::redact_parameters(&mut response);
+    leveret_model::json::redact_parameters(&mut response);
     let mut upstreams = items(response)?;
     for value in upstreams.iter_mut().filter_map(|it| it.get_mut("value")?.as_object_mut()) {
         for (key, default) in [

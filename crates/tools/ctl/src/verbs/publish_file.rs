@@ -11,8 +11,8 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_api::{
     ImportRequest, Imported, ImportedMessage, PublishRequest, Published, read, to_json,
 };
-use leveret_engine::json::properties;
-use leveret_engine::json::saved::SavedMessage;
+use leveret_model::json::properties;
+use leveret_model::json::saved::SavedMessage;
 use serde_json::{Map, Value};
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};

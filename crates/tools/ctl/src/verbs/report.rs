@@ -7,7 +7,7 @@ use super::memory::Unit;
 use super::replicas::ReplicaVerb;
 use super::status;
 use crate::output::print_line;
-use leveret_engine::json::redact_parameters;
+use leveret_model::json::redact_parameters;
 
 /// Prints the report. A failed section prints its error and does not stop the rest: a vhost may
 /// have been deleted meanwhile, and the configuration is unavailable over `--url`.

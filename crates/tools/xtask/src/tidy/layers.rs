@@ -27,6 +27,7 @@ const FRONTEND: &str = "leveret-frontend";
 const GIT_COMMIT: &str = "leveret-git-commit";
 const LINKS: &str = "leveret-links";
 const MANAGEMENT: &str = "leveret-management";
+const MODEL: &str = "leveret-model";
 const NODE: &str = "leveret-node";
 const PERF: &str = "leveret-perf";
 const PROTOCOL: &str = "leveret-protocol";
@@ -45,18 +46,23 @@ const LAYERS: &[Layer] = &[
     Layer { package: TLS, may_use: &[], reason: "every user of TLS passes it plain options" },
     Layer { package: API, may_use: &[], reason: "the broker and its tools share only the JSON" },
     Layer {
-        package: ENGINE,
+        package: MODEL,
         may_use: &[CODEC, AMQP10, EXPRESSION],
+        reason: "most crates use the model, so it must not depend on the queue",
+    },
+    Layer {
+        package: ENGINE,
+        may_use: &[MODEL, CODEC],
         reason: "the broker's rules are pure: no store, no connection, no cluster",
     },
     Layer {
         package: SERVICE_BUS,
-        may_use: &[ENGINE, CODEC, AMQP10, EXPRESSION],
+        may_use: &[MODEL, CODEC, AMQP10, EXPRESSION],
         reason: "entities are plans of topology commands, which an edge proposes",
     },
     Layer {
         package: FRONTEND,
-        may_use: &[ENGINE, CODEC],
+        may_use: &[MODEL, CODEC],
         reason: "the contract depends on neither the node nor a client protocol",
     },
     Layer {
@@ -66,7 +72,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: LINKS,
-        may_use: &[CLIENT, TLS, FRONTEND, ENGINE, AMQP10, CODEC],
+        may_use: &[CLIENT, TLS, FRONTEND, MODEL, AMQP10, CODEC],
         reason: "a link is a client of both brokers, with no other access to the node",
     },
     Layer {
@@ -76,17 +82,17 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CTL,
-        may_use: &[API, CLIENT, CONFIG, ENGINE, CODEC, TEXT],
+        may_use: &[API, CLIENT, CONFIG, MODEL, CODEC, TEXT],
         reason: "the tools reach a broker through its HTTP API and AMQP",
     },
     Layer {
         package: PROTOCOL,
-        may_use: &[FRONTEND, ENGINE, AMQP10, CODEC, EXPRESSION, SERVICE_BUS],
-        reason: "connections and channels see queues only through the engine",
+        may_use: &[FRONTEND, MODEL, AMQP10, CODEC, EXPRESSION, SERVICE_BUS],
+        reason: "connections and channels see queues only through the frontend",
     },
     Layer {
         package: CLUSTER,
-        may_use: &[ENGINE, STORE],
+        may_use: &[MODEL, STORE],
         reason: "replication moves records and commands; it does not speak AMQP",
     },
     Layer {
@@ -96,22 +102,22 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: MANAGEMENT,
-        may_use: &[API, ENGINE, AMQP10, SERVICE_BUS, TEXT],
-        reason: "the HTTP API reads and commands through the engine's traits",
+        may_use: &[API, MODEL, AMQP10, SERVICE_BUS, TEXT],
+        reason: "the HTTP API reads and commands through the model's traits",
     },
     Layer {
         package: CONFIG,
-        may_use: &[ENGINE, TEXT],
+        may_use: &[MODEL, TEXT],
         reason: "the other edges read their settings from it, so their checks are passed in",
     },
     Layer {
         package: AUTH,
-        may_use: &[API, CONFIG, CLIENT, TLS, ENGINE, TEXT],
-        reason: "the backends see the node's users only through the engine's traits",
+        may_use: &[API, CONFIG, CLIENT, TLS, MODEL, TEXT],
+        reason: "the backends see the node's users only through the model's traits",
     },
     Layer {
         package: DOCTOR,
-        may_use: &[API, CONFIG, AUTH, CTL, CLIENT, ENGINE, TEXT],
+        may_use: &[API, CONFIG, AUTH, CTL, CLIENT, MODEL, TEXT],
         reason: "the doctor judges files and HTTP responses, and opens no store or listener",
     },
     Layer { package: GIT_COMMIT, may_use: &[], reason: "the macro runs inside the compiler" },
@@ -168,7 +174,7 @@ const LAYERS: &[Layer] = &[
 
 /// Further dependencies that a package may have only for its tests, so that a change in them does
 /// not rebuild it in the product.
-const FOR_TESTS: &[(&str, &str)] = &[(DOCTOR, MANAGEMENT)];
+const FOR_TESTS: &[(&str, &str)] = &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE)];
 
 /// Checks the workspace dependencies of one member's manifest.
 pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {

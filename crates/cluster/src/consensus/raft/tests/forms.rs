@@ -1,9 +1,9 @@
 //! The forms of topology commands in the log and in snapshots, below and at feature level 2.
 
-use leveret_engine::command::{ApplyTo, PolicySpec};
-use leveret_engine::exchange::federation::{MAX_HOPS, TYPE};
-use leveret_engine::parameter::owner::{Owner, Ownership};
-use leveret_engine::{ParameterValue, Value};
+use leveret_model::command::{ApplyTo, PolicySpec};
+use leveret_model::exchange::federation::{MAX_HOPS, TYPE};
+use leveret_model::parameter::owner::{Owner, Ownership};
+use leveret_model::{ParameterValue, Value};
 
 use super::*;
 use crate::consensus::encoding::{self, Batch, BatchId, EntryBody, StampedEntry};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_engine::{Command, Topology, TopologyConfig};
+use leveret_model::{Command, Topology, TopologyConfig};
 use leveret_store::{MemoryMeta, MetaKey, MetaSnapshot, MetaStore as _};
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};

@@ -1,7 +1,7 @@
 //! The Raft entries and the snapshot of 0.2.0, with a federation exchange, links' owners and ASCII
 //! patterns: both lead to the same topology, which level 1 still writes with the released bytes.
 
-use leveret_engine::command::{UserSpec, VhostSpec};
+use leveret_model::command::{UserSpec, VhostSpec};
 
 use super::*;
 use crate::consensus::encoding::{self, Batch, BatchId, EntryBody, StampedEntry, StoredLogId};

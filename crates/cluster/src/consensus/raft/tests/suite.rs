@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::TopologyConfig;
+use leveret_model::TopologyConfig;
 use leveret_store::{MemoryMeta, MetaStore};
 use openraft::testing::{StoreBuilder, Suite};
 

@@ -17,7 +17,7 @@ use crate::bugs::{Bug, Regression};
 use crate::ids::{DataDirId, Epoch, Incarnation, NodeId};
 use crate::metadata::tests::support::{NOW, Queues, TestMetadata};
 use crate::metadata::{ClusterCommand, ClusterReply, IsrChange, Metadata, MetadataChanges};
-use leveret_engine::{OpIndex, QueueId};
+use leveret_model::{OpIndex, QueueId};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
@@ -158,7 +158,7 @@ impl World {
         Bug::plant(bug);
         let mut meta = TestMetadata::of(N as u64);
         let queue =
-            Queues::new(&[("ha-mode", "all".into())]).declare("q", leveret_engine::Table::new());
+            Queues::new(&[("ha-mode", "all".into())]).declare("q", leveret_model::Table::new());
         for node in in_sync + 1..=N as u64 {
             meta.fence(node);
         }
@@ -174,7 +174,7 @@ impl World {
         Bug::plant(None);
         Regression::plant(fault);
         let mut meta = TestMetadata::at_v1(N as u64);
-        let mut arguments = leveret_engine::Table::new();
+        let mut arguments = leveret_model::Table::new();
         arguments.insert("x-queue-type", "quorum");
         let queue = Queues::new(&[("max-length", 9.into())]).declare("q", arguments);
         meta.add(&queue, 1);

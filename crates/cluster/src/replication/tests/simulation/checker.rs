@@ -17,7 +17,7 @@
 use super::content::{Id, Op};
 use crate::ids::{Epoch, ProducerId};
 use crate::replication::Entry;
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The history of client-visible events and committed entries.

@@ -1,7 +1,7 @@
 //! The simulated queue: numbered messages in log order.
 
 use crate::replication::{Entry, OpBytes, OpLog, Payload, PublishRange};
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 use super::content::Content;
 use crate::ids::{Position, ProducerId, ReplicaId};
 use crate::replication::{Entry, RecoveredReplica, WriteKind, WriteTicket};
-use leveret_engine::OpIndex;
+use leveret_model::OpIndex;
 use std::collections::VecDeque;
 
 /// The stored state of one replica.

@@ -11,7 +11,7 @@ use crate::metadata::ClusterCommand;
 use crate::replication::{
     Effects, NextPart, Replica, ReplicaEvent, SnapshotRead, Write, WriteKind,
 };
-use leveret_engine::{OpIndex, Timestamp};
+use leveret_model::{OpIndex, Timestamp};
 use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

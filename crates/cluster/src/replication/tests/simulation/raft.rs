@@ -8,7 +8,7 @@ use crate::liveness::Controller;
 use crate::metadata::{
     ClusterCommand, ClusterReply, FeatureLevel, Metadata, MetadataChanges, NodeRole,
 };
-use leveret_engine::{Applied, QueueMeta};
+use leveret_model::{Applied, QueueMeta};
 use rand::Rng;
 use std::sync::Arc;
 

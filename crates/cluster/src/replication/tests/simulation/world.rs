@@ -12,7 +12,7 @@ use crate::metadata::tests::support::{Queues, name_of};
 use crate::metadata::{ClusterCommand, NodeRole};
 use crate::replication::ReplicaMessage;
 use crate::wire::{Frame, PAYLOAD_BYTES_MAX};
-use leveret_engine::{ParameterValue, QueueId, Table, Timestamp};
+use leveret_model::{ParameterValue, QueueId, Table, Timestamp};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};

@@ -2,8 +2,8 @@
 
 use leveret_amqp10::{Map, MapBuf, Value, to_field_value};
 use leveret_codec::Table;
-use leveret_engine::{QueueMeta, StreamRead};
 use leveret_expression::{Condition, Field, Name};
+use leveret_model::{QueueMeta, StreamRead};
 
 use crate::selector::to_operand;
 

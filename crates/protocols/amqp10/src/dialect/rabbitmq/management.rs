@@ -9,10 +9,10 @@ use leveret_amqp10::{
     to_table, write_table,
 };
 use leveret_codec::{ReplyCode, SHORT_STRING_MAX, Table};
-use leveret_engine::view::DeleteConditions;
-use leveret_engine::{Destination, QueueMeta, names};
 use leveret_frontend::declarer::{Binding, TopologyReply, TopologyRequest};
 use leveret_frontend::{ErrorReply, REPLY_PREFIX};
+use leveret_model::view::DeleteConditions;
+use leveret_model::{Destination, QueueMeta, names};
 
 use super::address::{decode, encode};
 use crate::dialect::{Completed, Environment, Operation};

@@ -7,9 +7,9 @@ use leveret_amqp10::{
     AnyTarget, Attach, Role, SenderSettleMode, Source, Symbols, Target, to_field_value,
 };
 use leveret_codec::Table;
-use leveret_engine::{Destination, QueueKind, names};
 use leveret_frontend::declarer::{Binding, TopologyRequest};
 use leveret_frontend::{REPLY_PREFIX, encode_address};
+use leveret_model::{Destination, QueueKind, names};
 
 use super::address::{self, OldAddress};
 use super::filter::Filters;

@@ -1,8 +1,8 @@
 //! The error conditions by which the SDKs choose their exceptions, and the broker's errors in them.
 
 use leveret_amqp10::condition::{NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED};
-use leveret_engine::queue::lookup::LookupError;
-use leveret_engine::session::SessionError;
+use leveret_model::queue::lookup::LookupError;
+use leveret_model::session::SessionError;
 use leveret_service_bus::Error;
 
 use crate::fault::Fault;

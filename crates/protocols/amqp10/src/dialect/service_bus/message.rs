@@ -2,9 +2,9 @@
 
 use leveret_amqp10::{Additions, Outbound, Payload, Stored, Value};
 use leveret_codec::Properties;
-use leveret_engine::annotation::{DESCRIPTION_HEADER, REASON_HEADER};
-use leveret_engine::queue::lookup::{self, State};
-use leveret_engine::{Record, Timestamp};
+use leveret_model::annotation::{DESCRIPTION_HEADER, REASON_HEADER};
+use leveret_model::queue::lookup::{self, State};
+use leveret_model::{Record, Timestamp};
 use smallvec::SmallVec;
 
 use super::locks::LockToken;

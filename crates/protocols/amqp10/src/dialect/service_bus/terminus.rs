@@ -5,8 +5,8 @@ use std::sync::Arc;
 use leveret_amqp10::condition::{NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{AnyTarget, Attach, MapBuf, Role, Value};
 use leveret_codec::Table;
-use leveret_engine::{BrokerError, QueueKind, QueueMeta};
 use leveret_frontend::subscriber::SessionLock;
+use leveret_model::{BrokerError, QueueKind, QueueMeta};
 use leveret_service_bus::{Address, Entity, SubQueue, path_of};
 
 use super::condition::ARGUMENT_ERROR;

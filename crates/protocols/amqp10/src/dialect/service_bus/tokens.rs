@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use leveret_service_bus::{SasKeys, path_of};
 
 use crate::fault::{Fault, Handled};

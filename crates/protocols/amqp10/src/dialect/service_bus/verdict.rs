@@ -3,10 +3,10 @@
 use leveret_amqp10::condition::{NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{DeliveryState, Map, Value, to_table};
 use leveret_codec::SHORT_STRING_MAX;
-use leveret_engine::queue::lookup::{self, DEFER_MS, LookupError};
-use leveret_engine::{Amendment, Reason, Settlement};
 use leveret_frontend::Broker;
 use leveret_frontend::subscriber::{CreditSubscriber, Modification, ModifyError, SubscribeContext};
+use leveret_model::queue::lookup::{self, DEFER_MS, LookupError};
+use leveret_model::{Amendment, Reason, Settlement};
 
 use super::condition::{ARGUMENT_ERROR, lock_lost};
 use super::message::{DESCRIPTION, REASON};

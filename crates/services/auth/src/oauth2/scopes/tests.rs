@@ -2,7 +2,7 @@
 
 use super::*;
 use leveret_config::{OAuth2, ResourceServer};
-use leveret_engine::Permission;
+use leveret_model::Permission;
 use serde_json::json;
 
 fn try_grant(settings: &str, claims: &Value) -> Result<Grant, TokenError> {

@@ -7,7 +7,7 @@ use leveret_api::sign_on::{Params, Pending, Provider, ProviderError};
 use leveret_client::http::address::Address;
 use leveret_client::http::{HttpClient, HttpUrl, Method, Redirects, Trust, header, send};
 use leveret_config::Secret;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

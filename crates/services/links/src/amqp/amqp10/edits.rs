@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use leveret_amqp10::{Head, Properties, Value, descriptor_code};
-use leveret_engine::parameter::ParameterValue;
+use leveret_model::parameter::ParameterValue;
 
 use crate::amqp::printable;
 use crate::{Host, LinkError};

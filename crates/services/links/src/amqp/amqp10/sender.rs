@@ -3,8 +3,8 @@
 use bytes::BytesMut;
 use leveret_amqp10::{Additions, Outbound, SECTION_KIND, SECTION_VERSION, Stored};
 use leveret_client::amqp10::Session;
-use leveret_engine::record::sections::{SectionKind, Sections};
 use leveret_frontend::internal::PackedMessage;
+use leveret_model::record::sections::{SectionKind, Sections};
 
 use super::{Edits, Forwarder, LINK, Node};
 use crate::amqp::cc;

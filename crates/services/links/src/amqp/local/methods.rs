@@ -6,10 +6,10 @@
 use leveret_codec::Table;
 use leveret_codec::amqp::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
 use leveret_codec::amqp_types::{FieldTable, ShortString};
-use leveret_engine::Destination;
-use leveret_engine::view::DeleteConditions;
 use leveret_frontend::declarer::{Binding, TopologyRequest};
 use leveret_frontend::internal::Request;
+use leveret_model::Destination;
+use leveret_model::view::DeleteConditions;
 
 /// Returns the request with the effect of a method that a link sends.
 pub(super) fn request(method: &AMQPClass) -> Request {

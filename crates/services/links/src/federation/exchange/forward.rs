@@ -3,7 +3,7 @@
 // rabbitmq: rabbit_federation_link_util, forward
 
 use leveret_codec::{TableView, TableWriter};
-use leveret_engine::exchange::federation::HopLimit;
+use leveret_model::exchange::federation::HopLimit;
 
 use super::bindings::Hop;
 use crate::LinkError;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leveret_engine::link::Description;
+use leveret_model::link::Description;
 
 use super::names::{Names, Suffix};
 use super::route::internal_purpose;

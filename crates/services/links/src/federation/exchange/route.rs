@@ -12,8 +12,8 @@
 use std::future::poll_fn;
 
 use leveret_codec::Table;
-use leveret_engine::exchange::federation::{DOWNSTREAM_NAME, DOWNSTREAM_VHOST, MAX_HOPS, TYPE};
-use leveret_engine::topology::BindingWatch;
+use leveret_model::exchange::federation::{DOWNSTREAM_NAME, DOWNSTREAM_VHOST, MAX_HOPS, TYPE};
+use leveret_model::topology::BindingWatch;
 
 use super::bindings::{Difference, Hop, Pattern, Patterns};
 use super::names::{Names, Suffix};

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::link::BCC_ARGUMENT;
+use leveret_model::link::BCC_ARGUMENT;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 
 use super::ExchangeLink;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_codec::{Properties, PropertiesWriter, Table};
-use leveret_engine::auth::PasswordHash;
-use leveret_engine::topology::{BindingWatch, TopologyConfig, default_commands};
-use leveret_engine::view::{LinkKind, LinkState};
-use leveret_engine::{BindingSpec, Command, Destination, Timestamp, Topology};
+use leveret_model::auth::PasswordHash;
+use leveret_model::topology::{BindingWatch, TopologyConfig, default_commands};
+use leveret_model::view::{LinkKind, LinkState};
+use leveret_model::{BindingSpec, Command, Destination, Timestamp, Topology};
 use tokio::task::JoinHandle;
 
 use super::route::BATCH_MAX;

@@ -1,7 +1,7 @@
 //! Tests the link of a federated queue against scripted brokers, in virtual time.
 
 use leveret_codec::{Properties, PropertiesWriter};
-use leveret_engine::view::{LinkKind, LinkState};
+use leveret_model::view::{LinkKind, LinkState};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use leveret_engine::Exchange;
-use leveret_engine::auth::Pattern;
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::policy::Policy;
-use leveret_engine::policy::federation::{KEYS, UPSTREAM, UPSTREAM_PATTERN, UPSTREAM_SET};
+use leveret_model::Exchange;
+use leveret_model::auth::Pattern;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::policy::Policy;
+use leveret_model::policy::federation::{KEYS, UPSTREAM, UPSTREAM_PATTERN, UPSTREAM_SET};
 
 /// The implicit set of all upstreams. It hides a defined set of this name.
 const ALL: &str = "all";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, channel};
-use leveret_engine::view::LinkState;
+use leveret_model::view::LinkState;
 use tokio::time::Instant;
 
 use super::*;
