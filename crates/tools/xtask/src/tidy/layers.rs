@@ -28,6 +28,7 @@ const FRONTEND: &str = "leveret-frontend";
 const GIT_COMMIT: &str = "leveret-git-commit";
 const LINKS: &str = "leveret-links";
 const MANAGEMENT: &str = "leveret-management";
+const MODEL: &str = "leveret-model";
 const NODE: &str = "leveret-node";
 const PERF: &str = "leveret-perf";
 const PROTOCOL: &str = "leveret-protocol";
@@ -46,18 +47,23 @@ const LAYERS: &[Layer] = &[
     Layer { package: TLS, may_use: &[], reason: "every user of TLS passes it plain options" },
     Layer { package: API, may_use: &[], reason: "the broker and its tools share only the JSON" },
     Layer {
-        package: ENGINE,
+        package: MODEL,
         may_use: &[CODEC, AMQP10, EXPRESSION],
+        reason: "most crates use the model, so it must not depend on the queue",
+    },
+    Layer {
+        package: ENGINE,
+        may_use: &[MODEL, CODEC],
         reason: "the broker's rules are pure: no store, no connection, no cluster",
     },
     Layer {
         package: SERVICE_BUS,
-        may_use: &[ENGINE, CODEC, AMQP10, EXPRESSION],
+        may_use: &[MODEL, CODEC, AMQP10, EXPRESSION],
         reason: "entities are plans of topology commands, which an edge proposes",
     },
     Layer {
         package: FRONTEND,
-        may_use: &[ENGINE, CODEC],
+        may_use: &[MODEL, CODEC],
         reason: "the contract depends on neither the node nor a client protocol",
     },
     Layer {
@@ -67,7 +73,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: LINKS,
-        may_use: &[CLIENT, TLS, FRONTEND, ENGINE, AMQP10, CODEC],
+        may_use: &[CLIENT, TLS, FRONTEND, MODEL, AMQP10, CODEC],
         reason: "a link is a client of both brokers, with no other access to the node",
     },
     Layer {
@@ -77,17 +83,17 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CTL,
-        may_use: &[API, CLIENT, MANAGEMENT, CONFIG, CODEC],
+        may_use: &[API, CLIENT, CONFIG, MODEL, CODEC, TEXT],
         reason: "the tools reach a broker through its HTTP API and AMQP",
     },
     Layer {
         package: PROTOCOL,
-        may_use: &[FRONTEND, ENGINE, AMQP10, CODEC, EXPRESSION, SERVICE_BUS],
-        reason: "connections and channels see queues only through the engine",
+        may_use: &[FRONTEND, MODEL, AMQP10, CODEC, EXPRESSION, SERVICE_BUS],
+        reason: "connections and channels see queues only through the frontend",
     },
     Layer {
         package: CLUSTER,
-        may_use: &[ENGINE, STORE],
+        may_use: &[MODEL, STORE],
         reason: "replication moves records and commands; it does not speak AMQP",
     },
     Layer {
@@ -97,22 +103,22 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: MANAGEMENT,
-        may_use: &[API, ENGINE, AMQP10, SERVICE_BUS, TEXT],
-        reason: "the HTTP API reads and commands through the engine's traits",
+        may_use: &[API, MODEL, AMQP10, SERVICE_BUS, TEXT],
+        reason: "the HTTP API reads and commands through the model's traits",
     },
     Layer {
         package: CONFIG,
-        may_use: &[FRONTEND, ENGINE, TEXT],
+        may_use: &[MODEL, TEXT],
         reason: "the other edges read their settings from it, so their checks are passed in",
     },
     Layer {
         package: AUTH,
-        may_use: &[CONFIG, CLIENT, TLS, MANAGEMENT, ENGINE, TEXT],
-        reason: "the backends see the node's users only through the engine's traits",
+        may_use: &[API, CONFIG, CLIENT, TLS, MODEL, TEXT],
+        reason: "the backends see the node's users only through the model's traits",
     },
     Layer {
         package: DOCTOR,
-        may_use: &[CONFIG, AUTH, CTL, CLIENT, MANAGEMENT, ENGINE, TEXT],
+        may_use: &[API, CONFIG, AUTH, CTL, CLIENT, MODEL, TEXT],
         reason: "the doctor judges files and HTTP responses, and opens no store or listener",
     },
     Layer { package: GIT_COMMIT, may_use: &[], reason: "the macro runs inside the compiler" },
@@ -179,6 +185,10 @@ const LAYERS: &[Layer] = &[
     },
 ];
 
+/// Further dependencies that a package may have only for its tests, so that a change in them does
+/// not rebuild it in the product. The tests of every package may also use [`FEATURES`].
+const FOR_TESTS: &[(&str, &str)] = &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE)];
+
 /// Checks the workspace dependencies of one member's manifest.
 pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
     let manifest: toml::Table =
@@ -195,17 +205,22 @@ pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
             format!("package `{package}` is not in the table of layers (tidy/layers.rs)"),
         )]);
     };
-    let is_in_product =
-        |name| manifest.get("dependencies").is_some_and(|all| all.get(name).is_some());
     Ok(super::manifest::dependencies(&manifest)
         .filter(|(name, _)| name.starts_with("leveret-") && *name != package)
-        .filter(|(name, _)| *name != FEATURES || is_in_product(name))
         .filter(|(name, _)| !layer.may_use.contains(&row_of(name)))
+        .filter(|(name, _)| !is_for_tests(&manifest, layer, name))
         .map(|(name, _)| {
             let what = format!("{package} must not use {name}: {}", layer.reason);
             Finding::new(path, None, what)
         })
         .collect())
+}
+
+/// Returns whether [`FOR_TESTS`] allows a dependency, and the default build leaves it out.
+fn is_for_tests(manifest: &toml::Table, layer: &Layer, name: &str) -> bool {
+    let regular = manifest.get("dependencies").and_then(|table| table.get(name));
+    let is_left_out = regular.is_none_or(|entry| entry.get("optional") == Some(&true.into()));
+    is_left_out && (name == FEATURES || FOR_TESTS.contains(&(layer.package, name)))
 }
 
 /// Returns the package whose row applies. All client protocols, such as `leveret-protocol-stomp`,
@@ -247,11 +262,14 @@ mod tests {
     }
 
     #[test]
-    fn only_tests_may_use_the_crate_of_shared_features() {
-        let text = "[package]\nname = 'leveret-text'\n\
-            [dev-dependencies]\nleveret-features.workspace = true\n";
-        assert!(check_lines(text).is_empty());
-        assert_eq!(check_lines(&text.replace("dev-", "")).len(), 1);
+    fn dependency_for_tests_is_refused_in_the_product() {
+        let manifest = |table: &str| {
+            format!(
+                "[package]\nname = 'leveret-doctor'\n[{table}]\nleveret-management.workspace = true\n"
+            )
+        };
+        assert!(check_lines(&manifest("dev-dependencies")).is_empty());
+        assert_eq!(check_lines(&manifest("dependencies")).len(), 1);
     }
 
     #[test]
