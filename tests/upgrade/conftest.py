@@ -1,7 +1,9 @@
 """Settings that the upgrade tests share."""
 import pytest
 
-pytest.register_assert_rewrite("messages", "operations", "probe", "queue_probes", "topology_probes")
+pytest.register_assert_rewrite(
+    "amqp10_probes", "messages", "mqtt_probes", "operations", "operator_probes", "probe", "queue_probes", "service_bus_probes",
+    "topology_probes")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -9,8 +9,9 @@ import time
 from pathlib import Path
 
 from archive import FIXTURES, PEER_ADDRESSES, data_files, pack
+from brokers import Broker
 from messages import confirming_channel, message, name_of, publish
-from nodes import Broker, curl, form_cluster, running, until
+from nodes import curl, form_cluster, running, until
 from operations import MIRRORED, fill_logs
 from probe import LONG_MS
 from probes import Probes

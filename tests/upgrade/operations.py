@@ -8,15 +8,18 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from messages import confirming_channel, message, publish
 from nodes import Broker, until
 from pika.adapters.blocking_connection import BlockingChannel
 from workload import connect
 
-# The feature level of this build, and the variable that holds a broker below it.
-LEVEL, LEVEL_MAX = 2, "LEVERET_CLUSTER_FEATURE_LEVEL_MAX"
+# The variable that holds a broker below its highest feature level.
+LEVEL_MAX = "LEVERET_CLUSTER_FEATURE_LEVEL_MAX"
+
+# A standalone broker logs this when it raises its level.
+NO_WAY_BACK = "there is no way back"
 
 # More than the 64 MiB window of the commit log, and more than the 4 MiB of Raft log that trigger a snapshot.
 FILLER_MIB, RAFT_FILLER_MIB = 80, 5
@@ -24,9 +27,10 @@ FILLER_MIB, RAFT_FILLER_MIB = 80, 5
 MIRRORED = {"ha-mode": "all", "ha-sync-mode": "automatic"}
 
 
-def api(broker: Broker, method: str, *path: str, body: object = None, login: str = "guest:guest") -> Any:
+def api(broker: Broker, method: str, *path: str, body: object = None, query: dict | None = None,
+        login: str = "guest:guest") -> Any:
     """Calls the HTTP API with the unescaped segments of a path. Raises OSError for any failure, so that `until` retries."""
-    target = "/api/" + "/".join(quote(segment, safe="") for segment in path)
+    target = "/api/" + "/".join(quote(segment, safe="") for segment in path) + (f"?{urlencode(query)}" if query else "")
     headers = {"authorization": "Basic " + base64.b64encode(login.encode()).decode(), "content-type": "application/json"}
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", broker.http, timeout=60)) as connection:
         connection.request(method, target, None if body is None else json.dumps(body), headers)
@@ -42,6 +46,10 @@ def channel_to(broker: Broker) -> Iterator[BlockingChannel]:
     """A channel with confirms, on a connection of its own."""
     with connect(broker) as connection:
         yield confirming_channel(connection)
+
+
+def is_member(broker: Broker) -> bool:
+    return broker.peer_address is not None
 
 
 def feature_level(broker: Broker) -> int:

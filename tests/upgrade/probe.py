@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator
 
 import pika
-from nodes import Broker
+from brokers import Broker
 from operations import api
 from pika.adapters.blocking_connection import BlockingChannel
 
@@ -19,7 +19,11 @@ TIMER_MARGIN_SECONDS = 240
 class Probe(abc.ABC):
     """`define` is called once, `add` once for each round, and `check` once, since it consumes the data.
 
-    All names begin with `prefix`. `rounds` describes what was added, as JSON for a fixture's manifest."""
+    All names begin with `prefix`. `rounds` describes what was added, as JSON for a fixture's manifest.
+    The probes of a set run at the same time, so they must not depend on each other."""
+
+    # The feature level that introduces its data.
+    level = 1
 
     def __init__(self, prefix: str, rounds: list[dict]) -> None:
         self.prefix, self.rounds = prefix, rounds

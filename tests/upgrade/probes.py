@@ -1,8 +1,21 @@
-"""One probe of each kind, for all the data that feature level 1 added or stores in an older form."""
-from nodes import Broker
-from operations import api, move_leader
+"""One probe of each kind, for all the data that the feature levels from 1 on added or store in an older form."""
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+from amqp10_probes import Amqp10Messages
+from brokers import Broker
+from mqtt_probes import MqttQos2, MqttRetained, MqttSessions, MqttWills
+from operations import api, feature_level, move_leader
+from operator_probes import (
+    DeduplicationKeys,
+    Pauses,
+    ReplicaTargets,
+    ShovelProgress,
+    Timeline,
+)
 from probe import Probe
 from queue_probes import Groups, Reasons, Streams
+from service_bus_probes import ServiceBusQueues, ServiceBusSessions, ServiceBusTopics
 from topology_probes import FederationExchanges, Links, Patterns
 
 # A fixture's manifest names the probes by these keys.
@@ -13,6 +26,19 @@ KINDS: dict[str, type[Probe]] = {
     "federation-exchanges": FederationExchanges,
     "links": Links,
     "patterns": Patterns,
+    "mqtt-sessions": MqttSessions,
+    "mqtt-qos2": MqttQos2,
+    "mqtt-retained": MqttRetained,
+    "mqtt-wills": MqttWills,
+    "amqp10-messages": Amqp10Messages,
+    "service-bus-queues": ServiceBusQueues,
+    "service-bus-sessions": ServiceBusSessions,
+    "service-bus-topics": ServiceBusTopics,
+    "pauses": Pauses,
+    "timeline": Timeline,
+    "deduplication-keys": DeduplicationKeys,
+    "shovel-progress": ShovelProgress,
+    "replica-targets": ReplicaTargets,
 }
 
 RESYNC_VERBS = {"quorum": ("delete_member", "add_member"), "stream": ("delete_replica", "add_replica")}
@@ -26,30 +52,37 @@ class Probes:
         self.probes = [KINDS[kind](prefix, of_kind) for kind, of_kind in rounds.items()]
 
     @classmethod
-    def define(cls, prefix: str, broker: Broker) -> "Probes":
-        """A new set, whose queues `broker` leads."""
-        probes = cls(prefix, {kind: [] for kind in KINDS})
-        for probe in probes.probes:
-            probe.define(broker)
+    def define(cls, prefix: str, broker: Broker, omitted: tuple[str, ...] = ()) -> "Probes":
+        """A new set of the kinds that the feature level of `broker` allows. That broker leads their queues."""
+        level = feature_level(broker)
+        probes = cls(prefix, {kind: [] for kind, probe in KINDS.items() if probe.level <= level and kind not in omitted})
+        probes.run(lambda probe: probe.define(broker))
         return probes
 
     def add(self, broker: Broker, name: str, delay_ms: int = 1000) -> None:
-        for probe in self.probes:
-            probe.rounds.append(probe.add(broker, name, delay_ms))
+        self.run(lambda probe: probe.rounds.append(probe.add(broker, name, delay_ms)))
 
     def resync(self, target: Broker) -> None:
         """Replaces the replicas of quorum queues and streams on `target`, which then gets their state in snapshots."""
-        for queue in (queue for probe in self.probes for queue in probe.replicated_queues()):
-            verbs = RESYNC_VERBS.get(api(target, "GET", "queues", "/", queue)["type"], ())
-            for verb in verbs:
-                target.ctl("-q", verb, queue, target.name)
+        def replace(probe: Probe) -> None:
+            for queue in probe.replicated_queues():
+                for verb in RESYNC_VERBS.get(api(target, "GET", "queues", "/", queue)["type"], ()):
+                    target.ctl("-q", verb, queue, target.name)
+
+        self.run(replace)
 
     def move_leaders(self, brokers: list[Broker], target: Broker) -> None:
         """Lets the replicas on `target` lead, so that the checks read their state."""
-        for probe in self.probes:
+        def move(probe: Probe) -> None:
             for queue in probe.replicated_queues():
                 move_leader(brokers, queue, target)
 
+        self.run(move)
+
     def check(self, broker: Broker) -> None:
-        for probe in self.probes:
-            probe.check(broker)
+        self.run(lambda probe: probe.check(broker))
+
+    def run(self, step: Callable[[Probe], None]) -> None:
+        """Runs a step of all probes side by side, because they mostly wait. Raises the first failure."""
+        with ThreadPoolExecutor(len(KINDS)) as pool:
+            list(pool.map(step, self.probes))

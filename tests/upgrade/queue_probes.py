@@ -3,8 +3,9 @@ import math
 import time
 
 import pika
+from brokers import Broker
 from messages import message, publish
-from nodes import Broker, until
+from nodes import until
 from operations import MIRRORED, api, channel_to
 from pika.adapters.blocking_connection import BlockingChannel
 from probe import (
@@ -178,7 +179,7 @@ class Streams(Probe):
         until(lambda: self.read(broker, stream, "first") > before)
         # Once a later publish is confirmed, all of the truncation is committed.
         with channel_to(broker) as channel:
-            publish(channel, message("-1", "", stream))
+            publish(channel, message(str(len(self.rounds) * self.PER_ROUND), "", stream))
         return self.read(broker, stream, "first")
 
     @staticmethod

@@ -8,9 +8,10 @@ from pathlib import Path
 import pika
 import pytest
 from archive import FIXTURES, PEER_ADDRESSES, unpack
+from brokers import Broker, supported_level
 from messages import assert_queue_holds, confirming_channel, contains, message, publish
-from nodes import Broker, curl, running, until
-from operations import LEVEL, api, await_level, fill_logs
+from nodes import BINARY, curl, running, until
+from operations import NO_WAY_BACK, api, await_level, fill_logs, log_of
 from probe import TIMER_MARGIN_SECONDS, is_due_soon
 from probes import Probes
 from workload import connect, leader_when_in_sync, queue_info, transfer_leader
@@ -18,7 +19,14 @@ from workload import connect, leader_when_in_sync, queue_info, transfer_leader
 # The older forms of a link's owner, a federation exchange and an ASCII pattern, which no client may see.
 STORED_FORMS = ("leveret-owner", "x-leveret-exchange-type", "(?#ascii")
 
-ALWAYS_RESTARTED = ("0.2.0/standalone-stopped", "0.2.0/cluster-killed")
+# The feature level at which a standalone broker of each release runs.
+STANDALONE_LEVELS = {"0.1.0": 0, "0.2.0": 0, "0.3.0": 2}
+
+# The cases that are not long. Those of the earlier releases test the rise of the feature level.
+SHORT_CASES = (
+    "0.1.0/standalone-killed", "0.1.0/cluster-stopped",
+    "0.2.0/standalone-stopped-restarted", "0.2.0/cluster-killed",
+    "0.3.0/standalone-killed", "0.3.0/cluster-killed-restarted")
 
 
 @pytest.fixture
@@ -125,6 +133,14 @@ def rewrite_and_restart(brokers, killed):
         check_definitions(broker, definitions)
 
 
+def check_level(brokers, release):
+    """The level rises to that of this build. A standalone broker says so, unless the release had the same."""
+    level = supported_level(BINARY)
+    await_level(brokers, level)
+    if len(brokers) == 1:
+        assert log_of(brokers[0]).count(NO_WAY_BACK) == (STANDALONE_LEVELS[release] < level)
+
+
 def check_probes(brokers, manifest, prefix):
     if prefix in manifest.get("probes", {}):
         probes = Probes(prefix, manifest["probes"][prefix])
@@ -148,12 +164,12 @@ def check_messages(brokers, manifest):
 
 
 def cases():
-    """Every archive with restarts. Those are long for most archives, which therefore also run without."""
+    """Every archive with restarts, and some also without, which is much shorter."""
     for archive in sorted(FIXTURES.glob("*/*.tar.xz")):
         name = str(archive.relative_to(FIXTURES)).removesuffix(".tar.xz")
-        is_long = name not in ALWAYS_RESTARTED
+        is_long = f"{name}-restarted" not in SHORT_CASES
         yield pytest.param(archive, True, id=f"{name}-restarted", marks=pytest.mark.long if is_long else ())
-        if is_long:
+        if name in SHORT_CASES:
             yield pytest.param(archive, False, id=name)
 
 
@@ -166,7 +182,7 @@ def test_released_data_opens_with_its_definitions_and_messages(archive, restarts
         with running([Broker(Path(name), number, address) for number, address in enumerate(addresses, 1)]) as brokers:
             for broker in brokers:
                 check_definitions(broker, manifest["definitions"])
-            await_level(brokers, LEVEL)
+            check_level(brokers, archive.parent.name)
             check_probes(brokers, manifest, "opened")
             if restarts:
                 rewrite_and_restart(brokers, "killed" in archive.name)

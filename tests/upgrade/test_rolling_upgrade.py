@@ -1,14 +1,15 @@
-"""A cluster of the released version is upgraded, rolled back and upgraded again, node by node and under confirmed load.
+"""A cluster of the released version is upgraded and rolled back, node by node and under confirmed load.
 
+If this build has a higher feature level, that is held at first, and the cluster is then upgraded for good.
 LEVERET_RELEASED_BIN names the released broker, LEVERET_BIN this build."""
 import os
 import time
 
 import pika
+from brokers import Broker, supported_level
 from messages import assert_queue_holds, confirming_channel, message, publish
-from nodes import BINARY, Broker, curl, form_cluster, free_port, running, until
+from nodes import BINARY, curl, form_cluster, free_port, running, until
 from operations import (
-    LEVEL,
     MIRRORED,
     assert_release_refuses,
     await_level,
@@ -31,6 +32,9 @@ from workload import (
 
 DEAD_LETTERS = "ha.rejected"
 WORK_QUEUES = {"ha.work": {}, "quorum": {"x-queue-type": "quorum"}, "unmirrored": {}}
+
+# Its quorum queue has two members, so neither of their nodes could be stopped.
+OMITTED_PROBES = ("replica-targets",)
 
 
 def declare(node, queue, arguments):
@@ -99,8 +103,8 @@ def check_direct_reply(requester, responder):
 
 
 def check_mixed_versions(nodes, source, target, prefix):
-    """Data of level 1 is written through both versions to queues on `source`, and read from `target`, which runs the other."""
-    probes, transient = Probes.define(prefix, source), TransientFederationExchanges(prefix, [])
+    """Data is written through both versions to queues on `source`, and read from `target`, which runs the other."""
+    probes, transient = Probes.define(prefix, source, OMITTED_PROBES), TransientFederationExchanges(prefix, [])
     probes.add(target, "through-follower")
     # The first round reaches some replicas in a snapshot, and the second in log entries.
     probes.resync(target)
@@ -115,9 +119,9 @@ def check_mixed_versions(nodes, source, target, prefix):
 class Backlog:
     """Data that is written before the nodes change their version, and read afterwards."""
 
-    def __init__(self, nodes, prefix, level, checkpoints):
+    def __init__(self, nodes, prefix, checkpoints):
         self.nodes = nodes
-        self.probes = Probes.define(prefix, nodes[0]) if level > 0 else Probes(prefix, {})
+        self.probes = Probes.define(prefix, nodes[0], OMITTED_PROBES)
         if checkpoints:
             self.probes.add(nodes[1], "checkpoint")
             fill_logs(nodes[0])
@@ -128,6 +132,27 @@ class Backlog:
         for queue, backlog in self.queues.items():
             assert_queue_holds(self.nodes[0], queue, backlog)
         self.probes.check(self.nodes[0])
+
+
+def upgrade_for_good(nodes, workload, released, level):
+    """Upgrades a cluster of the release without a hold. Its level rises with the last node, and then locks the release out."""
+    # The fixtures have the release's checkpoints.
+    backlog = Backlog(nodes, "upgraded", checkpoints=False)
+    for node in nodes[:2]:
+        restart(nodes, node, workload, BINARY)
+    assert [feature_level(node) for node in nodes[:2]] == [level] * 2, "the level rose beside a node of the release"
+    restart(nodes, nodes[2], workload, BINARY)
+    await_level(nodes, supported_level(BINARY))
+    workload.await_progress()
+    check_direct_reply(nodes[0], nodes[1])
+
+    kept = fill_backlog(nodes[0], "kept")
+    await_replicas(nodes)
+    nodes[0].stop()
+    assert_release_refuses(nodes[0], released)
+    assert_queue_holds(nodes[0], "kept", kept)
+    backlog.check()
+    workload.await_progress()
 
 
 def test_rolling_upgrade_and_rollback_lose_nothing(tmp_path):
@@ -142,6 +167,8 @@ def test_rolling_upgrade_and_rollback_lose_nothing(tmp_path):
     with running(nodes):
         form_cluster(nodes)
         level = feature_level(nodes[0])
+        # A build with the same level needs no hold.
+        hold = level if level < supported_level(BINARY) else None
         mirror(nodes[0], "ha", r"^ha\.")
         declare(nodes[1], DEAD_LETTERS, {})
         for node, (queue, arguments) in zip(nodes, WORK_QUEUES.items()):
@@ -150,41 +177,25 @@ def test_rolling_upgrade_and_rollback_lose_nothing(tmp_path):
             workload.await_progress()
             passed(f"a cluster of the release carries the load at feature level {level}")
 
-            restart(nodes, nodes[0], workload, BINARY, level_max=level)
+            restart(nodes, nodes[0], workload, BINARY, level_max=hold)
             for source, target, name in (nodes[0], nodes[1], "new-to-old"), (nodes[2], nodes[0], "old-to-new"):
                 check_sync(nodes, source, target, name)
                 if level > 0:
                     check_mixed_versions(nodes, source, target, name)
             passed("mixed versions exchange data in both directions")
             for node in nodes[1:]:
-                restart(nodes, node, workload, BINARY, level_max=level)
-            backlog = Backlog(nodes, "rolled-back", level, checkpoints=True)
+                restart(nodes, node, workload, BINARY, level_max=hold)
+            backlog = Backlog(nodes, "rolled-back", checkpoints=True)
             assert [feature_level(node) for node in nodes] == [level] * 3
-            passed("rolling upgrade with the feature level held")
+            passed(f"rolling upgrade; the feature level stays at {level}")
 
             for node in nodes:
                 restart(nodes, node, workload, released)
             backlog.check()
             passed("rolling rollback")
 
-            # The fixtures have the release's checkpoints.
-            backlog = Backlog(nodes, "upgraded", level, checkpoints=False)
-            for node in nodes[:2]:
-                restart(nodes, node, workload, BINARY)
-            assert [feature_level(node) for node in nodes[:2]] == [level] * 2, "the level rose beside a node of the release"
-            restart(nodes, nodes[2], workload, BINARY)
-            await_level(nodes, LEVEL)
-            workload.await_progress()
-            check_direct_reply(nodes[0], nodes[1])
-            passed(f"rolling upgrade; the feature level has risen to {LEVEL}")
-
-            kept = fill_backlog(nodes[0], "kept")
-            await_replicas(nodes)
-            nodes[0].stop()
-            assert_release_refuses(nodes[0], released)
-            assert_queue_holds(nodes[0], "kept", kept)
-            backlog.check()
-            workload.await_progress()
-            passed("the release refuses the upgraded data, which stays whole")
+            if hold is not None:
+                upgrade_for_good(nodes, workload, released, level)
+                passed(f"rolling upgrade to level {supported_level(BINARY)}; the release refuses the data, which stays whole")
             workload.finish()
             passed("nothing confirmed or rejected is lost")

@@ -1,4 +1,4 @@
-"""A standalone broker of 0.2.0 is upgraded with its feature level held, rolled back, and upgraded for good.
+"""A standalone broker of the last release is upgraded and rolled back; if this build has a higher level, also upgraded for good.
 
 LEVERET_RELEASED_BIN names the released broker, LEVERET_BIN this build."""
 import os
@@ -6,9 +6,10 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from nodes import BINARY, Broker, running
+from brokers import Broker, supported_level
+from nodes import BINARY, running
 from operations import (
-    LEVEL,
+    NO_WAY_BACK,
     assert_release_refuses,
     feature_level,
     fill_logs,
@@ -16,9 +17,6 @@ from operations import (
     start_as,
 )
 from probes import Probes
-
-RELEASED_LEVEL = 1
-NO_WAY_BACK = "there is no way back"
 
 
 @pytest.fixture
@@ -39,17 +37,18 @@ def restart(broker, binary, level_max=None):
 
 
 @pytest.mark.parametrize("killed", [False, pytest.param(True, marks=pytest.mark.long)], ids=["stopped", "killed"])
-def test_held_broker_writes_only_what_the_release_reads(broker, killed):
-    released, probes = broker.binary, Probes.define("held", broker)
+def test_broker_at_the_level_of_the_release_writes_only_what_the_release_reads(broker, killed):
+    released, level, probes = broker.binary, feature_level(broker), Probes.define("held", broker)
     probes.add(broker, "by-release")
-    restart(broker, BINARY, RELEASED_LEVEL)
+    # A build with the same level needs no hold.
+    restart(broker, BINARY, level if level < supported_level(BINARY) else None)
     own = Probes.define("own", broker)
     for each in probes, own:
         each.add(broker, "checkpoint")
     fill_logs(broker)
     for each in probes, own:
         each.add(broker, "window")
-    assert feature_level(broker) == RELEASED_LEVEL
+    assert (feature_level(broker), log_of(broker).count(NO_WAY_BACK)) == (level, 0)
     if killed:
         broker.kill()
     restart(broker, released)
@@ -58,10 +57,12 @@ def test_held_broker_writes_only_what_the_release_reads(broker, killed):
 
 
 def test_level_rises_without_a_hold_and_the_release_then_refuses_the_data(broker):
+    if feature_level(broker) == supported_level(BINARY):
+        pytest.skip("this build has the feature level of the release")
     released, probes = broker.binary, Probes.define("risen", broker)
     probes.add(broker, "by-release")
     restart(broker, BINARY)
-    assert (feature_level(broker), log_of(broker).count(NO_WAY_BACK)) == (LEVEL, 1)
+    assert (feature_level(broker), log_of(broker).count(NO_WAY_BACK)) == (supported_level(BINARY), 1)
     # Before anything else is written, the rise alone must keep the release out.
     broker.stop()
     assert_release_refuses(broker, released)

@@ -6,8 +6,9 @@ import re
 
 import pika
 import pytest
+from brokers import Broker
 from messages import assert_queue_holds, message, publish
-from nodes import Broker, until
+from nodes import until
 from operations import api, channel_to
 from probe import Probe, await_message, set_policy
 
