@@ -15,7 +15,8 @@ impl Checkout {
     /// Searches upwards from the working directory for the one that contains `crates/tools/xtask`.
     pub(crate) fn find() -> anyhow::Result<Self> {
         let here = std::env::current_dir().context("cannot read the working directory")?;
-        let Some(root) = here.ancestors().find(|dir| dir.join("crates/tools/xtask").is_dir()) else {
+        let Some(root) = here.ancestors().find(|dir| dir.join("crates/tools/xtask").is_dir())
+        else {
             bail!("{} is not inside a checkout of leveret", here.display());
         };
         // This binary is in TARGET/PROFILE, wherever cargo's target directory is.

@@ -26,30 +26,52 @@ pub(crate) struct Release {
 
 /// The last release.
 pub(crate) const LAST: Release = Release {
-    version: "0.2.0",
-    commit: "c630e278c9ddae8dd3071a3bddf855b71476948c",
+    version: "0.3.0",
+    commit: "6cbc905a6fa9a9b12b186f045b011a78cb1ab645",
     unoptimised: &[
+        "amqp10",
         "client",
         "cluster",
-        "ctl",
         "engine",
         "frontend",
         "links",
-        "management",
         "node",
         "perf",
         "protocol",
+        "protocol-amqp10",
+        "protocol-mqtt",
+        "protocol-stomp",
         "server",
-        "tests",
+        "service-bus",
     ],
 };
 
 /// The earlier releases from which a cluster upgrades directly.
-pub(super) const EARLIER: [Release; 1] = [Release {
-    version: "0.1.0",
-    commit: "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a",
-    unoptimised: &["cluster", "engine", "management", "node", "protocol", "server"],
-}];
+pub(super) const EARLIER: [Release; 2] = [
+    Release {
+        version: "0.2.0",
+        commit: "c630e278c9ddae8dd3071a3bddf855b71476948c",
+        unoptimised: &[
+            "client",
+            "cluster",
+            "ctl",
+            "engine",
+            "frontend",
+            "links",
+            "management",
+            "node",
+            "perf",
+            "protocol",
+            "server",
+            "tests",
+        ],
+    },
+    Release {
+        version: "0.1.0",
+        commit: "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a",
+        unoptimised: &["cluster", "engine", "management", "node", "protocol", "server"],
+    },
+];
 
 const BINARY: &str = "leveret";
 
