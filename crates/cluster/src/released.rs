@@ -1,14 +1,17 @@
-//! The formats of 0.1.0 (peer protocol 3, feature level 0) and 0.2.0 (protocol 4, level 1): the
-//! released bytes decode to the expected values, and the same values still encode to the released
-//! bytes. The sample lists are frozen with the golden files, so they name the variants of one
-//! release only; [`level_1`] has those that 0.2.0 added.
+//! The formats of 0.1.0 (peer protocol 3, feature level 0), 0.2.0 (protocol 4, level 1) and 0.3.0
+//! (protocol 5, level 2): the released bytes decode to the expected values, and the same values
+//! still encode to the released bytes. The sample lists are frozen with the golden files, so they
+//! name the variants of one release only; [`level_1`] and [`level_2`] have those added since 0.1.0.
 
 mod engine_types;
 mod frames;
 #[path = "../../engine/src/queue/tests/golden.rs"]
 mod golden;
 pub(crate) mod level_1;
+pub(crate) mod level_2;
 mod metadata;
+#[path = "../../engine/src/queue/tests/samples.rs"]
+mod samples;
 mod stored;
 
 use std::collections::BTreeMap;
@@ -29,6 +32,7 @@ pub(crate) struct Release {
 
 pub(crate) const V0_1: Release = Release { version: "0.1.0", protocol: 3 };
 pub(crate) const V0_2: Release = Release { version: "0.2.0", protocol: 4 };
+pub(crate) const V0_3: Release = Release { version: "0.3.0", protocol: 5 };
 
 /// Golden lines are named after the variant or type in 0.1.0: file, current name, released name.
 const RELEASED_NAMES: [(&str, &str, &str); 10] = [
@@ -66,7 +70,11 @@ impl Release {
     }
 
     /// Like [`Self::check`], for a type that frames or log entries embed as plain postcard.
-    fn check_embedded<T: Debug + Serialize + DeserializeOwned>(self, file: &str, samples: &[T]) {
+    pub(crate) fn check_embedded<T: Debug + Serialize + DeserializeOwned>(
+        self,
+        file: &str,
+        samples: &[T],
+    ) {
         let decode = |bytes: &[u8]| {
             let (value, rest) = postcard::take_from_bytes(bytes).unwrap();
             assert!(rest.is_empty(), "{file}: trailing bytes");

@@ -24,7 +24,7 @@ impl FeatureLevel {
     pub const V0: Self = Self(0);
     /// The formats and rules of leveret 0.2.0.
     pub const V1: Self = Self(1);
-    /// The formats and rules of the release after 0.2.0.
+    /// The formats and rules of leveret 0.3.0.
     pub const V2: Self = Self(2);
     /// The highest level that this build supports.
     pub const SUPPORTED: Self = Self::V2;

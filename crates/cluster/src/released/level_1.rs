@@ -2,7 +2,7 @@
 //! exchange, a link's owner and an ASCII pattern. Those forms are spelled out here, so that they do
 //! not follow the code that converts them.
 
-mod frames;
+pub(super) mod frames;
 
 use leveret_engine::command::{ApplyTo, PermissionSpec, PolicySpec, TopicPermissionSpec};
 use leveret_engine::{

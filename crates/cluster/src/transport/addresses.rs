@@ -230,6 +230,12 @@ mod tests {
         Introduction { address: address.into(), peers }
     }
 
+    #[test]
+    fn introductions_keep_their_released_bytes() {
+        let sample = introduction("a:1", &[(PEER, "b:2"), (NodeId(300), "c:3")]);
+        crate::released::V0_3.check_embedded("introductions", &[sample]);
+    }
+
     /// Returns the addresses that `n` failing attempts dial.
     fn attempts(book: &AddressBook, n: usize) -> Vec<String> {
         let attempt = |_| {

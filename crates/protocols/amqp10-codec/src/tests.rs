@@ -3,8 +3,11 @@
 mod conversion;
 mod edits;
 mod frames;
+#[path = "../../../engine/src/queue/tests/golden.rs"]
+mod golden;
 mod messages;
 mod random;
+mod released;
 mod values;
 
 use leveret_codec::{PropertiesWriter, TableWriter};

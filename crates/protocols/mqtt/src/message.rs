@@ -105,3 +105,36 @@ impl<'a> Section<'a> {
 pub(crate) fn digest(topic: &[u8], payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(topic), payload)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::golden::Golden;
+
+    #[test]
+    fn sections_keep_their_released_bytes() {
+        let marks = Marks::default();
+        let least =
+            Section { qos: 0, expires: false, marks, topic: None, properties: Properties(&[]) };
+        let whole = Section {
+            qos: 2,
+            expires: true,
+            marks: Marks { version: Some(1 << 56), is_copy: false, publisher: Some(b"id") },
+            topic: Some(b"a.b/c"),
+            // A content type and a user property.
+            properties: Properties(b"\x03\0\x01t\x26\0\x01k\0\x01v"),
+        };
+        let copy = Section { qos: 1, marks: Marks { is_copy: true, ..marks }, ..least };
+        let samples = [("least", least), ("whole", whole), ("copy", copy)];
+        let encoded = samples.map(|(name, section)| {
+            (name.to_owned(), section.encode(&mut Vec::new()).unwrap().as_bytes().to_vec())
+        });
+        let golden = Golden::check("0.3.0-sections.hex", &encoded);
+        for (name, section) in samples {
+            assert_eq!(
+                Section::decode(Sections::parse(golden.bytes(name)).unwrap()),
+                Some(section)
+            );
+        }
+    }
+}

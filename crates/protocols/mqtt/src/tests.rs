@@ -1,10 +1,15 @@
 //! Conversations with a fake node, in MQTT 5.
 
 mod faults;
+#[path = "../../../engine/src/queue/tests/golden.rs"]
+pub(crate) mod golden;
 mod limits;
 mod messages;
 mod operators;
 mod partitions;
+mod released;
+#[path = "../../../engine/src/queue/tests/samples.rs"]
+mod samples;
 mod sessions;
 
 use leveret_engine::ConnectionId;

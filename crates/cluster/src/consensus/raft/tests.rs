@@ -4,6 +4,7 @@ mod copies;
 mod forms;
 mod group;
 mod level;
+mod record;
 mod released;
 mod released_state;
 mod replay;

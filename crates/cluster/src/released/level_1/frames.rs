@@ -9,14 +9,25 @@ use leveret_engine::{
 use super::{VHOST, federation_exchange, queue_declare};
 use crate::ids::{Epoch, Incarnation, NodeId};
 use crate::metadata::FeatureLevel;
-use crate::released::V0_2;
 use crate::released::frames::{check_frames_of, subscriber};
+use crate::released::{V0_2, V0_3};
 use crate::wire::dedup::{DedupMessage, ExchangeName};
 use crate::wire::proxy::{ProxyEvent, ProxyRequest, Roster};
 use crate::wire::routing::{Body, Delta, Entry, FullSet, Item, LogPosition, Routing, Tag};
 use crate::wire::{Frame, LevelReport};
 
 const QUEUE: QueueId = QueueId(300);
+
+fn check_frames<T: std::fmt::Debug + Clone>(
+    file: &str,
+    samples: &[T],
+    wrap: impl Fn(T) -> Frame,
+    unwrap: impl Fn(Frame) -> Option<T>,
+) {
+    for release in [V0_2, V0_3] {
+        check_frames_of(release, file, samples, &wrap, &unwrap);
+    }
+}
 
 #[test]
 fn level_frames_and_proxy_events_keep_their_released_bytes() {
@@ -31,7 +42,7 @@ fn level_frames_and_proxy_events_keep_their_released_bytes() {
             block: [9, 255].into(),
         }),
     ];
-    check_frames_of(V0_2, "added-frames", &all, |frame| frame, Some);
+    check_frames("added-frames", &all, |frame| frame, Some);
 }
 
 #[test]
@@ -63,7 +74,7 @@ fn proxy_requests_keep_their_released_bytes() {
     let wrap = |request| Frame::Ask(Epoch(2), request);
     let unwrap =
         |frame| if let Frame::Ask(Epoch(2), request) = frame { Some(request) } else { None };
-    check_frames_of(V0_2, "added-proxy-requests", &all, wrap, unwrap);
+    check_frames("added-proxy-requests", &all, wrap, unwrap);
 }
 
 #[test]
@@ -80,13 +91,13 @@ fn deduplication_messages_keep_their_released_bytes() {
         DedupMessage::Page { exchange: exchange(), before, keys: keys(), next: Some(Stamp(4)) },
     ];
     let unwrap = |frame| if let Frame::Dedup(message) = frame { Some(message) } else { None };
-    check_frames_of(V0_2, "dedup-messages", &all, Frame::Dedup, unwrap);
+    check_frames("dedup-messages", &all, Frame::Dedup, unwrap);
 }
 
-const TAG: Tag = Tag { origin: Incarnation(5), batch: 6, serial: 300 };
-const POSITION: LogPosition = LogPosition { entry: 70_000, commands: 8 };
+pub(crate) const TAG: Tag = Tag { origin: Incarnation(5), batch: 6, serial: 300 };
+pub(crate) const POSITION: LogPosition = LogPosition { entry: 70_000, commands: 8 };
 
-fn routing_entries() -> Vec<Entry> {
+pub(crate) fn routing_entries() -> Vec<Entry> {
     let spec = BindingSpec {
         vhost: VHOST.into(),
         source: "federated".into(),
@@ -124,5 +135,5 @@ fn routing_messages_keep_their_released_bytes() {
         }) => Some(body),
         _ => None,
     };
-    check_frames_of(V0_2, "routing-messages", &all, wrap, unwrap);
+    check_frames("routing-messages", &all, wrap, unwrap);
 }

@@ -1,8 +1,8 @@
 //! Golden files: named byte strings that a release wrote, one `name hex` pair per line, in the
 //! crate's `fixtures` directory.
 //!
-//! A file is written once, by the code of its release, and never changes. The tests of
-//! `leveret-cluster` include this module too.
+//! A file is written once, by the code of its release, and never changes. The tests of other
+//! crates include this module too.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,7 @@
 //! Queues as 0.2.0 stored them: with consumers' reasons, stream segments, message groups and
 //! delayed retries. The released bytes recover to queues that behave as they did in that release,
-//! and the same histories are still written with those bytes at feature level 1.
+//! and the same histories are still written with those bytes at feature level 1. The same holds for
+//! their bytes of 0.3.0, at level 2.
 
 mod stored;
 
@@ -12,35 +13,55 @@ use crate::annotation::{Annotation, DESCRIPTION_HEADER, REASON_HEADER, Reason};
 use crate::queue::effects::Delivery;
 use crate::settings::RetryKind;
 use crate::{
-    Body, ConsumerSpec, DeadLetterStrategy, Deduplication, DelayedRetry, NewRecord, QueueSettings,
-    Seq, Settlement, StreamOffset, StreamRead, StreamSettings,
+    Body, ConsumerSpec, DeadLetterStrategy, Deduplication, DelayedRetry, NewRecord, QueueFormat,
+    QueueSettings, Seq, Settlement, StreamOffset, StreamRead, StreamSettings,
 };
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, rewrite};
-use stored::{FORMS, History, Recovered, START};
+use stored::{FORMS, Form, History, Recovered, START};
 
 const REASONS: History = History {
     file: "0.2.0-reasons.hex",
+    format: QueueFormat::Legacy,
     settings: reason_settings,
     halves: [|bench| give_reasons(bench, 0), |bench| give_reasons(bench, 5)],
 };
 
 const STREAM: History = History {
     file: "0.2.0-stream.hex",
+    format: QueueFormat::Legacy,
     settings: || stream_settings(None, None),
     halves: [|bench| append_batches(bench, 0..5), |bench| append_batches(bench, 5..11)],
 };
 
 const GROUPS: History = History {
     file: "0.2.0-groups.hex",
+    format: QueueFormat::Legacy,
     settings: group_settings,
     halves: [|bench| retry_in_groups(bench, 0), |bench| retry_in_groups(bench, 4)],
 };
+
+const REASONS_2: History =
+    History { file: "0.3.0-reasons.hex", format: QueueFormat::V2, ..REASONS };
+const STREAM_2: History = History { file: "0.3.0-stream.hex", format: QueueFormat::V2, ..STREAM };
+const GROUPS_2: History = History { file: "0.3.0-groups.hex", format: QueueFormat::V2, ..GROUPS };
 
 #[test]
 fn level_1_is_written_with_the_released_bytes() {
     for history in [REASONS, STREAM, GROUPS] {
         Golden::check(history.file, &history.encode());
     }
+}
+
+#[test]
+fn level_2_is_written_with_the_released_bytes() {
+    for history in [REASONS_2, STREAM_2, GROUPS_2] {
+        Golden::check(history.file, &history.encode());
+    }
+}
+
+/// Pairs each history with each form in which it can be stored.
+fn in_all_forms(histories: &[History]) -> impl Iterator<Item = (&History, Form)> {
+    histories.iter().flat_map(|history| FORMS.map(|form| (history, form)))
 }
 
 fn reason_settings() -> QueueSettings {
@@ -123,17 +144,18 @@ fn reject_all(queue: &mut Recovered) -> Vec<String> {
 
 #[test]
 fn released_reasons_reach_their_dead_letters() {
-    for form in FORMS {
-        let mut queue = REASONS.recover(form, reason_settings(), START.plus(4999));
+    for (history, form) in in_all_forms(&[REASONS, REASONS_2]) {
+        let case = (history.file, form);
+        let mut queue = history.recover(form, reason_settings(), START.plus(4999));
         let parked = [0, 5].map(|number| format!("{number}/dead/{DESCRIPTION}"));
-        assert_eq!(dead_letters(&mut queue.bench), parked, "{form:?}");
-        assert_eq!(queue.bench.queue.reasons().count(), 6, "{form:?}");
+        assert_eq!(dead_letters(&mut queue.bench), parked, "{case:?}");
+        assert_eq!(queue.bench.queue.reasons().count(), 6, "{case:?}");
         [2, 9].into_iter().for_each(|duplicate| publish_once(&mut queue.bench, duplicate));
         let ready = ["2/requeued/", "4//", "7/requeued/", "9//"];
-        assert_eq!(reject_all(&mut queue), ready, "{form:?}");
+        assert_eq!(reject_all(&mut queue), ready, "{case:?}");
         queue.bench.tick(1);
         let delayed = [1, 6].map(|number| format!("{number}//{DESCRIPTION}"));
-        assert_eq!(reject_all(&mut queue), delayed, "{form:?}");
+        assert_eq!(reject_all(&mut queue), delayed, "{case:?}");
     }
 }
 
@@ -156,27 +178,28 @@ fn append_batches(bench: &mut Bench, batches: std::ops::Range<u64>) {
 #[test]
 fn released_stream_keeps_its_last_batch_and_the_sizes_and_ages_of_its_segments() {
     let now = START.plus(20_000);
-    for form in FORMS {
+    for (history, form) in in_all_forms(&[STREAM, STREAM_2]) {
+        let case = (history.file, form);
         for (from, first) in [(StreamOffset::First, 0), (StreamOffset::Last, 20)] {
-            let mut stream = STREAM.recover(form, stream_settings(None, None), now);
+            let mut stream = history.recover(form, stream_settings(None, None), now);
             let read = StreamRead { from, filter: None };
             let deliveries = stream.take_all(ConsumerSpec { prefetch: 100, read, ..spec(1) });
             let found: Vec<_> = deliveries.iter().flat_map(numbers).collect();
-            assert_eq!(found, Vec::from_iter(first..22), "{form:?}");
+            assert_eq!(found, Vec::from_iter(first..22), "{case:?}");
         }
         for n_kept in 1..=5 {
             for (less, first) in [(0, 20 - 4 * n_kept), (1, 24 - 4 * n_kept)] {
                 let settings = stream_settings(Some(n_kept * 2 * BATCH_BYTES - less), None);
-                let stream = STREAM.recover(form, settings, now);
-                assert_eq!(stream.bench.queue.offsets(), (first, 22), "{form:?}");
+                let stream = history.recover(form, settings, now);
+                assert_eq!(stream.bench.queue.offsets(), (first, 22), "{case:?}");
             }
         }
-        let mut bench = STREAM.recover(form, stream_settings(None, Some(60_000)), now).bench;
+        let mut bench = history.recover(form, stream_settings(None, Some(60_000)), now).bench;
         for n_gone in 1..=5 {
             let due = START.plus(60_000 + 2000 * n_gone);
-            assert_eq!(bench.queue.next_deadline(), Some(due), "{form:?}");
+            assert_eq!(bench.queue.next_deadline(), Some(due), "{case:?}");
             bench.queue.tick(due, &mut bench.fx);
-            assert_eq!(bench.queue.offsets(), (4 * n_gone, 22), "{form:?}");
+            assert_eq!(bench.queue.offsets(), (4 * n_gone, 22), "{case:?}");
         }
     }
 }
@@ -208,15 +231,16 @@ fn released_retries_hold_back_their_groups_until_they_are_due() {
         all.sort_unstable();
         all
     };
-    for form in FORMS {
-        let mut queue = GROUPS.recover(form, group_settings(), START.plus(4999));
+    for (history, form) in in_all_forms(&[GROUPS, GROUPS_2]) {
+        let case = (history.file, form);
+        let mut queue = history.recover(form, group_settings(), START.plus(4999));
         let Bench { queue: inner, now, fx } = &mut queue.bench;
         inner.set_extensions(&grouped_by(Some(GROUP_HEADER)), *now, fx);
-        assert_eq!(sorted(queue.take_all(spec(1))), [2, 6], "{form:?}");
+        assert_eq!(sorted(queue.take_all(spec(1))), [2, 6], "{case:?}");
         queue.bench.tick(1);
-        assert_eq!(sorted(queue.take_more(1)), [0, 4], "{form:?}");
+        assert_eq!(sorted(queue.take_more(1)), [0, 4], "{case:?}");
         // The failure was counted, so the second one waits twice as long.
         queue.bench.settle(1, 0, 1, Settlement::RequeueFailed);
-        assert_eq!(queue.bench.queue.next_deadline(), Some(START.plus(15_000)), "{form:?}");
+        assert_eq!(queue.bench.queue.next_deadline(), Some(START.plus(15_000)), "{case:?}");
     }
 }

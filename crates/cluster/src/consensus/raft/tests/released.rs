@@ -1,4 +1,4 @@
-//! The Raft requests and responses of 0.1.0 and 0.2.0, as whole frames. Entries and snapshots are
+//! The Raft requests and responses of every release, as whole frames. Entries and snapshots are
 //! opaque here; [`super::released_state`] and the tests of `consensus::encoding` have their golden
 //! files.
 
@@ -14,7 +14,7 @@ use crate::consensus::raft::messages::{
 use crate::ids::{Incarnation, NodeId};
 use crate::liveness::{HealthReport, Partitions};
 use crate::metadata::NodeRole;
-use crate::released::{Release, V0_1, V0_2};
+use crate::released::{Release, V0_1, V0_2, V0_3};
 use crate::wire::{Frame, OpaqueBytes, PAYLOAD_BYTES_MAX};
 
 const VOTE: StoredVote = StoredVote { term: 300, node: 2, committed: true };
@@ -57,7 +57,7 @@ fn raft_requests_keep_their_released_bytes() {
         RaftRequest::TransferLeader(3),
         RaftRequest::AwaitApplied(300),
     ];
-    for release in [V0_1, V0_2] {
+    for release in [V0_1, V0_2, V0_3] {
         check_messages(release, "raft-requests", &all);
     }
 }
@@ -81,7 +81,7 @@ fn raft_responses_keep_their_released_bytes() {
         RaftResponse::Done,
         RaftResponse::HeartbeatAck { number: 300, commit_index: Some(5) },
     ];
-    for release in [V0_1, V0_2] {
+    for release in [V0_1, V0_2, V0_3] {
         check_messages(release, "raft-responses", &all);
     }
 }
@@ -90,7 +90,7 @@ fn raft_responses_keep_their_released_bytes() {
 fn health_reports_keep_their_released_bytes() {
     let report = HealthReport { linked: vec![NodeId(1), NodeId(300)], is_disk_stalled: true };
     let request = RaftRequest::Health { incarnation: Incarnation(4), report };
-    check_messages(V0_2, "added-raft-requests", &[request]);
+    let requests = [request];
     let partitions =
         || Partitions { pairs: vec![(NodeId(1), NodeId(3)), (NodeId(2), NodeId(300))] };
     let responses = [
@@ -98,5 +98,8 @@ fn health_reports_keep_their_released_bytes() {
         RaftResponse::Partitions(None),
         RaftResponse::RelayedPartitions(partitions()),
     ];
-    check_messages(V0_2, "added-raft-responses", &responses);
+    for release in [V0_2, V0_3] {
+        check_messages(release, "added-raft-requests", &requests);
+        check_messages(release, "added-raft-responses", &responses);
+    }
 }

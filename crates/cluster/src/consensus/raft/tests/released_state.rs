@@ -1,6 +1,8 @@
 //! The Raft entries and the snapshot of 0.2.0, with a federation exchange, links' owners and ASCII
 //! patterns: both lead to the same topology, which level 1 still writes with the released bytes.
 
+mod level_2;
+
 use leveret_engine::command::{UserSpec, VhostSpec};
 
 use super::*;

@@ -7,21 +7,26 @@
 
 use std::collections::HashSet;
 use std::mem::discriminant;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::consensus::encoding::{self, Batch};
 
-/// Each recorded level, with the number of its variants of `ClusterCommand`.
-const LEVELS: [(u8, usize); 2] = [(0, 16), (1, 19)];
+/// Each recorded level, with the numbers of its variants of `ClusterCommand` and `TopologyCommand`.
+const LEVELS: [(u8, [usize; 2]); 3] = [(0, [16, 0]), (1, [19, 0]), (2, [19, 7])];
+
+pub(super) fn fixture_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)
+}
 
 fn fixture(name: &str) -> Vec<u8> {
-    std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)).unwrap()
+    std::fs::read(fixture_path(name)).unwrap()
 }
 
 /// A seeded random walk over joins, failures, policies and queues, recorded with the level's
 /// release. Each batch has one command. The log of level 1 begins at level 0, and also has
-/// mirrored non-durable queues, federation exchanges, links and patterns.
+/// mirrored non-durable queues, federation exchanges, links and patterns. That of level 2 is
+/// from [`super::record`].
 fn recorded_log(level: u8) -> Vec<Batch> {
     let batches: Vec<Vec<u8>> =
         postcard::from_bytes(&fixture(&format!("level-{level}-log.bin"))).unwrap();
@@ -34,7 +39,7 @@ fn snapshot_bytes(state: &RaftState) -> Vec<u8> {
 
 /// Applies a batch. Returns whether it took effect, and its line of the golden file: that flag and
 /// the checksum of a snapshot.
-fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
+pub(super) fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
     let [stamped] = batch.changes() else { panic!("{batch:?}") };
     let is_applied =
         match state.apply_command(&stamped.change.read(), NodeId(batch.batch_id().node)) {
@@ -46,12 +51,12 @@ fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
 }
 
 /// Replays a level's log; `between` may replace the state after each entry.
-fn replay((level, n_cluster_commands): (u8, usize), mut between: impl FnMut(&mut RaftState)) {
+fn replay((level, n_variants): (u8, [usize; 2]), mut between: impl FnMut(&mut RaftState)) {
     let log = recorded_log(level);
     let golden = String::from_utf8(fixture(&format!("level-{level}-states.txt"))).unwrap();
     assert_eq!(golden.split_whitespace().count(), log.len());
     let mut state = RaftState::new(TopologyConfig::default());
-    let mut applied = HashSet::new();
+    let (mut of_cluster, mut of_topology) = (HashSet::new(), HashSet::new());
     for (index, (batch, expected)) in log.iter().zip(golden.split_whitespace()).enumerate() {
         let (is_applied, found) = apply(&mut state, batch);
         let change = &batch.changes()[0].change;
@@ -59,12 +64,16 @@ fn replay((level, n_cluster_commands): (u8, usize), mut between: impl FnMut(&mut
             found, expected,
             "entry {index} of level {level} has another effect: {change:?}"
         );
-        if let (true, StoredChange::Cluster(command)) = (is_applied, change) {
-            applied.insert(discriminant(command));
-        }
+        match (is_applied, change) {
+            (true, StoredChange::Cluster(command)) => of_cluster.insert(discriminant(command)),
+            (true, StoredChange::Current(LogCommand::Topology(command))) => {
+                of_topology.insert(discriminant(command))
+            }
+            _ => false,
+        };
         between(&mut state);
     }
-    assert_eq!(applied.len(), n_cluster_commands);
+    assert_eq!([of_cluster.len(), of_topology.len()], n_variants);
 }
 
 #[test]
@@ -76,8 +85,8 @@ fn a_recorded_log_leads_to_the_recorded_states() {
 
 #[test]
 fn a_snapshot_at_any_entry_loads_and_leads_to_the_same_states() {
-    // Each load compiles every pattern again, which is slow for the log of level 1.
-    for (level, every) in LEVELS.into_iter().zip([1, 7]) {
+    // Each load compiles every pattern again, which is slow for the logs from level 1 on.
+    for (level, every) in LEVELS.into_iter().zip([1, 7, 7]) {
         let mut n_entries = 0;
         replay(level, |state| {
             n_entries += 1;

@@ -59,7 +59,7 @@ pub(crate) struct StoredSegment {
 }
 
 impl Parts {
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(in crate::queue) fn write(&self, out: &mut Vec<u8>) {
         let Self { reasons, segments, inherited_failures, amended, session_states } = self;
         let has = [
             !reasons.is_empty(),
@@ -97,7 +97,7 @@ impl Parts {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
+    pub(in crate::queue) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
         let mut parts = Self::default();
         for _ in 0..reader.count(2)? {
             match reader.byte()? {

@@ -1,11 +1,12 @@
 //! Writes a queue's history as the lines of a golden file, and recovers a queue from those lines.
 
 use crate::queue::storage::checkpoint::ChunkBytes;
+use crate::queue::storage::ops::encode::{read_ops, write_group};
 use crate::queue::tests::golden::Golden;
-use crate::queue::tests::support::Bench;
+use crate::queue::tests::support::{Bench, queue_in};
 use crate::{
     Checkpoint, ChunkId, ChunkMeta, ConsumerSpec, Delivery, LogMode, OpIndex, Persistence,
-    QueueSettings, Recovery, Seq, Timestamp, Visibility, decode_ops, encode_ops,
+    QueueFormat, QueueSettings, Recovery, Seq, Timestamp, Visibility, encode_ops,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ pub(super) const FORMS: [Form; 4] = [Form::Log, Form::Split, Form::Checkpoint, F
 /// The operations on one queue, in two halves.
 pub(super) struct History {
     pub(super) file: &'static str,
+    pub(super) format: QueueFormat,
     pub(super) settings: fn() -> QueueSettings,
     pub(super) halves: [fn(&mut Bench); 2],
 }
@@ -46,14 +48,17 @@ impl History {
     pub(super) fn encode(&self) -> Vec<(String, Vec<u8>)> {
         let mut lines = Vec::new();
         for (name, n_halves) in [("half", 1), ("whole", 2)] {
-            let mut bench = Bench::released((self.settings)());
+            let mut bench = self.bench();
             bench.now = START;
             bench.queue.set_log(log_from(OpIndex(1)), bench.now, &mut bench.fx);
             let mut ops = Vec::new();
             for play in &self.halves[..n_halves] {
                 play(&mut bench);
                 ops.clear();
-                encode_ops(&std::mem::take(&mut bench.fx.ops), &mut ops);
+                match self.format {
+                    QueueFormat::Legacy => encode_ops(&std::mem::take(&mut bench.fx.ops), &mut ops),
+                    _ => write_group(&bench.queue.take_ops(), &mut ops),
+                };
             }
             let checkpoint = bench.queue.checkpoint(OpIndex(u64::MAX));
             lines.push((format!("ops.{n_halves}"), ops));
@@ -66,6 +71,17 @@ impl History {
         lines
     }
 
+    /// Returns an empty queue that writes the history's format.
+    fn bench(&self) -> Bench {
+        match self.format {
+            QueueFormat::Legacy => Bench::released((self.settings)()),
+            format => {
+                let queue = queue_in(format, (self.settings)());
+                Bench { queue, ..Bench::new(QueueSettings::default()) }
+            }
+        }
+    }
+
     /// Recovers the queue from the released bytes, and serves its first loads.
     pub(super) fn recover(&self, form: Form, settings: QueueSettings, now: Timestamp) -> Recovered {
         let (checkpoint, ops): (_, &[&str]) = match form {
@@ -74,7 +90,7 @@ impl History {
             Form::Checkpoint => (Some(("whole.state", "whole.chunks")), &[]),
             Form::Replica => (Some(("whole.state-for-replica", "whole.chunks")), &[]),
         };
-        let (golden, mut recovery) = (Golden::load(self.file), Recovery::default());
+        let (golden, mut recovery) = (Golden::load(self.file), Recovery::in_format(self.format));
         let mut chunks = BTreeMap::new();
         if let Some((state, stored)) = checkpoint {
             recovery.add_checkpoint(golden.bytes(state)).unwrap();
@@ -85,10 +101,9 @@ impl History {
                 chunks.insert(id, data);
             }
         }
-        for (index, op) in
-            ops.iter().flat_map(|it| decode_ops(golden.bytes(it))).map(Result::unwrap)
+        for (index, op) in ops.iter().flat_map(|it| read_ops(golden.bytes(it))).map(Result::unwrap)
         {
-            recovery.replay(index, op);
+            recovery.replay_op(index, op);
         }
         let (mut bench, log) = (Bench::new(settings), log_from(recovery.next_op()));
         bench.now = now;
