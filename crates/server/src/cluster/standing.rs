@@ -24,3 +24,25 @@ pub(super) enum Removal {
     /// Repeating the request will not help.
     Refused(String),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_round_trip<T: Serialize + serde::de::DeserializeOwned>(released: &str) {
+        let value: T = serde_json::from_str(released).unwrap();
+        assert_eq!(serde_json::to_string(&value).unwrap(), released);
+    }
+
+    #[test]
+    fn answers_keep_their_released_json() {
+        let rank = r#"{"is_unlisted":false,"address":"h:1","name":"n"}"#;
+        let member = r#"{"Member":{"cluster":"c","nodes":[1,300],"has_leader":true}}"#;
+        for role in [r#""Busy""#, r#""New""#, r#""Standalone""#, member] {
+            assert_round_trip::<Standing>(&format!(r#"{{"rank":{rank},"role":{role}}}"#));
+        }
+        for removal in [r#""Removed""#, r#"{"Refused":"reason"}"#] {
+            assert_round_trip::<Removal>(removal);
+        }
+    }
+}

@@ -273,6 +273,22 @@ mod tests {
         (tree, path)
     }
 
+    /// Peers exchange the JSON of these records too.
+    #[test]
+    fn lines_keep_their_released_bytes() {
+        let released: &[u8] = include_bytes!("../../fixtures/0.3.0-history.txt");
+        let (mut records, mut last_run) = (Vec::new(), None);
+        for line in released[HEADER.len()..].split_inclusive(|byte| *byte == b'\n') {
+            match parse(line).unwrap() {
+                Line::Record(record) => records.push((0, record)),
+                Line::Run(run) => last_run = Some(run),
+            }
+        }
+        let mut written = HEADER.to_vec();
+        write_lines(&mut written, records, last_run.unwrap()).unwrap();
+        assert_eq!(String::from_utf8_lossy(&written), String::from_utf8_lossy(released));
+    }
+
     #[test]
     fn file_that_is_cut_anywhere_opens_and_can_be_continued() {
         let (tree, path) = filled();

@@ -203,6 +203,24 @@ mod tests {
     }
 
     #[test]
+    fn files_keep_their_released_names_and_bytes() {
+        let released: &[u8] = include_bytes!("../../fixtures/0.3.0-deduplication-keys.bin");
+        let [_, path] = KeyFiles::new(Path::new("data")).paths(&name("a"));
+        assert_eq!(path, Path::new("data/deduplication/87439125e210190488340966d024fa44.new"));
+        let records = released.chunks(RECORD_BYTES);
+        // A record decodes only if its key encodes to the same bytes.
+        let found = records.map(|record| decode(record.try_into().unwrap()).unwrap());
+        let found: Vec<_> = found.map(|key| (key.stamp.0, key.expires_at)).collect();
+        assert_eq!(
+            found,
+            [
+                (117_869_526_465_511_424, None),
+                (117_869_526_465_904_640, Some(Timestamp(1_798_546_301_240)))
+            ]
+        );
+    }
+
+    #[test]
     fn damaged_records_are_skipped_and_unknown_exchanges_removed() {
         let directory = directory("damaged");
         let (store, _) = restarted(&directory, "a");
