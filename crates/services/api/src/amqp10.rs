@@ -1,12 +1,12 @@
 //! The sessions, links and messages of AMQP 1.0.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// A session of an AMQP 1.0 connection. Windows and ids count transfer frames.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Amqp10Session {
     pub channel_number: u16,
@@ -26,7 +26,8 @@ pub struct Amqp10Session {
 }
 
 /// A link on which a client sends.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct IncomingLink {
     pub handle: u32,
@@ -43,7 +44,8 @@ pub struct IncomingLink {
 }
 
 /// A link on which a client receives.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct OutgoingLink {
     pub handle: u32,
@@ -63,7 +65,8 @@ pub struct OutgoingLink {
 }
 
 /// A filter of a link.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LinkFilter {
     pub name: String,
@@ -73,7 +76,8 @@ pub struct LinkFilter {
 }
 
 /// A message as an AMQP 1.0 consumer gets it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Amqp10Message {
     /// The fields of the properties section that are set, such as `subject` and `group_id`.
@@ -87,7 +91,8 @@ pub struct Amqp10Message {
 }
 
 /// A value with its AMQP 1.0 type.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Amqp10Value {
     /// The specification's name, such as `ulong` or `symbol`.
@@ -99,7 +104,8 @@ pub struct Amqp10Value {
 }
 
 /// A decoded body.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Amqp10Body {
     /// The type of a value section's content, or `sequence`.

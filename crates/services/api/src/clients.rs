@@ -1,12 +1,12 @@
 //! Connections, channels and consumers.
 
 use crate::{Details, ExchangeFlow, MessageStats, Object, QueueFlow};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A client connection. Without TLS, the `ssl_*` and `peer_cert_*` fields are `null` in a list and
 /// empty in a single connection.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Connection {
     /// The client's address and the broker's, as `PEER -> LOCAL`.
@@ -65,7 +65,8 @@ pub struct Connection {
 }
 
 /// The short form of a connection that other objects embed.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ConnectionDetails {
     pub name: String,
@@ -76,7 +77,8 @@ pub struct ConnectionDetails {
 }
 
 /// A channel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Channel {
     /// The connection's name, and the number in parentheses.
@@ -119,7 +121,8 @@ pub struct Channel {
 }
 
 /// A consumer.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Consumer {
     pub consumer_tag: String,
@@ -137,7 +140,8 @@ pub struct Consumer {
 }
 
 /// The name of a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct QueueName {
     pub name: String,
@@ -146,7 +150,8 @@ pub struct QueueName {
 
 /// The channel of a consumer. It has only `number` and `user` if its node does not answer. The
 /// session of an AMQP 1.0 link has no `name`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ChannelDetails {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,5 @@
 //! Lists, errors and the values that several resources share.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -8,7 +7,8 @@ use serde_json::Value;
 pub const WARNING_HEADER: &str = "leveret-warning";
 
 /// One page of a list. A list has this form if the query has `page`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Page<T: Default> {
     /// Items in the whole list.
@@ -24,7 +24,8 @@ pub struct Page<T: Default> {
 }
 
 /// The query parameters of lists.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ListParameters {
     /// The page number, starting at 1. Without it, the response is a plain array of all items.
@@ -52,7 +53,8 @@ pub struct ListParameters {
 }
 
 /// The query parameters that select the fields of an object, or of a list's items.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ViewParameters {
     /// A comma-separated list of up to 500 fields to return. The others are absent, even those that
@@ -89,7 +91,8 @@ pub struct ViewParameters {
 }
 
 /// An [error](http-api.md#errors).
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ErrorBody {
     /// The kind of error, such as `bad_request`.
@@ -99,14 +102,16 @@ pub struct ErrorBody {
 }
 
 /// An object that has only a name.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Name {
     pub name: String,
 }
 
 /// Sets a parameter or a limit.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ValueRequest {
     /// For a limit, a number: 0 allows nothing, and a negative one clears the limit.
@@ -114,9 +119,10 @@ pub struct ValueRequest {
 }
 
 /// A number, or a word that stands in for it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
-#[schemars(inline)]
+#[cfg_attr(test, schemars(inline))]
 pub enum NumberOrWord {
     Number(u64),
     Word(String),
@@ -140,9 +146,10 @@ impl Default for NumberOrWord {
 
 /// A list of words, or one string that separates them with commas.
 // rabbitmq: 3.8 reports a user's tags as a string
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
-#[schemars(inline)]
+#[cfg_attr(test, schemars(inline))]
 pub enum Words {
     List(Vec<String>),
     Text(String),

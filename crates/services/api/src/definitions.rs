@@ -4,12 +4,12 @@ use crate::{
     Binding, GlobalParameter, Limits, Object, Parameter, Permission, Policy, TopicPermission, User,
     VhostMetadata,
 };
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The definitions of a cluster or of one virtual host.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Definitions {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,7 +63,8 @@ pub struct Definitions {
 
 /// The fields that create a virtual host. Older importers read the description and tags outside
 /// `metadata`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct VhostDefinition {
     pub description: String,
@@ -75,7 +76,8 @@ pub struct VhostDefinition {
 }
 
 /// The fields that declare a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct QueueDefinition {
     pub name: String,
@@ -90,7 +92,8 @@ pub struct QueueDefinition {
 }
 
 /// The fields that declare an exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ExchangeDefinition {
     pub name: String,

@@ -1,11 +1,11 @@
 //! Unacknowledged messages and their holders, stuck queues, and pauses.
 
 use crate::QueueName;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The consumers of a queue, and the channels that hold its messages in other ways.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HolderList {
     /// At most 1,000. The one with the oldest delivery comes first.
@@ -16,7 +16,8 @@ pub struct HolderList {
 
 /// A consumer, or a channel that fetches from one queue with `basic.get`. Times are Unix
 /// milliseconds, and up to a second early.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Holder {
     /// Identifies it among the queue's holders.
@@ -60,7 +61,8 @@ pub struct Holder {
 }
 
 /// The oldest unacknowledged messages of a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UnackedList {
     /// The oldest delivery comes first.
@@ -70,7 +72,8 @@ pub struct UnackedList {
 }
 
 /// An unacknowledged message. The fields from `exchange` on are `null` while it is only on disk.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UnackedMessage {
     /// The `id` of its [`Holder`](http-types.md#holder), whose next four fields are repeated here.
@@ -95,7 +98,8 @@ pub struct UnackedMessage {
 }
 
 /// The result of releasing a consumer's messages.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Released {
     /// The number of messages that were requeued.
@@ -103,7 +107,8 @@ pub struct Released {
 }
 
 /// The queues that are paused, or whose consumers make no progress.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct StuckList {
     /// At most 100, by vhost and name. A queue with several problems is listed for each.
@@ -116,9 +121,8 @@ pub struct StuckList {
 }
 
 /// A queue with one finding of its explanation.
-#[derive(
-    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct StuckQueue {
     pub vhost: String,
@@ -129,7 +133,8 @@ pub struct StuckQueue {
 }
 
 /// The pause of a queue's deliveries.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Pause {
     /// The user who paused the queue.

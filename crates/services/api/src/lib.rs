@@ -4,6 +4,8 @@
 //! their links are relative to `docs/reference`. A field is `null` if it is an `Option`, and absent
 //! instead if it also has `skip_serializing_if`.
 //!
+//! The types derive their schemas only in this crate's tests, which generate that document.
+//!
 //! Tools talk to other releases and to RabbitMQ, so every struct has defaults, states are strings,
 //! and responses are parsed with [`read`].
 //!
@@ -25,6 +27,7 @@ mod missing;
 mod nodes;
 pub mod openapi;
 mod overview;
+mod parameters;
 mod permitted;
 mod queues;
 mod routing;
@@ -48,6 +51,7 @@ pub use messages::*;
 pub use missing::*;
 pub use nodes::*;
 pub use overview::*;
+pub use parameters::*;
 pub use permitted::*;
 pub use queues::*;
 pub use routing::*;

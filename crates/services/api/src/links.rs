@@ -1,11 +1,11 @@
 //! The status of shovels and federation links.
 
 use crate::NumberOrWord;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The status of a shovel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Shovel {
     pub name: String,
@@ -52,7 +52,8 @@ pub struct Shovel {
 }
 
 /// The status of the link of a federated exchange or queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct FederationLink {
     /// `exchange` or `queue`.
@@ -83,7 +84,8 @@ pub struct FederationLink {
 }
 
 /// The fields that shovels and federation links share.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LinkStatus {
     /// Empty if no node runs the link.

@@ -1,11 +1,11 @@
 //! Publishing, getting and importing messages.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// A message from a get or a peek.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Message {
     /// The size of the whole body.
@@ -27,7 +27,8 @@ pub struct Message {
 }
 
 /// The preview of a compressed body.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Decompressed {
     /// At most 64 KiB, and no more than `truncate`.
@@ -37,7 +38,8 @@ pub struct Decompressed {
 }
 
 /// Gets messages.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct GetRequest {
     /// The maximum number of messages; a negative one gets all.
@@ -52,7 +54,8 @@ pub struct GetRequest {
 }
 
 /// Publishes a message.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PublishRequest {
     pub routing_key: String,
@@ -67,7 +70,8 @@ pub struct PublishRequest {
 }
 
 /// The result of a publish.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Published {
     /// Whether the message reached a queue.
@@ -75,14 +79,16 @@ pub struct Published {
 }
 
 /// Appends messages to a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ImportRequest {
     pub messages: Vec<ImportedMessage>,
 }
 
 /// A message with its original exchange and routing key.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ImportedMessage {
     pub exchange: String,
@@ -97,7 +103,8 @@ pub struct ImportedMessage {
 }
 
 /// The result of an import.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 // No default: a tool deletes the originals once it has read `put`.
 pub struct Imported {
     /// The number of messages that were stored.
@@ -111,7 +118,8 @@ pub struct Imported {
 }
 
 /// A pending message of a delayed message exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DelayedMessage {
     pub id: u64,

@@ -1,11 +1,11 @@
 //! Looking for a missing message: recent drops, the search of a vhost, and the route test.
 
 use crate::{Death, Object};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The drops that the nodes remember.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RecentDrops {
     /// The latest comes first.
@@ -15,7 +15,8 @@ pub struct RecentDrops {
 }
 
 /// The drops of one queue or exchange for one reason.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DropGroup {
     pub vhost: String,
@@ -42,7 +43,8 @@ pub struct DropGroup {
 }
 
 /// A message that was dropped. Its body is not kept.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DroppedMessage {
     /// The time of the drop, in Unix milliseconds.
@@ -66,7 +68,8 @@ pub struct DroppedMessage {
 }
 
 /// The connection that published a dropped message. It may have closed since.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DropPublisher {
     /// Its name in `/api/connections`, or `null` if the caller may not see it there.
@@ -77,7 +80,8 @@ pub struct DropPublisher {
 }
 
 /// One step of the search for a message.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MessageSearch {
     /// The stored messages that have the id.
@@ -95,7 +99,8 @@ pub struct MessageSearch {
 }
 
 /// A stored message with the id that was searched for.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct FoundMessage {
     /// Its queue; `amq.delayed.NAME` for a delayed message exchange.
@@ -120,7 +125,8 @@ pub struct FoundMessage {
 }
 
 /// A part of the vhost that a search has left out.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Unsearched {
     /// `not_permitted`, `exclusive`, `no_leader`, `failed` or `node_missing`.
@@ -130,7 +136,8 @@ pub struct Unsearched {
 }
 
 /// The way that a message would take.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RouteTest {
     /// The first 1,000 queues that it would reach. Behind a random exchange it reaches only one.
@@ -144,7 +151,8 @@ pub struct RouteTest {
 }
 
 /// The passage of a tested message through one exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RouteHop {
     pub name: String,
@@ -167,7 +175,8 @@ pub struct RouteHop {
 }
 
 /// A binding that matches a tested message, or nearly.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TestedBinding {
     pub destination: String,

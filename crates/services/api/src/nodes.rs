@@ -1,7 +1,6 @@
 //! Nodes, their memory and their maintenance.
 
 use crate::{Capability, ChurnRates, Details, Object, WebContext};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -17,7 +16,8 @@ pub const PLUGINS: [&str; 7] = [
 ];
 
 /// A node that answers. The fields that describe only an Erlang runtime have constant values.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Node {
     pub name: String,
@@ -98,7 +98,8 @@ pub struct Node {
 }
 
 /// RabbitMQ's Erlang and file I/O counters. They are always 0, but dashboards expect the fields.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ErlangCounters {
     pub gc_num: u64,
@@ -146,7 +147,8 @@ pub struct ErlangCounters {
 }
 
 /// A cluster member that does not answer.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UnreachableNode {
     pub name: String,
@@ -160,7 +162,8 @@ pub struct UnreachableNode {
 
 /// A node's part in its cluster. During a rolling upgrade, a node that runs an older version may
 /// report only the aliases.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Membership {
     /// The node's number in the cluster.
@@ -188,7 +191,8 @@ pub struct Membership {
 }
 
 /// A resource alarm.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeAlarm {
     pub node: String,
@@ -197,7 +201,8 @@ pub struct NodeAlarm {
 }
 
 /// The broker or a plugin, as an Erlang application.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Application {
     pub name: String,
@@ -206,7 +211,8 @@ pub struct Application {
 }
 
 /// A connection to another node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PeerConnection {
     pub name: String,
@@ -216,7 +222,8 @@ pub struct PeerConnection {
 }
 
 /// The rates of a peer connection, which are always 0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PeerRates {
     pub send_bytes_details: Details,
@@ -225,7 +232,8 @@ pub struct PeerRates {
 
 /// The message store. The fields match the
 /// [`leveret_store_*` metrics](metrics.md#leverets-metrics).
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct StoreStats {
     pub groups: u64,
@@ -240,14 +248,16 @@ pub struct StoreStats {
 }
 
 /// A node's memory.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeMemory<M: Default> {
     pub memory: M,
 }
 
 /// Memory in RabbitMQ's categories, in bytes or in percent. Those that only Erlang has are 0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MemoryBreakdown {
     pub connection_readers: u64,
@@ -289,14 +299,16 @@ pub struct MemoryBreakdown {
 }
 
 /// The memory of Erlang's tables, which is always 0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct EtsMemory {
     pub ets_tables_memory: BTreeMap<String, u64>,
 }
 
 /// The clients and queue leaders that remain on a drained node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DrainReport {
     pub connections_left: u64,
@@ -306,7 +318,8 @@ pub struct DrainReport {
 }
 
 /// A queue whose leader has not moved.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RemainingLeader {
     pub vhost: String,
@@ -314,19 +327,11 @@ pub struct RemainingLeader {
     pub reason: String,
 }
 
-/// An item of the list of nodes. Tools read both kinds as a [`Node`].
-#[derive(JsonSchema)]
-#[serde(untagged)]
-#[schemars(inline)]
-pub enum NodeEntry {
-    Running(Box<Node>),
-    Unreachable(Box<UnreachableNode>),
-}
-
 /// The total of a [`MemoryBreakdown`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
-#[schemars(inline)]
+#[cfg_attr(test, schemars(inline))]
 pub enum MemoryTotal {
     Percent(u64),
     Bytes { erlang: u64, rss: u64, allocated: u64 },

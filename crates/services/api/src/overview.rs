@@ -1,13 +1,13 @@
 //! The cluster's versions, totals and listeners, its features and its health checks.
 
 use crate::{ChurnRates, MessageStats, NodeAlarm, Object, QueueTotals};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The versions, totals, message rates and listeners of the cluster. A user without the
 /// `monitoring` tag gets the totals of their own vhosts and connections.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Overview {
     pub management_version: String,
@@ -47,7 +47,8 @@ pub struct Overview {
 }
 
 /// The periods in seconds that RabbitMQ's web UI offers for charts.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RetentionPolicies {
     pub global: Vec<u64>,
@@ -56,7 +57,8 @@ pub struct RetentionPolicies {
 }
 
 /// An exchange type or an authentication mechanism.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Capability {
     pub name: String,
@@ -68,7 +70,8 @@ pub struct Capability {
 }
 
 /// The number of objects.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ObjectTotals {
     pub connections: u64,
@@ -81,7 +84,8 @@ pub struct ObjectTotals {
 }
 
 /// An address on which a node accepts connections.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Listener {
     pub node: String,
@@ -93,7 +97,8 @@ pub struct Listener {
 }
 
 /// An HTTP listener.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct WebContext {
     pub node: String,
@@ -106,14 +111,16 @@ pub struct WebContext {
 }
 
 /// An extension of RabbitMQ's web UI.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Extension {
     pub javascript: String,
 }
 
 /// A feature flag of RabbitMQ. All are enabled.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct FeatureFlag {
     pub name: String,
@@ -128,7 +135,8 @@ pub struct FeatureFlag {
 }
 
 /// A feature that RabbitMQ deprecates. All are permitted.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DeprecatedFeature {
     pub name: String,
@@ -140,7 +148,8 @@ pub struct DeprecatedFeature {
 }
 
 /// The result of a health check. Each check has only the fields that concern it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HealthCheck {
     /// `ok` or `failed`.
@@ -169,7 +178,8 @@ pub struct HealthCheck {
 }
 
 /// A listener's certificate that expires within the period.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ExpiringCertificate {
     pub node: String,
@@ -179,7 +189,8 @@ pub struct ExpiringCertificate {
 }
 
 /// A queue that fails a health check.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CriticalQueue {
     pub name: String,

@@ -1,11 +1,11 @@
 //! The caller's own permissions, from which the web UI decides which actions to offer.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The names for which the caller has each permission in a vhost: `all`, `none`, or `some` if that
 /// depends on the name.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PermittedInVhost {
     pub vhost: String,
@@ -15,7 +15,8 @@ pub struct PermittedInVhost {
 }
 
 /// The caller's permissions on one queue or exchange, which need not exist.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Permitted {
     pub configure: bool,

@@ -4,11 +4,11 @@ use crate::{
     ChannelFlow, ConnectionDetails, Consumer, Details, ExchangeFlow, MessageStats, NumberOrWord,
     Object, Pause,
 };
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A queue. The counts are absent while it is down, and with `disable_stats`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Queue {
     pub name: String,
@@ -145,7 +145,8 @@ pub struct Queue {
 }
 
 /// The redundancy of a replicated queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ReplicaCounts {
     /// The [target](cluster.md#replica-counts) number of replicas.
@@ -157,7 +158,8 @@ pub struct ReplicaCounts {
 }
 
 /// Declares a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct QueueRequest {
     /// The default is `false`.
@@ -174,7 +176,8 @@ pub struct QueueRequest {
 }
 
 /// Starts or cancels mirror synchronisation.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ActionRequest {
     /// `sync` or `cancel_sync`.
@@ -182,14 +185,16 @@ pub struct ActionRequest {
 }
 
 /// Names the node of a replica.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeRequest {
     pub node: String,
 }
 
 /// Selects the queues that get a replica.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct GrowRequest {
     /// `all`, the default, or `even` for queues with an even number of replicas.
@@ -204,7 +209,8 @@ pub struct GrowRequest {
 }
 
 /// The result of adding or removing the replica of one queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ReplicaResult {
     pub vhost: String,
@@ -215,7 +221,8 @@ pub struct ReplicaResult {
 }
 
 /// A replica of a quorum queue. The positions are empty strings if its node does not answer.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ReplicaStatus {
     #[serde(rename = "Node Name")]
@@ -246,7 +253,8 @@ pub struct ReplicaStatus {
 
 /// The reasons why a queue is slow or stuck.
 // A tool reads the cause `C` as a string, because a newer broker has more causes.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Explanation<C> {
     /// The queue's state, or `null` unless its leader has reported.
     pub summary: Option<String>,
@@ -265,7 +273,8 @@ impl<C: Ord> Explanation<C> {
 }
 
 /// A problem and its remedy, each in a sentence.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Finding<C> {
     /// The [cause](../guide/troubleshooting.md#a-slow-or-stuck-queue), for programs.
     pub cause: C,
@@ -273,4 +282,48 @@ pub struct Finding<C> {
     pub problem: String,
     #[serde(default)]
     pub advice: String,
+}
+
+/// A kind of problem. The order is that of the report: a cause precedes its consequences, and a
+/// stop precedes a slowdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    NoMajority,
+    NoReplicaInSync,
+    LeaderDown,
+    LeaderUnreachable,
+    NoQuorum,
+    Alarm,
+    LeaderChanging,
+    Paused,
+    DeadLetterExchangeMissing,
+    DeadLettersLost,
+    ConsumerStuck,
+    RequeueLoop,
+    ConsumerRequeuing,
+    DeliveryOverdue,
+    ConsumerReleased,
+    QueueFull,
+    SlowDisk,
+    FollowerLagging,
+    NoConsumer,
+    ConsumerUnreachable,
+    LookAheadFull,
+    PrefetchFull,
+    GroupsBusy,
+    ConsumerNotReading,
+    SingleActiveConsumer,
+    DeadLettersWaiting,
+    MessagesDelayed,
+    FollowerSyncing,
+    FollowerOutOfSync,
+}
+
+impl Cause {
+    /// Returns a finding with this cause.
+    pub fn finding(self, problem: impl Into<String>, advice: impl Into<String>) -> Finding<Self> {
+        Finding { cause: self, problem: problem.into(), advice: advice.into() }
+    }
 }

@@ -1,11 +1,11 @@
 //! Exchanges and bindings.
 
 use crate::{ChannelFlow, ExchangeDefinition, MessageStats, Object, QueueFlow};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// An exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Exchange {
     #[serde(flatten)]
@@ -25,7 +25,8 @@ pub struct Exchange {
 }
 
 /// Declares an exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ExchangeRequest {
     /// The default is `direct`.
@@ -45,7 +46,8 @@ pub struct ExchangeRequest {
 }
 
 /// A binding.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Binding {
     pub source: String,
@@ -63,7 +65,8 @@ pub struct Binding {
 }
 
 /// Creates a binding.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BindingRequest {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,10 +1,10 @@
 //! Counters, queue lengths and their rates.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The rate of the counter whose name precedes `_details`, and its samples if requested.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Details {
     /// The change per second between the last two samples.
@@ -24,7 +24,8 @@ pub struct Details {
 }
 
 /// The value of a counter at one time.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Sample {
     pub sample: u64,
@@ -34,7 +35,8 @@ pub struct Sample {
 
 /// The time since which all nodes have measured. Older samples are padding, or for queue lengths
 /// the peaks of the [history](timeline.md#history).
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct OldestSample {
     /// Unix milliseconds.
@@ -42,7 +44,8 @@ pub struct OldestSample {
 }
 
 /// Message counters. A group of them is absent until one of its counters is not 0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MessageStats {
     /// Messages published.
@@ -124,7 +127,8 @@ pub struct MessageStats {
 }
 
 /// The number of messages in a set of queues.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct QueueTotals {
     pub messages: u64,
@@ -139,7 +143,8 @@ pub struct QueueTotals {
 }
 
 /// The number of objects that were created and deleted.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ChurnRates {
     pub connection_created: u64,

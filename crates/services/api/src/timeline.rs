@@ -1,10 +1,10 @@
 //! The timeline of events, and the history of queue lengths, rates and resources.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The entries of the [timeline](timeline.md) that match a query.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Timeline {
     /// The newest comes first.
@@ -14,7 +14,8 @@ pub struct Timeline {
 }
 
 /// One [event](timeline.md#events), or a tally of similar events within a minute.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TimelineEntry {
     /// The same on every node.
@@ -42,7 +43,8 @@ pub struct TimelineEntry {
 }
 
 /// The [history](timeline.md#history) of the cluster, a node, a vhost or a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct History {
     /// The start of the range, in Unix milliseconds.
@@ -58,7 +60,8 @@ pub struct History {
 }
 
 /// The peaks within one step. Rates are in messages per second.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HistoryPoint {
     /// The start of the step, in Unix milliseconds.
@@ -84,7 +87,8 @@ pub struct HistoryPoint {
 }
 
 /// The peaks of one queue within a range.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BusyQueue {
     pub vhost: String,

@@ -1,11 +1,11 @@
 //! The publishers, flows and live tail of a queue or exchange.
 
 use crate::{ChannelDetails, Message, MessageStats, QueueName};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The [top publishers](publishers.md#top-publishers) of a queue or exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TopPublishers {
     /// The highest rate comes first.
@@ -17,7 +17,8 @@ pub struct TopPublishers {
 }
 
 /// All connections with one name and user, or another source of messages.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TopPublisher {
     #[serde(flatten)]
@@ -43,9 +44,8 @@ pub struct TopPublisher {
 }
 
 /// The identity of a publisher.
-#[derive(
-    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MessageSource {
     /// The [kind of publisher](publishers.md#kinds-of-publisher), such as `connection`.
@@ -57,7 +57,8 @@ pub struct MessageSource {
 }
 
 /// The messages that were published since the last poll of a [live tail](publishers.md#live-tail).
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TailPage {
     /// The oldest comes first.
@@ -73,7 +74,8 @@ pub struct TailPage {
 }
 
 /// A copy of a published message, with at most 4 KiB of its body.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TailedMessage {
     /// When it was published, in Unix milliseconds.
@@ -90,7 +92,8 @@ pub struct TailedMessage {
 }
 
 /// The [flows](publishers.md#rabbitmqs-fields) into and out of a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct QueueFlows {
     pub incoming: Vec<ExchangeFlow>,
@@ -98,7 +101,8 @@ pub struct QueueFlows {
 }
 
 /// The messages that were published to an exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ExchangeFlow {
     pub exchange: ExchangeName,
@@ -106,7 +110,8 @@ pub struct ExchangeFlow {
 }
 
 /// The messages that were routed to a queue, or delivered from it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct QueueFlow {
     pub queue: QueueName,
@@ -114,7 +119,8 @@ pub struct QueueFlow {
 }
 
 /// The messages that a channel has published or received.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ChannelFlow {
     pub channel_details: ChannelDetails,
@@ -122,7 +128,8 @@ pub struct ChannelFlow {
 }
 
 /// The name of an exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ExchangeName {
     pub name: String,

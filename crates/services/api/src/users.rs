@@ -1,11 +1,11 @@
 //! Users, their permissions and their logins.
 
 use crate::{Limits, Words};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A user of the internal backend.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct User {
     pub name: String,
@@ -19,7 +19,8 @@ pub struct User {
 
 /// Creates or updates a user. Without `password` and `password_hash`, the user cannot log in with a
 /// password.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UserRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -34,14 +35,16 @@ pub struct UserRequest {
 }
 
 /// Deletes users. Those that do not exist are ignored.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BulkDeleteRequest {
     pub users: Vec<String>,
 }
 
 /// The limits of a user who has any.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UserLimits {
     pub user: String,
@@ -49,7 +52,8 @@ pub struct UserLimits {
 }
 
 /// A user's permissions in a virtual host.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Permission {
     pub user: String,
@@ -59,7 +63,8 @@ pub struct Permission {
 }
 
 /// Sets a user's permissions, as regular expressions for the names of queues and exchanges.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PermissionRequest {
     pub configure: String,
@@ -68,7 +73,8 @@ pub struct PermissionRequest {
 }
 
 /// A user's permissions on a topic exchange.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TopicPermission {
     pub user: String,
@@ -78,7 +84,8 @@ pub struct TopicPermission {
 }
 
 /// Sets a user's permissions on a topic exchange, as regular expressions for routing keys.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TopicPermissionRequest {
     pub exchange: String,
@@ -87,7 +94,8 @@ pub struct TopicPermissionRequest {
 }
 
 /// The authenticated user.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Identity {
     pub name: String,
@@ -96,7 +104,8 @@ pub struct Identity {
 }
 
 /// The fields of the login form.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LoginForm {
     pub username: String,
@@ -104,7 +113,8 @@ pub struct LoginForm {
 }
 
 /// The result of a login. The broker keeps no session.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Session {
     pub user: Identity,
@@ -112,7 +122,8 @@ pub struct Session {
 }
 
 /// The credentials for the `Authorization` header.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Token {
     /// Always `basic`.
@@ -122,7 +133,8 @@ pub struct Token {
 }
 
 /// A password to check.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct AuthenticateRequest {
     pub name: String,
@@ -130,7 +142,8 @@ pub struct AuthenticateRequest {
 }
 
 /// The hash of a password.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HashedPassword {
     /// In base64.
@@ -138,7 +151,8 @@ pub struct HashedPassword {
 }
 
 /// The authentication attempts of one protocol.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LoginAttempts {
     pub protocol: String,

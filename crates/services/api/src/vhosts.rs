@@ -1,13 +1,13 @@
 //! Virtual hosts, with their limits, policies and parameters.
 
 use crate::{Details, MessageStats, Object, QueueTotals, Words};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// A virtual host, with the totals of its queues and connections.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Vhost {
     pub name: String,
@@ -30,7 +30,8 @@ pub struct Vhost {
 }
 
 /// The settings of a virtual host.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct VhostMetadata {
     pub description: String,
@@ -41,7 +42,8 @@ pub struct VhostMetadata {
 }
 
 /// Creates or updates a virtual host. An omitted description, tag list or queue type is cleared.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct VhostRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,7 +61,8 @@ pub struct VhostRequest {
 }
 
 /// The limits of a virtual host that has any.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct VhostLimits {
     pub vhost: String,
@@ -67,7 +70,8 @@ pub struct VhostLimits {
 }
 
 /// The limits that are set on a virtual host or a user.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Limits {
     #[serde(rename = "max-connections", skip_serializing_if = "Option::is_none")]
@@ -81,7 +85,8 @@ pub struct Limits {
 }
 
 /// A policy or an operator policy.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Policy {
     /// Absent in the definitions of one vhost.
@@ -98,7 +103,8 @@ pub struct Policy {
 }
 
 /// Sets a policy or an operator policy.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PolicyRequest {
     /// A regular expression for the names of queues and exchanges.
@@ -114,7 +120,8 @@ pub struct PolicyRequest {
 }
 
 /// A runtime parameter of a virtual host.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Parameter {
     /// Absent in the definitions of one vhost.
@@ -126,7 +133,8 @@ pub struct Parameter {
 }
 
 /// A global runtime parameter.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct GlobalParameter {
     pub name: String,

@@ -1,13 +1,13 @@
 //! Browsing, replaying and redriving the messages of a queue.
 
 use crate::{Amqp10Message, Message, Object};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// One page of a queue's messages.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BrowsePage<M: Default> {
     pub messages: Vec<M>,
@@ -16,7 +16,8 @@ pub struct BrowsePage<M: Default> {
 }
 
 /// The extent of one request's scan.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ScanProgress {
     /// The `from` of the next request, or `null` at the end.
@@ -37,7 +38,8 @@ pub struct ScanProgress {
 }
 
 /// A message with its place in a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BrowsedMessage {
     /// The message's id in this queue.
@@ -73,7 +75,8 @@ pub struct BrowsedMessage {
 }
 
 /// The first time that a message was dead-lettered.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Death {
     pub queue: String,
@@ -85,7 +88,8 @@ pub struct Death {
 }
 
 /// The messages of one scan, counted by their first death.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Summary {
     /// The largest comes first.
@@ -99,7 +103,8 @@ pub struct Summary {
 }
 
 /// The messages with one source queue and reason.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SummaryGroup {
     /// The queue of the first death, or `null` for messages that are not dead letters.
@@ -117,7 +122,8 @@ pub struct SummaryGroup {
 }
 
 /// Edits a message and sends it to a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ReplayRequest {
     /// The target queue. The default is the queue that first dead-lettered the message.
@@ -139,7 +145,8 @@ pub struct ReplayRequest {
 }
 
 /// The result of a replay.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Replayed {
     /// The target queue.
@@ -149,7 +156,8 @@ pub struct Replayed {
 }
 
 /// Starts a redrive, a move or a deletion.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RedriveRequest {
     pub vhost: String,
@@ -197,7 +205,8 @@ pub struct RedriveRequest {
 }
 
 /// The request and the progress of a redrive, a move or a deletion.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Redrive {
     /// The number of the job.
@@ -248,7 +257,8 @@ pub struct Redrive {
 }
 
 /// A message that could not be moved.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RedriveFailure {
     /// The id under which the message is browsed.

@@ -10,7 +10,6 @@ use crate::caller::{Caller, forwarded_scopes, forwarded_tags};
 use crate::error::ApiError;
 use crate::{Client, State};
 use axum::body::Bytes;
-use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -19,7 +18,6 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -39,7 +37,7 @@ const LOCAL_ONLY: &str = "leveret-part";
 const MISSING: HeaderName = HeaderName::from_static("leveret-missing-nodes");
 
 /// The parts of an incoming request that are needed to send it to peers.
-pub(crate) struct ApiRequest {
+pub(crate) struct RequestHead {
     method: String,
     path: String,
     query: String,
@@ -73,29 +71,24 @@ fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// Returns whether the request is from a peer that wants only this node's data.
-pub(crate) fn is_local_only(parts: &Parts) -> bool {
-    matches!(parts.extensions.get(), Some(Client::Node(_)))
-        && parts.headers.contains_key(LOCAL_ONLY)
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for ApiRequest {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+impl RequestHead {
+    pub(crate) fn of(parts: &Parts) -> Self {
         let reason = parts.headers.get("x-reason").and_then(|value| value.to_str().ok());
-        Ok(Self {
+        let is_from_peer = matches!(parts.extensions.get(), Some(Client::Node(_)));
+        Self {
             method: parts.method.to_string(),
             // A nested router sees the path without the `/api` prefix.
             path: format!("/api{}", parts.uri.path()),
             query: parts.uri.query().unwrap_or_default().to_owned(),
             reason: reason.map(str::to_owned),
-            local_only: is_local_only(parts),
-        })
+            local_only: is_from_peer && parts.headers.contains_key(LOCAL_ONLY),
+        }
     }
-}
 
-impl ApiRequest {
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.reason.as_deref()
+    }
+
     pub(crate) fn path(&self) -> &str {
         &self.path
     }
@@ -176,7 +169,7 @@ impl PeerResults {
 
 impl State {
     /// Collects every peer's partial result.
-    pub(crate) async fn gather(&self, caller: &Caller, request: &ApiRequest) -> PeerResults {
+    pub(crate) async fn gather(&self, caller: &Caller, request: &RequestHead) -> PeerResults {
         let mut peers = PeerResults::default();
         let mut responses = self.broadcast(caller, request).await;
         responses.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -194,7 +187,7 @@ impl State {
     pub(crate) async fn broadcast_find(
         &self,
         caller: &Caller,
-        request: &ApiRequest,
+        request: &RequestHead,
     ) -> Option<Response> {
         let response = self.broadcast(caller, request).await;
         let found = response.into_iter().filter_map(|(_, response)| response);
@@ -205,7 +198,7 @@ impl State {
     pub(crate) async fn peer_responses(
         &self,
         caller: &Caller,
-        request: &ApiRequest,
+        request: &RequestHead,
     ) -> Vec<PeerResponse> {
         self.broadcast(caller, request)
             .await
@@ -217,7 +210,7 @@ impl State {
     async fn broadcast(
         &self,
         caller: &Caller,
-        request: &ApiRequest,
+        request: &RequestHead,
     ) -> Vec<(Arc<str>, Option<PeerResponse>)> {
         let members = if request.local_only { Vec::new() } else { self.cluster.members() };
         let mut response = Vec::new();
@@ -248,7 +241,7 @@ impl State {
         &self,
         node: &str,
         caller: &Caller,
-        request: &ApiRequest,
+        request: &RequestHead,
         body: Vec<u8>,
     ) -> Result<Response, ApiError> {
         self.ask_one(node, caller, request, body).await.map(relay)
@@ -259,7 +252,7 @@ impl State {
         &self,
         node: &str,
         caller: &Caller,
-        request: &ApiRequest,
+        request: &RequestHead,
     ) -> Result<Response, ApiError> {
         let response = self.ask_one(node, caller, request, Vec::new()).await?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -275,7 +268,7 @@ impl State {
         &self,
         node: &str,
         caller: &Caller,
-        request: &ApiRequest,
+        request: &RequestHead,
         body: Vec<u8>,
     ) -> Result<PeerResponse, ApiError> {
         let response = self.cluster.ask(node, request.to_peer_request(caller, false, body)).await;

@@ -1,5 +1,5 @@
-//! The HTTP API's middleware. `routes` has the route table, and each other submodule holds the
-//! handlers of one resource.
+//! The HTTP API's middleware. `routes` has the route table and the dispatcher, `request` the
+//! argument of handlers, and each other submodule the handlers of one resource.
 
 mod bindings;
 mod connections;
@@ -25,7 +25,8 @@ mod queue_actions;
 mod queues;
 mod redrives;
 mod replicas;
-mod routes;
+mod request;
+pub(crate) mod routes;
 pub mod service_bus;
 mod sessions;
 mod stats;
@@ -42,8 +43,7 @@ use crate::audit;
 use crate::caller::{Caller, check_exists, read};
 use crate::error::ApiError;
 use axum::Router;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, Request};
+use axum::extract;
 use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn, map_response};
@@ -55,6 +55,7 @@ use leveret_engine::topology::Topology;
 use leveret_engine::view::MemberView;
 use leveret_engine::{BrokerError, QueueMeta};
 use percent_encoding::percent_decode;
+use request::Request;
 use serde::Serialize;
 use std::sync::Arc;
 use tower::util::MapRequest;
@@ -96,7 +97,7 @@ async fn add_security_headers(mut response: Response) -> Response {
 
 /// Strips a trailing slash from the path. Flower, for example, requests `/api/queues/`.
 // rabbitmq: cowboy treats both as the same path
-fn strip_trailing_slash(mut request: Request) -> Request {
+fn strip_trailing_slash(mut request: extract::Request) -> extract::Request {
     let uri = request.uri();
     let Some(path) = uri.path().strip_suffix('/').filter(|path| !path.is_empty()) else {
         return request;
@@ -109,7 +110,7 @@ fn strip_trailing_slash(mut request: Request) -> Request {
 }
 
 /// Turns the 405 response to an OPTIONS request into a 200, keeping its `Allow` header.
-async fn options(request: Request, next: Next) -> Response {
+async fn options(request: extract::Request, next: Next) -> Response {
     let is_options = request.method() == Method::OPTIONS;
     let mut response = next.run(request).await;
     if is_options && response.status() == StatusCode::METHOD_NOT_ALLOWED {
@@ -120,7 +121,7 @@ async fn options(request: Request, next: Next) -> Response {
 
 /// Rejects a path with a malformed percent escape (400) or invalid UTF-8 (404).
 // rabbitmq: cowboy returns 400 for a malformed escape
-async fn check_path_encoding(request: Request, next: Next) -> Response {
+async fn check_path_encoding(request: extract::Request, next: Next) -> Response {
     let path = request.uri().path().as_bytes();
     let is_hex = |at: usize| path.get(at).is_some_and(u8::is_ascii_hexdigit);
     let mut escapes = path.iter().enumerate().filter(|(_, byte)| **byte == b'%');
@@ -131,14 +132,6 @@ async fn check_path_encoding(request: Request, next: Next) -> Response {
         return ApiError::not_found().into_response();
     }
     next.run(request).await
-}
-
-/// A request's query parameters, or the reason why they are invalid.
-type MaybeQuery<T> = Result<Query<T>, QueryRejection>;
-
-/// Returns the parameters, or a 400 error in the API's format.
-fn parse_query<T>(query: MaybeQuery<T>) -> Result<T, ApiError> {
-    query.map(|Query(query)| query).map_err(|error| ApiError::bad_request(error.body_text()))
 }
 
 /// Returns a 200 response with a JSON body.
@@ -196,6 +189,11 @@ impl State {
         f: impl FnOnce(&Topology) -> R,
     ) -> Result<R, ApiError> {
         self.read(|topology| caller.check_objects_visible(topology, vhost).map(|()| f(topology)))
+    }
+
+    /// Fails with 404 if the vhost does not exist or the caller may not see its objects.
+    fn check_vhost_access(&self, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
+        self.read(|topology| caller.check_objects_visible(topology, vhost))
     }
 
     /// Fails with 404 if the vhost does not exist. Does not check permissions.

@@ -7,7 +7,7 @@ pub(crate) use backend::{forwarded_scopes, forwarded_tags};
 use crate::aggregate;
 use crate::error::ApiError;
 use crate::{Client, State};
-use axum::extract::{self, FromRequestParts, Request};
+use axum::extract::{self, Request};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap};
@@ -15,6 +15,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api::openapi::Access;
 use leveret_engine::AuthError;
 use leveret_engine::auth::{Credentials, Grant, LoginError, LoginProtocol, LoginRequest, User};
 use leveret_engine::topology::Topology;
@@ -49,19 +50,9 @@ impl AuthenticatedUser {
     }
 }
 
-/// An authenticated user. As an extractor it requires a tag that grants API access.
+/// The user of a request.
 pub(crate) struct Caller {
     user: Arc<User>,
-}
-
-impl FromRequestParts<Arc<State>> for Caller {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, ApiError> {
-        let caller = Self::authenticate(parts, state).await?;
-        backend::prefetch_vhosts(&caller, parts, state).await;
-        Ok(caller)
-    }
 }
 
 /// Middleware that admits only users with the `monitoring` or `administrator` tag.
@@ -76,6 +67,23 @@ pub(crate) async fn admit_monitors(
 }
 
 impl Caller {
+    /// Returns the caller of a request without a login, who has no tags and no permissions.
+    pub(crate) fn anonymous() -> Self {
+        Self { user: Arc::new(User::from_token("".into(), Vec::new(), Grant::default())) }
+    }
+
+    /// Authenticates a request to the API, and requires a tag that grants access to it. `vhost` is
+    /// the one in the path.
+    pub(crate) async fn of_request(
+        state: &State,
+        parts: &Parts,
+        vhost: Option<&str>,
+    ) -> Result<Self, ApiError> {
+        let caller = Self::authenticate(parts, state).await?;
+        backend::prefetch_vhosts(&caller, parts.uri.path(), vhost, state).await;
+        Ok(caller)
+    }
+
     async fn authenticate(parts: &Parts, state: &State) -> Result<Self, ApiError> {
         let user = match parts.extensions.get() {
             Some(Client::Trusted) => Arc::new(User::operator()),
@@ -144,10 +152,8 @@ impl Caller {
     /// Like [`Self::of`], and checks for a management tag.
     fn admit(user: Arc<User>, extensions: &Extensions) -> Result<Self, ApiError> {
         let caller = Self::of(user, extensions);
-        if caller.has_any(&API_TAGS) {
-            return Ok(caller);
-        }
-        Err(ApiError::not_allowed("Not management user"))
+        caller.require(Access::Management)?;
+        Ok(caller)
     }
 }
 
@@ -215,9 +221,22 @@ impl Caller {
         self.user.has_tag(ADMINISTRATOR)
     }
 
+    /// Requires a tag that a route with this access accepts.
+    pub(crate) fn require(&self, access: Access) -> Result<(), ApiError> {
+        match access {
+            Access::Anonymous => Ok(()),
+            Access::Management => self.require_any_tag(&API_TAGS, "Not management user"),
+            Access::Policymaker => {
+                self.require_any_tag(&[ADMINISTRATOR, POLICYMAKER], NOT_AUTHORISED)
+            }
+            Access::Monitoring => self.require_monitoring(),
+            Access::Administrator => self.require_administrator(),
+        }
+    }
+
     /// Requires the `administrator` tag.
     pub(crate) fn require_administrator(&self) -> Result<(), ApiError> {
-        self.require_any_tag(&[ADMINISTRATOR], "Not administrator user")
+        self.require_any_tag(&[ADMINISTRATOR], NOT_ADMINISTRATOR)
     }
 
     /// Requires the `monitoring` or `administrator` tag.
@@ -225,33 +244,13 @@ impl Caller {
         self.require_any_tag(&[ADMINISTRATOR, MONITORING], "Not monitor user")
     }
 
-    /// Requires the `monitoring` or `administrator` tag, unless the caller is `user`.
-    // rabbitmq: seen with 4.3
-    pub(crate) fn require_monitoring_or_self(&self, user: &str) -> Result<(), ApiError> {
-        if *self.user.name == *user {
-            return Ok(());
-        }
-        self.require_any_tag(&[ADMINISTRATOR, MONITORING], NOT_AUTHORISED)
-    }
-
-    /// Requires the `policymaker` or `administrator` tag.
-    pub(crate) fn require_policymaker(&self) -> Result<(), ApiError> {
-        self.require_any_tag(&[ADMINISTRATOR, POLICYMAKER], NOT_AUTHORISED)
-    }
-
-    /// Requires the `policymaker` or `administrator` tag, and access to the vhost.
-    pub(crate) fn require_policymaker_in(
+    /// Requires permissions in the vhost. Administrators need none to read.
+    // rabbitmq: seen with 3.10 and 4.3
+    pub(crate) fn require_vhost_access(
         &self,
         topology: &Topology,
         vhost: &str,
     ) -> Result<(), ApiError> {
-        self.require_policymaker()?;
-        self.require_vhost_access(topology, vhost)
-    }
-
-    /// Requires permissions in the vhost. Administrators need none to read.
-    // rabbitmq: seen with 3.10 and 4.3
-    fn require_vhost_access(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
         if self.can_list_objects(topology, vhost) { Ok(()) } else { Err(hidden_vhost()) }
     }
 
@@ -321,7 +320,10 @@ impl Caller {
 }
 
 /// RabbitMQ's error text for a user who lacks the tag for an object.
-const NOT_AUTHORISED: &str = "User not authorised to access object";
+pub(crate) const NOT_AUTHORISED: &str = "User not authorised to access object";
+
+/// RabbitMQ's error text for a user who lacks the `administrator` tag.
+pub(crate) const NOT_ADMINISTRATOR: &str = "Not administrator user";
 
 /// Fails with 404 if the vhost does not exist.
 pub(crate) fn check_exists(topology: &Topology, vhost: &str) -> Result<(), ApiError> {

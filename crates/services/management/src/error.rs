@@ -17,11 +17,13 @@ pub(crate) struct ApiError {
     reason: Value,
     /// Whether to send `WWW-Authenticate`, which makes a browser prompt for a password.
     challenge: bool,
+    /// Whether the body is the reason as plain text instead of JSON.
+    is_text: bool,
 }
 
 impl ApiError {
     fn new(status: StatusCode, error: &'static str, reason: impl Into<Value>) -> Self {
-        Self { status, error, reason: reason.into(), challenge: false }
+        Self { status, error, reason: reason.into(), challenge: false, is_text: false }
     }
 
     /// 400: the request is invalid.
@@ -96,6 +98,11 @@ impl ApiError {
             self.reason = Value::String(format!("{{{word},<<\"{what}\">>}}"));
         }
         self
+    }
+
+    /// Makes the body plain text, as it is for a malformed id and for some malformed queries.
+    pub(crate) fn into_text(self) -> Self {
+        Self { is_text: true, ..self }
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -222,6 +229,9 @@ impl IntoResponse for ApiError {
         // rabbitmq: cowboy sends a 405 with an `Allow` header and no body
         if self.status == StatusCode::METHOD_NOT_ALLOWED {
             return self.status.into_response();
+        }
+        if self.is_text {
+            return (self.status, self.reason()).into_response();
         }
         let body = ErrorBody { error: self.error.to_owned(), reason: self.reason };
         let mut response = (self.status, axum::Json(body)).into_response();

@@ -8,14 +8,13 @@ mod replicas;
 mod tests;
 pub(crate) mod troubles;
 
+use leveret_api::Cause;
 use leveret_engine::command::Pause;
 use leveret_engine::view::holders::Troubles;
 use leveret_engine::view::{
     MemberState, MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView,
 };
 use leveret_engine::{QueueSettings, Timestamp};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// One node's knowledge of a queue and of the cluster.
@@ -70,52 +69,8 @@ pub(crate) struct LeaderFacts {
     pub(crate) is_throttling: bool,
 }
 
-/// A kind of problem. The order is that of the report: a cause precedes its consequences, and a
-/// stop precedes a slowdown.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Cause {
-    NoMajority,
-    NoReplicaInSync,
-    LeaderDown,
-    LeaderUnreachable,
-    NoQuorum,
-    Alarm,
-    LeaderChanging,
-    Paused,
-    DeadLetterExchangeMissing,
-    DeadLettersLost,
-    ConsumerStuck,
-    RequeueLoop,
-    ConsumerRequeuing,
-    DeliveryOverdue,
-    ConsumerReleased,
-    QueueFull,
-    SlowDisk,
-    FollowerLagging,
-    NoConsumer,
-    ConsumerUnreachable,
-    LookAheadFull,
-    PrefetchFull,
-    GroupsBusy,
-    ConsumerNotReading,
-    SingleActiveConsumer,
-    DeadLettersWaiting,
-    MessagesDelayed,
-    FollowerSyncing,
-    FollowerOutOfSync,
-}
-
 /// A problem and its remedy.
 pub(crate) type Finding = leveret_api::Finding<Cause>;
-
-impl Cause {
-    fn finding(self, problem: impl Into<String>, advice: impl Into<String>) -> Finding {
-        Finding { cause: self, problem: problem.into(), advice: advice.into() }
-    }
-}
 
 /// The findings about a queue, and its state if the leader has reported it.
 pub(crate) type Explanation = leveret_api::Explanation<Cause>;

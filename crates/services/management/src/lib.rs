@@ -5,7 +5,7 @@
 //! `NodeView`, changes it through `Proposer`, and reaches peers through `Cluster`.
 //!
 //! ```text
-//!  request ─▶ caller (authenticate, check tags) ─▶ api/* ─▶ Registry, NodeView   read
+//!  request ─▶ routes (login, tag, forwarding) ───▶ api/* ─▶ Registry, NodeView   read
 //!                                                    ├────▶ Propose              change
 //!                                                    ├────▶ aggregate ─▶ peers   merge
 //!          ◀─ list (filter, sort, page, stream) ◀────┘

@@ -9,13 +9,11 @@ mod tests;
 pub(crate) use rows::{Key, PeerStats, Row, Rows, write_json};
 pub(crate) use stream::{JsonObject, JsonStream, LISTING};
 
-use crate::aggregate::{self, PeerResults};
+use crate::aggregate::PeerResults;
 use crate::error::ApiError;
 use crate::filter::{FILTERING, Filter};
 use crate::samples::Range;
 use axum::body::Bytes;
-use axum::extract::{FromRequestParts, Query};
-use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use columns::Columns;
 use leveret_api as api;
@@ -126,18 +124,8 @@ struct PeerPage<'a> {
     items: &'a RawValue,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for ListQuery {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
-            .map_err(|error| ApiError::bad_request(error.body_text()))?;
-        Self::new(pairs, aggregate::is_local_only(parts))
-    }
-}
-
 impl ListQuery {
-    fn new(pairs: Vec<(String, String)>, is_from_peer: bool) -> Result<Self, ApiError> {
+    pub(crate) fn new(pairs: Vec<(String, String)>, is_from_peer: bool) -> Result<Self, ApiError> {
         let page_size_max = if is_from_peer { usize::MAX } else { PAGE_SIZE_MAX };
         let get =
             |key: &str| pairs.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str());

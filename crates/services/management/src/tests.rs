@@ -9,7 +9,7 @@ mod link_owners;
 mod links;
 mod messages;
 mod redrives;
-mod reference;
+mod routes;
 mod sign_on;
 mod timeline;
 

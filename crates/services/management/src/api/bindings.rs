@@ -3,13 +3,11 @@
 //! A binding is identified by its `properties_key`: the routing key, followed by a hash of the
 //! arguments if there are any.
 
-use super::{ApiResult, App, no_content};
-use crate::body::RequestBody;
+use super::{ApiResult, App, Request, no_content};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::{Key, ListQuery, Rows};
-use axum::extract::{Path, State};
+use crate::list::{Key, Rows};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use base64::Engine as _;
@@ -106,12 +104,11 @@ fn bindings_to(vhost: &Vhost, destination: &Destination) -> Vec<Binding> {
 /// list.
 // rabbitmq: seen with 3.10 and 4.3
 async fn reply_with(
-    app: App,
-    caller: &Caller,
+    request: Request,
     vhost: String,
-    query: ListQuery,
     pick: impl FnOnce(&Vhost) -> Vec<Binding> + Send + 'static,
 ) -> ApiResult {
+    let Request { app, caller, query, .. } = request;
     let exists = app.read(|topology| match topology.vhost(&vhost) {
         Some(_) => caller.check_objects_visible(topology, &vhost).map(|()| true),
         None => Ok(false),
@@ -129,7 +126,8 @@ fn rows(vhost: &Vhost, bindings: impl IntoIterator<Item = Binding>) -> Rows {
     Rows::lazy(bindings, |_| Key::default(), move |binding| to_api(&vhost, binding))
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+pub(super) async fn list(request: Request) -> ApiResult {
+    let Request { app, caller, query, .. } = request;
     let select = move |topology: &Topology| {
         let mut all = Rows::default();
         for vhost in
@@ -142,47 +140,31 @@ pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuer
     query.reply(move |_| app.read(select)).await
 }
 
-pub(super) async fn list_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    app.read_vhost(&caller, &vhost, |_| ())?;
-    reply_with(app, &caller, vhost, query, of_vhost).await
+pub(super) async fn list_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    request.app.check_vhost_access(&request.caller, &vhost)?;
+    reply_with(request, vhost, of_vhost).await
 }
 
-pub(super) async fn from_exchange(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    reply_with(app, &caller, vhost, query, move |vhost| match super::exchange_name(&name) {
+pub(super) async fn from_exchange(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    reply_with(request, vhost, move |vhost| match super::exchange_name(&name) {
         "" => vhost.queues().map(|queue| implicit(&queue.name)).collect(),
         name => vhost.bindings_from(name).collect(),
     })
     .await
 }
 
-pub(super) async fn to_exchange(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn to_exchange(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
     let destination = Destination::Exchange(super::exchange_name(&name).into());
-    reply_with(app, &caller, vhost, query, move |vhost| bindings_to(vhost, &destination)).await
+    reply_with(request, vhost, move |vhost| bindings_to(vhost, &destination)).await
 }
 
-pub(super) async fn to_queue(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn to_queue(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
     let destination = Destination::Queue(name.into());
-    reply_with(app, &caller, vhost, query, move |vhost| bindings_to(vhost, &destination)).await
+    reply_with(request, vhost, move |vhost| bindings_to(vhost, &destination)).await
 }
 
 /// Parses the source and destination of `/bindings/V/e/S/q|e/D` without checking that they exist.
@@ -195,14 +177,10 @@ fn ends(source: &str, kind: &str, destination: &str) -> Result<(String, Destinat
     Ok((super::exchange_name(source).to_owned(), destination))
 }
 
-pub(super) async fn between(
-    State(app): State<App>,
-    Path((vhost, source, kind, destination)): Path<(String, String, String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn between(request: Request) -> ApiResult {
+    let [vhost, source, kind, destination] = request.path();
     let (source, destination) = ends(&source, &kind, &destination)?;
-    reply_with(app, &caller, vhost, query, move |vhost| {
+    reply_with(request, vhost, move |vhost| {
         let mut all = bindings_to(vhost, &destination);
         all.retain(|binding| *binding.source == *source);
         all
@@ -210,12 +188,9 @@ pub(super) async fn between(
     .await
 }
 
-pub(super) async fn post(
-    State(app): State<App>,
-    Path((vhost, source, kind, destination)): Path<(String, String, String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
+pub(super) async fn post(request: Request) -> ApiResult {
+    let [vhost, source, kind, destination] = request.path();
+    let Request { app, caller, body, .. } = request;
     let last_segment = utf8_percent_encode(&destination, PATH_ESCAPES).to_string();
     let (source, destination) = ends(&source, &kind, &destination)?;
     // The permission for the routing key is checked once the body is read.
@@ -284,40 +259,29 @@ fn check_ends(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
     }
 }
 
-/// The path parameters of `/bindings/V/e/S/q|e/D/PROPERTIES`.
-type OneBinding = (String, String, String, String, String);
-
-fn find(
-    app: &App,
-    caller: &Caller,
-    (vhost, source, kind, destination, properties): &OneBinding,
-) -> Result<Binding, ApiError> {
-    let (source, destination) = ends(source, kind, destination)?;
-    let found = app.read_vhost(caller, vhost, |topology| {
-        let mut all = bindings_to(topology.vhost(vhost)?, &destination);
+/// Returns the vhost and the binding of `/bindings/V/e/S/q|e/D/PROPERTIES`.
+fn find(request: &Request) -> Result<(String, Binding), ApiError> {
+    let [vhost, source, kind, destination, properties] = request.path();
+    let (source, destination) = ends(&source, &kind, &destination)?;
+    let found = request.app.read_vhost(&request.caller, &vhost, |topology| {
+        let mut all = bindings_to(topology.vhost(&vhost)?, &destination);
         all.retain(|binding| *binding.source == *source);
-        identified_by(&all, properties).cloned()
+        identified_by(&all, &properties).cloned()
     })?;
-    found.ok_or_else(ApiError::not_found)
+    Ok((vhost, found.ok_or_else(ApiError::not_found)?))
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path(path): Path<OneBinding>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    query.reply_one(&to_api(&path.0, &find(&app, &caller, &path)?))
+pub(super) async fn one(request: Request) -> ApiResult {
+    let (vhost, binding) = find(&request)?;
+    request.query.reply_one(&to_api(&vhost, &binding))
 }
 
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path(path): Path<OneBinding>,
-    caller: Caller,
-) -> ApiResult {
-    let spec = spec(&path.0, find(&app, &caller, &path)?);
-    caller.authorize(|| authorise(&app, &caller, &spec)).await?;
-    app.propose(&caller, Command::Unbind(spec)).await?;
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let Request { app, caller, .. } = &request;
+    let (vhost, binding) = find(&request)?;
+    let spec = spec(&vhost, binding);
+    caller.authorize(|| authorise(app, caller, &spec)).await?;
+    app.propose(caller, Command::Unbind(spec)).await?;
     no_content()
 }
 

@@ -1,16 +1,14 @@
 //! `/connections`, `/channels` and `/consumers`. Users without the `monitoring` tag see only their
 //! own.
 
-use super::{ApiResult, App, no_content, sessions, stats};
-use crate::aggregate::ApiRequest;
+use super::{ApiResult, App, Request, no_content, sessions, stats};
+use crate::aggregate::RequestHead;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, Rows};
 use crate::samples::Subject;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
-use axum::http::HeaderMap;
 use leveret_api::{
     Channel, ChannelDetails, Connection, ConnectionDetails, Consumer, Object, QueueName, read,
     to_json,
@@ -23,9 +21,6 @@ use std::sync::Arc;
 
 /// The close reason sent to the client if the request gives none.
 const CLOSE_REASON: &str = "Closed via management plugin";
-
-/// The request header that carries a close reason.
-const REASON_HEADER: &str = "x-reason";
 
 /// The value of the TLS fields in lists, for a connection without TLS. A single connection has
 /// empty strings instead.
@@ -138,13 +133,12 @@ fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
 /// Lists the connections of all nodes that the caller may see and that match `keep`. A response to
 /// a peer's request for the full list also carries the connection IDs.
 async fn reply_connections(
-    app: App,
-    caller: Caller,
-    (request, query): (ApiRequest, ListQuery),
+    request: Request,
     keep: impl Fn(&ConnectionView) -> bool + Send + 'static,
 ) -> ApiResult {
-    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
-    let has_ids = request.local_only && request.path() == CONNECTIONS;
+    let Request { app, caller, head, query, .. } = request;
+    let peers = app.gather(&caller, &head.with_query(query.peer_query())).await;
+    let has_ids = head.local_only && head.path() == CONNECTIONS;
     let rows = move |query: &ListQuery| {
         let (all, query) = (visible(&app, &caller), query.clone());
         let names =
@@ -157,29 +151,30 @@ async fn reply_connections(
     query.reply_with(peers, rows).await
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    reply_connections(app, caller, (request, query), |_| true).await
+pub(super) async fn list(request: Request) -> ApiResult {
+    reply_connections(request, |_| true).await
 }
 
-pub(super) async fn list_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    app.read_vhost(&caller, &vhost, |_| ())?;
-    reply_connections(app, caller, (request, query), move |it| *it.vhost == *vhost).await
+pub(super) async fn list_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    request.app.check_vhost_access(&request.caller, &vhost)?;
+    reply_connections(request, move |it| *it.vhost == *vhost).await
 }
 
 /// Returns whether the named connection is on this node.
-fn is_local(app: &App, wanted: &str) -> bool {
+pub(super) fn is_local(app: &App, wanted: &str) -> bool {
     app.registry.connections().iter().any(|connection| name(connection) == wanted)
+}
+
+/// Returns the name of the connection in a channel's name.
+pub(super) fn connection_of(channel: &str) -> Option<&str> {
+    channel.rsplit_once(" (").map(|(connection, _)| connection)
+}
+
+/// Returns the local connection that the path names.
+fn find_in_path(request: &Request) -> Result<ConnectionView, ApiError> {
+    let [name] = request.path();
+    find(&request.app, &request.caller, &name)
 }
 
 fn find(app: &App, caller: &Caller, wanted: &str) -> Result<ConnectionView, ApiError> {
@@ -191,92 +186,41 @@ fn find(app: &App, caller: &Caller, wanted: &str) -> Result<ConnectionView, ApiE
     Err(ApiError::not_allowed("User not authorised to access object"))
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    if !is_local(&app, &name)
-        && let Some(response) = app.broadcast_find(&caller, &request).await
-    {
-        return Ok(response);
+pub(super) async fn one(request: Request) -> ApiResult {
+    let connection = find_in_path(&request)?;
+    request.query.reply_one(&to_api(&request.app, &connection, &request.query, Some("")))
+}
+
+pub(super) async fn sessions(request: Request) -> ApiResult {
+    sessions::list(&request.app, find_in_path(&request)?.id).await
+}
+
+pub(super) async fn close(request: Request) -> ApiResult {
+    let connection = find_in_path(&request)?;
+    if connection.user != *request.caller.name() {
+        request.caller.require_administrator()?;
     }
-    let connection = find(&app, &caller, &name)?;
-    query.reply_one(&to_api(&app, &connection, &query, Some("")))
-}
-
-pub(super) async fn sessions(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    if !is_local(&app, &name)
-        && let Some(response) = app.broadcast_find(&caller, &request).await
-    {
-        return Ok(response);
-    }
-    sessions::list(&app, find(&app, &caller, &name)?.id).await
-}
-
-fn reason(headers: &HeaderMap) -> &str {
-    headers.get(REASON_HEADER).and_then(|value| value.to_str().ok()).unwrap_or(CLOSE_REASON)
-}
-
-/// Checks that the caller is `user` or an administrator, as closing a connection requires.
-fn check_may_close(caller: &Caller, user: &str) -> Result<(), ApiError> {
-    if **caller.name() == *user { Ok(()) } else { caller.require_administrator() }
-}
-
-pub(super) async fn close(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    headers: HeaderMap,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    if !is_local(&app, &name)
-        && let Some(response) = app.broadcast_find(&caller, &request).await
-    {
-        return Ok(response);
-    }
-    let connection = find(&app, &caller, &name)?;
-    check_may_close(&caller, &connection.user)?;
-    if app.propose.close_connection(connection.id, reason(&headers)) {
+    let reason = request.head.reason().unwrap_or(CLOSE_REASON);
+    if request.app.propose.close_connection(connection.id, reason) {
         return no_content();
     }
     Err(ApiError::not_found())
 }
 
-pub(super) async fn of_user(
-    State(app): State<App>,
-    Path(user): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    if !caller.is_monitor() {
-        check_may_close(&caller, &user)?;
-    }
-    reply_connections(app, caller, (request, query), move |it| *it.user == *user).await
+pub(super) async fn of_user(request: Request) -> ApiResult {
+    let [user] = request.path();
+    reply_connections(request, move |it| *it.user == *user).await
 }
 
-pub(super) async fn close_of_user(
-    State(app): State<App>,
-    Path(user): Path<String>,
-    headers: HeaderMap,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    check_may_close(&caller, &user)?;
+pub(super) async fn close_of_user(request: Request) -> ApiResult {
+    let [user] = request.path();
+    let Request { app, caller, head, .. } = &request;
     // Each peer closes its own connections of this user; the responses are not needed.
-    app.broadcast_find(&caller, &request).await;
+    app.broadcast_find(caller, head).await;
     for connection in app.registry.connections() {
         if *connection.user == *user {
             // A connection that has closed in the meantime is not an error.
-            app.propose.close_connection(connection.id, reason(&headers));
+            app.propose.close_connection(connection.id, head.reason().unwrap_or(CLOSE_REASON));
         }
     }
     no_content()
@@ -338,25 +282,17 @@ fn channels_on(app: &App, connections: Vec<ConnectionView>, query: &ListQuery) -
     )
 }
 
-pub(super) async fn channels(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
+pub(super) async fn channels(request: Request) -> ApiResult {
+    let Request { app, caller, head, query, .. } = request;
+    let peers = app.gather(&caller, &head.with_query(query.peer_query())).await;
     query.reply_with(peers, move |query| channels_on(&app, visible(&app, &caller), query)).await
 }
 
-pub(super) async fn channels_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    app.read_vhost(&caller, &vhost, |_| ())?;
-    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
+pub(super) async fn channels_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let Request { app, caller, head, query, .. } = request;
+    app.check_vhost_access(&caller, &vhost)?;
+    let peers = app.gather(&caller, &head.with_query(query.peer_query())).await;
     let rows = move |query: &ListQuery| {
         let mut connections = visible(&app, &caller);
         connections.retain(|connection| *connection.vhost == *vhost);
@@ -365,53 +301,33 @@ pub(super) async fn channels_in(
     query.reply_with(peers, rows).await
 }
 
-pub(super) async fn channels_of(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    if !is_local(&app, &name)
-        && let Some(response) = app.broadcast_find(&caller, &request).await
-    {
-        return Ok(response);
-    }
-    let connection = find(&app, &caller, &name)?;
-    query.reply(move |query| channels_on(&app, vec![connection], query)).await
+pub(super) async fn channels_of(request: Request) -> ApiResult {
+    let connection = find_in_path(&request)?;
+    request.query.reply(move |query| channels_on(&request.app, vec![connection], query)).await
 }
 
-pub(super) async fn channel(
-    State(app): State<App>,
-    Path(wanted): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let (connection, _) = wanted.rsplit_once(" (").ok_or_else(ApiError::not_found)?;
-    if !is_local(&app, connection)
-        && let Some(response) = app.broadcast_find(&caller, &request).await
-    {
-        return Ok(response);
-    }
-    let connection = find(&app, &caller, connection)?;
+pub(super) async fn channel(request: Request) -> ApiResult {
+    let [wanted] = request.path();
+    let Request { app, caller, head, query, .. } = &request;
+    let connection = connection_of(&wanted).ok_or_else(ApiError::not_found)?;
+    let connection = find(app, caller, connection)?;
     let is_wanted = |channel: &ChannelView| {
         channel.key.connection == connection.id
             && channel_name(&connection, channel.key.number) == wanted
     };
     let channel = app.registry.channels().into_iter().find(is_wanted);
     let channel = channel.ok_or_else(ApiError::not_found)?;
-    let mut value = channel_to_api(&app, &connection, &channel, &query);
+    let mut value = channel_to_api(app, &connection, &channel, query);
     let number = channel.key.number;
     let (publishes, deliveries) =
-        super::traffic::flows::of_channel(&app, &connection.vhost, channel.key);
+        super::traffic::flows::of_channel(app, &connection.vhost, channel.key);
     (value.publishes, value.deliveries) = (Some(publishes), Some(deliveries));
-    let local = consumer_rows(&app, |consumer| {
+    let local = consumer_rows(app, |consumer| {
         consumer.channel.connection == connection.id && number == consumer.channel.number
     });
     let mut consumers: Vec<Consumer> = local.into_values().map(|it| read(&it)).collect();
     if consumers.len() < channel.consumers as usize {
-        consumers.extend(remote_consumers(&app, &caller, &request, &channel).await);
+        consumers.extend(remote_consumers(app, caller, head, &channel).await);
     }
     value.consumer_details = Some(consumers);
     query.reply_one(&value)
@@ -421,10 +337,10 @@ pub(super) async fn channel(
 async fn remote_consumers(
     app: &App,
     caller: &Caller,
-    request: &ApiRequest,
+    head: &RequestHead,
     channel: &ChannelView,
 ) -> Vec<Consumer> {
-    let parts = app.gather(caller, &request.for_path_on_peers(CONSUMERS)).await.parts;
+    let parts = app.gather(caller, &head.for_path_on_peers(CONSUMERS)).await.parts;
     let is_own = |Consumer { channel_details: details, .. }: &Consumer| {
         details.leveret_number == Some(channel.key.connection.0)
             && details.number == channel.key.number
@@ -457,14 +373,14 @@ fn consumer_rows(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Rows {
 pub(super) async fn of_queue(
     app: &App,
     caller: &Caller,
-    request: &ApiRequest,
+    head: &RequestHead,
     queue: QueueId,
 ) -> Vec<Consumer> {
     let rows = consumer_rows(app, |consumer| consumer.queue == queue);
     let mut consumers: Vec<Consumer> = rows.into_values().map(|it| read(&it)).collect();
     let lacks_details = |consumer: &Consumer| consumer.channel_details.leveret_number.is_some();
-    if !request.local_only && consumers.iter().any(lacks_details) {
-        let parts = ConnectionIndex::gather(app, caller, request).await;
+    if !head.local_only && consumers.iter().any(lacks_details) {
+        let parts = ConnectionIndex::gather(app, caller, head).await;
         let connections = ConnectionIndex::new(app, caller, &parts);
         consumers.iter_mut().for_each(|it| connections.fill_details(&mut it.channel_details));
     }
@@ -549,11 +465,11 @@ impl ConnectionSummary {
 
 impl ConnectionIndex {
     /// Collects the summaries of the peers' connections.
-    async fn gather(app: &App, caller: &Caller, request: &ApiRequest) -> Vec<Bytes> {
+    async fn gather(app: &App, caller: &Caller, head: &RequestHead) -> Vec<Bytes> {
         let query =
             "columns=leveret_number,name,node,peer_host,peer_port,user_provided_name,container_id"
                 .to_owned();
-        app.gather(caller, &request.for_path(CONNECTIONS).with_query(query)).await.parts
+        app.gather(caller, &head.for_path(CONNECTIONS).with_query(query)).await.parts
     }
 
     fn new(app: &App, caller: &Caller, parts: &[Bytes]) -> Self {
@@ -590,25 +506,21 @@ impl ConnectionIndex {
 }
 
 /// Lists the consumers of the queues on all nodes that the caller may see, in `vhost` or in all.
-async fn reply_consumers(
-    app: App,
-    caller: Caller,
-    (request, query): (ApiRequest, ListQuery),
-    vhost: Option<String>,
-) -> ApiResult {
+async fn reply_consumers(request: Request, vhost: Option<String>) -> ApiResult {
+    let Request { app, caller, head, query, .. } = request;
     // Fetch each peer's full list, because connection details must be filled in before sorting.
-    let mut peers = app.gather(&caller, &request.with_query(String::new())).await;
+    let mut peers = app.gather(&caller, &head.with_query(String::new())).await;
     let parts = std::mem::take(&mut peers.parts);
     let connections = match parts.is_empty() {
         true => Vec::new(),
-        false => ConnectionIndex::gather(&app, &caller, &request).await,
+        false => ConnectionIndex::gather(&app, &caller, &head).await,
     };
     let rows = move |_: &ListQuery| {
         let mut rows = consumer_rows(&app, |consumer| {
             vhost.as_ref().is_none_or(|vhost| *consumer.vhost == **vhost)
                 && (caller.is_monitor() || consumer.user == *caller.name())
         });
-        if request.local_only {
+        if head.local_only {
             return rows;
         }
         parts.iter().for_each(|part| rows.append(Rows::split(part)));
@@ -618,24 +530,14 @@ async fn reply_consumers(
     query.reply_with(peers, rows).await
 }
 
-pub(super) async fn consumers(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    reply_consumers(app, caller, (request, query), None).await
+pub(super) async fn consumers(request: Request) -> ApiResult {
+    reply_consumers(request, None).await
 }
 
-pub(super) async fn consumers_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    app.read(|topology| caller.check_vhost_visible(topology, &vhost))?;
-    reply_consumers(app, caller, (request, query), Some(vhost)).await
+pub(super) async fn consumers_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    request.app.read(|topology| request.caller.check_vhost_visible(topology, &vhost))?;
+    reply_consumers(request, Some(vhost)).await
 }
 
 #[cfg(test)]

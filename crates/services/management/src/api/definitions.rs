@@ -5,8 +5,8 @@ mod import;
 mod notes;
 
 use super::{
-    ApiResult, App, bindings, exchanges, limits, no_content, parameters, permissions, policies,
-    users, vhosts,
+    ApiResult, App, Request, bindings, exchanges, limits, no_content, parameters, permissions,
+    policies, users, vhosts,
 };
 use crate::body::RequestBody;
 use crate::caller::Caller;
@@ -14,68 +14,48 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::{JsonObject, Key, LISTING, Rows};
 use axum::body::Bytes;
-use axum::extract::{Path, Query, State};
 use axum::http::{HeaderValue, header};
-use import::{DryRun, ImportedLinks, Reporting, import_document};
-use leveret_api::{self as api, DefinitionNote};
+use import::{DryRun, Reporting, import_document};
+use leveret_api::{self as api, DefinitionNote, ExportParameters, ImportParameters, ImportedLinks};
 use leveret_engine::QueueMeta;
 use leveret_engine::auth::User;
 use leveret_engine::command::Destination;
 use leveret_engine::topology::{Binding, Topology, Vhost};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::sync::Arc;
 
-/// The query parameters of an export.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "ExportParameters")]
-pub(super) struct Download {
-    /// The file name that a browser saves the export under.
-    download: Option<String>,
-}
-
-impl Download {
-    /// Streams the document that `export` builds on a blocking thread.
-    // rabbitmq: seen with 3.10 and 4.3
-    async fn reply(
-        self,
-        export: impl FnOnce() -> Result<JsonObject, ApiError> + Send + 'static,
-    ) -> ApiResult {
-        let mut response = LISTING.run(|| Ok(export()?.finish().begin())).await?;
-        let name = self.download.as_ref().map(|name| format!("attachment; filename={name}"));
-        if let Some(Ok(name)) = name.map(HeaderValue::try_from) {
-            response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
-        }
-        Ok(response)
-    }
-}
-
-pub(super) async fn export(
-    State(app): State<App>,
-    Query(download): Query<Download>,
-    caller: Caller,
+/// Streams the document that `export` builds on a blocking thread.
+// rabbitmq: seen with 3.10 and 4.3
+async fn reply_export(
+    query: ExportParameters,
+    export: impl FnOnce() -> Result<JsonObject, ApiError> + Send + 'static,
 ) -> ApiResult {
-    caller.require_administrator()?;
+    let mut response = LISTING.run(|| Ok(export()?.finish().begin())).await?;
+    let name = query.download.as_ref().map(|name| format!("attachment; filename={name}"));
+    if let Some(Ok(name)) = name.map(HeaderValue::try_from) {
+        response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
+    }
+    Ok(response)
+}
+
+pub(super) async fn export(request: Request) -> ApiResult {
+    let download: ExportParameters = request.parse_query()?;
+    let app = request.app;
     let export = move || {
         let (version, cluster) = (app.node.product_version(), app.node.cluster_name());
         Ok(app.read(|topology| export_all(topology, version, &cluster)))
     };
-    download.reply(export).await
+    reply_export(download, export).await
 }
 
-pub(super) async fn export_vhost(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    Query(download): Query<Download>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn export_vhost(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let download: ExportParameters = request.parse_query()?;
     let export = move || {
-        let version = app.node.product_version();
-        let found = app.read(|topology| Some(export_one(topology.vhost(&name)?, version)));
+        let version = request.app.node.product_version();
+        let found = request.app.read(|topology| Some(export_one(topology.vhost(&name)?, version)));
         found.ok_or_else(|| ApiError::bad_request("vhost_not_found"))
     };
-    download.reply(export).await
+    reply_export(download, export).await
 }
 
 fn new_document(version: &str, format: &str) -> JsonObject {
@@ -196,25 +176,9 @@ fn without_field(rows: Rows, key: &'static str) -> Rows {
     })
 }
 
-/// The query parameters of an import.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "ImportParameters")]
-pub(super) struct ImportQuery {
-    /// With `stopped`, new and changed shovels and upstreams are stored
-    /// [stopped](links.md#links-that-are-stored-stopped). The default is `started`.
-    #[schemars(with = "String")]
-    #[serde(default)]
-    links: ImportedLinks,
-}
-
-pub(super) async fn import(
-    State(app): State<App>,
-    caller: Caller,
-    Query(query): Query<ImportQuery>,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
-    import_body(&app, &caller, None, query.links, body).await
+pub(super) async fn import(request: Request) -> ApiResult {
+    let query: ImportParameters = request.parse_query()?;
+    import_body(&request.app, &request.caller, None, query.links, request.body).await
 }
 
 async fn import_body(
@@ -280,14 +244,10 @@ pub fn examine_definitions(
     Ok((dry_run.into_topology(), notes))
 }
 
-pub(super) async fn import_vhost(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-    Query(query): Query<ImportQuery>,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.read_vhost(&caller, &vhost, |_| ()).map_err(|error| error.or_missing("vhost_not_found"))?;
+pub(super) async fn import_vhost(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let query: ImportParameters = request.parse_query()?;
+    let Request { app, caller, body, .. } = request;
+    app.check_vhost_access(&caller, &vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
     import_body(&app, &caller, Some(vhost.into()), query.links, body).await
 }

@@ -1,13 +1,10 @@
 //! `/leveret/exchanges/VHOST/NAME/delayed`: lists and cancels the pending messages of a delayed
 //! message exchange. RabbitMQ's plugin can do neither.
 
-use super::{ApiResult, App, messages, no_content};
-use crate::aggregate::ApiRequest;
+use super::{ApiResult, App, Request, messages, no_content};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::list::ListQuery;
 use crate::timestamp::rfc3339;
-use axum::extract::{Path, State};
 use leveret_api::DelayedMessage;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
@@ -20,33 +17,27 @@ use std::sync::Arc;
 /// Maximum number of messages listed, earliest due first. An exchange may hold millions.
 const LISTED_MAX: usize = 1000;
 
-pub(super) async fn list(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn list(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, query, .. } = request;
     let queue =
         caller.authorize(|| delay_queue(&app, &caller, &vhost, &name, Permission::Read)).await?;
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+        return app.forward(&node, &caller, &head, Vec::new()).await;
     }
     query
         .reply(move |_| app.registry.delayed(queue.id, LISTED_MAX).iter().map(to_api).collect())
         .await
 }
 
-pub(super) async fn cancel(
-    State(app): State<App>,
-    Path((vhost, name, id)): Path<(String, String, u64)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
+pub(super) async fn cancel(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let id = request.id()?;
+    let Request { app, caller, head, .. } = &request;
     let queue =
-        caller.authorize(|| delay_queue(&app, &caller, &vhost, &name, Permission::Write)).await?;
-    if let Some(node) = super::queues::remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+        caller.authorize(|| delay_queue(app, caller, &vhost, &name, Permission::Write)).await?;
+    if let Some(node) = super::queues::remote_leader(app, &queue) {
+        return app.forward(&node, caller, head, Vec::new()).await;
     }
     if app.propose.cancel_delayed(queue.id, id) {
         return no_content();

@@ -3,11 +3,8 @@
 
 use super::health::failed;
 use super::queue_actions::CLASSIC;
-use super::{ApiResult, App, holders, queues, replicas, reply};
-use crate::aggregate::ApiRequest;
-use crate::caller::Caller;
+use super::{ApiResult, App, Request, holders, queues, replicas, reply};
 use crate::explain::{self, Facts, Leader, LeaderFacts};
-use axum::extract::{Path, State};
 use leveret_api::{NumberOrWord, ReplicaStatus, read_list};
 use leveret_engine::QueueKind;
 use leveret_engine::queue_meta::QueueMeta;
@@ -17,21 +14,18 @@ use std::sync::Arc;
 /// Returns the state of each replica of a quorum queue, as its own node reports it. The term is the
 /// queue's epoch, and the machine version the cluster's feature level.
 // rabbitmq: rabbit_mgmt_wm_quorum_queue_status
-pub(super) async fn quorum_status(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
+pub(super) async fn quorum_status(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = queues::find(app, caller, &vhost, &name)?;
     match queue.kind {
         QueueKind::Classic => return failed(CLASSIC),
         QueueKind::Stream => return failed("not_quorum_queue"),
         QueueKind::Quorum => {}
     }
-    let mut peers = app.gather(&caller, &request).await;
+    let mut peers = app.gather(caller, head).await;
     let reported: Vec<ReplicaStatus> = peers.take_values().flat_map(|it| read_list(&it)).collect();
-    let view = replicas::of_queue(&app, &queue);
+    let view = replicas::of_queue(app, &queue);
     let to_api = |replica: &ReplicaView| {
         // Each node fills in the positions of its own replica only.
         let is_own = |row: &&ReplicaStatus| {
@@ -49,7 +43,7 @@ pub(super) async fn quorum_status(
         };
         let is_here = *replica.node == *app.node.name();
         let log = is_here.then(|| app.registry.replica_log(queue.id, app.propose.now()));
-        status_row(&app, replica, state, log.flatten().as_ref())
+        status_row(app, replica, state, log.flatten().as_ref())
     };
     Ok(peers.mark_missing(reply(view.copies.iter().map(to_api).collect::<Vec<_>>())?))
 }
@@ -80,23 +74,20 @@ fn status_row(
 }
 
 /// Returns the reasons why a queue is slow or stuck. RabbitMQ has no such route.
-pub(super) async fn explanation(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
+pub(super) async fn explanation(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = queues::find(app, caller, &vhost, &name)?;
     let holders = async {
         // The node that merges the parts asks for the holders itself.
-        if request.local_only {
+        if head.local_only {
             None
         } else {
-            Some(holders::of_queue(&app, &caller, &request, &queue).await)
+            Some(holders::of_queue(app, caller, head, &queue).await)
         }
     };
-    let (mut peers, holders) = tokio::join!(app.gather(&caller, &request), holders);
-    let mut explanation = explain::explain(&facts(&app, &queue, &peers.missing));
+    let (mut peers, holders) = tokio::join!(app.gather(caller, head), holders);
+    let mut explanation = explain::explain(&facts(app, &queue, &peers.missing));
     for part in peers.take_values().filter_map(|part| serde_json::from_value(part).ok()) {
         explanation.merge(part);
     }

@@ -1,21 +1,18 @@
 //! `/exchanges`. Declaring and deleting require the same permissions as over AMQP.
 
-use super::{ApiResult, App, exchange_name, stats};
-use crate::aggregate::{ApiRequest, PeerResults};
-use crate::body::{Fields, RequestBody};
+use super::{ApiResult, App, Request, exchange_name, stats};
+use crate::aggregate::{PeerResults, RequestHead};
+use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, PeerStats, Rows};
-use axum::extract::{Path, Query, State};
-use leveret_api as api;
+use leveret_api::{self as api, DeleteParameters};
 use leveret_engine::Permission;
 use leveret_engine::auth::Resource;
 use leveret_engine::command::{Command, ExchangeDeclare};
 use leveret_engine::exchange::Exchange;
 use leveret_engine::names::strip;
-use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -55,26 +52,17 @@ fn merged(exchange: &api::Exchange, others: &PeerStats) -> Value {
 const MERGED_FIELDS: [&str; 1] = ["message_stats"];
 
 /// Collects the peers' message statistics and flows of the requested exchanges.
-async fn gather(
-    app: &App,
-    caller: &Caller,
-    request: &ApiRequest,
-    query: &ListQuery,
-) -> PeerResults {
+async fn gather(app: &App, caller: &Caller, head: &RequestHead, query: &ListQuery) -> PeerResults {
     let query =
         format!("columns=vhost,name,message_stats,incoming,outgoing&{}", query.unshaped_query());
-    app.gather(caller, &request.with_query(query)).await
+    app.gather(caller, &head.with_query(query)).await
 }
 
 /// Lists the exchanges of `vhost`, or of all vhosts that the caller may see. A peer gets only those
 /// with statistics.
-async fn reply_list(
-    app: App,
-    caller: Caller,
-    (request, query): (ApiRequest, ListQuery),
-    vhost: Option<String>,
-) -> ApiResult {
-    let mut peers = gather(&app, &caller, &request, &query).await;
+async fn reply_list(request: Request, vhost: Option<String>) -> ApiResult {
+    let Request { app, caller, head, query, .. } = request;
+    let mut peers = gather(&app, &caller, &head, &query).await;
     let parts = std::mem::take(&mut peers.parts);
     let rows = move |query: &ListQuery| {
         let key = |exchange: &Arc<Exchange>| Key::new(&exchange.vhost, exchange.name.clone());
@@ -88,7 +76,7 @@ async fn reply_list(
             });
             vhosts.flat_map(|vhost| vhost.exchanges()).cloned().collect()
         });
-        exchanges.retain(|exchange| !request.local_only || counted.contains_key(&key(exchange)));
+        exchanges.retain(|exchange| !head.local_only || counted.contains_key(&key(exchange)));
         let (query, others) = (query.clone(), PeerStats::new(&parts));
         Rows::lazy(exchanges, key, move |exchange| {
             let own =
@@ -99,24 +87,14 @@ async fn reply_list(
     query.reply_with(peers, rows).await
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    reply_list(app, caller, (request, query), None).await
+pub(super) async fn list(request: Request) -> ApiResult {
+    reply_list(request, None).await
 }
 
-pub(super) async fn list_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    app.read_vhost(&caller, &vhost, |_| ())?;
-    reply_list(app, caller, (request, query), Some(vhost)).await
+pub(super) async fn list_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    request.app.check_vhost_access(&request.caller, &vhost)?;
+    reply_list(request, Some(vhost)).await
 }
 
 /// Returns the exchange, or 404 if it does not exist or the caller may not see it.
@@ -132,21 +110,17 @@ pub(super) fn find(
     found.ok_or_else(ApiError::not_found)
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let exchange = find(&app, &caller, &vhost, &name)?;
-    let peers = gather(&app, &caller, &request, &query).await;
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, query, .. } = &request;
+    let exchange = find(app, caller, &vhost, &name)?;
+    let peers = gather(app, caller, head, query).await;
     let mut totals = app.registry.exchange_totals().into_iter();
     let totals = totals.find(|t| t.vhost == exchange.vhost && t.exchange == exchange.name);
-    let mut shown = to_api(&exchange, totals.and_then(|it| stats::of_exchange(&app, &it, &query)));
+    let mut shown = to_api(&exchange, totals.and_then(|it| stats::of_exchange(app, &it, query)));
     if query.selects("incoming") || query.selects("outgoing") {
         let (incoming, outgoing) =
-            super::traffic::flows::of_exchange(&app, &caller, &exchange, &peers);
+            super::traffic::flows::of_exchange(app, caller, &exchange, &peers);
         (shown.incoming, shown.outgoing) = (Some(incoming), Some(outgoing));
     }
     let value = merged(&shown, &PeerStats::new(&peers.parts));
@@ -177,12 +151,9 @@ pub(super) fn spec(
     })
 }
 
-pub(super) async fn put(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let permitted = || check(&app, &caller, &vhost, &strip(exchange_name(&name)));
     caller.authorize(permitted).await?;
@@ -217,34 +188,14 @@ fn check(app: &App, caller: &Caller, vhost: &str, name: &str) -> Result<(), ApiE
     })
 }
 
-/// The query parameters of a conditional delete.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "DeleteParameters")]
-pub(super) struct Conditions {
-    /// If `true`, fail if the queue has consumers, or the exchange has bindings.
-    #[serde(default, rename = "if-unused", deserialize_with = "is_true")]
-    pub(super) if_unused: bool,
-    /// If `true`, fail if the queue has messages.
-    #[serde(default, rename = "if-empty", deserialize_with = "is_true")]
-    pub(super) if_empty: bool,
-}
-
-/// Treats every value other than `true` as false.
-// rabbitmq: seen with 3.10 and 4.3
-fn is_true<'de, D: Deserializer<'de>>(word: D) -> Result<bool, D::Error> {
-    String::deserialize(word).map(|word| word == "true")
-}
-
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    Query(only): Query<Conditions>,
-    caller: Caller,
-) -> ApiResult {
-    let exchange = find(&app, &caller, &vhost, &name)?;
-    caller.authorize(|| check(&app, &caller, &vhost, &exchange.name)).await?;
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let only: DeleteParameters = request.parse_query()?;
+    let Request { app, caller, .. } = &request;
+    let exchange = find(app, caller, &vhost, &name)?;
+    caller.authorize(|| check(app, caller, &vhost, &exchange.name)).await?;
     app.remove(
-        &caller,
+        caller,
         Command::DeleteExchange {
             vhost: exchange.vhost.clone(),
             name: exchange.name.clone(),

@@ -2,13 +2,10 @@
 
 pub(super) mod replicas;
 
-use super::{ApiResult, App, reply};
-use crate::aggregate::ApiRequest;
-use crate::caller::Caller;
+use super::{ApiResult, App, Request, reply};
 use crate::error::ApiError;
 use crate::json;
 use crate::timestamp::rfc3339;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use leveret_api::{ExpiringCertificate, HealthCheck, NodeAlarm, read};
@@ -40,25 +37,25 @@ fn failed_with(reason: &str, more: HealthCheck) -> ApiResult {
     Ok((StatusCode::SERVICE_UNAVAILABLE, axum::Json(body)).into_response())
 }
 
-pub(super) async fn always_ok(_caller: Caller) -> ApiResult {
+pub(super) async fn always_ok(_: Request) -> ApiResult {
     ok()
 }
 
 /// Checks that the expected number of nodes run and are connected to this one. Needs no
 /// authentication, because it is the startup probe of RabbitMQ's Kubernetes operator.
-pub(super) async fn reached_target_size(State(app): State<App>) -> ApiResult {
+pub(super) async fn reached_target_size(request: Request) -> ApiResult {
     let is_running =
         |node: &&MemberView| node.here || node.connected && node.state == MemberState::Up;
-    let running = app.cluster.members().iter().filter(is_running).count().max(1);
-    let target = app.cluster.target_size();
+    let running = request.app.cluster.members().iter().filter(is_running).count().max(1);
+    let target = request.app.cluster.target_size();
     if running >= target {
         return ok();
     }
     failed(&format!("{running} of the expected {target} nodes are running"))
 }
 
-pub(super) async fn in_service(State(app): State<App>) -> ApiResult {
-    unfit_for_clients(&app).map_or_else(ok, |reason| failed(&reason))
+pub(super) async fn in_service(request: Request) -> ApiResult {
+    unfit_for_clients(&request.app).map_or_else(ok, |reason| failed(&reason))
 }
 
 /// Returns the reason why a load balancer must not send clients to this node, if there is one.
@@ -71,11 +68,9 @@ fn unfit_for_clients(app: &App) -> Option<String> {
 
 /// Checks that the vhost exists, the caller may use it, and this node is part of a majority.
 /// Declaring a queue, publishing and getting, as RabbitMQ does, would prove nothing more.
-pub(super) async fn alive(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-) -> ApiResult {
+pub(super) async fn alive(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let Request { app, caller, .. } = &request;
     app.read(|topology| {
         caller.check_objects_visible(topology, &vhost)?;
         caller.check_can_connect(topology, &vhost)
@@ -83,28 +78,25 @@ pub(super) async fn alive(
     app.cluster.isolation().map_or_else(ok, |reason| failed(&reason))
 }
 
-pub(super) async fn node(State(app): State<App>, _caller: Caller) -> ApiResult {
+pub(super) async fn node(request: Request) -> ApiResult {
     // rabbitmq: the node health check fails during a partition
-    let unreachable = app.cluster.partitions();
+    let unreachable = request.app.cluster.partitions();
     if !unreachable.is_empty() {
         let reason =
             format!("cluster partition in effect: cannot reach {}", unreachable.join(", "));
         return failed(&reason);
     }
-    let names = alarm_names(&app);
+    let names = alarm_names(&request.app);
     if names.is_empty() {
         return ok();
     }
     failed(&format!("resource alarm(s) in effect: {}", names.join(", ")))
 }
 
-pub(super) async fn node_named(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    app.check_local_node(&name)?;
-    node(State(app), caller).await
+pub(super) async fn node_named(request: Request) -> ApiResult {
+    let [name] = request.path();
+    request.app.check_local_node(&name)?;
+    node(request).await
 }
 
 fn alarm_names(app: &App) -> Vec<&'static str> {
@@ -126,21 +118,18 @@ fn own_alarms(app: &App) -> Vec<NodeAlarm> {
         .collect()
 }
 
-pub(super) async fn local_alarms(State(app): State<App>, _caller: Caller) -> ApiResult {
-    report_alarms(own_alarms(&app))
+pub(super) async fn local_alarms(request: Request) -> ApiResult {
+    report_alarms(own_alarms(&request.app))
 }
 
 /// Checks for alarms on all nodes. An unreachable node's alarm is listed as long as it blocks
 /// publishers.
-pub(super) async fn alarms(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let mut alarms = own_alarms(&app);
-    alarms.extend(peer_alarms(&app));
+pub(super) async fn alarms(request: Request) -> ApiResult {
+    let Request { app, caller, head, .. } = &request;
+    let mut alarms = own_alarms(app);
+    alarms.extend(peer_alarms(app));
     // A peer with an alarm responds with 503, so every status is examined.
-    for response in app.peer_responses(&caller, &request).await {
+    for response in app.peer_responses(caller, head).await {
         let check: HealthCheck = read(&serde_json::from_slice(&response.body).unwrap_or_default());
         for alarm in check.alarms.unwrap_or_default() {
             if !alarms.contains(&alarm) {
@@ -161,11 +150,8 @@ fn report_alarms(alarms: Vec<NodeAlarm>) -> ApiResult {
 
 /// Fails if a listener's certificate has expired or expires within the given period.
 // rabbitmq: rabbit_mgmt_wm_health_check_certificate_expiration
-pub(super) async fn certificates(
-    State(app): State<App>,
-    Path((within, unit)): Path<(String, String)>,
-    _caller: Caller,
-) -> ApiResult {
+pub(super) async fn certificates(request: Request) -> ApiResult {
+    let [within, unit] = request.path();
     let days = match unit.as_str() {
         "days" => 1,
         "weeks" => 7,
@@ -175,13 +161,13 @@ pub(super) async fn certificates(
     };
     let within: u64 =
         within.parse().map_err(|_| ApiError::bad_request("Invalid expiration value."))?;
-    let end = app.propose.now().plus(within.saturating_mul(days * DAY_MS));
-    let all = app.node.certificates();
+    let end = request.app.propose.now().plus(within.saturating_mul(days * DAY_MS));
+    let all = request.app.node.certificates();
     let expiring: Vec<_> = all
         .iter()
         .filter(|certificate| certificate.not_after <= end)
         .map(|certificate| ExpiringCertificate {
-            node: app.node.name().to_owned(),
+            node: request.app.node.name().to_owned(),
             file: certificate.file.to_string(),
             certfile_expires_on: rfc3339(certificate.not_after),
         })
@@ -195,13 +181,11 @@ pub(super) async fn certificates(
     )
 }
 
-pub(super) async fn port(
-    State(app): State<App>,
-    Path(port): Path<String>,
-    _caller: Caller,
-) -> ApiResult {
+pub(super) async fn port(request: Request) -> ApiResult {
+    let [port] = request.path();
     let port: u16 = port.parse().map_err(|_| ApiError::bad_request("Invalid port"))?;
-    let ports: Vec<u16> = app.node.listeners().iter().map(|listener| listener.port).collect();
+    let ports: Vec<u16> =
+        request.app.node.listeners().iter().map(|listener| listener.port).collect();
     if ports.contains(&port) {
         return ok_with(HealthCheck { port: Some(port), ..HealthCheck::default() });
     }
@@ -209,12 +193,9 @@ pub(super) async fn port(
     failed_with("No active listener", HealthCheck { missing, ports, ..HealthCheck::default() })
 }
 
-pub(super) async fn protocol(
-    State(app): State<App>,
-    Path(protocols): Path<String>,
-    _caller: Caller,
-) -> ApiResult {
-    let listeners = app.node.listeners();
+pub(super) async fn protocol(request: Request) -> ApiResult {
+    let [protocols] = request.path();
+    let listeners = request.app.node.listeners();
     let wanted: Vec<&str> = protocols.split(',').map(canonical).collect();
     let is_active = |name: &&str| listeners.iter().any(|listener| *listener.protocol == **name);
     let protocols = Some(json::strings(listeners.iter().map(|listener| &listener.protocol)));
@@ -249,14 +230,15 @@ fn is_below_connection_limit(app: &App) -> bool {
     app.node.connection_max().is_none_or(|max| connections < max)
 }
 
-pub(super) async fn below_limit(State(app): State<App>) -> ApiResult {
-    if is_below_connection_limit(&app) {
+pub(super) async fn below_limit(request: Request) -> ApiResult {
+    if is_below_connection_limit(&request.app) {
         return ok();
     }
     failed("node connection limit is reached")
 }
 
-pub(super) async fn ready(State(app): State<App>) -> ApiResult {
+pub(super) async fn ready(request: Request) -> ApiResult {
+    let app = request.app;
     if let Some(reason) = unfit_for_clients(&app) {
         return failed(&reason);
     }

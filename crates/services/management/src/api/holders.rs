@@ -1,19 +1,19 @@
 //! Routes below `/leveret/queues/V/Q` that show who holds a queue's unacknowledged messages, and
 //! release them: `consumers` and `unacked`. Each node reports the holders among its own clients.
 
-use super::{ApiResult, App, MaybeQuery, connections, messages, parse_query, queues, reply};
-use crate::aggregate::{ApiRequest, PeerResults};
+use super::{ApiResult, App, Request, connections, messages, queues, reply};
+use crate::aggregate::{PeerResults, RequestHead};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::explain::holders::{assess, excuse_reader, mark_stuck};
-use axum::extract::{Path, State};
-use leveret_api::{Holder, HolderList, QueueName, Released, UnackedList, UnackedMessage, read};
+use leveret_api::{
+    Holder, HolderList, QueueName, ReleaseParameters, Released, UnackedList, UnackedMessage,
+    UnackedParameters, read,
+};
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
 use leveret_engine::{Overflow, Permission, QueueKind, QueueMeta, Seq};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,35 +24,11 @@ pub(super) const HOLDERS_MAX: usize = 1000;
 const MESSAGES_DEFAULT: usize = 50;
 const MESSAGES_MAX: usize = 1000;
 
-/// The query parameters of the list of unacknowledged messages.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "UnackedParameters")]
-pub(super) struct UnackedQuery {
-    /// Maximum number of messages, at most 1,000. The default is 50.
-    count: Option<usize>,
-    /// The `id` or the tag of a consumer. The default is all.
-    consumer: Option<String>,
-}
-
-/// The query parameters of a release.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ReleaseParameters")]
-pub(super) struct ReleaseQuery {
-    /// If `true`, releases the messages even if the queue's TTL or length limit may drop them.
-    #[serde(default)]
-    force: bool,
-}
-
-pub(super) async fn list(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
-    let (list, peers) = of_queue(&app, &caller, &request, &queue).await;
+pub(super) async fn list(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = queues::find(app, caller, &vhost, &name)?;
+    let (list, peers) = of_queue(app, caller, head, &queue).await;
     Ok(peers.mark_missing(reply(list)?))
 }
 
@@ -60,21 +36,21 @@ pub(super) async fn list(
 pub(super) async fn of_queue(
     app: &App,
     caller: &Caller,
-    request: &ApiRequest,
+    head: &RequestHead,
     queue: &QueueMeta,
 ) -> (HolderList, PeerResults) {
     let [vhost, name] =
         [&queue.vhost, &queue.name].map(|it| utf8_percent_encode(it, NON_ALPHANUMERIC));
-    let request = request.for_path(&format!("/api/leveret/queues/{vhost}/{name}/consumers"));
+    let head = head.for_path(&format!("/api/leveret/queues/{vhost}/{name}/consumers"));
     let own = survey(app, caller, Survey { queue: Some(queue.id), n_deliveries: 0 });
-    let (own, mut peers) = tokio::join!(own, app.gather(caller, &request));
+    let (own, mut peers) = tokio::join!(own, app.gather(caller, &head));
     let consumers = own.into_iter().map(|(holder, _)| holder).collect();
     let mut list = HolderList { consumers, omitted: 0 };
     for HolderList { consumers, omitted } in peers.take_values().map(|part| read(&part)) {
         list.consumers.extend(consumers);
         list.omitted += omitted;
     }
-    if !request.local_only {
+    if !head.local_only {
         mark_stuck(&mut list.consumers);
     }
     list.consumers.sort_by_cached_key(|it| (Reverse(it.oldest_delivery_age_ms), it.id.clone()));
@@ -134,37 +110,33 @@ pub(super) fn truncate<T>(items: &mut Vec<T>, n: usize) -> u64 {
 
 /// Lists the oldest unacknowledged messages. The queue's leader merges the deliveries of all nodes,
 /// and adds what it knows of each message.
-pub(super) async fn unacked(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery<UnackedQuery>,
-) -> ApiResult {
-    let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
-    let UnackedQuery { count, consumer } = parse_query(query)?;
+pub(super) async fn unacked(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = messages::find_readable(app, caller, &vhost, &name).await?;
+    let UnackedParameters { count, consumer } = request.parse_query()?;
     let count = count.unwrap_or(MESSAGES_DEFAULT);
     if !(1..=MESSAGES_MAX).contains(&count) {
         let reason = format!("count must be between 1 and {MESSAGES_MAX}, got {count}");
         return Err(ApiError::bad_request(reason));
     }
-    if let Some(node) = queues::remote_leader(&app, &queue).filter(|_| !request.local_only) {
-        return app.forward_to_leader(&node, &caller, &request).await;
+    if let Some(node) = queues::remote_leader(app, &queue).filter(|_| !head.local_only) {
+        return app.forward_to_leader(&node, caller, head).await;
     }
-    let own = survey(&app, &caller, Survey { queue: Some(queue.id), n_deliveries: count });
-    let (mut own, mut peers) = tokio::join!(own, app.gather(&caller, &request));
+    let own = survey(app, caller, Survey { queue: Some(queue.id), n_deliveries: count });
+    let (mut own, mut peers) = tokio::join!(own, app.gather(caller, head));
     if let Some(wanted) = consumer {
         own.retain(|(it, _)| it.id == wanted || it.consumer_tag.as_ref() == Some(&wanted));
     }
-    let mut list = oldest_deliveries(&app, &own, count);
+    let mut list = oldest_deliveries(app, &own, count);
     for UnackedList { messages, omitted } in peers.take_values().map(|part| read(&part)) {
         list.messages.extend(messages);
         list.omitted += omitted;
     }
     list.messages.sort_by_key(|message| (message.delivered_at, message.position));
     list.omitted += truncate(&mut list.messages, count);
-    if !request.local_only {
-        list.messages.iter_mut().for_each(|message| add_content(&app, &queue, message));
+    if !head.local_only {
+        list.messages.iter_mut().for_each(|message| add_content(app, &queue, message));
     }
     Ok(peers.mark_missing(reply(list)?))
 }
@@ -205,40 +177,36 @@ fn add_content(app: &App, queue: &QueueMeta, message: &mut UnackedMessage) {
 
 /// Requeues the messages of one holder. The queue's leader checks that they fit, and the holder's
 /// node takes them back.
-pub(super) async fn release(
-    State(app): State<App>,
-    Path((vhost, name, id)): Path<(String, String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery<ReleaseQuery>,
-) -> ApiResult {
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
-    caller.authorize(|| queues::check(&app, &caller, &vhost, &name, Permission::Read)).await?;
-    let ReleaseQuery { force } = parse_query(query)?;
+pub(super) async fn release(request: Request) -> ApiResult {
+    let [vhost, name, id] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = queues::find(app, caller, &vhost, &name)?;
+    caller.authorize(|| queues::check(app, caller, &vhost, &name, Permission::Read)).await?;
+    let ReleaseParameters { force } = request.parse_query()?;
     if queue.kind == QueueKind::Stream {
         return Err(ApiError::bad_request("a stream's readers keep no messages from each other"));
     }
-    if !request.local_only {
-        queues::check_leader(&app, &queue)?;
-        if let Some(node) = queues::remote_leader(&app, &queue) {
-            return app.forward_to_leader(&node, &caller, &request).await;
+    if !head.local_only {
+        queues::check_leader(app, &queue)?;
+        if let Some(node) = queues::remote_leader(app, &queue) {
+            return app.forward_to_leader(&node, caller, head).await;
         }
     }
     let gone = || ApiError::missing(format!("queue '{name}' has no consumer with the id '{id}'"));
     let holder_id = HolderId::parse(&id).ok_or_else(gone)?;
-    let (list, _) = of_queue(&app, &caller, &request, &queue).await;
+    let (list, _) = of_queue(app, caller, head, &queue).await;
     let holder = list.consumers.iter().find(|holder| holder.id == id).ok_or_else(gone)?;
     // As for closing its connection.
     if holder.user != **caller.name() {
         caller.require_administrator()?;
     }
-    if !force && !request.local_only {
-        check_room(&app, &queue, holder.unacked)?;
+    if !force && !head.local_only {
+        check_room(app, &queue, holder.unacked)?;
     }
     let unanswered = "the consumer's connection has closed or is busy; list its messages and retry";
     let silent = || ApiError::unavailable(unanswered);
     if holder.node != app.node.name() {
-        return app.broadcast_find(&caller, &request).await.ok_or_else(silent);
+        return app.broadcast_find(caller, head).await.ok_or_else(silent);
     }
     let holders = app.propose.holders().ok_or_else(gone)?;
     let released = holders.release(queue.id, holder_id).await.ok_or_else(silent)?;

@@ -1,12 +1,10 @@
 //! `/vhost-limits` and `/user-limits`. A negative value means unlimited; 0 allows nothing.
 
-use super::{ApiResult, App, no_content};
-use crate::body::RequestBody;
+use super::{ApiResult, App, Request, no_content};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::{ListQuery, Rows};
-use axum::extract::{Path, State};
+use crate::list::Rows;
 use leveret_api::{Limits, UserLimits, VhostLimits};
 use leveret_engine::auth::User;
 use leveret_engine::command::{Command, UserLimit, VhostLimit};
@@ -66,7 +64,8 @@ fn to_api(vhost: &Vhost) -> Option<VhostLimits> {
     Some(VhostLimits { vhost: vhost.name().to_string(), value: of_vhost(vhost)? })
 }
 
-pub(super) async fn vhosts(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+pub(super) async fn vhosts(request: Request) -> ApiResult {
+    let Request { app, caller, query, .. } = request;
     query
         .reply(move |_| {
             app.read(|topology| {
@@ -78,12 +77,9 @@ pub(super) async fn vhosts(State(app): State<App>, caller: Caller, query: ListQu
         .await
 }
 
-pub(super) async fn vhost(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn vhost(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let Request { app, caller, query, .. } = request;
     let shown = app.read(|topology| {
         caller
             .check_vhost_visible(topology, &vhost)
@@ -92,13 +88,9 @@ pub(super) async fn vhost(
     query.reply(move |_| shown.into_iter().collect()).await
 }
 
-pub(super) async fn put_vhost(
-    State(app): State<App>,
-    Path((vhost, limit)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put_vhost(request: Request) -> ApiResult {
+    let [vhost, limit] = request.path();
+    let Request { app, caller, body, .. } = request;
     let exists = app.read(|topology| topology.vhost(&vhost).is_some());
     if !exists {
         return Err(ApiError::missing("vhost_not_found"));
@@ -113,12 +105,9 @@ pub(super) async fn put_vhost(
     set_vhost(&app, &caller, vhost, &limit, value).await
 }
 
-pub(super) async fn clear_vhost(
-    State(app): State<App>,
-    Path((vhost, limit)): Path<(String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    set_vhost(&app, &caller, vhost, &limit, None).await
+pub(super) async fn clear_vhost(request: Request) -> ApiResult {
+    let [vhost, limit] = request.path();
+    set_vhost(&request.app, &request.caller, vhost, &limit, None).await
 }
 
 async fn set_vhost(
@@ -128,30 +117,23 @@ async fn set_vhost(
     limit: &str,
     value: Option<u64>,
 ) -> ApiResult {
-    caller.require_administrator()?;
-    app.read_vhost(caller, &vhost, |_| ())?;
+    app.check_vhost_access(caller, &vhost)?;
     // rabbitmq: clearing an unknown limit succeeds
     let Some(limit) = vhost_limit(limit) else { return no_content() };
     app.propose(caller, Command::SetVhostLimit { vhost: vhost.into(), limit, value }).await?;
     no_content()
 }
 
-pub(super) async fn users(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    caller.require_administrator()?;
-    query.reply(move |_| user_limits(&app, |_| true)).await
+pub(super) async fn users(request: Request) -> ApiResult {
+    request.query.reply(move |_| user_limits(&request.app, |_| true)).await
 }
 
-pub(super) async fn user(
-    State(app): State<App>,
-    Path(user): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_monitoring_or_self(&user)?;
-    if app.read(|topology| topology.user(&user).is_none()) {
+pub(super) async fn user(request: Request) -> ApiResult {
+    let [user] = request.path();
+    if request.app.read(|topology| topology.user(&user).is_none()) {
         return Err(ApiError::not_found());
     }
-    query.reply(move |_| user_limits(&app, |name| *name == *user)).await
+    request.query.reply(move |_| user_limits(&request.app, |name| *name == *user)).await
 }
 
 fn user_limits(app: &App, keep: impl Fn(&str) -> bool) -> Rows {
@@ -166,13 +148,9 @@ fn user_limits(app: &App, keep: impl Fn(&str) -> bool) -> Rows {
     })
 }
 
-pub(super) async fn put_user(
-    State(app): State<App>,
-    Path((user, limit)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put_user(request: Request) -> ApiResult {
+    let [user, limit] = request.path();
+    let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
     fields.require(&["value"])?;
     let given = fields.0.get("value").unwrap_or(&Value::Null);
@@ -186,12 +164,9 @@ pub(super) async fn put_user(
     set_user(&app, &caller, user, &limit, value).await
 }
 
-pub(super) async fn clear_user(
-    State(app): State<App>,
-    Path((user, limit)): Path<(String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    set_user(&app, &caller, user, &limit, None).await
+pub(super) async fn clear_user(request: Request) -> ApiResult {
+    let [user, limit] = request.path();
+    set_user(&request.app, &request.caller, user, &limit, None).await
 }
 
 async fn set_user(
@@ -201,7 +176,6 @@ async fn set_user(
     limit: &str,
     value: Option<u64>,
 ) -> ApiResult {
-    caller.require_administrator()?;
     if app.read(|topology| topology.user(&user).is_none()) {
         return Err(ApiError::not_found());
     }

@@ -8,8 +8,8 @@ mod merge;
 pub(super) mod shovels;
 mod unreported;
 
-use super::{ApiResult, App, no_content};
-use crate::aggregate::ApiRequest;
+use super::{ApiResult, App, Request, no_content};
+use crate::aggregate::RequestHead;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
@@ -46,22 +46,15 @@ struct Scope {
 
 impl Listing {
     /// Returns the links in `scope` that the caller may see.
-    async fn reply(
-        &'static self,
-        app: App,
-        request: ApiRequest,
-        caller: Caller,
-        query: ListQuery,
-        scope: Scope,
-    ) -> ApiResult {
-        caller.require_monitoring()?;
+    async fn reply(&'static self, request: Request, scope: Scope) -> ApiResult {
+        let Request { app, caller, head, query, .. } = request;
         let mut path = self.path.to_owned();
         if let Some(vhost) = &scope.vhost {
             app.check_vhost_exists(vhost)?;
             path = format!("{path}/{}", utf8_percent_encode(vhost, NON_ALPHANUMERIC));
         }
         // Peers send their whole lists, because a query applies only after duplicates are removed.
-        let mut peers = app.gather(&caller, &request.for_path(&path)).await;
+        let mut peers = app.gather(&caller, &head.for_path(&path)).await;
         let parts = std::mem::take(&mut peers.parts);
         let rows = move |_: &ListQuery| {
             let vhosts = app.read(|topology| visible_vhosts(topology, &caller, &scope));
@@ -72,7 +65,7 @@ impl Listing {
                 merged.add(&self.row(&app, link, status(link, app.node.name())).to_string());
             }
             parts.iter().for_each(|part| merged.add_list(part));
-            if !request.local_only {
+            if !head.local_only {
                 self.add_unreported(&app, &mut merged, is_wanted);
             }
             merged.into_rows(|phase| !scope.only_down || phase.is_down())
@@ -154,14 +147,14 @@ fn visible_vhosts(topology: &Topology, caller: &Caller, scope: &Scope) -> HashSe
 /// Restarts the link that `is_wanted` selects, on each node that runs it.
 async fn restart(
     app: &App,
-    request: &ApiRequest,
+    head: &RequestHead,
     caller: &Caller,
     listing: &Listing,
     is_wanted: impl Fn(&LinkId) -> bool,
 ) -> ApiResult {
     if let Some(link) = local_links(app).into_iter().find(|link| is_wanted(&link.id)) {
         if link.id.kind == LinkKind::StaticShovel {
-            app.peer_responses(caller, request).await;
+            app.peer_responses(caller, head).await;
         }
         if let LinkState::Stopped(reason) = &link.state {
             return Err(stopped(reason));
@@ -170,10 +163,10 @@ async fn restart(
             return no_content();
         }
     }
-    if let Some(response) = app.broadcast_find(caller, request).await {
+    if let Some(response) = app.broadcast_find(caller, head).await {
         return Ok(response);
     }
-    let defined = if request.local_only { Vec::new() } else { (listing.defined)(app) };
+    let defined = if head.local_only { Vec::new() } else { (listing.defined)(app) };
     let id = defined.into_iter().find(is_wanted).ok_or_else(ApiError::not_found)?;
     Err(match unreported::state(app, &id, unreported::obstacle(app).as_deref()) {
         LinkState::Stopped(reason) => stopped(&reason),

@@ -1,8 +1,6 @@
 //! `/leveret/maintenance`: drains and revives the node that receives the request.
 
-use super::{ApiResult, App, no_content, reply};
-use crate::caller::Caller;
-use axum::extract::State;
+use super::{ApiResult, App, Request, no_content, reply};
 use leveret_api::{DrainReport, RemainingLeader};
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::LeaderView;
@@ -12,8 +10,8 @@ use std::sync::Arc;
 const LISTED_MAX: usize = 100;
 
 /// Enters maintenance mode, and reports the connections and queue leaders that remain.
-pub(super) async fn drain(State(app): State<App>, caller: Caller) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn drain(request: Request) -> ApiResult {
+    let app = &request.app;
     let drained = app.cluster.drain().await?;
     let mut queues: Vec<Arc<QueueMeta>> = Vec::new();
     // A standalone broker has nowhere to move its queues.
@@ -25,7 +23,7 @@ pub(super) async fn drain(State(app): State<App>, caller: Caller) -> ApiResult {
     let listed = queues.iter().take(LISTED_MAX).map(|queue| RemainingLeader {
         vhost: queue.vhost.to_string(),
         name: queue.name.to_string(),
-        reason: reason(&app, queue).to_owned(),
+        reason: reason(app, queue).to_owned(),
     });
     reply(DrainReport {
         connections_left: drained.n_connections,
@@ -47,8 +45,7 @@ fn reason(app: &App, queue: &QueueMeta) -> &'static str {
     }
 }
 
-pub(super) async fn revive(State(app): State<App>, caller: Caller) -> ApiResult {
-    caller.require_administrator()?;
-    app.cluster.revive().await?;
+pub(super) async fn revive(request: Request) -> ApiResult {
+    request.app.cluster.revive().await?;
     no_content()
 }

@@ -1,17 +1,15 @@
 //! Gets (`/queues/V/Q/get`), peeks at (`/leveret/queues/V/Q/messages`) and publishes
 //! (`/exchanges/V/X/publish`) messages over HTTP.
 
-use super::{ApiResult, App, exchange_name, queues, reply};
-use crate::aggregate::ApiRequest;
-use crate::body::{Fields, RequestBody};
+use super::{ApiResult, App, Request, exchange_name, queues, reply};
+use crate::body::Fields;
 use crate::budget::{MemoryBudget, Reservation};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::{JsonStream, Key, LISTING, Rows};
-use axum::extract::{Path, Query, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_api::{Message, Published};
+use leveret_api::{Message, PeekParameters, Published};
 use leveret_engine::QueueMeta;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
@@ -20,8 +18,6 @@ use leveret_engine::record::sections::Sections;
 use leveret_engine::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
 };
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -53,12 +49,9 @@ pub(super) enum Encoding {
     Base64,
 }
 
-pub(super) async fn get(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
+pub(super) async fn get(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
     check_vhost(&app, &caller, &vhost)?;
     let queue = queues::find(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
@@ -135,36 +128,15 @@ async fn reply_messages(
     Ok(LISTING.finish(|| stream.begin()).await)
 }
 
-/// The query parameters of a peek.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "PeekParameters")]
-pub(super) struct PeekQuery {
-    /// Maximum number of messages. The default is 10.
-    #[serde(default = "default_peek_count")]
-    count: u32,
-    /// Maximum bytes of each payload. The default is all.
-    truncate: Option<usize>,
-    /// `auto`, the default, returns UTF-8 payloads as text and others as base64; `base64` encodes
-    /// all.
-    encoding: Option<String>,
-}
-
-fn default_peek_count() -> u32 {
-    10
-}
-
 /// Returns messages in delivery order without removing them or marking them redelivered.
-pub(super) async fn peek(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    Query(query): Query<PeekQuery>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
+pub(super) async fn peek(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let query: PeekParameters = request.parse_query()?;
+    let Request { app, caller, head, .. } = request;
     let queue = find_readable(&app, &caller, &vhost, &name).await?;
     let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     if let Some(node) = queues::remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+        return app.forward(&node, &caller, &head, Vec::new()).await;
     }
     queues::check_leader(&app, &queue)?;
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);
@@ -275,12 +247,9 @@ pub(super) fn to_api(message: &AdminMessage, encoding: Encoding) -> Message {
     }
 }
 
-pub(super) async fn publish(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
+pub(super) async fn publish(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
     check_vhost(&app, &caller, &vhost)?;
     let exchange = super::exchanges::find(&app, &caller, &vhost, exchange_name(&name))
         .map_err(|error| error.or_missing("exchange_not_found"))?;

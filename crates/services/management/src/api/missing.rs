@@ -6,7 +6,7 @@ mod holders;
 pub(super) mod route_test;
 pub(super) mod search;
 
-use super::{App, MaybeQuery, parse_query};
+use super::App;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use leveret_engine::auth::Resource;

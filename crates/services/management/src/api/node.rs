@@ -1,27 +1,23 @@
 //! Broker-wide resources: `/overview`, `/nodes`, the cluster name and the version.
 
-use super::{ApiResult, App, no_content, reply, stats};
-use crate::aggregate::{self, ApiRequest};
-use crate::body::RequestBody;
+use super::{ApiResult, App, Request, no_content, reply, stats};
+use crate::aggregate;
 use crate::caller::Caller;
 use crate::counters::Lengths;
-use crate::error::ApiError;
 use crate::json;
 use crate::list::ListQuery;
 use crate::memory::Memory;
 use crate::samples::Subject;
-use axum::extract::{Path, Query, State};
+use axum::response::IntoResponse as _;
 use leveret_api::{
-    Application, Capability, Extension, Listener, Membership, Name, Node, Object, ObjectTotals,
-    Overview, PLUGINS, PeerConnection, RetentionPolicies, StoreStats, UnreachableNode, WebContext,
-    read, to_json,
+    Application, Capability, Extension, Listener, Membership, Name, Node, NodeParameters, Object,
+    ObjectTotals, Overview, PLUGINS, PeerConnection, RetentionPolicies, StoreStats,
+    UnreachableNode, WebContext, read, to_json,
 };
 use leveret_engine::command::Command;
 use leveret_engine::exchange::ExchangeKind;
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::{Alarm, MemberState, MemberView, NodeView};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::Value;
 
 /// The Erlang version to report. Tools parse a number from the start of this field.
@@ -52,27 +48,23 @@ const MERGED_FIELDS: [&str; 6] =
 /// The global parameter that holds the cluster name.
 const CLUSTER_NAME: &str = "cluster_name";
 
-pub(super) async fn overview(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn overview(request: Request) -> ApiResult {
+    let Request { app, caller, head, query, .. } = &request;
     let (exchanges, queues) = app.read(|topology| {
         let visible =
             topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
         let count = |vhost: &Vhost| (vhost.exchanges().count(), vhost.queues().count());
         visible.map(count).fold((0, 0), |sum, more| (sum.0 + more.0, sum.1 + more.1))
     });
-    let mut own = local_overview(&app, &query);
+    let mut own = local_overview(app, query);
     if !caller.is_monitor() {
         own.object_totals.queues = queues as u64;
-        restrict_to_caller(&app, &caller, &query, &mut own);
+        restrict_to_caller(app, caller, query, &mut own);
     }
-    stats::insert_disk(&app, &mut own.message_stats, &query);
+    stats::insert_disk(app, &mut own.message_stats, query);
     // The peers' parts are merged as JSON, because another release may have other counters.
     let mut overview = to_json(&own);
-    let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+    let mut peers = app.gather(caller, &head.with_query(query.unshaped_query())).await;
     for mut part in peers.take_values() {
         for key in MERGED_FIELDS {
             // A field that the peer omits is `null`, which adds nothing.
@@ -81,7 +73,7 @@ pub(super) async fn overview(
     }
     // Every node has the same exchanges, so they must not be summed.
     overview["object_totals"]["exchanges"] = exchanges.into();
-    if !request.local_only && !app.cluster.members().is_empty() {
+    if !head.local_only && !app.cluster.members().is_empty() {
         // Count from the topology, which includes queues without a leader.
         overview["object_totals"]["queues"] = queues.into();
     }
@@ -225,21 +217,16 @@ fn contexts(node: &dyn NodeView) -> Vec<WebContext> {
         .collect()
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_monitoring()?;
+pub(super) async fn list(request: Request) -> ApiResult {
+    let Request { app, caller, head, query, .. } = request;
     let mut nodes = vec![to_json(&node(&app, &query))];
-    let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+    let mut peers = app.gather(&caller, &head.with_query(query.unshaped_query())).await;
     for part in peers.take_values() {
         if let Value::Array(part) = part {
             nodes.extend(part.into_iter().map(with_current_names));
         }
     }
-    if !request.local_only {
+    if !head.local_only {
         let missing = app.cluster.members().into_iter();
         let missing = missing.filter(|member| peers.missing.contains(&member.name));
         nodes.extend(missing.map(|member| to_json(&unreachable_node(&member))));
@@ -289,34 +276,21 @@ fn membership(member: &MemberView) -> Membership {
     }
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-    Query(memory): Query<WithMemory>,
-) -> ApiResult {
-    caller.require_monitoring()?;
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let memory: NodeParameters = request.parse_query()?;
+    let Request { app, caller, head, query, .. } = &request;
     if let Some(member) = app.find_peer(&name) {
-        let response = app.forward(&name, &caller, &request, Vec::new()).await;
+        let response = app.forward(&name, caller, head, Vec::new()).await;
         return response.or_else(|_| query.reply_one(&unreachable_node(&member)));
     }
     app.check_local_node(&name)?;
-    let mut shown = node(&app, &query);
+    let mut shown = node(app, query);
     shown.leveret_store = store_stats(&*app.node);
     if memory.memory.as_deref() == Some("true") {
-        shown.memory = Some(Memory::of(&app).in_bytes());
+        shown.memory = Some(Memory::of(app).in_bytes());
     }
     query.reply_one(&shown)
-}
-
-/// The query parameters of a single node.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "NodeParameters")]
-pub(super) struct WithMemory {
-    /// If `true`, add the memory breakdown.
-    memory: Option<String>,
 }
 
 /// Returns the message store statistics, for which RabbitMQ has no fields.
@@ -435,16 +409,12 @@ fn insert_cluster(app: &App, n_led: u64, value: &mut Node) {
     value.cluster_links = peers.filter(|member| member.connected).map(connection).collect();
 }
 
-pub(super) async fn cluster_name(State(app): State<App>, _caller: Caller) -> ApiResult {
-    reply(Name { name: app.node.cluster_name() })
+pub(super) async fn cluster_name(request: Request) -> ApiResult {
+    reply(Name { name: request.app.node.cluster_name() })
 }
 
-pub(super) async fn put_cluster_name(
-    State(app): State<App>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put_cluster_name(request: Request) -> ApiResult {
+    let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
     let value = fields.required_text("name")?.into();
     app.propose(&caller, Command::PutGlobalParameter { name: CLUSTER_NAME.into(), value }).await?;
@@ -452,19 +422,15 @@ pub(super) async fn put_cluster_name(
 }
 
 /// Returns the effective configuration as text. RabbitMQ returns Erlang terms here.
-pub(super) async fn configuration(
-    State(app): State<App>,
-    caller: Caller,
-) -> Result<String, ApiError> {
-    caller.require_administrator()?;
-    Ok(app.node.configuration())
+pub(super) async fn configuration(request: Request) -> ApiResult {
+    Ok(request.app.node.configuration().into_response())
 }
 
-pub(super) async fn version(State(app): State<App>) -> String {
-    app.node.product_version().to_owned()
+pub(super) async fn version(request: Request) -> ApiResult {
+    Ok(request.app.node.product_version().to_owned().into_response())
 }
 
-pub(super) async fn extensions(_caller: Caller) -> ApiResult {
+pub(super) async fn extensions(_: Request) -> ApiResult {
     reply([Extension { javascript: "dispatcher.js".to_owned() }])
 }
 

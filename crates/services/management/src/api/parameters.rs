@@ -1,14 +1,12 @@
 //! `/parameters` and `/global-parameters`.
 
 use super::link_owners::{self, ParameterName};
-use super::{ApiResult, App};
-use crate::body::RequestBody;
+use super::{ApiResult, App, Request};
 use crate::budget::policy_turn;
-use crate::caller::{Caller, check_exists};
+use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::{ListQuery, Rows};
-use axum::extract::{Path, State};
+use crate::list::Rows;
 use leveret_api::{GlobalParameter, Parameter, Policy, to_json};
 use leveret_engine::command::Command;
 use leveret_engine::parameter::ParameterValue;
@@ -59,28 +57,20 @@ fn check_component(caller: &Caller, component: &str) -> Result<(), ApiError> {
     }
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    caller.require_policymaker()?;
-    query.reply(move |_| select(&app, &caller, |_| true)).await
+pub(super) async fn list(request: Request) -> ApiResult {
+    request.query.reply(move |_| select(&request.app, &request.caller, |_| true)).await
 }
 
-pub(super) async fn list_of(
-    State(app): State<App>,
-    Path(component): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_policymaker()?;
+pub(super) async fn list_of(request: Request) -> ApiResult {
+    let [component] = request.path();
+    let Request { app, caller, query, .. } = request;
     query.reply(move |_| select(&app, &caller, |parameter| parameter.component == component)).await
 }
 
-pub(super) async fn list_in(
-    State(app): State<App>,
-    Path((component, vhost)): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    allow(&app, &caller, &vhost)?;
+pub(super) async fn list_in(request: Request) -> ApiResult {
+    let [component, vhost] = request.path();
+    let Request { app, caller, query, .. } = request;
+    app.check_vhost_access(&caller, &vhost)?;
     query
         .reply(move |_| {
             select(&app, &caller, |parameter| {
@@ -90,33 +80,19 @@ pub(super) async fn list_in(
         .await
 }
 
-/// Checks that the vhost exists and that the caller may change its policies and parameters.
-pub(super) fn allow(app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
-    app.read(|topology| {
-        check_exists(topology, vhost)?;
-        caller.require_policymaker_in(topology, vhost)
-    })
-}
-
-pub(super) async fn one(
-    State(app): State<App>,
-    Path((component, vhost, name)): Path<(String, String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    allow(&app, &caller, &vhost)?;
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [component, vhost, name] = request.path();
+    let Request { app, caller, query, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
     let is_wanted = |it: &Parameter| it.component == component && it.name == name;
     let found = app.read(|topology| of_vhost(topology.vhost(&vhost)?).find(is_wanted));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
-pub(super) async fn put(
-    State(app): State<App>,
-    Path((component, vhost, name)): Path<(String, String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    allow(&app, &caller, &vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [component, vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
+    app.check_vhost_access(&caller, &vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
     check_component(&caller, &component)?;
     let fields = body.fields().await?;
     fields.require(&["value"])?;
@@ -157,16 +133,14 @@ pub(super) fn check_feature_level(
     Ok(())
 }
 
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path((component, vhost, name)): Path<(String, String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    allow(&app, &caller, &vhost)?;
-    check_component(&caller, &component)?;
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let [component, vhost, name] = request.path();
+    let Request { app, caller, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
+    check_component(caller, &component)?;
     let _turn = if component == "policy" { policy_turn(&vhost).await? } else { None };
     app.remove(
-        &caller,
+        caller,
         Command::DeleteParameter {
             vhost: vhost.into(),
             component: component.into(),
@@ -193,44 +167,34 @@ pub(super) fn all_globals(topology: &Topology) -> impl Iterator<Item = GlobalPar
     tags.into_iter().chain(given)
 }
 
-pub(super) async fn globals(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    caller.require_policymaker()?;
-    query.reply(move |_| app.read(|topology| all_globals(topology).collect())).await
+pub(super) async fn globals(request: Request) -> ApiResult {
+    request.query.reply(move |_| request.app.read(|topology| all_globals(topology).collect())).await
 }
 
-pub(super) async fn global(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_policymaker()?;
-    let found = app.read(|topology| all_globals(topology).find(|it| it.name == name));
-    query.reply_one(&found.ok_or_else(ApiError::not_found)?)
+pub(super) async fn global(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let found = request.app.read(|topology| all_globals(topology).find(|it| it.name == name));
+    request.query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
-fn allow_global_change(caller: &Caller, name: &str) -> Result<(), ApiError> {
-    if name == VHOST_BOUNDS { caller.require_administrator() } else { caller.require_policymaker() }
+/// Checks that the caller may change the global parameter in the path. The bounds restrain
+/// policymakers.
+pub(super) fn check_global(request: &Request) -> Result<(), ApiError> {
+    match request.param("name") {
+        Some(VHOST_BOUNDS) => request.caller.require_administrator(),
+        _ => Ok(()),
+    }
 }
 
-pub(super) async fn put_global(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    allow_global_change(&caller, &name)?;
-    let fields = body.fields().await?;
+pub(super) async fn put_global(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let fields = request.body.fields().await?;
     fields.require(&["value"])?;
     let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
-    app.put(&caller, Command::PutGlobalParameter { name: name.into(), value }).await
+    request.app.put(&request.caller, Command::PutGlobalParameter { name: name.into(), value }).await
 }
 
-pub(super) async fn delete_global(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    allow_global_change(&caller, &name)?;
-    app.remove(&caller, Command::DeleteGlobalParameter { name: name.into() }).await
+pub(super) async fn delete_global(request: Request) -> ApiResult {
+    let [name] = request.path();
+    request.app.remove(&request.caller, Command::DeleteGlobalParameter { name: name.into() }).await
 }

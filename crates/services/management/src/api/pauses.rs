@@ -1,42 +1,34 @@
 //! `/leveret/queues/V/Q/pause`: pauses and resumes the deliveries of a queue.
 
-use super::{ApiResult, App, no_content, queues, reply};
-use crate::aggregate::ApiRequest;
+use super::{ApiResult, App, Request, no_content, queues, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::explain::troubles::pause_warning;
-use axum::extract::{Path, State};
 use leveret_engine::command::{Pause, PauseSpec};
 use leveret_engine::{Permission, QueueMeta};
 use std::sync::Arc;
 
-pub(super) async fn pause(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = find_pausable(&app, &caller, &vhost, &name).await?;
-    if let Some(node) = sole_keeper(&app, &queue)? {
-        return app.forward_to_leader(&node, &caller, &request).await;
+pub(super) async fn pause(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = find_pausable(app, caller, &vhost, &name).await?;
+    if let Some(node) = sole_keeper(app, &queue)? {
+        return app.forward_to_leader(&node, caller, head).await;
     }
     let pause = Pause { by: Arc::clone(caller.name()), at: app.propose.now() };
-    app.propose(&caller, PauseSpec::command(&queue, Some(pause.clone()))).await?;
+    app.propose(caller, PauseSpec::command(&queue, Some(pause.clone()))).await?;
     // An earlier pause stays in effect.
-    reply(of_queue(&app, &queue).unwrap_or_else(|| to_api(&pause, &queue)))
+    reply(of_queue(app, &queue).unwrap_or_else(|| to_api(&pause, &queue)))
 }
 
-pub(super) async fn resume(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = find_pausable(&app, &caller, &vhost, &name).await?;
-    if let Some(node) = sole_keeper(&app, &queue)? {
-        return app.forward_to_leader(&node, &caller, &request).await;
+pub(super) async fn resume(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = find_pausable(app, caller, &vhost, &name).await?;
+    if let Some(node) = sole_keeper(app, &queue)? {
+        return app.forward_to_leader(&node, caller, head).await;
     }
-    app.propose(&caller, PauseSpec::command(&queue, None)).await?;
+    app.propose(caller, PauseSpec::command(&queue, None)).await?;
     no_content()
 }
 

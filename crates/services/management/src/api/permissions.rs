@@ -1,11 +1,9 @@
 //! `/permissions` and `/topic-permissions`: all of them, per vhost and per user.
 
-use super::{ApiResult, App, put_reply};
-use crate::body::RequestBody;
+use super::{ApiResult, App, Request, put_reply};
 use crate::caller::Caller;
 use crate::error::{ApiError, code_points};
-use crate::list::{ListQuery, Rows};
-use axum::extract::{Path, State};
+use crate::list::Rows;
 use leveret_api::{Permission, PermissionRequest, TopicPermission, TopicPermissionRequest};
 use leveret_engine::BrokerError;
 use leveret_engine::auth::Permissions;
@@ -44,31 +42,21 @@ fn select_topics(app: &App, keep: impl Fn(&TopicPermissionSpec) -> bool) -> Rows
     })
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    caller.require_administrator()?;
-    query.reply(move |_| select(&app, |_| true)).await
+pub(super) async fn list(request: Request) -> ApiResult {
+    request.query.reply(move |_| select(&request.app, |_| true)).await
 }
 
-pub(super) async fn of_vhost(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.read_vhost(&caller, &vhost, |_| ())?;
+pub(super) async fn of_vhost(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let Request { app, caller, query, .. } = request;
+    app.check_vhost_access(&caller, &vhost)?;
     query.reply(move |_| select(&app, |p| *p.vhost == *vhost)).await
 }
 
-pub(super) async fn of_user(
-    State(app): State<App>,
-    Path(user): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    user_exists(&app, &user)?;
-    query.reply(move |_| select(&app, |p| *p.user == *user)).await
+pub(super) async fn of_user(request: Request) -> ApiResult {
+    let [user] = request.path();
+    user_exists(&request.app, &user)?;
+    request.query.reply(move |_| select(&request.app, |p| *p.user == *user)).await
 }
 
 fn both_exist(app: &App, vhost: &str, user: &str) -> Result<(), ApiError> {
@@ -82,25 +70,17 @@ fn user_exists(app: &App, user: &str) -> Result<(), ApiError> {
     if exists { Ok(()) } else { Err(ApiError::not_found()) }
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path((vhost, user)): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [vhost, user] = request.path();
+    let Request { app, query, .. } = request;
     let found =
         app.read(|topology| topology.vhost(&vhost)?.permissions_of(&user).map(|p| to_api(p)));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
-pub(super) async fn put(
-    State(app): State<App>,
-    Path((vhost, user)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [vhost, user] = request.path();
+    let Request { app, caller, body, .. } = request;
     both_exist(&app, &vhost, &user)?;
     let fields = body.fields().await?;
     fields.require(&["configure", "write", "read"])?;
@@ -131,54 +111,38 @@ async fn set(
     }
 }
 
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path((vhost, user)): Path<(String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let [vhost, user] = request.path();
+    let Request { app, caller, .. } = request;
     app.remove(&caller, Command::ClearPermission { user: user.into(), vhost: vhost.into() }).await
 }
 
-pub(super) async fn topics(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    caller.require_administrator()?;
-    query.reply(move |_| select_topics(&app, |_| true)).await
+pub(super) async fn topics(request: Request) -> ApiResult {
+    request.query.reply(move |_| select_topics(&request.app, |_| true)).await
 }
 
-pub(super) async fn topics_of_vhost(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.read_vhost(&caller, &vhost, |_| ())?;
+pub(super) async fn topics_of_vhost(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let Request { app, caller, query, .. } = request;
+    app.check_vhost_access(&caller, &vhost)?;
     query.reply(move |_| select_topics(&app, |spec| *spec.vhost == *vhost)).await
 }
 
-pub(super) async fn topics_of_user(
-    State(app): State<App>,
-    Path(user): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    user_exists(&app, &user)?;
-    query.reply(move |_| select_topics(&app, |spec| *spec.user == *user)).await
+pub(super) async fn topics_of_user(request: Request) -> ApiResult {
+    let [user] = request.path();
+    user_exists(&request.app, &user)?;
+    request.query.reply(move |_| select_topics(&request.app, |spec| *spec.user == *user)).await
 }
 
-pub(super) async fn topics_of(
-    State(app): State<App>,
-    Path((vhost, user)): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    if !has_topics(&app, &vhost, &user) {
+/// Returns all of the user's topic permissions in the vhost. An exchange in the path is ignored.
+// rabbitmq: rabbit_mgmt_wm_topic_permission
+pub(super) async fn topics_of(request: Request) -> ApiResult {
+    let [vhost, user] = request.path();
+    if !has_topics(&request.app, &vhost, &user) {
         return Err(ApiError::not_found());
     }
     let keep = move |spec: &TopicPermissionSpec| *spec.user == *user && *spec.vhost == *vhost;
-    query.reply(move |_| select_topics(&app, keep)).await
+    request.query.reply(move |_| select_topics(&request.app, keep)).await
 }
 
 /// Returns whether the user has any topic permission in the vhost.
@@ -189,24 +153,9 @@ fn has_topics(app: &App, vhost: &str, user: &str) -> bool {
     })
 }
 
-/// Returns all of the user's topic permissions in the vhost. The exchange in the path is ignored.
-// rabbitmq: rabbit_mgmt_wm_topic_permission
-pub(super) async fn topic(
-    State(app): State<App>,
-    Path((vhost, user, _exchange)): Path<(String, String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    topics_of(State(app), Path((vhost, user)), caller, query).await
-}
-
-pub(super) async fn put_topic(
-    State(app): State<App>,
-    Path((vhost, user)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put_topic(request: Request) -> ApiResult {
+    let [vhost, user] = request.path();
+    let Request { app, caller, body, .. } = request;
     both_exist(&app, &vhost, &user)?;
     let fields = body.fields().await?;
     fields.require(&["exchange", "write", "read"])?;
@@ -223,22 +172,14 @@ pub(super) async fn put_topic(
     put_reply(!had)
 }
 
-pub(super) async fn delete_topics(
-    State(app): State<App>,
-    Path((vhost, user)): Path<(String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    clear_topics(&app, &caller, (vhost, user), None).await
+pub(super) async fn delete_topics(request: Request) -> ApiResult {
+    let [vhost, user] = request.path();
+    clear_topics(&request.app, &request.caller, (vhost, user), None).await
 }
 
-pub(super) async fn delete_topic(
-    State(app): State<App>,
-    Path((vhost, user, exchange)): Path<(String, String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    clear_topics(&app, &caller, (vhost, user), Some(exchange)).await
+pub(super) async fn delete_topic(request: Request) -> ApiResult {
+    let [vhost, user, exchange] = request.path();
+    clear_topics(&request.app, &request.caller, (vhost, user), Some(exchange)).await
 }
 
 async fn clear_topics(

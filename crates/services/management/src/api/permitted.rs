@@ -1,10 +1,8 @@
 //! `/leveret/permitted`: tells callers their own permissions, which RabbitMQ shows only to
 //! administrators.
 
-use super::{ApiResult, App, exchange_name, reply};
-use crate::caller::Caller;
+use super::{ApiResult, Request, exchange_name, reply};
 use crate::error::ApiError;
-use axum::extract::{Path, State};
 use leveret_api::{Permitted, PermittedInVhost};
 use leveret_engine::Permission;
 use leveret_engine::auth::{Resource, User};
@@ -13,7 +11,8 @@ use leveret_engine::topology::Vhost;
 const PERMISSIONS: [Permission; 3] = [Permission::Configure, Permission::Write, Permission::Read];
 
 /// Lists the vhosts in which the caller has permissions.
-pub(super) async fn list(State(app): State<App>, caller: Caller) -> ApiResult {
+pub(super) async fn list(request: Request) -> ApiResult {
+    let Request { app, caller, .. } = &request;
     let to_api = |vhost: &Vhost| {
         let [configure, write, read] =
             PERMISSIONS.map(|it| extent(caller.user(), vhost, it).into());
@@ -55,12 +54,10 @@ fn extent(user: &User, vhost: &Vhost, permission: Permission) -> &'static str {
 }
 
 /// Checks each permission on one name.
-pub(super) async fn one(
-    State(app): State<App>,
-    Path((vhost, kind, name)): Path<(String, String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    app.read_vhost(&caller, &vhost, |_| ())?;
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [vhost, kind, name] = request.path();
+    let Request { app, caller, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
     let resource = match &*kind {
         "q" => Resource::Queue(&name),
         "e" => Resource::Exchange(exchange_name(&name)),

@@ -1,14 +1,13 @@
 //! `/policies` and `/operator-policies`, which differ in the user tag that they require.
 
-use super::{ApiResult, App, parameters};
-use crate::body::{Fields, RequestBody};
+use super::{ApiResult, App, Request};
+use crate::body::Fields;
 use crate::budget::policy_turn;
 use crate::caller::Caller;
 use crate::error::{ApiError, bad_pattern};
 use crate::filter::{FILTERING, Filter};
 use crate::json;
-use crate::list::{ListQuery, Rows};
-use axum::extract::{Path, State};
+use crate::list::Rows;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use leveret_api as api;
@@ -30,25 +29,6 @@ fn all(owner: PolicyOwner, vhost: &Vhost) -> Vec<Arc<Policy>> {
         PolicyOwner::Operator => vhost.operator_policies().cloned().collect(),
         PolicyOwner::User => vhost.policies().cloned().collect(),
     }
-}
-
-/// Checks the tag required to access a single policy. Listing policies needs no extra tag.
-// rabbitmq: seen with 3.10 and 4.3
-fn has_tag(owner: PolicyOwner, caller: &Caller) -> Result<(), ApiError> {
-    match owner {
-        PolicyOwner::Operator => caller.require_administrator(),
-        PolicyOwner::User => caller.require_policymaker(),
-    }
-}
-
-fn allow(owner: PolicyOwner, app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
-    has_tag(owner, caller)?;
-    parameters::allow(app, caller, vhost)
-}
-
-/// Checks access for a PUT, which reports a missing vhost as `vhost_not_found`.
-fn allow_put(owner: PolicyOwner, app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
-    allow(owner, app, caller, vhost).map_err(|error| error.or_missing("vhost_not_found"))
 }
 
 pub(super) fn to_api(policy: &Policy) -> api::Policy {
@@ -84,14 +64,10 @@ fn in_vhost(
     })
 }
 
-fn find(
-    app: &App,
-    caller: &Caller,
-    (vhost, name): &(String, String),
-    owner: PolicyOwner,
-) -> Result<api::Policy, ApiError> {
-    let found = in_vhost(app, caller, vhost, owner)?;
-    let found = found.iter().find(|policy| *policy.name == **name);
+fn find(request: &Request, owner: PolicyOwner) -> Result<api::Policy, ApiError> {
+    let [vhost, name] = request.path();
+    let found = in_vhost(&request.app, &request.caller, &vhost, owner)?;
+    let found = found.iter().find(|policy| *policy.name == *name);
     found.map(|policy| to_api(policy)).ok_or_else(ApiError::not_found)
 }
 
@@ -183,56 +159,34 @@ fn priority(fields: &Fields) -> Result<i64, String> {
     }
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+pub(super) async fn list(request: Request) -> ApiResult {
+    let Request { app, caller, query, .. } = request;
     query.reply(move |_| in_all_vhosts(&app, &caller, PolicyOwner::User)).await
 }
 
-pub(super) async fn operator_list(
-    State(app): State<App>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn operator_list(request: Request) -> ApiResult {
+    let Request { app, caller, query, .. } = request;
     query.reply(move |_| in_all_vhosts(&app, &caller, PolicyOwner::Operator)).await
 }
 
-pub(super) async fn list_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let policies = in_vhost(&app, &caller, &vhost, PolicyOwner::User)?;
-    query.reply(move |_| policies.iter().map(|policy| to_api(policy)).collect()).await
+pub(super) async fn list_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let policies = in_vhost(&request.app, &request.caller, &vhost, PolicyOwner::User)?;
+    request.query.reply(move |_| policies.iter().map(|policy| to_api(policy)).collect()).await
 }
 
-pub(super) async fn operator_list_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let policies = in_vhost(&app, &caller, &vhost, PolicyOwner::Operator)?;
-    query.reply(move |_| policies.iter().map(|policy| to_api(policy)).collect()).await
+pub(super) async fn operator_list_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    let policies = in_vhost(&request.app, &request.caller, &vhost, PolicyOwner::Operator)?;
+    request.query.reply(move |_| policies.iter().map(|policy| to_api(policy)).collect()).await
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path(path): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    has_tag(PolicyOwner::User, &caller)?;
-    query.reply_one(&find(&app, &caller, &path, PolicyOwner::User)?)
+pub(super) async fn one(request: Request) -> ApiResult {
+    request.query.reply_one(&find(&request, PolicyOwner::User)?)
 }
 
-pub(super) async fn operator_one(
-    State(app): State<App>,
-    Path(path): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    has_tag(PolicyOwner::Operator, &caller)?;
-    query.reply_one(&find(&app, &caller, &path, PolicyOwner::Operator)?)
+pub(super) async fn operator_one(request: Request) -> ApiResult {
+    request.query.reply_one(&find(&request, PolicyOwner::Operator)?)
 }
 
 /// Sets a policy, with a warning if it names nodes outside the cluster.
@@ -305,24 +259,18 @@ fn unknown_nodes(app: &App, spec: &PolicySpec) -> Vec<String> {
     wanted.filter(|name| !is_known(name)).map(str::to_owned).collect()
 }
 
-pub(super) async fn put(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    allow_put(PolicyOwner::User, &app, &caller, &vhost)?;
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
+    app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let fields = body.fields().await?;
     set(&app, &caller, spec(PolicyOwner::User, (&vhost, &name), &fields)?, Command::PutPolicy).await
 }
 
-pub(super) async fn operator_put(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    allow_put(PolicyOwner::Operator, &app, &caller, &vhost)?;
+pub(super) async fn operator_put(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
+    app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let fields = body.fields().await?;
     set(
         &app,
@@ -333,23 +281,19 @@ pub(super) async fn operator_put(
     .await
 }
 
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    allow(PolicyOwner::User, &app, &caller, &vhost)?;
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
     let _turn = policy_turn(&vhost).await?;
-    app.remove(&caller, Command::DeletePolicy { vhost: vhost.into(), name: name.into() }).await
+    app.remove(caller, Command::DeletePolicy { vhost: vhost.into(), name: name.into() }).await
 }
 
-pub(super) async fn operator_delete(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    allow(PolicyOwner::Operator, &app, &caller, &vhost)?;
+pub(super) async fn operator_delete(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
     let _turn = policy_turn(&vhost).await?;
-    app.remove(&caller, Command::DeleteOperatorPolicy { vhost: vhost.into(), name: name.into() })
+    app.remove(caller, Command::DeleteOperatorPolicy { vhost: vhost.into(), name: name.into() })
         .await
 }

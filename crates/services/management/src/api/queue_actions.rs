@@ -4,25 +4,20 @@
 //! - `/queues/quorum/...` adds and removes the replicas of quorum queues.
 //! - `/leveret/...` transfers leadership and promotes replicas.
 
-use super::{ApiResult, App, no_content, reply};
+use super::{ApiResult, App, Request, no_content, reply};
 use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::filter::{FILTERING, Filter};
-use axum::extract::{Path, State};
 use leveret_api::ReplicaResult;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::ReplicaChange;
 use leveret_engine::{QueueId, QueueKind};
 use std::sync::Arc;
 
-pub(super) async fn act(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn act(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let queue = super::queues::find(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
@@ -63,7 +58,6 @@ fn find_replicated(
     caller: &Caller,
     (vhost, name): (&str, &str),
 ) -> Result<Arc<QueueMeta>, ApiError> {
-    caller.require_administrator()?;
     let queue = super::queues::find(app, caller, vhost, name)?;
     // rabbitmq: quorum queues, add_member
     match queue.kind {
@@ -86,12 +80,9 @@ fn has_replica(app: &App, queue: &QueueMeta, node: &str) -> bool {
     super::replicas::of_queue(app, queue).copies.iter().any(|replica| *replica.node == *node)
 }
 
-pub(super) async fn add_replica(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
+pub(super) async fn add_replica(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
     let queue = find_replicated(&app, &caller, (&vhost, &name))?;
     let fields = body.fields().await?;
     if has_replica(&app, &queue, member(&app, &fields)?) {
@@ -101,12 +92,9 @@ pub(super) async fn add_replica(
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
-pub(super) async fn delete_replica(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
+pub(super) async fn delete_replica(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, body, .. } = request;
     find_replicated(&app, &caller, (&vhost, &name))?;
     let fields = body.fields().await?;
     member(&app, &fields)?;
@@ -115,29 +103,19 @@ pub(super) async fn delete_replica(
 }
 
 /// Transfers leadership to an in-sync replica. RabbitMQ has no such route.
-pub(super) async fn transfer_leadership(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
-    let fields = body.fields().await?;
+pub(super) async fn transfer_leadership(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let fields = request.body.fields().await?;
     let with = |queue, node| ReplicaChange::Lead { queue, node };
-    change(&app, (&vhost, &name), &caller, &fields, with).await
+    change(&request.app, (&vhost, &name), &request.caller, &fields, with).await
 }
 
 /// Promotes a replica that is not in sync to leader. RabbitMQ has no such route.
-pub(super) async fn promote(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
-    let fields = body.fields().await?;
+pub(super) async fn promote(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let fields = request.body.fields().await?;
     let with = |queue, node| ReplicaChange::Promote { queue, node };
-    change(&app, (&vhost, &name), &caller, &fields, with).await
+    change(&request.app, (&vhost, &name), &request.caller, &fields, with).await
 }
 
 /// Returns the quorum queues and streams whose vhost and name match the patterns.
@@ -165,13 +143,8 @@ async fn matching_queues(
 
 /// Adds a replica on `node` to all matching quorum queues and streams, or to those with an even
 /// number of replicas. Returns the result for each queue.
-async fn grow_on(
-    app: &App,
-    caller: &Caller,
-    node: &str,
-    body: RequestBody,
-) -> Result<Vec<ReplicaResult>, ApiError> {
-    check_member(app, caller, node)?;
+async fn grow_on(app: &App, node: &str, body: RequestBody) -> Result<Vec<ReplicaResult>, ApiError> {
+    check_member(app, node)?;
     let fields = body.fields().await?;
     let only_even = match fields.text("strategy")?.unwrap_or("all") {
         "all" => false,
@@ -195,8 +168,8 @@ async fn grow_on(
 }
 
 /// Removes all quorum queue replicas from `node`. Returns the result for each queue.
-async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Vec<ReplicaResult>, ApiError> {
-    check_member(app, caller, node)?;
+async fn shrink_on(app: &App, node: &str) -> Result<Vec<ReplicaResult>, ApiError> {
+    check_member(app, node)?;
     let all = matching_queues(app, ".*", ".*").await?;
     let quorum = all.into_iter().filter(|queue| queue.kind == QueueKind::Quorum);
     let chosen = quorum.filter(|queue| has_replica(app, queue, node));
@@ -205,50 +178,35 @@ async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Vec<Replica
     Ok(apply_each(app, changes.collect()).await)
 }
 
-/// Checks that the caller is an administrator and that `node` is a cluster member.
-fn check_member(app: &App, caller: &Caller, node: &str) -> Result<(), ApiError> {
-    caller.require_administrator()?;
+/// Checks that `node` is a cluster member.
+fn check_member(app: &App, node: &str) -> Result<(), ApiError> {
     if app.has_node(node) { Ok(()) } else { Err(ApiError::not_found()) }
 }
 
 /// Adds replicas on a node. As in RabbitMQ, the response has no per-queue results.
-pub(super) async fn grow(
-    State(app): State<App>,
-    Path(node): Path<String>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    grow_on(&app, &caller, &node, body).await?;
+pub(super) async fn grow(request: Request) -> ApiResult {
+    let [node] = request.path();
+    grow_on(&request.app, &node, request.body).await?;
     no_content()
 }
 
 /// Removes replicas from a node. As in RabbitMQ, the response has no per-queue results.
-pub(super) async fn shrink(
-    State(app): State<App>,
-    Path(node): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    shrink_on(&app, &caller, &node).await?;
+pub(super) async fn shrink(request: Request) -> ApiResult {
+    let [node] = request.path();
+    shrink_on(&request.app, &node).await?;
     no_content()
 }
 
 /// Like [`grow`], but returns the per-queue results, which `leveret ctl` prints.
-pub(super) async fn grow_with_results(
-    State(app): State<App>,
-    Path(node): Path<String>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    reply(grow_on(&app, &caller, &node, body).await?)
+pub(super) async fn grow_with_results(request: Request) -> ApiResult {
+    let [node] = request.path();
+    reply(grow_on(&request.app, &node, request.body).await?)
 }
 
 /// Like [`shrink`], but returns the per-queue results, which `leveret ctl` prints.
-pub(super) async fn shrink_with_results(
-    State(app): State<App>,
-    Path(node): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    reply(shrink_on(&app, &caller, &node).await?)
+pub(super) async fn shrink_with_results(request: Request) -> ApiResult {
+    let [node] = request.path();
+    reply(shrink_on(&request.app, &node).await?)
 }
 
 /// Applies the changes one at a time and returns the result of each.

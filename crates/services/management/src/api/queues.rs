@@ -1,9 +1,8 @@
 //! `/queues`: lists, declares, deletes and purges queues.
 
-use super::exchanges::{Conditions, check_node};
-use super::{ApiResult, App, no_content, stats};
-use crate::aggregate::ApiRequest;
-use crate::body::{Fields, RequestBody};
+use super::exchanges::check_node;
+use super::{ApiResult, App, Request, no_content, stats};
+use crate::body::Fields;
 use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
@@ -11,8 +10,7 @@ use crate::history::Scope;
 use crate::json;
 use crate::list::{ListQuery, Row, Rows, write_json};
 use crate::samples::Subject;
-use axum::extract::{Path, Query, State};
-use leveret_api::{Details, NumberOrWord, Object, Queue};
+use leveret_api::{DeleteParameters, Details, NumberOrWord, Object, Queue};
 use leveret_engine::auth::Resource;
 use leveret_engine::command::{Command, QueueDeclare};
 use leveret_engine::names::strip;
@@ -196,19 +194,18 @@ impl Row for QueueRow {
 /// Lists queues across the cluster. Each node reports the queues that it leads; this node adds
 /// those with no leader or an unreachable one.
 async fn reply_list(
-    app: App,
-    caller: Caller,
-    (request, query): (ApiRequest, ListQuery),
+    request: Request,
     select: impl FnOnce(&Topology, &Caller) -> Vec<Arc<QueueMeta>> + Send + 'static,
 ) -> ApiResult {
-    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
+    let Request { app, caller, head, query, .. } = request;
+    let peers = app.gather(&caller, &head.with_query(query.peer_query())).await;
     let missing = peers.missing.clone();
     let rows = move |query: &ListQuery| {
         let mut queues = app.read(|topology| select(topology, &caller));
         queues.retain(|queue| match app.cluster.leader(queue.id) {
             LeaderView::Here => true,
             LeaderView::There(node) => missing.contains(&node),
-            LeaderView::Nobody => !request.local_only,
+            LeaderView::Nobody => !head.local_only,
         });
         let list = Arc::new((app, query.clone()));
         Rows::of(queues.into_iter().map(|queue| QueueRow { queue, list: Arc::clone(&list) }))
@@ -234,13 +231,8 @@ pub(super) fn check_leader(app: &App, queue: &QueueMeta) -> Result<(), ApiError>
     Err(leveret_engine::BrokerError::HomeNodeDown { queue: queue.resource(), node }.into())
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    reply_list(app, caller, (request, query), |topology, caller| {
+pub(super) async fn list(request: Request) -> ApiResult {
+    reply_list(request, |topology, caller| {
         let visible =
             topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()));
         visible.flat_map(|vhost| vhost.queues()).cloned().collect()
@@ -248,30 +240,19 @@ pub(super) async fn list(
     .await
 }
 
-pub(super) async fn list_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    app.read_vhost(&caller, &vhost, |_| ())?;
-    reply_list(app, caller, (request, query), move |topology, _| {
+pub(super) async fn list_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    request.app.check_vhost_access(&request.caller, &vhost)?;
+    reply_list(request, move |topology, _| {
         topology.vhost(&vhost).into_iter().flat_map(|v| v.queues()).cloned().collect()
     })
     .await
 }
 
 /// Lists the queues that a user declared.
-pub(super) async fn of_user(
-    State(app): State<App>,
-    Path(user): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    reply_list(app, caller, (request, query), move |topology, _| {
+pub(super) async fn of_user(request: Request) -> ApiResult {
+    let [user] = request.path();
+    reply_list(request, move |topology, _| {
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
         all.filter(|queue| *queue.created_by == *user).cloned().collect()
     })
@@ -291,29 +272,24 @@ pub(super) fn find(
     found.ok_or_else(ApiError::not_found)
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let queue = find(&app, &caller, &vhost, &name)?;
-    if let Some(node) = remote_leader(&app, &queue)
-        && let Ok(response) = app.forward(&node, &caller, &request, Vec::new()).await
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, query, .. } = &request;
+    let queue = find(app, caller, &vhost, &name)?;
+    if let Some(node) = remote_leader(app, &queue)
+        && let Ok(response) = app.forward(&node, caller, head, Vec::new()).await
     {
         return Ok(response);
     }
-    let mut value = to_api(&app, &queue, &query);
+    let mut value = to_api(app, &queue, query);
     if query.without_stats {
         return query.reply_one(&value);
     }
-    insert_owner(&app, &mut value, &queue);
-    let flows = super::traffic::flows::of_queue(&app, &caller, (&request, &query), &queue).await;
+    insert_owner(app, &mut value, &queue);
+    let flows = super::traffic::flows::of_queue(app, caller, (head, query), &queue).await;
     (value.incoming, value.deliveries) = (Some(flows.incoming), Some(flows.deliveries));
     value.garbage_collection = Some(Object::new());
-    value.consumer_details =
-        Some(super::connections::of_queue(&app, &caller, &request, queue.id).await);
+    value.consumer_details = Some(super::connections::of_queue(app, caller, head, queue.id).await);
     query.reply_one(&value)
 }
 
@@ -342,13 +318,9 @@ pub(super) fn spec(
     })
 }
 
-pub(super) async fn put(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, body, .. } = request;
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let permitted = || check(&app, &caller, &vhost, &strip(&name), Permission::Configure);
     caller.authorize(permitted).await?;
@@ -364,7 +336,7 @@ pub(super) async fn put(
     check_node(&app, &fields)?;
     // rabbitmq: the queue is declared on the node named in the body
     if let Some(node) = fields.text("node")?.filter(|node| *node != app.node.name()) {
-        return app.forward(node, &caller, &request, fields.to_bytes()).await;
+        return app.forward(node, &caller, &head, fields.to_bytes()).await;
     }
     app.put(&caller, Command::DeclareQueue(declare)).await
 }
@@ -392,42 +364,36 @@ pub(super) fn check_not_exclusive(queue: &QueueMeta) -> Result<(), ApiError> {
     Err(leveret_engine::BrokerError::ResourceLocked(queue.resource()).into())
 }
 
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    Query(only): Query<Conditions>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = find(&app, &caller, &vhost, &name)?;
-    caller.authorize(|| check(&app, &caller, &vhost, &name, Permission::Configure)).await?;
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let only: DeleteParameters = request.parse_query()?;
+    let Request { app, caller, head, .. } = &request;
+    let queue = find(app, caller, &vhost, &name)?;
+    caller.authorize(|| check(app, caller, &vhost, &name, Permission::Configure)).await?;
     check_not_exclusive(&queue)?;
     let only = DeleteConditions { if_unused: only.if_unused, if_empty: only.if_empty };
     let only = queue.check_delete(only)?;
-    if let Some(node) = remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+    if let Some(node) = remote_leader(app, &queue) {
+        return app.forward(&node, caller, head, Vec::new()).await;
     }
     if only != DeleteConditions::default() {
-        check_leader(&app, &queue)?;
+        check_leader(app, &queue)?;
     }
     app.propose.delete_queue(&vhost, &name, only, caller.name()).await?;
     no_content()
 }
 
-pub(super) async fn purge(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = find(&app, &caller, &vhost, &name)?;
-    caller.authorize(|| check(&app, &caller, &vhost, &name, Permission::Read)).await?;
+pub(super) async fn purge(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = find(app, caller, &vhost, &name)?;
+    caller.authorize(|| check(app, caller, &vhost, &name, Permission::Read)).await?;
     check_not_exclusive(&queue)?;
-    check_leader(&app, &queue)?;
-    if let Some(node) = remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+    check_leader(app, &queue)?;
+    if let Some(node) = remote_leader(app, &queue) {
+        return app.forward(&node, caller, head, Vec::new()).await;
     }
     let n_purged = app.propose.purge_queue(&vhost, &name).await?;
-    app.note(&caller, &queue, Note::purged(n_purged, app.propose.now()));
+    app.note(caller, &queue, Note::purged(n_purged, app.propose.now()));
     no_content()
 }

@@ -6,16 +6,15 @@
 use super::messages::saved::read_sections;
 use super::workbench::filter::{Filter, check_reason};
 use super::workbench::{check_not_stream, find_workbench, parse_ids};
-use super::{ApiResult, App, no_content, reply};
-use crate::aggregate::{self, ApiRequest};
-use crate::body::{Document, Fields, RequestBody};
+use super::{ApiResult, App, Request, no_content, reply};
+use crate::aggregate;
+use crate::body::{Document, Fields};
 use crate::budget::Workers;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api as api;
@@ -42,13 +41,13 @@ const IDS_MAX: usize = 1000;
 /// The threads that decode imported messages.
 static DECODING: Workers = Workers::new(2);
 
-pub(super) async fn list(State(app): State<App>, request: ApiRequest, caller: Caller) -> ApiResult {
-    caller.require_policymaker()?;
-    let mut peers = app.gather(&caller, &request).await;
+pub(super) async fn list(request: Request) -> ApiResult {
+    let Request { app, caller, head, .. } = &request;
+    let mut peers = app.gather(caller, head).await;
     let mut seen = Vec::new();
     for view in app.propose.redrives() {
-        if is_visible(&app, &caller, &view).await {
-            seen.push(to_api(&app, &view));
+        if is_visible(app, caller, &view).await {
+            seen.push(to_api(app, &view));
         }
     }
     let mut seen = api::to_json(&seen);
@@ -58,44 +57,20 @@ pub(super) async fn list(State(app): State<App>, request: ApiRequest, caller: Ca
     Ok(peers.mark_missing(reply(seen)?))
 }
 
-/// Forwards the request to the node that runs the redrive, unless it runs here.
-async fn forward_if_remote(
-    app: &App,
-    id: u64,
-    caller: &Caller,
-    request: &ApiRequest,
-) -> Option<Response> {
-    if app.propose.redrives().iter().any(|view| view.id == id) {
-        return None;
-    }
-    app.broadcast_find(caller, request).await
+/// Returns whether a job runs on this node.
+pub(super) fn is_local(app: &App, id: u64) -> bool {
+    app.propose.redrives().iter().any(|view| view.id == id)
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path(id): Path<u64>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_policymaker()?;
-    if let Some(response) = forward_if_remote(&app, id, &caller, &request).await {
-        return Ok(response);
-    }
-    reply(to_api(&app, &find(&app, &caller, id).await?))
+pub(super) async fn one(request: Request) -> ApiResult {
+    let id = request.id()?;
+    reply(to_api(&request.app, &find(&request.app, &request.caller, id).await?))
 }
 
-pub(super) async fn cancel(
-    State(app): State<App>,
-    Path(id): Path<u64>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_policymaker()?;
-    if let Some(response) = forward_if_remote(&app, id, &caller, &request).await {
-        return Ok(response);
-    }
-    find(&app, &caller, id).await?;
-    if !app.propose.cancel_redrive(id) {
+pub(super) async fn cancel(request: Request) -> ApiResult {
+    let id = request.id()?;
+    find(&request.app, &request.caller, id).await?;
+    if !request.app.propose.cancel_redrive(id) {
         return Err(ApiError::not_found());
     }
     no_content()
@@ -116,7 +91,7 @@ async fn is_visible(app: &App, caller: &Caller, view: &RedriveView) -> bool {
     let is_starter = user.name == *caller.name() && !user.operator;
     let check = || {
         app.read(|topology| {
-            caller.require_policymaker_in(topology, vhost)?;
+            caller.require_vhost_access(topology, vhost)?;
             if !is_starter && !caller.is_administrator() {
                 topology.check(caller.user(), vhost, Permission::Read, Resource::Queue(queue))?;
             }
@@ -126,19 +101,14 @@ async fn is_visible(app: &App, caller: &Caller, view: &RedriveView) -> bool {
     caller.authorize(check).await.is_ok()
 }
 
-pub(super) async fn start(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_policymaker()?;
+pub(super) async fn start(request: Request) -> ApiResult {
+    let Request { app, caller, head, body, .. } = request;
     let fields = body.fields().await?;
     let (wanted, scope) = caller.authorize(|| parse_redrive(&app, &caller, &fields)).await?;
     let queue = super::queues::find(&app, &caller, &wanted.vhost, &wanted.queue)?;
     check_not_stream(&queue)?;
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, fields.to_bytes()).await;
+        return app.forward(&node, &caller, &head, fields.to_bytes()).await;
     }
     super::queues::check_leader(&app, &queue)?;
     let note = job_note(&wanted, fields.text("action")?, app.propose.now());
@@ -194,7 +164,8 @@ pub(super) fn check_access(
     publishes: bool,
 ) -> Result<(), ApiError> {
     app.read(|topology| {
-        caller.require_policymaker_in(topology, vhost)?;
+        // A missing vhost is reported like a hidden one, except to administrators.
+        caller.require_vhost_access(topology, vhost)?;
         caller.check_objects_visible(topology, vhost)?;
         for name in [Some(queue), to].into_iter().flatten() {
             if topology.queue(vhost, name).is_none() {
@@ -349,13 +320,9 @@ fn failure_to_api(failure: &RedriveFailure, id: Option<&MessageId>) -> api::Redr
 ///
 /// A request may exceed `management.max_body_size` up to the size that the largest allowed message
 /// needs. The response to an empty list reports that limit.
-pub(super) async fn put(
-    State(app): State<App>,
-    Path((vhost, queue)): Path<(String, String)>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [vhost, queue] = request.path();
+    let Request { app, caller, body, .. } = request;
     let target = super::queues::find(&app, &caller, &vhost, &queue)
         .map_err(|error| error.or_missing("queue_not_found"))?;
     check_target(&target)?;

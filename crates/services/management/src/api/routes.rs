@@ -1,84 +1,233 @@
-//! Builds the router and the OpenAPI document from one table, so that no route lacks an entry.
+//! Routes, and the dispatcher that authenticates, authorises and forwards their requests.
+//!
+//! Handlers have one type and are stored behind a trait object, so that axum's handler and service
+//! machinery is compiled once instead of once per route.
 
 mod table;
 
-use super::App;
-use crate::body::limit_anonymous;
-use crate::list::LISTING;
+pub(crate) use table::routes;
+
+use super::{ApiResult, App, Request, connections, redrives};
+use crate::caller::Caller;
+use crate::error::ApiError;
+use crate::list::ListQuery;
 use axum::Router;
-use axum::handler::Handler;
-use axum::http::StatusCode;
+use axum::extract::{self, RawPathParams, State};
 use axum::http::header::{CONTENT_TYPE, LOCATION};
-use axum::middleware::from_fn;
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::{self, MethodRouter};
-use leveret_api::openapi::{Access, Body, Endpoint, JSON, Method, Signature, document};
-use std::sync::LazyLock;
-use table::SECTIONS;
-
-const FORM: &str = "application/x-www-form-urlencoded";
-
-/// The OpenAPI document, which is built at its first request.
-static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
-    let endpoints = |routes: Vec<Route>| routes.into_iter().map(|route| route.endpoint).collect();
-    document(SECTIONS.map(|(title, routes)| (title, endpoints(routes())))).to_string()
-});
+use axum::http::{Method, StatusCode};
+use axum::response::IntoResponse as _;
+use axum::routing::{MethodFilter, on};
+use leveret_api::openapi::{Access, JSON, document};
+use leveret_engine::view::BoxFuture;
+use serde::de::DeserializeOwned;
+use std::sync::{Arc, LazyLock};
 
 /// Returns the router of all paths below `/api`.
 pub(super) fn router() -> Router<App> {
-    let routes = SECTIONS.iter().flat_map(|(_, routes)| routes());
-    routes.fold(Router::new(), |router, route| router.route(route.endpoint.path, route.handler))
+    let mut router = Router::new();
+    for route in routes() {
+        let path = route.path;
+        #[expect(clippy::expect_used, reason = "routes have only standard methods")]
+        let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
+        let route = Arc::new(route);
+        let handler = move |app: State<App>, params: RawPathParams, request: extract::Request| async move {
+            route.dispatch(Request::new(app.0, &params, request)).await
+        };
+        router = router.route(path, on(method, handler));
+    }
+    router
 }
 
-/// An endpoint with its handler.
-struct Route {
-    endpoint: Endpoint,
-    handler: MethodRouter<App>,
+/// One method on one path, with the steps that precede its handler.
+pub(crate) struct Route {
+    pub(crate) method: Method,
+    /// The path below `/api`, with parameters in braces.
+    pub(crate) path: &'static str,
+    pub(crate) access: Access,
+    /// Whether the query string is a [`ListQuery`].
+    pub(crate) is_view: bool,
+    before_login: Check,
+    before_tag: Check,
+    /// If the user in the path needs no tag, the reason with which other users are refused.
+    own_user_refusal: Option<&'static str>,
+    object: Option<Object>,
+    handler: Handler,
+}
+
+type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, ApiResult> + Send + Sync>;
+
+/// A check whose error takes precedence over a 401.
+type Check = fn(&Request) -> Result<(), ApiError>;
+
+/// A kind of object that exists on one node, and that the path names.
+///
+/// Queues are not among them. A handler forwards to a queue's leader only after it has checked the
+/// permissions on that queue, because a peer cannot ask the caller's backend.
+#[derive(Clone, Copy)]
+enum Object {
+    Connection,
+    Channel,
+    Node,
+    Redrive,
 }
 
 impl Route {
-    /// Limits the body of a request that needs no login.
-    fn with_anonymous_limit(self) -> Self {
-        Self { handler: self.handler.layer(from_fn(limit_anonymous)), ..self }
+    fn new(method: Method, path: &'static str, handler: Handler, access: Access) -> Self {
+        Self {
+            method,
+            path,
+            access,
+            is_view: false,
+            before_login: |_| Ok(()),
+            before_tag: |_| Ok(()),
+            own_user_refusal: None,
+            object: None,
+            handler,
+        }
+    }
+
+    fn with_list_query(self) -> Self {
+        Self { is_view: true, ..self }
+    }
+
+    /// Adds a check that comes before authentication.
+    fn before_login(self, check: Check) -> Self {
+        Self { before_login: check, ..self }
+    }
+
+    /// Adds a check that comes between authentication and the check of the tag.
+    fn before_tag(self, check: Check) -> Self {
+        Self { before_tag: check, ..self }
+    }
+
+    /// Also admits the user that the path names. Others who lack the tag get `refusal`.
+    // rabbitmq: seen with 4.3
+    fn or_own_user(self, refusal: &'static str) -> Self {
+        Self { own_user_refusal: Some(refusal), ..self }
+    }
+
+    /// Forwards the request to the node that has the object.
+    fn on_node_of(self, object: Object) -> Self {
+        Self { object: Some(object), ..self }
+    }
+
+    async fn dispatch(&self, mut request: Request) -> ApiResult {
+        (self.before_login)(&request)?;
+        if self.access != Access::Anonymous {
+            let vhost = request.param("vhost");
+            request.caller = Caller::of_request(&request.app, &request.parts, vhost).await?;
+            request.body.admit(request.app.body_bytes_max);
+        }
+        if self.is_view {
+            request.query = ListQuery::new(request.parse_query()?, request.head.local_only)?;
+        }
+        (self.before_tag)(&request)?;
+        self.check_tag(&request)?;
+        if let Some(object) = self.object {
+            let Request { app, caller, head, .. } = &request;
+            match object.locate(&request)? {
+                Location::Here => {}
+                Location::Peer(node) => return app.forward(&node, caller, head, Vec::new()).await,
+                Location::Unknown => {
+                    if let Some(response) = app.broadcast_find(caller, head).await {
+                        return Ok(response);
+                    }
+                }
+            }
+        }
+        (self.handler)(request).await
+    }
+
+    fn check_tag(&self, request: &Request) -> Result<(), ApiError> {
+        let checked = request.caller.require(self.access);
+        match self.own_user_refusal {
+            Some(_) if request.param("user") == Some(&**request.caller.name()) => Ok(()),
+            Some(refusal) => checked.map_err(|_| ApiError::not_allowed(refusal)),
+            None => checked,
+        }
     }
 }
 
-/// Defines the function that builds the routes of one method.
-macro_rules! route_builder {
-    ($name:ident, $method:ident) => {
-        fn $name<T: 'static>(
-            path: &'static str,
-            handler: impl Handler<T, App>,
-            access: Access,
-            signature: Signature,
-            description: &'static str,
-        ) -> Route {
-            let method = Method::$method;
-            let endpoint = Endpoint { method, path, access, signature, description };
-            Route { endpoint, handler: routing::$name(handler) }
-        }
-    };
+/// The node that has an [`Object`].
+enum Location {
+    Here,
+    Peer(String),
+    /// All peers are asked. If none has the object, the handler reports that.
+    Unknown,
 }
 
-route_builder!(get, Get);
-route_builder!(put, Put);
-route_builder!(post, Post);
-route_builder!(delete, Delete);
-
-fn text() -> Body {
-    Body::of::<String>("text/plain")
+impl Object {
+    fn locate(self, request: &Request) -> Result<Location, ApiError> {
+        let app = &request.app;
+        let [name] = request.path();
+        let is_here = match self {
+            Self::Connection => connections::is_local(app, &name),
+            Self::Channel => {
+                let connection = connections::connection_of(&name);
+                connections::is_local(app, connection.ok_or_else(ApiError::not_found)?)
+            }
+            Self::Redrive => redrives::is_local(app, request.id()?),
+            Self::Node if app.find_peer(&name).is_some() => return Ok(Location::Peer(name)),
+            Self::Node => return app.check_local_node(&name).map(|()| Location::Here),
+        };
+        Ok(if is_here { Location::Here } else { Location::Unknown })
+    }
 }
 
-async fn openapi() -> Response {
-    let text = match LazyLock::get(&DOCUMENT) {
-        Some(text) => text,
-        None => LISTING.finish(|| LazyLock::force(&DOCUMENT)).await,
-    };
-    ([(CONTENT_TYPE, JSON)], text.as_str()).into_response()
+/// The future of a handler.
+trait Reply: Future<Output = ApiResult> + Send + 'static {}
+
+impl<F: Future<Output = ApiResult> + Send + 'static> Reply for F {}
+
+fn get<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+    Route::new(Method::GET, path, erase(handler), access)
+}
+
+fn put<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+    Route::new(Method::PUT, path, erase(handler), access)
+}
+
+fn post<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+    Route::new(Method::POST, path, erase(handler), access)
+}
+
+fn delete<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+    Route::new(Method::DELETE, path, erase(handler), access)
+}
+
+/// A GET route whose query selects the fields of an object, or the items of a list.
+fn view<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+    get(path, handler, access).with_list_query()
+}
+
+fn erase<F: Reply>(handler: fn(Request) -> F) -> Handler {
+    Box::new(move |request| Box::pin(handler(request)))
+}
+
+fn valid_query<T: DeserializeOwned>(request: &Request) -> Result<(), ApiError> {
+    request.parse_query::<T>().map(drop).map_err(ApiError::into_text)
+}
+
+fn valid_id(request: &Request) -> Result<(), ApiError> {
+    request.id().map(drop)
+}
+
+fn vhost_exists(request: &Request) -> Result<(), ApiError> {
+    request.app.check_vhost_exists(request.param("vhost").unwrap_or_default())
+}
+
+/// Like [`vhost_exists`], with the error of requests that create objects.
+fn target_vhost_exists(request: &Request) -> Result<(), ApiError> {
+    vhost_exists(request).map_err(|error| error.or_missing("vhost_not_found"))
+}
+
+async fn openapi(_: Request) -> ApiResult {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(document);
+    Ok(([(CONTENT_TYPE, JSON)], DOCUMENT.as_str()).into_response())
 }
 
 /// Redirects `/api` to the API reference page.
-async fn redirect_to_reference() -> Response {
+async fn redirect_to_reference(_: Request) -> ApiResult {
     // The location is relative, so it also works behind a path prefix.
-    (StatusCode::MOVED_PERMANENTLY, [(LOCATION, "api/index.html")]).into_response()
+    Ok((StatusCode::MOVED_PERMANENTLY, [(LOCATION, "api/index.html")]).into_response())
 }

@@ -1,15 +1,13 @@
 //! Node internals in RabbitMQ's formats: feature flags, deprecated features, the memory breakdown,
 //! statistics reset, authentication attempts and form login.
 
-use super::{ApiResult, App, no_content, reply};
-use crate::aggregate::ApiRequest;
+use super::{ApiResult, Request, no_content, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::list::ListQuery;
 use crate::memory::Memory;
 use axum::Form;
-use axum::extract::{Path, State};
-use axum::http::Extensions;
+use axum::extract::{self, FromRequest as _};
+use axum::response::IntoResponse as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{
@@ -44,7 +42,7 @@ const FEATURE_FLAGS: [&str; 22] = [
     "virtual_host_metadata",
 ];
 
-pub(super) async fn feature_flags(_caller: Caller, query: ListQuery) -> ApiResult {
+pub(super) async fn feature_flags(request: Request) -> ApiResult {
     let to_api = |name: &&str| FeatureFlag {
         name: (*name).to_owned(),
         state: "enabled".to_owned(),
@@ -54,11 +52,11 @@ pub(super) async fn feature_flags(_caller: Caller, query: ListQuery) -> ApiResul
         provided_by: "rabbit".to_owned(),
         ..FeatureFlag::default()
     };
-    query.reply(move |_| FEATURE_FLAGS.iter().map(to_api).collect()).await
+    request.query.reply(move |_| FEATURE_FLAGS.iter().map(to_api).collect()).await
 }
 
-pub(super) async fn enable_feature_flag(Path(name): Path<String>, caller: Caller) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn enable_feature_flag(request: Request) -> ApiResult {
+    let [name] = request.path();
     if FEATURE_FLAGS.contains(&&*name) {
         return no_content();
     }
@@ -115,103 +113,56 @@ fn deprecated_to_api(feature: &Deprecated) -> DeprecatedFeature {
     }
 }
 
-pub(super) async fn deprecated_features(_caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply(move |_| DEPRECATED.iter().map(deprecated_to_api).collect()).await
+pub(super) async fn deprecated_features(request: Request) -> ApiResult {
+    request.query.reply(move |_| DEPRECATED.iter().map(deprecated_to_api).collect()).await
 }
 
-pub(super) async fn deprecated_features_used(
-    State(app): State<App>,
-    _caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
+pub(super) async fn deprecated_features_used(request: Request) -> ApiResult {
     let used = |topology: &Topology| {
         DEPRECATED.iter().filter(|one| (one.is_used)(topology)).map(deprecated_to_api).collect()
     };
-    query.reply(move |_| app.read(used)).await
+    request.query.reply(move |_| request.app.read(used)).await
 }
 
-pub(super) async fn memory(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_monitoring()?;
-    if app.find_peer(&name).is_some() {
-        return app.forward(&name, &caller, &request, Vec::new()).await;
-    }
-    app.check_local_node(&name)?;
-    reply(NodeMemory { memory: Memory::of(&app).in_bytes() })
+pub(super) async fn memory(request: Request) -> ApiResult {
+    reply(NodeMemory { memory: Memory::of(&request.app).in_bytes() })
 }
 
-pub(super) async fn memory_relative(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_monitoring()?;
-    if app.find_peer(&name).is_some() {
-        return app.forward(&name, &caller, &request, Vec::new()).await;
-    }
-    app.check_local_node(&name)?;
-    reply(NodeMemory { memory: Memory::of(&app).in_percent() })
+pub(super) async fn memory_relative(request: Request) -> ApiResult {
+    reply(NodeMemory { memory: Memory::of(&request.app).in_percent() })
 }
 
 /// Returns the memory of Erlang's ETS tables, which is always 0.
-pub(super) async fn tables(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_monitoring()?;
-    if !app.has_node(&name) {
+pub(super) async fn tables(request: Request) -> ApiResult {
+    let [name] = request.path();
+    if !request.app.has_node(&name) {
         return Err(ApiError::not_found());
     }
     reply(EtsMemory { ets_tables_memory: [("total".to_owned(), 0)].into() })
 }
 
-pub(super) async fn rebalance(State(app): State<App>, caller: Caller) -> ApiResult {
-    caller.require_administrator()?;
-    app.cluster.rebalance().await?;
+pub(super) async fn rebalance(request: Request) -> ApiResult {
+    request.app.cluster.rebalance().await?;
     no_content()
 }
 
 /// Discards the rate samples on all nodes. The counters themselves are never reset.
-pub(super) async fn reset(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.broadcast_find(&caller, &request).await;
+pub(super) async fn reset(request: Request) -> ApiResult {
+    let Request { app, caller, head, .. } = &request;
+    app.broadcast_find(caller, head).await;
     app.samples.reset();
     no_content()
 }
 
-pub(super) async fn reset_node(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    if app.find_peer(&name).is_some() {
-        return app.forward(&name, &caller, &request, Vec::new()).await;
-    }
-    app.check_local_node(&name)?;
-    app.samples.reset();
+pub(super) async fn reset_node(request: Request) -> ApiResult {
+    request.app.samples.reset();
     no_content()
 }
 
-pub(super) async fn start_vhost(
-    State(app): State<App>,
-    Path((vhost, node)): Path<(String, String)>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.read_vhost(&caller, &vhost, |_| ())?;
-    if !app.has_node(&node) {
+pub(super) async fn start_vhost(request: Request) -> ApiResult {
+    let [vhost, node] = request.path();
+    request.app.check_vhost_access(&request.caller, &vhost)?;
+    if !request.app.has_node(&node) {
         return Err(ApiError::bad_request(format!("Unknown node: {node}")));
     }
     // A vhost is always running, so there is nothing to start.
@@ -220,13 +171,9 @@ pub(super) async fn start_vhost(
 
 /// Returns the number of authentication attempts per protocol.
 // rabbitmq: rabbit_mgmt_wm_auth_attempts
-pub(super) async fn login_attempts(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_monitoring()?;
+pub(super) async fn login_attempts(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let Request { app, query, .. } = request;
     app.check_local_node(&name)?;
     let to_api = |counts: &ProtocolLogins| LoginAttempts {
         protocol: counts.label.clone(),
@@ -238,32 +185,27 @@ pub(super) async fn login_attempts(
 }
 
 /// Returns an empty list: attempts are not tracked by source, which is also RabbitMQ's default.
-pub(super) async fn login_sources(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_monitoring()?;
-    app.check_local_node(&name)?;
+pub(super) async fn login_sources(request: Request) -> ApiResult {
+    let [name] = request.path();
+    request.app.check_local_node(&name)?;
     reply(Vec::<LoginAttempts>::new())
 }
 
-pub(super) async fn reset_login_attempts(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.check_local_node(&name)?;
-    app.propose.forget_login_counts();
+pub(super) async fn reset_login_attempts(request: Request) -> ApiResult {
+    let [name] = request.path();
+    request.app.check_local_node(&name)?;
+    request.app.propose.forget_login_counts();
     no_content()
 }
 
-pub(super) async fn login(
-    State(app): State<App>,
-    extensions: Extensions,
-    Form(login): Form<LoginForm>,
-) -> ApiResult {
+pub(super) async fn login(request: Request) -> ApiResult {
+    let Request { app, parts, body, .. } = request;
+    let extensions = parts.extensions.clone();
+    let form = extract::Request::from_parts(parts, body.into_received().await?);
+    let login: LoginForm = match Form::from_request(form, &()).await {
+        Ok(Form(login)) => login,
+        Err(rejection) => return Ok(rejection.into_response()),
+    };
     let caller = Caller::log_in(&app, &extensions, &login.username, &login.password).await?;
     let token = STANDARD.encode(format!("{}:{}", login.username, login.password));
     reply(Session {
@@ -273,6 +215,6 @@ pub(super) async fn login(
 }
 
 /// Does nothing: the server keeps no session, and the client discards its own token.
-pub(super) async fn logout() -> ApiResult {
+pub(super) async fn logout(_: Request) -> ApiResult {
     no_content()
 }

@@ -1,44 +1,26 @@
 //! `/leveret/stuck-queues`: the queues that are paused, or whose consumers make no progress.
 
 use super::holders::{self, HOLDERS_MAX, truncate};
-use super::{ApiResult, App, MaybeQuery, parse_query, reply};
-use crate::aggregate::ApiRequest;
-use crate::caller::Caller;
+use super::{ApiResult, App, Request, reply};
 use crate::explain::holders::{add_findings, mark_stuck, matters};
 use crate::explain::{Explanation, Finding, troubles};
 use crate::list::LISTING;
-use axum::extract::State;
-use leveret_api::{Holder, StuckList, StuckQueue, read, to_json};
+use leveret_api::{Holder, StuckList, StuckParameters, StuckQueue, read, to_json};
 use leveret_engine::QueueMeta;
 use leveret_engine::command::Pause;
 use leveret_engine::view::holders::Survey;
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// The most findings in a response.
 const FINDINGS_MAX: usize = 100;
 
-/// The query parameters of the list of stuck queues.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "StuckParameters")]
-pub(super) struct StuckQuery {
-    /// The vhost. The default is all that the caller may see.
-    vhost: Option<String>,
-}
-
-pub(super) async fn list(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery<StuckQuery>,
-) -> ApiResult {
-    let StuckQuery { vhost: wanted } = parse_query(query)?;
+pub(super) async fn list(request: Request) -> ApiResult {
+    let StuckParameters { vhost: wanted } = request.parse_query()?;
+    let Request { app, caller, head, .. } = request;
     let is_wanted = |vhost: &str| wanted.as_deref().is_none_or(|wanted| wanted == vhost);
     let own = holders::survey(&app, &caller, Survey::default());
-    let (own, mut peers) = tokio::join!(own, app.gather(&caller, &request));
+    let (own, mut peers) = tokio::join!(own, app.gather(&caller, &head));
     let own = own.into_iter().map(|(holder, _)| holder);
     let holders = own.filter(|it| matters(it) && is_wanted(&it.queue.vhost)).collect();
     let queues = app.read(|topology| {
@@ -55,7 +37,7 @@ pub(super) async fn list(
         list.omitted = list.omitted.max(part.omitted);
     }
     list.holders.sort_by_key(|holder| Reverse(holder.silent_ms));
-    if request.local_only {
+    if head.local_only {
         list.holders.truncate(HOLDERS_MAX);
     } else {
         list.queues.extend(of_holders(std::mem::take(&mut list.holders)));

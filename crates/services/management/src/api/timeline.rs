@@ -1,15 +1,12 @@
 //! `/leveret/timeline` and `/leveret/history`. Every node has a copy of both, so no peer is asked.
 
-use super::{ApiResult, App, reply};
+use super::{ApiResult, App, Request, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::history::{ChartQuery, Scope, Timeline};
 use crate::list::LISTING;
-use axum::extract::{Query, State};
-use leveret_api::{self as api, TimelineEntry};
+use leveret_api::{self as api, HistoryParameters, TimelineEntry, TimelineParameters};
 use leveret_engine::Timestamp;
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -18,55 +15,9 @@ const LIMIT_DEFAULT: usize = 200;
 /// The range of a history without `since` or `age`, in seconds.
 const HISTORY_AGE_DEFAULT: u64 = 86_400;
 
-/// The query parameters of the timeline.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "TimelineParameters")]
-pub(super) struct TimelineQuery {
-    /// The start of the range, in Unix milliseconds.
-    since: Option<u64>,
-    /// The end of the range, in Unix milliseconds.
-    until: Option<u64>,
-    /// The length of the range in seconds, instead of `since`.
-    age: Option<u64>,
-    /// Leaves out the entries of other vhosts.
-    vhost: Option<String>,
-    /// Only events whose name starts with one of these texts, separated by commas.
-    event: Option<String>,
-    /// Only the changes that this user made.
-    user: Option<String>,
-    /// Only entries that contain this text, in any case.
-    search: Option<String>,
-    /// If `true`, only warnings.
-    warnings: Option<bool>,
-    /// The most entries to return; 200 by default.
-    limit: Option<usize>,
-}
-
-/// The query parameters of a history.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "HistoryParameters")]
-pub(super) struct HistoryQuery {
-    /// The start of the range, in Unix milliseconds.
-    since: Option<u64>,
-    /// The end of the range, in Unix milliseconds; now by default.
-    until: Option<u64>,
-    /// The length of the range in seconds, instead of `since`; a day by default.
-    age: Option<u64>,
-    /// The time per point in seconds, which is rounded up.
-    step: Option<u64>,
-    /// Counts only this node. Needs the `monitoring` tag.
-    node: Option<String>,
-    /// Counts only this vhost.
-    vhost: Option<Arc<str>>,
-    /// Counts only this queue of `vhost`.
-    queue: Option<String>,
-}
-
-pub(super) async fn entries(
-    State(app): State<App>,
-    caller: Caller,
-    Query(query): Query<TimelineQuery>,
-) -> ApiResult {
+pub(super) async fn entries(request: Request) -> ApiResult {
+    let query: TimelineParameters = request.parse_query().map_err(ApiError::into_text)?;
+    let Request { app, caller, .. } = request;
     let find = move || {
         let now = app.propose.now();
         let since = start_of(query.since, query.age, query.until.unwrap_or(now.0))?.unwrap_or(0);
@@ -75,7 +26,7 @@ pub(super) async fn entries(
         let mut found: Vec<_> = app.samples.archive().with_timeline(|timeline| {
             timeline.entries().filter(|entry| is_wanted(entry)).cloned().collect()
         });
-        found.retain(|entry| query.matches(entry));
+        found.retain(|entry| matches(&query, entry));
         found.sort_unstable_by(|a, b| (b.timestamp, &b.id).cmp(&(a.timestamp, &a.id)));
         let shown = found.iter().take(query.limit.unwrap_or(LIMIT_DEFAULT));
         let entries = shown.map(|entry| TimelineEntry::clone(entry)).collect();
@@ -84,25 +35,22 @@ pub(super) async fn entries(
     LISTING.run(find).await
 }
 
-pub(super) async fn history(
-    State(app): State<App>,
-    caller: Caller,
-    Query(query): Query<HistoryQuery>,
-) -> ApiResult {
+pub(super) async fn history(request: Request) -> ApiResult {
+    let query: HistoryParameters = request.parse_query().map_err(ApiError::into_text)?;
     if query.node.is_some() {
-        caller.require_monitoring()?;
+        request.caller.require_monitoring()?;
     }
-    LISTING.run(move || reply(chart(&app, &caller, &query)?)).await
+    LISTING.run(move || reply(chart(&request.app, &request.caller, &query)?)).await
 }
 
-fn chart(app: &App, caller: &Caller, query: &HistoryQuery) -> Result<api::History, ApiError> {
+fn chart(app: &App, caller: &Caller, query: &HistoryParameters) -> Result<api::History, ApiError> {
     let now = app.propose.now();
     let until = query.until.unwrap_or(now.0);
     let since = start_of(query.since, query.age, until)?;
     let since = since.unwrap_or_else(|| until.saturating_sub(HISTORY_AGE_DEFAULT * 1000));
     let access = Access::of(app, caller, now);
     let vhosts: Vec<Arc<str>> = match &query.vhost {
-        Some(vhost) => vec![Arc::clone(vhost)],
+        Some(vhost) => vec![vhost.as_str().into()],
         None if caller.is_monitor() => Vec::new(),
         None => access.vhosts.iter().flatten().map(|(name, _)| Arc::clone(name)).collect(),
     };
@@ -139,22 +87,20 @@ fn start_of(since: Option<u64>, age: Option<u64>, until: u64) -> Result<Option<u
     }
 }
 
-impl TimelineQuery {
-    fn matches(&self, entry: &TimelineEntry) -> bool {
-        let has_prefix = |prefixes: &str| prefixes.split(',').any(|it| entry.event.starts_with(it));
-        let contains = |text: &str| {
-            let text = text.to_lowercase();
-            let optional = [&entry.node, &entry.vhost, &entry.user].into_iter().flatten();
-            let mut fields = optional.chain(&entry.names).chain([&entry.event, &entry.detail]);
-            fields.any(|field| field.to_lowercase().contains(&text))
-        };
-        self.until.is_none_or(|until| entry.timestamp <= until)
-            && (self.vhost.is_none() || entry.vhost.is_none() || entry.vhost == self.vhost)
-            && (self.user.is_none() || entry.user == self.user)
-            && (entry.warning || self.warnings != Some(true))
-            && self.event.as_deref().is_none_or(has_prefix)
-            && self.search.as_deref().is_none_or(contains)
-    }
+fn matches(query: &TimelineParameters, entry: &TimelineEntry) -> bool {
+    let has_prefix = |prefixes: &str| prefixes.split(',').any(|it| entry.event.starts_with(it));
+    let contains = |text: &str| {
+        let text = text.to_lowercase();
+        let optional = [&entry.node, &entry.vhost, &entry.user].into_iter().flatten();
+        let mut fields = optional.chain(&entry.names).chain([&entry.event, &entry.detail]);
+        fields.any(|field| field.to_lowercase().contains(&text))
+    };
+    query.until.is_none_or(|until| entry.timestamp <= until)
+        && (query.vhost.is_none() || entry.vhost.is_none() || entry.vhost == query.vhost)
+        && (query.user.is_none() || entry.user == query.user)
+        && (entry.warning || query.warnings != Some(true))
+        && query.event.as_deref().is_none_or(has_prefix)
+        && query.search.as_deref().is_none_or(contains)
 }
 
 /// The part of the past that a caller may see.

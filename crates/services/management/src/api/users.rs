@@ -1,12 +1,10 @@
 //! `/users`, `/whoami` and password hashing.
 
-use super::{ApiResult, App, no_content};
-use crate::body::{Fields, RequestBody};
+use super::{ApiResult, App, Request, no_content};
+use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::ListQuery;
-use axum::extract::{Path, State};
 use leveret_api as api;
 use leveret_engine::BrokerError;
 use leveret_engine::auth::{
@@ -16,8 +14,8 @@ use leveret_engine::command::{Command, UserSpec};
 use serde_json::Value;
 use std::sync::Arc;
 
-pub(super) async fn whoami(caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply_one(&identity(&caller))
+pub(super) async fn whoami(request: Request) -> ApiResult {
+    request.query.reply_one(&identity(&request.caller))
 }
 
 /// Returns the caller's name and tags.
@@ -30,17 +28,13 @@ pub(super) fn identity(caller: &Caller) -> api::Identity {
     }
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn list(request: Request) -> ApiResult {
+    let Request { app, query, .. } = request;
     query.reply(move |_| app.read(|topology| topology.users().map(to_api).collect())).await
 }
 
-pub(super) async fn without_permissions(
-    State(app): State<App>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn without_permissions(request: Request) -> ApiResult {
+    let Request { app, query, .. } = request;
     query
         .reply(move |_| {
             app.read(|topology| {
@@ -54,24 +48,15 @@ pub(super) async fn without_permissions(
         .await
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    let user = app.read(|topology| topology.user(&name).map(to_api));
-    query.reply_one(&user.ok_or_else(ApiError::not_found)?)
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let user = request.app.read(|topology| topology.user(&name).map(to_api));
+    request.query.reply_one(&user.ok_or_else(ApiError::not_found)?)
 }
 
-pub(super) async fn put(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
     let made = new_hash(&app, &fields).await?;
     let spec = spec(&name, &fields, made, HashAlgorithm::default())?;
@@ -124,13 +109,8 @@ fn algorithm(fields: &Fields, default: HashAlgorithm) -> Result<HashAlgorithm, A
 }
 
 /// Checks a user's password. Ignores the user's tags, permissions and loopback restriction.
-pub(super) async fn authenticate(
-    State(app): State<App>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
-    let fields = body.fields().await?;
+pub(super) async fn authenticate(request: Request) -> ApiResult {
+    let fields = request.body.fields().await?;
     let (name, password) = (fields.required_text("name")?, fields.required_text("password")?);
     let login = LoginRequest {
         protocol: LoginProtocol::Http,
@@ -139,34 +119,25 @@ pub(super) async fn authenticate(
         address: "",
         loopback: true,
     };
-    match app.propose.authenticate(&login).await {
+    match request.app.propose.authenticate(&login).await {
         Ok(_) => no_content(),
         Err(_) => Err(ApiError::bad_request(format!("user '{name}' - invalid credentials"))),
     }
 }
 
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.remove(&caller, Command::DeleteUser { name: name.into() }).await
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let [name] = request.path();
+    request.app.remove(&request.caller, Command::DeleteUser { name: name.into() }).await
 }
 
-pub(super) async fn bulk_delete(
-    State(app): State<App>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
-    let fields = body.fields().await?;
+pub(super) async fn bulk_delete(request: Request) -> ApiResult {
+    let fields = request.body.fields().await?;
     fields.require(&["users"])?;
     if !fields.get("users").is_some_and(Value::is_array) {
         return Err(ApiError::bad_request("users is not a list of names"));
     }
     for name in fields.string_list("users")?.unwrap_or_default() {
-        match app.propose(&caller, Command::DeleteUser { name }).await {
+        match request.app.propose(&request.caller, Command::DeleteUser { name }).await {
             // rabbitmq: users that do not exist are ignored
             Ok(_) | Err(BrokerError::NoSuchRecord { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -175,15 +146,10 @@ pub(super) async fn bulk_delete(
     no_content()
 }
 
-pub(super) async fn hash_password(
-    State(app): State<App>,
-    Path(password): Path<String>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    let hash = app.hashing.hash(&password).await;
-    query.reply_one(&api::HashedPassword { ok: hash.to_base64() })
+pub(super) async fn hash_password(request: Request) -> ApiResult {
+    let [password] = request.path();
+    let hash = request.app.hashing.hash(&password).await;
+    request.query.reply_one(&api::HashedPassword { ok: hash.to_base64() })
 }
 
 pub(super) fn to_api(user: &Arc<User>) -> api::User {

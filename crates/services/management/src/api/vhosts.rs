@@ -1,15 +1,13 @@
 //! `/vhosts`: lists, creates, deletes and protects virtual hosts.
 
-use super::{ApiResult, App, no_content, stats};
-use crate::aggregate::ApiRequest;
-use crate::body::{Fields, RequestBody};
+use super::{ApiResult, App, Request, no_content, stats};
+use crate::body::Fields;
 use crate::caller::Caller;
 use crate::counters::{Lengths, VHOST_BYTES_AT};
 use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, PeerStats, Rows};
 use crate::samples::Subject;
-use axum::extract::{Path, State};
 use leveret_api as api;
 use leveret_engine::auth::User;
 use leveret_engine::command::{Command, PermissionSpec, VhostSpec};
@@ -19,13 +17,9 @@ use leveret_engine::{QueueId, QueueKind};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-pub(super) async fn list(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+pub(super) async fn list(request: Request) -> ApiResult {
+    let Request { app, caller, head, query, .. } = request;
+    let mut peers = app.gather(&caller, &head.with_query(query.unshaped_query())).await;
     let parts = std::mem::take(&mut peers.parts);
     let rows = move |query: &ListQuery| {
         let (query, others) = (query.clone(), PeerStats::new(&parts));
@@ -55,18 +49,13 @@ fn visible(app: &App, caller: &Caller) -> Vec<Row> {
     })
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_administrator()?;
-    let peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let Request { app, caller, head, query, .. } = &request;
+    let peers = app.gather(caller, &head.with_query(query.unshaped_query())).await;
     let row = app.read(|topology| topology.vhost(&name).map(|vhost| row(vhost, app.node.name())));
     let row = row.ok_or_else(ApiError::not_found)?;
-    let mut vhost = api::to_json(&with_messages(&app, row, &app.registry.vhost_totals(), &query));
+    let mut vhost = api::to_json(&with_messages(app, row, &app.registry.vhost_totals(), query));
     PeerStats::new(&peers.parts).merge_into(&mut vhost, &MERGED_FIELDS);
     Ok(peers.mark_missing(query.reply_one(&vhost)?))
 }
@@ -138,13 +127,9 @@ fn with_messages(
     value
 }
 
-pub(super) async fn put(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_administrator()?;
+pub(super) async fn put(request: Request) -> ApiResult {
+    let [name] = request.path();
+    let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
     let mut spec = parse_spec(&name, &fields, app.node.default_queue_type())?;
     let before = app.read(|topology| is_protected(topology, &name));
@@ -220,33 +205,22 @@ pub(super) fn parse_spec(
     })
 }
 
-pub(super) async fn delete(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    caller.require_administrator()?;
-    app.remove(&caller, Command::DeleteVhost { name: name.into() }).await
+pub(super) async fn delete(request: Request) -> ApiResult {
+    let [name] = request.path();
+    request.app.remove(&request.caller, Command::DeleteVhost { name: name.into() }).await
 }
 
-pub(super) async fn protect(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    set_protected(&app, &caller, &name, true).await
+pub(super) async fn protect(request: Request) -> ApiResult {
+    let [name] = request.path();
+    set_protected(&request.app, &request.caller, &name, true).await
 }
 
-pub(super) async fn unprotect(
-    State(app): State<App>,
-    Path(name): Path<String>,
-    caller: Caller,
-) -> ApiResult {
-    set_protected(&app, &caller, &name, false).await
+pub(super) async fn unprotect(request: Request) -> ApiResult {
+    let [name] = request.path();
+    set_protected(&request.app, &request.caller, &name, false).await
 }
 
 async fn set_protected(app: &App, caller: &Caller, name: &str, protected: bool) -> ApiResult {
-    caller.require_administrator()?;
     let before = app.read(|topology| topology.vhost(name).map(spec));
     let before = before.ok_or_else(|| match protected {
         false => ApiError::not_found(),

@@ -14,27 +14,24 @@ use self::filter::Filter;
 use self::summary::Summary;
 use super::messages::amqp10::Amqp10Form;
 use super::messages::{self, Encoding, FETCH_BYTES, FETCHED, compressed};
-use super::{ApiResult, App, parse_query, queues};
-use crate::aggregate::ApiRequest;
+use super::{ApiResult, App, Request, queues};
+use crate::aggregate::RequestHead;
 use crate::budget::{Reservation, Workers};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::write_json;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_api as api;
+use leveret_api::{self as api, BrowseParameters};
 use leveret_engine::browse::{BrowsedMessage, Cursor, MessageId, Selection};
 use leveret_engine::view::{
     AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, Workbench,
     WorkbenchError,
 };
 use leveret_engine::{QueueMeta, Seq, Timestamp};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -57,46 +54,10 @@ const QUERY_IDS_MAX: usize = 100;
 const REASON_HEADER: &str = "x-dead-letter-reason";
 const DESCRIPTION_HEADER: &str = "x-dead-letter-description";
 
-/// The query parameters of the routes that browse, summarise and export messages.
-#[derive(Clone, Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "BrowseParameters")]
-pub(super) struct ScanQuery {
-    /// A [filter](http-api.md#filters) as JSON.
-    filter: Option<String>,
-    /// Comma-separated message ids.
-    ids: Option<String>,
-    /// The `next` of an earlier response, or a message id. One that is no longer valid gets 409.
-    /// The default is the head.
-    from: Option<String>,
-    /// The `until` of an earlier response, which leaves out the messages that arrived since. The
-    /// default is the tail.
-    until: Option<String>,
-    /// Messages to pass over first, whether they match or not.
-    #[serde(default)]
-    skip: u64,
-    /// Maximum number of messages, at most 1,000. The default is 50.
-    count: Option<usize>,
-    /// Maximum bytes of each payload. The default is all.
-    truncate: Option<usize>,
-    /// `auto`, the default, returns UTF-8 payloads as text and others as base64; `base64` encodes
-    /// all.
-    encoding: Option<String>,
-    /// If `true`, messages have `properties_base64` and `sections_base64`.
-    #[serde(default)]
-    lossless: bool,
-}
-
-type MaybeQuery = super::MaybeQuery<ScanQuery>;
-
-pub(super) async fn browse(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery,
-) -> ApiResult {
-    page(&app, &caller, (&vhost, &name), &request, parse_query(query)?).await
+pub(super) async fn browse(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    page(app, caller, (&vhost, &name), head, request.parse_query()?).await
 }
 
 /// Returns one page of messages, from this node or from the queue's leader.
@@ -104,12 +65,12 @@ async fn page(
     app: &App,
     caller: &Caller,
     (vhost, name): (&str, &str),
-    request: &ApiRequest,
-    query: ScanQuery,
+    head: &RequestHead,
+    query: BrowseParameters,
 ) -> ApiResult {
     let queue = messages::find_readable(app, caller, vhost, name).await?;
     if let Some(node) = queues::remote_leader(app, &queue) {
-        return app.forward(&node, caller, request, Vec::new()).await;
+        return app.forward(&node, caller, head, Vec::new()).await;
     }
     let count = query.count.unwrap_or(PAGE_MESSAGES_DEFAULT);
     if !(1..=PAGE_MESSAGES_MAX).contains(&count) {
@@ -134,18 +95,14 @@ async fn page(
     Ok(reply_text(SCANNING.run(work).await?, reservation))
 }
 
-pub(super) async fn summary(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery,
-) -> ApiResult {
-    let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
-    if let Some(node) = queues::remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+pub(super) async fn summary(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = messages::find_readable(app, caller, &vhost, &name).await?;
+    if let Some(node) = queues::remote_leader(app, &queue) {
+        return app.forward(&node, caller, head, Vec::new()).await;
     }
-    let scanner = Scanner::new(&app, &queue, &parse_query(query)?)?;
+    let scanner = Scanner::new(app, &queue, &request.parse_query()?)?;
     let work = move || {
         let mut summary = Summary::default();
         let scanned = scanner.run(|message| {
@@ -157,21 +114,17 @@ pub(super) async fn summary(
     super::reply(SCANNING.run(work).await?)
 }
 
-pub(super) async fn one(
-    State(app): State<App>,
-    Path((vhost, name, id)): Path<(String, String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery,
-) -> ApiResult {
-    let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
-    if let Some(node) = queues::remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &request, Vec::new()).await;
+pub(super) async fn one(request: Request) -> ApiResult {
+    let [vhost, name, id] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = messages::find_readable(app, caller, &vhost, &name).await?;
+    if let Some(node) = queues::remote_leader(app, &queue) {
+        return app.forward(&node, caller, head, Vec::new()).await;
     }
-    let (id, format) = (parse_id(&id)?, Format::of(&parse_query(query)?)?);
+    let (id, format) = (parse_id(&id)?, Format::of(&request.parse_query()?)?);
     let reservation = FETCHED.reserve(FETCH_BYTES).await?;
     let text =
-        read_one(&app, &queue, id, move |it| api::to_json(&format.to_api(it)).to_string()).await?;
+        read_one(app, &queue, id, move |it| api::to_json(&format.to_api(it)).to_string()).await?;
     Ok(reply_text(text.into_bytes(), reservation))
 }
 
@@ -182,7 +135,7 @@ async fn read_one<T: Send + 'static>(
     id: MessageId,
     read: impl Fn(&BrowsedMessage<'_>) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    let mut scanner = Scanner::new(app, queue, &ScanQuery::default())?;
+    let mut scanner = Scanner::new(app, queue, &BrowseParameters::default())?;
     scanner.scan.only = Some(Arc::new(Selection::of_ids(&[id])));
     let work = move || {
         let mut found = None;
@@ -201,7 +154,7 @@ struct Scanner {
 }
 
 impl Scanner {
-    fn new(app: &App, queue: &QueueMeta, query: &ScanQuery) -> Result<Self, ApiError> {
+    fn new(app: &App, queue: &QueueMeta, query: &BrowseParameters) -> Result<Self, ApiError> {
         queues::check_leader(app, queue)?;
         let filter = query.filter.as_deref().filter(|text| !text.is_empty());
         let filter = filter.map(|text| Filter::parse_text(text, app.propose.now())).transpose()?;
@@ -271,7 +224,7 @@ struct Format {
 }
 
 impl Format {
-    fn of(query: &ScanQuery) -> Result<Self, ApiError> {
+    fn of(query: &BrowseParameters) -> Result<Self, ApiError> {
         Ok(Self {
             encoding: messages::encoding(query.encoding.as_deref().unwrap_or("auto"))?,
             body_bytes_max: query.truncate.unwrap_or(usize::MAX),

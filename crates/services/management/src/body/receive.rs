@@ -1,24 +1,21 @@
 //! Receives request bodies within limits of size, time and memory.
 //!
-//! Extracting a [`RequestBody`] reads nothing. A handler first authorises the caller, and only then
+//! Making a [`RequestBody`] reads nothing. A handler first authorises the caller, and only then
 //! asks for the content.
 
 use super::{Fields, Shape};
-use crate::State;
 use crate::budget::{MemoryBudget, Reservation, UNRESERVED_BYTES};
 use crate::error::ApiError;
 use crate::task::join_task;
 use axum::body::{Body, Bytes, HttpBody as _};
-use axum::extract::{FromRequest, Request};
+use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use multer::Multipart;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -43,13 +40,15 @@ static RECEIVED: MemoryBudget = MemoryBudget::mib(128);
 /// holds none of it.
 static PARSED: MemoryBudget = MemoryBudget::mib(128);
 
-/// A body that has not been read. Dropping it discards the content in the background.
+/// A body that has not been read. Dropping an authenticated client's body discards the content in
+/// the background; an anonymous client may not keep the connection busy that way.
 pub(crate) struct RequestBody {
     body: Body,
     /// The multipart boundary, if the body is a form upload.
     boundary: Option<String>,
     /// Whether the client sends the body only after a `100 Continue`, which the first read causes.
     awaits_continue: bool,
+    is_authenticated: bool,
     bytes_max: usize,
 }
 
@@ -67,19 +66,27 @@ impl<T> Deref for Reserved<T> {
     }
 }
 
-impl FromRequest<Arc<State>> for RequestBody {
-    type Rejection = Infallible;
-
-    async fn from_request(request: Request, state: &Arc<State>) -> Result<Self, Infallible> {
-        let (parts, body) = request.into_parts();
-        Ok(Self::new(&parts.headers, body, state.body_bytes_max))
-    }
-}
-
 impl RequestBody {
-    fn new(headers: &HeaderMap, body: Body, bytes_max: usize) -> Self {
-        let awaits_continue = headers.contains_key(header::EXPECT);
-        Self { body, boundary: boundary(headers), awaits_continue, bytes_max }
+    /// Returns the body of an anonymous request, which must be small and arrive promptly.
+    pub(crate) fn new(headers: &HeaderMap, body: Body) -> Self {
+        Self {
+            body,
+            boundary: boundary(headers),
+            awaits_continue: headers.contains_key(header::EXPECT),
+            is_authenticated: false,
+            bytes_max: UNRESERVED_BYTES,
+        }
+    }
+
+    /// Raises the limits to those of an authenticated client.
+    pub(crate) fn admit(&mut self, bytes_max: usize) {
+        self.is_authenticated = true;
+        self.bytes_max = bytes_max;
+    }
+
+    /// Receives the body as it is, for one of axum's extractors.
+    pub(crate) async fn into_received(mut self) -> Result<Body, ApiError> {
+        Ok(self.receive().await?.content.into())
     }
 
     /// Replaces the size limit, which is `management.max_body_size` by default.
@@ -100,7 +107,7 @@ impl RequestBody {
 
     /// Receives the body, or the file in it if it is a form upload.
     pub(crate) async fn bytes(mut self) -> Result<Reserved<Bytes>, ApiError> {
-        let mut received = self.receive(BODY_TIME_MAX).await?;
+        let mut received = self.receive().await?;
         if let Some(boundary) = self.boundary.take() {
             let form = std::mem::take(&mut received.content);
             received.content = file_of(form, boundary).await.ok_or_else(ApiError::not_json)?;
@@ -109,7 +116,8 @@ impl RequestBody {
         Ok(received)
     }
 
-    async fn receive(&mut self, time_max: Duration) -> Result<Reserved<Bytes>, ApiError> {
+    async fn receive(&mut self) -> Result<Reserved<Bytes>, ApiError> {
+        let time_max = if self.is_authenticated { BODY_TIME_MAX } else { ANONYMOUS_TIME_MAX };
         let too_large = || ApiError::bad_request("Exceeded HTTP request body size limit");
         let announced = self.body.size_hint().exact().map(|n| n.try_into().unwrap_or(usize::MAX));
         let expected = announced.unwrap_or(self.bytes_max);
@@ -153,7 +161,8 @@ impl RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if !self.awaits_continue
+        if self.is_authenticated
+            && !self.awaits_continue
             && !self.body.is_end_stream()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -166,11 +175,8 @@ impl Drop for RequestBody {
 /// that arrives promptly.
 pub(crate) async fn limit_anonymous(request: Request, next: Next) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let mut body = RequestBody::new(&parts.headers, body, UNRESERVED_BYTES);
-    let received = body.receive(ANONYMOUS_TIME_MAX).await;
-    // An anonymous client may not keep the connection busy with a body to discard.
-    body.body = Body::empty();
-    Ok(next.run(Request::from_parts(parts, received?.content.into())).await)
+    let body = RequestBody::new(&parts.headers, body).into_received().await?;
+    Ok(next.run(Request::from_parts(parts, body)).await)
 }
 
 /// Applies `f` to the bytes, on a blocking thread unless they are few.
@@ -239,7 +245,8 @@ mod tests {
     async fn size_limit_holds_without_a_content_length() {
         for (len, fits) in [(100_000, true), (100_001, false)] {
             let body = Body::from_stream(Body::from(vec![b' '; len]).into_data_stream());
-            let received = RequestBody::new(&HeaderMap::new(), body, 100_000).bytes().await;
+            let received =
+                RequestBody::new(&HeaderMap::new(), body).with_bytes_max(100_000).bytes().await;
             assert_eq!(received.is_ok_and(|bytes| bytes.len() == len), fits);
         }
     }

@@ -5,8 +5,6 @@
 
 use super::{Caller, read};
 use crate::State;
-use axum::extract::{FromRequestParts as _, RawPathParams};
-use axum::http::request::Parts;
 use leveret_engine::auth::{AccessCheck, Decisions, User};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::sync::Arc;
@@ -31,13 +29,16 @@ impl Caller {
 
 /// Asks the caller's backend for the vhost in the path, or else for all vhosts. After an outage the
 /// remaining ones stay hidden.
-pub(super) async fn prefetch_vhosts(caller: &Caller, parts: &mut Parts, state: &State) {
+pub(super) async fn prefetch_vhosts(
+    caller: &Caller,
+    path: &str,
+    named: Option<&str>,
+    state: &State,
+) {
     let Some(decisions) = caller.user.decisions() else { return };
-    let params = RawPathParams::from_request_parts(parts, &()).await.ok();
-    let named = params.iter().flatten().find(|(key, _)| *key == "vhost");
     let vhosts: Vec<Arc<str>> = match named {
-        Some((_, vhost)) => vec![vhost.into()],
-        None if caller.is_administrator() || parts.uri.path() == "/whoami" => Vec::new(),
+        Some(vhost) => vec![vhost.into()],
+        None if caller.is_administrator() || path == "/whoami" => Vec::new(),
         None => read(&*state.registry, |topology| {
             topology.vhosts().map(|vhost| Arc::clone(vhost.name())).collect()
         }),

@@ -1,6 +1,7 @@
 //! Tests of list filtering, sorting, pagination and merging.
 
 use super::*;
+use axum::extract::Query;
 use serde_json::json;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -1,6 +1,6 @@
 //! Tests of the limits on a request's body and patterns.
 
-use super::reference::{document, example_path};
+use super::routes::example_path;
 use super::{add_user, expect};
 use crate::fake::{Fake, send};
 use crate::{Client, metrics_router, router};
@@ -39,7 +39,7 @@ async fn no_route_reads_the_body_of_a_user_without_permissions() {
     add_user(&fake, "u", "management").await;
     let nothing = json!({"configure": "", "write": "", "read": ""});
     expect(&fake, "PUT", "/api/permissions/%2F/u", Some(nothing), 201).await;
-    let document = document().await;
+    let document = Fake::new().get("/api/openapi.json").await;
     for route in
         document["paths"].as_object().unwrap().keys().filter(|route| *route != "/api/login")
     {

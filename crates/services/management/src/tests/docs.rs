@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 const METRICS_START: &str = "<!-- begin generated metrics -->\n";
 const METRICS_END: &str = "<!-- end generated metrics -->";
 
-pub(super) fn read_page(name: &str) -> (PathBuf, String) {
+fn read_page(name: &str) -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference").join(name);
     let text = std::fs::read_to_string(&path).unwrap();
     (path, text)
 }
 
-pub(super) fn check_or_update(path: &Path, current: &str, expected: &str) {
+fn check_or_update(path: &Path, current: &str, expected: &str) {
     if std::env::var("LEVERET_UPDATE_DOCS").is_ok_and(|value| value == "1") {
         return std::fs::write(path, expected).unwrap();
     }

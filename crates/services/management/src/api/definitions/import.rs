@@ -15,7 +15,7 @@ use crate::error::ApiError;
 use crate::hashing::PasswordHasher;
 use crate::{decode_text, json, legacy};
 use axum::body::Bytes;
-use leveret_api::DefinitionNote;
+use leveret_api::{DefinitionNote, ImportedLinks};
 use leveret_engine::auth::{HashAlgorithm, User};
 use leveret_engine::command::{
     BindingSpec, Command, Destination, PermissionSpec, TopicPermissionSpec,
@@ -26,7 +26,6 @@ use leveret_engine::policy::federation::UPSTREAM;
 use leveret_engine::topology::{Topology, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{BrokerError, Outcome, QueueKind, TopologyCommand};
-use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -79,16 +78,6 @@ pub(super) enum Reporting {
     File,
     /// A note for every invalid entry.
     All,
-}
-
-/// The state in which an import stores new and changed shovels and upstreams.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum ImportedLinks {
-    #[default]
-    Started,
-    /// For links that still run on another broker.
-    Stopped,
 }
 
 /// Imports a document on behalf of `user`. Entries without a vhost go to `vhost`.

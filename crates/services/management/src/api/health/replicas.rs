@@ -2,15 +2,12 @@
 //! queue has a leader.
 
 use super::{App, failed_with, ok, ok_with};
-use crate::api::ApiResult;
-use crate::caller::Caller;
+use crate::api::{ApiResult, Request};
 use crate::filter::{FILTERING, Filter};
-use axum::extract::{Path, State};
 use leveret_api::{CriticalQueue, HealthCheck};
 use leveret_engine::QueueKind;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::{MemberView, ReplicaSetView};
-use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of queues listed in one response.
@@ -79,8 +76,8 @@ fn report_or_restoring(
 
 /// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority,
 /// and while such a queue is being restored.
-pub(in crate::api) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
-    let Some((own, members)) = membership(&app) else { return single_node() };
+pub(in crate::api) async fn quorum_critical(request: Request) -> ApiResult {
+    let Some((own, members)) = membership(&request.app) else { return single_node() };
     let voters = members.iter().filter(|member| member.votes);
     let left =
         voters.clone().filter(|voter| voter.is_running() && voter.connected && !voter.here).count();
@@ -91,7 +88,7 @@ pub(in crate::api) async fn quorum_critical(State(app): State<App>, _caller: Cal
             HealthCheck { queues: Some(Vec::new()), ..HealthCheck::default() },
         );
     }
-    let critical = queues(&app, |queue, view| {
+    let critical = queues(&request.app, |queue, view| {
         let mut ready = view.copies.iter().filter(|replica| replica.in_sync && replica.online);
         let here = ready.clone().any(|replica| replica.node == own.name);
         let left = ready.by_ref().filter(|replica| replica.node != own.name).count();
@@ -99,17 +96,14 @@ pub(in crate::api) async fn quorum_critical(State(app): State<App>, _caller: Cal
     });
     let reason =
         "There are quorum queues that would lose their quorum if the target node is shut down";
-    report_or_restoring(&app, (reason, &critical), needs_majority)
+    report_or_restoring(&request.app, (reason, &critical), needs_majority)
 }
 
 /// Fails if this node leads a mirrored queue that has no online, in-sync mirror, and while a
 /// mirrored queue is being restored.
-pub(in crate::api) async fn mirror_sync_critical(
-    State(app): State<App>,
-    _caller: Caller,
-) -> ApiResult {
-    let Some((own, _)) = membership(&app) else { return single_node() };
-    let critical = queues(&app, |queue, view| {
+pub(in crate::api) async fn mirror_sync_critical(request: Request) -> ApiResult {
+    let Some((own, _)) = membership(&request.app) else { return single_node() };
+    let critical = queues(&request.app, |queue, view| {
         let other = |replica: &leveret_engine::view::ReplicaView| {
             replica.in_sync && replica.online && replica.node != own.name
         };
@@ -119,26 +113,22 @@ pub(in crate::api) async fn mirror_sync_critical(
             && !view.copies.iter().any(other)
     });
     let reason = "There are classic mirrored queues without online synchronised mirrors";
-    report_or_restoring(&app, (reason, &critical), |kind| !needs_majority(kind))
+    report_or_restoring(&request.app, (reason, &critical), |kind| !needs_majority(kind))
 }
 
 /// Fails if a quorum queue or stream has no leader. The path may filter by vhost and name pattern.
-pub(in crate::api) async fn leaderless(
-    State(app): State<App>,
-    Path(path): Path<HashMap<String, String>>,
-    _caller: Caller,
-) -> ApiResult {
+pub(in crate::api) async fn leaderless(request: Request) -> ApiResult {
     let check = move || {
         // rabbitmq: an unknown vhost has no queues, and an invalid pattern matches none
-        let filter = match path.get("pattern") {
-            Some(pattern) => Filter::lenient(pattern.clone())?,
+        let filter = match request.param("pattern") {
+            Some(pattern) => Filter::lenient(pattern.to_owned())?,
             None => Some(Filter::default()),
         };
         let Some(filter) = filter else { return ok() };
-        let found = queues(&app, |queue, view| {
+        let found = queues(&request.app, |queue, view| {
             needs_majority(queue.kind)
                 && view.leader.is_none()
-                && path.get("vhost").is_none_or(|vhost| **vhost == *queue.vhost)
+                && request.param("vhost").is_none_or(|vhost| *vhost == *queue.vhost)
                 && filter.matches(&queue.name)
         });
         filter.check_budget()?;

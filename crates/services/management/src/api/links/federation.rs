@@ -2,13 +2,9 @@
 // rabbitmq: rabbitmq_federation_management, seen with 4.3
 
 use super::{Listing, Scope};
-use crate::aggregate::ApiRequest;
-use crate::api::{ApiResult, App, parameters};
-use crate::caller::Caller;
+use crate::api::{ApiResult, App, Request};
 use crate::error::ApiError;
 use crate::links::Phase;
-use crate::list::ListQuery;
-use axum::extract::{Path, State};
 use leveret_api::{FederationLink, LinkStatus};
 use leveret_engine::parameter::uris::without_secrets;
 use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
@@ -22,44 +18,29 @@ static LINKS: Listing = Listing {
     to_json,
 };
 
-pub(in crate::api) async fn list(
-    State(app): State<App>,
-    vhost: Option<Path<String>>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let scope = Scope { vhost: vhost.map(|Path(vhost)| vhost), only_down: false };
-    LINKS.reply(app, request, caller, query, scope).await
+pub(in crate::api) async fn list(request: Request) -> ApiResult {
+    let scope = Scope { vhost: request.param("vhost").map(str::to_owned), only_down: false };
+    LINKS.reply(request, scope).await
 }
 
 /// Lists the links that are neither running nor starting.
-pub(in crate::api) async fn list_down(
-    State(app): State<App>,
-    vhost: Option<Path<String>>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let scope = Scope { vhost: vhost.map(|Path(vhost)| vhost), only_down: true };
-    LINKS.reply(app, request, caller, query, scope).await
+pub(in crate::api) async fn list_down(request: Request) -> ApiResult {
+    let scope = Scope { vhost: request.param("vhost").map(str::to_owned), only_down: true };
+    LINKS.reply(request, scope).await
 }
 
 /// Restarts a link. `node` may be any member, because the link may have moved since it was listed.
-pub(in crate::api) async fn restart(
-    State(app): State<App>,
-    Path((vhost, wanted, node)): Path<(String, String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    parameters::allow(&app, &caller, &vhost)?;
+pub(in crate::api) async fn restart(request: Request) -> ApiResult {
+    let [vhost, wanted, node] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
     if !app.has_node(&node) {
         return Err(ApiError::not_found());
     }
     let is_wanted = |id: &LinkId| {
         LINKS.kinds.contains(&id.kind) && *id.vhost == *vhost && short_id(id) == wanted
     };
-    super::restart(&app, &request, &caller, &LINKS, is_wanted).await
+    super::restart(app, head, caller, &LINKS, is_wanted).await
 }
 
 fn defined(app: &App) -> Vec<LinkId> {

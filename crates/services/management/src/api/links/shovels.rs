@@ -2,14 +2,11 @@
 // rabbitmq: rabbitmq_shovel_management, seen with 4.3
 
 use super::{Listing, Scope};
-use crate::aggregate::ApiRequest;
-use crate::api::{ApiResult, App, no_content, parameters};
+use crate::api::{ApiResult, App, Request, no_content};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::links::{Phase, local_links};
-use crate::list::ListQuery;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use leveret_api::{LinkStatus, NumberOrWord, Parameter, Shovel};
@@ -30,25 +27,15 @@ static SHOVELS: Listing = Listing {
     to_json,
 };
 
-pub(in crate::api) async fn list(
-    State(app): State<App>,
-    vhost: Option<Path<String>>,
-    request: ApiRequest,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    let scope = Scope { vhost: vhost.map(|Path(vhost)| vhost), ..Scope::default() };
-    SHOVELS.reply(app, request, caller, query, scope).await
+pub(in crate::api) async fn list(request: Request) -> ApiResult {
+    let scope = Scope { vhost: request.param("vhost").map(str::to_owned), ..Scope::default() };
+    SHOVELS.reply(request, scope).await
 }
 
 /// Returns a shovel's parameter, without the credentials in its URIs.
-pub(in crate::api) async fn one(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    query: ListQuery,
-) -> ApiResult {
-    caller.require_monitoring()?;
+pub(in crate::api) async fn one(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, query, .. } = request;
     let found = app.read_vhost(&caller, &vhost, |topology| {
         topology.vhost(&vhost)?.parameter(COMPONENT, &name).map(without_secrets)
     })?;
@@ -57,25 +44,22 @@ pub(in crate::api) async fn one(
 }
 
 /// Deletes a shovel. Succeeds if it does not exist, and fails if it is static.
-pub(in crate::api) async fn delete(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    parameters::allow(&app, &caller, &vhost)?;
-    let may_be_static = may_be_static(&app, &caller, &vhost, &name);
-    if may_be_static && local_links(&app).iter().any(|link| is_static(&link.id, &name)) {
+pub(in crate::api) async fn delete(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
+    let may_be_static = may_be_static(app, caller, &vhost, &name);
+    if may_be_static && local_links(app).iter().any(|link| is_static(&link.id, &name)) {
         return Err(ApiError::bad_request(format!(
             "shovel '{name}' is static; remove it from the configuration of {} and send SIGHUP",
             app.node.name()
         )));
     }
     // A peer asks only whether the shovel is static here.
-    if request.local_only {
+    if head.local_only {
         return Err(ApiError::not_found());
     }
-    if may_be_static && let Some(refusal) = app.broadcast_find(&caller, &request).await {
+    if may_be_static && let Some(refusal) = app.broadcast_find(caller, head).await {
         return Ok(refusal);
     }
     let is_protected = app.read(|topology| {
@@ -86,21 +70,18 @@ pub(in crate::api) async fn delete(
         return Ok((StatusCode::METHOD_NOT_ALLOWED, "Protected").into_response());
     }
     let (vhost, component, name) = (vhost.into(), COMPONENT.into(), name.into());
-    app.propose(&caller, Command::DeleteParameter { vhost, component, name }).await?;
+    app.propose(caller, Command::DeleteParameter { vhost, component, name }).await?;
     no_content()
 }
 
-pub(in crate::api) async fn restart(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    parameters::allow(&app, &caller, &vhost)?;
-    let may_be_static = may_be_static(&app, &caller, &vhost, &name);
+pub(in crate::api) async fn restart(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    app.check_vhost_access(caller, &vhost)?;
+    let may_be_static = may_be_static(app, caller, &vhost, &name);
     let dynamic = dynamic_id(vhost.into(), name.as_str().into());
     let is_wanted = |id: &LinkId| *id == dynamic || (may_be_static && is_static(id, &name));
-    super::restart(&app, &request, &caller, &SHOVELS, is_wanted).await
+    super::restart(app, head, caller, &SHOVELS, is_wanted).await
 }
 
 /// Returns whether a name can mean a static shovel. Those have no vhost, so a dynamic shovel of the

@@ -4,22 +4,18 @@
 //! them, and removes the messages that the caller may not read: only it can ask the caller's
 //! backend.
 
-use super::{MaybeQuery, check_each, find_whereabouts, may_read, parse_query};
-use crate::aggregate::ApiRequest;
-use crate::api::{ApiResult, App, exchange_name, reply};
+use super::{check_each, find_whereabouts, may_read};
+use crate::api::{ApiResult, App, Request, exchange_name, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::LISTING;
-use axum::extract::{Path, State};
-use leveret_api as api;
+use leveret_api::{self as api, DropParameters};
 use leveret_engine::auth::Resource;
 use leveret_engine::drops::{DropCause, DropSite};
 use leveret_engine::error::Permission;
 use leveret_engine::exchange::delay;
 use leveret_engine::view::{DropGroup, DropQuery, DropSample, Table, TableView};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,60 +26,30 @@ const MESSAGES_DEFAULT: usize = 10;
 /// The maximum product of a request's groups and messages per group.
 const LISTED_MAX: usize = 2000;
 
-/// The query parameters of a list of drops.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(in crate::api) struct DropParameters {
-    /// Only the drops of this queue.
-    queue: Option<String>,
-    /// Only the drops of this exchange, and of its delayed messages.
-    exchange: Option<String>,
-    /// Only the drops with this [reason](metrics.md#drop-reasons).
-    reason: Option<String>,
-    /// Maximum number of groups. The default is 50.
-    groups: Option<usize>,
-    /// Maximum number of messages per group. The default is 10. Its product with `groups` is at
-    /// most 2,000.
-    messages: Option<usize>,
-}
-
-pub(in crate::api) async fn list(
-    State(app): State<App>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery<DropParameters>,
-) -> ApiResult {
-    let vhosts = app.read(|topology| {
+pub(in crate::api) async fn list(request: Request) -> ApiResult {
+    let vhosts = request.app.read(|topology| {
         let names = topology.vhosts().map(|vhost| vhost.name());
-        names.filter(|name| caller.can_list_objects(topology, name)).cloned().collect()
+        names.filter(|name| request.caller.can_list_objects(topology, name)).cloned().collect()
     });
-    reply_drops(&app, &caller, &request, parse_query(query)?.into_query(vhosts)?).await
+    reply_drops(request, vhosts).await
 }
 
-pub(in crate::api) async fn list_in(
-    State(app): State<App>,
-    Path(vhost): Path<String>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery<DropParameters>,
-) -> ApiResult {
-    app.read_vhost(&caller, &vhost, |_| ())?;
-    reply_drops(&app, &caller, &request, parse_query(query)?.into_query(vec![vhost.into()])?).await
+pub(in crate::api) async fn list_in(request: Request) -> ApiResult {
+    let [vhost] = request.path();
+    request.app.check_vhost_access(&request.caller, &vhost)?;
+    reply_drops(request, vec![vhost.into()]).await
 }
 
-async fn reply_drops(
-    app: &App,
-    caller: &Caller,
-    request: &ApiRequest,
-    query: DropQuery,
-) -> ApiResult {
+async fn reply_drops(request: Request, vhosts: Vec<Arc<str>>) -> ApiResult {
+    let Request { app, caller, head, .. } = &request;
+    let query = to_query(request.parse_query()?, vhosts)?;
     let (n_groups, n_messages) = (query.n_groups_max, query.n_samples_max);
     // One more group shows whether any is left out.
     let mut groups = of_this_node(app, DropQuery { n_groups_max: n_groups + 1, ..query }).await?;
-    if request.local_only {
+    if head.local_only {
         return reply(api::RecentDrops { groups, more: false });
     }
-    let mut peers = app.gather(caller, request).await;
+    let mut peers = app.gather(caller, head).await;
     groups.extend(peers.take_values().flat_map(|it| api::read::<api::RecentDrops>(&it).groups));
     let mut groups = merge(groups, n_messages);
     let more = groups.len() > n_groups;
@@ -92,22 +58,20 @@ async fn reply_drops(
     Ok(peers.mark_missing(reply(api::RecentDrops { groups, more })?))
 }
 
-impl DropParameters {
-    fn into_query(self, vhosts: Vec<Arc<str>>) -> Result<DropQuery, ApiError> {
-        let n_groups_max = self.groups.unwrap_or(GROUPS_DEFAULT);
-        let n_samples_max = self.messages.unwrap_or(MESSAGES_DEFAULT);
-        if !(1..=LISTED_MAX).contains(&n_groups_max.saturating_mul(n_samples_max.max(1))) {
-            let reason = format!("groups times messages must be between 1 and {LISTED_MAX}");
-            return Err(ApiError::bad_request(reason));
-        }
-        let mut sites = Vec::from_iter(self.queue.map(|name| DropSite::Queue(name.into())));
-        if let Some(name) = self.exchange.as_deref().map(exchange_name) {
-            sites.push(DropSite::Exchange(name.into()));
-            sites.push(DropSite::Queue(delay::queue_name(name).into()));
-        }
-        let cause = self.reason.as_deref().map(parse_cause).transpose()?;
-        Ok(DropQuery { vhosts, sites, cause, id: None, n_groups_max, n_samples_max })
+fn to_query(wanted: DropParameters, vhosts: Vec<Arc<str>>) -> Result<DropQuery, ApiError> {
+    let n_groups_max = wanted.groups.unwrap_or(GROUPS_DEFAULT);
+    let n_samples_max = wanted.messages.unwrap_or(MESSAGES_DEFAULT);
+    if !(1..=LISTED_MAX).contains(&n_groups_max.saturating_mul(n_samples_max.max(1))) {
+        let reason = format!("groups times messages must be between 1 and {LISTED_MAX}");
+        return Err(ApiError::bad_request(reason));
     }
+    let mut sites = Vec::from_iter(wanted.queue.map(|name| DropSite::Queue(name.into())));
+    if let Some(name) = wanted.exchange.as_deref().map(exchange_name) {
+        sites.push(DropSite::Exchange(name.into()));
+        sites.push(DropSite::Queue(delay::queue_name(name).into()));
+    }
+    let cause = wanted.reason.as_deref().map(parse_cause).transpose()?;
+    Ok(DropQuery { vhosts, sites, cause, id: None, n_groups_max, n_samples_max })
 }
 
 fn parse_cause(reason: &str) -> Result<DropCause, ApiError> {
@@ -297,7 +261,7 @@ mod tests {
             let (groups, messages) = (Some(groups), Some(messages));
             let given =
                 DropParameters { queue: None, exchange: None, reason: None, groups, messages };
-            given.into_query(Vec::new()).is_ok()
+            to_query(given, Vec::new()).is_ok()
         };
         let sizes = [(20, 100), (LISTED_MAX, 0), (21, 100), (0, 1), (usize::MAX, 2)];
         assert_eq!(sizes.map(is_accepted), [true, true, false, false, false]);

@@ -3,7 +3,7 @@
 //! A queue's leader knows the holder only if one consumer has all deliveries. Otherwise the nodes
 //! of the clients are asked, as for the list of the queue's unacknowledged messages.
 
-use crate::aggregate::ApiRequest;
+use crate::aggregate::RequestHead;
 use crate::api::holders::survey;
 use crate::api::{App, queues};
 use crate::caller::Caller;
@@ -24,13 +24,13 @@ const DELIVERIES_MAX: usize = 1000;
 pub(super) async fn name_holders(
     app: &App,
     caller: &Caller,
-    request: &ApiRequest,
+    head: &RequestHead,
     vhost: &str,
     found: &mut [FoundMessage],
 ) {
     for name in queues_to_ask(found) {
         let Ok(queue) = queues::find(app, caller, vhost, &name) else { continue };
-        let tags = tags_by_position(app, caller, request, &queue).await;
+        let tags = tags_by_position(app, caller, head, &queue).await;
         for message in found.iter_mut().filter(|it| it.queue == name && lacks_holder(it)) {
             let cursor = Cursor::parse(&message.id);
             message.consumer_tag = cursor.and_then(|it| tags.get(&it.seq.0)).cloned();
@@ -52,15 +52,15 @@ fn queues_to_ask(found: &[FoundMessage]) -> Vec<String> {
 async fn tags_by_position(
     app: &App,
     caller: &Caller,
-    request: &ApiRequest,
+    head: &RequestHead,
     queue: &QueueMeta,
 ) -> HashMap<u64, String> {
     let [vhost, name] =
         [&queue.vhost, &queue.name].map(|it| utf8_percent_encode(it, NON_ALPHANUMERIC));
-    let request = request.for_path(&format!("/api/leveret/queues/{vhost}/{name}/unacked"));
-    let request = request.with_query(format!("count={DELIVERIES_MAX}"));
+    let head = head.for_path(&format!("/api/leveret/queues/{vhost}/{name}/unacked"));
+    let head = head.with_query(format!("count={DELIVERIES_MAX}"));
     let own = survey(app, caller, Survey { queue: Some(queue.id), n_deliveries: DELIVERIES_MAX });
-    let (own, mut peers) = tokio::join!(own, app.gather(caller, &request));
+    let (own, mut peers) = tokio::join!(own, app.gather(caller, &head));
     let mut tags = HashMap::new();
     for (holder, view) in own {
         let Some(tag) = holder.consumer_tag else { continue };

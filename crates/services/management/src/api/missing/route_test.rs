@@ -3,21 +3,16 @@
 //! Every node has the whole topology, so none is asked. The result shows no more than the list of
 //! bindings does, and needs the same access.
 
-use super::{MaybeQuery, parse_query};
 use crate::api::messages::properties;
 use crate::api::workbench::SCANNING;
-use crate::api::{ApiResult, App, exchanges, reply};
-use crate::caller::Caller;
+use crate::api::{ApiResult, Request, exchanges, reply};
 use crate::error::ApiError;
 use crate::json;
-use axum::extract::{Path, State};
-use leveret_api as api;
+use leveret_api::{self as api, RouteParameters};
 use leveret_engine::limits::NAME_BYTES_MAX;
 use leveret_engine::topology::route_test::{Hop, NearMiss, RouteReport, RouteTest, TestedBinding};
 use leveret_engine::view::{Properties, TableView, ValueView};
 use leveret_engine::{Destination, Routable};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::Value;
 
 /// The most queues that a response names.
@@ -26,51 +21,33 @@ const QUEUES_MAX: usize = 1000;
 /// The most routing keys of a tested message, with those of `CC` and `BCC`.
 const KEYS_MAX: usize = 100;
 
-/// The message of a route test.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(in crate::api) struct RouteParameters {
-    /// The routing key. The default is empty.
-    #[serde(default)]
-    routing_key: String,
-    /// The headers as a JSON object. `CC` and `BCC` add routing keys.
-    headers: Option<String>,
-    /// Further properties as a JSON object, for an exchange that hashes one.
-    properties: Option<String>,
-}
-
-pub(in crate::api) async fn get(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    caller: Caller,
-    query: MaybeQuery<RouteParameters>,
-) -> ApiResult {
-    let exchange = exchanges::find(&app, &caller, &vhost, &name)?;
-    let query = parse_query(query)?;
+pub(in crate::api) async fn get(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let exchange = exchanges::find(&request.app, &request.caller, &vhost, &name)?;
+    let query = request.parse_query()?;
     let work = move || {
-        let properties = query.encode_properties()?;
+        let properties = encode_properties(&query)?;
         let headers = Properties::new(&properties).headers();
         let keys = routing_keys(&query.routing_key, headers)?;
         let message = Routable { routing_keys: &keys, headers, properties: &properties };
-        let test = app.read(|it| RouteTest::start(it.vhost(&vhost)?, &exchange.name, &message));
+        let test =
+            request.app.read(|it| RouteTest::start(it.vhost(&vhost)?, &exchange.name, &message));
         Ok(to_api(&test.ok_or_else(ApiError::not_found)?.explain(&message)))
     };
     reply(SCANNING.run(work).await?)
 }
 
-impl RouteParameters {
-    fn encode_properties(&self) -> Result<Vec<u8>, ApiError> {
-        let parse = |key: &str, text: Option<&str>| {
-            let invalid = |_| ApiError::bad_request(format!("{key} is not a JSON object"));
-            text.map(serde_json::from_str::<api::Object>).transpose().map_err(invalid)
-        };
-        let mut all = parse("properties", self.properties.as_deref())?.unwrap_or_default();
-        if let Some(headers) = parse("headers", self.headers.as_deref())? {
-            all.insert("headers".to_owned(), headers.into());
-        }
-        // The two bytes are the flags of a message without properties.
-        Ok(properties::edit(&[0, 0], &Value::Object(all))?)
+fn encode_properties(query: &RouteParameters) -> Result<Vec<u8>, ApiError> {
+    let parse = |key: &str, text: Option<&str>| {
+        let invalid = |_| ApiError::bad_request(format!("{key} is not a JSON object"));
+        text.map(serde_json::from_str::<api::Object>).transpose().map_err(invalid)
+    };
+    let mut all = parse("properties", query.properties.as_deref())?.unwrap_or_default();
+    if let Some(headers) = parse("headers", query.headers.as_deref())? {
+        all.insert("headers".to_owned(), headers.into());
     }
+    // The two bytes are the flags of a message without properties.
+    Ok(properties::edit(&[0, 0], &Value::Object(all))?)
 }
 
 /// Returns the routing key, followed by the keys of `CC` and `BCC`.
@@ -143,7 +120,7 @@ mod tests {
     fn n_keys(routing_key: &str, headers: &Value) -> Result<usize, String> {
         let headers = Some(headers.to_string());
         let given = RouteParameters { routing_key: routing_key.into(), headers, properties: None };
-        let properties = given.encode_properties().map_err(|error| error.reason())?;
+        let properties = encode_properties(&given).map_err(|error| error.reason())?;
         let keys = routing_keys(routing_key, Properties::new(&properties).headers());
         keys.map(|keys| keys.len()).map_err(|error| error.reason())
     }

@@ -5,16 +5,14 @@
 //! state and a client cancels by stopping.
 
 use super::holders::name_holders;
-use super::{MaybeQuery, check_each, drops, find_whereabouts, may_read, parse_query};
-use crate::aggregate::ApiRequest;
+use super::{check_each, drops, find_whereabouts, may_read};
 use crate::api::workbench::{SCAN_MS, SCANNING, death_to_api};
-use crate::api::{ApiResult, App, reply};
+use crate::api::{ApiResult, App, Request, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use axum::extract::{Path, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use leveret_api as api;
+use leveret_api::{self as api, SearchParameters};
 use leveret_engine::auth::Resource;
 use leveret_engine::browse::{BrowsedMessage, Cursor};
 use leveret_engine::limits::NAME_BYTES_MAX;
@@ -22,7 +20,6 @@ use leveret_engine::view::{
     DropQuery, LeaderView, MessageState, Properties, Scan, Whereabouts, WorkbenchError,
 };
 use leveret_engine::{QueueId, QueueMeta, Seq, Timestamp};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -37,14 +34,6 @@ const DROPS_MAX: usize = 20;
 /// The most queues that the sentence about unsearched queues names.
 const NAMED_MAX: usize = 5;
 
-/// The query parameters of a search.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(in crate::api) struct SearchParameters {
-    /// The `next` of the previous step.
-    from: Option<String>,
-}
-
 /// The place of each node that has more to search, by its name.
 type Places = BTreeMap<String, Place>;
 
@@ -57,27 +46,24 @@ struct Place {
     scan: Option<(String, Vec<u64>)>,
 }
 
-pub(in crate::api) async fn get(
-    State(app): State<App>,
-    Path((vhost, id)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery<SearchParameters>,
-) -> ApiResult {
-    let all = app.read_vhost(&caller, &vhost, |topology| {
+pub(in crate::api) async fn get(request: Request) -> ApiResult {
+    let [vhost, id] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let all = app.read_vhost(caller, &vhost, |topology| {
         Vec::from_iter(topology.vhost(&vhost).into_iter().flat_map(|it| it.queues()).cloned())
     })?;
     if id.len() > NAME_BYTES_MAX {
         return Err(ApiError::bad_request(format!("an id has at most {NAME_BYTES_MAX} bytes")));
     }
-    let from = parse_query(query)?.from.as_deref().map(decode).transpose()?;
+    let from =
+        request.parse_query::<SearchParameters>()?.from.as_deref().map(decode).transpose()?;
     // This comes first, because peers know only the permissions that were checked here.
-    let (led_here, left_out) = sort_out(&app, &caller, all).await;
-    let own = search_here(&app, (&vhost, &id), led_here, from.as_ref());
-    if request.local_only {
+    let (led_here, left_out) = sort_out(app, caller, all).await;
+    let own = search_here(app, (&vhost, &id), led_here, from.as_ref());
+    if head.local_only {
         return reply(own.await?);
     }
-    let (own, mut peers) = tokio::join!(own, app.gather(&caller, &request));
+    let (own, mut peers) = tokio::join!(own, app.gather(caller, head));
     let mut search = join(own?, peers.take_values().map(|part| api::read(&part)))?;
     if from.is_none() {
         search.unsearched.extend(left_out);
@@ -89,8 +75,8 @@ pub(in crate::api) async fn get(
             "The queues and drops of {node} were not searched: it did not respond."
         ),
     }));
-    name_holders(&app, &caller, &request, &vhost, &mut search.found).await;
-    drops::restrict(&app, &caller, &mut search.dropped).await;
+    name_holders(app, caller, head, &vhost, &mut search.found).await;
+    drops::restrict(app, caller, &mut search.dropped).await;
     search.dropped.retain(|group| !group.messages.is_empty());
     Ok(peers.mark_missing(reply(search)?))
 }

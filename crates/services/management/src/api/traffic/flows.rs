@@ -2,13 +2,12 @@
 // rabbitmq: management.rates_mode = detailed
 
 use super::{exchange_target, may_see, queue_target};
-use crate::aggregate::{ApiRequest, PeerResults};
+use crate::aggregate::{PeerResults, RequestHead};
 use crate::api::connections::host_and_port;
 use crate::api::sessions;
-use crate::api::{ApiResult, App, queues, reply, stats};
+use crate::api::{ApiResult, App, Request, queues, reply, stats};
 use crate::caller::Caller;
 use crate::list::ListQuery;
-use axum::extract::{Path, State};
 use leveret_api::{
     self as api, ChannelDetails, ChannelFlow, Details, ExchangeFlow, ExchangeName, MessageStats,
     QueueFlow, QueueFlows, QueueName, read,
@@ -26,15 +25,12 @@ const ENTRIES_MAX: usize = 1000;
 const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns only the flows of a queue. Its leader asks its peers with this route.
-pub(in crate::api) async fn queue_only(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
-    let mut peers = app.gather(&caller, &request).await;
-    let flows = merge_queue(&app, &caller, &queue, &mut peers);
+pub(in crate::api) async fn queue_only(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let Request { app, caller, head, .. } = &request;
+    let queue = queues::find(app, caller, &vhost, &name)?;
+    let mut peers = app.gather(caller, head).await;
+    let flows = merge_queue(app, caller, &queue, &mut peers);
     Ok(peers.mark_missing(reply(flows)?))
 }
 
@@ -42,16 +38,16 @@ pub(in crate::api) async fn queue_only(
 pub(in crate::api) async fn of_queue(
     app: &App,
     caller: &Caller,
-    (request, query): (&ApiRequest, &ListQuery),
+    (head, query): (&RequestHead, &ListQuery),
     queue: &QueueMeta,
 ) -> QueueFlows {
     let is_wanted = query.selects("incoming") || query.selects("deliveries");
     if !is_wanted || app.registry.traffic().is_none() {
         return QueueFlows::default();
     }
-    let path = request.path().replacen("/api", "/api/leveret", 1);
-    let request = request.for_path(&format!("{path}/flows"));
-    let peers = tokio::time::timeout(PEERS_TIMEOUT, app.gather(caller, &request)).await;
+    let path = head.path().replacen("/api", "/api/leveret", 1);
+    let head = head.for_path(&format!("{path}/flows"));
+    let peers = tokio::time::timeout(PEERS_TIMEOUT, app.gather(caller, &head)).await;
     merge_queue(app, caller, queue, &mut peers.unwrap_or_default())
 }
 

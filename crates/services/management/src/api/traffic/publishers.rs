@@ -2,15 +2,12 @@
 //! of all nodes by their recent rate.
 
 use super::{HIDDEN, exchange_target, missing_nodes, queue_target, source_to_api, traffic};
-use crate::aggregate::ApiRequest;
-use crate::api::{ApiResult, App, exchanges, queues, reply};
+use crate::aggregate::RequestHead;
+use crate::api::{ApiResult, App, Request, exchanges, queues, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use axum::extract::{Path, Query, State};
-use leveret_api::{MessageSource, TopPublisher, TopPublishers, read};
+use leveret_api::{MessageSource, PublisherParameters, TopPublisher, TopPublishers, read};
 use leveret_engine::view::traffic::{PublisherView, Target};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::collections::BTreeMap;
 
 /// The number of publishers in a response, unless the query has `count`.
@@ -22,51 +19,35 @@ const COUNT_MAX: usize = 1000;
 /// The most connections, exchanges, hosts and nodes that one publisher lists.
 const NAMES_MAX: usize = 10;
 
-/// The query parameters of the top publishers.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "PublisherParameters")]
-pub(in crate::api) struct PublisherQuery {
-    /// Maximum number of publishers, up to 1,000. The default is 20.
-    count: Option<usize>,
-    /// `name`, the default, groups connections by name and user; `user` groups them by user alone.
-    by: Option<String>,
+pub(in crate::api) async fn of_queue(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let query: PublisherParameters = request.parse_query()?;
+    let Request { app, caller, head, .. } = &request;
+    let queue = queues::find(app, caller, &vhost, &name)?;
+    reply_top(app, caller, head, &queue_target(&queue), &query).await
 }
 
-pub(in crate::api) async fn of_queue(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    Query(query): Query<PublisherQuery>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
-    reply_top(&app, &caller, &request, &queue_target(&queue), &query).await
-}
-
-pub(in crate::api) async fn of_exchange(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    Query(query): Query<PublisherQuery>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let exchange = exchanges::find(&app, &caller, &vhost, &name)?;
-    reply_top(&app, &caller, &request, &exchange_target(&exchange), &query).await
+pub(in crate::api) async fn of_exchange(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let query: PublisherParameters = request.parse_query()?;
+    let Request { app, caller, head, .. } = &request;
+    let exchange = exchanges::find(app, caller, &vhost, &name)?;
+    reply_top(app, caller, head, &exchange_target(&exchange), &query).await
 }
 
 async fn reply_top(
     app: &App,
     caller: &Caller,
-    request: &ApiRequest,
+    head: &RequestHead,
     target: &Target,
-    query: &PublisherQuery,
+    query: &PublisherParameters,
 ) -> ApiResult {
     let by = query.by.as_deref().unwrap_or("name");
     if !["name", "user"].contains(&by) {
         return Err(ApiError::bad_request(format!("by must be name or user, not '{by}'")));
     }
     let mut peers =
-        app.gather(caller, &request.with_query(format!("count={COUNT_MAX}&by={by}"))).await;
+        app.gather(caller, &head.with_query(format!("count={COUNT_MAX}&by={by}"))).await;
     let own = traffic(app)?.publishers(target, app.propose.now());
     let mut all: Vec<_> = own.into_iter().map(|it| to_api(app, caller, it)).collect();
     for publisher in all.iter_mut().filter(|it| by == "user" && !it.source.user.is_empty()) {

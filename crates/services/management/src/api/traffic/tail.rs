@@ -3,56 +3,36 @@
 //! A watcher has no state in the broker. Its cursor holds its position in the tail of each node.
 
 use super::{exchange_target, missing_nodes, queue_target, source_to_api, traffic};
-use crate::aggregate::ApiRequest;
+use crate::aggregate::RequestHead;
 use crate::api::messages::{self, Encoding};
-use crate::api::{ApiResult, App, exchanges, reply};
+use crate::api::{ApiResult, App, Request, exchanges, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::timestamp::rfc3339;
-use axum::extract::{Path, Query, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use leveret_api::{Message, TailPage, TailedMessage, read, to_json};
+use leveret_api::{Message, TailPage, TailParameters, TailedMessage, read, to_json};
 use leveret_engine::auth::Resource;
 use leveret_engine::view::traffic::{self as view, TailPosition, Target};
 use leveret_engine::{Exchange, Permission};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::collections::BTreeMap;
-
-/// The query parameters of a live tail.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "TailParameters")]
-pub(in crate::api) struct TailQuery {
-    /// The `cursor` of the last response. Without it, the tail starts now.
-    cursor: Option<String>,
-    /// `auto`, the default, returns UTF-8 payloads as text and others as base64; `base64` encodes
-    /// all.
-    encoding: Option<String>,
-}
 
 /// The fields of a [`TailPosition`], by node name.
 type Cursor = BTreeMap<String, (u64, u64)>;
 
-pub(in crate::api) async fn of_queue(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    Query(query): Query<TailQuery>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
-    reply(poll(&app, &caller, &request, &queue_target(&queue), &query).await?)
+pub(in crate::api) async fn of_queue(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let query: TailParameters = request.parse_query()?;
+    let Request { app, caller, head, .. } = &request;
+    let queue = messages::find_readable(app, caller, &vhost, &name).await?;
+    reply(poll(app, caller, head, &queue_target(&queue), &query).await?)
 }
 
-pub(in crate::api) async fn of_exchange(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    Query(query): Query<TailQuery>,
-    request: ApiRequest,
-    caller: Caller,
-) -> ApiResult {
-    let exchange = exchanges::find(&app, &caller, &vhost, &name)?;
+pub(in crate::api) async fn of_exchange(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let query: TailParameters = request.parse_query()?;
+    let Request { app, caller, head, .. } = &request;
+    let exchange = exchanges::find(app, caller, &vhost, &name)?;
     // Nothing can be bound to it, so no permission lets a user read all of its messages.
     if exchange.name.is_empty() {
         return Err(ApiError::bad_request(
@@ -61,10 +41,10 @@ pub(in crate::api) async fn of_exchange(
     }
     let (user, resource) = (caller.user(), Resource::Exchange(&exchange.name));
     caller.authorize(|| app.read(|it| it.check(user, &vhost, Permission::Read, resource))).await?;
-    let mut page = poll(&app, &caller, &request, &exchange_target(&exchange), &query).await?;
+    let mut page = poll(app, caller, head, &exchange_target(&exchange), &query).await?;
     // Only the node that has authenticated the user can ask an external backend.
-    if !request.local_only {
-        page.messages = readable(&app, &caller, &exchange, page.messages).await;
+    if !head.local_only {
+        page.messages = readable(app, caller, &exchange, page.messages).await;
     }
     reply(page)
 }
@@ -91,9 +71,9 @@ async fn readable(
 async fn poll(
     app: &App,
     caller: &Caller,
-    request: &ApiRequest,
+    head: &RequestHead,
     target: &Target,
-    query: &TailQuery,
+    query: &TailParameters,
 ) -> Result<TailPage, ApiError> {
     let encoding = messages::encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     let mut cursor = decode(query.cursor.as_deref().unwrap_or_default())?;
@@ -101,7 +81,7 @@ async fn poll(
     let from = cursor.get(node).map(|&(tail, n_seen)| TailPosition { tail, n_seen });
     let own = traffic(app)?.tail(target, from, app.propose.now());
     let own = own.map_err(|error| ApiError::unavailable(error.to_string()))?;
-    let mut peers = app.gather(caller, request).await;
+    let mut peers = app.gather(caller, head).await;
     // A missing node continues from its old position when it is back.
     cursor.retain(|name, _| peers.missing.iter().any(|missing| **missing == **name));
     cursor.insert(node.to_owned(), (own.next.tail, own.next.n_seen));

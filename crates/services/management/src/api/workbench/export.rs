@@ -3,16 +3,16 @@
 //! The node that receives the request reads page after page, each when the client is ready for it.
 //! An error after the first page aborts the response, so a short export never looks complete.
 
-use super::{MaybeQuery, PAGE_MESSAGES_MAX, SCANNING, ScanQuery, page, parse_query};
-use crate::aggregate::ApiRequest;
-use crate::api::{ApiResult, App};
+use super::{BrowseParameters, PAGE_MESSAGES_MAX, SCANNING, page};
+use crate::aggregate::RequestHead;
+use crate::api::{ApiResult, App, Request};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
-use axum::extract::{Path, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
 use http_body::Frame;
+use leveret_api::openapi::JSON_LINES;
 use leveret_engine::view::BoxFuture;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -21,17 +21,10 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-/// The media type of an export.
-pub(in crate::api) const JSON_LINES: &str = "application/x-ndjson";
-
-pub(in crate::api) async fn get(
-    State(app): State<App>,
-    Path((vhost, name)): Path<(String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    query: MaybeQuery,
-) -> ApiResult {
-    let query = parse_query(query)?;
+pub(in crate::api) async fn get(request: Request) -> ApiResult {
+    let [vhost, name] = request.path();
+    let query: BrowseParameters = request.parse_query()?;
+    let Request { app, caller, head, .. } = request;
     if query.count.is_some() || query.truncate.is_some() {
         return Err(ApiError::bad_request(
             "an export is complete; count and truncate do not apply",
@@ -39,8 +32,8 @@ pub(in crate::api) async fn get(
     }
     let file = format!("attachment; filename*=UTF-8''{}.jsonl", encoded(&name));
     let path = format!("/api/leveret/queues/{}/{}/browse", encoded(&vhost), encoded(&name));
-    let query = ScanQuery { count: Some(PAGE_MESSAGES_MAX), lossless: true, ..query };
-    let export = Export { app, caller, vhost, name, request: request.for_path(&path), query };
+    let query = BrowseParameters { count: Some(PAGE_MESSAGES_MAX), lossless: true, ..query };
+    let export = Export { app, caller, vhost, name, head: head.for_path(&path), query };
     let first = export.fetch().await?;
     if !first.status().is_success() {
         return Ok(first);
@@ -56,8 +49,8 @@ struct Export {
     caller: Caller,
     vhost: String,
     name: String,
-    request: ApiRequest,
-    query: ScanQuery,
+    head: RequestHead,
+    query: BrowseParameters,
 }
 
 #[derive(Deserialize)]
@@ -73,7 +66,7 @@ type Step = Result<(Bytes, Option<Export>), ApiError>;
 
 impl Export {
     async fn fetch(&self) -> ApiResult {
-        let ScanQuery { filter, ids, from, until, skip, encoding, .. } = &self.query;
+        let BrowseParameters { filter, ids, from, until, skip, encoding, .. } = &self.query;
         let mut text = format!("count={PAGE_MESSAGES_MAX}&lossless=true&skip={skip}");
         let optional = [
             ("filter", filter),
@@ -85,8 +78,8 @@ impl Export {
         for (key, value) in optional {
             text.extend(value.as_deref().map(|value| format!("&{key}={}", encoded(value))));
         }
-        let (request, queue) = (self.request.with_query(text), (&*self.vhost, &*self.name));
-        page(&self.app, &self.caller, queue, &request, self.query.clone()).await
+        let (head, queue) = (self.head.with_query(text), (&*self.vhost, &*self.name));
+        page(&self.app, &self.caller, queue, &head, self.query.clone()).await
     }
 
     async fn advance(self) -> Step {

@@ -43,7 +43,7 @@ const PROPERTIES: [(&str, Property); 13] = [
     ("user_id", |it| it.user_id().map(Cow::from)),
 ];
 
-/// Conditions that a message must all meet.
+/// DeleteParameters that a message must all meet.
 #[derive(Debug)]
 pub(in crate::api) struct Filter {
     /// Those on the body come last, because they cost the most.

@@ -1,13 +1,10 @@
 //! `/leveret/queues/V/Q/messages/ID/replay`: edits one message and sends it to a queue.
 
 use super::{check_not_stream, find_workbench, parse_id, read_one};
-use crate::aggregate::ApiRequest;
 use crate::api::messages::{self, properties};
-use crate::api::{ApiResult, App, queues, redrives, reply};
-use crate::body::{Fields, RequestBody};
-use crate::caller::Caller;
+use crate::api::{ApiResult, App, Request, queues, redrives, reply};
+use crate::body::Fields;
 use crate::error::ApiError;
-use axum::extract::{Path, State};
 use leveret_api::Replayed;
 use leveret_engine::auth::User;
 use leveret_engine::view::{Properties, Replay};
@@ -15,14 +12,9 @@ use std::sync::Arc;
 
 const FIELDS: [&str; 5] = ["to", "payload", "payload_encoding", "properties", "keep"];
 
-pub(in crate::api) async fn post(
-    State(app): State<App>,
-    Path((vhost, name, id)): Path<(String, String, String)>,
-    request: ApiRequest,
-    caller: Caller,
-    body: RequestBody,
-) -> ApiResult {
-    caller.require_policymaker()?;
+pub(in crate::api) async fn post(request: Request) -> ApiResult {
+    let [vhost, name, id] = request.path();
+    let Request { app, caller, head, body, .. } = request;
     let check = |to| redrives::check_access(&app, &caller, (&vhost, &name), to, true);
     caller.authorize(|| check(None)).await?;
     let source = queues::find(&app, &caller, &vhost, &name)?;
@@ -36,7 +28,7 @@ pub(in crate::api) async fn post(
     }
     caller.authorize(|| check(to)).await?;
     if let Some(node) = queues::remote_leader(&app, &source) {
-        return app.forward(&node, &caller, &request, fields.to_bytes()).await;
+        return app.forward(&node, &caller, &head, fields.to_bytes()).await;
     }
     let original = read_one(&app, &source, id, |it| it.record.properties().to_vec()).await?;
     let properties = fields.get("properties").map(|changes| properties::edit(&original, changes));

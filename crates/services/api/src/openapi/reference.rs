@@ -1,20 +1,13 @@
-//! Checks the tags in the OpenAPI document against the router, and generates the routes in
-//! `docs/reference/http-api.md` and all of `docs/reference/http-types.md` from that document.
+//! Generates the routes in `docs/reference/http-api.md` and all of `docs/reference/http-types.md`
+//! from the OpenAPI document.
 //!
 //! With `LEVERET_UPDATE_DOCS=1`, the tests rewrite those pages instead of checking them.
 
-use super::docs::{check_or_update, read_page};
-use super::{add_user, expect, permit};
-use crate::fake::{Fake, send};
-use crate::router;
-use axum::body::Body;
-use axum::http::{Request, StatusCode};
-use leveret_api::openapi::{ACCESS, GROUP};
-use serde_json::{Value, json};
+use super::generate::{check_or_update, document};
+use super::{ACCESS, GROUP};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The user tags, in the order in which a route is probed.
-const TAGS: [&str; 4] = ["management", "policymaker", "monitoring", "administrator"];
+use std::path::{Path, PathBuf};
 
 const ROUTES_START: &str = "<!-- begin generated routes -->\n";
 const ROUTES_END: &str = "<!-- end generated routes -->";
@@ -22,7 +15,7 @@ const ROUTES_END: &str = "<!-- end generated routes -->";
 const TYPES_PREFACE: &str = "\
 # HTTP API types
 
-<!-- Generated from the OpenAPI document: LEVERET_UPDATE_DOCS=1 cargo test -p leveret-management docs -->
+<!-- Generated from the OpenAPI document: LEVERET_UPDATE_DOCS=1 cargo test -p leveret-api docs -->
 
 These are the bodies and query parameters of the [HTTP API](http-api.md).
 A field with `?` may be absent, and one without a description means the same as in RabbitMQ.
@@ -30,27 +23,9 @@ A counter marked `+` has its rate in a field `NAME_details` of type [`Details`](
 Requests may also give a boolean or a number as a string, as older tools do.
 ";
 
-pub(super) async fn document() -> Value {
-    Fake::new().get("/api/openapi.json").await
-}
-
-#[tokio::test]
-async fn document_has_every_method_with_the_tag_that_it_requires() {
-    let (document, mut ids) = (document().await, BTreeSet::new());
-    for (route, item) in fields(&document["paths"]) {
-        for method in ["GET", "PUT", "POST", "DELETE"] {
-            let operation = &item[method.to_lowercase()];
-            let required = required_tag(method, &example_path(route)).await;
-            assert_eq!(operation[ACCESS].as_str(), required, "{method} {route}");
-            let id = operation["operationId"].as_str();
-            assert!(id.is_none_or(|id| ids.insert(id)), "{id:?} is not unique");
-        }
-    }
-}
-
-#[tokio::test]
-async fn docs_list_the_routes_of_the_document() {
-    let (document, mut text) = (document().await, String::new());
+#[test]
+fn docs_list_the_routes_of_the_document() {
+    let (document, mut text) = (document(), String::new());
     for section in items(&document["tags"]).map(|tag| &tag["name"]) {
         text += &format!("\n### {}\n\n", string(section));
         text += "| Route | Tag | Request | Response | Purpose |\n|---|---|---|---|---|\n";
@@ -65,9 +40,9 @@ async fn docs_list_the_routes_of_the_document() {
     check_or_update(&path, &page, &format!("{before}{ROUTES_START}{text}\n{ROUTES_END}{after}"));
 }
 
-#[tokio::test]
-async fn docs_list_the_types_of_the_document() {
-    let components = &document().await["components"];
+#[test]
+fn docs_list_the_types_of_the_document() {
+    let components = &document()["components"];
     let mut groups = BTreeMap::<_, Value>::new();
     for (key, parameter) in fields(&components["parameters"]) {
         let (group, name) = key.split_once('.').unwrap();
@@ -82,6 +57,12 @@ async fn docs_list_the_types_of_the_document() {
     text.extend(fields(&components["schemas"]).map(|(name, schema)| type_section(name, schema)));
     let (path, page) = read_page("http-types.md");
     check_or_update(&path, &page, &text);
+}
+
+fn read_page(name: &str) -> (PathBuf, String) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference").join(name);
+    let text = std::fs::read_to_string(&path).unwrap();
+    (path, text)
 }
 
 fn route_row(method: &str, path: &str, operation: &Value) -> String {
@@ -184,40 +165,4 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 fn string(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-/// Fills the parameters of a route with the names of objects that [`required_tag`] creates.
-pub(super) fn example_path(route: &str) -> String {
-    let segments = route.split('/').map(|segment| match segment {
-        "{vhost}" => "%2F",
-        "{user}" => "guest",
-        "{node}" => "rabbit@test",
-        "{id}" => "1",
-        parameter if parameter.starts_with('{') => "q",
-        literal => literal,
-    });
-    segments.collect::<Vec<_>>().join("/")
-}
-
-/// Returns the first tag that the router accepts for a request, or `None` if the route does not
-/// support the method.
-async fn required_tag(method: &str, path: &str) -> Option<&'static str> {
-    let fake = Fake::new();
-    let anonymous = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
-    match send(router(fake.state()), anonymous).await.status {
-        StatusCode::METHOD_NOT_ALLOWED => return None,
-        StatusCode::UNAUTHORIZED => {}
-        _ => return Some("no login"),
-    }
-    expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({"durable": true})), 201).await;
-    expect(&fake, "PUT", "/api/exchanges/%2F/q", None, 201).await;
-    for tag in TAGS {
-        add_user(&fake, tag, tag).await;
-        permit(&fake, tag, ".*").await;
-        let reply = fake.call_as(&format!("{tag}:pw"), method, path, None).await;
-        if reply.status != StatusCode::UNAUTHORIZED {
-            return Some(tag);
-        }
-    }
-    panic!("no tag is accepted for {method} {path}");
 }
