@@ -11,10 +11,9 @@ mod share;
 use self::share::Shares;
 use crate::caller::AuthenticatedUser;
 use crate::error::ApiError;
-use crate::task::join_task;
+use crate::task::run_blocking;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// The longest wait for memory or for a thread.
@@ -100,8 +99,8 @@ impl Workers {
         &'static self,
         work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let permit = timeout(WAIT_MAX, self.acquire()).await.map_err(|_| busy())?;
-        run_holding(permit, work).await
+        let turn = self.acquire_in_time().await?;
+        run_blocking(turn.holding(work)).await
     }
 
     /// Like [`Self::run`], but waits without limit, for a request that can no longer be refused.
@@ -109,11 +108,31 @@ impl Workers {
         &'static self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        run_holding(self.acquire().await, work).await
+        run_blocking(self.acquire().await.holding(work)).await
     }
 
-    async fn acquire(&'static self) -> impl Send + 'static {
-        (own_share(&self.1, 1).await, self.0.acquire().await)
+    async fn acquire_in_time(&'static self) -> Result<Turn, ApiError> {
+        timeout(WAIT_MAX, self.acquire()).await.map_err(|_| busy())
+    }
+
+    async fn acquire(&'static self) -> Turn {
+        Turn { _share: own_share(&self.1, 1).await, _thread: self.0.acquire().await.ok() }
+    }
+}
+
+/// The right to use one thread of [`Workers`].
+struct Turn {
+    _share: Option<OwnedSemaphorePermit>,
+    _thread: Option<SemaphorePermit<'static>>,
+}
+
+impl Turn {
+    /// Returns `work` with this turn, which then lasts even if the request is cancelled.
+    fn holding<T>(self, work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+        move || {
+            let _turn = self;
+            work()
+        }
     }
 }
 
@@ -130,18 +149,6 @@ async fn own_share(shares: &Shares, n: u32) -> Option<OwnedSemaphorePermit> {
 pub(crate) async fn policy_turn(vhost: &str) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
     static TURNS: Shares = Shares::new(1);
     timeout(WAIT_MAX, TURNS.acquire(&vhost.into(), 1)).await.map_err(|_| busy())
-}
-
-/// Runs `work` on a blocking thread, which holds `permit` even if the request is cancelled.
-async fn run_holding<T: Send + 'static>(
-    permit: impl Send + 'static,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    let holding = move || {
-        let _permit = permit;
-        work()
-    };
-    join_task(spawn_blocking(holding)).await
 }
 
 fn busy() -> ApiError {

@@ -1,11 +1,10 @@
 //! Hashes new passwords. Slow algorithms run on blocking threads with limited concurrency, so they
 //! delay neither clients nor other requests.
 
-use crate::task::join_task;
+use crate::task::run_blocking;
 use leveret_engine::auth::{HashAlgorithm, PasswordHash, SALT_BYTES};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 /// Maximum number of concurrent slow hashes. Each takes about 100 ms of CPU time.
 const CONCURRENT_MAX: usize = 2;
@@ -40,11 +39,11 @@ impl PasswordHasher {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         // The closure holds the permit, so it lasts until the hash is done even if the request is
         // cancelled.
-        let work = spawn_blocking(move || {
+        run_blocking(move || {
             let _permit = permit;
             make()
-        });
-        join_task(work).await
+        })
+        .await
     }
 }
 

@@ -17,6 +17,7 @@ use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use columns::Columns;
 use leveret_api as api;
+use leveret_engine::view::BoxFuture;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -157,18 +158,27 @@ impl ListQuery {
     /// Returns a list as a response, with the query applied. `rows` is called on a blocking thread,
     /// so a request that waits for one holds no items.
     // rabbitmq: rabbit_mgmt_util reply_list_or_paginate
-    pub(crate) async fn reply(
+    pub(crate) fn reply(
         self,
         rows: impl FnOnce(&Self) -> Rows + Send + 'static,
-    ) -> Result<Response, ApiError> {
-        self.reply_with(PeerResults::default(), rows).await
+    ) -> BoxFuture<'static, Result<Response, ApiError>> {
+        self.reply_with(PeerResults::default(), rows)
     }
 
     /// Like [`Self::reply`], but merges in the peers' results for [`Self::peer_query`].
-    pub(crate) async fn reply_with(
+    pub(crate) fn reply_with(
+        self,
+        peers: PeerResults,
+        rows: impl FnOnce(&Self) -> Rows + Send + 'static,
+    ) -> BoxFuture<'static, Result<Response, ApiError>> {
+        Box::pin(self.reply_erased(peers, Box::new(rows)))
+    }
+
+    /// The part of a reply that is compiled once for all lists.
+    async fn reply_erased(
         self,
         mut peers: PeerResults,
-        rows: impl FnOnce(&Self) -> Rows + Send + 'static,
+        rows: Box<dyn FnOnce(&Self) -> Rows + Send>,
     ) -> Result<Response, ApiError> {
         let parts = std::mem::take(&mut peers.parts);
         let has_pattern = matches!(self.name, Some(NameFilter::Pattern(_)));

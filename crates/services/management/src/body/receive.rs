@@ -6,7 +6,7 @@
 use super::{Fields, Shape};
 use crate::budget::{MemoryBudget, Reservation, UNRESERVED_BYTES};
 use crate::error::ApiError;
-use crate::task::join_task;
+use crate::task::run_blocking;
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
@@ -17,7 +17,6 @@ use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::Pin;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// Timeout for receiving a body. It allows for a large definitions file on a slow link.
@@ -185,7 +184,7 @@ async fn inspect<T: Send + 'static>(bytes: &Bytes, f: fn(&[u8]) -> T) -> T {
         return f(bytes);
     }
     let bytes = bytes.clone();
-    join_task(spawn_blocking(move || f(&bytes))).await
+    run_blocking(move || f(&bytes)).await
 }
 
 async fn next_data(body: &mut Body) -> Option<Result<Bytes, axum::Error>> {
