@@ -42,6 +42,7 @@ use crate::State;
 use crate::audit;
 use crate::caller::{Caller, check_exists, read};
 use crate::error::ApiError;
+use crate::json;
 use axum::Router;
 use axum::extract;
 use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
@@ -136,7 +137,7 @@ async fn check_path_encoding(request: extract::Request, next: Next) -> Response 
 
 /// Returns a 200 response with a JSON body.
 fn reply(value: impl Serialize) -> ApiResult {
-    Ok(axum::Json(value).into_response())
+    Ok(json::response(&value))
 }
 
 /// Returns 201 if the object was created, or 204 if it already existed.

@@ -1,5 +1,6 @@
 //! API errors, with RabbitMQ's status codes and its `{"error": ..., "reason": ...}` body.
 
+use crate::json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leveret_api::ErrorBody;
@@ -234,7 +235,7 @@ impl IntoResponse for ApiError {
             return (self.status, self.reason()).into_response();
         }
         let body = ErrorBody { error: self.error.to_owned(), reason: self.reason };
-        let mut response = (self.status, axum::Json(body)).into_response();
+        let mut response = (self.status, json::response(&body)).into_response();
         if self.challenge {
             let challenge = HeaderValue::from_static("Basic realm=\"RabbitMQ Management\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);

@@ -12,9 +12,10 @@ pub(crate) use stream::{JsonObject, JsonStream, LISTING};
 use crate::aggregate::PeerResults;
 use crate::error::ApiError;
 use crate::filter::{FILTERING, Filter};
+use crate::json;
 use crate::samples::Range;
 use axum::body::Bytes;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use columns::Columns;
 use leveret_api as api;
 use leveret_engine::view::BoxFuture;
@@ -190,8 +191,8 @@ impl ListQuery {
     /// Returns a single object as a response, reduced to the requested columns.
     pub(crate) fn reply_one(&self, item: &impl Serialize) -> Result<Response, ApiError> {
         Ok(match self.columns.selects_all() {
-            true => axum::Json(item).into_response(),
-            false => axum::Json(self.columns.project(api::to_json(item))).into_response(),
+            true => json::response(item),
+            false => json::response(&self.columns.project(api::to_json(item))),
         })
     }
 

@@ -34,7 +34,7 @@ pub(super) fn failed(reason: &str) -> ApiResult {
 /// Returns a 503 response with a reason and the fields in `more`.
 fn failed_with(reason: &str, more: HealthCheck) -> ApiResult {
     let body = HealthCheck { status: "failed".to_owned(), reason: Some(reason.to_owned()), ..more };
-    Ok((StatusCode::SERVICE_UNAVAILABLE, axum::Json(body)).into_response())
+    Ok((StatusCode::SERVICE_UNAVAILABLE, json::response(&body)).into_response())
 }
 
 pub(super) async fn always_ok(_: Request) -> ApiResult {

@@ -12,6 +12,7 @@ use crate::body::{Document, Fields};
 use crate::budget::Workers;
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
@@ -125,7 +126,7 @@ pub(super) async fn start(request: Request) -> ApiResult {
     }
     let all = app.propose.redrives();
     let view = all.iter().find(|view| view.id == id).map(|view| to_api(&app, view));
-    Ok((StatusCode::ACCEPTED, axum::Json(view)).into_response())
+    Ok((StatusCode::ACCEPTED, json::response(&view)).into_response())
 }
 
 /// Describes the start of a job for the timeline. Its filter tells of messages, and is left out.
