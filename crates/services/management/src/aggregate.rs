@@ -8,6 +8,7 @@
 
 use crate::caller::{Caller, forwarded_scopes, forwarded_tags};
 use crate::error::ApiError;
+use crate::sort;
 use crate::{Client, State};
 use axum::body::Bytes;
 use axum::http::request::Parts;
@@ -172,7 +173,7 @@ impl State {
     pub(crate) async fn gather(&self, caller: &Caller, request: &RequestHead) -> PeerResults {
         let mut peers = PeerResults::default();
         let mut responses = self.broadcast(caller, request).await;
-        responses.sort_by(|(a, _), (b, _)| a.cmp(b));
+        sort::by(&mut responses, |(a, _), (b, _)| a.cmp(b));
         for (name, response) in responses {
             let part = response.filter(|response| response.status == 200).map(|it| it.body);
             match part.filter(|part| serde_json::from_slice::<IgnoredAny>(part).is_ok()) {

@@ -8,6 +8,7 @@ mod replicas;
 mod tests;
 pub(crate) mod troubles;
 
+use crate::sort;
 use leveret_api::Cause;
 use leveret_engine::command::Pause;
 use leveret_engine::view::holders::Troubles;
@@ -105,7 +106,7 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
         findings.extend(unavailable);
         findings.extend(facts.pause.as_ref().map(|it| troubles::paused(it, &facts.settings)));
     }
-    findings.sort();
+    sort::by(&mut findings, Ord::cmp);
     Explanation { summary: leader.map(|leader| summary(facts, &leader.flow)), findings }
 }
 

@@ -17,6 +17,7 @@ pub use period::Period;
 pub(crate) use period::{Figures, ROWS_MAX, Reading, Row};
 pub(crate) use timeline::Timeline;
 
+use crate::sort;
 use charts::Charts;
 use leveret_engine::Timestamp;
 use leveret_engine::timeline::Inbox;
@@ -67,7 +68,7 @@ impl Archive {
         let mut changes: Vec<_> = retained.timeline.changes_since(version).collect();
         changes.extend(retained.charts.changes_since(version));
         drop(retained);
-        changes.sort_unstable_by_key(|(version, _)| *version);
+        sort::by_key(&mut changes, |(version, _)| *version);
         changes
     }
 
@@ -134,6 +135,6 @@ fn take_turns<T, K: Eq + Hash>(
         (*count - 1, item)
     });
     let mut ranked: Vec<_> = ranked.collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
+    sort::by_key(&mut ranked, |(rank, _)| *rank);
     ranked
 }

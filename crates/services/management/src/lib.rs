@@ -40,6 +40,7 @@ mod renamed;
 mod samples;
 #[doc(hidden)]
 pub mod sign_on;
+mod sort;
 mod task;
 mod timestamp;
 mod web_ui;

@@ -10,6 +10,7 @@ pub(crate) use history::{History, Range};
 
 use crate::counters::{self, Lengths};
 use crate::history::{Archive, Scope, Timeline};
+use crate::sort;
 use leveret_api::Details;
 use leveret_engine::view::{LinkId, LinkState};
 use leveret_engine::view::{NodeView, QueueMetrics, Registry};
@@ -215,7 +216,7 @@ fn shed(all: &mut HashMap<Subject, Series>, budget: usize, now: Timestamp) {
     let all = all.iter_mut().filter(|(subject, it)| **subject != Subject::Node && it.n_past() > 0);
     let mut all: Vec<_> = all.map(|(_, series)| series).collect();
     let changed = |series: &Series| series.points.back().map_or(0, |point| point.at);
-    all.sort_unstable_by_key(|series| changed(series));
+    sort::by_key(&mut all, |series| changed(series));
     let mut n_past: usize = all.iter().map(|series| series.n_past()).sum();
     for series in &mut all {
         if n_past <= budget || now.since(Timestamp(changed(series))) < IDLE_AFTER_MS {

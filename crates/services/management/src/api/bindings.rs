@@ -8,6 +8,7 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, Rows};
+use crate::sort;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use base64::Engine as _;
@@ -218,7 +219,7 @@ pub(super) async fn post(request: Request) -> ApiResult {
 
 /// Sorts arguments by key, as the topology stores them, so that the hash matches.
 fn sorted(mut arguments: Table) -> Table {
-    arguments.0.sort_by(|(a, _), (b, _)| a.cmp(b));
+    sort::by(&mut arguments.0, |(a, _), (b, _)| a.cmp(b));
     arguments
 }
 

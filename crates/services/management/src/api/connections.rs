@@ -8,6 +8,7 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, Rows};
 use crate::samples::Subject;
+use crate::sort;
 use axum::body::Bytes;
 use leveret_api::{
     Channel, ChannelDetails, Connection, ConnectionDetails, Consumer, Object, QueueName, read,
@@ -126,7 +127,7 @@ fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
     let mut connections = app.registry.connections();
     let is_seen = |of: &ConnectionView| caller.is_monitor() || of.user == *caller.name();
     connections.retain(|connection| !connection.vhost.is_empty() && is_seen(connection));
-    connections.sort_by_key(|connection| connection.id);
+    sort::by_key(&mut connections, |connection| connection.id);
     connections
 }
 
@@ -267,7 +268,7 @@ fn channels_on(app: &App, connections: Vec<ConnectionView>, query: &ListQuery) -
     let by_id: HashMap<ConnectionId, Arc<ConnectionView>> =
         connections.into_iter().map(|connection| (connection.id, Arc::new(connection))).collect();
     let mut channels = app.registry.channels();
-    channels.sort_by_key(|channel| channel.key);
+    sort::by_key(&mut channels, |channel| channel.key);
     let found = channels
         .into_iter()
         .filter_map(|channel| Some((Arc::clone(by_id.get(&channel.key.connection)?), channel)));
@@ -356,7 +357,7 @@ async fn remote_consumers(
 fn consumer_rows(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Rows {
     let mut consumers = app.registry.consumers();
     consumers.retain(|consumer| keep(consumer));
-    consumers.sort_by_key(|consumer| consumer.id);
+    sort::by_key(&mut consumers, |consumer| consumer.id);
     let connections: HashMap<ConnectionId, ConnectionView> =
         app.registry.connections().into_iter().map(|c| (c.id, c)).collect();
     let app = Arc::clone(app);

@@ -6,6 +6,7 @@ use crate::aggregate::{PeerResults, RequestHead};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::explain::holders::{assess, excuse_reader, mark_stuck};
+use crate::sort;
 use leveret_api::{
     Holder, HolderList, QueueName, ReleaseParameters, Released, UnackedList, UnackedMessage,
     UnackedParameters, read,
@@ -14,7 +15,6 @@ use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
 use leveret_engine::{Overflow, Permission, QueueKind, QueueMeta, Seq};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -53,7 +53,9 @@ pub(super) async fn of_queue(
     if !head.local_only {
         mark_stuck(&mut list.consumers);
     }
-    list.consumers.sort_by_cached_key(|it| (Reverse(it.oldest_delivery_age_ms), it.id.clone()));
+    sort::by(&mut list.consumers, |a, b| {
+        b.oldest_delivery_age_ms.cmp(&a.oldest_delivery_age_ms).then(a.id.cmp(&b.id))
+    });
     list.omitted += truncate(&mut list.consumers, HOLDERS_MAX);
     (list, peers)
 }
@@ -133,7 +135,7 @@ pub(super) async fn unacked(request: Request) -> ApiResult {
         list.messages.extend(messages);
         list.omitted += omitted;
     }
-    list.messages.sort_by_key(|message| (message.delivered_at, message.position));
+    sort::by_key(&mut list.messages, |message| (message.delivered_at, message.position));
     list.omitted += truncate(&mut list.messages, count);
     if !head.local_only {
         list.messages.iter_mut().for_each(|message| add_content(app, &queue, message));
@@ -145,7 +147,7 @@ fn oldest_deliveries(app: &App, holders: &[(Holder, HolderView)], count: usize) 
     let all =
         holders.iter().flat_map(|(it, view)| view.deliveries.iter().map(move |one| (it, one)));
     let mut all = Vec::from_iter(all);
-    all.sort_by_key(|(_, delivery)| (delivery.at, delivery.position));
+    sort::by_key(&mut all, |(_, delivery)| (delivery.at, delivery.position));
     all.truncate(count);
     let n_unacked: u64 = holders.iter().map(|(holder, _)| holder.unacked).sum();
     let now = app.propose.now();

@@ -1,6 +1,7 @@
 //! `/leveret/maintenance`: drains and revives the node that receives the request.
 
 use super::{ApiResult, App, Request, no_content, reply};
+use crate::sort;
 use leveret_api::{DrainReport, RemainingLeader};
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::LeaderView;
@@ -18,7 +19,7 @@ pub(super) async fn drain(request: Request) -> ApiResult {
     if !app.cluster.members().is_empty() {
         queues = app.read(|all| all.vhosts().flat_map(|vhost| vhost.queues()).cloned().collect());
         queues.retain(|queue| app.cluster.leader(queue.id) == LeaderView::Here);
-        queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+        sort::by(&mut queues, |a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     }
     let listed = queues.iter().take(LISTED_MAX).map(|queue| RemainingLeader {
         vhost: queue.vhost.to_string(),

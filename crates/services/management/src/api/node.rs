@@ -8,6 +8,7 @@ use crate::json;
 use crate::list::ListQuery;
 use crate::memory::Memory;
 use crate::samples::Subject;
+use crate::sort;
 use axum::response::IntoResponse as _;
 use leveret_api::{
     Application, Capability, Extension, Listener, Membership, Name, Node, NodeParameters, Object,
@@ -170,7 +171,7 @@ fn plugins(node: &dyn NodeView) -> Vec<&'static str> {
             _ => &[],
         });
     }
-    names.sort_unstable();
+    sort::by(&mut names, Ord::cmp);
     names.dedup();
     names
 }
@@ -231,7 +232,7 @@ pub(super) async fn list(request: Request) -> ApiResult {
         let missing = missing.filter(|member| peers.missing.contains(&member.name));
         nodes.extend(missing.map(|member| to_json(&unreachable_node(&member))));
     }
-    nodes.sort_by_cached_key(|node| node["name"].as_str().map(str::to_owned));
+    sort::by(&mut nodes, |a, b| a["name"].as_str().cmp(&b["name"].as_str()));
     query.reply_with(peers, |_| nodes.into_iter().collect()).await
 }
 

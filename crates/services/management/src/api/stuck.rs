@@ -5,6 +5,7 @@ use super::{ApiResult, App, Request, reply};
 use crate::explain::holders::{add_findings, mark_stuck, matters};
 use crate::explain::{Explanation, Finding, troubles};
 use crate::list::LISTING;
+use crate::sort;
 use leveret_api::{Holder, StuckList, StuckParameters, StuckQueue, read, to_json};
 use leveret_engine::QueueMeta;
 use leveret_engine::command::Pause;
@@ -36,13 +37,13 @@ pub(super) async fn list(request: Request) -> ApiResult {
         list.holders.extend(part.holders);
         list.omitted = list.omitted.max(part.omitted);
     }
-    list.holders.sort_by_key(|holder| Reverse(holder.silent_ms));
+    sort::by_key(&mut list.holders, |holder| Reverse(holder.silent_ms));
     if head.local_only {
         list.holders.truncate(HOLDERS_MAX);
     } else {
         list.queues.extend(of_holders(std::mem::take(&mut list.holders)));
     }
-    list.queues.sort();
+    sort::by(&mut list.queues, Ord::cmp);
     list.queues.dedup();
     list.omitted = list.omitted.max(truncate(&mut list.queues, FINDINGS_MAX));
     Ok(peers.mark_missing(reply(list)?))
@@ -65,7 +66,9 @@ fn of_queues(app: &App, queues: &[(Arc<QueueMeta>, Option<Pause>)]) -> Vec<Stuck
 
 /// Returns the most severe finding about the holders of each queue.
 fn of_holders(mut holders: Vec<Holder>) -> Vec<StuckQueue> {
-    holders.sort_by(|a, b| (&a.queue.vhost, &a.queue.name).cmp(&(&b.queue.vhost, &b.queue.name)));
+    sort::by(&mut holders, |a, b| {
+        (&a.queue.vhost, &a.queue.name).cmp(&(&b.queue.vhost, &b.queue.name))
+    });
     let first_finding = |holders: &mut [Holder]| {
         mark_stuck(holders);
         let mut explanation = Explanation { summary: None, findings: Vec::new() };

@@ -5,6 +5,7 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::history::{ChartQuery, Scope, Timeline};
 use crate::list::LISTING;
+use crate::sort;
 use leveret_api::{self as api, HistoryParameters, TimelineEntry, TimelineParameters};
 use leveret_engine::Timestamp;
 use std::collections::HashMap;
@@ -27,7 +28,7 @@ pub(super) async fn entries(request: Request) -> ApiResult {
             timeline.entries().filter(|entry| is_wanted(entry)).cloned().collect()
         });
         found.retain(|entry| matches(&query, entry));
-        found.sort_unstable_by(|a, b| (b.timestamp, &b.id).cmp(&(a.timestamp, &a.id)));
+        sort::by(&mut found, |a, b| (b.timestamp, &b.id).cmp(&(a.timestamp, &a.id)));
         let shown = found.iter().take(query.limit.unwrap_or(LIMIT_DEFAULT));
         let entries = shown.map(|entry| TimelineEntry::clone(entry)).collect();
         reply(api::Timeline { entries, total: found.len() as u64 })

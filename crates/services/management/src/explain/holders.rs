@@ -5,6 +5,7 @@
 //! those of all nodes are known.
 
 use super::{Cause, Explanation, Finding, count, period};
+use crate::sort;
 use leveret_api::Holder;
 use leveret_engine::Timestamp;
 use leveret_engine::view::holders::HolderView;
@@ -93,7 +94,7 @@ pub(crate) fn add_findings(explanation: &mut Explanation, holders: &[Holder]) {
     let has = |cause| explanation.findings.iter().any(|finding| finding.cause == cause);
     let (has_loop, has_released) = (has(Cause::RequeueLoop), has(Cause::ConsumerReleased));
     let mut found: Vec<_> = holders.iter().filter_map(|it| finding(it, has_loop)).collect();
-    found.sort_by_key(|finding| finding.cause);
+    sort::by_key(&mut found, |finding| finding.cause);
     let n_further = found.len().saturating_sub(NAMED_MAX) as u64;
     found.truncate(NAMED_MAX);
     if let Some(last) = found.last_mut().filter(|_| n_further > 0) {
@@ -105,7 +106,7 @@ pub(crate) fn add_findings(explanation: &mut Explanation, holders: &[Holder]) {
         explanation.findings.retain(|finding| !is_vague(finding.cause));
     }
     explanation.findings.extend(found);
-    explanation.findings.sort_by_key(|finding| finding.cause);
+    sort::by_key(&mut explanation.findings, |finding| finding.cause);
 }
 
 /// While the queue `has_loop`, every holder that requeues is a suspect.

@@ -3,6 +3,7 @@
 use super::Record;
 use super::period::{COARSE_MS, FINE_MS, Figures, Period, Row, peaks_by_name};
 use crate::samples::SAMPLE_INTERVAL;
+use crate::sort;
 use leveret_api::{BusyQueue, History, HistoryPoint};
 use leveret_engine::Timestamp;
 use std::cmp::Reverse;
@@ -258,7 +259,7 @@ fn busiest(periods: &[&Period], query: &ChartQuery<'_>) -> Vec<BusyQueue> {
         rows.filter(move |row| is_wanted(row) && (query.is_visible)(&row.0, period.first))
     });
     let mut rows = peaks_by_name(rows);
-    rows.sort_by_key(|row| Reverse(row.2.load()));
+    sort::by_key(&mut rows, |row| Reverse(row.2.load()));
     let to_api = |Row(vhost, name, figures): Row| {
         let HistoryPoint { messages_ready, messages_unacknowledged, publish, deliver_get, .. } =
             figures.to_point();

@@ -1,6 +1,7 @@
 //! The peaks that one node has measured within a minute, or within ten minutes.
 
 use super::take_turns;
+use crate::sort;
 use leveret_api::HistoryPoint;
 use leveret_engine::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -107,7 +108,7 @@ pub(crate) struct Row(pub(crate) Arc<str>, pub(crate) Arc<str>, pub(crate) Figur
 impl Rows {
     fn busiest(mut rows: Vec<Row>) -> Self {
         // The names break ties, so that all nodes keep the same rows.
-        rows.sort_unstable_by(|a, b| (b.2.load(), &a.0, &a.1).cmp(&(a.2.load(), &b.0, &b.1)));
+        sort::by(&mut rows, |a, b| (b.2.load(), &a.0, &a.1).cmp(&(a.2.load(), &b.0, &b.1)));
         let is_cut = rows.len() > ROWS_MAX;
         let fair = take_turns(rows, |row| Arc::clone(&row.0));
         Self { rows: fair.into_iter().take(ROWS_MAX).map(|(_, row)| row).collect(), is_cut }

@@ -1,6 +1,7 @@
 //! The entries of the timeline, and the choice of those to drop when there are too many.
 
 use super::{Record, take_turns};
+use crate::sort;
 use leveret_api::TimelineEntry;
 use leveret_engine::Timestamp;
 use leveret_engine::timeline::{Note, TALLY_MS, VHOST_DELETED};
@@ -83,7 +84,7 @@ impl Timeline {
             return;
         }
         let mut newest_first: Vec<&TimelineEntry> = self.entries().map(|it| &**it).collect();
-        newest_first.sort_unstable_by(|a, b| (b.timestamp, &b.id).cmp(&(a.timestamp, &a.id)));
+        sort::by(&mut newest_first, |a, b| (b.timestamp, &b.id).cmp(&(a.timestamp, &a.id)));
         let by_kind = take_turns(newest_first, |&it| (&it.vhost, &it.event, &it.user));
         let by_vhost = take_turns(by_kind.into_iter().map(|(_, it)| it), |&it| &it.vhost);
         let excess = by_vhost.into_iter().enumerate();

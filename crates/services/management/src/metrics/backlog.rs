@@ -7,6 +7,7 @@ use super::definition::Kind;
 use super::scrape::Scrape;
 use crate::State;
 use crate::caller::read;
+use crate::sort;
 use leveret_engine::exchange::ExchangeKind;
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::{QueueMetrics, Totals};
@@ -58,7 +59,7 @@ fn oldest<'a>(state: &State, queues: &'a [Arc<QueueMeta>]) -> Vec<(&'a QueueMeta
         }
         found.push((&**queue, age));
     }
-    found.sort_by_key(|(_, age)| Reverse(*age));
+    sort::by_key(&mut found, |(_, age)| Reverse(*age));
     found.truncate(QUEUES_MAX);
     found
 }

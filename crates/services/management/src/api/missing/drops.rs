@@ -10,6 +10,7 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::LISTING;
+use crate::sort;
 use leveret_api::{self as api, DropParameters};
 use leveret_engine::auth::Resource;
 use leveret_engine::drops::{DropCause, DropSite};
@@ -103,13 +104,13 @@ pub(super) fn merge(groups: Vec<api::DropGroup>, n_messages_max: usize) -> Vec<a
             group.not_kept += other.not_kept;
             (group.first, group.last) = (group.first.min(other.first), group.last.max(other.last));
             group.messages.extend(other.messages);
-            group.messages.sort_by_key(|message| Reverse(message.time));
+            sort::by_key(&mut group.messages, |message| Reverse(message.time));
             group.messages.truncate(n_messages_max);
         }
         merged.insert(key, group);
     }
     let mut groups = Vec::from_iter(merged.into_values());
-    groups.sort_by_key(|group| Reverse(group.last));
+    sort::by_key(&mut groups, |group| Reverse(group.last));
     groups
 }
 

@@ -10,6 +10,7 @@ use crate::api::workbench::{SCAN_MS, SCANNING, death_to_api};
 use crate::api::{ApiResult, App, Request, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::sort;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_api::{self as api, SearchParameters};
@@ -127,7 +128,7 @@ async fn search_here(
     };
     let (whereabouts, clock, wanted) = (find_whereabouts(app)?, Arc::clone(app), id.to_owned());
     let work = move || {
-        queues.sort_unstable_by(|a, b| rank(a).cmp(&rank(b)));
+        sort::by(&mut queues, |a, b| rank(a).cmp(&rank(b)));
         let ranked = Vec::from_iter(queues.iter().map(|queue| (rank(queue), queue.id)));
         let (mut search, next) =
             Step::new(&*whereabouts, &wanted, &|| clock.propose.now()).run(&ranked, &place);

@@ -8,6 +8,7 @@ use crate::api::sessions;
 use crate::api::{ApiResult, App, Request, queues, reply, stats};
 use crate::caller::Caller;
 use crate::list::ListQuery;
+use crate::sort;
 use leveret_api::{
     self as api, ChannelDetails, ChannelFlow, Details, ExchangeFlow, ExchangeName, MessageStats,
     QueueFlow, QueueFlows, QueueName, read,
@@ -143,7 +144,7 @@ fn queue_name(topology: &Topology, id: QueueId) -> Option<QueueName> {
 fn routes(app: &App, target: &Target) -> Vec<RouteView> {
     let Some(traffic) = app.registry.traffic() else { return Vec::new() };
     let mut routes = traffic.routes(target, app.propose.now());
-    routes.sort_by(|a, b| b.rate.total_cmp(&a.rate).then(b.n_messages.cmp(&a.n_messages)));
+    sort::by(&mut routes, |a, b| b.rate.total_cmp(&a.rate).then(b.n_messages.cmp(&a.n_messages)));
     routes.truncate(ENTRIES_MAX);
     routes
 }
@@ -157,7 +158,7 @@ fn channels(app: &App, caller: &Caller, target: &Target) -> Vec<ChannelFlow> {
         stats.publish + stats.deliver + stats.deliver_no_ack + stats.get + stats.get_no_ack
     };
     let recent = |flow: &FlowView| moved(&flow.stats).saturating_sub(moved(&flow.earlier));
-    flows.sort_by_key(|flow| {
+    sort::by_key(&mut flows, |flow| {
         (std::cmp::Reverse(recent(flow) * 1000 / flow.window_ms), flow.channel)
     });
     flows.iter().take(ENTRIES_MAX).map(|flow| channel_to_api(app, flow)).collect()

@@ -6,6 +6,7 @@ use crate::aggregate::RequestHead;
 use crate::api::{ApiResult, App, Request, exchanges, queues, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::sort;
 use leveret_api::{MessageSource, PublisherParameters, TopPublisher, TopPublishers, read};
 use leveret_engine::view::traffic::{PublisherView, Target};
 use std::collections::BTreeMap;
@@ -105,13 +106,13 @@ fn rank(rows: Vec<TopPublisher>) -> Vec<TopPublisher> {
         add_names(&mut sum.nodes, row.nodes);
     }
     let mut ranked: Vec<_> = by_source.into_values().collect();
-    ranked.sort_by(|a, b| b.rate.total_cmp(&a.rate).then(b.last_seen.cmp(&a.last_seen)));
+    sort::by(&mut ranked, |a, b| b.rate.total_cmp(&a.rate).then(b.last_seen.cmp(&a.last_seen)));
     ranked
 }
 
 fn add_names(names: &mut Vec<String>, more: Vec<String>) {
     names.extend(more);
-    names.sort_unstable();
+    sort::by(names, Ord::cmp);
     names.dedup();
     names.truncate(NAMES_MAX);
 }

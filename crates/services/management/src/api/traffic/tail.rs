@@ -8,6 +8,7 @@ use crate::api::messages::{self, Encoding};
 use crate::api::{ApiResult, App, Request, exchanges, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::sort;
 use crate::timestamp::rfc3339;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -98,7 +99,7 @@ async fn poll(
         page.skipped += part.skipped;
         page.interrupted |= part.interrupted;
     }
-    page.messages.sort_by_key(|message| message.time);
+    sort::by_key(&mut page.messages, |message| message.time);
     page.cursor = URL_SAFE_NO_PAD.encode(to_json(&cursor).to_string());
     Ok(page)
 }

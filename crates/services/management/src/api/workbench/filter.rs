@@ -6,6 +6,7 @@ use crate::api::exchange_name;
 use crate::api::messages::amqp10::{Amqp10Form, OWN_FIELDS};
 use crate::api::messages::compressed::Content;
 use crate::error::ApiError;
+use crate::sort;
 use leveret_engine::browse::BrowsedMessage;
 use leveret_engine::view::{MessageFilter, Properties, ValueView};
 use leveret_engine::{DeathReason, Timestamp};
@@ -98,7 +99,7 @@ impl Filter {
         if conditions.len() > CONDITIONS_MAX {
             return Err(invalid(&format!("it has more than {CONDITIONS_MAX} conditions")));
         }
-        conditions.sort_by_key(|condition| match condition {
+        sort::by_key(&mut conditions, |condition| match condition {
             Condition::Json(..) => 2,
             Condition::Body(_) => 1,
             _ => 0,

@@ -1,6 +1,7 @@
 //! [`Summary`]: counts messages by the queue and the reason of their first death.
 
 use super::{REASON_HEADER, header_text};
+use crate::sort;
 use leveret_api as api;
 use leveret_engine::Timestamp;
 use leveret_engine::browse::BrowsedMessage;
@@ -63,7 +64,7 @@ impl Summary {
     /// Returns the groups, largest first, and the totals.
     pub(super) fn into_api(self) -> api::Summary {
         let mut groups = Vec::from_iter(self.groups);
-        groups.sort_by_key(|(_, group)| Reverse(group.n));
+        sort::by_key(&mut groups, |(_, group)| Reverse(group.n));
         let n_grouped: u64 = groups.iter().map(|(_, group)| group.n).sum();
         let groups = groups.iter().map(|(names, group)| {
             let [queue, reason, dead_letter_reason] = names
