@@ -8,8 +8,6 @@
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 #![allow(clippy::unwrap_used, reason = "a benchmark may panic on failure")]
 
-extern crate leveret_model as leveret_engine;
-
 #[path = "../src/fake.rs"]
 #[expect(dead_code, reason = "the unit tests use the rest")]
 mod fake;

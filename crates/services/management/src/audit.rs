@@ -11,7 +11,7 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use leveret_engine::auth::User;
+use leveret_model::auth::User;
 use std::borrow::Cow;
 
 /// The log target of audit lines, for use in `log.level` filters.

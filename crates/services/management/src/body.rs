@@ -9,7 +9,7 @@ pub(crate) use receive::{RequestBody, limit_anonymous};
 
 use crate::error::ApiError;
 use crate::json;
-use leveret_engine::view::Table;
+use leveret_model::view::Table;
 use serde_json::{Map, Value, json};
 use shape::{Shape, too_many_values};
 use std::sync::Arc;

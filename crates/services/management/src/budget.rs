@@ -158,7 +158,7 @@ fn busy() -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leveret_engine::auth::User;
+    use leveret_model::auth::User;
     use std::future::poll_fn;
     use std::pin::{Pin, pin};
     use std::task::Poll;

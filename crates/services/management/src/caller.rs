@@ -16,10 +16,10 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::openapi::Access;
-use leveret_engine::AuthError;
-use leveret_engine::auth::{Credentials, Grant, LoginError, LoginProtocol, LoginRequest, User};
-use leveret_engine::topology::Topology;
-use leveret_engine::view::Registry;
+use leveret_model::AuthError;
+use leveret_model::auth::{Credentials, Grant, LoginError, LoginProtocol, LoginRequest, User};
+use leveret_model::topology::Topology;
+use leveret_model::view::Registry;
 use std::sync::{Arc, OnceLock};
 
 const ADMINISTRATOR: &str = "administrator";

@@ -2,8 +2,8 @@
 //!
 //! A sample is an array of values, and the `*_AT` constants are offsets into it.
 
-use leveret_engine::QueueCounts;
-use leveret_engine::view::{
+use leveret_model::QueueCounts;
+use leveret_model::view::{
     ChannelView, ConnectionView, ExchangeTotals, MessageStats, NodeView, QueueMetrics, Totals,
     VhostTotals,
 };

@@ -4,9 +4,9 @@ use crate::json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leveret_api::ErrorBody;
-use leveret_engine::BrokerError;
-use leveret_engine::json::JsonError;
-use leveret_engine::view::{ReplicaChangeError, WorkbenchError};
+use leveret_model::BrokerError;
+use leveret_model::json::JsonError;
+use leveret_model::view::{ReplicaChangeError, WorkbenchError};
 use serde_json::{Value, json};
 
 /// An error response.

@@ -10,12 +10,12 @@ pub(crate) mod troubles;
 
 use crate::sort;
 use leveret_api::Cause;
-use leveret_engine::command::Pause;
-use leveret_engine::view::holders::Troubles;
-use leveret_engine::view::{
+use leveret_model::command::Pause;
+use leveret_model::view::holders::Troubles;
+use leveret_model::view::{
     MemberState, MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView,
 };
-use leveret_engine::{QueueSettings, Timestamp};
+use leveret_model::{QueueSettings, Timestamp};
 use std::sync::Arc;
 
 /// One node's knowledge of a queue and of the cluster.

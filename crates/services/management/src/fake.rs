@@ -7,15 +7,15 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_engine::auth::{
+use leveret_model::auth::{
     Credentials, HashAlgorithm, LoginCounts, LoginProtocol, LoginRequest, PasswordHash,
     PeerAddress, SALT_BYTES, User,
 };
-use leveret_engine::command::Outcome;
-use leveret_engine::drops::{DropCause, DropTotal};
-use leveret_engine::timeline::Inbox;
-use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
-use leveret_engine::view::{
+use leveret_model::command::Outcome;
+use leveret_model::drops::{DropCause, DropTotal};
+use leveret_model::timeline::Inbox;
+use leveret_model::topology::{Topology, TopologyConfig, default_commands};
+use leveret_model::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
     BoxFuture, CertificateView, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
     DelayedMessageView, DeleteConditions, Distribution, ExchangeTotals, FollowerState,
@@ -23,7 +23,7 @@ use leveret_engine::view::{
     PeerAlarm, Proposer, PutMessage, QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView,
     Registry, ReplicaLogView, Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
 };
-use leveret_engine::{
+use leveret_model::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, DeathReason, QueueCounts, QueueId,
     QueueKind, QueueResidence, QueueStats, Stage, Timestamp, TopologyCommand,
 };
@@ -390,7 +390,7 @@ impl Proposer for Fake {
         let (vhost, name) = (vhost.into(), name.into());
         Box::pin(async move {
             if only.if_empty && ready > 0 {
-                let name = leveret_engine::ResourceName::queue(&vhost, name);
+                let name = leveret_model::ResourceName::queue(&vhost, name);
                 return Err(BrokerError::NotEmpty(name));
             }
             self.propose(Command::DeleteQueue { vhost, name, id: None }).await?;

@@ -2,8 +2,8 @@
 
 use crate::budget::Workers;
 use crate::error::ApiError;
-use leveret_engine::BrokerError;
-use leveret_engine::auth::Pattern;
+use leveret_model::BrokerError;
+use leveret_model::auth::Pattern;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 

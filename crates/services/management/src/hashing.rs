@@ -2,7 +2,7 @@
 //! delay neither clients nor other requests.
 
 use crate::task::run_blocking;
-use leveret_engine::auth::{HashAlgorithm, PasswordHash, SALT_BYTES};
+use leveret_model::auth::{HashAlgorithm, PasswordHash, SALT_BYTES};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 

@@ -19,8 +19,8 @@ pub(crate) use timeline::Timeline;
 
 use crate::sort;
 use charts::Charts;
-use leveret_engine::Timestamp;
-use leveret_engine::timeline::Inbox;
+use leveret_model::Timestamp;
+use leveret_model::timeline::Inbox;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -1,6 +1,6 @@
 //! Converts argument tables, parameter values and names to and from JSON, and makes JSON responses.
 
-pub(crate) use leveret_engine::json::{
+pub(crate) use leveret_model::json::{
     definition, optional_text, parameter, reject_null, table, term, to_definition, to_parameter,
     to_table,
 };

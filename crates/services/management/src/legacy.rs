@@ -1,7 +1,7 @@
 //! Older stored forms in input. After a rollback, release 0.1.0 shows and exports them as they are.
 
-use leveret_engine::parameter::owner;
-use leveret_engine::{ExchangeDeclare, ParameterValue};
+use leveret_model::parameter::owner;
+use leveret_model::{ExchangeDeclare, ParameterValue};
 
 /// Drops the owner's key from the value of a link. An owner is never taken from input.
 pub(crate) fn link_value(value: &ParameterValue) -> ParameterValue {

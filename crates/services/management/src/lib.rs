@@ -15,8 +15,6 @@
 
 #![forbid(unsafe_code)]
 
-extern crate leveret_model as leveret_engine;
-
 mod aggregate;
 mod api;
 mod audit;
@@ -59,14 +57,14 @@ pub use api::{WARNING, dry_run_definitions, examine_definitions, message_json};
 pub use audit::redact_path;
 pub use hashing::PasswordHasher;
 pub use leveret_api::{DefinitionNote, PLUGINS};
-pub use leveret_engine::json::redact_parameters;
+pub use leveret_model::json::redact_parameters;
 pub use leveret_text::decode_text;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]
 pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
 pub use samples::{SAMPLE_INTERVAL, Samples};
 
 use axum::Router;
-use leveret_engine::view::{Cluster, NodeView, Proposer, Registry};
+use leveret_model::view::{Cluster, NodeView, Proposer, Registry};
 use std::net::SocketAddr;
 use std::sync::Arc;
 

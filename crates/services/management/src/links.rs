@@ -1,7 +1,7 @@
 //! The states of shovels and federation links, under the names that the API and the metrics use.
 
 use crate::State;
-use leveret_engine::view::{LinkState, LinkView};
+use leveret_model::view::{LinkState, LinkView};
 use serde::Deserialize;
 
 /// Returns the links that are placed on this node.

@@ -18,7 +18,7 @@ use axum::body::Bytes;
 use axum::response::Response;
 use columns::Columns;
 use leveret_api as api;
-use leveret_engine::view::BoxFuture;
+use leveret_model::view::BoxFuture;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use crate::State;
 use crate::caller::read;
 use leveret_api::{MemoryBreakdown, MemoryTotal};
-use leveret_engine::settings::QueueKind;
+use leveret_model::settings::QueueKind;
 
 /// Memory use in bytes, by category.
 pub(crate) struct Memory {

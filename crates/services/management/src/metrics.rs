@@ -35,7 +35,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use collector::Labels;
 use encoding::Encoding;
-use leveret_engine::{BrokerError, Timestamp};
+use leveret_model::{BrokerError, Timestamp};
 use prometheus::TEXT_FORMAT;
 use prometheus::process_collector::ProcessCollector;
 use scrape::Scrape;

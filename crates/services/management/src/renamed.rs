@@ -1,7 +1,7 @@
 //! Deprecated aliases for the public names of release 0.1.0.
 
 use crate::{PasswordHasher, SAMPLE_INTERVAL, dry_run_definitions};
-use leveret_engine::topology::Topology;
+use leveret_model::topology::Topology;
 use std::time::Duration;
 
 /// The former name of [`PasswordHasher`].

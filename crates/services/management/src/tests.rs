@@ -17,8 +17,8 @@ use crate::fake::{Fake, send};
 use crate::{Client, router};
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
-use leveret_engine::view::{Alarm, ChannelView, ConnectionView, ConsumerView, MessageStats};
-use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, Timestamp};
+use leveret_model::view::{Alarm, ChannelView, ConnectionView, ConsumerView, MessageStats};
+use leveret_model::{ChannelKey, ConnectionId, ConsumerId, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -583,7 +583,7 @@ fn add_client(fake: &Fake) {
         user: "guest".into(),
         vhost: "/".into(),
         mechanism: "PLAIN",
-        client_properties: leveret_engine::view::Table::new(),
+        client_properties: leveret_model::view::Table::new(),
         user_provided_name: Some("worker".into()),
         state: "running",
         channels: 1,
@@ -623,7 +623,7 @@ fn add_client(fake: &Fake) {
         prefetch: 10,
         unacked: 10,
         timeout_ms: Some(1_800_000),
-        arguments: leveret_engine::view::Table::new(),
+        arguments: leveret_model::view::Table::new(),
         user: "guest".into(),
     });
 }

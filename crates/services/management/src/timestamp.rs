@@ -1,6 +1,6 @@
 //! Formats the broker's timestamps for responses.
 
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 
 /// Formats a timestamp as `2026-12-01T14:03:42.123+00:00`.
 pub(crate) fn rfc3339(at: Timestamp) -> String {

@@ -14,9 +14,9 @@ use axum::response::IntoResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_api as api;
-use leveret_engine::command::{BindingSpec, Command, Destination};
-use leveret_engine::topology::{Binding, Topology, Vhost};
-use leveret_engine::view::Table;
+use leveret_model::command::{BindingSpec, Command, Destination};
+use leveret_model::topology::{Binding, Topology, Vhost};
+use leveret_model::view::Table;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::sync::Arc;
 

@@ -14,8 +14,8 @@ use leveret_api::{
     Channel, ChannelDetails, Connection, ConnectionDetails, Consumer, Object, QueueName, read,
     to_json,
 };
-use leveret_engine::view::{AMQP_0_9_1, ChannelView, ConnectionView, ConsumerView, TlsView};
-use leveret_engine::{CREDIT_ARGUMENT, ConnectionId, QueueId};
+use leveret_model::view::{AMQP_0_9_1, ChannelView, ConnectionView, ConsumerView, TlsView};
+use leveret_model::{CREDIT_ARGUMENT, ConnectionId, QueueId};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;

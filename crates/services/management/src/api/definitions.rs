@@ -17,10 +17,10 @@ use axum::body::Bytes;
 use axum::http::{HeaderValue, header};
 use import::{DryRun, Reporting, import_document};
 use leveret_api::{self as api, DefinitionNote, ExportParameters, ImportParameters, ImportedLinks};
-use leveret_engine::QueueMeta;
-use leveret_engine::auth::User;
-use leveret_engine::command::Destination;
-use leveret_engine::topology::{Binding, Topology, Vhost};
+use leveret_model::QueueMeta;
+use leveret_model::auth::User;
+use leveret_model::command::Destination;
+use leveret_model::topology::{Binding, Topology, Vhost};
 use std::sync::Arc;
 
 /// Streams the document that `export` builds on a blocking thread.

@@ -6,11 +6,11 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::timestamp::rfc3339;
 use leveret_api::DelayedMessage;
-use leveret_engine::auth::Resource;
-use leveret_engine::error::Permission;
-use leveret_engine::exchange::delay;
-use leveret_engine::view::DelayedMessageView;
-use leveret_engine::{BrokerError, QueueMeta};
+use leveret_model::auth::Resource;
+use leveret_model::error::Permission;
+use leveret_model::exchange::delay;
+use leveret_model::view::DelayedMessageView;
+use leveret_model::{BrokerError, QueueMeta};
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -6,9 +6,9 @@ use super::queue_actions::CLASSIC;
 use super::{ApiResult, App, Request, holders, queues, replicas, reply};
 use crate::explain::{self, Facts, Leader, LeaderFacts};
 use leveret_api::{NumberOrWord, ReplicaStatus, read_list};
-use leveret_engine::QueueKind;
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{LeaderView, PeerAlarm, ReplicaLogView, ReplicaView};
+use leveret_model::QueueKind;
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::view::{LeaderView, PeerAlarm, ReplicaLogView, ReplicaView};
 use std::sync::Arc;
 
 /// Returns the state of each replica of a quorum queue, as its own node reports it. The term is the

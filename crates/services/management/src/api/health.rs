@@ -9,7 +9,7 @@ use crate::timestamp::rfc3339;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use leveret_api::{ExpiringCertificate, HealthCheck, NodeAlarm, read};
-use leveret_engine::view::{Alarm, MemberState, MemberView};
+use leveret_model::view::{Alarm, MemberState, MemberView};
 
 /// RabbitMQ's error text for an unknown time unit.
 const UNKNOWN_UNIT: &str = "Time unit not recognised. Supported units: days, weeks, months, years.";

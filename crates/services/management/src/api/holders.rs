@@ -11,9 +11,9 @@ use leveret_api::{
     Holder, HolderList, QueueName, ReleaseParameters, Released, UnackedList, UnackedMessage,
     UnackedParameters, read,
 };
-use leveret_engine::settings::DeadLetterStrategy;
-use leveret_engine::view::holders::{HolderId, HolderView, Survey};
-use leveret_engine::{Overflow, Permission, QueueKind, QueueMeta, Seq};
+use leveret_model::settings::DeadLetterStrategy;
+use leveret_model::view::holders::{HolderId, HolderView, Survey};
+use leveret_model::{Overflow, Permission, QueueKind, QueueMeta, Seq};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -6,9 +6,9 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::Rows;
 use leveret_api::{Limits, UserLimits, VhostLimits};
-use leveret_engine::auth::User;
-use leveret_engine::command::{Command, UserLimit, VhostLimit};
-use leveret_engine::topology::Vhost;
+use leveret_model::auth::User;
+use leveret_model::command::{Command, UserLimit, VhostLimit};
+use leveret_model::topology::Vhost;
 use serde_json::Value;
 
 /// Returns the limits of a vhost, if it has any.

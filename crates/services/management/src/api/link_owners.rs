@@ -4,10 +4,10 @@ use super::App;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::legacy;
-use leveret_engine::parameter::owner::{self, Owner, Ownership};
-use leveret_engine::parameter::uris;
-use leveret_engine::policy::federation::UPSTREAM;
-use leveret_engine::{BrokerError, ParameterValue, Timestamp, Topology, TopologyCommand};
+use leveret_model::parameter::owner::{self, Owner, Ownership};
+use leveret_model::parameter::uris;
+use leveret_model::policy::federation::UPSTREAM;
+use leveret_model::{BrokerError, ParameterValue, Timestamp, Topology, TopologyCommand};
 
 /// The name of a parameter.
 #[derive(Clone, Copy)]

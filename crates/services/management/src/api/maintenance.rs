@@ -3,8 +3,8 @@
 use super::{ApiResult, App, Request, no_content, reply};
 use crate::sort;
 use leveret_api::{DrainReport, RemainingLeader};
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::LeaderView;
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::view::LeaderView;
 use std::sync::Arc;
 
 /// The most queues that are listed in a response. All are counted.

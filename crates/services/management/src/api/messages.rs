@@ -10,12 +10,12 @@ use crate::list::{JsonStream, Key, LISTING, Rows};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{Message, PeekParameters, Published};
-use leveret_engine::QueueMeta;
-use leveret_engine::auth::Resource;
-use leveret_engine::error::Permission;
-use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::record::sections::Sections;
-use leveret_engine::view::{
+use leveret_model::QueueMeta;
+use leveret_model::auth::Resource;
+use leveret_model::error::Permission;
+use leveret_model::limits::NAME_BYTES_MAX;
+use leveret_model::record::sections::Sections;
+use leveret_model::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
 };
 use serde_json::Value;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub(super) mod amqp10;
 pub(super) mod compressed;
 
-pub(super) use leveret_engine::json::{decode_payload, properties, saved};
+pub(super) use leveret_model::json::{decode_payload, properties, saved};
 
 /// The AMQP reply code (INTERNAL_ERROR) that the backend reports on a timeout.
 const TIMED_OUT: u16 = 541;

@@ -9,9 +9,9 @@ pub(super) mod search;
 use super::App;
 use crate::caller::Caller;
 use crate::error::ApiError;
-use leveret_engine::auth::Resource;
-use leveret_engine::error::Permission;
-use leveret_engine::view::Whereabouts;
+use leveret_model::auth::Resource;
+use leveret_model::error::Permission;
+use leveret_model::view::Whereabouts;
 use std::convert::identity;
 use std::sync::Arc;
 

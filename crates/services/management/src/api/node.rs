@@ -15,10 +15,10 @@ use leveret_api::{
     ObjectTotals, Overview, PLUGINS, PeerConnection, RetentionPolicies, StoreStats,
     UnreachableNode, WebContext, read, to_json,
 };
-use leveret_engine::command::Command;
-use leveret_engine::exchange::ExchangeKind;
-use leveret_engine::topology::Vhost;
-use leveret_engine::view::{Alarm, MemberState, MemberView, NodeView};
+use leveret_model::command::Command;
+use leveret_model::exchange::ExchangeKind;
+use leveret_model::topology::Vhost;
+use leveret_model::view::{Alarm, MemberState, MemberView, NodeView};
 use serde_json::Value;
 
 /// The Erlang version to report. Tools parse a number from the start of this field.

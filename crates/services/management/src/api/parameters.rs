@@ -8,9 +8,9 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::Rows;
 use leveret_api::{GlobalParameter, Parameter, Policy, to_json};
-use leveret_engine::command::Command;
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::topology::{Topology, VHOST_BOUNDS, Vhost};
+use leveret_model::command::Command;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::topology::{Topology, VHOST_BOUNDS, Vhost};
 use serde_json::Value;
 
 const OPERATOR_POLICY: &str = "operator_policy";

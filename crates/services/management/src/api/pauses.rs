@@ -4,8 +4,8 @@ use super::{ApiResult, App, Request, no_content, queues, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::explain::troubles::pause_warning;
-use leveret_engine::command::{Pause, PauseSpec};
-use leveret_engine::{Permission, QueueMeta};
+use leveret_model::command::{Pause, PauseSpec};
+use leveret_model::{Permission, QueueMeta};
 use std::sync::Arc;
 
 pub(super) async fn pause(request: Request) -> ApiResult {

@@ -5,9 +5,9 @@ use crate::caller::Caller;
 use crate::error::{ApiError, code_points};
 use crate::list::Rows;
 use leveret_api::{Permission, PermissionRequest, TopicPermission, TopicPermissionRequest};
-use leveret_engine::BrokerError;
-use leveret_engine::auth::Permissions;
-use leveret_engine::command::{Command, PermissionSpec, TopicPermissionSpec};
+use leveret_model::BrokerError;
+use leveret_model::auth::Permissions;
+use leveret_model::command::{Command, PermissionSpec, TopicPermissionSpec};
 use serde_json::Value;
 
 pub(super) fn to_api(permissions: &Permissions) -> Permission {

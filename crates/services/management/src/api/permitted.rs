@@ -4,9 +4,9 @@
 use super::{ApiResult, Request, exchange_name, reply};
 use crate::error::ApiError;
 use leveret_api::{Permitted, PermittedInVhost};
-use leveret_engine::Permission;
-use leveret_engine::auth::{Resource, User};
-use leveret_engine::topology::Vhost;
+use leveret_model::Permission;
+use leveret_model::auth::{Resource, User};
+use leveret_model::topology::Vhost;
 
 const PERMISSIONS: [Permission; 3] = [Permission::Configure, Permission::Write, Permission::Read];
 

@@ -11,12 +11,12 @@ use crate::list::Rows;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use leveret_api as api;
-use leveret_engine::BrokerError;
-use leveret_engine::auth::Pattern;
-use leveret_engine::command::{ApplyTo, Command, PolicySpec};
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::policy::{Policy, PolicyOwner};
-use leveret_engine::topology::Vhost;
+use leveret_model::BrokerError;
+use leveret_model::auth::Pattern;
+use leveret_model::command::{ApplyTo, Command, PolicySpec};
+use leveret_model::parameter::ParameterValue;
+use leveret_model::policy::{Policy, PolicyOwner};
+use leveret_model::topology::Vhost;
 use serde_json::Value;
 use std::sync::Arc;
 

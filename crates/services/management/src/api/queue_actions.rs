@@ -10,9 +10,9 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::filter::{FILTERING, Filter};
 use leveret_api::ReplicaResult;
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::ReplicaChange;
-use leveret_engine::{QueueId, QueueKind};
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::view::ReplicaChange;
+use leveret_model::{QueueId, QueueKind};
 use std::sync::Arc;
 
 pub(super) async fn act(request: Request) -> ApiResult {

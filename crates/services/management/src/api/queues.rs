@@ -11,17 +11,17 @@ use crate::json;
 use crate::list::{ListQuery, Row, Rows, write_json};
 use crate::samples::Subject;
 use leveret_api::{DeleteParameters, Details, NumberOrWord, Object, Queue};
-use leveret_engine::auth::Resource;
-use leveret_engine::command::{Command, QueueDeclare};
-use leveret_engine::names::strip;
-use leveret_engine::policy::effective_definition;
-use leveret_engine::settings::DeliveryLimitRules;
-use leveret_engine::{Permission, QueueCounts};
+use leveret_model::auth::Resource;
+use leveret_model::command::{Command, QueueDeclare};
+use leveret_model::names::strip;
+use leveret_model::policy::effective_definition;
+use leveret_model::settings::DeliveryLimitRules;
+use leveret_model::{Permission, QueueCounts};
 
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::timeline::Note;
-use leveret_engine::topology::Topology;
-use leveret_engine::view::{DeleteConditions, LeaderView, QueueMetrics};
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::timeline::Note;
+use leveret_model::topology::Topology;
+use leveret_model::view::{DeleteConditions, LeaderView, QueueMetrics};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -228,7 +228,7 @@ pub(super) fn check_leader(app: &App, queue: &QueueMeta) -> Result<(), ApiError>
     }
     let copies = app.cluster.copies(queue.id).unwrap_or_default().copies;
     let node = copies.first().map_or_else(|| "?".into(), |replica| Arc::clone(&replica.node));
-    Err(leveret_engine::BrokerError::HomeNodeDown { queue: queue.resource(), node }.into())
+    Err(leveret_model::BrokerError::HomeNodeDown { queue: queue.resource(), node }.into())
 }
 
 pub(super) async fn list(request: Request) -> ApiResult {
@@ -361,7 +361,7 @@ pub(super) fn check_not_exclusive(queue: &QueueMeta) -> Result<(), ApiError> {
     if queue.exclusive_owner.is_none() {
         return Ok(());
     }
-    Err(leveret_engine::BrokerError::ResourceLocked(queue.resource()).into())
+    Err(leveret_model::BrokerError::ResourceLocked(queue.resource()).into())
 }
 
 pub(super) async fn delete(request: Request) -> ApiResult {

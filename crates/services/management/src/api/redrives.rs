@@ -19,16 +19,16 @@ use axum::response::IntoResponse as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api as api;
-use leveret_engine::auth::Resource;
-use leveret_engine::browse::MessageId;
-use leveret_engine::error::Permission;
-use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::record::sections::SectionsBuf;
-use leveret_engine::timeline::{Audience, Note};
-use leveret_engine::view::{
+use leveret_model::auth::Resource;
+use leveret_model::browse::MessageId;
+use leveret_model::error::Permission;
+use leveret_model::limits::NAME_BYTES_MAX;
+use leveret_model::record::sections::SectionsBuf;
+use leveret_model::timeline::{Audience, Note};
+use leveret_model::view::{
     JobDetails, JobScope, PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView,
 };
-use leveret_engine::{BrokerError, QueueMeta, Timestamp};
+use leveret_model::{BrokerError, QueueMeta, Timestamp};
 use serde_json::Value;
 use std::sync::Arc;
 

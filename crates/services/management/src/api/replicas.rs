@@ -3,9 +3,9 @@
 
 use super::App;
 use leveret_api::{Queue, ReplicaCounts};
-use leveret_engine::QueueKind;
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{LeaderView, ReplicaSetView, ReplicaView};
+use leveret_model::QueueKind;
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::view::{LeaderView, ReplicaSetView, ReplicaView};
 use std::sync::Arc;
 
 /// Inserts the queue's leader and followers, and overrides `state` if the queue is unavailable.

@@ -18,7 +18,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::IntoResponse as _;
 use axum::routing::{MethodFilter, on};
 use leveret_api::openapi::{Access, JSON, document};
-use leveret_engine::view::BoxFuture;
+use leveret_model::view::BoxFuture;
 use serde::de::DeserializeOwned;
 use std::sync::{Arc, LazyLock};
 

@@ -4,8 +4,8 @@ use super::messages::amqp10::text;
 use super::{ApiResult, App, reply};
 use crate::error::ApiError;
 use leveret_api::{Amqp10Session, IncomingLink, LinkFilter, OutgoingLink};
-use leveret_engine::ConnectionId;
-use leveret_engine::view::sessions::{IncomingLinkView, LinkState, OutgoingLinkView, SessionView};
+use leveret_model::ConnectionId;
+use leveret_model::view::sessions::{IncomingLinkView, LinkState, OutgoingLinkView, SessionView};
 use serde_json::Value;
 
 /// Returns the container id of a local connection, if it uses AMQP 1.0.

@@ -8,8 +8,8 @@ use crate::list::ListQuery;
 use crate::samples::{Range, Subject};
 use crate::timestamp::rfc3339;
 use leveret_api::{self as api, ChurnRates, Details, QueueTotals};
-use leveret_engine::view::traffic::FlowView;
-use leveret_engine::view::{ExchangeTotals, MessageStats, Totals};
+use leveret_model::view::traffic::FlowView;
+use leveret_model::view::{ExchangeTotals, MessageStats, Totals};
 
 /// Returns the message counters of a node, vhost, queue or channel, with their rates, unless all
 /// are 0.

@@ -13,8 +13,8 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_api::{
     DeprecatedFeature, EtsMemory, FeatureFlag, LoginAttempts, LoginForm, NodeMemory, Session, Token,
 };
-use leveret_engine::topology::Topology;
-use leveret_engine::view::ProtocolLogins;
+use leveret_model::topology::Topology;
+use leveret_model::view::ProtocolLogins;
 
 /// The RabbitMQ 3.13 feature flags that leveret reports. They cannot be disabled.
 const FEATURE_FLAGS: [&str; 22] = [

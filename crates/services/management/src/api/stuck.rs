@@ -7,9 +7,9 @@ use crate::explain::{Explanation, Finding, troubles};
 use crate::list::LISTING;
 use crate::sort;
 use leveret_api::{Holder, StuckList, StuckParameters, StuckQueue, read, to_json};
-use leveret_engine::QueueMeta;
-use leveret_engine::command::Pause;
-use leveret_engine::view::holders::Survey;
+use leveret_model::QueueMeta;
+use leveret_model::command::Pause;
+use leveret_model::view::holders::Survey;
 use std::cmp::Reverse;
 use std::sync::Arc;
 

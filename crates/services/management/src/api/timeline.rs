@@ -7,7 +7,7 @@ use crate::history::{ChartQuery, Scope, Timeline};
 use crate::list::LISTING;
 use crate::sort;
 use leveret_api::{self as api, HistoryParameters, TimelineEntry, TimelineParameters};
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use std::collections::HashMap;
 use std::sync::Arc;
 

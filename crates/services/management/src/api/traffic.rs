@@ -11,8 +11,8 @@ use crate::aggregate::PeerResults;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use leveret_api::MessageSource;
-use leveret_engine::view::traffic::{Object, Source, Target, Traffic};
-use leveret_engine::{Exchange, QueueMeta};
+use leveret_model::view::traffic::{Object, Source, Target, Traffic};
+use leveret_model::{Exchange, QueueMeta};
 use std::sync::Arc;
 
 /// The kind that stands for the publishers whom the caller may not see.

@@ -6,11 +6,11 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use leveret_api as api;
-use leveret_engine::BrokerError;
-use leveret_engine::auth::{
+use leveret_model::BrokerError;
+use leveret_model::auth::{
     Credentials, HashAlgorithm, LoginProtocol, LoginRequest, PasswordHash, User,
 };
-use leveret_engine::command::{Command, UserSpec};
+use leveret_model::command::{Command, UserSpec};
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -9,11 +9,11 @@ use crate::json;
 use crate::list::{Key, ListQuery, PeerStats, Rows};
 use crate::samples::Subject;
 use leveret_api as api;
-use leveret_engine::auth::User;
-use leveret_engine::command::{Command, PermissionSpec, VhostSpec};
-use leveret_engine::topology::{Topology, Vhost};
-use leveret_engine::view::VhostTotals;
-use leveret_engine::{QueueId, QueueKind};
+use leveret_model::auth::User;
+use leveret_model::command::{Command, PermissionSpec, VhostSpec};
+use leveret_model::topology::{Topology, Vhost};
+use leveret_model::view::VhostTotals;
+use leveret_model::{QueueId, QueueKind};
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -26,12 +26,12 @@ use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{self as api, BrowseParameters};
-use leveret_engine::browse::{BrowsedMessage, Cursor, MessageId, Selection};
-use leveret_engine::view::{
+use leveret_model::browse::{BrowsedMessage, Cursor, MessageId, Selection};
+use leveret_model::view::{
     AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, Workbench,
     WorkbenchError,
 };
-use leveret_engine::{QueueMeta, Seq, Timestamp};
+use leveret_model::{QueueMeta, Seq, Timestamp};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -361,7 +361,7 @@ mod tests {
     fn scan_ends_after_a_second_and_visits_at_least_one_message() {
         let n_visited = |ms_each| {
             let now = std::cell::Cell::new(Timestamp(0));
-            filter::tests::with_message(&leveret_engine::Table::new(), |message| {
+            filter::tests::with_message(&leveret_model::Table::new(), |message| {
                 let slow = |_: &BrowsedMessage<'_>| {
                     now.set(now.get().plus(ms_each));
                     true

@@ -5,7 +5,7 @@
 
 use super::{Caller, read};
 use crate::State;
-use leveret_engine::auth::{AccessCheck, Decisions, User};
+use leveret_model::auth::{AccessCheck, Decisions, User};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::sync::Arc;
 use tokio::task::JoinSet;

@@ -1,9 +1,9 @@
 //! Findings about a queue's consumers and limits, which need no cluster.
 
 use super::{Cause, Finding, count};
-use leveret_engine::session;
-use leveret_engine::view::{ConsumerFlow, ConsumerState, GroupFlow, QueueFlow};
-use leveret_engine::{Overflow, QueueSettings};
+use leveret_model::session;
+use leveret_model::view::{ConsumerFlow, ConsumerState, GroupFlow, QueueFlow};
+use leveret_model::{Overflow, QueueSettings};
 
 /// Adds the findings about length limits and parked messages.
 pub(super) fn limits(settings: &QueueSettings, flow: &QueueFlow, findings: &mut Vec<Finding>) {

@@ -7,8 +7,8 @@
 use super::{Cause, Explanation, Finding, count, period};
 use crate::sort;
 use leveret_api::Holder;
-use leveret_engine::Timestamp;
-use leveret_engine::view::holders::HolderView;
+use leveret_model::Timestamp;
+use leveret_model::view::holders::HolderView;
 
 /// The shortest time without a settlement after which a holder is stuck, in milliseconds.
 const STUCK_MS: u64 = 20_000;
@@ -162,7 +162,7 @@ fn name(holder: &Holder) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leveret_engine::view::holders::Progress;
+    use leveret_model::view::holders::Progress;
 
     const NOW: Timestamp = Timestamp(10_000_000);
 

@@ -1,7 +1,7 @@
 //! Findings about a queue's leader, followers and disks.
 
 use super::{Cause, Facts, Finding, Leader, LeaderFacts, count};
-use leveret_engine::view::{FollowerState, FollowerView, Lag, ReplicaView};
+use leveret_model::view::{FollowerState, FollowerView, Lag, ReplicaView};
 
 /// The lag from which a replica counts as slow, in milliseconds. A healthy one lags by one fsync.
 pub(super) const SLOW_MS: u64 = 250;

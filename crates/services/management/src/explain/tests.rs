@@ -2,11 +2,11 @@
 
 use super::replicas::SLOW_MS;
 use super::*;
-use leveret_engine::Overflow;
-use leveret_engine::drops::DropCause;
-use leveret_engine::settings::DeadLetterTarget;
-use leveret_engine::view::holders::LostLetters;
-use leveret_engine::view::{
+use leveret_model::Overflow;
+use leveret_model::drops::DropCause;
+use leveret_model::settings::DeadLetterTarget;
+use leveret_model::view::holders::LostLetters;
+use leveret_model::view::{
     Alarm, ConsumerFlow, ConsumerState, FollowerState, FollowerView, GroupFlow, Lag, MemberState,
     ReplicaView,
 };
@@ -140,7 +140,7 @@ fn message_groups_are_reported_when_they_hold_back_everything() {
 fn sessions_without_a_receiver_and_their_full_index_are_reported() {
     let with_sessions = |is_look_ahead_full| {
         let mut facts = with_backlog(&[ConsumerState::Open]);
-        let header = leveret_engine::session::QUEUE_ARGUMENT.into();
+        let header = leveret_model::session::QUEUE_ARGUMENT.into();
         leader(&mut facts).flow.groups =
             Some(GroupFlow { header, n_waiting: 5, n_blocked_groups: 2, is_look_ahead_full });
         facts

@@ -2,11 +2,11 @@
 
 use super::{Cause, Finding, count, period};
 use crate::timestamp::date_and_time;
-use leveret_engine::command::Pause;
-use leveret_engine::drops::DropCause;
-use leveret_engine::settings::DeadLetterStrategy;
-use leveret_engine::view::holders::{LostLetters, RequeueLoop, Troubles};
-use leveret_engine::{Overflow, QueueSettings, Timestamp};
+use leveret_model::command::Pause;
+use leveret_model::drops::DropCause;
+use leveret_model::settings::DeadLetterStrategy;
+use leveret_model::view::holders::{LostLetters, RequeueLoop, Troubles};
+use leveret_model::{Overflow, QueueSettings, Timestamp};
 
 /// How long a loss of dead letters is reported, in milliseconds.
 pub(super) const LOSS_REPORTED_MS: u64 = 15 * 60_000;

@@ -5,7 +5,7 @@ use super::period::{COARSE_MS, FINE_MS, Figures, Period, Row, peaks_by_name};
 use crate::samples::SAMPLE_INTERVAL;
 use crate::sort;
 use leveret_api::{BusyQueue, History, HistoryPoint};
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use super::take_turns;
 use crate::sort;
 use leveret_api::HistoryPoint;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;

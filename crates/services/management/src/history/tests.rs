@@ -5,7 +5,7 @@ use super::period::{COARSE_MS, FINE_MS};
 use super::timeline::{self, DETAIL_BYTES_MAX, ENTRIES_MAX, VHOST_ENTRIES_MAX};
 use super::*;
 use leveret_api::History;
-use leveret_engine::timeline::{Audience, Note};
+use leveret_model::timeline::{Audience, Note};
 
 fn event(name: &'static str, vhost: &str, at: u64) -> Record {
     let note = Note::new(name, Audience::Management, Timestamp(at), "");

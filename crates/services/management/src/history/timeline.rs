@@ -3,8 +3,8 @@
 use super::{Record, take_turns};
 use crate::sort;
 use leveret_api::TimelineEntry;
-use leveret_engine::Timestamp;
-use leveret_engine::timeline::{Note, TALLY_MS, VHOST_DELETED};
+use leveret_model::Timestamp;
+use leveret_model::timeline::{Note, TALLY_MS, VHOST_DELETED};
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

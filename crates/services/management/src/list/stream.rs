@@ -9,7 +9,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
 use http_body::Frame;
 use leveret_api::to_json;
-use leveret_engine::view::BoxFuture;
+use leveret_model::view::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::VecDeque;

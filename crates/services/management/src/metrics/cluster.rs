@@ -7,9 +7,9 @@ use super::definition::Kind;
 use super::scrape::Scrape;
 use crate::State;
 use crate::caller::read;
-use leveret_engine::Exchange;
-use leveret_engine::topology::Vhost;
-use leveret_engine::view::{LeaderView, MemberView, Redundancy};
+use leveret_model::Exchange;
+use leveret_model::topology::Vhost;
+use leveret_model::view::{LeaderView, MemberView, Redundancy};
 
 /// Computes a metric value for an exchange.
 type Count = fn(&Vhost, &Exchange) -> usize;

@@ -5,7 +5,7 @@
 //! single metric family, which lets a scrape encode and free one family at a time.
 
 use super::definition::Kind;
-use leveret_engine::view::Distribution;
+use leveret_model::view::Distribution;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{self, LabelPair, MetricFamily, MetricType};
 use std::collections::HashMap;

@@ -5,8 +5,8 @@ use super::collector::{Labels, labels};
 use super::definition::Metric;
 use super::scrape::Scrape;
 use crate::State;
-use leveret_engine::ChannelKey;
-use leveret_engine::view::{ChannelFlows, MessageStats, RoutedTotals, Totals};
+use leveret_model::ChannelKey;
+use leveret_model::view::{ChannelFlows, MessageStats, RoutedTotals, Totals};
 
 const QUEUE_EXCHANGE: [Metric<u64>; 1] = [Metric::counter(
     "queue_exchange_messages_published_total",

@@ -5,9 +5,9 @@ use super::compat::MESSAGE_SIZE_BOUNDS;
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
 use crate::State;
-use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
-use leveret_engine::view::{AMQP_0_9_1, Distribution, MessageStats, ProtocolTotals, Totals};
-use leveret_engine::{DeathCount, DeathReason};
+use leveret_model::settings::{DeadLetterStrategy, QueueKind};
+use leveret_model::view::{AMQP_0_9_1, Distribution, MessageStats, ProtocolTotals, Totals};
+use leveret_model::{DeathCount, DeathReason};
 
 const PUBLISHED: [Metric<MessageStats>; 6] = [
     Metric::counter(

@@ -5,9 +5,9 @@ use super::definition::Kind;
 use super::scrape::Scrape;
 use super::{OLDEST_MESSAGE_AGE, age_seconds};
 use crate::State;
-use leveret_engine::Stage;
-use leveret_engine::drops::{DropCause, DropTotal};
-use leveret_engine::view::{CertificateView, StoreView, Totals};
+use leveret_model::Stage;
+use leveret_model::drops::{DropCause, DropTotal};
+use leveret_model::view::{CertificateView, StoreView, Totals};
 use std::collections::BTreeMap;
 
 pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {

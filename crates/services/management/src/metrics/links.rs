@@ -6,7 +6,7 @@ use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
 use crate::State;
 use crate::links::{Phase, local_links};
-use leveret_engine::view::{LinkCounts, LinkKind, LinkView};
+use leveret_model::view::{LinkCounts, LinkKind, LinkView};
 use std::collections::BTreeMap;
 
 /// The group of these metrics on the detailed endpoint.

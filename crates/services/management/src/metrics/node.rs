@@ -5,8 +5,8 @@ use super::collector::labels;
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
 use crate::State;
-use leveret_engine::view::ProtocolLogins;
-use leveret_engine::view::{Alarm, RaftView, Resources, StoreView, Totals};
+use leveret_model::view::ProtocolLogins;
+use leveret_model::view::{Alarm, RaftView, Resources, StoreView, Totals};
 
 const CHURN: [Metric<Totals>; 7] = [
     Metric::counter("connections_opened_total", "Total number of connections opened", |t| {

@@ -11,9 +11,9 @@ use super::{OLDEST_MESSAGE_AGE, Selection, age_seconds};
 use crate::State;
 use crate::caller::read;
 use crate::counters::queue_messages;
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{ChannelView, ConnectionView, MessageStats, QueueMetrics, Totals};
-use leveret_engine::{QueueCounts, QueueResidence};
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::view::{ChannelView, ConnectionView, MessageStats, QueueMetrics, Totals};
+use leveret_model::{QueueCounts, QueueResidence};
 use std::sync::Arc;
 
 /// A snapshot of one queue's statistics.

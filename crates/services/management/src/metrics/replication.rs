@@ -7,8 +7,8 @@ use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
 use crate::State;
 use crate::caller::read;
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{FollowerState, FollowerView, Lag, MemberView};
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::view::{FollowerState, FollowerView, Lag, MemberView};
 use std::sync::Arc;
 
 /// The group of these metrics on the detailed endpoint.

@@ -7,7 +7,7 @@
 use super::collector::{HistogramCollector, Labels, ValueCollector, labels};
 use super::compat;
 use super::definition::{Kind, Metric};
-use leveret_engine::view::Distribution;
+use leveret_model::view::Distribution;
 use prometheus::core::Collector;
 use std::collections::HashSet;
 

@@ -3,7 +3,7 @@
 use super::{Row, Subject};
 use crate::counters::{LENGTHS_AT, RATES_AT};
 use crate::history::{self, Figures, ROWS_MAX, Reading};
-use leveret_engine::view::NodeView;
+use leveret_model::view::NodeView;
 use std::cmp::Reverse;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Tests of peer alarms that block this node's publishers.
 
 use super::*;
-use leveret_engine::view::PeerAlarm;
+use leveret_model::view::PeerAlarm;
 
 #[tokio::test]
 async fn blocking_alarm_of_unreachable_peer_is_reported() {

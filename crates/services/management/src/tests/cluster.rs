@@ -5,8 +5,8 @@ use crate::fake::{Fake, send};
 use crate::{Client, router};
 use axum::body::Body;
 use axum::http::Request;
-use leveret_engine::QueueId;
-use leveret_engine::view::{
+use leveret_model::QueueId;
+use leveret_model::view::{
     BoxFuture, Cluster, Drained, MemberState, MemberView, PeerRequest, PeerRequestError,
     PeerResponse, Redundancy, ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView,
 };

@@ -5,7 +5,7 @@
 use super::cluster::clustered;
 use super::expect;
 use super::links::link;
-use leveret_engine::view::{LinkKind, LinkState};
+use leveret_model::view::{LinkKind, LinkState};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

@@ -2,9 +2,9 @@
 
 use super::{add_user, expect, permit};
 use crate::fake::Fake;
-use leveret_engine::command::{BindingSpec, Destination, QueueDeclare};
-use leveret_engine::view::Table;
-use leveret_engine::{Command, ConnectionId, Timestamp};
+use leveret_model::command::{BindingSpec, Destination, QueueDeclare};
+use leveret_model::view::Table;
+use leveret_model::{Command, ConnectionId, Timestamp};
 use serde_json::json;
 use std::sync::Arc;
 

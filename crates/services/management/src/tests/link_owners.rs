@@ -4,7 +4,7 @@ use super::{add_user, expect, permit};
 use crate::fake::Fake;
 use crate::import_definitions;
 use axum::http::StatusCode;
-use leveret_engine::parameter::owner::Owner;
+use leveret_model::parameter::owner::Owner;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

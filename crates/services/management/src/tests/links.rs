@@ -3,10 +3,8 @@
 use super::cluster::{WithPeer, clustered};
 use super::{add_user, expect, permit};
 use crate::fake::Fake;
-use leveret_engine::Timestamp;
-use leveret_engine::view::{
-    Cluster, LinkCounts, LinkId, LinkKind, LinkState, LinkView, MemberView,
-};
+use leveret_model::Timestamp;
+use leveret_model::view::{Cluster, LinkCounts, LinkId, LinkKind, LinkState, LinkView, MemberView};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

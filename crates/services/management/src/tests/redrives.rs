@@ -2,7 +2,7 @@
 
 use crate::fake::Fake;
 use axum::http::StatusCode;
-use leveret_engine::Timestamp;
+use leveret_model::Timestamp;
 use serde_json::json;
 use std::sync::Arc;
 

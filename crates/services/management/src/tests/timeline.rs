@@ -2,9 +2,9 @@
 
 use super::{add_user, expect, permit};
 use crate::fake::Fake;
-use leveret_engine::Timestamp;
-use leveret_engine::timeline::{Audience, Note, VHOST_DELETED};
-use leveret_engine::view::Proposer as _;
+use leveret_model::Timestamp;
+use leveret_model::timeline::{Audience, Note, VHOST_DELETED};
+use leveret_model::view::Proposer as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

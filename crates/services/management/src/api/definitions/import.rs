@@ -16,16 +16,16 @@ use crate::hashing::PasswordHasher;
 use crate::{decode_text, json, legacy};
 use axum::body::Bytes;
 use leveret_api::{DefinitionNote, ImportedLinks};
-use leveret_engine::auth::{HashAlgorithm, User};
-use leveret_engine::command::{
+use leveret_model::auth::{HashAlgorithm, User};
+use leveret_model::command::{
     BindingSpec, Command, Destination, PermissionSpec, TopicPermissionSpec,
 };
-use leveret_engine::parameter::owner::{self, Owner};
-use leveret_engine::policy::PolicyOwner;
-use leveret_engine::policy::federation::UPSTREAM;
-use leveret_engine::topology::{Topology, Vhost};
-use leveret_engine::view::BoxFuture;
-use leveret_engine::{BrokerError, Outcome, QueueKind, TopologyCommand};
+use leveret_model::parameter::owner::{self, Owner};
+use leveret_model::policy::PolicyOwner;
+use leveret_model::policy::federation::UPSTREAM;
+use leveret_model::topology::{Topology, Vhost};
+use leveret_model::view::BoxFuture;
+use leveret_model::{BrokerError, Outcome, QueueKind, TopologyCommand};
 use serde_json::{Map, Value};
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -48,7 +48,7 @@ pub(super) fn syntax_error(text: &str) -> String {
 mod tests {
     use crate::fake::Fake;
     use crate::{dry_run_definitions, examine_definitions, import_definitions};
-    use leveret_engine::{Topology, TopologyConfig};
+    use leveret_model::{Topology, TopologyConfig};
 
     fn empty() -> Topology {
         Topology::new(TopologyConfig::default())

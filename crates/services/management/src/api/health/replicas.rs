@@ -5,9 +5,9 @@ use super::{App, failed_with, ok, ok_with};
 use crate::api::{ApiResult, Request};
 use crate::filter::{FILTERING, Filter};
 use leveret_api::{CriticalQueue, HealthCheck};
-use leveret_engine::QueueKind;
-use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{MemberView, ReplicaSetView};
+use leveret_model::QueueKind;
+use leveret_model::queue_meta::QueueMeta;
+use leveret_model::view::{MemberView, ReplicaSetView};
 use std::sync::Arc;
 
 /// Maximum number of queues listed in one response.
@@ -104,7 +104,7 @@ pub(in crate::api) async fn quorum_critical(request: Request) -> ApiResult {
 pub(in crate::api) async fn mirror_sync_critical(request: Request) -> ApiResult {
     let Some((own, _)) = membership(&request.app) else { return single_node() };
     let critical = queues(&request.app, |queue, view| {
-        let other = |replica: &leveret_engine::view::ReplicaView| {
+        let other = |replica: &leveret_model::view::ReplicaView| {
             replica.in_sync && replica.online && replica.node != own.name
         };
         !needs_majority(queue.kind)

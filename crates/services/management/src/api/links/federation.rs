@@ -6,8 +6,8 @@ use crate::api::{ApiResult, App, Request};
 use crate::error::ApiError;
 use crate::links::Phase;
 use leveret_api::{FederationLink, LinkStatus};
-use leveret_engine::parameter::uris::without_secrets;
-use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
+use leveret_model::parameter::uris::without_secrets;
+use leveret_model::view::{LinkId, LinkKind, LinkState, LinkView};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 

@@ -10,10 +10,10 @@ use crate::links::{Phase, local_links};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use leveret_api::{LinkStatus, NumberOrWord, Parameter, Shovel};
-use leveret_engine::command::Command;
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::parameter::uris::without_secrets;
-use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
+use leveret_model::command::Command;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::parameter::uris::without_secrets;
+use leveret_model::view::{LinkId, LinkKind, LinkState, LinkView};
 use serde_json::Value;
 use std::sync::Arc;
 

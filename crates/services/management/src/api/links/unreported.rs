@@ -1,7 +1,7 @@
 //! Explains the links that are defined, but that no node reports.
 
 use crate::api::App;
-use leveret_engine::view::{LinkId, LinkKind, LinkState};
+use leveret_model::view::{LinkId, LinkKind, LinkState};
 
 /// The reason of an unreported link that nothing keeps from running.
 pub(super) const MOVING: &str =

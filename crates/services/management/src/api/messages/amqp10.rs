@@ -2,9 +2,9 @@
 
 use leveret_amqp10::{Additions, Body, BodyKind, Head, Map, Message, Outbound, Stored, Value};
 use leveret_api::{Amqp10Body, Amqp10Message, Amqp10Value};
-use leveret_engine::json::saved::stored_form;
-use leveret_engine::record::sections::Sections;
-use leveret_engine::view::Properties;
+use leveret_model::json::saved::stored_form;
+use leveret_model::record::sections::Sections;
+use leveret_model::view::Properties;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
@@ -202,7 +202,7 @@ mod tests {
             });
             assert_eq!(leveret_api::to_json(&form.to_api(usize::MAX)), expected);
             assert_eq!([form.field("subject"), form.field("to")], [Some("a \"b\"".into()), None]);
-            assert!(leveret_engine::json::saved::is_decodable(&form.0));
+            assert!(leveret_model::json::saved::is_decodable(&form.0));
         });
     }
 

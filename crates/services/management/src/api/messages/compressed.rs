@@ -2,7 +2,7 @@
 
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use leveret_api::Decompressed;
-use leveret_engine::view::{Properties, ValueView};
+use leveret_model::view::{Properties, ValueView};
 use std::borrow::Cow;
 use std::io::Read;
 
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
     use flate2::Compression;
     use flate2::read::{DeflateEncoder, GzEncoder, ZlibEncoder};
-    use leveret_engine::view::PropertiesWriter;
+    use leveret_model::view::PropertiesWriter;
 
     const TEXT: &[u8] = r#"{"city": "Köln", "order": 4711}"#.as_bytes();
 

@@ -8,9 +8,9 @@ use crate::api::holders::survey;
 use crate::api::{App, queues};
 use crate::caller::Caller;
 use leveret_api::{FoundMessage, UnackedList, read};
-use leveret_engine::QueueMeta;
-use leveret_engine::browse::Cursor;
-use leveret_engine::view::holders::Survey;
+use leveret_model::QueueMeta;
+use leveret_model::browse::Cursor;
+use leveret_model::view::holders::Survey;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::{BTreeSet, HashMap};
 

@@ -9,10 +9,10 @@ use crate::api::{ApiResult, Request, exchanges, reply};
 use crate::error::ApiError;
 use crate::json;
 use leveret_api::{self as api, RouteParameters};
-use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::topology::route_test::{Hop, NearMiss, RouteReport, RouteTest, TestedBinding};
-use leveret_engine::view::{Properties, TableView, ValueView};
-use leveret_engine::{Destination, Routable};
+use leveret_model::limits::NAME_BYTES_MAX;
+use leveret_model::topology::route_test::{Hop, NearMiss, RouteReport, RouteTest, TestedBinding};
+use leveret_model::view::{Properties, TableView, ValueView};
+use leveret_model::{Destination, Routable};
 use serde_json::Value;
 
 /// The most queues that a response names.

@@ -14,13 +14,13 @@ use crate::sort;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_api::{self as api, SearchParameters};
-use leveret_engine::auth::Resource;
-use leveret_engine::browse::{BrowsedMessage, Cursor};
-use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::view::{
+use leveret_model::auth::Resource;
+use leveret_model::browse::{BrowsedMessage, Cursor};
+use leveret_model::limits::NAME_BYTES_MAX;
+use leveret_model::view::{
     DropQuery, LeaderView, MessageState, Properties, Scan, Whereabouts, WorkbenchError,
 };
-use leveret_engine::{QueueId, QueueMeta, Seq, Timestamp};
+use leveret_model::{QueueId, QueueMeta, Seq, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -300,9 +300,9 @@ fn decode(text: &str) -> Result<Places, ApiError> {
 mod tests {
     use super::*;
     use crate::api::workbench::filter::tests::with_message;
-    use leveret_engine::browse::Era;
-    use leveret_engine::view::{DropGroup, QueueOutline, Scanned, Visitor};
-    use leveret_engine::{QueueCounts, Table};
+    use leveret_model::browse::Era;
+    use leveret_model::view::{DropGroup, QueueOutline, Scanned, Visitor};
+    use leveret_model::{QueueCounts, Table};
     use std::cell::Cell;
 
     /// Queue `n` has `n` messages with the id `m1`, but queue 1 has no leader here.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use leveret_engine::AuthError;
-use leveret_engine::auth::{Credentials, LoginError, LoginProtocol, LoginRequest};
+use leveret_model::AuthError;
+use leveret_model::auth::{Credentials, LoginError, LoginProtocol, LoginRequest};
 use leveret_service_bus::atom::Content;
 use leveret_service_bus::{Error, Grant, Plan, Planner, SasKeys};
 

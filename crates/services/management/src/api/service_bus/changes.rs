@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::BrokerError;
+use leveret_model::BrokerError;
 use leveret_service_bus::atom::Content;
 use leveret_service_bus::{Error, Kind, Plan, Planner, Rule, read};
 use tokio::sync::{Mutex, MutexGuard};

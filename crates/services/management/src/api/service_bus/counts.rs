@@ -1,8 +1,8 @@
 //! The message counts of a queue or a subscription, from the leaders of its queues.
 
 use leveret_api::Queue;
-use leveret_engine::QueueMeta;
-use leveret_engine::view::PeerRequest;
+use leveret_model::QueueMeta;
+use leveret_model::view::PeerRequest;
 use leveret_service_bus::atom::Counts;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_engine::topology::Vhost;
-use leveret_engine::{BrokerError, Exchange, QueueMeta};
+use leveret_model::topology::Vhost;
+use leveret_model::{BrokerError, Exchange, QueueMeta};
 use leveret_service_bus::atom::{self, Entry};
 use leveret_service_bus::{Description, Error, Kind, Rule, dead_letter_queue, read};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use leveret_engine::BrokerError;
+use leveret_model::BrokerError;
 use leveret_service_bus::{Error, atom};
 
 use crate::error::ApiError;

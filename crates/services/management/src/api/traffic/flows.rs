@@ -13,8 +13,8 @@ use leveret_api::{
     self as api, ChannelDetails, ChannelFlow, Details, ExchangeFlow, ExchangeName, MessageStats,
     QueueFlow, QueueFlows, QueueName, read,
 };
-use leveret_engine::view::traffic::{FlowView, Object, RouteView, Target};
-use leveret_engine::{ChannelKey, Exchange, QueueId, QueueMeta, Topology};
+use leveret_model::view::traffic::{FlowView, Object, RouteView, Target};
+use leveret_model::{ChannelKey, Exchange, QueueId, QueueMeta, Topology};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,7 +154,7 @@ fn channels(app: &App, caller: &Caller, target: &Target) -> Vec<ChannelFlow> {
     let Some(traffic) = app.registry.traffic() else { return Vec::new() };
     let mut flows = traffic.flows_of(target, app.propose.now());
     flows.retain(|flow| may_see(caller, &flow.user));
-    let moved = |stats: &leveret_engine::view::MessageStats| {
+    let moved = |stats: &leveret_model::view::MessageStats| {
         stats.publish + stats.deliver + stats.deliver_no_ack + stats.get + stats.get_no_ack
     };
     let recent = |flow: &FlowView| moved(&flow.stats).saturating_sub(moved(&flow.earlier));

@@ -8,7 +8,7 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::sort;
 use leveret_api::{MessageSource, PublisherParameters, TopPublisher, TopPublishers, read};
-use leveret_engine::view::traffic::{PublisherView, Target};
+use leveret_model::view::traffic::{PublisherView, Target};
 use std::collections::BTreeMap;
 
 /// The number of publishers in a response, unless the query has `count`.

@@ -13,9 +13,9 @@ use crate::timestamp::rfc3339;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_api::{Message, TailPage, TailParameters, TailedMessage, read, to_json};
-use leveret_engine::auth::Resource;
-use leveret_engine::view::traffic::{self as view, TailPosition, Target};
-use leveret_engine::{Exchange, Permission};
+use leveret_model::auth::Resource;
+use leveret_model::view::traffic::{self as view, TailPosition, Target};
+use leveret_model::{Exchange, Permission};
 use std::collections::BTreeMap;
 
 /// The fields of a [`TailPosition`], by node name.

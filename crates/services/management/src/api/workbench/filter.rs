@@ -7,9 +7,9 @@ use crate::api::messages::amqp10::{Amqp10Form, OWN_FIELDS};
 use crate::api::messages::compressed::Content;
 use crate::error::ApiError;
 use crate::sort;
-use leveret_engine::browse::BrowsedMessage;
-use leveret_engine::view::{MessageFilter, Properties, ValueView};
-use leveret_engine::{DeathReason, Timestamp};
+use leveret_model::browse::BrowsedMessage;
+use leveret_model::view::{MessageFilter, Properties, ValueView};
+use leveret_model::{DeathReason, Timestamp};
 use memchr::memmem::Finder;
 use serde_json::Value;
 use std::borrow::Cow;
@@ -270,9 +270,9 @@ fn invalid(problem: &str) -> ApiError {
 #[cfg(test)]
 pub(in crate::api) mod tests {
     use super::*;
-    use leveret_engine::browse::{Cursor, Era, START};
-    use leveret_engine::view::{PropertiesWriter, Table, Value as Field};
-    use leveret_engine::{Block, Body, NewRecord, ReturnCounts};
+    use leveret_model::browse::{Cursor, Era, START};
+    use leveret_model::view::{PropertiesWriter, Table, Value as Field};
+    use leveret_model::{Block, Body, NewRecord, ReturnCounts};
     use serde_json::json;
 
     const NOW: Timestamp = Timestamp(1_000_000);

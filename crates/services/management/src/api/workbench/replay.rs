@@ -6,8 +6,8 @@ use crate::api::{ApiResult, App, Request, queues, redrives, reply};
 use crate::body::Fields;
 use crate::error::ApiError;
 use leveret_api::Replayed;
-use leveret_engine::auth::User;
-use leveret_engine::view::{Properties, Replay};
+use leveret_model::auth::User;
+use leveret_model::view::{Properties, Replay};
 use std::sync::Arc;
 
 const FIELDS: [&str; 5] = ["to", "payload", "payload_encoding", "properties", "keep"];

@@ -3,8 +3,8 @@
 use super::{REASON_HEADER, header_text};
 use crate::sort;
 use leveret_api as api;
-use leveret_engine::Timestamp;
-use leveret_engine::browse::BrowsedMessage;
+use leveret_model::Timestamp;
+use leveret_model::browse::BrowsedMessage;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
