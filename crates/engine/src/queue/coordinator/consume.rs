@@ -309,7 +309,12 @@ impl Queue {
     /// being loaded or is behind expired ones, or delivery is disabled or held.
     #[must_use]
     pub fn should_retry_get(&self) -> bool {
-        self.is_loading() || self.head_waits || !self.replica.is_serving()
+        self.get_waits_for_head() || !self.replica.is_serving()
+    }
+
+    /// A paused queue loads nothing, and `basic.get` finds it empty at once.
+    fn get_waits_for_head(&self) -> bool {
+        !self.replica.is_paused() && (self.is_loading() || self.head_waits)
     }
 
     /// Whether a `basic.get` that found nothing may find a message once the settlements among the
@@ -343,7 +348,7 @@ impl Queue {
         self.expire(now, fx);
         match &delivery {
             Some(delivery) => self.stats.redelivered += u64::from(delivery.redelivered),
-            None => self.stats.got_empty += u64::from(!self.is_loading() && !self.head_waits),
+            None => self.stats.got_empty += u64::from(!self.get_waits_for_head()),
         }
         delivery
     }

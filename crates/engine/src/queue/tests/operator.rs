@@ -1,10 +1,11 @@
 //! Tests of pausing a queue, of released consumers, and of finding requeue loops.
 
+use super::disk::Disk;
 use super::support::{Bench, spec};
 use crate::ids::ConsumerId;
 use crate::queue::delivery::settle::Settlement;
 use crate::queue::effects::DeleteCause;
-use crate::queue::storage::ops::LogMode;
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::settings::QueueSettings;
 use crate::view::holders::REST_UNTIL_SETTLED;
 
@@ -31,6 +32,28 @@ fn paused_queue_takes_publishes_and_acks_and_delivers_in_order_afterwards() {
     assert!(!bench.queue.should_retry_get() && !bench.queue.has_ready_consumer());
     resume(&mut bench);
     assert_eq!(bench.take_numbers(1), [1, 2]);
+}
+
+#[test]
+fn get_finds_a_paused_queue_empty_although_its_head_is_paged_out() {
+    let settings = QueueSettings { durable: true, ..QueueSettings::default() };
+    let mut bench = Bench::new(settings.clone());
+    let log = LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
+    bench.queue.set_log(log, bench.now, &mut bench.fx);
+    bench.publish(1..3);
+    let mut disk = Disk::default();
+    disk.emitted(bench.queue.take_ops());
+    disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
+    disk.seal();
+    bench.queue = disk.recover(settings, Persistence::All, bench.now, &mut bench.fx);
+    bench.queue.pause_deliveries();
+    assert!(bench.queue.is_loading());
+    assert_eq!((bench.get(), bench.queue.should_retry_get()), (None, false));
+
+    resume(&mut bench);
+    assert_eq!((bench.get(), bench.queue.should_retry_get()), (None, true));
+    disk.answer_loads(&mut bench.queue, bench.now, &mut bench.fx);
+    assert!(bench.get().is_some());
 }
 
 #[test]
