@@ -17,8 +17,8 @@ use crate::process;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Include the longest runs: the tests in crates/tools/xtask/long-runs.txt, longer fuzzing and soak
-    /// runs, and every upgrade test.
+    /// Include the longest runs: the tests in crates/tools/xtask/long-runs.txt, longer fuzzing and
+    /// soak runs, and every upgrade test.
     #[arg(long)]
     all: bool,
 }
