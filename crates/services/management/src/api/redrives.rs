@@ -86,7 +86,8 @@ async fn find(app: &App, caller: &Caller, id: u64) -> Result<RedriveView, ApiErr
 }
 
 /// Whether the caller may see and cancel a job: as its starter, as an administrator, or with read
-/// permission on its queue. A job's filter and failures tell of the queue's messages.
+/// permission on its queue. A job's filter and failures tell of the queue's messages. The route
+/// must require the tag `policymaker`.
 async fn is_visible(app: &App, caller: &Caller, view: &RedriveView) -> bool {
     let Redrive { user, vhost, queue, .. } = &view.wanted;
     let is_starter = user.name == *caller.name() && !user.operator;
@@ -156,7 +157,7 @@ pub(super) fn check_known(fields: &Fields, known: &[&str]) -> Result<(), ApiErro
 }
 
 /// Checks that the caller may take messages out of a queue and, if `publishes`, put them into `to`
-/// or into the queues that they came from.
+/// or into the queues that they came from. The route must require the tag `policymaker`.
 pub(super) fn check_access(
     app: &App,
     caller: &Caller,

@@ -52,7 +52,8 @@ impl Request {
         self.params.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// Returns the number that is the path's last parameter, `id`.
+    /// Returns the number that is the path's last parameter, `id`. The error has the released text,
+    /// which is that of axum's extractor.
     pub(super) fn id(&self) -> Result<u64, ApiError> {
         let text = self.param("id").unwrap_or_default();
         text.parse().map_err(|_| {

@@ -56,7 +56,8 @@ pub(crate) struct Route {
 
 type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, ApiResult> + Send + Sync>;
 
-/// A check whose error takes precedence over a 401.
+/// A check whose error takes precedence over that of the route's tag. It may also refuse a caller
+/// whom the tag admits.
 type Check = fn(&Request) -> Result<(), ApiError>;
 
 /// A kind of object that exists on one node, and that the path names.
@@ -175,35 +176,40 @@ impl Object {
 }
 
 /// The future of a handler.
-trait Reply: Future<Output = ApiResult> + Send + 'static {}
+trait HandlerFuture: Future<Output = ApiResult> + Send + 'static {}
 
-impl<F: Future<Output = ApiResult> + Send + 'static> Reply for F {}
+impl<F: Future<Output = ApiResult> + Send + 'static> HandlerFuture for F {}
 
-fn get<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+fn get<F: HandlerFuture>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
     Route::new(Method::GET, path, erase(handler), access)
 }
 
-fn put<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+fn put<F: HandlerFuture>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
     Route::new(Method::PUT, path, erase(handler), access)
 }
 
-fn post<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+fn post<F: HandlerFuture>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
     Route::new(Method::POST, path, erase(handler), access)
 }
 
-fn delete<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+fn delete<F: HandlerFuture>(
+    path: &'static str,
+    handler: fn(Request) -> F,
+    access: Access,
+) -> Route {
     Route::new(Method::DELETE, path, erase(handler), access)
 }
 
 /// A GET route whose query selects the fields of an object, or the items of a list.
-fn view<F: Reply>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+fn view<F: HandlerFuture>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
     get(path, handler, access).with_list_query()
 }
 
-fn erase<F: Reply>(handler: fn(Request) -> F) -> Handler {
+fn erase<F: HandlerFuture>(handler: fn(Request) -> F) -> Handler {
     Box::new(move |request| Box::pin(handler(request)))
 }
 
+/// Refuses a malformed query in plain text. The handler parses it again, as the same type.
 fn valid_query<T: DeserializeOwned>(request: &Request) -> Result<(), ApiError> {
     request.parse_query::<T>().map(drop).map_err(ApiError::into_text)
 }

@@ -196,6 +196,7 @@ fn users() -> Vec<Route> {
     ]
 }
 
+// rabbitmq: the tags of policies were seen with 3.10 and 4.3
 #[rustfmt::skip]
 fn policies() -> Vec<Route> {
     vec![

@@ -44,7 +44,7 @@ const PROPERTIES: [(&str, Property); 13] = [
     ("user_id", |it| it.user_id().map(Cow::from)),
 ];
 
-/// DeleteParameters that a message must all meet.
+/// Conditions that a message must all meet.
 #[derive(Debug)]
 pub(in crate::api) struct Filter {
     /// Those on the body come last, because they cost the most.
