@@ -12,7 +12,7 @@ from mqtt.clients import properties
 from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode, MQTTProtocolVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.subscribeoptions import SubscribeOptions
-from probe import LONG_MS, TIMER_MARGIN_SECONDS, Probe, is_due_soon
+from probe import LONG_MS, TIMER_WAIT_SECONDS, Probe, is_due_soon
 
 TIMEOUT_S = 60
 NEVER = 0xFFFF_FFFF
@@ -238,7 +238,7 @@ class MqttWills(Probe):
             # A crash may repeat a will.
             received: list[paho.MQTTMessage] = []
             while expected - {message.topic for message in received}:
-                received.append(heir.receive(2 * TIMER_MARGIN_SECONDS))
+                received.append(heir.receive(TIMER_WAIT_SECONDS))
             heir.send(self.named("wills"), "end")
             received += heir.receive_until("end")
         assert {message.topic for message in received} == expected

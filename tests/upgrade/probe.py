@@ -14,6 +14,8 @@ LONG_MS = 315_360_000_000
 
 # A timer that runs out this soon may do so during the test, so the test waits for it.
 TIMER_MARGIN_SECONDS = 240
+# The timeout of that wait, which must end before the time limit of a test file does.
+TIMER_WAIT_SECONDS = TIMER_MARGIN_SECONDS + 60
 
 
 class Probe(abc.ABC):

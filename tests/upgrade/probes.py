@@ -52,9 +52,9 @@ class Probes:
         self.probes = [KINDS[kind](prefix, of_kind) for kind, of_kind in rounds.items()]
 
     @classmethod
-    def define(cls, prefix: str, broker: Broker, omitted: tuple[str, ...] = ()) -> "Probes":
+    def define(cls, prefix: str, broker: Broker, omitted: tuple[str, ...] = (), least_level: int = 0) -> "Probes":
         """A new set of the kinds that the feature level of `broker` allows. That broker leads their queues."""
-        level = feature_level(broker)
+        level = max(feature_level(broker), least_level)
         probes = cls(prefix, {kind: [] for kind, probe in KINDS.items() if probe.level <= level and kind not in omitted})
         probes.run(lambda probe: probe.define(broker))
         return probes

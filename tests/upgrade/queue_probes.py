@@ -10,7 +10,7 @@ from operations import MIRRORED, api, channel_to
 from pika.adapters.blocking_connection import BlockingChannel
 from probe import (
     LONG_MS,
-    TIMER_MARGIN_SECONDS,
+    TIMER_WAIT_SECONDS,
     Probe,
     deliveries,
     is_due_soon,
@@ -114,7 +114,7 @@ class Reasons(Probe):
         waiting = {f"{queue}/{each['name']}/{role}" for each in self.rounds
                    for role in ("requeued", "plain", *(role for role, due in each["due"].items() if is_due_soon(due)))}
         dead = waiting | {f"{queue}/{each['name']}/rejected" for each in self.rounds}
-        for tag, properties in deliveries(channel, queue, seconds=2 * TIMER_MARGIN_SECONDS):
+        for tag, properties in deliveries(channel, queue, seconds=TIMER_WAIT_SECONDS):
             assert properties.message_id in waiting, f"{properties.message_id} is ready, or a duplicate was accepted"
             waiting.remove(properties.message_id)
             channel.basic_reject(tag, requeue=False)

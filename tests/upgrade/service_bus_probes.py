@@ -11,7 +11,7 @@ from azure.servicebus.management import (
     SqlRuleFilter,
 )
 from brokers import Broker
-from probe import LONG_MS, TIMER_MARGIN_SECONDS, Probe, is_due_soon
+from probe import LONG_MS, TIMER_WAIT_SECONDS, Probe, is_due_soon
 
 TIMEOUT_S = 60
 
@@ -143,7 +143,7 @@ class ServiceBusTopics(Probe):
         expected = [f"{each['name']}/large" for each in rounds] + [f"{each['name']}/scheduled" for each in rounds if is_due_soon(each["due"])]
         with client_of(broker) as client:
             with client.get_subscription_receiver(topic, "sql", receive_mode="receiveanddelete") as receiver:
-                taken = take(receiver, len(expected), 2 * TIMER_MARGIN_SECONDS)
+                taken = take(receiver, len(expected), TIMER_WAIT_SECONDS)
             assert sorted(texts(taken)) == sorted(expected)
             assert {each.application_properties[b"doubled"] for each in taken} == {22}
             with client.get_queue_receiver(self.named("bus-forwarded"), receive_mode="receiveanddelete") as receiver:

@@ -12,7 +12,7 @@ from brokers import Broker, supported_level
 from messages import assert_queue_holds, confirming_channel, contains, message, publish
 from nodes import BINARY, curl, running, until
 from operations import NO_WAY_BACK, api, await_level, fill_logs, log_of
-from probe import TIMER_MARGIN_SECONDS, is_due_soon
+from probe import TIMER_WAIT_SECONDS, is_due_soon
 from probes import Probes
 from workload import connect, leader_when_in_sync, queue_info, transfer_leader
 
@@ -70,7 +70,7 @@ def check_definitions(broker, expected):
 
 def check_timed_message(broker, timed):
     if is_due_soon(timed["due"]):
-        until(lambda: queue_info(broker, timed["target"])["messages"], 2 * TIMER_MARGIN_SECONDS)
+        until(lambda: queue_info(broker, timed["target"])["messages"], TIMER_WAIT_SECONDS)
         in_source, in_target = [], [timed["after"]]
     else:
         in_source, in_target = [timed["before"]], []

@@ -1,4 +1,4 @@
-"""A standalone broker of the last release is upgraded and rolled back; if this build has a higher level, also upgraded for good.
+"""A standalone broker of a release is upgraded and rolled back; if this build has a higher level, also upgraded for good.
 
 LEVERET_RELEASED_BIN names the released broker, LEVERET_BIN this build."""
 import os
@@ -17,6 +17,9 @@ from operations import (
     start_as,
 )
 from probes import Probes
+
+# A standalone 0.2.0 reports level 0, although it writes the formats of level 1.
+LEAST_LEVEL = 1
 
 
 @pytest.fixture
@@ -38,11 +41,12 @@ def restart(broker, binary, level_max=None):
 
 @pytest.mark.parametrize("killed", [False, pytest.param(True, marks=pytest.mark.long)], ids=["stopped", "killed"])
 def test_broker_at_the_level_of_the_release_writes_only_what_the_release_reads(broker, killed):
-    released, level, probes = broker.binary, feature_level(broker), Probes.define("held", broker)
+    released, level = broker.binary, max(feature_level(broker), LEAST_LEVEL)
+    probes = Probes.define("held", broker, least_level=LEAST_LEVEL)
     probes.add(broker, "by-release")
     # A build with the same level needs no hold.
     restart(broker, BINARY, level if level < supported_level(BINARY) else None)
-    own = Probes.define("own", broker)
+    own = Probes.define("own", broker, least_level=LEAST_LEVEL)
     for each in probes, own:
         each.add(broker, "checkpoint")
     fill_logs(broker)
@@ -59,7 +63,7 @@ def test_broker_at_the_level_of_the_release_writes_only_what_the_release_reads(b
 def test_level_rises_without_a_hold_and_the_release_then_refuses_the_data(broker):
     if feature_level(broker) == supported_level(BINARY):
         pytest.skip("this build has the feature level of the release")
-    released, probes = broker.binary, Probes.define("risen", broker)
+    released, probes = broker.binary, Probes.define("risen", broker, least_level=LEAST_LEVEL)
     probes.add(broker, "by-release")
     restart(broker, BINARY)
     assert (feature_level(broker), log_of(broker).count(NO_WAY_BACK)) == (supported_level(BINARY), 1)

@@ -1,4 +1,4 @@
-//! The engine's limits and defaults, with their reasons. [`TopologyLimits`] holds the configurable
+//! The broker's limits and defaults, with their reasons. [`TopologyLimits`] holds the configurable
 //! ones; the rest follow from the protocol or from resource cost.
 
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Timestamps. The engine takes time as an argument and never reads a clock.
+//! Timestamps. The core takes time as an argument and never reads a clock.
 
 use serde::{Deserialize, Serialize};
 

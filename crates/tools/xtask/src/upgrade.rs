@@ -26,7 +26,7 @@ pub(crate) struct Options {
     /// A binary of the last release to use, instead of building one from the git history.
     #[arg(long, value_name = "PATH")]
     from: Option<PathBuf>,
-    /// Include the long runs, and the rolling upgrade from every earlier release.
+    /// Include the long runs, and the upgrades from every earlier release.
     #[arg(long)]
     all: bool,
 }
@@ -59,6 +59,10 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     }
     for release in release::EARLIER.iter().filter(|_| options.all) {
         if let Some(binary) = built(checkout, release)? {
+            // The probes store data that 0.1.0 does not have.
+            if release.version != "0.1.0" {
+                run("test_standalone_upgrade", Some((release, &binary)))?;
+            }
             run("test_rolling_upgrade", Some((release, &binary)))?;
         }
     }

@@ -86,7 +86,8 @@ fn a_recorded_log_leads_to_the_recorded_states() {
 #[test]
 fn a_snapshot_at_any_entry_loads_and_leads_to_the_same_states() {
     // Each load compiles every pattern again, which is slow for the logs from level 1 on.
-    for (level, every) in LEVELS.into_iter().zip([1, 7, 7]) {
+    for level in LEVELS {
+        let every = if level.0 == 0 { 1 } else { 7 };
         let mut n_entries = 0;
         replay(level, |state| {
             n_entries += 1;
