@@ -33,6 +33,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # The tests of these crates link RocksDB; this checks for the tools that build it.
+      - run: cargo xtask rocksdb
       # Each run continues where the previous one ended.
       - name: Run new seeds
         run: |

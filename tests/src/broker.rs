@@ -95,19 +95,19 @@ struct Process {
 /// Returns the path of the binary under test.
 ///
 /// # Panics
-/// If the binary is missing. The message names the build command.
+/// If a test was started without `.cargo/runner` or `LEVERET_BIN`, since the binary may be stale.
 #[must_use]
 pub fn leveret() -> PathBuf {
-    if let Some(path) = std::env::var_os("LEVERET_BIN") {
+    let named = std::env::var_os("LEVERET_BIN").or_else(|| std::env::var_os("BLACK_BOX_BROKER"));
+    if let Some(path) = named {
         return path.into();
     }
-    // Test executables are in `deps`; the binary is in its parent directory.
-    let found = std::env::current_exe().ok().and_then(|this| {
-        this.ancestors().skip(1).take(2).map(|dir| dir.join("leveret")).find(|path| path.is_file())
-    });
-    found.unwrap_or_else(|| {
+    // The soak test and the other programs are beside the broker; the tests are not.
+    let sibling = std::env::current_exe().ok().map(|this| this.with_file_name("leveret"));
+    sibling.filter(|path| path.is_file()).unwrap_or_else(|| {
         panic!(
-            "no leveret binary in the target directory: run the tests with `cargo test`, which builds it"
+            "no broker to test: run `cargo test` inside the checkout and without another runner, \
+             or run `cargo build` and set LEVERET_BIN to the absolute path of target/debug/leveret"
         )
     })
 }
