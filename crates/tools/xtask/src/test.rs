@@ -40,13 +40,20 @@ const FIRST: [Step; 5] = [
 ];
 
 /// These steps must not call cargo, which would wait for the [`BACKGROUND`] steps.
-const FOREGROUND: [Step; 5] = [
+const FOREGROUND: [Step; 2] = [
     Step { default: "interop", all: "interop --all", what: "third-party clients" },
     Step::same("differential", "frame by frame against RabbitMQ"),
+];
+
+/// These steps follow the [`FOREGROUND`] steps, under the same rule.
+const BROKERS: [Step; 2] = [
     Step { default: "soak --seconds 30", all: "soak", what: "mixed load under a memory cap" },
-    Step { default: "installed", all: "installed --all", what: "the packages and the image" },
     Step { default: "upgrade", all: "upgrade --all", what: "released data, a rolling upgrade" },
 ];
+
+/// This step has a network namespace to itself, so it runs beside the [`BROKERS`] steps.
+const CONTAINERS: [Step; 1] =
+    [Step { default: "installed", all: "installed --all", what: "the packages and the image" }];
 
 /// These steps get only idle processor time, so they must not depend on timing.
 const BACKGROUND: [Step; 5] = [
@@ -90,6 +97,8 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     std::thread::scope(|scope| {
         scope.spawn(|| progress.run(&BACKGROUND, |line| run_in_background(checkout, line)));
         progress.run(&FOREGROUND, crate::run_line);
+        scope.spawn(|| progress.run(&CONTAINERS, crate::run_line));
+        progress.run(&BROKERS, crate::run_line);
     });
     progress.run(&LAST, crate::run_line);
     progress.print_table(started.elapsed());
@@ -173,7 +182,8 @@ mod tests {
 
     #[test]
     fn every_step_is_a_valid_command() {
-        for step in [&FIRST[..], &FOREGROUND, &BACKGROUND, &LAST].into_iter().flatten() {
+        let all = [&FIRST[..], &FOREGROUND, &BROKERS, &CONTAINERS, &BACKGROUND, &LAST];
+        for step in all.into_iter().flatten() {
             for line in [step.default, step.all] {
                 assert!(crate::parse_line(line).is_ok(), "{line}");
             }
@@ -183,7 +193,8 @@ mod tests {
     #[test]
     fn no_step_starts_after_a_failure() {
         let progress = Progress { all: true, outcomes: Mutex::default() };
-        progress.run(&FOREGROUND, |line| if line == "soak" { bail!("broken") } else { Ok(()) });
+        progress.run(&FOREGROUND, |_| Ok(()));
+        progress.run(&BROKERS, |line| if line == "soak" { bail!("broken") } else { Ok(()) });
         progress.run(&LAST, |_| Ok(()));
         let lines: Vec<_> = lock(&progress.outcomes).iter().map(|outcome| outcome.line).collect();
         assert_eq!(lines, ["interop --all", "differential", "soak"]);
