@@ -132,6 +132,16 @@ mod tests {
     }
 
     #[test]
+    fn semver_checks_reaches_an_internal_crate_only_through_re_exports() {
+        let crates = ["#![doc(hidden)] pub struct A;", "pub use leveret_low::A;"];
+        let index = model("internal", crates).into_json()["index"].take();
+        let roots = index["0"]["inner"]["module"]["items"].as_array().unwrap();
+        let names: Vec<_> = roots.iter().map(|id| &index[id.to_string()]["name"]).collect();
+        assert_eq!(names, ["leveret_high"]);
+        assert!(index.as_object().unwrap().values().any(|item| item["name"] == "A"));
+    }
+
+    #[test]
     fn changed_types_and_removed_items_are_breaks() {
         let old = "pub struct A { pub n: u8 } pub enum E { V(u8) } pub type T = Vec<u8>;
             impl From<u8> for A { fn from(n: u8) -> A { A { n } } }

@@ -70,7 +70,15 @@ impl Model {
         elements(path).filter_map(Value::as_str).collect()
     }
 
-    pub(super) fn into_json(self) -> Value {
+    /// Returns the input of cargo-semver-checks, in which an internal crate is reachable only
+    /// through re-exports. The tool takes a trait for sealed if a type in its methods has a hidden
+    /// path, even beside a public one.
+    pub(super) fn into_json(mut self) -> Value {
+        let crates = elements(&kind(self.item(ROOT)).1["items"]).filter_map(Value::as_u64);
+        let promised: Vec<u64> = crates.filter(|&id| !is_hidden(self.item(id))).collect();
+        self.items
+            .entry(ROOT)
+            .and_modify(|root| root["inner"]["module"]["items"] = promised.into());
         let object = |map: BTreeMap<u64, Value>| -> Value {
             Value::Object(map.into_iter().map(|(id, value)| (id.to_string(), value)).collect())
         };
@@ -218,6 +226,12 @@ pub(super) fn elements(array: &Value) -> impl Iterator<Item = &Value> {
 /// Members of enums and traits have the visibility `default`, and are as public as their parent.
 pub(super) fn is_private(item: &Value) -> bool {
     item["visibility"] != "public" && item["visibility"] != "default"
+}
+
+/// As for cargo-semver-checks, an item that is also deprecated was promised before it was hidden.
+pub(super) fn is_hidden(item: &Value) -> bool {
+    item["deprecation"].is_null()
+        && elements(&item["attrs"]).any(|attribute| attribute["other"] == "#[doc(hidden)]")
 }
 
 /// Parses a crate without its types' copies of blanket implementations, which are most of the text.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use super::model::{Model, ROOT, elements, is_private, kind, variant};
+use super::model::{Model, ROOT, elements, is_hidden, is_private, kind, variant};
 use super::types::{Types, follow_renames, text};
 
 /// Unstable traits that derives implement along with the requested ones.
@@ -181,10 +181,4 @@ fn items<'a>(model: &'a Model, ids: &'a Value) -> impl Iterator<Item = &'a Value
 
 fn is_promised(item: &Value) -> bool {
     !is_private(item) && !is_hidden(item)
-}
-
-/// As for cargo-semver-checks, an item that is also deprecated was promised before it was hidden.
-fn is_hidden(item: &Value) -> bool {
-    item["deprecation"].is_null()
-        && elements(&item["attrs"]).any(|attribute| attribute["other"] == "#[doc(hidden)]")
 }
