@@ -11,7 +11,7 @@ use super::profile::Counts;
 /// A count may exceed its baseline by this share, because batches and timers vary between runs.
 const TOLERANCE: f64 = 0.05;
 
-/// The same for system calls, which include the polls that find no socket ready.
+/// The same for system calls, whose number depends on how the clients' packets are batched.
 const SYSTEM_CALL_TOLERANCE: f64 = 0.15;
 
 const SYSTEM_CALLS: &str = "system calls";

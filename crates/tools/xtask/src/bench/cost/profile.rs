@@ -9,6 +9,10 @@ const ALLOCATORS: [&str; 7] =
 /// Reading the clock is a system call only under valgrind, which has no vDSO.
 const CLOCK_READERS: [&str; 2] = ["clock_gettime", "gettimeofday"];
 
+/// A spinning broker calls this after each poll that found nothing. The number of those rounds
+/// depends on the client's speed and not on the broker's work, so neither call is counted.
+const YIELD: &str = "sched_yield";
+
 /// The work of a broker, in total or per message.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Counts {
@@ -35,7 +39,10 @@ impl Counts {
                 lines.next();
             } else if line.starts_with(|c: char| c.is_ascii_digit() || "+-*".contains(c)) {
                 counts.instructions += field(line, 1)?;
-                if !CLOCK_READERS.iter().any(|name| function.contains(name)) {
+                if function.contains(YIELD) {
+                    // The poll before it has been counted.
+                    counts.system_calls -= field(line, 2)?;
+                } else if !CLOCK_READERS.iter().any(|name| function.contains(name)) {
                     counts.system_calls += field(line, 2)?;
                 }
             }
@@ -77,6 +84,13 @@ mod tests {
             fn=send\n+1 10 2 7\nfn=clock_gettime@@GLIBC_2.17\n0 4 4\n";
         let counts = Counts::parse(dump).unwrap();
         assert_eq!(counts, Counts { instructions: 174.0, allocations: 3.0, system_calls: 2.0 });
+    }
+
+    #[test]
+    fn rounds_of_a_spin_are_no_system_calls() {
+        let dump = "version: 1\nevents: Ir sysCount sysTime\n\n\
+            fn=epoll_wait\n0 50 5\nfn=sched_yield\n0 9 3\n";
+        assert_eq!(Counts::parse(dump).unwrap().system_calls, 2.0);
     }
 
     #[test]
