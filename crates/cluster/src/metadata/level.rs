@@ -26,8 +26,11 @@ impl FeatureLevel {
     pub const V1: Self = Self(1);
     /// The formats and rules of leveret 0.3.0.
     pub const V2: Self = Self(2);
+    /// The formats and rules of leveret 0.4.0.
+    #[doc(hidden)]
+    pub const V3: Self = Self(3);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::V2;
+    pub const SUPPORTED: Self = Self::V3;
 }
 
 impl fmt::Display for FeatureLevel {

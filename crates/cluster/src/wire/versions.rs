@@ -19,8 +19,11 @@ const VERSION_4: u16 = 4;
 /// ops, records and Raft commands, which frames carry as opaque bytes.
 const VERSION_5: u16 = 5;
 
+/// The protocol version of feature level 3.
+const VERSION_6: u16 = 6;
+
 /// The newest protocol version that this build speaks.
-pub const VERSION_MAX: u16 = VERSION_5;
+pub const VERSION_MAX: u16 = VERSION_6;
 
 impl FeatureLevel {
     /// Returns the protocol version that every member supports at this level. A node with an older
@@ -30,7 +33,8 @@ impl FeatureLevel {
         match self {
             Self::V0 => VERSION,
             Self::V1 => VERSION_4,
-            _ => VERSION_5,
+            Self::V2 => VERSION_5,
+            _ => VERSION_6,
         }
     }
 }
