@@ -24,7 +24,7 @@ def test_a_leader_kill_loses_no_service_bus_message(tmp_path):
     nodes = [BusBroker(tmp_path, n, seed, LEVERET_CLUSTER_SEEDS=",".join(seeds)) for n, seed in enumerate(seeds, 1)]
     with running(nodes) as (leader, other, _):
         until(lambda: all(node.can_be_missed() for node in nodes))
-        until(lambda: "feature level 2" in leader.cluster("status").lower())
+        until(lambda: "feature level 3" in leader.cluster("status").lower())
         create_queues(leader)
         until(lambda: [queue["leader"] for queue in curl(other.http, "queues")] == [leader.name] * 8)
         with ledgers(other):

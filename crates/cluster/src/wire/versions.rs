@@ -174,8 +174,8 @@ mod tests {
         assert_eq!(check(offers(3, 3)), Ok(3));
         assert_eq!(check(offers(3, 4)), Ok(4));
         assert_eq!(check(offers(3, 5)), Ok(5));
-        assert_eq!(check(offers(4, 6)), Ok(5));
-        for theirs in [offers(1, 2), offers(6, 7), offers(4, 3)] {
+        assert_eq!(check(offers(4, 7)), Ok(6));
+        for theirs in [offers(1, 2), offers(7, 8), offers(4, 3)] {
             assert!(matches!(check(theirs), Err(HandshakeRefusal::Version { .. })));
         }
     }

@@ -272,7 +272,8 @@ fn an_older_release_cannot_join_once_the_level_has_risen() {
         let old = cluster.caller(identity(0, 0, "old"), release.limits().0);
         let join = JoinRequest { name: "old".into(), address: "".into(), role: NodeRole::Data };
         let response = cluster.request(&old, &RaftRequest::Join(join));
-        let is_clear = |text: &str| text.contains("feature level 2") && text.contains("upgrade");
+        let level = format!("feature level {}", FeatureLevel::SUPPORTED);
+        let is_clear = |text: &str| text.contains(&level) && text.contains("upgrade");
         assert!(matches!(&response, RaftResponse::Refused(text) if is_clear(text)), "{response:?}");
     }
     assert_eq!(cluster.running(1).node.state.lock().metadata.nodes().count(), 1);
