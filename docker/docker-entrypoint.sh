@@ -43,6 +43,12 @@ take_over_data() {
     take_over "${LEVERET_DATA_DIR:-}"
     take_over "${RABBITMQ_MNESIA_BASE:-}"
     take_over "${RABBITMQ_MNESIA_DIR:-}"
+    # In a volume on a node's directory, only leveret's own directory changes owner.
+    for node in "${RABBITMQ_MNESIA_BASE:-$LEVERET_CONTAINER_VOLUME/mnesia}"/*@*; do
+        if [ -d "$node" ] && grep -qF " $node " /proc/self/mountinfo; then
+            take_over "$node/leveret"
+        fi
+    done
     previous=
     for argument; do
         case "$previous $argument" in

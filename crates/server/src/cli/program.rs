@@ -118,6 +118,8 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     let Build { version, commit } = Build::own();
     info!(%version, %commit, "starting leveret");
     log_warnings(&loaded.warnings);
+    let variables: Vec<_> = environment().collect();
+    log_warnings(data_location::volumes::warning(&loaded.config.data_dir, &variables).as_slice());
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.enable_all().thread_name("leveret");
     if loaded.config.worker_threads > 0 {

@@ -4,9 +4,12 @@
 //! The image names its volume in [`VOLUME`]. Unless one of leveret's own settings names a
 //! directory, data goes to `leveret` below RabbitMQ's `mnesia` directory: both customary mounts
 //! cover that path, it does not depend on the host name, and it is not a RabbitMQ node directory. A
-//! volume with data in `data`, the directory of version 0.1.0, keeps using it.
+//! volume with data in `data`, the directory of version 0.1.0, keeps using it. A mount on
+//! one node's directory below `mnesia` covers neither, so the data goes into that mount.
 
 pub mod rabbitmq_nodes;
+#[doc(hidden)]
+pub mod volumes;
 
 use super::Config;
 use super::environment::Environment;
@@ -14,6 +17,8 @@ use super::files::Files;
 use super::layout::is_rabbitmq_file;
 use super::load::{ConfigError, host_name};
 use crate::data_files::{JOINING, MEMBER, MESSAGES, META};
+use rabbitmq_nodes::SIBLING_SUFFIXES;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The variable that the container image sets to its volume.
@@ -40,6 +45,10 @@ pub(super) struct Container {
     usual: PathBuf,
     /// The directory for new data.
     current: PathBuf,
+    /// The directory that holds RabbitMQ's node directories, unless a variable names the node's.
+    base: Option<PathBuf>,
+    /// The name of this node's directory in `base`.
+    node_name: String,
     mount_points: Vec<PathBuf>,
 }
 
@@ -49,10 +58,17 @@ impl Container {
         let path = |name| variable(environment, name).map(PathBuf::from);
         let volume = path(VOLUME)?;
         let usual = volume.join(MNESIA).join(OWN);
-        let below_base = path("RABBITMQ_MNESIA_BASE").map(|base| base.join(OWN));
-        let current = path("RABBITMQ_MNESIA_DIR").or(below_base).unwrap_or_else(|| usual.clone());
-        let mount_points = Files::default().mount_points();
-        Some(Self { legacy: volume.join(LEGACY), usual, current, mount_points })
+        let base = path("RABBITMQ_MNESIA_BASE").unwrap_or_else(|| volume.join(MNESIA));
+        let node_directory = path("RABBITMQ_MNESIA_DIR");
+        let node_name = variable(environment, "RABBITMQ_NODENAME");
+        Some(Self {
+            legacy: volume.join(LEGACY),
+            usual,
+            current: node_directory.clone().unwrap_or_else(|| base.join(OWN)),
+            base: node_directory.is_none().then_some(base),
+            node_name: node_name.map_or_else(|| format!("rabbit@{}", host_name()), str::to_owned),
+            mount_points: Files::default().mount_points(),
+        })
     }
 
     /// Chooses the data directory. `explicit` is the one named by leveret's own settings.
@@ -67,9 +83,10 @@ impl Container {
     ) -> Result<PathBuf, ConfigError> {
         let chosen = explicit.map_or_else(|| self.choose(warnings), Ok)?;
         let is_used = |directory: &&PathBuf| has_data(directory).unwrap_or(false);
+        let inside = self.inside_mounted_nodes();
+        let mut others = [&self.legacy, &self.current, &self.usual].into_iter().chain(&inside);
         if !is_used(&&chosen)
-            && let Some(other) =
-                [&self.legacy, &self.current, &self.usual].into_iter().find(is_used)
+            && let Some(other) = others.find(is_used)
         {
             let (chosen, other) = (chosen.display(), other.display());
             warnings.push(format!(
@@ -80,14 +97,76 @@ impl Container {
     }
 
     fn choose(&self, warnings: &mut Vec<String>) -> Result<PathBuf, ConfigError> {
+        let beside = self.choose_beside_nodes(warnings)?;
+        let Some(inside) = self.choose_inside_node()? else { return Ok(beside) };
+        match (has_data(&beside)?, has_data(&inside)?) {
+            (true, true) => Err(both_hold_data(&beside, &inside)),
+            (true, false) => {
+                warnings.push(format!(
+                    "the existing data in {} is used, and is not on the volume of the node's \
+                     directory; to keep it when this container is replaced, stop the broker and \
+                     move it to {}",
+                    beside.display(),
+                    inside.display()
+                ));
+                Ok(beside)
+            }
+            // A mount on the data directory itself is the more specific one.
+            (false, false) if self.is_mounted(&beside) => Ok(beside),
+            (false, _) => Ok(inside),
+        }
+    }
+
+    /// Returns the data directory in a volume that is mounted on a node's directory, if any is.
+    fn choose_inside_node(&self) -> Result<Option<PathBuf>, ConfigError> {
+        let all = self.inside_mounted_nodes();
+        let mut chosen = Vec::new();
+        for directory in &all {
+            if has_data(directory)? {
+                chosen.push(directory);
+            }
+        }
+        let own = Path::new(&self.node_name).join(OWN);
+        if let Some(own) = all.iter().find(|directory| directory.ends_with(&own))
+            && (chosen.is_empty() || chosen.contains(&own))
+        {
+            return Ok(Some(own.clone()));
+        }
+        if chosen.is_empty() {
+            chosen.extend(&all);
+        }
+        match chosen[..] {
+            [] => Ok(None),
+            [only] => Ok(Some(only.clone())),
+            [first, second, ..] => Err(unusable(format!(
+                "both {} and {} are on volumes of other nodes' names; choose one with \
+                 LEVERET_DATA_DIR",
+                first.display(),
+                second.display()
+            ))),
+        }
+    }
+
+    /// Returns the data directory in each volume that is mounted on a node's directory.
+    fn inside_mounted_nodes(&self) -> Vec<PathBuf> {
+        let Some(base) = &self.base else { return Vec::new() };
+        let is_node = |point: &&PathBuf| {
+            let name = point.file_name().unwrap_or_default().to_string_lossy();
+            let is_sibling = SIBLING_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+            point.parent() == Some(base.as_path())
+                && (name.contains('@') || name == self.node_name)
+                && !is_sibling
+                && !point.is_file()
+        };
+        let nodes: BTreeSet<_> = self.mount_points.iter().filter(is_node).collect();
+        nodes.into_iter().map(|node| node.join(OWN)).collect()
+    }
+
+    fn choose_beside_nodes(&self, warnings: &mut Vec<String>) -> Result<PathBuf, ConfigError> {
         let (legacy, current) = (self.legacy.display(), self.current.display());
         let is_same = self.legacy.canonicalize().ok() == self.current.canonicalize().ok();
         let chosen = match (has_data(&self.legacy)?, has_data(&self.current)?) {
-            (true, true) if !is_same => {
-                return Err(unusable(format!(
-                    "both {legacy} and {current} hold data; move one of them away, or choose one with LEVERET_DATA_DIR"
-                )));
-            }
+            (true, true) if !is_same => return Err(both_hold_data(&self.legacy, &self.current)),
             (_, true) => &self.current,
             (true, false) => {
                 if self.current_is_provided() && !self.is_mounted(&self.legacy) {
@@ -136,7 +215,10 @@ pub fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
     match Container::of(&completed) {
         Some(container) => match container.data_dir(file, &mut Vec::new()) {
             Ok(directory) => vec![directory],
-            Err(_) => vec![container.current, container.legacy],
+            Err(_) => {
+                let inside = container.inside_mounted_nodes();
+                [container.current, container.legacy].into_iter().chain(inside).collect()
+            }
         },
         None if file.is_some() && !is_named_by_variable(environment) => Vec::from_iter(file),
         None => Vec::from_iter(rabbitmq.data_dir(&host).map(|named| {
@@ -226,6 +308,14 @@ fn has_data(directory: &Path) -> Result<bool, ConfigError> {
         }
     }
     Ok(false)
+}
+
+fn both_hold_data(first: &Path, second: &Path) -> ConfigError {
+    unusable(format!(
+        "both {} and {} hold data; move one of them away, or choose one with LEVERET_DATA_DIR",
+        first.display(),
+        second.display()
+    ))
 }
 
 fn unusable(reason: String) -> ConfigError {

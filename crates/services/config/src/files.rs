@@ -10,6 +10,9 @@ use std::path::{Component, Path, PathBuf};
 /// The maximum size of a configuration file in bytes. A larger file stops the start.
 pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
+/// The kernel's list of this process's mounts.
+pub(super) const MOUNT_TABLE: &str = "/proc/self/mountinfo";
+
 /// A view of the file system. The default is this machine's.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
@@ -23,6 +26,24 @@ pub struct Mount {
     pub target: PathBuf,
     /// The path on this machine, or `None` for a volume that cannot be inspected.
     pub source: Option<PathBuf>,
+}
+
+/// A line of [`MOUNT_TABLE`].
+pub(super) struct MountEntry<'a> {
+    /// The mounted directory's path within its file system.
+    pub(super) root: &'a str,
+    pub(super) point: PathBuf,
+    pub(super) is_writable: bool,
+}
+
+impl<'a> MountEntry<'a> {
+    pub(super) fn parse(line: &'a str) -> Option<Self> {
+        let mut fields = line.split(' ').skip(3);
+        let root = fields.next()?;
+        let point = PathBuf::from(fields.next()?.replace("\\040", " "));
+        let is_writable = fields.next()?.starts_with("rw");
+        Some(Self { root, point, is_writable })
+    }
 }
 
 /// The decoded text of a file.
@@ -72,8 +93,8 @@ impl Files {
         if let Some(mounts) = &self.mounts {
             return mounts.iter().map(|mount| mount.target.clone()).collect();
         }
-        let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from).collect()
+        let table = std::fs::read_to_string(MOUNT_TABLE).unwrap_or_default();
+        table.lines().filter_map(MountEntry::parse).map(|entry| entry.point).collect()
     }
 
     /// Returns the entries of a directory in name order. A missing directory has none.

@@ -279,6 +279,22 @@ fn volume_of_rabbitmq_gets_the_steps_at_any_level() {
 }
 
 #[test]
+fn volume_that_does_not_hold_the_data_directory_is_reported() {
+    for (rest, is_reported) in [
+        ("volumes: ['mq:/data']", true),
+        ("volumes: ['mq:/var/lib/rabbitmq/mnesia/rabbit@mq/msg_stores']", true),
+        ("volumes: ['mq:/var/lib/rabbitmq'], environment: {RABBITMQ_MNESIA_BASE: /data}", true),
+        ("volumes: ['mq:/data'], environment: {RABBITMQ_MNESIA_BASE: /data}", false),
+        ("volumes: ['mq:/var/lib/rabbitmq/mnesia/rabbit@mq']", false),
+        ("volumes: ['./definitions.json:/definitions.json']", false),
+    ] {
+        let compose = format!("services:\n  mq: {{image: rabbitmq, {rest}}}");
+        let (lines, _) = of_files(&[("compose.yaml", &compose)]);
+        assert_eq!(lines.contains("is on no volume"), is_reported, "{rest}\n{lines}");
+    }
+}
+
+#[test]
 fn persistent_volume_is_reported_unless_leveret_has_written_it() {
     for (image, volume, is_reported) in [
         ("rabbitmq", "data:/var/lib/rabbitmq", true),
@@ -289,7 +305,7 @@ fn persistent_volume_is_reported_unless_leveret_has_written_it() {
     ] {
         let compose = format!("services:\n  mq: {{image: {image}, volumes: ['{volume}']}}");
         let (lines, _) = of_files(&[("compose.yaml", &compose)]);
-        assert_eq!(lines.contains("differs data"), is_reported, "{compose}");
+        assert_eq!(lines.contains("differs data: a persistent"), is_reported, "{compose}");
     }
 }
 

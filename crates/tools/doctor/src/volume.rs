@@ -2,7 +2,7 @@
 
 use super::deployment::Deployment;
 use super::report::Report;
-use leveret_config::data_location::rabbitmq_nodes;
+use leveret_config::data_location::{VOLUME, rabbitmq_nodes, volumes};
 use std::path::{Path, PathBuf};
 
 /// The data directories of RabbitMQ's image, Bitnami's image and Bitnami's charts.
@@ -51,7 +51,11 @@ pub(super) fn mounts(deployment: &Deployment, report: &mut Report) {
     let usual = if is_official { &DATA[..1] } else { &DATA[..] };
     let data = usual.iter().copied().chain(chosen.into_iter().flatten().map(String::as_str));
     let data: Vec<&Path> = data.map(Path::new).collect();
-    let holds_data = |target: &Path| data.iter().any(|it| it.starts_with(target));
+    let holds_data = |target: &Path| {
+        let is_node = target.file_name().is_some_and(|name| name.to_string_lossy().contains('@'));
+        data.iter().any(|base| base.starts_with(target) || is_node && target.parent() == Some(base))
+    };
+    unused_volume(deployment, report);
     let bound = deployment.mounts.iter().filter(|mount| holds_data(&mount.target));
     let n_seen = bound.filter_map(|it| it.source.as_ref()).filter(|it| examine(it, report)).count();
     if n_seen == 0
@@ -68,6 +72,33 @@ pub(super) fn mounts(deployment: &Deployment, report: &mut Report) {
         let summary = "the scripts in /docker-entrypoint-initdb.d are not run";
         let next = "load a definitions file instead, or run them after the start";
         report.lacks("commands", summary, next).at(name);
+    }
+}
+
+/// Reports a container whose volumes do not hold the data directory.
+fn unused_volume(deployment: &Deployment, report: &mut Report) {
+    let is_bitnami =
+        |target: &PathBuf| DATA[1..].iter().any(|data| Path::new(data).starts_with(target));
+    // A configuration file can name another directory.
+    if deployment.volumes.iter().any(is_bitnami)
+        || deployment.variables.contains_key("LEVERET_CONFIG")
+    {
+        return;
+    }
+    let mut lasting = deployment.volumes.clone();
+    // A mounted file is configuration, also if the project lacks it.
+    lasting.retain(|target| {
+        let mount = deployment.mounts.iter().rfind(|mount| mount.target == *target);
+        let source = mount.and_then(|mount| mount.source.as_ref());
+        let is_named_as_file =
+            target.extension().is_some() && !target.to_string_lossy().contains('@');
+        source.is_none_or(|source| source.is_dir() || !source.exists() && !is_named_as_file)
+    });
+    let mut variables = Vec::from_iter(deployment.variables.clone());
+    variables.push((VOLUME.to_owned(), "/var/lib/rabbitmq".to_owned()));
+    if let Some(warning) = volumes::planned_warning(&variables, &lasting) {
+        let (summary, next) = warning.split_once("; ").unwrap_or((&warning, ""));
+        report.differs("data", summary, next).at(&deployment.name);
     }
 }
 

@@ -19,7 +19,7 @@ const MARKERS: [&str; 4] = [
 ];
 
 /// RabbitMQ creates these beside a node's directory, with the node's name in front.
-const SIBLING_SUFFIXES: [&str; 2] = ["-feature_flags", "-plugins-expand"];
+pub(super) const SIBLING_SUFFIXES: [&str; 2] = ["-feature_flags", "-plugins-expand"];
 
 /// Returns the node directories that are `data_dir` itself or lie beside it, the newest first.
 pub fn near(data_dir: &Path) -> Vec<PathBuf> {

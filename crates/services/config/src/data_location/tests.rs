@@ -103,6 +103,35 @@ fn an_empty_volume_mounted_on_data_is_used_unless_mnesia_is_mounted_too() {
 }
 
 #[test]
+fn volume_on_a_node_directory_gets_the_data_unless_older_data_lies_beside_it() {
+    let choose = |directories: &[&str], mounts: &[&str]| {
+        let volume = Volume::with("node-mount", directories);
+        let mut container = Container::of(&volume.environment(&[])).unwrap();
+        container.mount_points = mounts.iter().map(|mount| volume.0.join(mount)).collect();
+        let mut warnings = Vec::new();
+        let chosen = match container.data_dir(None, &mut warnings) {
+            Ok(chosen) => chosen.strip_prefix(&volume.0).unwrap().display().to_string(),
+            Err(error) => error.to_string(),
+        };
+        format!("{chosen};{}", warnings.concat())
+    };
+    let (node, other) = ("mnesia/rabbit@mq", "mnesia/rabbit@other");
+    assert_eq!(choose(&[], &[node]), "mnesia/rabbit@mq/leveret;");
+    assert_eq!(choose(&[], &[node, "mnesia/rabbit"]), "mnesia/rabbit/leveret;");
+    assert_eq!(choose(&[], &[node, "mnesia/leveret"]), "mnesia/leveret;");
+    assert_eq!(choose(&[], &["mnesia/rabbit@mq-plugins-expand"]), "mnesia/leveret;");
+    let used = "mnesia/rabbit@mq/leveret/meta";
+    assert_eq!(choose(&[used], &[other, node]), "mnesia/rabbit@mq/leveret;");
+    assert!(choose(&[], &[other, node]).contains("choose one with LEVERET_DATA_DIR"));
+    for earlier in ["mnesia/leveret", "data"] {
+        let meta = format!("{earlier}/meta");
+        let chosen = choose(&[&meta], &[node]);
+        assert!(chosen.starts_with(earlier) && chosen.ends_with("rabbit@mq/leveret"), "{chosen}");
+        assert!(choose(&[&meta, used], &[node]).contains("hold data"));
+    }
+}
+
+#[test]
 fn data_of_rabbitmq_is_reported_at_every_start() {
     let volume = Volume::with("rabbitmq", &["mnesia/rabbit@old/msg_stores"]);
     let warnings = volume.expect(&[], "mnesia/leveret");
