@@ -190,3 +190,50 @@ fn exchange_source_is_forwarded_with_its_routing_key_and_headers() {
     assert_eq!((&*message.text(), message.properties().app_id()), ("to", Some(&b"mover"[..])));
     assert!(message.headers().get("x-shovelled").is_some());
 }
+
+#[test]
+fn running_exchange_shovel_gets_a_durable_queue_when_the_level_rises_under_load() {
+    let held = Options::default().set("LEVERET_CLUSTER_FEATURE_LEVEL_MAX", "1");
+    let Some(broker) = Broker::own(&held) else { return };
+    // The full destination keeps a backlog in the exclusive queue.
+    let full = arguments([
+        ("x-max-length", AMQPValue::LongInt(5)),
+        ("x-overflow", text("reject-publish")),
+    ]);
+    let mut client = connect(&broker, FieldTable::default(), full);
+    let source = json!({"src-queue": null, "src-exchange": "amq.fanout", "src-prefetch-count": 1});
+    define(&broker, &source);
+    wait_for_status(&broker, "running");
+    let api = Management(broker.management());
+    let mut n_published = 0_u64;
+    let mut publish = |client: &mut Client| {
+        client.publish_confirmed(1, &Outgoing::new("amq.fanout", "", n_published.to_be_bytes()));
+        n_published += 1;
+    };
+    (0..30).for_each(|_| publish(&mut client));
+    let mut raise = std::process::Command::new(leveret_tests::leveret());
+    raise
+        .arg("cluster")
+        .arg("--data-dir")
+        .arg(broker.data_dir())
+        .args(["feature-level-max", "255"]);
+    assert!(raise.output().unwrap().status.success());
+    eventually("a durable queue", TIMEOUT, || {
+        publish(&mut client);
+        api.get("/api/queues").to_string().contains("shovel: s").then_some(())
+    });
+    let mut received = std::collections::BTreeSet::new();
+    let mut receive = |client: &mut Client| {
+        while let Some(message) = client.get(1, "to", true) {
+            received.insert(message.number());
+        }
+        received.len() as u64
+    };
+    eventually("the exclusive queue is gone", TIMEOUT, || {
+        receive(&mut client);
+        (!api.get("/api/queues").to_string().contains("amq.gen")).then_some(())
+    });
+    publish(&mut client);
+    eventually("every message", TIMEOUT, || (receive(&mut client) == n_published).then_some(()));
+    assert!(!api.get("/api/shovels").to_string().contains("below feature level"));
+}

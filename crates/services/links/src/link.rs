@@ -63,6 +63,11 @@ impl StopSignal {
         (sender, Self(receiver))
     }
 
+    /// Returns whether a stop has been requested.
+    pub(crate) fn is_requested(&self) -> bool {
+        *self.0.borrow() || self.0.has_changed().is_err()
+    }
+
     /// Waits until a stop is requested or the sender is dropped. Cancel safe.
     pub async fn requested(&self) {
         let mut receiver = self.0.clone();

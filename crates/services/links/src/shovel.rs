@@ -2,11 +2,14 @@
 // rabbitmq: shovel-dynamic, shovel-static
 
 mod definition;
+mod level_rise;
 mod rebind;
 mod stamp;
 mod survey;
 mod tap;
 
+use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_codec::Value;
@@ -22,8 +25,9 @@ use crate::transfer::stream::Stream;
 use crate::transfer::{
     self, AckMode, Extras, Limit, Progress, Redial, STREAM_OFFSET, Transfer, Unroutable, store_of,
 };
-use crate::{Ending, Link, LinkContext, LinkError};
+use crate::{Ending, Link, LinkContext, LinkError, StopSignal};
 use definition::{Definition, DeleteAfter, Origin, Target};
+use level_rise::{LevelRise, is_held};
 use stamp::Stamp;
 use survey::Survey;
 use tap::Tapping;
@@ -129,11 +133,21 @@ impl Shovel {
         }
     }
 
+    /// Makes an attempt, and another at once if the first has replaced its queue.
+    async fn attempts(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
+        loop {
+            let ending = self.attempt(cx).await?;
+            if ending == Ending::Completed || cx.stop.is_requested() {
+                return Ok(ending);
+            }
+        }
+    }
+
     /// Makes an attempt between loading and storing the progress.
     async fn attempt(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
         // A local queue would not keep the extension section of a message.
-        let is_held = cx.host.services().is_some() && store_of(cx).is_none();
-        if is_held
+        let started_held = is_held(cx);
+        if started_held
             && (self.definition.source.is_amqp_1() || self.definition.destination.is_amqp_1())
         {
             return Err(LinkError::new("AMQP 1.0 shovels need feature level 2"));
@@ -142,7 +156,7 @@ impl Shovel {
         self.resume_countdown(cx);
         let ending = tokio::select! {
             biased;
-            ending = Box::pin(self.forward(cx)) => ending,
+            ending = Box::pin(self.forward(cx, started_held)) => ending,
             never = self.progress.keep_stored(cx) => match never {},
         };
         if ending == Ok(Ending::Completed) {
@@ -185,7 +199,8 @@ impl Shovel {
         }
     }
 
-    async fn forward(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
+    /// `started_held` says whether the attempt began below feature level 2.
+    async fn forward(&self, cx: &LinkContext, started_held: bool) -> Result<Ending, LinkError> {
         let definition = &self.definition;
         let Ends { source, destination, feed: Feed { queue, binds } } = tokio::select! {
             biased;
@@ -202,6 +217,7 @@ impl Shovel {
             (DeleteAfter::QueueLength, Some(n)) => Some(Limit::AtMost(n)),
         };
         let (caller, calls) = transfer::calls();
+        let rise = LevelRise { shovel: self, cx, source: caller.clone(), queue: queue.clone() };
         let transfer = Transfer {
             queue,
             consumer_tag: definition.consumer_name.clone(),
@@ -219,12 +235,33 @@ impl Shovel {
         let mut stamp = Stamp::new(definition, cx, source.endpoint(), destination.endpoint());
         let unroutable = (definition.ack_mode == AckMode::OnConfirm).then_some(Unroutable::Shovel);
         let extras = Extras { redial: Some(self), unroutable };
-        let transfer = Box::pin(transfer.run_with(cx, (source, destination), &mut stamp, extras));
-        let rebinding = rebind::keep_bound(cx, caller, &binds, definition.reconnect_delay);
+        let (stop_transfer, stop) = StopSignal::channel();
+        let (host, status) = (Arc::clone(&cx.host), Arc::clone(&cx.status));
+        let transfer_cx = LinkContext { id: cx.id.clone(), host, status, stop };
+        let ends = (source, destination);
+        let transfer = Box::pin(transfer.run_with(&transfer_cx, ends, &mut stamp, extras));
+        let keep_source = async {
+            tokio::select! {
+                () = rise.wait(), if started_held => {}
+                never = rebind::keep_bound(cx, caller, &binds, definition.reconnect_delay) => {
+                    match never {}
+                }
+            }
+            Box::pin(rise.replace_queue()).await;
+        };
+        let supervise = async {
+            tokio::select! {
+                biased;
+                () = cx.stop.requested() => {}
+                () = keep_source => {}
+            }
+            stop_transfer.send_replace(true);
+            pending().await
+        };
         tokio::select! {
             biased;
+            ended = supervise => ended,
             ended = transfer => ended,
-            never = rebinding => match never {},
         }
     }
 
@@ -477,7 +514,7 @@ impl Redial for Shovel {
 
 impl Link for Shovel {
     fn run<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<Ending, LinkError>> {
-        Box::pin(self.attempt(cx))
+        Box::pin(self.attempts(cx))
     }
 
     fn clean_up<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<(), LinkError>> {

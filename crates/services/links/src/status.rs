@@ -57,6 +57,11 @@ impl LinkStatus {
         }
     }
 
+    /// Removes a field that no longer applies.
+    pub(crate) fn remove_field(&self, name: &str) {
+        self.fields.lock().retain(|(key, _)| *key != name);
+    }
+
     /// Returns the fields.
     pub fn fields(&self) -> Vec<(&'static str, ParameterValue)> {
         self.fields.lock().clone()
