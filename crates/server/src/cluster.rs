@@ -25,6 +25,7 @@ mod standing;
 pub(crate) mod start;
 mod stop;
 pub(crate) mod stopped;
+mod time_file;
 mod view;
 
 use leveret_engine::view::Registry as _;
@@ -36,6 +37,7 @@ pub(crate) use remote::Tunnel;
 pub(crate) use rivals::{Displacement, FormerMemberError, check_former_member};
 pub(crate) use skew::watch_skew;
 pub(crate) use stop::GracefulStop;
+pub(crate) use time_file::TimeFile;
 pub(crate) use view::{ClusterView, PeerHttpService};
 
 /// Returns the number of messages in the queues that a node leads.

@@ -235,7 +235,8 @@ impl World {
         Self::at_level(roles, seed, FeatureLevel::SUPPORTED)
     }
 
-    fn at_level(roles: &[NodeRole], seed: u64, level: FeatureLevel) -> Self {
+    /// Like [`Self::of`], at a feature level.
+    pub(crate) fn at_level(roles: &[NodeRole], seed: u64, level: FeatureLevel) -> Self {
         let mut world = Self {
             now: Self::BEGINS,
             random: StdRng::seed_from_u64(seed),

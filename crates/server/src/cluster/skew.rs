@@ -1,5 +1,6 @@
-//! Warns while this machine's wall clock differs from the cluster time.
+//! Warns while this machine's wall clock differs from the cluster time, and records both.
 
+use super::TimeFile;
 use crate::clock::Clock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WARN_FROM_MS: u64 = 2_000;
 
 /// Runs until it is dropped.
-pub(crate) async fn watch_skew(clock: Arc<Clock>) {
+pub(crate) async fn watch_skew(clock: Arc<Clock>, mut file: TimeFile) {
     let mut is_skewed = false;
     loop {
         let skew_ms = clock.wall_offset().ms();
@@ -26,6 +27,7 @@ pub(crate) async fn watch_skew(clock: Arc<Clock>) {
             is_skewed = false;
             info!("this machine's clock agrees with the cluster time again");
         }
+        file.update(&clock).await;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

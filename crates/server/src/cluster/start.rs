@@ -159,6 +159,10 @@ pub(crate) async fn open(
 ) -> Result<Option<ClusterEndpoint>, ClusterError> {
     let is_new = data_files::is_new(data_dir);
     let mut record = membership::apply_pending(data_dir)?;
+    if record.is_some() {
+        // Peers read the clock as soon as the listener is open.
+        super::TimeFile::new(data_dir).resume(clock);
+    }
     let Some((mut settings, mut socket)) = bind(config, clock, record.as_ref())? else {
         return Ok(None);
     };

@@ -22,6 +22,14 @@ pub const JOINING: &str = "cluster.joining";
 /// The file that makes the broker start standalone next time.
 pub const LEAVING: &str = "cluster.leaving";
 
+/// The file that keeps a broker out of service after it has left its cluster.
+#[doc(hidden)]
+pub const LEFT: &str = "cluster.left";
+
+/// The file with a member's last reading of the cluster time.
+#[doc(hidden)]
+pub const CLUSTER_TIME: &str = "cluster-time";
+
 /// The contents of [`LEAVING`] that make the directory a new one, which uses its seeds again.
 pub const RESET: &[u8] = b"reset";
 
@@ -30,7 +38,7 @@ pub const RESET: &[u8] = b"reset";
 pub fn is_new(data_dir: &Path) -> bool {
     match fs::read(data_dir.join(LEAVING)) {
         Ok(contents) => contents == RESET,
-        Err(_) => ![META, LEAVING].iter().any(|name| data_dir.join(name).exists()),
+        Err(_) => ![META, LEAVING, LEFT].iter().any(|name| data_dir.join(name).exists()),
     }
 }
 

@@ -132,14 +132,14 @@ impl RaftThread {
     ) -> Result<Incarnation, OpenError> {
         let transport = &member.transport;
         let lookout = Lookout::new(leader, transport);
-        if !sole_voter {
+        if sole_voter {
+            lookout.settle_time(&self.shared).await.map_err(OpenError::Cluster)?;
+        } else {
             tokio::select! {
-                done = catch_up(&leader.raft, &self.shared) => done.map_err(OpenError::Kept)?,
+                done = self.catch_up_with_cluster(leader, &lookout) => done?,
                 never = self.shared.probation.run(leader) => match never {},
-                Err(reason) = lookout.watch_start() => return Err(OpenError::Cluster(reason)),
             }
         }
-        lookout.look(Incarnation::default(), Scope::Connected).await.map_err(OpenError::Cluster)?;
         let (is_rolled_back, now) = (self.shared.probation.end(leader), (handler.clock)());
         self.shared.skip_used_starts();
         if sole_voter {
@@ -177,6 +177,19 @@ impl RaftThread {
         };
         tokio::spawn(alive.run());
         Ok(incarnation)
+    }
+
+    /// Waits until this node has the leader's log and the cluster time.
+    async fn catch_up_with_cluster(
+        &self,
+        leader: &LeaderClient,
+        lookout: &Lookout,
+    ) -> Result<(), OpenError> {
+        tokio::select! {
+            done = catch_up(&leader.raft, &self.shared) => done.map_err(OpenError::Kept)?,
+            Err(reason) = lookout.watch_start() => return Err(OpenError::Cluster(reason)),
+        }
+        lookout.settle_time(&self.shared).await.map_err(OpenError::Cluster)
     }
 
     /// Below feature level 2, has the cluster discard the replicas of a repaired store.

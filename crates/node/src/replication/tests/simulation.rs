@@ -13,6 +13,7 @@
 //! | `watch`, `rest` | checks inside the nodes: after each event, and at rest |
 //! | `receipts` | runs with receipts and visibility timeouts |
 //! | `workbench` | runs with an operator who removes chosen messages |
+//! | `operations` | runs with wrong clocks, and with a rise of the feature level |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
@@ -21,6 +22,7 @@
 mod actions;
 mod faults;
 mod ledger;
+mod operations;
 mod plan;
 mod planted;
 mod receipts;

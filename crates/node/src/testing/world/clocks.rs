@@ -1,6 +1,6 @@
 //! The clocks of the machines. A process derives its own from its peers', as a member does.
 
-use leveret_cluster::admission::time::{Reading, step_at_start_ms};
+use leveret_cluster::admission::time::{ClusterSize, Reading, StartStep, step_at_start};
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::wire::VERSION_MAX;
 use leveret_engine::Timestamp;
@@ -27,17 +27,26 @@ impl World {
         self.machines[of].clocks.wall_ms = lead_ms;
     }
 
-    /// Sets the clock of a process that starts. If no peer runs, all start together.
+    /// Sets the clock of a process that starts. If no peer runs, the next machines boot one by one
+    /// until the process knows the time.
     pub(super) fn set_process_clock(&mut self, of: usize) {
         let own_ms = self.machines[of].clocks.wall_ms;
-        let peers = self.machines.iter().enumerate().filter(|(at, _)| *at != of);
-        let readings = Vec::from_iter(peers.map(|(_, peer)| {
+        let n_machines = self.machines.len();
+        let next = (1..n_machines).map(|distance| &self.machines[(of + distance) % n_machines]);
+        let mut readings = Vec::from_iter(next.map(|peer| {
             let is_running = peer.process.is_some();
             let lead_ms = if is_running { peer.clocks.process_ms } else { peer.clocks.wall_ms };
             Reading { lead_ms: lead_ms - own_ms, is_running, version: VERSION_MAX }
         }));
-        let is_stepped = !Regression::KeepsWallClock.is_planted();
-        let step_ms = if is_stepped { step_at_start_ms(&readings) } else { 0 };
+        readings.sort_by_key(|reading| !reading.is_running);
+        let size = ClusterSize { n_members: n_machines, n_voters: n_machines };
+        let agreed = (n_machines / 2..n_machines).find_map(|n_booted| {
+            match step_at_start(&readings[..n_booted], size) {
+                StartStep::Agreed(step_ms) => Some(step_ms),
+                StartStep::Disputed(_) | StartStep::NoMajority => None,
+            }
+        });
+        let step_ms = if Regression::KeepsWallClock.is_planted() { 0 } else { agreed.unwrap() };
         self.machines[of].clocks.process_ms = own_ms + step_ms;
     }
 }

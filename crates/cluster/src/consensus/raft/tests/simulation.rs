@@ -16,9 +16,10 @@ mod history;
 mod process;
 mod world;
 
-use self::episodes::EPISODES;
+use self::episodes::{EPISODES, SKEWS_MS};
 use self::world::World;
 use super::*;
+use crate::bugs::Regression;
 use rand::Rng as _;
 
 /// The number of episodes in one run.
@@ -41,6 +42,50 @@ fn members_agree_and_recover_under_faults_copies_and_twins() {
         }
         eprintln!("seed {seed}: {}", world.summary());
     }
+}
+
+#[test]
+fn one_wrong_clock_does_not_set_the_time_in_any_start_order() {
+    let mut world = World::form(0, 3);
+    for skew_ms in SKEWS_MS {
+        for wrong in 0..3 {
+            world.restart_all(&[0, 1, 2], 4_000, wrong, skew_ms);
+            world.recover();
+            assert!(world.time_lead_ms.abs() < 1_000, "{skew_ms} ms on host {wrong}");
+        }
+    }
+}
+
+#[test]
+#[should_panic(expected = "the cluster time gains")]
+fn simulator_notices_if_the_later_of_two_clocks_wins() {
+    let mut world = World::form(0, 3);
+    Regression::plant(Some(Regression::LaterClockWins));
+    world.restart_all(&[0, 1, 2], 4_000, 1, 7_200_000);
+    world.recover();
+}
+
+#[test]
+fn majority_with_a_wrong_clock_serves_and_its_lag_outlasts_the_next_outage() {
+    for skew_ms in SKEWS_MS {
+        let mut world = World::form(0, 3);
+        world.kill(2);
+        world.kill(1);
+        world.hosts[1].skew_ms = skew_ms;
+        world.restart_all(&[0, 1], 4_000, 1, skew_ms);
+        world.until("two nodes serve", |world| (0..2).all(|at| world.process(at).has_lease()));
+        world.recover();
+        assert_eq!(world.time_lead_ms < -2_000, skew_ms < 0);
+        world.restart_all(&[2, 1, 0], 0, 0, 0);
+        world.recover();
+    }
+}
+
+#[test]
+fn sole_voter_with_a_fast_clock_waits_for_the_other_node() {
+    let mut world = World::form(0, 2);
+    world.restart_all(&[0, 1], 4_000, 0, 7_200_000);
+    world.recover();
 }
 
 #[test]

@@ -22,8 +22,8 @@ const RESET_INTERVAL_MS: u64 = 700;
 /// The time that the frames of a stalled connection need to arrive afterwards, in milliseconds.
 const BACKLOG_MS: u64 = 200;
 
-/// The error of a wrong wall clock, in milliseconds.
-const SKEW_MS: i64 = 45_000;
+/// The errors of a wrong wall clock, in milliseconds.
+const SKEWS_MS: [i64; 3] = [45_000, -45_000, 7_200_000];
 
 /// The time in which a restored replica must catch up or leave the ISR, in milliseconds.
 const CATCH_UP_MS: u64 = 12_000;
@@ -215,7 +215,7 @@ impl Run {
             Fault::RestoreSnapshot => self.restore_snapshot(at, ms),
             Fault::CorruptFollower => self.corrupt_follower(at),
             Fault::SkewClock => {
-                world.skew_clock(at, if other.is_multiple_of(2) { SKEW_MS } else { -SKEW_MS });
+                world.skew_clock(at, SKEWS_MS[other % SKEWS_MS.len()]);
                 self.restart(at);
             }
             Fault::Pause => world.hang(at, ms),

@@ -4,7 +4,7 @@
 //! likely, and they find more than a uniform mix does.
 
 use leveret_cluster::limits::Limits;
-use leveret_cluster::metadata::NodeRole;
+use leveret_cluster::metadata::{FeatureLevel, NodeRole};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Table, Value};
 use rand::rngs::StdRng;
@@ -99,8 +99,18 @@ pub(super) struct ExchangePlan {
     pub(super) is_durable: bool,
 }
 
+/// A rise to the highest feature level during a run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LevelRise {
+    pub(super) from: FeatureLevel,
+    /// The step of the fault phase before which the level rises.
+    pub(super) at_step: usize,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
+    /// No seed selects it.
+    pub(super) level_rise: Option<LevelRise>,
     pub(super) roles: Vec<NodeRole>,
     /// [`DEAD`], then the queues that all clients use, then the exclusive ones.
     pub(super) queues: Vec<QueuePlan>,
@@ -215,6 +225,7 @@ impl Plan {
             false => subset(&[Fault::GENTLE, Fault::HARSH].concat(), share, random),
         };
         Self {
+            level_rise: None,
             roles,
             queues,
             exchanges,

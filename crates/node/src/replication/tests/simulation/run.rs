@@ -49,7 +49,10 @@ impl Run {
     pub(super) fn play(&mut self) {
         self.set_up();
         let until = self.scene.world.now + self.scene.plan.fault_phase_ms();
-        for _ in 0..STEPS {
+        for step in 0..STEPS {
+            if self.scene.plan.level_rise.is_some_and(|rise| rise.at_step == step) {
+                self.scene.world.raise_feature_level();
+            }
             if self.scene.world.now < until {
                 self.step();
             }

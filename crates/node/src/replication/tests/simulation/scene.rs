@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use leveret_cluster::ids::Epoch;
 use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::metadata::{Metadata, NodeRole};
 use leveret_engine::QueueId;
 
@@ -30,7 +31,8 @@ impl Scene {
     /// Builds the nodes, the policies and the dead-letter queue.
     pub(super) fn new(plan: Plan, seed: u64, traces: bool) -> Self {
         Limits::set(|limits| *limits = plan.limits);
-        let mut world = World::of(&plan.roles, seed);
+        let level = plan.level_rise.map_or(FeatureLevel::SUPPORTED, |rise| rise.from);
+        let mut world = World::at_level(&plan.roles, seed, level);
         (world.traces, world.reclaims, world.reports_health) = (traces, true, plan.pauses_nodes);
         for queue in 0..plan.shared_queues().end {
             let policy = plan.policy(queue, None);

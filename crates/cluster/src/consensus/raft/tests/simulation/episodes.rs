@@ -1,5 +1,7 @@
 //! The faults and operator procedures of a run. Each episode begins with a healthy cluster.
 
+use rand::seq::SliceRandom as _;
+
 use super::super::super::departure::released;
 use super::world::World;
 use super::*;
@@ -7,7 +9,8 @@ use super::*;
 /// An episode's name, and the function that plays it.
 pub(super) type Episode = (&'static str, fn(&mut World));
 
-pub(super) const EPISODES: [Episode; 8] = [
+pub(super) const EPISODES: [Episode; 9] = [
+    ("outage with a wrong clock", World::outage_with_wrong_clock),
     ("faults", World::faults),
     ("faults", World::faults),
     ("restore", World::restore),
@@ -17,6 +20,12 @@ pub(super) const EPISODES: [Episode; 8] = [
     ("shrink and grow", World::shrink_and_grow),
     ("replace", World::replace_any),
 ];
+
+/// The errors of a wrong clock, in milliseconds: within the handshake's limit, and beyond it.
+pub(super) const SKEWS_MS: [i64; 4] = [45_000, -45_000, 7_200_000, -600_000];
+
+/// The length of an outage of all hosts, in milliseconds.
+const OUTAGE_MS: u64 = 70_000;
 
 /// How long a restored node may take to register before it counts as refused, in milliseconds.
 const REFUSED_AFTER_MS: u64 = 25_000;
@@ -75,8 +84,7 @@ impl World {
                 self.kill(at);
             }
             7 => {
-                self.kill(at);
-                self.hosts[at].skew_ms = [0, 0, 45_000, -120_000][amount as usize % 4];
+                self.kill_and_skew(at, SKEWS_MS[amount as usize % 4]);
                 self.start(at);
             }
             8 => self.snapshot_all(),
@@ -89,6 +97,40 @@ impl World {
                 self.network.heal();
                 self.members().into_iter().for_each(|at| self.start(at));
             }
+        }
+    }
+
+    /// Kills a host, and makes its clock the only wrong one. Clocks are corrected only while their
+    /// nodes serve, since that otherwise amounts to a second fault.
+    fn kill_and_skew(&mut self, at: usize, skew_ms: i64) {
+        let members = self.members();
+        let all_serve = members.iter().all(|at| self.serving(*at).is_some());
+        if all_serve {
+            members.iter().for_each(|at| self.hosts[*at].skew_ms = 0);
+        }
+        self.kill(at);
+        if all_serve {
+            self.hosts[at].skew_ms = skew_ms;
+        }
+    }
+
+    fn outage_with_wrong_clock(&mut self) {
+        let mut order = self.members();
+        order.shuffle(&mut self.random);
+        let wrong = self.pick();
+        let skew_ms = SKEWS_MS[self.random.random_range(0..SKEWS_MS.len())];
+        let gap_ms = [0, 1_000, 4_000, 20_000][self.random.random_range(0..4)];
+        self.restart_all(&order, gap_ms, wrong, skew_ms);
+    }
+
+    /// Stops all hosts for a while, and starts them `gap_ms` apart, one with a wrong clock.
+    pub(super) fn restart_all(&mut self, order: &[usize], gap_ms: u64, wrong: usize, skew_ms: i64) {
+        self.kill_and_skew(wrong, skew_ms);
+        order.iter().for_each(|at| self.kill(*at));
+        self.run_for(OUTAGE_MS);
+        for at in order {
+            self.start(*at);
+            self.run_for(gap_ms);
         }
     }
 

@@ -9,6 +9,7 @@ use super::super::copies::hosts::{TIME_MS, identity};
 use super::history::History;
 use super::process::{Boot, Process, Serving, paused_runtime};
 use super::*;
+use crate::admission::time::{AGREEMENT_MS, TimeRecord};
 use crate::transport::simulated::Network as Wires;
 
 /// The time that each process runs in turn, and so the least delay of a packet, in milliseconds.
@@ -28,6 +29,8 @@ pub(super) struct Host {
     others: Vec<(NodeId, Arc<str>)>,
     /// The lead of the machine's clock, in milliseconds.
     pub(super) skew_ms: i64,
+    /// The record of the last process that served.
+    time_record: Option<TimeRecord>,
     pub(super) process: Option<Process>,
     pub(super) paused_until_ms: u64,
     /// Whether the process is expected to stop by itself, as a twin or a forgotten node.
@@ -46,6 +49,8 @@ pub(super) struct World {
     /// The client's generator. Its use depends on the timing, so it is not the plan's.
     client: StdRng,
     pub(super) now_ms: u64,
+    /// The lead of the cluster time over the true time, in milliseconds.
+    pub(super) time_lead_ms: i64,
     n_proposed: u64,
     history: Arc<Mutex<History>>,
     events: Vec<String>,
@@ -61,6 +66,7 @@ impl World {
             random: StdRng::seed_from_u64(seed),
             client: StdRng::seed_from_u64(!seed),
             now_ms: 0,
+            time_lead_ms: 0,
             n_proposed: 0,
             history: Arc::default(),
             events: Vec::new(),
@@ -89,6 +95,7 @@ impl World {
             store,
             others,
             skew_ms: 0,
+            time_record: None,
             process: None,
             paused_until_ms: 0,
             is_doomed: false,
@@ -130,7 +137,9 @@ impl World {
     pub(super) fn start(&mut self, at: usize) {
         let Host { node, address, ref store, ref others, skew_ms, .. } = self.hosts[at];
         if self.hosts[at].process.is_none() {
-            let clock_ms = (TIME_MS + self.now_ms).saturating_add_signed(skew_ms);
+            let wall_ms = self.wall_ms(at);
+            let record = self.hosts[at].time_record;
+            let clock_ms = record.map_or(wall_ms, |record| record.resume_ms(wall_ms));
             let (store, others) = (Arc::clone(store), others.clone());
             let boot = Boot { node, address, store, others, clock_ms };
             self.hosts[at].process = Some(Process::start(boot, &self.network, &self.history));
@@ -138,12 +147,18 @@ impl World {
         }
     }
 
+    fn wall_ms(&self, at: usize) -> u64 {
+        (TIME_MS + self.now_ms).saturating_add_signed(self.hosts[at].skew_ms)
+    }
+
     pub(super) fn kill(&mut self, at: usize) {
         self.note(format!("kill host {at}"));
+        let wall_ms = self.wall_ms(at);
         let host = &mut self.hosts[at];
         if let Some(process) = host.process.take().filter(|it| it.serving().is_some()) {
             // The server keeps the peers' addresses in the data directory.
             host.others = process.transport.peer_addresses();
+            host.time_record = Some(TimeRecord { cluster_ms: process.now().0, wall_ms });
         }
         host.paused_until_ms = 0;
     }
@@ -298,6 +313,7 @@ impl World {
             }
         }
         self.check();
+        self.check_time();
         if self.client.random_range(0..PROPOSAL_INTERVAL_MS) < STEP_MS {
             let members = self.members();
             let at = members[self.client.random_range(0..members.len())];
@@ -316,6 +332,19 @@ impl World {
             }
         }
         assert!(history.violations.is_empty(), "{:?}", history.violations);
+    }
+
+    /// The cluster time may fall behind, but never gains on the true time, which would fire
+    /// deadlines early.
+    fn check_time(&mut self) {
+        let true_ms = (TIME_MS + self.now_ms).cast_signed();
+        let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
+        let serving = processes.filter(|process| process.serving().is_some());
+        let Some(latest_ms) = serving.map(|process| process.now().0).max() else { return };
+        let lead_ms = latest_ms.cast_signed() - true_ms;
+        let gain_ms = lead_ms - self.time_lead_ms;
+        assert!(gain_ms <= AGREEMENT_MS.cast_signed(), "D9: the cluster time gains {gain_ms} ms");
+        self.time_lead_ms = lead_ms;
     }
 
     pub(super) fn note(&mut self, event: String) {
