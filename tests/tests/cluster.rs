@@ -129,6 +129,38 @@ fn node_that_leaves_becomes_standalone_and_empty() {
 }
 
 #[test]
+fn node_that_has_left_refuses_clients_until_it_is_revived_or_joins() {
+    let (Some(first), Some(mut second)) = (Node::new(1, SECRET), Node::new(2, SECRET)) else {
+        return;
+    };
+    let in_service =
+        |node: &Node| node.http().request("GET", "/api/health/checks/is-in-service", "");
+    let takes_clients = |node: &Node| std::net::TcpStream::connect(node.broker().amqp()).is_ok();
+    let seed = first.address.to_string();
+    first.cluster_ok(&["init"]);
+    for remedy in ["leveret ctl revive", "leveret cluster join"] {
+        second.cluster_ok(&["join", &seed]);
+        second.leader(1);
+        second.cluster_ok(&["leave"]);
+        second.kill();
+        second.start().unwrap();
+        let (status, answer) = in_service(&second);
+        assert!(status == 503 && answer.to_string().contains(remedy), "{status} {answer}");
+        assert!(!takes_clients(&second));
+        if remedy.ends_with("revive") {
+            assert!(second.ctl(&["revive"]).status.success());
+            assert!(takes_clients(&second));
+        } else {
+            second.cluster_ok(&["join", &seed]);
+        }
+        second.kill();
+        second.start().unwrap();
+        eventually("it is in service", TIMEOUT, || (in_service(&second).0 == 200).then_some(()));
+        assert!(takes_clients(&second));
+    }
+}
+
+#[test]
 fn broker_with_existing_data_does_not_join_its_seeds() {
     let Some(first) = Node::new(1, SECRET) else { return };
     first.cluster_ok(&["init"]);

@@ -1,9 +1,13 @@
 //! Maintenance mode: the node has no clients and leads as few queues as possible, but keeps its
 //! replicas and its vote. The mode ends with `revive` or with the process.
+//!
+//! A broker that has left its cluster starts in this mode until it is revived or joins a cluster.
+//! It is empty, so behind the cluster's load balancer it would confirm messages into no queue.
 // rabbitmq: rabbitmq-upgrade drain and revive
 
 use super::GracefulStop;
 use super::majority::MajorityWatch;
+use super::membership;
 use super::view::propose;
 use crate::clock::Clock;
 use crate::net::link_peer::is_link;
@@ -13,6 +17,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState};
 use leveret_engine::view::{Drained, Registry as _, ReplicaChangeError};
 use leveret_node::{Membership, Node};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -22,6 +27,11 @@ use tracing::{debug, info, warn};
 /// The reply text for the connections that a drain closes.
 // rabbitmq: the text of the 320 from a drained node
 const CLOSE_TEXT: &str = "Node was put into maintenance mode";
+
+/// The reason why a broker that has left its cluster is out of service.
+const HAS_LEFT: &str = "this broker has left its cluster, and refuses clients; run `leveret cluster \
+    join HOST:PORT` to join a cluster, or take it out of the load balancer and run `leveret ctl \
+    revive` to use it on its own";
 
 /// The peer address of the sessions that serve HTTP requests, which a drain leaves open.
 const INTERNAL_PEER: &str = "management";
@@ -45,6 +55,7 @@ pub(crate) struct Maintenance {
     consensus: Arc<RaftConsensus>,
     majority: Arc<MajorityWatch>,
     clock: Arc<Clock>,
+    data_dir: PathBuf,
     /// Suspended exactly while the mode is on.
     listeners: Arc<ListenerSwitch>,
     /// Held while commands are proposed, so that a step cannot undo a revival.
@@ -57,13 +68,20 @@ impl Maintenance {
         consensus: &Arc<RaftConsensus>,
         majority: &Arc<MajorityWatch>,
         clock: &Arc<Clock>,
+        data_dir: &Path,
     ) -> Arc<Self> {
+        let listeners = Arc::<ListenerSwitch>::default();
+        if membership::has_left(data_dir) {
+            warn!("{HAS_LEFT}");
+            listeners.set_suspended(true);
+        }
         Arc::new(Self {
             node: Arc::clone(node),
             consensus: Arc::clone(consensus),
             majority: Arc::clone(majority),
             clock: Arc::clone(clock),
-            listeners: Arc::default(),
+            data_dir: data_dir.to_owned(),
+            listeners,
             proposing: Mutex::default(),
         })
     }
@@ -75,6 +93,15 @@ impl Maintenance {
 
     pub(crate) fn is_on(&self) -> bool {
         self.listeners.is_suspended()
+    }
+
+    /// Returns the reason why the mode is on, if it is.
+    pub(super) fn reason(&self) -> Option<&'static str> {
+        if !self.is_on() {
+            return None;
+        }
+        let has_left = membership::has_left(&self.data_dir);
+        Some(if has_left { HAS_LEFT } else { "this node is in maintenance mode" })
     }
 
     /// Turns the mode on, and waits until the clients are gone and no further leader can move.
@@ -123,6 +150,8 @@ impl Maintenance {
             Some((me, NodeState::Stopped)) if self.is_on() => self.unfence(me).await?,
             _ => {}
         }
+        membership::clear_departure(&self.data_dir)
+            .map_err(|error| ReplicaChangeError::Refused(error.to_string()))?;
         if self.listeners.set_suspended(false) {
             info!("leaving maintenance mode");
         }

@@ -5,9 +5,12 @@
 //! | `cluster.json` | the cluster and node identity of a member |
 //! | `cluster.joining` | the identity to adopt at the next start |
 //! | `cluster.leaving` | the broker starts standalone next time, or as new if the file says `reset` |
+//! | `cluster.left` | the broker has left its cluster, and starts in maintenance mode |
 //! | `cluster.former` | the addresses of the cluster that the stores were taken from |
 
-use crate::config::data_files::{JOINING, LEAVING, MEMBER, MESSAGES, META, RESET};
+use crate::config::data_files::{
+    CLUSTER_TIME, JOINING, LEAVING, LEFT, MEMBER, MESSAGES, META, RESET,
+};
 use crate::storage::data_dir::write_atomically;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::NodeRole;
@@ -128,10 +131,14 @@ pub(crate) fn apply_pending(data_dir: &Path) -> Result<Option<MemberRecord>, Mem
     let (member, joining) = (data_dir.join(MEMBER), data_dir.join(JOINING));
     if data_dir.join(LEAVING).exists() {
         retire_stores(data_dir)?;
-        let removed = if member.exists() { fs::remove_file(&member) } else { Ok(()) };
-        removed.map_err(|error| failed(&member, &error))?;
+        remove(&member)?;
         let leaving = data_dir.join(LEAVING);
-        fs::remove_file(&leaving).map_err(|error| failed(&leaving, &error))?;
+        if fs::read(&leaving).map_err(|error| failed(&leaving, &error))? == RESET {
+            clear_departure(data_dir)?;
+        } else {
+            write(&data_dir.join(LEFT), b"")?;
+        }
+        remove(&leaving)?;
         info!("left the cluster or was reset; the broker starts empty");
     }
     if joining.exists() {
@@ -140,6 +147,7 @@ pub(crate) fn apply_pending(data_dir: &Path) -> Result<Option<MemberRecord>, Mem
             // The standalone Raft log and its queue ids would conflict with those of the cluster.
             retire_stores(data_dir)?;
         }
+        clear_departure(data_dir)?;
         fs::rename(&joining, &member).map_err(|error| failed(&member, &error))?;
     }
     read_member(data_dir)
@@ -176,6 +184,16 @@ pub(crate) fn schedule_leave(data_dir: &Path) -> Result<(), MembershipFileError>
     write(&data_dir.join(LEAVING), b"")
 }
 
+/// Returns whether the broker has left a cluster, and has not been given a new role since.
+pub(super) fn has_left(data_dir: &Path) -> bool {
+    data_dir.join(LEFT).exists()
+}
+
+/// Records that a broker which has left its cluster may serve again.
+pub(super) fn clear_departure(data_dir: &Path) -> Result<(), MembershipFileError> {
+    remove(&data_dir.join(LEFT))
+}
+
 /// Records the addresses of the cluster that the stores were taken from.
 pub(super) fn store_former_peers(
     data_dir: &Path,
@@ -197,10 +215,8 @@ pub(super) fn former_peers(data_dir: &Path) -> Result<Vec<String>, MembershipFil
 /// Renames the stores and the history so that the broker starts empty. Deleting them is left to the
 /// operator.
 fn retire_stores(data_dir: &Path) -> Result<(), MembershipFileError> {
-    let former = data_dir.join(FORMER);
-    if former.exists() {
-        fs::remove_file(&former).map_err(|error| failed(&former, &error))?;
-    }
+    remove(&data_dir.join(FORMER))?;
+    remove(&data_dir.join(CLUSTER_TIME))?;
     for name in [META, MESSAGES, crate::config::data_files::HISTORY] {
         let from = data_dir.join(name);
         if !from.exists() {
@@ -218,6 +234,13 @@ fn retire_stores(data_dir: &Path) -> Result<(), MembershipFileError> {
         info!(folder = %to.display(), "store directory is no longer used and can be deleted");
     }
     Ok(())
+}
+
+fn remove(path: &Path) -> Result<(), MembershipFileError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(path, &error)),
+        _ => Ok(()),
+    }
 }
 
 fn read(path: &Path) -> Result<MemberRecord, MembershipFileError> {

@@ -308,8 +308,8 @@ impl Cluster for ClusterView {
     }
 
     fn trouble(&self) -> Option<String> {
-        if self.maintenance.is_on() {
-            return Some("this node is in maintenance mode".to_owned());
+        if let Some(reason) = self.maintenance.reason() {
+            return Some(reason.to_owned());
         }
         if let Some(reason) = self.displacement.reason() {
             return Some(reason);

@@ -226,7 +226,8 @@ impl Server {
         });
         let transport = cluster.map(|cluster| Arc::clone(&cluster.transport));
         let majority = MajorityWatch::new(&node, &raft.consensus, transport.clone(), &clock);
-        let maintenance = Maintenance::new(&node, &raft.consensus, &majority, &clock);
+        let maintenance =
+            Maintenance::new(&node, &raft.consensus, &majority, &clock, data_dir.path());
         let (slots, config) = (ConnectionSlots::new(sockets), live_config.subscribe());
         let links = LinkService::new(&node, &clock, &view, &info, config, slots.clone());
         Self {
@@ -301,7 +302,8 @@ impl Server {
             let consensus = Arc::clone(&self.raft.consensus);
             self.background.spawn(cluster::watch_lease(node, consensus, clock));
             self.background.spawn(Arc::clone(&self.majority).run());
-            self.background.spawn(cluster::watch_skew(Arc::clone(&self.clock)));
+            let time_file = cluster::TimeFile::new(self.data_dir.path());
+            self.background.spawn(cluster::watch_skew(Arc::clone(&self.clock), time_file));
         }
     }
 

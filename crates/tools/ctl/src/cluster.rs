@@ -54,7 +54,8 @@ enum Verb {
     /// Remove this node from its cluster.
     ///
     /// The node transfers its leadership to other nodes, then restarts as an empty standalone
-    /// broker.
+    /// broker in maintenance mode. It refuses clients until `leveret ctl revive`, or until it joins
+    /// or creates a cluster.
     Leave,
     /// Remove a permanently failed node from the cluster.
     Forget {
@@ -125,7 +126,9 @@ impl Verb {
             Self::Leave => {
                 target.post(LEAVE, &json!({})).await?;
                 await_restart(target, None).await?;
-                "left the cluster; this broker is now standalone and empty".into()
+                "left the cluster; this broker is now standalone and empty\n\
+                 it refuses clients until `leveret cluster join HOST:PORT` or `leveret ctl revive`"
+                    .into()
             }
             Self::Forget { node } => {
                 target.post(FORGET, &Named { node: node.clone() }).await?;

@@ -70,8 +70,10 @@ impl ListenerSwitch {
         Ok(async move {
             loop {
                 tokio::select! {
-                    () = serve(listener) => return,
+                    // A listener that is attached while suspended accepts no client.
+                    biased;
                     () = switch.wait_until_suspended() => {}
+                    () = serve(listener) => return,
                 }
                 let mut reserved = bind(address, ipv6_only).ok();
                 switch
