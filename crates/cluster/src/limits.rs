@@ -88,6 +88,10 @@ pub struct Limits {
     /// enough: a 128 MiB message for 100 queues arrives at once, and one record for it would need
     /// 12 GiB of memory.
     pub group_bytes: usize,
+    /// The number of replicas at which a group commit is full. A follower acknowledges an fsync only
+    /// once its whole group is written, and a leader takes a long silence for a stalled disk.
+    #[doc(hidden)]
+    pub group_replicas: usize,
     /// The size from which the open group is written during the previous group's fsync. A smaller
     /// group is better left to grow until that fsync ends. It is also the least write backlog at
     /// which publishers are throttled.
@@ -135,6 +139,7 @@ impl Limits {
 
         commit_window_bytes: 64 << 20,
         group_bytes: 256 << 20,
+        group_replicas: 4096,
         early_group_bytes: 256 << 10,
         split_checkpoint_bytes: 1 << 20,
         paged_bytes_min: 4 << 10,

@@ -15,6 +15,7 @@
 //! `docs/internals/replication.md` lists them. Tests break the rules one at a time
 //! ([`crate::bugs`]) and check that the violation is detected.
 
+mod backlog;
 mod candidacy;
 mod effects;
 mod follower;
@@ -31,6 +32,8 @@ mod status;
 pub mod stored;
 
 pub use crate::renamed::replication::*;
+#[doc(hidden)]
+pub use backlog::{Awaited, BACKLOG_WAIT_MAX_MS, Backlog};
 pub use effects::{Effects, FatalError, NextPart, ReplicaEvent, SnapshotRead, Write, WriteKind};
 pub use log::{Entry, OpBytes, OpLog, Payload, PublishRange, WriteTicket};
 pub use messages::{

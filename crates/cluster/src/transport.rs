@@ -24,6 +24,7 @@ mod incumbents;
 mod listen;
 mod outbox;
 mod peer;
+mod read_lag;
 mod sighting;
 #[cfg(test)]
 pub(crate) mod simulated;
@@ -148,6 +149,13 @@ pub trait PeerFrameHandler: Send + Sync {
     /// Reports that the outbound connection to a node has closed. Frames sent since
     /// [`PeerFrameHandler::up`] may be lost.
     fn down(&self, node: NodeId);
+
+    /// Reports that a node's frames wait at least `lag_ms` until this node handles them. It is
+    /// repeated while that lasts, on the thread of the call connections, and must not block.
+    fn reads_late(&self, _from: NodeId, _lag_ms: u64) {}
+
+    /// Like [`PeerFrameHandler::reads_late`], for this node's frames at a peer.
+    fn is_read_late(&self, _by: NodeId, _lag_ms: u64) {}
 }
 
 /// A bidirectional byte stream to a peer.

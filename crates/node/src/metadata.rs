@@ -176,7 +176,7 @@ impl StateMachine for MetadataApplier {
     }
 
     fn with_metadata(&self, read: &mut dyn FnMut(&Metadata)) {
-        read(&self.peers.metadata());
+        read(&self.peers.metadata_for_heartbeats());
     }
 
     // The released methods, which Raft does not call.
@@ -278,9 +278,8 @@ impl MetadataApplier {
         self.mirroring.delete_leftovers(now);
     }
 
-    /// Runs the periodic work before a lease until `until` takes effect.
-    pub(crate) fn renew(&self, until: Timestamp, now: Timestamp) {
-        self.transient.renew_transients(until, now);
+    /// Proposes mirrors for the transient queues that need them. Call it after a lease renewal.
+    pub(crate) fn convert_due(&self, now: Timestamp) {
         self.mirroring.convert_due(now);
     }
 

@@ -2,6 +2,7 @@
 
 mod config;
 mod delegate;
+mod liveness;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -588,24 +589,6 @@ impl Node {
         &self.health
     }
 
-    /// Extends the lease after an answered heartbeat. Until `until`, this node may serve clients
-    /// and deliver from replicated queues. Also runs the cluster's periodic work.
-    pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
-        self.applier.renew(until, now);
-        let previous = self.state.set_lease(until, now);
-        // The rest needs current metadata, which a new lease guarantees.
-        self.replicas.watch_lease();
-        self.cluster_events.publish_due_events(now);
-        self.origin.failover().apply_timeouts(now);
-        self.leader.roll_call().review_roll_calls(now);
-        self.leader.sweep().run_if_due(now);
-        self.resume_senders(now);
-        self.deletions.retry_deletions(now);
-        self.applier.recent().expire(now);
-        self.state.journal().loads().retry_postponed();
-        self.replicas.resume_after_lapse(previous, now);
-    }
-
     /// Takes the frames to send, in order per peer, and leaves those of peers without room as
     /// backpressure. `waker` is woken when there are more. Call [`Node::resume_senders`] next.
     #[doc(hidden)]
@@ -640,6 +623,7 @@ impl Node {
             PeerFrame::Basic(frame) => frame,
             PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
             PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
+            PeerFrame::ReadLag { .. } => return,
         };
         match frame {
             Frame::Copies(messages) => self.replicas.receive_messages(from, messages, now),
@@ -659,12 +643,13 @@ impl Node {
     /// Reports that the connection to a peer is up, so frames reach it from now on.
     pub fn peer_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
         self.state.peers().send_queues().open(node);
-        self.replicas.peer_reconnected(node, now);
+        // The link counts as partitioned until the topology has crossed it, so that goes first.
         let sync_topology = || self.applier.transient().send_all_to(node, incarnation, now);
         self.coordinator.outbound_connected(node, incarnation, now, sync_topology);
         self.cluster_events.send_sent_events(node);
         self.alarms.send_alarm_to(node, incarnation, now);
         self.dedup.sharing().peer_up(node, now);
+        self.replicas.peer_reconnected(node, now);
     }
 
     /// Reports that the connection to a peer has ended. Frames that were sent may be lost.

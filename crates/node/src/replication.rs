@@ -18,11 +18,12 @@ mod tests;
 mod validate;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_cluster::bugs::Bug;
 use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
 use leveret_cluster::replication;
-use leveret_cluster::replication::{ProducerState, ReplicaMessage};
+use leveret_cluster::replication::{Backlog, ProducerState, ReplicaMessage};
 use leveret_engine::{QueueId, Timestamp};
 
 use self::assignment::AssignmentApplier;
@@ -55,6 +56,8 @@ pub(crate) struct ReplicaManager {
     /// Followers that received data which they cannot decode.
     suspended: SuspendedFollowers,
     lease_timer: Armed,
+    /// Whether leaders may have stopped delivering in a gap between two leases.
+    has_lapsed: AtomicBool,
 }
 
 impl ReplicaManager {
@@ -76,6 +79,7 @@ impl ReplicaManager {
             snapshots,
             suspended: SuspendedFollowers::default(),
             lease_timer: Armed::default(),
+            has_lapsed: AtomicBool::default(),
         })
     }
 
@@ -110,17 +114,19 @@ impl ReplicaManager {
         messages: Vec<ReplicaMessage>,
         now: Timestamp,
     ) {
-        let mut turn = Turn::new(now);
+        let (mut turn, mut backlog) = (Turn::new(now), Backlog::default());
         for message in messages {
             // A message for an unknown queue is dropped; the leader resends if necessary.
             if let Some(cell) = self.state.queues().get(message.queue())
                 && self.suspended.admits(&cell, from, &message, now)
             {
                 self.executor.with_replica(&cell, &mut turn, |replica, now, fx| {
+                    replica.measure_delay(&message, now, &mut backlog);
                     replica.receive(message, now, fx);
                 });
             }
         }
+        self.peers.note_backlog(from, &backlog);
         self.state.finish(&mut turn);
     }
 
@@ -189,6 +195,7 @@ impl ReplicaManager {
     /// applies backpressure.
     fn tick_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.executor.with_replica(cell, turn, |replica, now, fx| {
+            replica.allow_for_delays(now, |node| self.peers.backlog_of(node));
             for node in self.peers.send_queues().parked_for(cell.id) {
                 replica.postpone_resend(node, now);
             }
@@ -221,11 +228,18 @@ impl ReplicaManager {
         self.state.timers().arm(Timer::Lease, &self.lease_timer, Some(self.state.lease_until()));
     }
 
-    /// Resumes the reads and deliveries that may have stopped before a new lease, if the
-    /// `previous` one had lapsed.
-    pub(crate) fn resume_after_lapse(&self, previous: Timestamp, now: Timestamp) {
+    /// Resumes the reads that may have stopped before a new lease, if the `previous` one had
+    /// lapsed. The deliveries wait for [`Self::resume_deliveries`].
+    pub(crate) fn note_renewal(&self, previous: Timestamp, now: Timestamp) {
         if previous <= now.plus(LEASE_MARGIN_MS) {
+            self.has_lapsed.store(true, Ordering::Release);
             self.state.resume_clients();
+        }
+    }
+
+    /// Resumes the deliveries that may have stopped since the last call. That visits every replica.
+    pub(crate) fn resume_deliveries(&self, now: Timestamp) {
+        if self.has_lapsed.swap(false, Ordering::Acquire) {
             self.poll_replicas(now);
         }
     }

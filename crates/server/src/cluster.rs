@@ -10,6 +10,7 @@ mod builds;
 mod discovery;
 pub(crate) mod growth;
 mod joining;
+mod lease_relay;
 mod maintenance;
 mod majority;
 mod membership;

@@ -19,6 +19,7 @@ mod machine;
 mod membership;
 mod messages;
 mod network;
+mod pauses;
 mod probation;
 mod proposals;
 mod quorum;

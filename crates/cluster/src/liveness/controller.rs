@@ -114,6 +114,14 @@ impl Controller {
         self.liveness.insert(node, NodeLiveness::expected(incarnation, last));
     }
 
+    /// Records that the controller has not run for `paused_ms`. That time does not count as
+    /// silence, because heartbeats may have waited to be read.
+    pub(crate) fn note_pause(&mut self, paused_ms: u64, now: Timestamp) {
+        for liveness in self.liveness.values_mut() {
+            liveness.last = liveness.last.plus(paused_ms).min(now);
+        }
+    }
+
     /// Records a heartbeat. `durable` is the node's last fsynced group commit.
     pub fn heartbeat(
         &mut self,

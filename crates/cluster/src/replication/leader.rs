@@ -13,7 +13,7 @@ use super::messages::{Ack, Conflict, SnapshotAck};
 use super::pace::{Majority, Pace};
 use super::producers::{Duplicates, SequenceGap};
 use super::progress::{Backoff, LeaderHeader, PreparedPart, Progress};
-use super::replica::{ISR_LAG_MS, NotLeader, Replica, Role};
+use super::replica::{NotLeader, Replica, Role};
 use crate::bugs::{Bug, Regression};
 use crate::ids::{ConfigVersion, Epoch, NodeId, Position, ProducerId};
 use crate::metadata::{IsrChange, QueueAssignment};
@@ -204,7 +204,14 @@ impl Replica {
         matches!(&self.role, Role::Leader(leader) if leader.visible >= leader.start)
     }
 
-    pub(super) fn on_leader_durable(&mut self, now: Timestamp, fx: &mut Effects) {
+    /// Handles an fsync of the log, which was durable up to `before`.
+    pub(super) fn on_leader_durable(&mut self, before: OpIndex, now: Timestamp, fx: &mut Effects) {
+        if let Role::Leader(leader) = &mut self.role
+            && before < leader.start
+        {
+            // The followers have been sent nothing yet, so they are not late.
+            leader.followers.iter_mut().for_each(|follower| follower.progress_at = now);
+        }
         self.send_all(now, fx);
         self.advance(now, fx);
     }
@@ -515,7 +522,7 @@ impl Replica {
         // Only an ISR member can be evicted, and only while no other change is pending.
         let evict = |follower: &Progress| {
             let behind = follower.durable < self.log.end().index;
-            let due = follower.progress_at.plus(ISR_LAG_MS);
+            let due = follower.stalled_at();
             (behind && leader.pending.is_none() && self.is_in_isr(follower.node)).then_some(due)
         };
         let resend = behind_followers
@@ -527,9 +534,9 @@ impl Replica {
         resend.chain(pending).chain(rejoin_due).min()
     }
 
-    /// Returns whether a follower is behind and has made no progress for [`ISR_LAG_MS`].
+    /// Returns whether a follower is behind and has made no progress for too long.
     fn is_lagging(&self, follower: &Progress, now: Timestamp) -> bool {
-        follower.durable < self.log.end().index && follower.progress_at.plus(ISR_LAG_MS) <= now
+        follower.durable < self.log.end().index && follower.stalled_at() <= now
     }
 
     /// Returns whether the committed assignment has `node` in the ISR.

@@ -7,6 +7,7 @@ use super::messages::{
     Ack, Append, Conflict, ReplicaMessage, RetainedPositions, SnapshotAck, SnapshotPart,
 };
 use super::pace::Pace;
+use super::replica::ISR_LAG_MS;
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
 use crate::limits::Limits;
 use crate::rare::Rare;
@@ -71,11 +72,15 @@ pub(super) struct Progress {
     pub(super) lacks_upto: OpIndex,
     /// When it last made progress or was idle.
     pub(super) progress_at: Timestamp,
+    /// The time up to which a [backlog](super::backlog) of its node explains its lack of progress.
+    pub(super) excused_until: Timestamp,
     /// The earliest time to propose it for the ISR again, after it was declined.
     pub(super) not_before: Option<Timestamp>,
     /// The earliest time to propose its release, after it has become or stayed electable.
     pub(super) release_after: Option<Timestamp>,
     pub(super) sent_at: Timestamp,
+    /// The earliest time to resend, while a backlog of its node explains the missing response.
+    pub(super) resend_after: Timestamp,
     /// Reset by every response and by a new connection.
     pub(super) backoff: Backoff,
     /// Its speed against the majority; only for a quorum queue or stream.
@@ -157,9 +162,11 @@ impl Progress {
             durable: OpIndex(0),
             lacks_upto: OpIndex(0),
             progress_at: now,
+            excused_until: Timestamp(0),
             not_before: None,
             release_after: None,
             sent_at: now,
+            resend_after: Timestamp(0),
             backoff: Backoff::default(),
             pace: None,
             commit: OpIndex(0),
@@ -183,6 +190,11 @@ impl Progress {
     /// the whole log and knows the commit index.
     pub(super) fn is_caught_up(&self, log: &OpLog, commit: OpIndex) -> bool {
         self.is_streaming() && self.durable >= log.end().index && self.commit >= commit
+    }
+
+    /// Returns when the follower counts as stalled, if it stays behind without progress.
+    pub(super) fn stalled_at(&self) -> Timestamp {
+        self.progress_at.max(self.excused_until).plus(ISR_LAG_MS)
     }
 
     /// Returns whether the follower is out of the ISR for being slow, or about to be.
@@ -504,7 +516,7 @@ impl Progress {
     /// Returns when the resend timeout expires.
     pub(super) fn resend_at(&self) -> Timestamp {
         let extra_ms = self.snapshot_bytes_in_flight() / PART_BYTES_PER_MS;
-        self.sent_at.plus(self.backoff.timeout_ms() + extra_ms as u64)
+        self.sent_at.plus(self.backoff.timeout_ms() + extra_ms as u64).max(self.resend_after)
     }
 }
 

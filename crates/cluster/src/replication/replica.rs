@@ -258,7 +258,7 @@ impl Replica {
         let before = self.log.durable();
         self.log.mark_durable(upto);
         match &self.role {
-            Role::Leader(_) => self.on_leader_durable(now, fx),
+            Role::Leader(_) => self.on_leader_durable(before, now, fx),
             Role::Follower(_) if self.log.durable() > before => self.ack(fx),
             Role::Follower(_) => {}
         }

@@ -1,14 +1,24 @@
 //! One-way frames: the sender and receiver of a frame connection.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::io::AsyncWriteExt as _;
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::task::coop::{has_budget_remaining, unconstrained};
+use tokio::time::sleep;
 use tracing::error;
 
 use super::PeerFrameHandler;
 use super::handshake::Connection;
 use super::outbox::{Batch, Outbox};
-use super::stream::{StreamError, write};
+use super::read_lag::ReadLag;
+use super::stream::{FrameReader, Reader, StreamError, Writer};
 use super::watchdog::{Watchdog, probe_timer};
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
@@ -16,10 +26,14 @@ use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
 /// The number of frames and replication messages after which the receiver yields its thread.
 const RECEIVE_STEP: usize = 1024;
 
+/// How often a receiver that is behind reports that.
+const LAG_REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Writes the outbox and keepalives to the connection, until it closes or the peer falls silent.
 pub(super) async fn send(
     connection: Connection,
     outbox: &Outbox,
+    handler: &dyn PeerFrameHandler,
 ) -> Result<Infallible, StreamError> {
     let (version, to) = (connection.version(), connection.theirs.node);
     let Connection { mut reader, writer, .. } = connection;
@@ -52,8 +66,10 @@ pub(super) async fn send(
         let mut probe = probe_timer();
         loop {
             tokio::select! {
-                response = reader.next(PAYLOAD_BYTES_MAX) => {
-                    response?;
+                response = reader.next_peer_frame(PAYLOAD_BYTES_MAX) => {
+                    if let (PeerFrame::ReadLag { lag_ms }, _) = response? {
+                        handler.is_read_late(to, lag_ms);
+                    }
                     watchdog.reset();
                 }
                 _ = probe.tick() => watchdog.tick()?,
@@ -67,27 +83,37 @@ pub(super) async fn send(
 }
 
 /// Passes incoming frames to the handler until the connection closes. While the next keepalive is
-/// behind other frames, it repeats the last acknowledgement. `on_heard` is called with each one.
+/// behind other frames, it repeats the last acknowledgement. A task on `call_runtime` responds while
+/// this one is busy. `on_heard` is called with each acknowledgement.
 pub(super) async fn receive(
     connection: Connection,
     frames: Arc<dyn PeerFrameHandler>,
+    call_runtime: &Handle,
     on_heard: impl Fn() + Send,
 ) -> StreamError {
     let (version, from) = (connection.version(), connection.theirs.node);
-    let Connection { mut reader, mut writer, .. } = connection;
+    let Connection { mut reader, writer, .. } = connection;
     let guard = ReceiveGuard { from, frames: &*frames };
+    let responder = Arc::new(Responder { writer: Mutex::new(writer), version });
+    let (lag, mut reporter) = (Arc::new(ReadLag::new()), JoinSet::new());
+    let reports = report_lag(Arc::clone(&lag), Arc::clone(&responder), from, Arc::clone(&frames));
+    reporter.spawn_on(reports, call_runtime);
     let (mut probe, mut heard, mut n_handled) = (probe_timer(), 0, 0);
     loop {
         let must_ack = tokio::select! {
             biased;
-            _ = probe.tick() => reader.take_progress(),
-            read = reader.next_peer_frame(PAYLOAD_BYTES_MAX) => match read {
-                Ok((PeerFrame::Basic(Frame::Heartbeat { number, .. }), _)) => {
+            _ = probe.tick() => {
+                lag.note_running();
+                reader.take_progress()
+            }
+            read = next_frame(&mut reader, &lag) => match read {
+                Ok(PeerFrame::Basic(Frame::Heartbeat { number, .. })) => {
                     heard = number;
+                    lag.note_keepalive();
                     reader.take_progress();
                     true
                 }
-                Ok((frame, _)) => {
+                Ok(frame) => {
                     n_handled += frame.n_messages();
                     guard.frames.frame(from, frame);
                     false
@@ -97,15 +123,76 @@ pub(super) async fn receive(
         };
         if must_ack {
             on_heard();
-        }
-        let ack = Frame::Heard { number: heard };
-        if must_ack && let Err(error) = write(&mut writer, version, &ack, 0).await {
-            return error;
+            if let Err(error) = responder.send(Frame::Heard { number: heard }.into()).await {
+                return error;
+            }
         }
         if n_handled >= RECEIVE_STEP {
             n_handled = 0;
             tokio::task::yield_now().await;
         }
+    }
+}
+
+/// Reads the next frame, and records in `lag` whenever none is waiting.
+async fn next_frame(
+    reader: &mut FrameReader<Reader>,
+    lag: &ReadLag,
+) -> Result<PeerFrame, StreamError> {
+    let mut next = pin!(reader.next_peer_frame(PAYLOAD_BYTES_MAX));
+    let read = poll_fn(|context| {
+        let polled = next.as_mut().poll(context);
+        // A task that has used up its budget gets no bytes even if there are some.
+        if polled.is_pending() && has_budget_remaining() {
+            lag.note_drained();
+        }
+        polled
+    });
+    Ok(read.await?.0)
+}
+
+/// Tells the handler and the sender when the receiver is behind. The sender would otherwise close
+/// the connection, and both nodes would visit every queue again.
+async fn report_lag(
+    lag: Arc<ReadLag>,
+    responder: Arc<Responder>,
+    from: NodeId,
+    frames: Arc<dyn PeerFrameHandler>,
+) {
+    loop {
+        sleep(LAG_REPORT_INTERVAL).await;
+        let Some(lag) = lag.get() else { continue };
+        let lag_ms = lag.as_millis() as u64;
+        frames.reads_late(from, lag_ms);
+        let mut report = PeerFrame::ReadLag { lag_ms };
+        if responder.version < report.min_version() {
+            report = Frame::Heard { number: 0 }.into();
+        }
+        if responder.send(report).await.is_err() {
+            // The receiver meets the error too.
+            return;
+        }
+    }
+}
+
+/// The receiver's side of the way back to the sender.
+struct Responder {
+    writer: Mutex<Writer>,
+    version: u16,
+}
+
+impl Responder {
+    async fn send(&self, response: PeerFrame) -> Result<(), StreamError> {
+        let mut bytes = Vec::new();
+        response.encode_as(self.version, 0, &mut bytes)?;
+        // Yielding with the lock would hold up the other task.
+        let write = async {
+            let mut writer = self.writer.lock().await;
+            writer.write_all(&bytes).await?;
+            // TLS may buffer the tail.
+            writer.flush().await
+        };
+        Ok(unconstrained(write).await?)
     }
 }
 

@@ -144,6 +144,7 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind, sp
     let is_frames = kind == ConnectionKind::Frames;
     let runtime = if is_frames { &transport.runtime } else { transport.call_runtime() };
     let incumbents = Arc::clone(&transport.incumbents);
+    let call_runtime = transport.call_runtime().clone();
     let task = runtime.spawn(async move {
         if let Some(previous) = previous {
             previous.abort();
@@ -156,7 +157,7 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind, sp
             }
             (ConnectionKind::Frames, _, Some(frames)) if from != NodeId::default() => {
                 let tenure = incumbents.enter(&connection.theirs);
-                frames::receive(connection, frames, move || tenure.renew()).await
+                frames::receive(connection, frames, &call_runtime, move || tenure.renew()).await
             }
             // There is no handler yet. The peer will retry.
             _ => return,

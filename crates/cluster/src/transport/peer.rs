@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tracing::{Span, debug, info, warn};
 
 use super::calls::{self, PendingCall, QUEUED_CALLS_MAX};
@@ -279,8 +279,12 @@ impl Dialer {
                     let span = self.span(Some(&connection.theirs.name), ConnectionKind::Frames);
                     outbox.open(connection.version(), span.clone());
                     let up = ConnectionGuard { node: self.node, outbox: &outbox, frames: &*to };
+                    // The handler visits every queue, and its first frames must not wait for that.
+                    let mut sender = JoinSet::new();
+                    let (queued, handler) = (Arc::clone(&outbox), Arc::clone(&to));
+                    sender.spawn(async move { frames::send(connection, &queued, &*handler).await });
                     span.in_scope(|| to.up(self.node, incarnation));
-                    let Err(ended) = frames::send(connection, &outbox).await;
+                    let Some(Ok(Err(ended))) = sender.join_next().await else { return };
                     let _entered = span.enter();
                     drop(up);
                     debug!(node = %self.node, %ended, "outbound frame connection closed");

@@ -8,7 +8,7 @@ use super::transfer::{Transfer, encoded_bytes};
 use super::{Envelope, Frame, KINDS, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 20;
+const OPEN_KINDS: u8 = 23;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -20,6 +20,11 @@ pub enum PeerFrame {
     Transfer(Box<Transfer>),
     /// The open part of the proxy protocol.
     Proxy(Box<ProxyMessage>),
+    /// The receiver's report that it is behind with the frames of this connection.
+    ReadLag {
+        /// The least time for which they wait, in milliseconds.
+        lag_ms: u64,
+    },
 }
 
 impl From<Frame> for PeerFrame {
@@ -55,6 +60,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.payload_bytes(),
             Self::Transfer(message) => encoded_bytes(message),
             Self::Proxy(message) => encoded_bytes(message),
+            Self::ReadLag { .. } => 0,
         }
     }
 
@@ -68,6 +74,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.kind(),
             Self::Transfer(_) => 19,
             Self::Proxy(_) => 20,
+            Self::ReadLag { .. } => 23,
         }
     }
 

@@ -232,7 +232,7 @@ impl Journal {
     /// removal from its source and its publish to the target are written atomically.
     pub(crate) fn hold(self: &Arc<Self>) -> GroupHold {
         let mut open = self.open.lock();
-        open.make_room();
+        open.make_room(false);
         open.holds += 1;
         GroupHold(Arc::clone(self))
     }
@@ -403,9 +403,15 @@ impl OpenGroup {
     }
 
     /// Starts the next group if this one is full.
-    fn make_room(&mut self) {
-        let limit = if self.holds == 0 { Limits::get().group_bytes } else { HELD_GROUP_BYTES };
-        if self.bytes >= limit {
+    fn make_room(&mut self, is_for_replica: bool) {
+        let limits = Limits::get();
+        let is_full = if self.holds == 0 {
+            self.bytes >= limits.group_bytes
+                || is_for_replica && self.entries.len() >= limits.group_replicas
+        } else {
+            self.bytes >= HELD_GROUP_BYTES
+        };
+        if is_full {
             Rare::GroupFull.reached();
             let full = self.close();
             self.full.push_back(full);
@@ -429,7 +435,7 @@ impl OpenGroup {
     /// Returns the index of the queue's entry, and adds one unless its newest entry is of the right
     /// kind.
     fn entry(&mut self, cell: &Arc<QueueCell>, is_replica: bool) -> usize {
-        self.make_room();
+        self.make_room(is_replica);
         let state = &cell.journal;
         let generation = state.generation();
         if state.group.load(Ordering::Relaxed) == self.number + 1 {

@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
@@ -15,13 +15,14 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::{
     ClusterCommand, ClusterReply, FeatureLevel, Metadata, MetadataChanges, MetadataError,
 };
+use leveret_cluster::replication::Backlog;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::transfer::{Transfer, TransferBody};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::command::Change;
 use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
-use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
 use super::ids::{is_created_by, node_of_id};
 use super::send_queues::SendQueues;
@@ -85,6 +86,8 @@ pub(crate) struct Peers {
     inbound: RwLock<BTreeSet<NodeId>>,
     /// When the last frame from any peer arrived, in milliseconds.
     heard_at: AtomicU64,
+    /// The recent delays in the work of each peer.
+    backlogs: Mutex<BTreeMap<NodeId, Backlog>>,
 }
 
 impl Peers {
@@ -98,6 +101,7 @@ impl Peers {
             outbound: RwLock::default(),
             inbound: RwLock::default(),
             heard_at: AtomicU64::new(0),
+            backlogs: Mutex::default(),
         }
     }
 
@@ -110,6 +114,12 @@ impl Peers {
     /// Locks the cluster metadata for reading.
     pub(crate) fn metadata(&self) -> RwLockReadGuard<'_, Metadata> {
         self.metadata.read()
+    }
+
+    /// Like [`Self::metadata`], but does not queue behind a change that waits for another reader.
+    /// Heartbeats depend on it, and that reader may be visiting every queue.
+    pub(crate) fn metadata_for_heartbeats(&self) -> RwLockReadGuard<'_, Metadata> {
+        self.metadata.read_recursive()
     }
 
     /// Changes the metadata. A change of many assignments works on a copy, so that readers such as
@@ -416,6 +426,18 @@ impl Peers {
     /// Records that a frame has arrived.
     pub(crate) fn note_heard(&self, now: Timestamp) {
         self.heard_at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Records the delays that have been `seen` in the work of a peer.
+    pub(crate) fn note_backlog(&self, node: NodeId, seen: &Backlog) {
+        if *seen != Backlog::default() {
+            self.backlogs.lock().entry(node).or_default().merge(seen);
+        }
+    }
+
+    /// Returns the recent delays in the work of a peer.
+    pub(crate) fn backlog_of(&self, node: NodeId) -> Backlog {
+        self.backlogs.lock().get(&node).copied().unwrap_or_default()
     }
 
     /// Returns whether all peers have fallen silent recently, so that this node is likely to be

@@ -1,6 +1,8 @@
 //! The simulated network. Frames on a connection arrive in order after a delay; frames in flight
 //! are lost when it is cut.
 
+use leveret_cluster::wire::{Frame, PeerFrame};
+
 /// One peer connection for each ordered pair of machines.
 #[derive(Default)]
 pub(super) struct Network {
@@ -29,6 +31,8 @@ struct Path {
     number: u32,
     /// The arrival time of the last frame sent.
     last: u64,
+    /// The time that the receiver takes for each replication frame, in milliseconds.
+    frame_ms: u64,
 }
 
 impl Network {
@@ -68,6 +72,19 @@ impl Network {
     /// Returns the arrival time of the last frame sent.
     pub(super) fn busy_until(&self, from: usize, to: usize) -> u64 {
         self.paths.get(from).and_then(|paths| paths.get(to)).map_or(0, |path| path.last)
+    }
+
+    /// Occupies a peer connection for the time that its receiver takes for `frame`.
+    pub(super) fn occupy_receiver(&mut self, from: usize, to: usize, now: u64, frame: &PeerFrame) {
+        if matches!(frame, PeerFrame::Basic(Frame::Copies(_))) {
+            let ms = self.path(from, to).frame_ms;
+            self.occupy(from, to, now, ms);
+        }
+    }
+
+    /// Sets the time that the receiver takes for each replication frame.
+    pub(super) fn set_frame_ms(&mut self, from: usize, to: usize, ms: u64) {
+        self.path(from, to).frame_ms = ms;
     }
 
     /// Occupies a peer connection for another `ms` milliseconds.

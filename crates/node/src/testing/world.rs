@@ -752,6 +752,7 @@ impl World {
             self.copied += snapshot_part_bytes(&frame);
             let delay = self.random.random_range(1..6);
             self.network.occupy(of, to, self.now, self.transmission_ms(bytes.len()));
+            self.network.occupy_receiver(of, to, self.now, &frame);
             if let Some((at, path)) = self.network.send(of, to, self.now, delay) {
                 let frame = Box::new(frame);
                 self.at(at - self.now, Event::Frame { from: of, to, path, frame });

@@ -1,19 +1,16 @@
 //! Connects the node to the peer transport and to the Raft lease.
 
+use super::lease_relay::LeaseRelay;
 use crate::clock::Clock;
+use crate::net::workers::run_blocking;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::transport::PeerFrameHandler;
 use leveret_cluster::wire::PeerFrame;
-use leveret_engine::Timestamp;
 use leveret_node::Node;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Duration;
 use tracing::warn;
-
-/// How often the node's lease is updated; a small fraction of the lease duration.
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a node may be without a lease, in milliseconds, before it closes its client connections
 /// so that clients can reconnect to another node. A longer `cluster.node_timeout` overrides it.
@@ -22,26 +19,22 @@ const CLOSE_CLIENTS_AFTER_MS: u64 = 10_000;
 /// The reply text for those connections.
 const NO_MAJORITY_TEXT: &str = "this node cannot reach a majority of its cluster";
 
-/// Passes lease renewals to the node and its health reports to Raft. Closes client connections
-/// during a long loss of the majority or a long pause. Runs until it is dropped.
+/// Runs the node's work after each lease renewal. Closes client connections during a long loss of
+/// the majority or a long pause. Runs until it is dropped.
 pub(crate) async fn watch_lease(node: Arc<Node>, consensus: Arc<RaftConsensus>, clock: Arc<Clock>) {
-    let mut last_until = Timestamp(0);
+    let mut relay = LeaseRelay::start(&node, &consensus, &clock);
     let mut last_valid_at = clock.now();
     loop {
+        if let Some(renewed_at) = relay.next_renewal().await {
+            node.run_lease_work(renewed_at);
+        }
         let (until, now) = (consensus.lease_until(), clock.now());
-        if until != last_until {
-            last_until = until;
-            node.set_lease(until, now);
-        }
-        if let Some(partitions) = consensus.report_health(node.health().report(now)) {
-            node.health().set_partitions(&partitions, now);
-        }
         let pause = node.health().pause_reason(now);
-        if now < until && pause.is_none() {
-            last_valid_at = now;
-        } else if now.since(last_valid_at)
-            >= CLOSE_CLIENTS_AFTER_MS.max(consensus.node_timeout_ms())
-        {
+        if pause.is_none() {
+            // This task may not have run for most of the lease.
+            last_valid_at = last_valid_at.max(until.min(now));
+        }
+        if now.since(last_valid_at) >= CLOSE_CLIENTS_AFTER_MS.max(consensus.node_timeout_ms()) {
             last_valid_at = now;
             if node.connection_count() > 0 {
                 let reason = pause.as_deref().unwrap_or(NO_MAJORITY_TEXT);
@@ -49,7 +42,6 @@ pub(crate) async fn watch_lease(node: Arc<Node>, consensus: Arc<RaftConsensus>, 
                 node.close_all(reason);
             }
         }
-        tokio::time::sleep(LEASE_POLL_INTERVAL).await;
     }
 }
 
@@ -75,7 +67,8 @@ impl PeerFrameHandler for PeerHandler {
     }
 
     fn up(&self, node: NodeId, incarnation: Incarnation) {
-        self.node.peer_up(node, incarnation, self.clock.now());
+        // This visits every queue, and the connection's task must send meanwhile.
+        run_blocking(|| self.node.peer_up(node, incarnation, self.clock.now()));
     }
 
     fn silent(&self, node: NodeId) {
@@ -84,5 +77,13 @@ impl PeerFrameHandler for PeerHandler {
 
     fn down(&self, node: NodeId) {
         self.node.peer_down(node, self.clock.now());
+    }
+
+    fn reads_late(&self, from: NodeId, lag_ms: u64) {
+        self.node.note_own_read_lag(from, lag_ms, self.clock.now());
+    }
+
+    fn is_read_late(&self, by: NodeId, lag_ms: u64) {
+        self.node.note_peer_read_lag(by, lag_ms, self.clock.now());
     }
 }

@@ -15,6 +15,7 @@ use super::handler::RequestHandler;
 use super::health;
 use super::messages::{self, RaftResponse};
 use super::network::Network;
+use super::pauses::{Pauses, Round};
 use super::succession::URGENT_INTERVAL_MS;
 use crate::consensus::encoding::{Batch, StampedEntry};
 use crate::ids::{Incarnation, NodeId};
@@ -48,8 +49,10 @@ impl HeartbeatTask {
         let mut interval = tokio::time::interval(Duration::from_millis(HEARTBEAT_MS));
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut was_leader, mut recorded_at) = (false, (this.handler.clock)());
+        let mut pauses = Pauses::new(recorded_at);
         loop {
             tokio::select! {
+                biased;
                 _ = interval.tick() => {}
                 () = this.handler.arrived.notified() => {
                     if this.handler.is_leader() {
@@ -58,6 +61,7 @@ impl HeartbeatTask {
                     continue;
                 }
             }
+            this.allow_for_pause(&mut pauses);
             this.sync_peers();
             tokio::spawn(Arc::clone(&this).send_heartbeat());
             tokio::spawn(health::send_report(Arc::clone(&this)));
@@ -76,6 +80,22 @@ impl HeartbeatTask {
                 this.campaign_if_overdue(now).await;
                 interval.reset_after(Duration::from_millis(URGENT_INTERVAL_MS));
             }
+        }
+    }
+
+    /// Keeps a pause of this node from counting against the others. Raft's timer is due after a
+    /// pause too, but it reaches Raft through a channel, and so after this call.
+    fn allow_for_pause(&self, pauses: &mut Pauses) {
+        let RequestHandler { raft, shared, proposals, controller, clock, .. } = &self.handler;
+        let now = clock();
+        let Round { paused_ms, may_campaign } =
+            pauses.observe(shared.succession.leader_heard_at(), now);
+        if paused_ms > 0 {
+            controller.lock().note_pause(paused_ms, now);
+        }
+        // A leadership transfer enables elections when it ends.
+        if let Some(may_campaign) = may_campaign.filter(|_| !proposals.is_transferring()) {
+            raft.runtime_config().elect(may_campaign);
         }
     }
 

@@ -32,6 +32,11 @@ impl Succession {
         self.0.lock().leader = Some((leader, now));
     }
 
+    /// Returns when this node last accepted a leader's request.
+    pub(super) fn leader_heard_at(&self) -> Option<Timestamp> {
+        self.0.lock().leader.map(|(_, at)| at)
+    }
+
     pub(super) fn note_transfer(&self, now: Timestamp) {
         self.0.lock().asked_to_campaign_at = Some(now);
     }

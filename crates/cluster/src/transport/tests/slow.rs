@@ -7,6 +7,7 @@ use tracing::Span;
 use super::*;
 use crate::transport::handshake::Connection;
 use crate::transport::outbox::Outbox;
+use crate::transport::read_lag::BUSY_MAX;
 use crate::transport::stream::{FrameReader, Reader, StreamError};
 use crate::transport::watchdog::SILENCE_MAX;
 
@@ -85,9 +86,11 @@ async fn send_large_frame(bytes_max: usize) -> Result<Event, StreamError> {
     let (outbox, (mailbox, mut events)) = (Outbox::default(), Mailbox::new());
     outbox.open(VERSION_MAX, Span::none());
     outbox.send([large_frame()]);
-    tokio::spawn(frames::receive(far, Arc::new(crate::renamed::frames::Adapter(mailbox)), || ()));
+    let handler = Arc::new(crate::renamed::frames::Adapter(mailbox));
+    tokio::spawn(async move { frames::receive(far, handler, &Handle::current(), || ()).await });
+    let lags = Lags::default();
     tokio::select! {
-        Err(ended) = frames::send(near, &outbox) => Err(ended),
+        Err(ended) = frames::send(near, &outbox, &lags) => Err(ended),
         event = timeout(LONG, events.recv()) => Ok(event.unwrap().unwrap()),
     }
 }
@@ -97,6 +100,94 @@ async fn frame_connection_survives_a_slow_connection_and_closes_on_a_stalled_one
     assert_eq!(send_large_frame(usize::MAX).await.unwrap(), Event::Frame(NodeId(1), large_frame()));
     let stalled = send_large_frame(LARGE_BYTES / 2).await;
     assert!(matches!(stalled, Err(StreamError::TimedOut)), "{stalled:?}");
+}
+
+/// Records the longest lags that are reported, in milliseconds.
+#[derive(Default)]
+struct Lags {
+    own_ms: AtomicU64,
+    peer_ms: AtomicU64,
+}
+
+impl PeerFrameHandler for Lags {
+    fn take_for(&self, _: &Waker, _: &dyn Fn(NodeId) -> bool) -> Vec<(NodeId, PeerFrame)> {
+        Vec::new()
+    }
+
+    fn frame(&self, _: NodeId, _: PeerFrame) {}
+
+    fn silent(&self, _: NodeId) {}
+
+    fn up(&self, _: NodeId, _: Incarnation) {}
+
+    fn down(&self, _: NodeId) {}
+
+    fn reads_late(&self, _: NodeId, lag_ms: u64) {
+        self.own_ms.fetch_max(lag_ms, Ordering::Relaxed);
+    }
+
+    fn is_read_late(&self, _: NodeId, lag_ms: u64) {
+        self.peer_ms.fetch_max(lag_ms, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn frame_connection_survives_a_busy_receiver_and_closes_on_a_hung_one() {
+    for (version, knows_lag) in [(VERSION_MAX, true), (5, false)] {
+        let (mut near, mut far) = slow_path(usize::MAX);
+        (near.reader.version, far.reader.version) = (version, version);
+        let (outbox, lags) = (Outbox::default(), Arc::new(Lags::default()));
+        outbox.open(version, Span::none());
+        let runtime = Handle::current();
+        let mut receiver = Box::pin(frames::receive(far, Arc::clone(&lags) as _, &runtime, || ()));
+        let mut sender = Box::pin(frames::send(near, &outbox, &*lags));
+        let both = async { tokio::join!(&mut receiver, &mut sender) };
+        assert!(timeout(2 * SILENCE_MAX, both).await.is_err());
+        assert_eq!(lags.own_ms.load(Ordering::Relaxed), 0);
+
+        // The receiver's task is not polled, as when it waits for a lock or for its thread.
+        assert!(timeout(2 * SILENCE_MAX, &mut sender).await.is_err(), "the connection is closed");
+        assert!(lags.own_ms.load(Ordering::Relaxed) >= 6_000);
+        assert_eq!(lags.peer_ms.load(Ordering::Relaxed) >= 6_000, knows_lag);
+        let hung = timeout(BUSY_MAX, &mut sender).await;
+        assert!(matches!(hung, Ok(Err(StreamError::TimedOut))), "{hung:?}");
+    }
+}
+
+/// Queues a frame when its connection is up, and returns only once the test lets it.
+struct SlowToConnect {
+    mailbox: Arc<Mailbox>,
+    may_return: Mutex<std::sync::mpsc::Receiver<()>>,
+}
+
+impl FrameHandler for SlowToConnect {
+    fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
+        self.mailbox.take(waker)
+    }
+
+    fn frame(&self, _: NodeId, _: Frame) {}
+
+    fn silent(&self, _: NodeId) {}
+
+    fn up(&self, node: NodeId, _: Incarnation) {
+        self.mailbox.send(node.0, 1);
+        // The wait ends when the test drops the sender.
+        _ = tokio::task::block_in_place(|| self.may_return.lock().recv());
+    }
+
+    fn down(&self, _: NodeId) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn frames_are_sent_while_the_handler_works_on_the_new_connection() {
+    let (sender, mut receiver) = (Transport::new(identity(1)), start(identity(2)).await);
+    let (_blocks, may_return) = std::sync::mpsc::sync_channel(0);
+    let handler = SlowToConnect { mailbox: Mailbox::new().0, may_return: may_return.into() };
+    sender.set_call_handler(Arc::new(Echo));
+    sender.start_frames(Incarnation(1), Arc::new(handler));
+    sender.add_peer(NodeId(2), &receiver.address);
+    let event = timeout(TIMEOUT, receiver.events.recv()).await;
+    assert_eq!(event, Ok(Some(Event::Frame(NodeId(1), numbered_frame(1)))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

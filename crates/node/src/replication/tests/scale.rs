@@ -1,5 +1,7 @@
 //! The work of a node with many replicated queues, counted in visits of queues and proxies.
 
+mod overload;
+
 use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::NodeState;
 use leveret_cluster::replication::StaleEpoch;

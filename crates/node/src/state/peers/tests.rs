@@ -144,3 +144,20 @@ fn a_standalone_node_has_a_feature_level_that_enables_no_cluster_behaviour() {
     assert!(!peers.is_cluster_at(FeatureLevel::V0) && !peers.uses_rosters());
     assert!(!peers.seems_isolated(Timestamp(ISOLATED_MS.start)));
 }
+
+#[test]
+fn raft_reads_the_metadata_while_a_change_waits_for_another_reader() {
+    let node = node();
+    let (peers, (sender, has_read)) = (node.state().peers(), std::sync::mpsc::sync_channel(1));
+    std::thread::scope(|scope| {
+        let _long_reader = peers.metadata();
+        scope.spawn(|| peers.update(false, |_| ()));
+        while peers.metadata.try_read().is_some() {
+            std::thread::yield_now();
+        }
+        scope.spawn(|| {
+            leveret_cluster::StateMachine::with_metadata(&*node, &mut |_| _ = sender.send(()));
+        });
+        assert!(has_read.recv_timeout(std::time::Duration::from_secs(10)).is_ok());
+    });
+}

@@ -93,6 +93,12 @@ impl World {
         self.network.send(of, to, self.now, ms);
     }
 
+    /// Makes machine `to` take `ms` milliseconds for each replication frame from `of`.
+    pub(crate) fn starve(&mut self, of: usize, to: usize, ms: u64) {
+        self.note(format!("starve {of} {to} by {ms}"));
+        self.network.set_frame_ms(of, to, ms);
+    }
+
     /// Pauses a process for `ms` milliseconds, as with SIGSTOP.
     pub(crate) fn hang(&mut self, of: usize, ms: u64) {
         if let Some(process) = self.machines[of].process.as_mut().filter(|it| it.missed.is_none()) {

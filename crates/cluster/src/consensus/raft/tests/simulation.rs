@@ -10,9 +10,11 @@
 //! | `history` | the invariants |
 //! | `world` | the hosts, the network and the clients |
 //! | `episodes` | faults and operator procedures |
+//! | `pauses` | tests of nodes that do not run for a while |
 
 mod episodes;
 mod history;
+mod pauses;
 mod process;
 mod world;
 

@@ -1,0 +1,87 @@
+//! Passes lease renewals from Raft to the node, and the node's health reports to Raft.
+//!
+//! This has a thread of its own. On the main runtime it would wait behind work on all queues, and
+//! the lapse of the lease would then cause more such work.
+
+use crate::clock::Clock;
+use leveret_cluster::RaftConsensus;
+use leveret_engine::Timestamp;
+use leveret_node::Node;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+/// How often the node's lease is updated; a small fraction of the lease duration.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The handle of the thread. Dropping it stops the thread.
+pub(super) struct LeaseRelay {
+    /// The time of the latest renewal. The thread ends once this is dropped.
+    renewed_at: Option<watch::Receiver<Timestamp>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl LeaseRelay {
+    /// Starts the thread.
+    ///
+    /// # Panics
+    /// If the system has no thread to give, as the runtime does.
+    pub(super) fn start(
+        node: &Arc<Node>,
+        consensus: &Arc<RaftConsensus>,
+        clock: &Arc<Clock>,
+    ) -> Self {
+        let (node, consensus, clock) = (Arc::clone(node), Arc::clone(consensus), Arc::clone(clock));
+        let (sender, renewed_at) = watch::channel(Timestamp(0));
+        let runtime = Handle::current();
+        let run = move || {
+            let _entered = runtime.enter();
+            relay(&node, &consensus, &clock, &sender);
+        };
+        let thread = thread::Builder::new().name("leveret-lease".into()).spawn(run);
+        let thread = thread.unwrap_or_else(|error| panic!("cannot start a thread: {error}"));
+        Self { renewed_at: Some(renewed_at), thread: Some(thread) }
+    }
+
+    /// Waits briefly for a renewal since the last call, and returns the time of the latest one.
+    pub(super) async fn next_renewal(&mut self) -> Option<Timestamp> {
+        let renewed_at = self.renewed_at.as_mut()?;
+        let changed = tokio::time::timeout(LEASE_POLL_INTERVAL, renewed_at.changed()).await.ok()?;
+        assert!(changed.is_ok(), "the lease thread panicked");
+        Some(*renewed_at.borrow_and_update())
+    }
+}
+
+impl Drop for LeaseRelay {
+    fn drop(&mut self) {
+        self.renewed_at = None;
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            // The thread must release the node before the store closes. A panic has been reported.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn relay(
+    node: &Node,
+    consensus: &RaftConsensus,
+    clock: &Clock,
+    renewed_at: &watch::Sender<Timestamp>,
+) {
+    let mut last_until = Timestamp(0);
+    while !renewed_at.is_closed() {
+        let (until, now) = (consensus.lease_until(), clock.now());
+        if let Some(partitions) = consensus.report_health(node.health().report(now)) {
+            node.health().set_partitions(&partitions, now);
+        }
+        if until != last_until {
+            last_until = until;
+            node.extend_lease(until, now);
+            renewed_at.send_replace(now);
+        }
+        thread::park_timeout(LEASE_POLL_INTERVAL);
+    }
+}
