@@ -46,7 +46,7 @@ impl CommitLog {
             let bytes = records.iter().map(|record| record.span.bytes()).sum();
             Ok(Self { segments, records, bytes })
         };
-        read().map_err(|error| StoreError::from_io("reading the commit log", &error))
+        read().map_err(|error| StoreError::from_read("the commit log", &error))
     }
 
     /// Appends a record and remembers its `parts`. The record is durable once the returned file is
@@ -116,7 +116,7 @@ impl Record {
     pub(crate) fn read(&self) -> Result<Bytes, ReadError> {
         let place = StoredItem::Record(self.gcn);
         let read = self.span.read();
-        let read = read.map_err(|error| StoreError::from_io("reading the commit log", &error))?;
+        let read = read.map_err(|error| StoreError::from_read("the commit log", &error))?;
         let (gcn, content) = read.map_err(|detail| ReadError::Damaged { place, detail })?;
         if gcn == self.gcn {
             return Ok(content);

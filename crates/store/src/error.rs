@@ -38,8 +38,10 @@ pub enum StoreError {
     /// The directory has an unsupported format version.
     #[error(
         "{path} has store format {found}, and this version reads formats up to {}: use the \
-         version of leveret that wrote it",
-        crate::FORMAT
+         version of leveret that wrote it. If no later version has, the file is corrupt: delete \
+         {}, then run `leveret repair`",
+        crate::FORMAT,
+        path.join("FORMAT").display()
     )]
     OtherFormat {
         /// The store's directory.
@@ -64,6 +66,14 @@ pub enum StoreError {
     /// The caller broke the contract; nothing was written.
     #[error("invalid use of the store: {0}")]
     Misuse(&'static str),
+}
+
+/// Returns whether a read has failed because of the data itself: a bad sector, or a checksum of the
+/// file system that does not match.
+#[cfg(feature = "rocksdb")]
+pub(crate) fn is_unreadable(error: &std::io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
 }
 
 fn pid_suffix(pid: Option<u32>) -> String {
@@ -130,6 +140,15 @@ impl StoreError {
             }
             _ => Self::Io { doing, detail },
         }
+    }
+
+    /// Converts the error of reading `what`. Data that the disk cannot read counts as corrupt.
+    #[cfg(feature = "rocksdb")]
+    pub(crate) fn from_read(what: &str, error: &std::io::Error) -> Self {
+        if is_unreadable(error) {
+            return Self::corrupt(what, error.to_string());
+        }
+        Self::Io { doing: "reading the store", detail: format!("{what}: {error}") }
     }
 
     /// Creates the error for corruption that affects the whole store.

@@ -34,8 +34,11 @@ mod message_store;
 mod meta;
 pub mod raw_log;
 mod renamed;
+mod rescue;
 #[cfg(feature = "rocksdb")]
 mod rocks;
+#[cfg(feature = "rocksdb")]
+mod salvage;
 #[cfg(feature = "rocksdb")]
 mod segments;
 mod stats;
@@ -60,6 +63,11 @@ pub use rocks::{
     RocksStore, StagingDir, check_directory, open_files_max, repair, restore,
 };
 pub use stats::StoreStats;
+#[doc(hidden)]
+pub use {meta::MetaContent, rescue::SlotRescue};
+#[cfg(feature = "rocksdb")]
+#[doc(hidden)]
+pub use {meta::MetaRepair, rocks::repair_with_rescue};
 
 use std::time::Duration;
 

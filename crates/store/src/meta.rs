@@ -6,11 +6,12 @@ mod memory;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub use memory::MemoryMeta;
 #[cfg(feature = "rocksdb")]
-pub use rocks::RocksMeta;
+pub use rocks::{MetaRepair, RocksMeta};
 
 /// The key of a Raft value stored beside the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +29,48 @@ pub struct MetaSnapshot {
     pub header: Vec<u8>,
     /// The serialised state machine.
     pub data: Vec<u8>,
+}
+
+/// The content of a Raft log store, whose log may have gaps.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MetaContent {
+    /// The value of [`MetaKey::Vote`].
+    pub vote: Option<Vec<u8>>,
+    /// The value of [`MetaKey::Purged`].
+    pub purged: Option<Vec<u8>>,
+    /// The snapshot, if it is complete.
+    pub snapshot: Option<MetaSnapshot>,
+    /// The entries by index.
+    pub entries: BTreeMap<u64, Vec<u8>>,
+}
+
+impl MetaContent {
+    /// Keeps only the entries from `first` up to the next gap.
+    pub fn keep_entries_from(&mut self, first: u64) {
+        self.entries = self.entries.split_off(&first);
+        let gap = (first..u64::MAX).find(|index| !self.entries.contains_key(index));
+        self.entries.retain(|index, _| Some(*index) < gap);
+    }
+
+    /// Writes the content, whose log must have no gaps, to an empty store.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn write_to(&self, store: &dyn MetaStore) -> Result<(), MetaError> {
+        if let Some(snapshot) = &self.snapshot {
+            store.put_snapshot(snapshot)?;
+        }
+        if let Some(vote) = &self.vote {
+            store.put(MetaKey::Vote, vote)?;
+        }
+        if let Some(purged) = &self.purged {
+            store.put(MetaKey::Purged, purged)?;
+        }
+        let Some(first) = self.entries.keys().next() else { return Ok(()) };
+        let entries: Vec<&[u8]> = self.entries.values().map(Vec::as_slice).collect();
+        store.append(*first, &entries)
+    }
 }
 
 /// An error of the Raft log store.
@@ -64,8 +107,7 @@ pub enum MetaError {
     /// The log ends before the last synced write.
     #[error(
         "{} has lost synced writes: the most recently declared vhosts, users and queues are \
-         missing. Restore a backup, or run `leveret repair` to continue without them and their \
-         messages",
+         missing. Restore a backup, or run `leveret repair` to continue with the rest",
         path.display()
     )]
     Short {

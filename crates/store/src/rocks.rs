@@ -36,14 +36,14 @@ mod cause;
 mod chunk_data;
 mod chunks;
 mod columns;
-mod db;
+pub(crate) mod db;
 pub(crate) mod directory;
 mod encode;
 mod gc;
 mod inspect;
 mod invariants;
 pub(crate) mod marker;
-mod open;
+pub(crate) mod open;
 mod ref_keys;
 mod repair;
 mod rewrite;
@@ -62,7 +62,7 @@ pub use columns::open_files_max;
 pub use gc::GcReport;
 pub use inspect::{CheckReport, Corruption, check as check_directory};
 pub use open::OpenReport;
-pub use repair::{RepairReport, repair};
+pub use repair::{RepairReport, repair, repair_with_rescue};
 pub use staging::StagingDir;
 
 use chunk_data::ChunkLocation;
@@ -82,6 +82,8 @@ mod mark {
     pub(super) const LOGGED: &[u8] = b"logged";
     pub(super) const RETIRED: &[u8] = b"retired";
     pub(super) const SLOTS: &[u8] = b"slots";
+    /// The group commit after which the records have no gaps. A repair leaves gaps before it.
+    pub(super) const GAPLESS: &[u8] = b"gapless";
 }
 
 /// The options for opening a [`RocksStore`].

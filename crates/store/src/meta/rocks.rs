@@ -13,18 +13,23 @@
 
 mod repair;
 
+pub use repair::MetaRepair;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Direction, ErrorKind, IteratorMode,
-    Options, ReadOptions, WriteBatch, WriteOptions,
+    ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Direction, IteratorMode, Options,
+    ReadOptions, WriteBatch, WriteOptions,
 };
 
 use super::{MetaError, MetaKey, MetaSnapshot, MetaStore};
-use crate::rocks::directory::sync_directory;
+use crate::rocks::db::is_damage;
+use crate::rocks::directory::{require_readable, sync_directory};
 use crate::rocks::marker::Marker;
+use crate::rocks::open::{open_error, require_whole_manifest};
+use crate::salvage::files::Listing;
 use crate::{Gcn, StoreError, failpoint};
 
 /// The format version of this database.
@@ -84,6 +89,13 @@ impl RocksMeta {
 
     /// Opens the database and checks that it has every synced write.
     fn open_database(path: &Path) -> Result<Self, MetaError> {
+        if repair::is_interrupted(path) {
+            return Err(damaged(path, "a repair was interrupted"));
+        }
+        if has_content(path)? {
+            // Opening for writing deletes the tables that a damaged manifest does not list.
+            drop(open_to_read(path)?);
+        }
         let mut options = database_options();
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         std::fs::create_dir_all(path).map_err(|error| io(path, &error))?;
@@ -126,18 +138,9 @@ impl RocksMeta {
     /// # Errors
     /// The first problem found.
     pub fn check(path: &Path) -> Result<(), MetaError> {
-        // Fail early if the directory is missing, because opening would create it.
-        std::fs::read_dir(path).map_err(|error| io(path, &error))?;
-        let marked_gcn = Marker::read(path).map_err(|error| from_store_error(path, &error))?;
-        let mut options = database_options();
-        options.create_if_missing(false);
-        let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
-        // `false`: write-ahead log files are expected, and hold the newest writes.
-        let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
-            .map_err(|error| translate(path, &error))?;
-        if marked_gcn.is_some_and(|marked_gcn| Gcn(db.latest_sequence_number()) < marked_gcn) {
-            return Err(MetaError::Short { path: path.to_owned() });
-        }
+        let readable = require_readable(path, |file| !is_info_log(file));
+        readable.map_err(|error| from_store_error(path, &error))?;
+        let db = open_to_read(path)?;
         for family in FAMILIES.into_iter().filter_map(|name| db.cf_handle(name)) {
             for entry in db.iterator_cf(family, IteratorMode::Start) {
                 let (key, value) = entry.map_err(|error| translate(path, &error))?;
@@ -233,7 +236,7 @@ impl RocksMeta {
     }
 
     fn corrupt(&self, what: &str) -> MetaError {
-        MetaError::Damaged { path: self.path.clone(), what: what.to_owned() }
+        damaged(&self.path, what)
     }
 
     fn translated<T>(&self, result: Result<T, rocksdb::Error>) -> Result<T, MetaError> {
@@ -243,10 +246,7 @@ impl RocksMeta {
     /// Returns the number, part count and header of the newest snapshot.
     fn snapshot_entry(&self) -> Result<Option<(u64, u32, Vec<u8>)>, MetaError> {
         let Some(bytes) = self.read_state(SNAPSHOT_KEY)? else { return Ok(None) };
-        let split = bytes.split_first_chunk::<8>().and_then(|(number, rest)| {
-            let (parts, header) = rest.split_first_chunk::<4>()?;
-            Some((u64::from_le_bytes(*number), u32::from_le_bytes(*parts), header.to_vec()))
-        });
+        let split = parse_snapshot_entry(&bytes);
         split.map(Some).ok_or_else(|| self.corrupt("the snapshot entry is too short"))
     }
 }
@@ -359,11 +359,51 @@ impl std::fmt::Debug for RocksMeta {
     }
 }
 
+/// Returns whether the creation of the store in `path` was once completed.
+fn has_content(path: &Path) -> Result<bool, MetaError> {
+    let listing = Listing::of(path).map_err(|error| from_store_error(path, &error))?;
+    Ok(Marker::exists(path) || !listing.tables.is_empty())
+}
+
+/// Opens an existing database without changing it, and checks that it has every synced write.
+fn open_to_read(path: &Path) -> Result<DB, MetaError> {
+    if !path.exists() {
+        return Err(damaged(path, "it is missing"));
+    }
+    let marked_gcn = Marker::read(path).map_err(|error| from_store_error(path, &error))?;
+    require_whole_manifest(path).map_err(|error| from_store_error(path, &error))?;
+    let mut options = database_options();
+    options.create_if_missing(false);
+    options.create_missing_column_families(false);
+    let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
+    // `false`: write-ahead log files are expected, and hold the newest writes.
+    let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
+        .map_err(|error| from_store_error(path, &open_error(path, &error)))?;
+    if marked_gcn.is_some_and(|marked_gcn| Gcn(db.latest_sequence_number()) < marked_gcn) {
+        return Err(MetaError::Short { path: path.to_owned() });
+    }
+    Ok(db)
+}
+
+fn is_info_log(file: &Path) -> bool {
+    file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"LOG"))
+}
+
+fn damaged(path: &Path, what: &str) -> MetaError {
+    MetaError::Damaged { path: path.to_owned(), what: what.to_owned() }
+}
+
 const fn name(key: MetaKey) -> &'static [u8] {
     match key {
         MetaKey::Vote => b"vote",
         MetaKey::Purged => b"purged",
     }
+}
+
+fn parse_snapshot_entry(bytes: &[u8]) -> Option<(u64, u32, Vec<u8>)> {
+    let (number, rest) = bytes.split_first_chunk::<8>()?;
+    let (n_parts, header) = rest.split_first_chunk::<4>()?;
+    Some((u64::from_le_bytes(*number), u32::from_le_bytes(*n_parts), header.to_vec()))
 }
 
 fn part_key(number: u64, part: u32) -> [u8; 12] {
@@ -434,6 +474,7 @@ fn from_store_error(path: &Path, error: &StoreError) -> MetaError {
     let (path, reason) = (path.to_owned(), error.to_string());
     match error {
         StoreError::DiskFull { .. } => MetaError::Full { path, reason },
+        StoreError::Damaged { what, detail } => damaged(&path, &format!("{what}: {detail}")),
         _ => MetaError::Io { path, reason },
     }
 }
@@ -441,9 +482,11 @@ fn from_store_error(path: &Path, error: &StoreError) -> MetaError {
 /// Classifies a RocksDB error.
 fn translate(path: &Path, error: &rocksdb::Error) -> MetaError {
     let (path, text) = (path.to_owned(), error.to_string());
-    match error.kind() {
-        ErrorKind::Corruption => MetaError::Damaged { path, what: text },
-        _ if text.contains("No space left") => MetaError::Full { path, reason: text },
-        _ => MetaError::Io { path, reason: text },
+    if is_damage(error) {
+        MetaError::Damaged { path, what: text }
+    } else if text.contains("No space left") {
+        MetaError::Full { path, reason: text }
+    } else {
+        MetaError::Io { path, reason: text }
     }
 }

@@ -160,7 +160,7 @@ fn corrupt_synced_entry_prevents_opening() {
     let copy = copy_as_if_killed(&temp);
     let mut bytes = std::fs::read(newest_wal(&copy)).unwrap();
     let at = bytes.windows(3).position(|window| window == b"two").unwrap();
-    bytes[at] ^= 1;
+    bytes[at] ^= 0xff;
     std::fs::write(newest_wal(&copy), bytes).unwrap();
     assert_eq!(RocksMeta::check(&copy.0), Err(MetaError::Short { path: copy.0.clone() }));
     // A failed open must not make the next one succeed.
@@ -182,7 +182,7 @@ fn corrupt_table(of: &Path, content: &[u8]) {
         let mut bytes = std::fs::read(&path).unwrap();
         let at = bytes.windows(content.len()).position(|window| window == content);
         if let Some(at) = at.filter(|_| path.extension().is_some_and(|e| e == "sst")) {
-            bytes[at] ^= 1;
+            bytes[at] ^= 0xff;
             return std::fs::write(&path, bytes).unwrap();
         }
     }
@@ -209,11 +209,49 @@ fn repair_keeps_consistent_remainder() {
     let store = RocksMeta::open(&path).unwrap();
     assert_eq!((store.starts(), store.snapshot().unwrap()), (3, Some(kept)));
     assert_eq!(store.get(MetaKey::Vote).unwrap().as_deref(), Some(&b"vote"[..]));
-    assert_eq!(log_of(&store), [], "both are in one block");
+    assert_eq!(log_of(&store), entries(&[(7, b"the seventh")]));
     drop(store);
     corrupt_table(&path, b"header");
     assert!(RocksMeta::repair(&path).unwrap_err().is_corruption(), "no usable data is left");
     assert!(path.exists());
+}
+
+#[test]
+fn damaged_manifest_or_current_deletes_no_table_and_is_repaired_without_loss() {
+    let temp = TempDir::new();
+    for index in 0..2 {
+        temp.open().append(index, &[b"entry"]).unwrap();
+    }
+    let files = std::fs::read_dir(&temp.0).unwrap().map(|file| file.unwrap().file_name());
+    let manifest = files.filter(|name| name.to_string_lossy().starts_with("MANIFEST")).max();
+    for name in [manifest.unwrap(), "CURRENT".into()] {
+        let intact = std::fs::read(temp.0.join(&name)).unwrap();
+        let cuts = (0..intact.len()).step_by(intact.len().div_ceil(16)).map(Some);
+        for cut in cuts.chain([None]) {
+            let copy = copy_as_if_killed(&temp);
+            match cut {
+                Some(len) => std::fs::write(copy.0.join(&name), &intact[..len]).unwrap(),
+                None => std::fs::remove_file(copy.0.join(&name)).unwrap(),
+            }
+            if let Err(error) = RocksMeta::open(&copy.0) {
+                assert!(error.is_corruption(), "{name:?} cut at {cut:?}: {error}");
+                std::fs::remove_dir_all(RocksMeta::repair(&copy.0).unwrap()).unwrap();
+            }
+            let expected = entries(&[(0, b"entry"), (1, b"entry")]);
+            assert_eq!(log_of(&copy.open()), expected, "{name:?} cut at {cut:?}");
+        }
+    }
+}
+
+#[test]
+fn interrupted_repair_prevents_opening_and_is_completed_by_the_next() {
+    let temp = TempDir::new();
+    let path = temp.0.join("meta");
+    RocksMeta::open(&path).unwrap().append(0, &[b"entry"]).unwrap();
+    std::fs::rename(&path, path.with_extension("repaired")).unwrap();
+    assert!(RocksMeta::open(&path).unwrap_err().is_corruption());
+    RocksMeta::repair(&path).unwrap();
+    assert_eq!(log_of(&RocksMeta::open(&path).unwrap()), entries(&[(0, b"entry")]));
 }
 
 #[test]

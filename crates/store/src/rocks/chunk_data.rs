@@ -183,7 +183,7 @@ pub(super) fn follow_pointer(
 
 /// Returns the key for a pointer's checksum. It differs from the chunk's key, so that a pointer and
 /// chunk data cannot be confused.
-fn pointer_key(name: &[u8; CHUNK_KEY]) -> Vec<u8> {
+pub(super) fn pointer_key(name: &[u8; CHUNK_KEY]) -> Vec<u8> {
     [name.as_slice(), b"in a record"].concat()
 }
 

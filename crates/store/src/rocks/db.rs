@@ -46,14 +46,6 @@ impl Db {
         Ok(Self { db })
     }
 
-    /// Opens a salvage copy, which may lack log files that the manifest lists.
-    pub(super) fn open_copy(path: &Path, options: &RocksOptions) -> Result<Self, rocksdb::Error> {
-        let mut database = columns::database(options)?;
-        database.set_track_and_verify_wals_in_manifest(false);
-        let db = DB::open_cf_descriptors(&database, path, columns::descriptors(options))?;
-        Ok(Self { db })
-    }
-
     /// Opens the database read-only, including its write-ahead log. Only RocksDB's info log is
     /// written.
     pub(super) fn open_read_only(
@@ -157,11 +149,19 @@ pub(super) fn store_error(doing: &'static str, error: &rocksdb::Error) -> StoreE
     let detail = error.to_string();
     match error.kind() {
         ErrorKind::IOError if is_full(&detail) => StoreError::DiskFull { doing, detail },
-        ErrorKind::Corruption => {
+        _ if is_damage(error) => {
             StoreError::corrupt(format_args!("the database ({doing})"), detail)
         }
         _ => StoreError::Io { doing, detail },
     }
+}
+
+/// Returns whether RocksDB has met data that is corrupt, unreadable or missing.
+pub(crate) fn is_damage(error: &rocksdb::Error) -> bool {
+    const READS: [&str; 3] = ["While pread", "While reading file", "While open a file for random"];
+    const CAUSES: [&str; 3] = ["Input/output error", "Bad message", "No such file"];
+    let has_one_of = |texts: [&str; 3]| texts.iter().any(|text| error.as_ref().contains(text));
+    error.kind() == ErrorKind::Corruption || has_one_of(READS) && has_one_of(CAUSES)
 }
 
 fn is_full(detail: &str) -> bool {

@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use crate::salvage::files::read_through;
 use crate::{FORMAT, StoreError, StoreId};
 
 const FORMAT_FILE: &str = "FORMAT";
@@ -104,12 +105,11 @@ pub(super) fn identity(directory: &Path) -> Result<Option<Identity>, StoreError>
         Ok(text) => String::from_utf8_lossy(&text).into_owned(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             if database(directory).exists() {
-                let found = "without a format file".to_owned();
-                return Err(StoreError::OtherFormat { path: directory.into(), found });
+                return Err(StoreError::corrupt("the format file", "it is missing"));
             }
             return Ok(None);
         }
-        Err(error) => return Err(StoreError::from_io("reading the format file", &error)),
+        Err(error) => return Err(StoreError::from_read("the format file", &error)),
     };
     let mut lines = text.lines();
     if lines.next() != Some(TITLE) {
@@ -117,8 +117,10 @@ pub(super) fn identity(directory: &Path) -> Result<Option<Identity>, StoreError>
     }
     let field = |line: Option<&str>, name: &str| Some(line?.strip_prefix(name)?.trim().to_owned());
     let found = field(lines.next(), "format").unwrap_or_default();
-    let Ok(format @ 1..=FORMAT) = found.parse() else {
-        return Err(StoreError::OtherFormat { path: directory.into(), found });
+    let format = match found.parse() {
+        Ok(format @ 1..=FORMAT) => format,
+        Ok(0) | Err(_) => return Err(StoreError::corrupt("the format file", "invalid version")),
+        Ok(_) => return Err(StoreError::OtherFormat { path: directory.into(), found }),
     };
     let id = field(lines.next(), "id").and_then(|id| u128::from_str_radix(&id, 16).ok());
     match id {
@@ -162,6 +164,23 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
     };
     copied().map_err(|e| StoreError::from_io("copying the store", &e))?;
     sync_directory(to)
+}
+
+/// Reads the files of a directory that `is_wanted` selects.
+///
+/// # Errors
+/// `Damaged` if the disk cannot read one of them.
+pub(crate) fn require_readable(
+    directory: &Path,
+    is_wanted: impl Fn(&Path) -> bool,
+) -> Result<(), StoreError> {
+    let paths =
+        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|file| file.path());
+    for path in paths.filter(|path| path.is_file() && is_wanted(path)) {
+        let read = File::open(&path).and_then(|mut file| read_through(&mut file));
+        read.map_err(|error| StoreError::from_read(&path.display().to_string(), &error))?;
+    }
+    Ok(())
 }
 
 /// Removes a directory recursively if it exists.

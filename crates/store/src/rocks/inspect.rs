@@ -6,9 +6,12 @@ use std::path::Path;
 use super::columns::Column;
 use super::db::Db;
 use super::marker::Marker;
-use super::open::{carried_marks, commit_log, last_record, open_error};
+use super::open::{
+    carried_marks, commit_log, first_gap, last_record, open_error, read_mark,
+    require_whole_manifest,
+};
 use super::window::Window;
-use super::{RocksOptions, chunk_data, directory, ref_keys, required_value, rollback, walk};
+use super::{RocksOptions, chunk_data, directory, mark, ref_keys, required_value, rollback, walk};
 use crate::commit_log::{CommitLog, Record};
 use crate::keys::number;
 use crate::{BodyId, Gcn, ReadError, StoreError, StoreId, StoredItem, frame};
@@ -72,7 +75,15 @@ impl CheckReport {
         }
     }
 
-    /// Records a corrupt or missing item and returns `None` for it. Disk errors are propagated.
+    pub(super) fn add_gap(&mut self, first_missing: Option<Gcn>) {
+        if let Some(gcn) = first_missing {
+            let detail = format!("group commit {gcn} is missing, and later ones may be too");
+            self.add_corruption("the commit log", detail);
+        }
+    }
+
+    /// Records a corrupt, unreadable or missing item and returns `None` for it. Other disk errors
+    /// are propagated.
     pub(super) fn record_result<T>(
         &mut self,
         result: Result<T, ReadError>,
@@ -85,6 +96,16 @@ impl CheckReport {
             }
             Err(ReadError::Missing { place }) => {
                 self.add_corruption(place, "not found");
+                Ok(None)
+            }
+            Err(ReadError::Store(StoreError::Damaged { what, detail })) => {
+                self.add_corruption(what, detail);
+                Ok(None)
+            }
+            Err(ReadError::Store(StoreError::Io { doing, detail }))
+                if detail.contains("Input/output error") =>
+            {
+                self.add_corruption(doing, detail);
                 Ok(None)
             }
             Err(ReadError::Store(error)) => Err(error),
@@ -116,21 +137,35 @@ impl std::fmt::Display for CheckReport {
 /// `Locked`, `OtherFormat`, disk errors, and `Damaged` if the database cannot be read at all.
 pub fn check(directory: &Path) -> Result<CheckReport, StoreError> {
     let _lock = directory::lock(directory)?;
-    if directory::identity(directory)?.is_none() {
+    let Some(identity) = directory::identity(directory)? else {
         return Err(StoreError::corrupt("the store", "no store found in this directory"));
-    }
+    };
     rollback::undo_interrupted(directory)?;
     let marked_gcn = Marker::read(directory)?;
     let options = RocksOptions::new(StoreId(0));
     let database = directory::database(directory);
+    require_whole_manifest(&database)?;
     let db =
         Db::open_read_only(&database, &options).map_err(|error| open_error(directory, &error))?;
     let log = contiguous_log(&db, &database, &options)?;
-    inspect(&db, &database, log.records(), marked_gcn)
+    let mut report = inspect(&db, &database, log.records(), marked_gcn)?;
+    if report.is_intact() {
+        let mut gcns: Vec<Gcn> = log.records().iter().map(|record| record.gcn).collect();
+        let mut note = |name: &[u8], _: &[u8]| gcns.extend(number(name).map(Gcn));
+        walk::salvage(&db, Column::Log, &mut note, &mut |_| {});
+        report.add_gap(first_gap(&db, gcns, marked_gcn.unwrap_or_default())?);
+    }
+    if read_mark(&db, mark::ID)?.as_deref() != Some(&identity.id.0.to_be_bytes()) {
+        report.add_corruption("the format file", "its store id differs from the database's");
+    }
+    if marked_gcn.is_none() {
+        report.add_corruption("the durable marker", "no readable content");
+    }
+    Ok(report)
 }
 
 /// Loads the commit log up to its first gap, tolerating corruption in the database.
-pub(super) fn contiguous_log(
+fn contiguous_log(
     db: &Db,
     database: &Path,
     options: &RocksOptions,

@@ -36,23 +36,18 @@ impl Marker {
         match std::fs::read(directory.join(FILE)) {
             Ok(bytes) => Ok(OFFSETS.iter().filter_map(|at| parse(&bytes, *at)).max()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StoreError::from_io("reading the durable marker", &error)),
+            Err(error) => Err(StoreError::from_read("the durable marker", &error)),
         }
     }
 
     /// Returns whether the marker file exists. Writing it is the last step in creating a store.
-    pub(super) fn exists(directory: &Path) -> bool {
+    pub(crate) fn exists(directory: &Path) -> bool {
         directory.join(FILE).exists()
     }
 
-    /// Removes the marker in `directory`, if any, which disables the check for lost writes.
-    pub(crate) fn remove(directory: &Path) -> Result<(), StoreError> {
-        match std::fs::remove_file(directory.join(FILE)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(StoreError::from_io("removing the durable marker", &error))
-            }
-            _ => Ok(()),
-        }
+    /// Replaces the marker in `directory` with a new file, whatever its state.
+    pub(super) fn replace(directory: &Path, gcn: Gcn) -> Result<(), StoreError> {
+        create(directory, gcn)
     }
 
     /// Opens the marker for writing and sets it to `gcn`.

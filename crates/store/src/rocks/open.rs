@@ -23,6 +23,7 @@ use super::{
 use crate::commit_log::CommitLog;
 use crate::frame::ChunkAddress;
 use crate::keys::number;
+use crate::salvage::{self, files::Listing};
 use crate::segments::{Kind, OnCorruption, Segments};
 use crate::{FORMAT, Gcn, StoreError, StoreId, failpoint};
 
@@ -65,6 +66,12 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
         let ended = segments.begin(last.next()).and_then(|()| segments.sync());
         ended.map_err(|e| StoreError::from_io("truncating the commit log", &e))?;
     }
+    if read_mark(&db, mark::GAPLESS)?.is_none() {
+        // An earlier release does not record whether a repair has left gaps.
+        let mut marks = WriteBatch::default();
+        marks.put_cf(db.handle(Column::Default), mark::GAPLESS, last.0.to_be_bytes());
+        write_marks(&db, marks)?;
+    }
     if format < FORMAT {
         // Upgrade the format before writing anything that an older version would miss.
         directory::set_identity(path, id)?;
@@ -98,12 +105,17 @@ fn database(
 ) -> Result<(Db, Loaded), StoreError> {
     let database = directory::database(path);
     let Some(marked_gcn) = marked_gcn else {
+        if !Listing::of(&database)?.tables.is_empty() {
+            // An interrupted creation has no tables, and repeating it could delete them.
+            return Err(StoreError::corrupt("the durable marker", "it is missing"));
+        }
         let db = Db::open(&database, options, IfMissing::Create);
         let db = db.map_err(|error| open_error(path, &error))?;
         initialise(&db, id)?;
         let loaded = load(&db, &database, options, id)?;
         return Ok((db, loaded));
     };
+    require_whole_manifest(&database)?;
     rollback::save(path)?;
     failpoint::pass("open-kept");
     let opened = Db::open(&database, options, IfMissing::Fail)
@@ -112,7 +124,15 @@ fn database(
             let loaded = load(&db, &database, options, id)?;
             failpoint::pass("open-opened");
             let last = loaded.writer.last;
-            if last < marked_gcn { Err(too_short(last, marked_gcn)) } else { Ok((db, loaded)) }
+            if last < marked_gcn {
+                return Err(too_short(last, marked_gcn));
+            }
+            let Writer { window, log, .. } = &loaded.writer;
+            let gcns = window.upto(last).chain(log.records().iter().map(|record| record.gcn));
+            match first_gap(&db, gcns.collect(), marked_gcn)? {
+                Some(gap) => Err(too_short(Gcn(gap.0 - 1), marked_gcn)),
+                None => Ok((db, loaded)),
+            }
         });
     match opened {
         Ok(opened) => {
@@ -122,6 +142,40 @@ fn database(
         }
         Err(error) => rollback::restore(path).and(Err(error)),
     }
+}
+
+/// Refuses a database whose manifest has lost its end.
+pub(crate) fn require_whole_manifest(database: &Path) -> Result<(), StoreError> {
+    if salvage::is_manifest_truncated(database)? {
+        return Err(StoreError::corrupt("the database's manifest", "it is truncated"));
+    }
+    Ok(())
+}
+
+/// Returns the first unretired group commit up to `marked_gcn` whose record is not among `found`.
+/// A store of an earlier release does not say which gaps a repair has left, and passes.
+pub(super) fn first_gap(
+    db: &Db,
+    found: Vec<Gcn>,
+    marked_gcn: Gcn,
+) -> Result<Option<Gcn>, StoreError> {
+    if read_mark(db, mark::GAPLESS)?.is_none() {
+        return Ok(None);
+    }
+    first_possible_gap(db, found, marked_gcn)
+}
+
+/// Like [`first_gap`], but takes no gap for that of a repair unless the store says so.
+pub(super) fn first_possible_gap(
+    db: &Db,
+    mut found: Vec<Gcn>,
+    marked_gcn: Gcn,
+) -> Result<Option<Gcn>, StoreError> {
+    let gapless = read_mark(db, mark::GAPLESS)?.and_then(|bytes| number(&bytes)).unwrap_or(0);
+    let (retired, _) = carried_marks(db)?;
+    found.sort_unstable();
+    let mut expected = (retired.0.max(gapless) + 1..=marked_gcn.0).map(Gcn);
+    Ok(expected.find(|gcn| found.binary_search(gcn).is_err()))
 }
 
 /// Returns the last group commit whose record is in the database.
@@ -137,7 +191,7 @@ fn too_short(found: Gcn, marked_gcn: Gcn) -> StoreError {
 
 /// Converts the error of opening an existing database. Anything but a lock or operating system
 /// error counts as corruption.
-pub(super) fn open_error(path: &Path, error: &rocksdb::Error) -> StoreError {
+pub(crate) fn open_error(path: &Path, error: &rocksdb::Error) -> StoreError {
     const OS_ERRORS: [&str; 4] =
         ["Input/output error", "Permission denied", "Too many open files", "Read-only file system"];
     let detail = error.to_string();
@@ -161,10 +215,15 @@ pub(super) fn initialise(db: &Db, id: StoreId) -> Result<(), StoreError> {
     let mut marks = WriteBatch::default();
     marks.put_cf(column, mark::FORMAT, FORMAT.to_be_bytes());
     marks.put_cf(column, mark::ID, id.0.to_be_bytes());
+    marks.put_cf(column, mark::GAPLESS, 0_u64.to_be_bytes());
+    write_marks(db, marks)
+}
+
+fn write_marks(db: &Db, marks: WriteBatch) -> Result<(), StoreError> {
     let mut sync_write = WriteOptions::default();
     sync_write.set_sync(true);
-    let made = db.db.write_opt(marks, &sync_write);
-    made.map_err(|error| store_error("creating the store", &error))
+    let written = db.db.write_opt(marks, &sync_write);
+    written.map_err(|error| store_error("writing the store's metadata", &error))
 }
 
 fn load(
@@ -198,7 +257,7 @@ fn load(
     })?;
     let last = window.last().max(log.last()).unwrap_or(retired);
     let data = Segments::open(database, Kind::Chunks, CHUNK_SEGMENT_FACTOR * options.segment_bytes);
-    let data = data.map_err(|e| StoreError::from_io("opening the chunk segments", &e))?;
+    let data = data.map_err(|e| StoreError::from_read("a chunk segment", &e))?;
     let chunks = load_chunks(db, &data, &log.segments)?;
     let next_slot = slot_mark;
     let writer = Writer { last, retired, next_slot, slot_mark, window, log, chunks, has_refs };
@@ -242,7 +301,7 @@ pub(super) fn commit_log(
     Ok((log, LogEnd::BeforeGap))
 }
 
-fn read_mark(db: &Db, name: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+pub(super) fn read_mark(db: &Db, name: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     let value = db.get(Column::Default, name);
     let value = value.map_err(|error| store_error("reading the store's metadata", &error))?;
     Ok(value.map(|value| value.to_vec()))

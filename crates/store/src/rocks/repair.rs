@@ -1,24 +1,32 @@
 //! Repairs the message store: copies every item with a valid checksum to a new database that
 //! replaces the corrupt one. The corrupt database is kept and never written.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod source;
+
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
-use rocksdb::{DB, WriteBatch};
+use rocksdb::WriteBatch;
 
-use super::columns::{self, Column};
+use self::source::Source;
+use super::columns::Column;
 use super::db::{Db, IfMissing, Scan, store_error};
-use super::inspect::{contiguous_log, walk_column};
+use super::inspect::{inspect, walk_column};
 use super::marker::Marker;
-use super::open::{carried_marks, initialise, last_record, open_error};
+use super::open::{carried_marks, first_possible_gap, initialise, last_record, read_mark};
 use super::{
     CheckReport, RocksOptions, chunk_data, directory, into_store_error, mark, ref_keys,
     required_value, rollback, walk,
 };
-use crate::commit_log::{CommitLog, Record};
+use crate::commit_log::CommitLog;
 use crate::frame::{self, ChunkAddress};
 use crate::segments::{Kind, OnCorruption, Segments};
-use crate::{BodyId, ChunkIndex, ChunkKey, Gcn, Slot, StoreError, StoreId, StoredItem, keys};
+use crate::{
+    BodyId, ChunkIndex, ChunkKey, Gcn, SLOT_STEP, Slot, SlotRescue, StoreError, StoreId,
+    StoredItem, keys,
+};
+
+const OPERATION: &str = "repairing the store";
 
 /// The size of the write batches for the new database.
 const STEP_BYTES: usize = 4 << 20;
@@ -36,70 +44,77 @@ pub struct RepairReport {
 }
 
 /// Repairs the store in `directory`, which must not be open. Needs free space for all data that is
-/// kept. Running it again restarts or completes an interrupted repair.
+/// kept, and once more for the part of it in RocksDB. Running it again restarts or completes an
+/// interrupted repair.
 ///
 /// # Errors
-/// `Locked`, `OtherFormat`, disk errors, and `Damaged` if nothing can be read at all.
+/// `Locked`, `OtherFormat`, disk errors, and `Damaged` if the directory holds no store.
 pub fn repair(directory: &Path, new_id: StoreId) -> Result<RepairReport, StoreError> {
-    let _lock = directory::lock(directory)?;
-    if directory::identity(directory)?.is_none() {
+    if matches!(directory::identity(directory), Ok(None)) {
         return Err(StoreError::corrupt("the store", "no store found in this directory"));
     }
+    run(directory, new_id, None)
+}
+
+/// Like [`repair`], and has `rescue` replace lost checkpoints. A store that has provably lost
+/// nothing keeps its id, and a missing store becomes an empty one.
+///
+/// # Errors
+/// `Locked`, `OtherFormat` and disk errors.
+#[doc(hidden)]
+pub fn repair_with_rescue(
+    directory: &Path,
+    new_id: StoreId,
+    rescue: &dyn SlotRescue,
+) -> Result<RepairReport, StoreError> {
+    run(directory, new_id, Some(rescue))
+}
+
+fn run(
+    directory: &Path,
+    new_id: StoreId,
+    rescue: Option<&dyn SlotRescue>,
+) -> Result<RepairReport, StoreError> {
+    let _lock = directory::lock(directory)?;
+    // The database has the id too, so the format file only has to rule out a newer format.
+    unless_damaged(directory::identity(directory))?;
     rollback::undo_interrupted(directory)?;
-    let marked_gcn = Marker::read(directory)?.unwrap_or_default();
-    let (old, new) = (directory::database(directory), directory.join("db.repaired"));
-    let (options, doing) = (RocksOptions::new(new_id), "repairing the store");
-    let kept = if old.exists() || !new.exists() {
+    let old = directory::database(directory);
+    let new = directory.join("db.repaired");
+    let scratch = directory.join("db.salvage");
+    let options = RocksOptions::new(new_id);
+    let mut kept = CheckReport::default();
+    if old.exists() || !new.exists() {
+        std::fs::create_dir_all(&old).map_err(|e| StoreError::from_io(OPERATION, &e))?;
         directory::remove(&new)?;
-        let source = open_source(directory, &options)?;
-        let target = Db::open(&new, &options, IfMissing::Create)
-            .map_err(|error| store_error(doing, &error))?;
+        directory::remove(&scratch)?;
+        let marked_gcn = unless_damaged(Marker::read(directory))?.unwrap_or_default();
+        let source = Source::gather(&old, scratch.clone(), &options)?;
+        let target = Db::open(&new, &options, IfMissing::Create);
+        let target = target.map_err(|error| store_error(OPERATION, &error))?;
         initialise(&target, new_id)?;
-        let (retired, _) = carried_marks(&source).unwrap_or_default();
-        let log = CommitLog::open(&old, options.segment_bytes, retired, OnCorruption::Continue)?;
-        let mut repairer = Repairer::new(&source, &old, target);
-        let contiguous = contiguous_log(&source, &old, &options)?;
-        let contiguous = contiguous.last().unwrap_or_default().max(last_record(&source)?);
-        if contiguous < marked_gcn {
-            // Report the gap even if later records exist: the missing ones may be in no table, and
-            // then nothing else would report them.
-            let detail =
-                format!("some of group commits {} to {marked_gcn} are missing", contiguous.next());
-            repairer.report.add_corruption("the commit log", detail);
-        }
-        repairer.copy_all(log.records(), marked_gcn)?;
-        repairer.report
+        kept = Repairer::new(&source, target, rescue).copy_all(&source, marked_gcn)?;
     } else {
         // An interrupted repair has already moved the corrupt database aside.
-        CheckReport::default()
-    };
-    directory::remove(&directory.join("db.salvage"))?;
+        kept.add_corruption("the report of an interrupted repair", "its losses are unknown");
+    }
+    directory::remove(&scratch)?;
+    let (id, last) = verify(&new, &options)?;
     let damaged = set_aside(directory)?;
-    std::fs::rename(&new, &old).map_err(|e| StoreError::from_io(doing, &e))?;
-    directory::sync_directory(directory)?;
-    let (id, last) = identity_inside(&old, &options)?;
+    // Until the rename, the store does not open, and the next repair continues here.
     directory::set_identity(directory, id)?;
-    Marker::open(directory, last)?;
+    Marker::replace(directory, last)?;
+    std::fs::rename(&new, &old).map_err(|e| StoreError::from_io(OPERATION, &e))?;
+    directory::sync_directory(directory)?;
     Ok(RepairReport { kept: CheckReport { last, ..kept }, id, damaged })
 }
 
-/// Opens the corrupt database read-only. Failing that, opens a copy, if necessary with a rebuilt
-/// manifest.
-fn open_source(directory: &Path, options: &RocksOptions) -> Result<Db, StoreError> {
-    let database = directory::database(directory);
-    if let Ok(db) = Db::open_read_only(&database, options) {
-        return Ok(db);
+/// Treats a corrupt file as absent.
+fn unless_damaged<T>(read: Result<Option<T>, StoreError>) -> Result<Option<T>, StoreError> {
+    match read {
+        Err(StoreError::Damaged { .. }) => Ok(None),
+        read => read,
     }
-    let copy = directory.join("db.salvage");
-    directory::remove(&copy)?;
-    directory::copy(&database, &copy)?;
-    if let Ok(db) = Db::open_copy(&copy, options) {
-        return Ok(db);
-    }
-    columns::database(options)
-        .and_then(|options| DB::repair(&options, &copy))
-        .and_then(|()| Db::open_read_only(&copy, options))
-        .map_err(|error| open_error(directory, &error))
 }
 
 /// Renames the corrupt database to an unused name and returns that path.
@@ -118,25 +133,36 @@ fn set_aside(directory: &Path) -> Result<PathBuf, StoreError> {
     }
 }
 
-fn identity_inside(database: &Path, options: &RocksOptions) -> Result<(StoreId, Gcn), StoreError> {
-    let db = Db::open_read_only(database, options)
-        .map_err(|error| store_error("reading the repaired store", &error))?;
-    let id = db.get(Column::Default, mark::ID);
-    let id = id.map_err(|error| store_error("reading the repaired store", &error))?;
-    let id = id.and_then(|id| Some(u128::from_be_bytes(id.as_ref().try_into().ok()?)));
-    match id {
-        Some(id) => Ok((StoreId(id), last_record(&db)?)),
-        None => Err(StoreError::corrupt("the repaired store", "missing store id")),
+/// Reads the new database back, and returns its id and last group commit.
+fn verify(database: &Path, options: &RocksOptions) -> Result<(StoreId, Gcn), StoreError> {
+    const DOING: &str = "reading the repaired store back";
+    let db = Db::open_read_only(database, options).map_err(|error| store_error(DOING, &error))?;
+    let report = inspect(&db, database, &[].into(), None)?;
+    match stored_id(&db)? {
+        Some(id) if report.is_intact() => Ok((id, report.last)),
+        _ => Err(StoreError::Io { doing: DOING, detail: report.to_string() }),
     }
+}
+
+fn stored_id(db: &Db) -> Result<Option<StoreId>, StoreError> {
+    let bytes = read_mark(db, mark::ID)?.and_then(|id| id.try_into().ok());
+    Ok(bytes.map(|bytes| StoreId(u128::from_be_bytes(bytes))))
 }
 
 struct Repairer<'a> {
     source: &'a Db,
-    /// The corrupt database's directory, which holds the segments.
+    /// The directory of the segments.
     directory: &'a Path,
+    rescue: Option<&'a dyn SlotRescue>,
     target: Db,
     ops: WriteBatch,
     report: CheckReport,
+    /// The last retired record. Earlier ones can reappear if their tombstones are lost.
+    retired: Gcn,
+    /// The records that are kept.
+    gcns: Vec<Gcn>,
+    /// The slots that have records or chunks, with the latter.
+    contents: BTreeMap<Slot, Vec<(ChunkKey, ChunkIndex)>>,
     /// One more than the highest slot that is kept.
     slots: u64,
     /// The number of lost chunks and bodies whose index entry or reference is intact.
@@ -144,41 +170,106 @@ struct Repairer<'a> {
 }
 
 impl<'a> Repairer<'a> {
-    fn new(source: &'a Db, directory: &'a Path, target: Db) -> Self {
-        let (ops, report) = (WriteBatch::default(), CheckReport::default());
-        Self { source, directory, target, ops, report, slots: 0, unreadable: 0 }
+    fn new(source: &'a Source, target: Db, rescue: Option<&'a dyn SlotRescue>) -> Self {
+        let mut report = CheckReport::default();
+        for file in &source.findings.damaged {
+            report.add_corruption(&file.what, &file.detail);
+        }
+        Self {
+            source: &source.db,
+            directory: &source.directory,
+            rescue,
+            target,
+            ops: WriteBatch::default(),
+            report,
+            retired: Gcn(0),
+            gcns: Vec::new(),
+            contents: BTreeMap::new(),
+            slots: 0,
+            unreadable: 0,
+        }
     }
 
-    /// Copies all readable data to the new database. `logged` holds the records of the commit log.
-    fn copy_all(&mut self, logged: &VecDeque<Record>, marked_gcn: Gcn) -> Result<(), StoreError> {
-        let found = last_record(self.source).unwrap_or_default();
-        let found = logged.iter().map(|record| record.gcn).fold(found, Gcn::max);
-        let last = found.max(marked_gcn);
-        self.each(Column::Log, Self::record)?;
-        for record in logged {
-            let Some(content) = self.report.record_result(record.read())? else { continue };
-            self.report.records += 1;
-            let (name, mut content) = (record.gcn.0.to_be_bytes(), Vec::from(content));
-            frame::seal(&name, &mut content);
-            self.put(Column::Log, &name, &content)?;
+    /// Copies all readable data to the new database, and syncs it.
+    fn copy_all(mut self, source: &Source, marked_gcn: Gcn) -> Result<CheckReport, StoreError> {
+        let (retired, reserved_slots) = carried_marks(self.source)?;
+        self.retired = retired;
+        let last = self.records(marked_gcn)?;
+        self.each(Column::Checkpoint, Self::checkpoint)?;
+        // A truncated write-ahead log shows only in the records that are missing after its end.
+        let last_batch = last_record(self.source)?;
+        let n_later = self.gcns.iter().filter(|gcn| **gcn > last_batch).count() as u64;
+        let may_lack_batches = last_batch.0 + n_later < last.0;
+        let unindexed_after = match source.has_lost_part_of(Column::ChunkIndex) {
+            true => Some(Gcn(0)),
+            false => may_lack_batches.then_some(last_batch),
+        };
+        self.chunks(unindexed_after)?;
+        self.bodies()?;
+        if let Some(rescue) = self.rescue {
+            if may_lack_batches || !source.findings.damaged.is_empty() {
+                self.replace_checkpoints(rescue)?;
+            }
+            let is_complete = self.report.is_intact() && source.findings.has_manifest;
+            if let Some(id) = stored_id(self.source)?.filter(|_| is_complete) {
+                self.put(Column::Default, mark::ID, &id.0.to_be_bytes())?;
+            }
         }
+        let slots = reserved_slots.max(self.slots.next_multiple_of(SLOT_STEP));
+        self.put(Column::Default, mark::RETIRED, &retired.0.to_be_bytes())?;
+        self.put(Column::Default, mark::SLOTS, &slots.to_be_bytes())?;
+        self.put(Column::Default, mark::GAPLESS, &last.0.to_be_bytes())?;
+        self.flush()?;
+        self.target.db.flush_wal(true).map_err(|error| store_error(OPERATION, &error))?;
+        Ok(self.report)
+    }
+
+    /// Copies the records of the database and of the commit log. Returns the last group commit.
+    fn records(&mut self, marked_gcn: Gcn) -> Result<Gcn, StoreError> {
+        self.each(Column::Log, Self::record)?;
+        let log = CommitLog::open(self.directory, 0, self.retired, OnCorruption::Continue)?;
+        for record in log.records() {
+            let Some(content) = self.report.record_result(record.read())? else { continue };
+            let name = record.gcn.0.to_be_bytes();
+            let mut value = Vec::from(content);
+            frame::seal(&name, &mut value);
+            self.record(&name, &value)?;
+        }
+        let found = self.gcns.iter().copied().max().unwrap_or_default();
+        let gap = first_possible_gap(self.source, self.gcns.clone(), marked_gcn)?;
+        self.report.add_gap(gap.or_else(|| (found < marked_gcn).then(|| found.next())));
+        // Write an empty record, so that numbers that were durable are not reused.
+        let after_retired = if self.retired == Gcn(0) { Gcn(0) } else { self.retired.next() };
+        let last = found.max(marked_gcn).max(after_retired).max(last_record(self.source)?);
         if found < last {
-            // Write an empty record, so that numbers that were durable are not reused.
             let name = last.0.to_be_bytes();
             let mut empty = Vec::new();
             frame::seal(&name, &mut empty);
             self.put(Column::Log, &name, &empty)?;
         }
-        self.each(Column::Checkpoint, Self::checkpoint)?;
-        self.chunks()?;
-        self.bodies()?;
-        let (retired, slots) = carried_marks(self.source).unwrap_or_default();
-        let slots = slots.max(self.slots);
-        self.put(Column::Default, mark::RETIRED, &retired.0.to_be_bytes())?;
-        self.put(Column::Default, mark::SLOTS, &slots.to_be_bytes())?;
+        Ok(last)
+    }
+
+    /// Gives each slot with messages a checkpoint that accounts for them.
+    fn replace_checkpoints(&mut self, rescue: &dyn SlotRescue) -> Result<(), StoreError> {
         self.flush()?;
-        let synced = self.target.db.flush_wal(true);
-        synced.map_err(|error| store_error("repairing the store", &error))
+        for (slot, chunks) in std::mem::take(&mut self.contents) {
+            let name = slot.0.to_be_bytes();
+            let found = self.target.get(Column::Checkpoint, &name);
+            let found = found.map_err(|error| store_error(OPERATION, &error))?.map(|v| v.to_vec());
+            let state = found.as_deref().and_then(|value| {
+                walk::checkpoint(&name, value).ok().map(|(_, len)| &value[..len])
+            });
+            let Some(mut replacement) = rescue.replacement(state, &chunks) else { continue };
+            let outcome = match state {
+                Some(_) => "it is outdated; the queue may deliver consumed or delayed messages",
+                None => "it is missing; the next start saves the messages in `set-aside`",
+            };
+            self.report.add_corruption(StoredItem::Checkpoint(slot), outcome);
+            frame::seal(&name, &mut replacement);
+            self.put(Column::Checkpoint, &name, &replacement)?;
+        }
+        Ok(())
     }
 
     fn each(
@@ -198,9 +289,13 @@ impl<'a> Repairer<'a> {
     }
 
     fn record(&mut self, name: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let Some((_, len)) = self.report.record_result(walk::record(name, value))? else {
-            return Ok(());
-        };
+        let found = self.report.record_result(walk::record(name, value))?;
+        let Some((gcn, len)) = found.filter(|(gcn, _)| *gcn > self.retired) else { return Ok(()) };
+        self.gcns.push(gcn);
+        for slot in self.rescue.map(|rescue| rescue.slots_in(&value[..len])).unwrap_or_default() {
+            self.reserve_slot(slot);
+            self.contents.entry(slot).or_default();
+        }
         self.report.records += 1;
         self.report.record_bytes += len as u64;
         self.put(Column::Log, name, value)
@@ -215,22 +310,23 @@ impl<'a> Repairer<'a> {
     }
 
     /// Copies the chunks listed in the index, which also identifies unreadable ones. If the index
-    /// itself is corrupt, scans all chunk data for the rest.
-    fn chunks(&mut self) -> Result<(), StoreError> {
+    /// is corrupt, or may lack the chunks after a group commit, scans the chunk data for the rest.
+    fn chunks(&mut self, mut unindexed_after: Option<Gcn>) -> Result<(), StoreError> {
         let before = self.report.n_damaged;
         self.each(Column::ChunkIndex, Self::indexed_chunk)?;
         if self.report.n_damaged - before > self.unreadable {
-            self.flush()?;
-            self.each(Column::Chunk, Self::found_chunk)?;
-            self.chunks_in_segments()?;
+            unindexed_after = Some(Gcn(0));
         }
-        Ok(())
+        let Some(after) = unindexed_after else { return Ok(()) };
+        self.flush()?;
+        self.each(Column::Chunk, Self::found_chunk)?;
+        self.chunks_in_segments(after)
     }
 
-    /// Recovers unindexed chunks of existing queues from the segments. Some may have been dropped,
+    /// Recovers unindexed chunks from the segments. Some may have been dropped,
     /// so their messages are delivered again, unless they overlap a chunk that was kept or written
     /// later.
-    fn chunks_in_segments(&mut self) -> Result<(), StoreError> {
+    fn chunks_in_segments(&mut self, after: Gcn) -> Result<(), StoreError> {
         self.flush()?;
         // The position ranges of the kept chunks, per slot and priority.
         let mut kept: HashMap<(Slot, u8), BTreeMap<u64, u64>> = HashMap::new();
@@ -241,8 +337,8 @@ impl<'a> Repairer<'a> {
             Ok(Scan::Continue)
         })?;
         let found = Segments::open(self.directory, Kind::Chunks, 0)
-            .and_then(|segments| segments.entries(Gcn(0), OnCorruption::Continue))
-            .map_err(|e| StoreError::from_io("repairing the store", &e))?;
+            .and_then(|segments| segments.entries(after, OnCorruption::Continue))
+            .map_err(|e| StoreError::from_io(OPERATION, &e))?;
         for (_, span) in found.into_iter().rev() {
             let Ok(Ok((_, content))) = span.read() else { continue };
             let Some((name, index, len)) = frame::parse_chunk_trailer(&content) else { continue };
@@ -250,7 +346,9 @@ impl<'a> Repairer<'a> {
             let level = kept.entry((key.slot, key.priority)).or_default();
             let before = level.range(..index.end_seq).next_back();
             let is_kept = before.is_some_and(|(_, end)| *end > key.first_seq);
-            if !is_kept && self.has(Column::Checkpoint, &key.slot.0.to_be_bytes())? {
+            let is_wanted =
+                self.rescue.is_some() || self.has(Column::Checkpoint, &key.slot.0.to_be_bytes())?;
+            if !is_kept && is_wanted {
                 level.insert(key.first_seq, index.end_seq);
                 self.chunk(&key, &index, &content[..len])?;
             }
@@ -290,6 +388,7 @@ impl<'a> Repairer<'a> {
         self.report.chunk_messages += u64::from(index.n);
         self.report.chunk_bytes += data.len() as u64;
         self.reserve_slot(key.slot);
+        self.contents.entry(key.slot).or_default().push((*key, *index));
         let (name, mut value) = (keys::chunk(key), data.to_vec());
         frame::seal_chunk(&name, index, &mut value);
         self.put(Column::Chunk, &name, &value)?;
@@ -343,7 +442,7 @@ impl<'a> Repairer<'a> {
 
     fn has(&self, column: Column, name: &[u8]) -> Result<bool, StoreError> {
         let found = self.target.get(column, name);
-        Ok(found.map_err(|error| store_error("repairing the store", &error))?.is_some())
+        Ok(found.map_err(|error| store_error(OPERATION, &error))?.is_some())
     }
 
     fn reserve_slot(&mut self, slot: Slot) {
@@ -363,6 +462,6 @@ impl<'a> Repairer<'a> {
             return Ok(());
         }
         let written = self.target.db.write(std::mem::take(&mut self.ops));
-        written.map_err(|error| store_error("repairing the store", &error))
+        written.map_err(|error| store_error(OPERATION, &error))
     }
 }

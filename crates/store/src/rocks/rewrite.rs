@@ -19,6 +19,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::directory::Shutdown;
 use crate::StoreError;
+use crate::error::is_unreadable;
 use crate::segments::{Kind, is_segment, number_of};
 
 /// Bytes to rewrite and sync at a time. A multiple of the largest page cache folio, and small
@@ -30,6 +31,9 @@ pub(super) fn make_durable(database: &Path, shutdown: Shutdown) -> Result<(), St
     match sync_files(database, shutdown) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(StoreError::corrupt("the database", "its directory is missing"))
+        }
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(StoreError::corrupt("a log of the previous run", error.to_string()))
         }
         other => other.map_err(|e| StoreError::from_io("syncing the logs of the previous run", &e)),
     }
@@ -59,7 +63,10 @@ fn rewrite(path: &Path) -> io::Result<()> {
     let mut buffer = vec![0; len.min(STEP_BYTES) as usize];
     for at in (0..len).step_by(STEP_BYTES as usize) {
         let bytes = &mut buffer[..(len - at).min(STEP_BYTES) as usize];
-        file.read_exact_at(bytes, at)?;
+        file.read_exact_at(bytes, at).map_err(|error| match is_unreadable(&error) {
+            true => io::Error::new(io::ErrorKind::InvalidData, error),
+            false => error,
+        })?;
         // Evict the pages first. A cached page remembers its blocks as initialised even if the
         // write that was to initialise them failed; without the page the file system looks them up
         // again. The call is advisory, so its failure is not an error.

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::directory::{database, remove, sync_directory};
+use super::directory::{database, remove, require_readable, sync_directory};
 use crate::segments::is_segment;
 use crate::{StoreError, failpoint};
 
@@ -41,7 +41,11 @@ pub(super) fn save(directory: &Path) -> Result<(), StoreError> {
         }
         Ok(())
     };
-    made().map_err(|e| StoreError::from_io("saving the database for rollback", &e))?;
+    if let Err(error) = made() {
+        // A copy fails in the same way whether it cannot read or cannot write.
+        require_readable(&database(directory), |file| !is_never_changed(file))?;
+        return Err(StoreError::from_io("saving the database for rollback", &error));
+    }
     sync_directory(&part)?;
     rename(&part, &snapshot_path(directory))?;
     sync_directory(directory)

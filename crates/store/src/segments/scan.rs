@@ -24,7 +24,12 @@ impl Segments {
         for segment in &self.all {
             // A segment without a valid header either holds no synced data or is corrupt. The
             // missing entries reveal the latter.
-            if let Some(first) = segment.first {
+            let mut first = segment.first;
+            if first.is_none() && at == OnCorruption::Continue {
+                // The checksum of an entry proves that it belongs to this use of the file.
+                read(segment, at, &mut |gcn, _| first = first.or(Some(gcn)))?;
+            }
+            if let Some(first) = first {
                 begun.push((segment, first));
             }
         }

@@ -282,7 +282,7 @@ fn repair_of_corrupt_log_reuses_no_gcn() {
     logs.sort_by_key(|(_, len)| *len);
     let (log, len) = logs.pop().expect("a log");
     let mut bytes = std::fs::read(&log).expect("read succeeds");
-    bytes[len as usize / 2] ^= 1;
+    bytes[len as usize / 2] ^= 0xff;
     std::fs::write(&log, bytes).expect("write succeeds");
     let refused = RocksStore::open(&path, &options());
     assert!(matches!(refused, Err(StoreError::Damaged { .. })));
@@ -309,11 +309,8 @@ fn repair_without_manifest_recovers_tables() {
     let mut records = Vec::new();
     store.records(&mut |gcn, record| records.push((gcn, record.to_vec()))).expect("data is intact");
     assert_eq!(records, written.records, "{report:?}");
-    for (key, data) in &written.chunks {
-        if let Ok(read) = store.read_chunk(key) {
-            assert_eq!(read, data);
-        }
-    }
+    drop(store);
+    assert_eq!(read_all(&path, &written), Ok(()));
 }
 
 #[test]

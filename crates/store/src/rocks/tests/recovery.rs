@@ -87,6 +87,12 @@ fn newer_format_is_rejected() {
     let error = try_open(&temp.join("s")).expect_err("another format");
     assert!(matches!(&error, StoreError::OtherFormat { found, .. } if found == "4"), "{error}");
     assert!(error.to_string().contains("this version reads formats up to 3"), "{error}");
+    assert_eq!(crate::repair(&temp.join("s"), StoreId(2)), Err(error.clone()));
+    // The remedy for a version that is only a flipped bit.
+    assert!(error.to_string().contains(&format!("delete {}", file.display())), "{error}");
+    std::fs::remove_file(file).expect("file exists");
+    crate::repair(&temp.join("s"), StoreId(2)).expect("repair succeeds");
+    assert_eq!(open(&temp.join("s")).open_report().last, Gcn(1));
 }
 
 #[test]
@@ -94,7 +100,7 @@ fn database_without_format_file_is_rejected() {
     let temp = TempDir::new();
     filled(&temp.join("s"), 1);
     std::fs::remove_file(temp.join("s").join("FORMAT")).expect("file exists");
-    assert!(matches!(try_open(&temp.join("s")), Err(StoreError::OtherFormat { .. })));
+    assert!(matches!(try_open(&temp.join("s")), Err(StoreError::Damaged { .. })));
 }
 
 #[test]
@@ -234,6 +240,24 @@ fn gap_in_synced_log_is_detected() {
     flip(&log, To::Log.middle(&log));
     let error = try_open(&temp.join("copy")).expect_err("synced data is corrupt");
     assert!(error.to_string().contains("2 was synced"), "{error}");
+}
+
+#[test]
+fn lost_segment_is_detected_although_the_next_one_follows_the_database() {
+    let temp = TempDir::new();
+    let path = temp.join("s");
+    filled(&path, 2);
+    let first_segment = To::Log.last_file(&path);
+    let store = open(&path);
+    for to in [To::Database, To::Log, To::Database] {
+        store.write(to.batch(b"later")).expect("write succeeds");
+    }
+    store.close().expect("close succeeds");
+    std::fs::remove_file(first_segment).expect("file exists");
+    assert!(matches!(try_open(&path), Err(StoreError::Damaged { .. })));
+    assert!(!crate::check_directory(&path).expect("check succeeds").is_intact());
+    assert!(!crate::repair(&path, StoreId(2)).expect("repair succeeds").kept.is_intact());
+    assert_eq!(open(&path).open_report().last, Gcn(5), "the gap of a repair is accepted");
 }
 
 #[test]
