@@ -17,7 +17,7 @@ use crate::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 pub use local::LocalConsensus;
 pub use raft::{
     JoinError, JoinRequest, JoinResponse, LevelBlocker, MemberConfig, OpenError, OpenedRaft,
-    RaftConsensus, RaftOptions, RaftStatus, join, stored_member_addresses,
+    RaftConsensus, RaftOptions, RaftStatus, join, stored_member_addresses, trim_salvaged_log,
 };
 pub use state::{ApplyResult, DurableState, LogCommand, RaftState};
 

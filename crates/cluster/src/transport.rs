@@ -185,6 +185,8 @@ pub struct Transport {
     log: OnceLock<Arc<AtomicU64>>,
     /// The highest index that a peer has named in refusing this node as an older copy.
     claimed_index: AtomicU64,
+    /// Whether this node knows that it has lost its Raft log, and has not caught up since.
+    has_lost_log: AtomicBool,
     /// Whether [`Transport::shutdown`] has begun.
     is_shut_down: AtomicBool,
     calls: OnceLock<Arc<dyn CallHandler>>,
@@ -236,6 +238,7 @@ impl Transport {
             incarnation: OnceLock::new(),
             log: OnceLock::new(),
             claimed_index: AtomicU64::new(0),
+            has_lost_log: AtomicBool::new(false),
             is_shut_down: AtomicBool::new(false),
             calls: OnceLock::new(),
             frames: OnceLock::new(),
@@ -268,6 +271,21 @@ impl Transport {
     pub fn set_last_log_index(&self, last: Arc<AtomicU64>) {
         // Later calls are ignored.
         let _ = self.log.set(last);
+    }
+
+    /// Declares, before Raft opens, that a repair has emptied this node's Raft store. The node then
+    /// relies on neither its log nor its vote until it has caught up, so peers need not refuse it.
+    #[doc(hidden)]
+    pub fn declare_log_lost(&self) {
+        self.has_lost_log.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn has_lost_log(&self) -> bool {
+        self.has_lost_log.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_log_restored(&self) {
+        self.has_lost_log.store(false, Ordering::Release);
     }
 
     /// Returns a Raft index that this node has had according to a peer that refuses it, or 0.
@@ -426,7 +444,9 @@ impl Transport {
     }
 
     fn hello(&self) -> Hello {
-        let log = self.log.get().map_or(0, |last| last.load(Ordering::Acquire));
+        let stored = self.log.get().map_or(0, |last| last.load(Ordering::Acquire));
+        // No release refuses the highest index as an older copy.
+        let log = if self.has_lost_log() { u64::MAX } else { stored };
         let incarnation = self.incarnation.get().copied().unwrap_or_default();
         Hello { newest: self.version_max, ..self.identity.hello(incarnation, log) }
     }

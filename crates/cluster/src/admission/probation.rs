@@ -4,6 +4,9 @@
 //! Its data directory may be an older copy, which has forgotten votes and acknowledged entries. It
 //! could then elect a node that lacks committed entries, or give a deposed leader a majority. Until
 //! it has caught up, it therefore judges both by the best log that its peers report.
+//!
+//! A node whose Raft store a repair has emptied does not even know who the voters are. It waits for
+//! all its peers, or for a leader whom a majority follows without it.
 
 /// How long a starting node waits for the remaining voters once an election is possible, in
 /// milliseconds. A follower would not campaign sooner anyway.
@@ -12,6 +15,10 @@ pub(crate) const GRACE_MS: u64 = 3_000;
 /// How long it holds out for the best log, in milliseconds. The node that has it may have failed
 /// since, or be unable to win.
 const PATIENCE_MS: u64 = 15_000;
+
+/// How long a node without a log waits for an election while every peer still follows it or has no
+/// log either, in milliseconds. A voter would have campaigned twice by then.
+const LEADERLESS_MS: u64 = 8_000;
 
 /// A term and the node that campaigns or leads in it, in the order of Raft votes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,9 +89,25 @@ pub(crate) struct Probation {
     /// When an election first became possible, in milliseconds.
     possible_since: Option<u64>,
     is_rolled_back: bool,
+    /// `Some` if a repair has emptied this node's Raft store.
+    lost_log: Option<LostLog>,
+}
+
+/// The knowledge that only a node without its log needs.
+#[derive(Debug, Default)]
+struct LostLog {
+    /// The first leader that has sent entries.
+    first_leader: Option<Ballot>,
+    /// Since when all peers respond and none of them campaigns, in milliseconds.
+    leaderless_since: Option<u64>,
 }
 
 impl Probation {
+    /// Starts the probation of a node without its log. Every peer counts as a voter in its rounds.
+    pub(crate) fn without_log() -> Self {
+        Self { lost_log: Some(LostLog::default()), ..Self::default() }
+    }
+
     /// Takes in the responses to the node `me`.
     pub(crate) fn observe(&mut self, me: u64, round: &Round, now_ms: u64) {
         let responses = || round.voters.iter().flatten();
@@ -94,7 +117,15 @@ impl Probation {
             (round.voters.len() + 1, round.voters.len() - responses().count());
         self.has_heard_every_majority |= 2 * (n_silent + 1) <= n_voters || n_silent == 0;
         self.leader = round.leader;
-        self.is_rolled_back |= round.proves_rollback(me);
+        if let Some(lost) = &mut self.lost_log {
+            let is_passive = |peer: &Option<Report>| {
+                peer.is_some_and(|peer| peer.vote.node == me || peer.end == LogEnd::default())
+            };
+            let since = lost.leaderless_since.unwrap_or(now_ms);
+            lost.leaderless_since = round.voters.iter().all(is_passive).then_some(since);
+        } else {
+            self.is_rolled_back |= round.proves_rollback(me);
+        }
         if 2 * (n_voters - n_silent) > n_voters {
             self.note_election(now_ms);
         }
@@ -116,7 +147,9 @@ impl Probation {
 
     /// Returns whether this node may vote for a candidate whose log ends at `end`.
     pub(crate) fn may_support(&self, end: LogEnd, now_ms: u64) -> bool {
-        let gives_up = self.waited_ms(now_ms) >= PATIENCE_MS && !self.is_rolled_back;
+        let gives_up = self.waited_ms(now_ms) >= PATIENCE_MS
+            && !self.is_rolled_back
+            && self.lost_log.is_none();
         end >= self.committed && self.is_informed(now_ms) && (end >= self.best || gives_up)
     }
 
@@ -126,8 +159,25 @@ impl Probation {
         leader >= self.best.writer && (self.leader == Some(leader.node) || self.is_informed(now_ms))
     }
 
+    /// Returns whether `leader` must end its term before this node follows. A leader never resends
+    /// entries that a follower has acknowledged in its term, which the first one may have seen.
+    pub(crate) fn needs_new_term(&mut self, leader: Ballot) -> bool {
+        self.lost_log
+            .as_mut()
+            .is_some_and(|lost| leader <= *lost.first_leader.get_or_insert(leader))
+    }
+
+    /// Returns whether this node has lost its log, and no other node can lead and send it.
+    pub(crate) fn is_leaderless(&self, now_ms: u64) -> bool {
+        let since = self.lost_log.as_ref().and_then(|lost| lost.leaderless_since);
+        since.is_some_and(|since| now_ms.saturating_sub(since) >= LEADERLESS_MS)
+    }
+
     /// A node that is known to be rolled back does not count on its own log at all.
     fn is_informed(&self, now_ms: u64) -> bool {
+        if self.lost_log.is_some() {
+            return self.has_heard_all;
+        }
         match self.is_rolled_back {
             true => self.has_heard_every_majority,
             false => self.has_heard_all || self.waited_ms(now_ms) >= GRACE_MS,
@@ -225,6 +275,34 @@ mod tests {
         probation.observe(ME, &round(own, [Some(own), None]), 60_000);
         assert!(!probation.may_support(own.end, 60_000 + GRACE_MS - 1));
         assert!(probation.may_support(own.end, 60_000 + GRACE_MS));
+    }
+
+    #[test]
+    fn node_without_a_log_needs_all_peers_or_the_leader_of_a_majority() {
+        let (short, long) = (follows(end(2, 2, 7)), follows(end(2, 2, 9)));
+        let mut probation = Probation::without_log();
+        let partial = || round(Report::default(), [Some(short), None]);
+        probation.observe(ME, &partial(), 0);
+        assert!(!probation.may_support(short.end, u64::MAX));
+        assert!(!probation.may_follow(short.vote, u64::MAX));
+        probation.observe(ME, &Round { leader: Some(2), ..partial() }, 0);
+        assert!(probation.may_follow(short.vote, 0) && !probation.may_support(short.end, u64::MAX));
+        probation.observe(ME, &round(Report::default(), [Some(short), Some(long)]), 0);
+        assert!(probation.may_support(long.end, 0) && !probation.may_support(short.end, u64::MAX));
+        assert!(!probation.is_leaderless(u64::MAX) && !probation.is_rolled_back());
+    }
+
+    #[test]
+    fn node_without_a_log_gives_up_only_while_no_peer_campaigns() {
+        let mut probation = Probation::without_log();
+        let learner = follows(end(2, ME, 7));
+        let candidate = Report { vote: Ballot { term: 3, node: 2 }, ..learner };
+        probation.observe(ME, &round(Report::default(), [Some(learner); 2]), 0);
+        assert!(
+            !probation.is_leaderless(LEADERLESS_MS - 1) && probation.is_leaderless(LEADERLESS_MS)
+        );
+        probation.observe(ME, &round(Report::default(), [Some(learner), Some(candidate)]), 1);
+        assert!(!probation.is_leaderless(u64::MAX));
     }
 
     #[test]

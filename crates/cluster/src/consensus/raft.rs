@@ -23,6 +23,7 @@ mod probation;
 mod proposals;
 mod quorum;
 mod registration;
+mod salvaged;
 mod shared;
 mod standalone;
 mod succession;
@@ -65,6 +66,7 @@ pub use level::LevelBlocker;
 pub use messages::{JoinRequest, JoinResponse};
 pub use proposals::RaftStatus;
 pub use registration::{JoinError, join};
+pub use salvaged::trim_salvaged_log;
 
 /// The id of a standalone node and of a cluster's first node. Later ids are assigned through the
 /// log and never reused.
@@ -485,6 +487,10 @@ impl RaftThread {
     /// membership has addresses: that log belonged to a cluster member and must be converted first,
     /// whatever its voters were.
     async fn is_sole_voter(&self, leader: &LeaderClient) -> Result<bool, OpenError> {
+        if self.member.as_ref().is_some_and(|member| member.transport.has_lost_log()) {
+            // The part of the log that has arrived so far may have an earlier membership.
+            return Ok(false);
+        }
         if !leader.raft.is_initialized().await.map_err(storage_error)? {
             // A joining node receives the membership from its peers.
             return Ok(self.member.as_ref().is_none_or(|member| member.others.is_empty()));

@@ -153,6 +153,11 @@ impl RequestHandler {
         {
             return Ok(refused(&"the node is still comparing its log with those of its peers"));
         }
+        if let RaftRequest::Append { stored_vote, .. } = &request
+            && let Some(higher) = self.shared.probation.vote_against(*stored_vote)
+        {
+            return Ok(AppendEntriesResponse::HigherVote(higher).into());
+        }
         Ok(match request {
             RaftRequest::Append { stored_vote, prev, entries, commit } => {
                 if let Some(commit) = commit {

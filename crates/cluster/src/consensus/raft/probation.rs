@@ -1,7 +1,6 @@
 //! Runs a starting member's [`Probation`]: asks the peers for their Raft state, and lets the node
 //! campaign and vote only as far as that allows.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use openraft::raft::VoteRequest;
@@ -16,6 +15,8 @@ use super::network::RequestError;
 use super::types::Vote;
 use crate::admission::probation::{Ballot, GRACE_MS, LogEnd, Probation, Report, Round};
 use crate::consensus::encoding::{StoredLogId, StoredVote};
+use crate::ids::NodeId;
+use crate::transport::Transport;
 
 /// The pause between two rounds, and the timeout of a question.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,19 +33,27 @@ const SOLE_VOTER_ROLLED_BACK: &str = "its data directory is an older copy: anoth
     directory back. If it is gone, stop both nodes, delete `cluster.json` on the one whose data to \
     keep, run `leveret cluster init` on it, and join the other with an empty directory";
 
+const NO_OTHER_VOTER: &str = "a repair has emptied its metadata, and no other node can lead and \
+    send it, because this node was the only Raft voter. Stop the other node, replace the directory \
+    `meta` here with a copy of its `meta`, and start both. If no node has the metadata, delete \
+    `cluster.json` here to run standalone, which saves the messages in `set-aside`";
+
 /// This node's probation with its start time, while it lasts.
 #[derive(Default)]
 pub(super) struct VoteGate(Mutex<Option<(Probation, Instant)>>);
 
 impl VoteGate {
     #[expect(clippy::disallowed_methods, reason = "Raft's timers use the local monotonic clock")]
-    pub(super) fn begin(&self) {
-        *self.0.lock() = Some((Probation::default(), Instant::now()));
+    pub(super) fn begin(&self, transport: &Transport) {
+        let probation =
+            if transport.has_lost_log() { Probation::without_log() } else { Probation::default() };
+        *self.0.lock() = Some((probation, Instant::now()));
     }
 
     /// Ends the probation. Returns whether the data directory has proved to be an older copy.
     pub(super) fn end(&self, leader: &LeaderClient) -> bool {
         leader.raft.runtime_config().elect(true);
+        leader.network.0.iter().for_each(|transport| transport.note_log_restored());
         self.0.lock().take().is_some_and(|(probation, _)| probation.is_rolled_back())
     }
 
@@ -81,21 +90,33 @@ impl VoteGate {
         tokio::time::timeout(QUESTION_TIMEOUT, admitted).await.is_ok()
     }
 
+    /// Returns a vote that ends the term of `leader`, if that leader would not send this node the
+    /// entries that it has lost. The vote is for no node, so it promises nothing.
+    pub(super) fn vote_against(&self, leader: StoredVote) -> Option<Vote> {
+        let ballot = Ballot { term: leader.term, node: leader.node };
+        let needs_new_term = self.with(|probation, _| probation.needs_new_term(ballot))?;
+        needs_new_term.then(|| Vote::new(leader.term + 1, NodeId::default().0))
+    }
+
     /// Asks the peers in rounds, and enables elections while this node's own log qualifies. Runs
-    /// until it is dropped.
-    pub(super) async fn run(&self, leader: &LeaderClient) -> Infallible {
+    /// until it is dropped, or returns the reason why the node can never catch up.
+    pub(super) async fn run(&self, leader: &LeaderClient) -> String {
         loop {
             let round = ask(leader).await;
             let may_campaign = self.with(|probation, now_ms| {
-                if !probation.is_rolled_back() && round.proves_rollback(leader.me) {
+                let was_rolled_back = probation.is_rolled_back();
+                probation.observe(leader.me, &round, now_ms);
+                if probation.is_rolled_back() && !was_rolled_back {
                     warn!(
                         "this node's data directory is an older copy: it has lost Raft entries or \
                          a vote. It takes no part in elections unless enough other nodes respond"
                     );
                 }
-                probation.observe(leader.me, &round, now_ms);
                 probation.may_support(round.own.end, now_ms)
             });
+            if self.with(|probation, now_ms| probation.is_leaderless(now_ms)) == Some(true) {
+                return NO_OTHER_VOTER.to_owned();
+            }
             leader.raft.runtime_config().elect(may_campaign != Some(false));
             sleep(ROUND_INTERVAL).await;
         }
@@ -138,8 +159,15 @@ fn question() -> VoteRequest<u64> {
 /// Asks all members at once, and this node last.
 async fn ask(leader: &LeaderClient) -> Round {
     let members = leader.raft.metrics().borrow().membership_config.membership().clone();
+    let (ids, voters): (Vec<u64>, Vec<u64>) = match &leader.network.0 {
+        Some(transport) if transport.has_lost_log() => {
+            let peers: Vec<_> = transport.peer_addresses().iter().map(|(id, _)| id.0).collect();
+            (peers.clone(), peers)
+        }
+        _ => (members.nodes().map(|(id, _)| *id).collect(), members.voter_ids().collect()),
+    };
     let mut questions = JoinSet::new();
-    for id in members.nodes().map(|(id, _)| *id).filter(|id| *id != leader.me) {
+    for id in ids.into_iter().filter(|id| *id != leader.me) {
         let network = leader.network.clone();
         questions.spawn(async move {
             let request = RaftRequest::vote(&question());
@@ -153,8 +181,7 @@ async fn ask(leader: &LeaderClient) -> Round {
             round.leader = Some(id);
         }
         let report = response.ok().and_then(report);
-        let is_voter = members.voter_ids().any(|voter| voter == id);
-        if is_voter { round.voters.push(report) } else { round.learners.push(report) }
+        if voters.contains(&id) { round.voters.push(report) } else { round.learners.push(report) }
     }
     round.had_index = leader.network.0.as_ref().map_or(0, |it| it.index_claimed_by_peers());
     match leader.raft.vote(question()).await.ok().map(RaftResponse::from).and_then(report) {

@@ -77,7 +77,7 @@ impl RaftThread {
         }
         let lookout = Lookout::new(leader, transport);
         lookout.look(Incarnation::default(), Scope::All).await.map_err(OpenError::Cluster)?;
-        self.shared.probation.begin();
+        self.shared.probation.begin(transport);
         transport.set_call_handler(Arc::new(handler.clone()));
         if sole_voter {
             probation::check_sole_voter(leader).await.map_err(OpenError::Cluster)?;
@@ -135,7 +135,7 @@ impl RaftThread {
         if !sole_voter {
             tokio::select! {
                 done = catch_up(&leader.raft, &self.shared) => done.map_err(OpenError::Kept)?,
-                never = self.shared.probation.run(leader) => match never {},
+                reason = self.shared.probation.run(leader) => return Err(OpenError::Cluster(reason)),
                 Err(reason) = lookout.watch_start() => return Err(OpenError::Cluster(reason)),
             }
         }

@@ -2,6 +2,7 @@
 //! cluster and leads it.
 
 pub(super) mod hosts;
+mod lost;
 
 use self::hosts::{Hosts, TIME_MS};
 use super::*;

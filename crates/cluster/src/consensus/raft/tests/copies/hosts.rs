@@ -20,6 +20,8 @@ pub(in super::super) const TIME_MS: u64 = 1_000_000;
 pub(super) struct Host {
     pub(super) node: u64,
     pub(super) store: Arc<TestStore>,
+    /// Whether the next start declares that a repair has emptied the store.
+    pub(super) has_lost_log: bool,
     pub(super) address: String,
     /// The process clock, in milliseconds. It stands still unless the node sets it.
     pub(super) clock: Arc<AtomicU64>,
@@ -83,7 +85,17 @@ impl Hosts {
     fn add(&mut self, node: u64, store: Arc<TestStore>, others: Vec<(NodeId, Arc<str>)>) -> usize {
         let (address, clock) = ("127.0.0.1:0".to_owned(), Arc::new(AtomicU64::new(TIME_MS)));
         let (transport, starting, running) = (None, None, None);
-        self.all.push(Host { node, store, address, clock, others, transport, starting, running });
+        self.all.push(Host {
+            node,
+            store,
+            has_lost_log: false,
+            address,
+            clock,
+            others,
+            transport,
+            starting,
+            running,
+        });
         self.all.len() - 1
     }
 
@@ -120,6 +132,9 @@ impl Hosts {
 
     fn begin_on(&mut self, at: usize, listener: TcpListener) {
         let _in_runtime = self.runtime.enter();
+        let peers = self.all.iter().map(|host| (NodeId(host.node), host.address.as_str().into()));
+        let mut peers: Vec<_> = peers.collect();
+        peers.remove(at);
         let host = &mut self.all[at];
         let (read, set) = (Arc::clone(&host.clock), Arc::clone(&host.clock));
         let clock = Arc::new(move || Timestamp(read.load(Ordering::SeqCst)));
@@ -128,6 +143,10 @@ impl Hosts {
             .set_clock_stepper(move |ms| _ = set.fetch_add(ms.cast_unsigned(), Ordering::SeqCst));
         transport.set_address(&host.address);
         transport.listen(listener);
+        if std::mem::take(&mut host.has_lost_log) {
+            transport.declare_log_lost();
+            host.others = peers;
+        }
         let member = MemberConfig {
             transport: Arc::clone(&transport),
             address: host.address.as_str().into(),
