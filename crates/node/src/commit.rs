@@ -15,6 +15,7 @@ mod rebuild;
 mod reclaim;
 mod recovery;
 mod relocate;
+mod rescue;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,7 @@ pub use self::group::SealedGroup;
 pub use self::quarantine::QuarantinedReplica;
 pub use self::rebuild::ReplicaError;
 pub use self::recovery::{Delivered, Recovered};
+pub use self::rescue::QueueRescue;
 pub use self::scan::RecoveryError;
 
 /// The size from which a commit record is huge. It is then split from any checkpoints, because the

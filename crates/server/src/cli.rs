@@ -7,6 +7,7 @@ mod help;
 pub(crate) mod program;
 #[cfg(test)]
 mod reference;
+mod repair;
 
 use crate::cli::config_commands::ConfigCommand;
 use crate::cli::data_commands::{BackupArgs, DataArgs, RestoreArgs};

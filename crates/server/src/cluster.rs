@@ -12,7 +12,7 @@ pub(crate) mod growth;
 mod joining;
 mod maintenance;
 mod majority;
-mod membership;
+pub(crate) mod membership;
 pub(crate) mod mutual_tls;
 mod peering;
 mod remote;

@@ -115,7 +115,14 @@ impl StoredQueue {
         mut self,
         standalone: bool,
     ) -> Result<(Recovery, StoredReplica), RecoveryError> {
-        let Some(replica) = self.replica.take() else { return Ok((self.recovery, None)) };
+        let Some(replica) = self.replica.take() else {
+            if standalone {
+                // A repair leaves log entries without a header if the checkpoint was lost.
+                let replayed = self.replay_write(LogWrite::Ends);
+                replayed.map_err(|what| RecoveryError::Entry { queue: self.cell.id, what })?;
+            }
+            return Ok((self.recovery, None));
+        };
         let applied = match standalone {
             true => OpIndex(u64::MAX),
             false => self.recovery.checkpoint_op().max(replica.base().index).max(self.began),
@@ -306,7 +313,7 @@ fn replay_record(
 }
 
 /// Converts a chunk index entry to the engine's types.
-fn chunk(key: ChunkKey, index: ChunkIndex) -> (ChunkId, ChunkMeta) {
+pub(super) fn chunk(key: ChunkKey, index: ChunkIndex) -> (ChunkId, ChunkMeta) {
     let id = ChunkId { first: Seq::new(key.priority, key.first_seq), gcn: key.gcn.0 };
     let ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags } = index;
     (id, ChunkMeta { n, end, bytes, min_expiry, first_at, flags })

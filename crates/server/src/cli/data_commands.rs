@@ -1,10 +1,10 @@
-//! Data directory commands: `check`, `repair` and `restore` work offline, and `backup` goes through
-//! a running broker.
+//! Data directory commands: `check` and `restore` work offline, and `backup` goes through a running
+//! broker.
 
 use crate::cli::program::{environment, local_host};
-use crate::config::data_files::{MESSAGES, META, is_member};
+use crate::cluster::membership;
+use crate::config::data_files::{MESSAGES, META};
 use crate::config::{Config, data_location};
-use crate::startup::read_topology;
 use crate::storage::backup::restore_to;
 use crate::storage::data_dir::DataDir;
 use crate::storage::private;
@@ -13,16 +13,10 @@ use clap::Args;
 use leveret_client::escape;
 use leveret_ctl::control_api::{BACKUP, BackupDone, BackupRequest};
 use leveret_ctl::{Target, progress};
-use leveret_store::{MetaError, RocksMeta, StoreId, check_directory, repair};
+use leveret_store::{MetaError, RocksMeta, StoreId, check_directory};
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
-
-/// The consequences of a repair on a cluster member.
-const MEMBER_OUTCOME: &str = "this node is a cluster member: when it starts, it discards its \
-    replicas and copies them from the other nodes\n\
-    a queue with no complete replica elsewhere stays down until `leveret ctl promote_queue QUEUE \
-    NODE` accepts the data that was kept";
 
 /// Options of the offline commands.
 #[derive(Clone, Debug, Args)]
@@ -35,9 +29,9 @@ pub(crate) struct DataArgs {
 
 impl DataArgs {
     /// Locks the data directory, which must exist, for the duration of the command.
-    fn lock(&self) -> anyhow::Result<DataDir> {
+    pub(super) fn lock(&self) -> anyhow::Result<DataDir> {
         let data_dir = self.data_dir.clone().map_or_else(default_data_dir, Ok)?;
-        if !data_dir.join(MESSAGES).is_dir() {
+        if !data_dir.join(MESSAGES).is_dir() && !data_dir.join(META).is_dir() {
             anyhow::bail!(
                 "{} is not the data directory of a broker; specify one with --data-dir",
                 data_dir.display()
@@ -62,6 +56,7 @@ fn default_data_dir() -> anyhow::Result<PathBuf> {
 /// Runs `leveret check`. Prints a report and exits with a failure if anything is corrupt.
 pub(crate) fn check(args: &DataArgs) -> anyhow::Result<ExitCode> {
     let dir = args.lock()?;
+    membership::read_member(dir.path())?;
     let report = check_directory(&dir.path().join(MESSAGES))?;
     show(&report)?;
     let meta = RocksMeta::check(&dir.path().join(META));
@@ -75,54 +70,6 @@ pub(crate) fn check(args: &DataArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     Ok(ExitCode::FAILURE)
-}
-
-/// Runs `leveret repair`: keeps the readable data and reports the rest.
-pub(crate) fn repair_data_dir(args: &DataArgs) -> anyhow::Result<ExitCode> {
-    let dir = args.lock()?;
-    let messages = dir.path().join(MESSAGES);
-    if RocksMeta::check(&dir.path().join(META)).is_err_and(|error| error.is_corruption()) {
-        repair_metadata(&dir)?;
-        if check_directory(&messages).is_ok_and(|report| report.is_intact()) {
-            show(&"the message store is intact and was not modified")?;
-            return Ok(ExitCode::SUCCESS);
-        }
-    }
-    let report =
-        repair(&messages, new_id()).context("repair failed; the message store was not modified")?;
-    let outcome = match is_member(dir.path()) {
-        true => MEMBER_OUTCOME,
-        false => "data reported as corrupt is lost",
-    };
-    show(&format_args!(
-        "kept:\n{}\n{outcome}; the original files are in {}",
-        report.kept,
-        report.damaged.display()
-    ))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Repairs the metadata store of a standalone broker.
-fn repair_metadata(dir: &DataDir) -> anyhow::Result<()> {
-    if is_member(dir.path()) {
-        anyhow::bail!(
-            "this node's metadata is corrupt, but the other cluster nodes have it: run \
-             `leveret cluster forget` on one of them, then rejoin with an empty data directory"
-        );
-    }
-    let originals = RocksMeta::repair(&dir.path().join(META));
-    let originals = originals.context("the metadata is beyond repair; nothing was modified")?;
-    let kept = read_topology(dir.path())?;
-    show(&format_args!(
-        "kept: {} vhosts, {} users, {} queues\n\
-         recent changes may be missing, and the next start removes the messages of missing queues; \
-         the original files are in {}",
-        kept.vhosts().count(),
-        kept.users().count(),
-        kept.n_queues(),
-        originals.display()
-    ))?;
-    Ok(())
 }
 
 /// Back up a running broker.
@@ -186,42 +133,14 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
 
 /// Generates the id of a new store.
 #[expect(clippy::disallowed_methods, reason = "a store id must be random")]
-fn new_id() -> StoreId {
+pub(super) fn new_id() -> StoreId {
     StoreId(rand::random())
 }
 
 /// Prints a line. A closed pipe is not an error.
-fn show(text: &impl std::fmt::Display) -> std::io::Result<()> {
+pub(super) fn show(text: &impl std::fmt::Display) -> std::io::Result<()> {
     match writeln!(std::io::stdout(), "{}", escape::lines(&text.to_string())) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use leveret_store::{RocksOptions, RocksStore};
-
-    #[test]
-    fn repair_keeps_metadata_written_before_the_corruption() {
-        let data_dir = std::env::temp_dir().join(format!("leveret-repair-{}", std::process::id()));
-        let (messages, meta) = (data_dir.join(MESSAGES), data_dir.join(META));
-        std::fs::create_dir_all(&data_dir).unwrap();
-        drop(RocksStore::open(&messages, &RocksOptions::new(StoreId(1))).unwrap());
-        // The second start creates a new log file, which the test corrupts.
-        for _ in 0..2 {
-            assert!(read_topology(&data_dir).unwrap().user("guest").is_some());
-        }
-        let files = std::fs::read_dir(&meta).unwrap().map(|file| file.unwrap().path());
-        let log = files.filter(|path| path.extension().is_some_and(|e| e == "log")).max().unwrap();
-        let mut bytes = std::fs::read(&log).unwrap();
-        *bytes.last_mut().unwrap() ^= 1;
-        std::fs::write(&log, bytes).unwrap();
-        let refused = read_topology(&data_dir).err().unwrap().to_string();
-        assert!(refused.contains("leveret repair"), "{refused}");
-        repair_data_dir(&DataArgs { data_dir: Some(data_dir.clone()) }).unwrap();
-        assert!(read_topology(&data_dir).unwrap().user("guest").is_some());
-        std::fs::remove_dir_all(&data_dir).unwrap();
     }
 }

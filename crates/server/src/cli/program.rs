@@ -44,7 +44,7 @@ pub fn run() -> ExitCode {
     let done = match cli.command {
         Command::Serve(options) => serve(&options),
         Command::Check(options) => data_commands::check(&options),
-        Command::Repair(options) => data_commands::repair_data_dir(&options),
+        Command::Repair(options) => super::repair::run(&options),
         Command::Admin(options) => leveret_ctl::admin::run(&options),
         Command::Backup(options) => data_commands::backup(options),
         Command::Restore(options) => data_commands::restore(&options),

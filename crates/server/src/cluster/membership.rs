@@ -7,6 +7,8 @@
 //! | `cluster.leaving` | the broker starts standalone next time, or as new if the file says `reset` |
 //! | `cluster.former` | the addresses of the cluster that the stores were taken from |
 
+pub(crate) mod backup;
+
 use crate::config::data_files::{JOINING, LEAVING, MEMBER, MESSAGES, META, RESET};
 use crate::storage::data_dir::write_atomically;
 use leveret_cluster::ids::NodeId;
@@ -44,6 +46,15 @@ pub(crate) struct MemberRecord {
     pub(super) is_provisional: bool,
 }
 
+/// A [`MemberRecord`] as it is stored.
+#[derive(Serialize, Deserialize)]
+struct StoredRecord {
+    #[serde(flatten)]
+    record: MemberRecord,
+    /// The record's [checksum](MemberRecord::checksum). Releases up to 0.3.0 write none.
+    checksum: Option<u32>,
+}
+
 /// An error in reading or writing the membership files.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
@@ -75,6 +86,13 @@ impl MemberRecord {
             seed: None,
             is_provisional: false,
         }
+    }
+
+    /// Returns the CRC-32C of the ids and the role. Addresses are only hints.
+    fn checksum(&self) -> u32 {
+        let peers: Vec<u64> = self.others.iter().map(|(node, _)| *node).collect();
+        let identity = serde_json::json!([self.cluster, self.node, self.witness, peers]);
+        crc32c::crc32c(identity.to_string().as_bytes())
     }
 
     pub(super) fn provisional(self) -> Self {
@@ -146,14 +164,21 @@ pub(crate) fn apply_pending(data_dir: &Path) -> Result<Option<MemberRecord>, Mem
 }
 
 /// Returns the stored membership.
-pub(super) fn read_member(data_dir: &Path) -> Result<Option<MemberRecord>, MembershipFileError> {
+pub(crate) fn read_member(data_dir: &Path) -> Result<Option<MemberRecord>, MembershipFileError> {
     let member = data_dir.join(MEMBER);
-    if member.exists() { read(&member).map(Some) } else { Ok(None) }
+    if !member.exists() {
+        return Ok(None);
+    }
+    read(&member).map(Some).map_err(|error| {
+        let reason = format!("{}. If it is corrupt, run `leveret repair`", error.reason);
+        MembershipFileError { reason, ..error }
+    })
 }
 
 /// Replaces the stored membership.
 pub(super) fn update(data_dir: &Path, record: &MemberRecord) -> Result<(), MembershipFileError> {
-    write(&data_dir.join(MEMBER), &serde_json::to_vec_pretty(record).unwrap_or_default())
+    write_record(&data_dir.join(MEMBER), record)?;
+    backup::update_copy(data_dir, Some(record))
 }
 
 /// Records that the broker starts as a new one the next time.
@@ -166,9 +191,7 @@ pub(crate) fn schedule_join(
     data_dir: &Path,
     record: &MemberRecord,
 ) -> Result<(), MembershipFileError> {
-    let path = data_dir.join(JOINING);
-    let bytes = serde_json::to_vec_pretty(record).unwrap_or_default();
-    write(&path, &bytes)
+    write_record(&data_dir.join(JOINING), record)
 }
 
 /// Records that the broker becomes an empty standalone broker at the next start.
@@ -222,8 +245,18 @@ fn retire_stores(data_dir: &Path) -> Result<(), MembershipFileError> {
 
 fn read(path: &Path) -> Result<MemberRecord, MembershipFileError> {
     let bytes = fs::read(path).map_err(|error| failed(path, &error))?;
-    serde_json::from_slice(&bytes)
-        .map_err(|error| MembershipFileError { path: path.to_owned(), reason: error.to_string() })
+    let corrupt = |reason: String| MembershipFileError { path: path.to_owned(), reason };
+    let StoredRecord { record, checksum } =
+        serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
+    if checksum.is_some_and(|checksum| checksum != record.checksum()) {
+        return Err(corrupt("checksum mismatch".to_owned()));
+    }
+    Ok(record)
+}
+
+fn write_record(path: &Path, record: &MemberRecord) -> Result<(), MembershipFileError> {
+    let stored = StoredRecord { record: record.clone(), checksum: Some(record.checksum()) };
+    write(path, &serde_json::to_vec_pretty(&stored).unwrap_or_default())
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), MembershipFileError> {

@@ -86,7 +86,8 @@ pub(crate) async fn check_former_member(
     if let Ok(Claim::Claimed { by, member }) = timeout(START_TIMEOUT, settled).await {
         return Err(FormerMemberError::Raft(OpenError::Cluster(format!(
             "its data directory is a copy of a member's, and would serve as a second broker beside \
-             the cluster of {by}, which still has the member {member}. To rejoin, start with an \
+             the cluster of {by}, which still has the member {member}. If this is that member and \
+             `cluster.json` was lost, run `leveret repair`. Otherwise, to rejoin, start with an \
              empty data directory. To run this copy on its own, run `leveret cluster forget \
              {member}` on {by} first, or give it another node name and cluster address"
         ))));

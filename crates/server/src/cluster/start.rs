@@ -159,6 +159,8 @@ pub(crate) async fn open(
 ) -> Result<Option<ClusterEndpoint>, ClusterError> {
     let is_new = data_files::is_new(data_dir);
     let mut record = membership::apply_pending(data_dir)?;
+    // Joining would retire the messages of a broker that has only lost its metadata.
+    let is_new = is_new && !data_dir.join(data_files::MESSAGES).exists();
     let Some((mut settings, mut socket)) = bind(config, clock, record.as_ref())? else {
         return Ok(None);
     };

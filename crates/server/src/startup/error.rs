@@ -59,7 +59,7 @@ pub enum StartError {
     /// The data directory has messages but no metadata store.
     #[error(
         "{} has messages, but its metadata directory `meta` is missing, and starting without it \
-         would remove them. Restore `meta` from a backup, or move `messages` away to start empty",
+         would remove them. Put `meta` back, or run `leveret repair`, which keeps the messages",
         .0.display()
     )]
     NoQueues(PathBuf),

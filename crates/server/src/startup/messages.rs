@@ -9,7 +9,10 @@ use crate::storage::Storage;
 use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
 use leveret_node::{Node, Recovered};
-use leveret_store::{MessageStore as _, RocksOptions, RocksStore, StoreId, failpoint};
+use leveret_store::{
+    Gcn, MessageStore as _, RocksOptions, RocksStore, StoreError, StoreId, failpoint,
+};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::info;
@@ -32,19 +35,34 @@ pub(super) fn open(
     Ok(Arc::new(store))
 }
 
-/// Refuses to start a standalone broker that has messages but no metadata, because recovery would
-/// treat them as messages of deleted queues. A cluster node gets the metadata from its peers.
+/// Refuses to start a standalone broker that has metadata but no message store, which is created
+/// first. A cluster node finds out from its peers which queues it has lost.
 ///
 /// # Errors
-/// Returns `NoQueues` in that case, or an error if the store cannot be read.
-pub(super) fn require_metadata(data_dir: &DataDir, store: &RocksStore) -> Result<(), StartError> {
-    let meta = std::fs::read_dir(data_dir.path().join(META));
-    if meta.is_ok_and(|mut files| files.next().is_some()) {
+/// Returns `Damaged` in that case.
+pub(super) fn require_messages(data_dir: &DataDir) -> Result<(), StartError> {
+    let messages = data_dir.path().join(MESSAGES);
+    if has_files(&messages) || !has_files(&data_dir.path().join(META)) {
         return Ok(());
     }
-    let mut any = false;
-    store.checkpoints(&mut |_, _| any = true)?;
-    if any { Err(StartError::NoQueues(data_dir.path().to_owned())) } else { Ok(()) }
+    let what = messages.display().to_string();
+    Err(StoreError::Damaged { what, detail: "it is missing or empty".to_owned() }.into())
+}
+
+/// Refuses to start a broker that has messages but no metadata. A standalone broker would lose its
+/// queues, and a cluster node has forgotten its votes.
+///
+/// # Errors
+/// Returns `NoQueues` in that case.
+pub(super) fn require_metadata(data_dir: &DataDir, store: &RocksStore) -> Result<(), StartError> {
+    if has_files(&data_dir.path().join(META)) || store.durable() == Gcn(0) {
+        return Ok(());
+    }
+    Err(StartError::NoQueues(data_dir.path().to_owned()))
+}
+
+fn has_files(directory: &Path) -> bool {
+    std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
 }
 
 /// Recovers the node's queues from the store and starts the storage threads.

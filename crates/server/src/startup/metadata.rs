@@ -12,10 +12,10 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::{MemberConfig, OpenError, OpenedRaft, RaftConsensus, RaftOptions, RaftState};
 use leveret_engine::Topology;
 use leveret_engine::time::Timestamp;
-use leveret_store::{MetaStore, RocksMeta};
+use leveret_store::{MemoryMeta, MetaContent, MetaStore, RocksMeta};
 use std::path::Path;
 use std::sync::Arc;
-use tracing::error;
+use tracing::{error, warn};
 
 /// The exit code after a disk failure: `EX_IOERR` from sysexits.h.
 const DISK_FAILED: i32 = 74;
@@ -53,6 +53,14 @@ pub(super) fn open(
     member: Option<MemberConfig>,
     now: Timestamp,
 ) -> Result<OpenedMetadata, StartError> {
+    let has_lost_log = store.is_marked_lost();
+    if let Some(member) = member.as_ref().filter(|_| has_lost_log) {
+        warn!(
+            "a repair has emptied this node's metadata; it starts once the other nodes have a \
+             leader without it, or all of them run"
+        );
+        member.transport.declare_log_lost();
+    }
     let opening = RaftOptions {
         config: topology_config(config, store.starts()),
         store: Arc::clone(&store) as _,
@@ -68,19 +76,27 @@ pub(super) fn open(
         OpenError::First(reason) => StartError::Defaults(reason),
         other => StartError::Agreement(other),
     })?;
+    if has_lost_log {
+        store.unmark_lost()?;
+    }
     opened.consensus.set_node_timeout(config.cluster.node_timeout);
     let OpenedRaft { state, consensus, incarnation } = opened;
     Ok(OpenedMetadata { state, incarnation, raft: RaftHandle { consensus, store } })
 }
 
-/// Reads the topology from a data directory that no broker is using. The feature level stays,
-/// even if the log is empty.
-pub(crate) fn read_topology(data_dir: &Path) -> Result<Topology, StartError> {
-    let mut config = Config::default();
-    config.cluster.feature_level_max = FeatureLevel::V0.0;
-    let OpenedMetadata { state, .. } =
-        open(&config, open_store(data_dir)?, None, Clock::start().now())?;
-    Ok(state.topology)
+/// Replays salvaged metadata in memory, and returns its topology.
+pub(crate) fn read_topology(content: &MetaContent) -> Result<Topology, StartError> {
+    let store = Arc::new(MemoryMeta::default());
+    content.write_to(&*store)?;
+    let opening = RaftOptions {
+        config: topology_config(&Config::default(), 0),
+        store,
+        first: Vec::new(),
+        now: Clock::start().now(),
+        member: None,
+        failed: Box::new(drop),
+    };
+    Ok(RaftConsensus::open(opening).map_err(StartError::Agreement)?.state.topology)
 }
 
 /// Exits the process. A failed write is not retried, because the kernel may have dropped the dirty

@@ -4,7 +4,8 @@ use super::metadata::{self, OpenedMetadata, RaftHandle};
 use super::settings::{connection_config, limit, login_failures_max};
 use super::{StartError, messages, timers};
 use crate::clock::{Clock, thread_time};
-use crate::cluster::start::{ClusterEndpoint, ControlPlane};
+use crate::cluster::membership::backup;
+use crate::cluster::start::{ClusterEndpoint, ClusterError, ControlPlane};
 use crate::cluster::{self, FormerMemberError, PeerHandler};
 use crate::config::Config;
 use crate::monitor::alarms::Thresholds;
@@ -42,11 +43,14 @@ pub(super) async fn recover(
 ) -> Result<RecoveredNode, StartError> {
     let cluster = cluster::start::open(config, data_dir.path(), clock, control).await?;
     let budget = MemoryBudget::new(config, resources::memory_total());
+    let record = cluster.as_ref().and_then(|cluster| cluster.record.as_ref());
+    if record.is_none() {
+        messages::require_messages(data_dir)?;
+    }
     let store = messages::open(data_dir, &budget)?;
+    messages::require_metadata(data_dir, &store)?;
     let member = cluster.as_ref().and_then(|cluster| cluster.member(&store));
-    if member.is_none() {
-        messages::require_metadata(data_dir, &store)?;
-    } else if member.as_ref().is_some_and(|member| !member.others.is_empty()) {
+    if member.as_ref().is_some_and(|member| !member.others.is_empty()) {
         // `stop_app` interrupts this state before the messages are counted. A node without peers
         // needs that count, because `join_cluster` accepts it without a reset.
         control.app.set_state(AppState::Waiting);
@@ -60,6 +64,7 @@ pub(super) async fn recover(
             FormerMemberError::File(error) => StartError::Cluster(error.into()),
         })?;
     }
+    backup::update_copy(data_dir.path(), record).map_err(ClusterError::from)?;
     let OpenedMetadata { state, incarnation, raft } =
         open_metadata(config, meta, member, clock.now()).await?;
     control.app.set_state(AppState::Starting);

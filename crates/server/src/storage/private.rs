@@ -24,7 +24,8 @@ const STICKY: u32 = 0o1000;
 const OWN_DIRECTORIES: [&str; 5] = ["deduplication", "history", "messages", "meta", "set-aside"];
 
 /// The files in a data directory.
-const OWN_FILES: [&str; 10] = [
+const OWN_FILES: [&str; 11] = [
+    "cluster.damaged",
     "cluster.draft",
     "cluster.former",
     "cluster.joining",

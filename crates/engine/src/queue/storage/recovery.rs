@@ -137,6 +137,13 @@ impl Recovery {
         self.delivered = Some(ranges);
     }
 
+    /// Returns whether the checkpoint ends before a chunk of persistent messages does, which shows
+    /// that a later checkpoint is lost.
+    #[doc(hidden)]
+    pub fn predates_chunk(&mut self, id: ChunkId, meta: &ChunkMeta) -> bool {
+        meta.flags & ChunkMeta::TRANSIENT == 0 && self.level(id.first.level()).next < meta.end
+    }
+
     /// Adds the descriptor of a stored chunk.
     pub fn add_chunk(&mut self, id: ChunkId, meta: &ChunkMeta) {
         let Self { has_checkpoint, keeps_transient, .. } = *self;
