@@ -22,6 +22,7 @@ mod faults;
 mod feature_level;
 mod federated_queues;
 mod federation;
+mod file_damage;
 mod formation;
 mod full_disk;
 mod groups;

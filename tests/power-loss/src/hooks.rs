@@ -4,6 +4,7 @@
 
 use libc::{c_char, c_int, c_long, c_void, iovec, mode_t, off_t, size_t, ssize_t};
 
+use crate::bad_sector::bad_offset;
 use crate::state::{State, state, whole_path};
 use crate::system::{call, fail, status, status_at};
 
@@ -249,7 +250,7 @@ pub extern "C" fn unlinkat(dir: c_int, path: *const c_char, flags: c_int) -> c_i
 /// Fails with `ENOSYS` for watched files, so that callers fall back to ordinary writes.
 #[unsafe(no_mangle)]
 pub extern "C" fn sendfile64(to: c_int, from: c_int, at: *mut off_t, len: size_t) -> ssize_t {
-    if watched(to).is_some() {
+    if watched(to).is_some() || bad_offset(from).is_some() {
         return fail(libc::ENOSYS) as ssize_t;
     }
     call!(SYS_sendfile, to, from, at, len) as ssize_t
@@ -265,7 +266,7 @@ pub extern "C" fn copy_file_range(
     len: size_t,
     flags: u32,
 ) -> ssize_t {
-    if watched(to).is_some() {
+    if watched(to).is_some() || bad_offset(from).is_some() {
         return fail(libc::ENOSYS) as ssize_t;
     }
     call!(SYS_copy_file_range, from, from_at, to, to_at, len, flags) as ssize_t

@@ -12,7 +12,11 @@
 //! - `EIO-SYNC:17` fails the 17th sync.
 //! - `EIO-DROP:17` also marks the writes of that sync as readable but never durable, as on Linux.
 //! - `EIO-DROP:17:db/*.log` counts only the syncs of matching files.
+//!
+//! Independently of the above, `LEVERET_BAD_SECTOR=DEVICE:INODE:OFFSET` fails every read of that
+//! byte of that file with `EIO`.
 
+mod bad_sector;
 mod hooks;
 mod journal;
 mod state;
