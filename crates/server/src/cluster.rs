@@ -13,7 +13,7 @@ mod joining;
 mod lease_relay;
 mod maintenance;
 mod majority;
-mod membership;
+pub(crate) mod membership;
 pub(crate) mod mutual_tls;
 mod peering;
 mod remote;

@@ -163,6 +163,8 @@ pub(crate) async fn open(
         // Peers read the clock as soon as the listener is open.
         super::TimeFile::new(data_dir).resume(clock);
     }
+    // Joining would retire the messages of a broker that has only lost its metadata.
+    let is_new = is_new && !data_dir.join(data_files::MESSAGES).exists();
     let Some((mut settings, mut socket)) = bind(config, clock, record.as_ref())? else {
         return Ok(None);
     };

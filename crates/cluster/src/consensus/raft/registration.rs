@@ -77,7 +77,7 @@ impl RaftThread {
         }
         let lookout = Lookout::new(leader, transport);
         lookout.look(Incarnation::default(), Scope::All).await.map_err(OpenError::Cluster)?;
-        self.shared.probation.begin();
+        self.shared.probation.begin(transport);
         transport.set_call_handler(Arc::new(handler.clone()));
         if sole_voter {
             probation::check_sole_voter(leader).await.map_err(OpenError::Cluster)?;
@@ -137,7 +137,7 @@ impl RaftThread {
         } else {
             tokio::select! {
                 done = self.catch_up_with_cluster(leader, &lookout) => done?,
-                never = self.shared.probation.run(leader) => match never {},
+                reason = self.shared.probation.run(leader) => return Err(OpenError::Cluster(reason)),
             }
         }
         let (is_rolled_back, now) = (self.shared.probation.end(leader), (handler.clock)());
