@@ -5,9 +5,10 @@
 //! it. The Raft leader's controller adds the missing replicas.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use leveret_model::QueueId;
-use leveret_model::view::Redundancy;
+use leveret_model::view::{Redundancy, ReplicaSetView, ReplicaView};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -43,6 +44,24 @@ impl ReplicaAssignment {
 }
 
 impl Metadata {
+    /// Describes a queue's replicas by node name. Returns `None` without an assignment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replica_set(&self, queue: QueueId) -> Option<ReplicaSetView> {
+        let assignment = self.queue(queue)?;
+        let name = |id: NodeId| self.node(id).map(|node| Arc::clone(&node.name));
+        let copies = assignment.replicas.iter().filter_map(|replica| {
+            let online = self.is_live(replica.node);
+            Some(ReplicaView { node: name(replica.node)?, in_sync: replica.is_in_sync(), online })
+        });
+        Some(ReplicaSetView {
+            leader: assignment.leader.and_then(|leader| name(leader.node)),
+            copies: copies.collect(),
+            min_in_sync: assignment.min_in_sync,
+            lost: assignment.is_lost(),
+        })
+    }
+
     /// Compares a queue's replicas with its target. Returns `None` without an assignment.
     #[doc(hidden)]
     #[must_use]

@@ -30,6 +30,19 @@ pub trait Cluster: Send + Sync {
         None
     }
 
+    /// Waits until this node has applied the metadata that was committed before the call. Resolves
+    /// to `false` if the Raft leader does not confirm that in time.
+    #[doc(hidden)]
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    /// Returns whether this node has yet to receive the replicas that were due when it started.
+    #[doc(hidden)]
+    fn awaits_first_replicas(&self) -> bool {
+        false
+    }
+
     /// Returns the names of the running nodes that this node cannot reach.
     fn partitions(&self) -> Vec<Arc<str>> {
         Vec::new()
@@ -196,6 +209,28 @@ pub struct ReplicaSetView {
     pub lost: bool,
 }
 
+impl ReplicaSetView {
+    /// Returns whether too few in-sync replicas would remain if `node` stopped with its own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_for_majority(&self, node: &str) -> bool {
+        let n_others = self.ready_nodes().filter(|other| *other != node).count();
+        self.ready_nodes().any(|other| other == node) && n_others < self.min_in_sync as usize
+    }
+
+    /// Returns whether `node` leads the queue, and no other replica could take over.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_as_leader(&self, node: &str) -> bool {
+        self.leader.as_deref() == Some(node) && self.ready_nodes().all(|other| other == node)
+    }
+
+    fn ready_nodes(&self) -> impl Iterator<Item = &str> {
+        let ready = self.copies.iter().filter(|replica| replica.in_sync && replica.online);
+        ready.map(|replica| &*replica.node)
+    }
+}
+
 /// The replicas of a queue, compared with the number that it should have.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,7 +239,8 @@ pub struct Redundancy {
     pub target: usize,
     /// The number of in-sync replicas on running nodes.
     pub n_in_sync: usize,
-    /// Whether a new replica is being copied, or waits for its turn.
+    /// Whether a replica is being copied or catches up, or waits for its turn, for disk space or
+    /// for a leader. No other node should stop meanwhile.
     pub is_restoring: bool,
 }
 

@@ -13,6 +13,8 @@
 //! | `watch`, `rest` | checks inside the nodes: after each event, and at rest |
 //! | `receipts` | runs with receipts and visibility timeouts |
 //! | `workbench` | runs with an operator who removes chosen messages |
+//! | `mirroring` | runs with every `ha-*` setting |
+//! | `runbook` | runs in which an operator replaces every node |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
@@ -21,6 +23,7 @@
 mod actions;
 mod faults;
 mod ledger;
+mod mirroring;
 mod plan;
 mod planted;
 mod receipts;
@@ -29,6 +32,7 @@ mod requests;
 mod rest;
 mod routes;
 mod run;
+mod runbook;
 mod scene;
 mod socket;
 mod user;

@@ -44,6 +44,8 @@ pub(super) enum Fault {
     Restart,
     /// Drains a node and restarts it.
     RollingRestart,
+    /// Drains a node and stops it. No seed selects it.
+    Shutdown,
     PowerCut,
     WipeDisk,
     RollBackDisk,
@@ -205,6 +207,11 @@ impl Run {
                 self.pass(ms / 10);
                 self.restart(at);
             }
+            Fault::Shutdown => {
+                world.command(ClusterCommand::Drain { node: world.id(at) });
+                self.pass(ms / 10);
+                self.crash(at);
+            }
             Fault::PowerCut => self.power_cut(),
             // A repair keeps the data, which the cluster must treat as lost.
             Fault::WipeDisk if other.is_multiple_of(2) => {
@@ -276,6 +283,7 @@ impl Run {
         // An unclean promotion leaves the only copy of some messages on any disk.
         own.all(|(queue, _)| metadata.can_spare(queue, node))
             && !self.scene.plan.has_feature(Feature::PromotesAlways)
+            && !self.scene.plan.has_feature(Feature::PromotesOnShutdown)
     }
 
     fn lose_disk(&mut self, at: usize, lose: fn(&mut World, usize)) {

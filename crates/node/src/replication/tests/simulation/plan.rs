@@ -68,6 +68,12 @@ pub(super) enum Feature {
     ManualSync,
     /// An out-of-sync follower may be promoted.
     PromotesAlways,
+    /// The policy has `ha-mode: nodes` instead of `exactly`. No seed selects it.
+    NamesNodes,
+    /// An out-of-sync follower may be promoted after a clean shutdown. No seed selects it.
+    PromotesOnShutdown,
+    /// The policy has a small `ha-sync-batch-size`. No seed selects it.
+    SyncsInBatches,
     /// Message groups, which no seed selects; see [`Plan::add_groups`].
     Groups,
     /// The queue has a visibility timeout. No seed selects it.
@@ -129,6 +135,8 @@ pub(super) struct Plan {
     pub(super) settle_probability: f64,
     /// Whether consumers annotate their rejections and requeues. No seed selects it.
     pub(super) has_receipts: bool,
+    /// Whether an operator replaces every node after the faults. No seed selects it.
+    pub(super) replaces_nodes: bool,
 }
 
 /// Keeps each item with the given probability, and repeats it by its weight.
@@ -235,6 +243,7 @@ impl Plan {
             actions_per_aimed_fault: *[3, 10, 30].choose(random).unwrap(),
             settle_probability: random.random_range(0.1..1.0),
             has_receipts: false,
+            replaces_nodes: false,
         }
     }
 
@@ -297,6 +306,7 @@ impl Plan {
         let sync = if plan.has(Feature::ManualSync) { "manual" } else { "automatic" };
         let promote = if plan.has(Feature::PromotesAlways) { "always" } else { "when-synced" };
         policy.extend([("ha-sync-mode", text(sync)), ("ha-promote-on-failure", text(promote))]);
+        super::mirroring::add_settings(&mut policy, plan, n_replicas);
         policy
     }
 }

@@ -129,7 +129,7 @@ impl Run {
     }
 
     /// Checks that all nodes are in service, and answer every publish and request (L1, O4).
-    fn wait_for_responses(&mut self) {
+    pub(super) fn wait_for_responses(&mut self) {
         // A node that was paused repeatedly stays out for up to a minute.
         let probation_ms = if self.scene.plan.is_long { 64_000 } else { 0 };
         self.wait_until(RECOVERY_MS + probation_ms, |run| {
@@ -159,7 +159,7 @@ impl Run {
 
     /// Checks that all replicas get in sync (L1) and have the same messages (D1). Without `copies`,
     /// followers with manual sync must join by themselves, so their queues must be empty.
-    fn sync_replicas(&mut self, copies: bool) {
+    pub(super) fn sync_replicas(&mut self, copies: bool) {
         let is_synced = |record: &QueueAssignment| record.replicas.iter().all(|it| it.is_in_sync());
         let mut asked_at = 0;
         self.wait_until(RECOVERY_MS, |run| {

@@ -54,6 +54,9 @@ impl Run {
                 self.step();
             }
         }
+        if self.scene.plan.replaces_nodes {
+            self.replace_every_node();
+        }
         self.recover();
     }
 
