@@ -20,7 +20,7 @@ def network():
 
 def probed_prefix(values):
     objects = output("helm", "template", "a", CHART, "-f-", stdin=json.dumps(values))
-    (prefix,) = re.findall(r'path: "(.*)/api/health/checks/is-in-service"', objects)
+    (prefix,) = re.findall(r'path: "(.*)/api/health/checks/is-in-service\?restored=true"', objects)
     return prefix
 
 

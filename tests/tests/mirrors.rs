@@ -91,6 +91,61 @@ fn operator_can_promote_an_unsynchronised_mirror() {
     assert_eq!(bodies, ["new"]);
 }
 
+#[test]
+fn commands_that_a_refused_forget_names_keep_a_mirrored_queue() {
+    let Some(mut nodes) = cluster() else { return };
+    nodes[0].declare(QUEUE);
+    publish_one(&nodes[0], "old");
+    let policy = POLICY.replace("automatic", "manual").replace("true", "\"when-synced\"");
+    assert_eq!(nodes[0].http().request("PUT", "/api/policies/%2f/ha", &policy).0, 201);
+    let refusal = nodes[0].cluster_err(&["leave"]);
+    assert!(refusal.contains("`leveret ctl sync_queue mirrored`"), "{refusal}");
+    assert!(!refusal.contains("delete_queue mirrored"), "{refusal}");
+
+    nodes[0].kill();
+    let lost = nodes[0].name();
+    let refusal = eventually("the node is fenced", TIMEOUT, || {
+        Some(nodes[1].cluster_err(&["forget", &lost])).filter(|text| text.contains("in-sync"))
+    });
+    let commands: Vec<_> = refusal.split('`').skip(1).step_by(2).collect();
+    assert_eq!(commands.len(), 2, "{refusal}");
+    assert!(commands[0].starts_with("leveret ctl promote_queue mirrored "), "{refusal}");
+    assert_eq!(commands[1], "leveret ctl delete_queue before");
+    for command in commands {
+        let words: Vec<_> = command.split(' ').skip(2).collect();
+        let done = nodes[1].ctl(&words);
+        assert!(done.status.success(), "{command}: {done:?}");
+    }
+    nodes[1].cluster_ok(&["forget", &lost]);
+    publish_one(&nodes[1], "new");
+}
+
+#[test]
+fn mirror_without_disk_space_is_reported_and_holds_every_wait_until_it_is_restored() {
+    let Some(nodes) = cluster() else { return };
+    nodes[1].declare(QUEUE);
+    publish_one(&nodes[1], &"x".repeat(100_000));
+    assert!(nodes[2].ctl(&["set_disk_free_limit", "1000000GB"]).status.success());
+    eventually("the disk alarm is on", TIMEOUT, || {
+        (nodes[2].http().request("GET", "/api/health/checks/local-alarms", "").0 == 503)
+            .then_some(())
+    });
+    assert_eq!(nodes[1].http().request("PUT", "/api/policies/%2f/ha", POLICY).0, 201);
+    eventually("the status gives the reason", TIMEOUT, || {
+        let reason = "2 of 3 in sync; too little disk space: rabbit@n3 needs 1 MB";
+        nodes[0].cluster_ok(&["status"]).contains(reason).then_some(())
+    });
+    for node in &nodes {
+        assert!(!node.ctl(&["check_if_node_is_mirror_sync_critical"]).status.success());
+    }
+    let refusal = nodes[1].cluster_err(&["leave"]);
+    assert!(refusal.contains("are still being restored"), "{refusal}");
+
+    assert!(nodes[2].ctl(&["set_disk_free_limit", "1MB"]).status.success());
+    assert!(nodes[0].ctl(&["await_online_synchronized_mirror"]).status.success());
+    assert_eq!(replica_status(&nodes, 0), (Some(1), 2));
+}
+
 /// Publishes a persistent message over HTTP, retrying until the queue has a leader.
 #[track_caller]
 fn publish_one(node: &Node, body: &str) {

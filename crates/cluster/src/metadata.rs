@@ -16,10 +16,15 @@ mod mirrored;
 mod nodes;
 mod placement;
 mod records;
+mod replacements;
 mod replicas;
+mod restoration;
+mod room;
 mod suspects;
 mod targets;
 
+use self::replacements::Replacements;
+use self::room::Shortages;
 use self::suspects::Suspects;
 use self::targets::ReplicaTargets;
 use crate::ids::{Incarnation, NodeId, ReplicaId};
@@ -39,6 +44,8 @@ pub use records::{
     Handover, LeaderRef, NodeInfo, NodeRole, NodeState, QueueAssignment, ReplicaAssignment,
     ReplicaRole, SyncMode,
 };
+#[doc(hidden)]
+pub use room::RoomReport;
 
 /// The most nodes in a cluster. Nodes form a full mesh, and placement scans all of them.
 pub const NODES_MAX: usize = 64;
@@ -62,6 +69,10 @@ pub struct Metadata {
     targets: ReplicaTargets,
     #[serde(skip)]
     suspects: Suspects,
+    #[serde(skip)]
+    replacements: Replacements,
+    #[serde(skip)]
+    shortages: Shortages,
 }
 
 /// The fields of [`Metadata`] that exist from feature level 2 on, as a section of a snapshot.
@@ -71,7 +82,24 @@ pub(crate) struct ReplicaSection {
     suspects: Suspects,
 }
 
+/// The fields of [`Metadata`] that exist from feature level 3 on, as a section of a snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RestorationSection {
+    replacements: Replacements,
+    shortages: Shortages,
+}
+
 impl Metadata {
+    pub(crate) fn restoration_section(&self) -> RestorationSection {
+        let replacements = self.replacements.clone();
+        RestorationSection { replacements, shortages: self.shortages.clone() }
+    }
+
+    pub(crate) fn with_restoration_section(self, section: RestorationSection) -> Self {
+        let RestorationSection { replacements, shortages } = section;
+        Self { replacements, shortages, ..self }
+    }
+
     /// Returns the fields that a snapshot stores in their own section.
     pub(crate) fn replica_section(&self) -> ReplicaSection {
         ReplicaSection { targets: self.targets.clone(), suspects: self.suspects.clone() }
@@ -162,7 +190,9 @@ impl Metadata {
                 self.replace_corrupt_replica(*queue, *node, *rid, changes)
             }
             C::NoteLog { .. } => Ok(ClusterReply::Done),
-            C::RaiseFeatureLevel { level, members } => self.raise_feature_level(*level, members),
+            C::RaiseFeatureLevel { level, members } => {
+                self.raise_feature_level(*level, members, changes)
+            }
             C::SetIdentity { node, name, address } => {
                 self.set_identity(*node, name, address, changes)
             }
@@ -232,6 +262,8 @@ impl Metadata {
                     if let Some(assignment) = self.queues.remove(&queue.id) {
                         self.adjust_node_counts(&assignment, -1);
                         self.targets.remove(queue.id);
+                        self.replacements.remove(queue.id);
+                        self.shortages.forget_ended(&assignment, None);
                         self.suspects.forget_removed(&assignment, None);
                         changes.touch(queue.id);
                     }
@@ -250,6 +282,7 @@ impl Metadata {
         let placement = Placement::at_level(queue, self.feature_level);
         let chosen = self.initial_nodes(queue.id, &placement, from);
         self.assign(queue.id, &chosen, placement, changes);
+        self.note_missing_mirrors(queue.id);
     }
 
     /// Creates an assignment with replicas on `nodes`, led by the first. Does nothing without one.
@@ -305,6 +338,8 @@ impl Metadata {
         }
         assignment.cfg = before.cfg.next();
         assignment.recount_majority();
+        self.note_lost_mirrors(queue, &before, &assignment);
+        self.shortages.forget_ended(&before, Some(&assignment));
         self.adjust_node_counts(&before, -1);
         self.adjust_node_counts(&assignment, 1);
         changes.record_events(queue, &before, &assignment);

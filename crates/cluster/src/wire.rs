@@ -20,6 +20,7 @@ pub mod routing;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
 #[doc(hidden)]
+mod sizing;
 pub mod transfer;
 mod versions;
 
@@ -35,6 +36,8 @@ pub use auth::{AuthProof, Nonce, Side};
 pub use handshake::{CLOCK_SKEW_MAX_MS, ClusterId, HandshakeRefusal, Hello};
 #[doc(hidden)]
 pub use open::PeerFrame;
+#[doc(hidden)]
+pub use sizing::Sizing;
 pub use versions::{VERSION, VERSION_MAX};
 
 /// The largest payload: RabbitMQ's maximum message size of 128 MiB, plus 1 MiB of overhead.

@@ -139,6 +139,12 @@ impl StateMachine for MetadataApplier {
                 }
                 ApplyResult::Cluster(reply)
             }
+            LogCommand::Room(report) => {
+                let mut changes = MetadataChanges::default();
+                let reply = self.peers.apply_room_report(report, &mut changes);
+                self.backlog.follow(&changes.touched, now);
+                ApplyResult::Cluster(reply)
+            }
         }
     }
 

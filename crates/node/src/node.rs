@@ -576,8 +576,7 @@ impl Node {
         self.state.peers().leader_of(queue)
     }
 
-    /// Returns whether this node has exchanged the transient topology with its peers since it
-    /// started or was fenced.
+    /// Returns whether this node has exchanged the transient topology since its start or fencing.
     #[inline]
     pub fn is_synced_with_peers(&self) -> bool {
         self.state.is_synced_with_peers()
@@ -594,7 +593,7 @@ impl Node {
         self.applier.renew(until, now);
         let previous = self.state.set_lease(until, now);
         // The rest needs current metadata, which a new lease guarantees.
-        self.replicas.watch_lease();
+        self.replicas.on_new_lease(now);
         self.cluster_events.publish_due_events(now);
         self.origin.failover().apply_timeouts(now);
         self.leader.roll_call().review_roll_calls(now);
@@ -630,8 +629,7 @@ impl Node {
         }
     }
 
-    /// Handles a frame from an authenticated peer, in the order of sending. Frames for Raft and for
-    /// the transport do not come here.
+    /// Handles an authenticated peer's frames in order, except those for Raft and the transport.
     #[doc(hidden)]
     pub fn receive_peer_frame(&self, from: NodeId, frame: PeerFrame, now: Timestamp) {
         self.state.peers().note_heard(now);
@@ -639,6 +637,7 @@ impl Node {
         let frame = match frame {
             PeerFrame::Basic(frame) => frame,
             PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
+            PeerFrame::Sizing(message) => return self.replicas.room().receive(from, message, now),
             PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
         };
         match frame {
@@ -689,10 +688,11 @@ impl Node {
         self.alarms.set_alarm(reason);
     }
 
-    /// Reports the free disk space in bytes, which bounds dead-lettering during a disk alarm.
+    /// Reports the free disk space, and the `room` above its limit for copying replicas, in bytes.
     #[doc(hidden)]
-    pub fn set_disk_free(&self, bytes: Option<u64>) {
+    pub fn set_disk_free(&self, bytes: Option<u64>, room: Option<u64>) {
         self.state.letter_throttle().ledger().disk_free = bytes;
+        self.replicas.room().set_room(room);
     }
 
     /// Returns whether this node itself has a resource alarm.

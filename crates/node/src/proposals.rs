@@ -6,7 +6,7 @@ mod isr;
 
 use std::sync::{Arc, Weak};
 
-use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, IsrChange};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, IsrChange, RoomReport};
 use leveret_cluster::{
     ClusterCallback, LogCommand, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
 };
@@ -108,6 +108,11 @@ impl MetadataProposer {
         done: ClusterCallback,
     ) {
         self.meta.decide_command(LogCommand::Cluster(command), now, done);
+    }
+
+    /// Proposes a report on disk space. The caller repeats it until the metadata agrees.
+    pub(crate) fn propose_room_report(&self, report: RoomReport, now: Timestamp) {
+        self.meta.decide_command(LogCommand::Room(report), now, Box::new(drop));
     }
 
     /// Proposes an ISR change, unless it is pending. Its leader sees the outcome in the assignment,

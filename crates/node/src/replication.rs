@@ -11,6 +11,7 @@
 
 mod assignment;
 mod repair;
+mod room;
 mod scrub;
 mod snapshots;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use leveret_engine::{QueueId, Timestamp};
 
 use self::assignment::AssignmentApplier;
 use self::repair::ReplicaRepair;
+use self::room::CopyAdmission;
 use self::snapshots::SnapshotSender;
 use self::validate::SuspendedFollowers;
 use crate::executor::QueueExecutor;
@@ -54,6 +56,7 @@ pub(crate) struct ReplicaManager {
     snapshots: Arc<SnapshotSender>,
     /// Followers that received data which they cannot decode.
     suspended: SuspendedFollowers,
+    room: CopyAdmission,
     lease_timer: Armed,
 }
 
@@ -75,6 +78,7 @@ impl ReplicaManager {
             repair,
             snapshots,
             suspended: SuspendedFollowers::default(),
+            room: CopyAdmission::new(state, proposer, executor),
             lease_timer: Armed::default(),
         })
     }
@@ -89,6 +93,10 @@ impl ReplicaManager {
 
     pub(crate) fn repair(&self) -> &ReplicaRepair {
         &self.repair
+    }
+
+    pub(crate) fn room(&self) -> &CopyAdmission {
+        &self.room
     }
 
     pub(crate) fn snapshots(&self) -> &SnapshotSender {
@@ -115,6 +123,7 @@ impl ReplicaManager {
             // A message for an unknown queue is dropped; the leader resends if necessary.
             if let Some(cell) = self.state.queues().get(message.queue())
                 && self.suspended.admits(&cell, from, &message, now)
+                && self.room.admits(&cell, &message, &mut turn)
             {
                 self.executor.with_replica(&cell, &mut turn, |replica, now, fx| {
                     replica.receive(message, now, fx);
@@ -214,6 +223,12 @@ impl ReplicaManager {
             self.executor.poll_replica(cell, &mut turn);
             self.state.finish(&mut turn);
         });
+    }
+
+    /// Runs the periodic work that needs current metadata.
+    pub(crate) fn on_new_lease(&self, now: Timestamp) {
+        self.watch_lease();
+        self.room.review_all(now);
     }
 
     /// Arms the timer for the end of the lease. It is the only timer that idle leaders need.

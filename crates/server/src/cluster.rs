@@ -5,6 +5,7 @@
 //! data directory ([`membership`]), so a crash in between does not affect the outcome.
 
 mod admission;
+mod advice;
 pub(crate) mod app;
 mod builds;
 mod discovery;

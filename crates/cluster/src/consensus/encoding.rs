@@ -28,7 +28,8 @@ const ENTRY_WITH_CURRENT: u8 = 3;
 
 /// The version of snapshots above feature level 0: the level, followed by the layout of
 /// [`SNAPSHOT_VERSION`]. The level decides the form of the topology commands.
-/// From level 2 on, the replica section follows the log watermarks.
+/// From level 2 on, the replica section follows the log watermarks, and from level 3 on the
+/// restoration section follows that.
 const SNAPSHOT_WITH_LEVEL: u8 = 4;
 
 /// The version of snapshots at feature level 0. Version 1 has only topology commands, and version 2
@@ -311,6 +312,9 @@ pub(super) fn snapshot(
     if state.metadata.feature_level() >= FeatureLevel::V2 {
         out = postcard::to_extend(&state.metadata.replica_section(), out)?;
     }
+    if state.metadata.feature_level() >= FeatureLevel::V3 {
+        out = postcard::to_extend(&state.metadata.restoration_section(), out)?;
+    }
     if legacy::has_older_forms(state.metadata.feature_level()) {
         let older = state.commands.iter().cloned().map(TopologyCommand::into_legacy);
         let older: Result<Vec<_>, _> = older.collect();
@@ -342,6 +346,11 @@ pub(super) fn read_snapshot(
     if level >= FeatureLevel::V2 {
         let (section, after) = postcard::take_from_bytes(rest)?;
         (metadata, rest) = (metadata.with_replica_section(section), after);
+    }
+    if level >= FeatureLevel::V3 {
+        let (section, after) = postcard::take_from_bytes(rest)?;
+        metadata = metadata.with_restoration_section(section);
+        rest = after;
     }
     let commands = if legacy::has_older_forms(level) {
         decode_sequence(rest)?.into_iter().map(TopologyCommand::from_legacy).collect()

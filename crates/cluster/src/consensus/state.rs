@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterCommandError, ClusterResult, TopologyOutcome};
 use crate::ids::NodeId;
-use crate::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataChanges, MetadataError};
+use crate::metadata::{
+    ClusterCommand, ClusterReply, Metadata, MetadataChanges, MetadataError, RoomReport,
+};
 
 /// One change in the Raft log. Variants are encoded by position, so add new ones at the end. A new
 /// cluster command is such a variant, because [`ClusterCommand`] is released and cannot grow.
@@ -17,6 +19,8 @@ pub enum LogCommand {
     Topology(TopologyCommand),
     /// A change of the cluster metadata.
     Cluster(ClusterCommand),
+    /// A report on the disk space for a replica, from feature level 3 on.
+    Room(RoomReport),
 }
 
 /// The result of applying a change in the Raft log.
@@ -130,6 +134,10 @@ impl RaftState {
                     self.apply_topology(&queue.removal().into(), from);
                 }
                 ApplyResult::Cluster(reply)
+            }
+            LogCommand::Room(report) => {
+                let mut changes = MetadataChanges::default();
+                ApplyResult::Cluster(self.metadata.apply_room_report(report, &mut changes))
             }
         }
     }

@@ -32,6 +32,9 @@ pub(crate) enum StoredChange {
 impl StoredChange {
     /// Returns the form of `command` that every member can read at `level`.
     pub(crate) fn new(command: LogCommand, level: FeatureLevel) -> Result<Self, BrokerError> {
+        if level < FeatureLevel::V3 && matches!(command, LogCommand::Room(_)) {
+            return Err(room_needs_level_3());
+        }
         if !has_older_forms(level) && !matches!(command, LogCommand::Cluster(_)) {
             return Ok(Self::Current(command));
         }
@@ -89,8 +92,13 @@ impl LogCommand {
         match self {
             Self::Topology(command) => command.into_legacy().map(MetadataEntry::Topology),
             Self::Cluster(command) => Ok(MetadataEntry::Cluster(command)),
+            Self::Room(_) => Err(room_needs_level_3()),
         }
     }
+}
+
+fn room_needs_level_3() -> BrokerError {
+    BrokerError::Validation("a report on disk space needs feature level 3".into())
 }
 
 /// A snapshot of the durable state, in the form of feature levels 0 and 1.

@@ -228,6 +228,7 @@ impl Controller {
             }
         }
         commands.extend(self.health.leader_moves(metadata));
+        commands.extend(self.restorer.syncs(metadata));
         // A returning node may bring the missing replicas back.
         if returning.is_empty() {
             commands.extend(self.restorer.additions(metadata));

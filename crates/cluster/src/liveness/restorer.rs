@@ -1,13 +1,16 @@
 //! Adds the replicas that quorum queues and streams lack, a limited number per node at a time.
+//! Below feature level 3 it also starts the sync of mirrors that replace an in-sync replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_model::QueueId;
 
 use crate::bugs::Regression;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ReplicaId};
 use crate::limits::Limits;
-use crate::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeInfo, NodeState};
+use crate::metadata::{
+    ClusterCommand, FeatureLevel, Metadata, NodeInfo, NodeState, ReplicaRole, SyncMode,
+};
 
 /// The part of the Raft leader's controller that restores replica counts.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +21,9 @@ pub(super) struct Restorer {
     /// The nodes as they were when no queue could get a replica. The queues are not visited again
     /// until that changes.
     idle_with: Vec<NodeSummary>,
+    /// The out-of-sync replicas that have been seen with automatic sync. If one has manual sync
+    /// again, an operator has cancelled the copy.
+    copying: BTreeSet<ReplicaId>,
 }
 
 /// A node's id, state, whether it is replaced, and its number of replicas.
@@ -31,12 +37,38 @@ struct Load {
 }
 
 impl Restorer {
+    /// Returns the commands that copy the mirrors which replace an in-sync replica. From feature
+    /// level 3 on, the metadata does that itself.
+    pub(super) fn syncs(&mut self, metadata: &Metadata) -> Vec<ClusterCommand> {
+        let earlier = std::mem::take(&mut self.copying);
+        let mut commands = Vec::new();
+        if metadata.feature_level() >= FeatureLevel::V3 {
+            return commands;
+        }
+        for (queue, assignment) in metadata.queues() {
+            for replica in assignment.replicas.iter().filter(|replica| !replica.is_in_sync()) {
+                let is_copied = replica.role == ReplicaRole::Learner(SyncMode::Copy);
+                if is_copied || earlier.contains(&replica.rid) {
+                    self.copying.insert(replica.rid);
+                }
+            }
+            let restored = metadata.mirrors_to_restore(queue, assignment);
+            let mut replicas = restored.iter().filter_map(|node| assignment.replica(*node));
+            if replicas.any(|replica| !earlier.contains(&replica.rid)) {
+                commands.push(ClusterCommand::SetSync { queue, mode: SyncMode::Copy });
+            }
+        }
+        commands
+    }
+
     /// Returns the additions to commit now, at most one per queue.
     pub(super) fn additions(&mut self, metadata: &Metadata) -> Vec<ClusterCommand> {
         let summary = |(id, it): (NodeId, &NodeInfo)| (id, it.state, it.replaced, it.n_replicas);
         let nodes: Vec<NodeSummary> = metadata.nodes().map(summary).collect();
+        // A replica that begins to lack disk space changes no summary.
+        let has_shortage = metadata.nodes().any(|(id, _)| metadata.is_short_of_room(id));
         if metadata.feature_level() < FeatureLevel::V2
-            || nodes == self.idle_with
+            || nodes == self.idle_with && !has_shortage
             || Regression::ReplicasStayLost.is_planted()
         {
             return Vec::new();
@@ -54,7 +86,10 @@ impl Restorer {
         let (mut loads, copies_max) = (loads(metadata), Limits::get().copies_per_node);
         for (id, queue) in short {
             let free = metadata.free_nodes(queue).filter(|node| loads[node].n_copying < copies_max);
-            let rank = |node: &NodeId| (earlier.get(&id) != Some(node), loads[node].n_replicas);
+            let rank = |node: &NodeId| {
+                let is_new_choice = earlier.get(&id) != Some(node);
+                (is_new_choice, metadata.is_short_of_room(*node), loads[node].n_replicas)
+            };
             if let Some(node) = free.min_by_key(rank) {
                 let load = loads.entry(node).or_default();
                 (load.n_replicas, load.n_copying) = (load.n_replicas + 1, load.n_copying + 1);
@@ -66,13 +101,14 @@ impl Restorer {
     }
 }
 
-/// Returns the load of every node. A copy for a queue without a leader takes no place.
+/// Returns the load of every node. A copy that lacks a leader or disk space takes no place.
 fn loads(metadata: &Metadata) -> BTreeMap<NodeId, Load> {
     let load =
         |(id, it): (NodeId, &NodeInfo)| (id, Load { n_replicas: it.n_replicas, n_copying: 0 });
     let mut loads: BTreeMap<_, _> = metadata.nodes().map(load).collect();
     for (_, queue) in metadata.queues().filter(|(_, queue)| queue.leader.is_some()) {
-        for replica in queue.replicas.iter().filter(|replica| replica.is_first_copy()) {
+        let copies = queue.replicas.iter().filter(|replica| replica.is_first_copy());
+        for replica in copies.filter(|replica| metadata.needed_room(replica).is_none()) {
             loads.entry(replica.node).or_default().n_copying += 1;
         }
     }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterReply, Metadata, MetadataError};
+use super::{ClusterReply, Metadata, MetadataChanges, MetadataError};
 use crate::ids::{Incarnation, NodeId};
 
 /// The formats and apply rules that every member of a cluster supports. A cluster's level never
@@ -64,6 +64,7 @@ impl Metadata {
         &mut self,
         level: FeatureLevel,
         members: &[(NodeId, Incarnation)],
+        changes: &mut MetadataChanges,
     ) -> Result<ClusterReply, MetadataError> {
         let unchecked = self.incarnations().into_iter().find(|member| !members.contains(member));
         if let Some((node, _)) = unchecked {
@@ -72,7 +73,15 @@ impl Metadata {
         if self.feature_level < FeatureLevel::V2 && level >= FeatureLevel::V2 {
             self.inherit_targets();
         }
+        let reaches_v3 = self.feature_level < FeatureLevel::V3 && level >= FeatureLevel::V3;
+        if reaches_v3 {
+            self.inherit_losses();
+        }
         self.feature_level = self.feature_level.max(level);
+        if reaches_v3 {
+            let queues: Vec<_> = self.queues.keys().copied().collect();
+            queues.into_iter().for_each(|queue| self.restore_mirrors(queue, changes));
+        }
         Ok(ClusterReply::Done)
     }
 }

@@ -46,7 +46,10 @@ impl Metadata {
                 self.assign(queue.id, &[home], placement, changes);
                 self.converge(queue.id, changes);
             }
-            None => self.assign(queue.id, &nodes, placement, changes),
+            None => {
+                self.assign(queue.id, &nodes, placement, changes);
+                self.note_missing_mirrors(queue.id);
+            }
         }
     }
 

@@ -48,6 +48,9 @@ impl Metadata {
             n_leaders: 0,
         };
         self.nodes.insert(id, node);
+        if role == NodeRole::Data {
+            self.replacements.fill_vacancy();
+        }
         changes.notices.push(MetadataEvent::NodeAdded(id));
         Ok(ClusterReply::Added(id))
     }
@@ -248,7 +251,9 @@ impl Metadata {
                 assignment.replicas.retain(|replica| replica.node != id);
             });
         }
-        self.nodes.remove(&id);
+        if self.nodes.remove(&id).is_some_and(|node| node.role == NodeRole::Data) {
+            self.note_vacancy();
+        }
         changes.notices.push(MetadataEvent::NodeForgotten(id));
         self.converge_all(changes);
         Ok(ClusterReply::Done)

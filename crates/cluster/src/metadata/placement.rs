@@ -3,7 +3,7 @@
 
 use super::{
     ClusterCommand, FeatureLevel, Metadata, NodeInfo, NodeRole, NodeState, QueueAssignment,
-    SyncMode,
+    ReplicaAssignment, SyncMode,
 };
 use crate::ids::NodeId;
 use leveret_model::policy::effective_definition;
@@ -227,29 +227,30 @@ impl Metadata {
         listed
     }
 
-    /// Chooses `n` nodes, in this order: the leader, in-sync replicas, other replicas by age, and
-    /// nodes without a replica.
+    /// Chooses `n` nodes, in this order: the leader, in-sync replicas, other replicas by age, nodes
+    /// without a replica, and replicas that wait for disk space.
     fn exactly(&self, assignment: &QueueAssignment, n: usize) -> Vec<NodeId> {
         let replaced = |id: NodeId| self.node(id).is_none_or(|node| node.replaced);
         let mut have: Vec<_> = assignment.replicas.iter().collect();
-        have.sort_by_key(|replica| {
-            let id = replica.node;
-            (!assignment.is_led_by(id), replaced(id), !replica.is_in_sync())
-        });
-        let mut chosen: Vec<_> =
-            have.into_iter().map(|replica| replica.node).filter(|id| !replaced(*id)).collect();
+        have.retain(|replica| !replaced(replica.node));
+        have.sort_by_key(|replica| (!assignment.is_led_by(replica.node), !replica.is_in_sync()));
+        let (waiting, usable): (Vec<&ReplicaAssignment>, Vec<_>) =
+            have.into_iter().partition(|replica| self.needed_room(replica).is_some());
+        let mut chosen: Vec<_> = usable.into_iter().map(|replica| replica.node).collect();
         chosen.truncate(n.max(1));
-        let free = |id: &NodeId| !chosen.contains(id);
-        let more: Vec<_> = self.least_loaded_nodes().into_iter().filter(free).collect();
+        let mut more = self.least_loaded_nodes();
+        more.retain(|id| !chosen.contains(id) && waiting.iter().all(|other| other.node != *id));
+        more.extend(waiting.iter().map(|replica| replica.node));
         chosen.extend(more.into_iter().take(n.saturating_sub(chosen.len())));
         chosen
     }
 
-    /// Returns the data nodes that are up, those with the fewest replicas first.
+    /// Returns the data nodes that are up, those with the fewest replicas first and those that are
+    /// short of disk space last.
     fn least_loaded_nodes(&self) -> Vec<NodeId> {
         let up = |(_, node): &(NodeId, &NodeInfo)| node.state == NodeState::Up;
         let mut nodes: Vec<_> = self.data_nodes().filter(up).collect();
-        nodes.sort_by_key(|(id, node)| (node.n_replicas, *id));
+        nodes.sort_by_key(|(id, node)| (self.is_short_of_room(*id), node.n_replicas, *id));
         nodes.into_iter().map(|(id, _)| id).collect()
     }
 

@@ -267,6 +267,7 @@ impl Metadata {
                 });
             }
         });
+        self.restore_mirrors(queue, changes);
         self.drop_surplus(queue, changes);
     }
 }

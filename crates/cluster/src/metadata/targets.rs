@@ -79,10 +79,9 @@ impl Metadata {
                 target.expected.max(target.restored.min(n_nodes))
             }
         };
-        let mut live = assignment.replicas.iter().filter(|replica| self.is_live(replica.node));
-        let n_in_sync = live.clone().filter(|replica| replica.is_in_sync()).count();
-        let is_restoring = assignment.leader.is_some()
-            && (live.any(ReplicaAssignment::is_first_copy) || self.can_restore(queue, assignment));
+        let n_in_sync = assignment.in_sync().filter(|node| self.is_live(*node)).count();
+        let awaits_new_node = n_in_sync < target && target > 1 && self.has_joining_node();
+        let is_restoring = awaits_new_node || self.is_restoring(queue, assignment);
         Some(Redundancy { target, n_in_sync, is_restoring })
     }
 
@@ -138,16 +137,20 @@ impl Metadata {
 
     /// Makes the replicas that an operator has left to a queue its target.
     pub(super) fn lower_target(&mut self, queue: QueueId) {
-        if let (Some(assignment), Some(target)) =
-            (self.queues.get(&queue), self.targets.0.get_mut(&queue))
-        {
-            let n_replicas = assignment.replicas.len();
+        let Some(assignment) = self.queues.get(&queue) else { return };
+        let mut n_replicas = assignment.replicas.len();
+        let lacks_room = assignment.replicas.iter().any(|other| self.needed_room(other).is_some());
+        if let Some(target) = self.targets.0.get_mut(&queue) {
+            if lacks_room {
+                // Several nodes may have been tried for one replica.
+                n_replicas = n_replicas.min(target.restored);
+            }
             *target = ReplicaTarget { restored: n_replicas, expected: n_replicas };
         }
     }
 
-    /// Ends the replacement of replicas on nodes that were down for long. Drops the old replica if
-    /// the new one has been in sync, and the new one if the node has returned first.
+    /// Ends the replacement of replicas that were down for long or lacked disk space. Drops the old
+    /// replica if the new one has been in sync, and the new one if the old has become usable first.
     pub(super) fn drop_surplus(&mut self, queue: QueueId, changes: &mut MetadataChanges) {
         while let Some(node) = self.surplus_replica(queue) {
             self.update_assignment(queue, changes, |assignment, _| {
@@ -167,16 +170,21 @@ impl Metadata {
         let n_members = assignment.replicas.iter().filter(|it| it.member).count();
         let is_replaced = self.lasting(assignment).filter(|it| it.member).count() >= target
             && 2 * assignment.in_sync().count() >= n_members;
-        let mut old = assignment.replicas.iter().filter(|it| self.is_replaced(it.node));
+        let mut old = assignment.replicas.iter().filter(|replica| !self.is_lasting(replica));
         old.find(|it| is_replaced && !it.is_in_sync()).map(|it| it.node)
     }
 
-    /// Returns the replicas that count towards the target: all but those on replaced nodes.
+    /// Returns the replicas that count towards the target.
     fn lasting<'a>(
         &'a self,
         assignment: &'a QueueAssignment,
     ) -> impl Iterator<Item = &'a ReplicaAssignment> {
-        assignment.replicas.iter().filter(|replica| !self.is_replaced(replica.node))
+        assignment.replicas.iter().filter(|replica| self.is_lasting(replica))
+    }
+
+    /// Returns whether a replica is neither on a replaced node nor waits for disk space.
+    pub(super) fn is_lasting(&self, replica: &ReplicaAssignment) -> bool {
+        !self.is_replaced(replica.node) && self.needed_room(replica).is_none()
     }
 
     fn is_replaced(&self, node: NodeId) -> bool {

@@ -2,6 +2,7 @@
 
 mod majority;
 mod repair;
+mod restoration;
 pub(crate) mod support;
 mod targets;
 

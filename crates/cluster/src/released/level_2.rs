@@ -188,7 +188,15 @@ fn log_commands_and_their_stored_forms_keep_their_released_bytes() {
     let drain = || ClusterCommand::Drain { node: NodeId(2) };
     let commands = samples![
         LogCommand::Topology(_) => [LogCommand::Topology(set_pause(None))],
-        LogCommand::Cluster(_) => [LogCommand::Cluster(drain())],
+        LogCommand::Cluster(_) => [LogCommand::Cluster(drain())];
+        unreleased:
+        LogCommand::Room(_) => [LogCommand::Room(crate::metadata::RoomReport {
+            queue: QueueId(7),
+            node: NodeId(2),
+            rid: crate::ids::ReplicaId(3),
+            needed_bytes: Some(1 << 20),
+            is_partial: true,
+        })],
     ];
     let older = Command::DeleteVhost { name: VHOST.into() };
     let changes = samples![

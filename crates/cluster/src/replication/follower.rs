@@ -176,6 +176,17 @@ impl Replica {
         matches!(&self.role, Role::Follower(follower) if follower.incoming.is_some())
     }
 
+    /// Gives up the snapshot that is being received, and has the leader return to its first part.
+    #[doc(hidden)]
+    pub fn abandon_snapshot(&mut self, fx: &mut Effects) {
+        let Role::Follower(follower) = &mut self.role else { return };
+        let Some((at, _)) = follower.incoming.take() else { return };
+        let Some(leader) = follower.leader else { return };
+        let Self { queue, node, rid, promised: epoch, .. } = *self;
+        let ack = SnapshotAck { queue, node, rid, epoch, at, next: 0, has: Vec::new() };
+        fx.sends.push((leader, ReplicaMessage::PartAck(ack)));
+    }
+
     /// Replaces the log and the producer state with a complete snapshot.
     fn install_snapshot(&mut self, at: Position, sessions: &[(ProducerId, u64)], fx: &mut Effects) {
         self.log.reset(at);

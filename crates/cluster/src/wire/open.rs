@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
 use super::transfer::{Transfer, encoded_bytes};
-use super::{Envelope, Frame, KINDS, WireError, put_frame};
+use super::{Envelope, Frame, KINDS, Sizing, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 20;
+const OPEN_KINDS: u8 = 21;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -20,6 +20,8 @@ pub enum PeerFrame {
     Transfer(Box<Transfer>),
     /// The open part of the proxy protocol.
     Proxy(Box<ProxyMessage>),
+    /// The size of a copy that a follower needs.
+    Sizing(Sizing),
 }
 
 impl From<Frame> for PeerFrame {
@@ -55,6 +57,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.payload_bytes(),
             Self::Transfer(message) => encoded_bytes(message),
             Self::Proxy(message) => encoded_bytes(message),
+            Self::Sizing(message) => encoded_bytes(message),
         }
     }
 
@@ -68,6 +71,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.kind(),
             Self::Transfer(_) => 19,
             Self::Proxy(_) => 20,
+            Self::Sizing(_) => 21,
         }
     }
 

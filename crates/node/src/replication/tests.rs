@@ -13,6 +13,7 @@ mod positions;
 mod procedures;
 mod resent;
 mod restored;
+mod room;
 mod scale;
 mod sections;
 mod service_bus;

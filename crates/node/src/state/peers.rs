@@ -187,6 +187,15 @@ impl Peers {
         (reply, changes)
     }
 
+    /// Applies a report on the disk space for a replica.
+    pub(crate) fn apply_room_report(
+        &self,
+        report: &leveret_cluster::metadata::RoomReport,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        self.update(false, |metadata| metadata.apply_room_report(report, changes))
+    }
+
     /// Returns the feature level that this node has applied, without locking. A standalone broker
     /// has one too.
     ///

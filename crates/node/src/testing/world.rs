@@ -1,5 +1,6 @@
 //! [`World`]: the simulated machines and the event loop that drives them.
 
+mod capacity;
 mod clocks;
 mod detail;
 mod disk;
@@ -621,6 +622,7 @@ impl World {
         }
         match &entry {
             LogCommand::Cluster(command) if self.traces => self.note(format!("{command:?}")),
+            LogCommand::Room(report) if self.traces => self.note(format!("{report:?}")),
             LogCommand::Topology(command) if self.traces && self.detail.is_some() => {
                 self.note(format!("{of} commits {command:?}"))
             }

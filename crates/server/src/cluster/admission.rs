@@ -1,6 +1,7 @@
 //! The routes of a running broker through which other nodes enter and leave its cluster, and
 //! `join_cluster` without `stop_app`.
 
+use super::advice;
 use super::joining::Joiner;
 use super::routes::{ClusterControl, Rejection};
 use super::standing::{FOUND, Member, REMOVE, REPLACE, Removal, Role, STANDING, Standing};
@@ -57,8 +58,12 @@ async fn remove(
         .with_metadata(|metadata| (metadata.is_forgotten(node), sole_replicas(metadata, node)));
     if n_queues > 0 {
         return Ok(Json(Removal::Refused(format!(
-            "it has the only in-sync replica of {n_queues} queues; replicate or delete them first"
+            "it has the only in-sync replica of {n_queues} queues: {}",
+            advice::for_sole_replicas(&control.node, node)
         ))));
+    }
+    if let Err(reason) = control.await_restoration_from(node).await {
+        return Ok(Json(Removal::Refused(reason)));
     }
     if !is_gone {
         control.forget(node).await?;
@@ -80,8 +85,9 @@ async fn replace(
             control.decide(rename).await?;
             control.decide(ClusterCommand::Replace { node }).await?;
             warn!(
-                "{name} has come back without its data, which had the only replica of {n_queues} \
-                 queues. They are down: delete them, then run `leveret ctl forget_cluster_node {lost}`"
+                "{name} has come back without its data, which had the only in-sync replica of \
+                 {n_queues} queues. They are down: {}. Then run `leveret ctl forget_cluster_node {lost}`",
+                advice::for_sole_replicas(&control.node, node)
             );
         }
         Some(Replacement::Forget(node)) => {

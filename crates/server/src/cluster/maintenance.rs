@@ -3,6 +3,7 @@
 // rabbitmq: rabbitmq-upgrade drain and revive
 
 use super::GracefulStop;
+use super::advice;
 use super::majority::MajorityWatch;
 use super::view::propose;
 use crate::clock::Clock;
@@ -77,7 +78,8 @@ impl Maintenance {
         self.listeners.is_suspended()
     }
 
-    /// Turns the mode on, and waits until the clients are gone and no further leader can move.
+    /// Turns the mode on, and waits until the clients are gone, no further leader can move, and no
+    /// replica is being restored from this node's.
     pub(crate) async fn drain(&self) -> Result<Drained, ReplicaChangeError> {
         if !self.listeners.set_suspended(true) {
             warn!("entering maintenance mode: closing client connections and moving queue leaders");
@@ -87,7 +89,7 @@ impl Maintenance {
             while self.is_on() {
                 let is_settled = self.move_leaders().await;
                 let n_connections = self.close_clients();
-                if is_settled? && n_connections == 0 {
+                if is_settled? && n_connections == 0 && self.restoration().is_none() {
                     break;
                 }
                 sleep(DRAIN_INTERVAL).await;
@@ -106,7 +108,17 @@ impl Maintenance {
             let stop = GracefulStop { me, node, consensus: Arc::clone(&self.consensus), clock };
             stop.transfer_raft_leadership().await;
         }
+        if let Some(reason) = self.restoration().filter(|_| self.is_on()) {
+            return Err(ReplicaChangeError::Refused(format!(
+                "this node is in maintenance mode and refuses clients, but should not stop yet: \
+                 {reason}"
+            )));
+        }
         Ok(Drained { n_connections: self.close_clients() })
+    }
+
+    fn restoration(&self) -> Option<String> {
+        advice::restoration_from(&self.node, self.node.membership()?.node)
     }
 
     /// Turns the mode off, and waits until clients can connect.

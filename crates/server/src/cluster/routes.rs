@@ -1,5 +1,6 @@
 //! The control socket routes behind `leveret cluster`.
 
+use super::advice;
 use super::builds;
 use super::joining::check_level;
 use super::membership::{self, MemberRecord, MembershipFileError};
@@ -41,6 +42,9 @@ use tokio::sync::{Notify, oneshot};
 /// How long to wait for a voter removal or a Raft leadership transfer to take effect.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a leaving node waits for replicas that are being restored, before it is refused.
+const RESTORATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a removal waits for the connections to the voters that it needs.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -221,10 +225,11 @@ async fn check_leave(control: &ClusterControl, me: NodeId) -> Result<(), Rejecti
     }
     if n_sole_replicas > 0 {
         return reject(format!(
-            "{n_sole_replicas} queues have their only in-sync replica on this node and would be lost: apply an \
-             ha-mode policy and wait until another replica is in sync, or delete them"
+            "{n_sole_replicas} queues have their only in-sync replica on this node and would be lost: {}",
+            advice::for_sole_replicas(&control.node, me)
         ));
     }
+    control.await_restoration_from(me).await.map_err(Rejection::new)?;
     control.require_voters_for_removal(me).await
 }
 
@@ -364,6 +369,18 @@ impl ClusterControl {
         }
         self.require_voters_for_removal(node).await?;
         self.decide(ClusterCommand::Forget { node }).await.map(drop)
+    }
+
+    /// Waits for the replicas that are being restored from those of a node that is about to leave.
+    pub(super) async fn await_restoration_from(&self, node: NodeId) -> Result<(), String> {
+        let deadline = tokio::time::Instant::now() + RESTORATION_TIMEOUT;
+        while let Some(reason) = advice::restoration_from(&self.node, node) {
+            if tokio::time::Instant::now() >= deadline {
+                return Err(format!("{reason}. Try again when they are in sync"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Refuses a removal that Raft could not complete. A proposal would stay in the leader's log,

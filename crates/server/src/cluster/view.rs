@@ -1,7 +1,7 @@
 //! The cluster as seen by the management API, and the forwarding of HTTP requests to peers. Each
 //! forwarded request uses its own stream of the peer transport.
 
-use super::{Maintenance, MajorityWatch};
+use super::{Maintenance, MajorityWatch, advice};
 use crate::clock::Clock;
 use crate::net::http;
 use axum::Router;
@@ -11,6 +11,7 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use leveret_api::control::{UnderReplicated, UnderReplicatedQueue};
 use leveret_cluster::ids::NodeId;
+use leveret_cluster::liveness::LEASE_MS;
 use leveret_cluster::metadata::{
     ClusterCommand, MetadataError, NodeInfo, NodeRole, NodeState, SyncMode,
 };
@@ -19,13 +20,14 @@ use leveret_cluster::{ClusterCommandError, MetaConsensus as _, RaftConsensus};
 use leveret_engine::view::{
     BoxFuture, Cluster, Drained, LeaderView, MemberState, MemberView, PeerRequest,
     PeerRequestError, PeerResponse, Redundancy, Registry as _, ReplicaChange, ReplicaChangeError,
-    ReplicaSetView, ReplicaView,
+    ReplicaSetView,
 };
 use leveret_engine::{BrokerError, QueueId};
 use leveret_management::Client;
 use leveret_node::{Leads, Node};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -42,6 +44,10 @@ const MOVES_MAX: usize = 10_000;
 /// The most under-replicated queues that `cluster status` names.
 const LISTED_MAX: usize = 20;
 
+/// How long a health check waits for the next lease, and how often it looks for one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(LEASE_MS);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Implements [`Cluster`] for the management API.
 pub(crate) struct ClusterView {
     pub(crate) node: Arc<Node>,
@@ -52,6 +58,8 @@ pub(crate) struct ClusterView {
     pub(crate) majority: Arc<MajorityWatch>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) displacement: Arc<super::Displacement>,
+    /// Whether this node has been seen without a new replica to receive since it started.
+    pub(crate) has_first_replicas: AtomicBool,
 }
 
 pub(super) fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
@@ -83,19 +91,20 @@ pub(super) fn under_replicated(node: &Node) -> UnderReplicated {
         all.filter(|(_, redundancy)| redundancy.is_below_target()).collect()
     });
     found.sort_by_key(|(_, it)| it.n_in_sync);
-    let (listed, mut queues) = (&found[..found.len().min(LISTED_MAX)], Vec::new());
-    node.with_topology(&mut |topology| {
-        queues.extend(listed.iter().filter_map(|(id, it)| {
-            let queue = topology.queue_by_id(*id)?;
-            Some(UnderReplicatedQueue {
+    let mut queues = Vec::new();
+    for (id, redundancy) in found.iter().take(LISTED_MAX) {
+        let reason = node.with_metadata(|metadata| advice::obstacle(metadata, *id));
+        node.with_topology(&mut |topology| {
+            queues.extend(topology.queue_by_id(*id).map(|queue| UnderReplicatedQueue {
                 vhost: queue.vhost.to_string(),
                 name: queue.name.to_string(),
-                in_sync: it.n_in_sync as u64,
-                target: it.target as u64,
-                restoring: it.is_restoring,
-            })
-        }));
-    });
+                in_sync: redundancy.n_in_sync as u64,
+                target: redundancy.target as u64,
+                restoring: redundancy.is_restoring,
+                reason: reason.clone(),
+            }));
+        });
+    }
     UnderReplicated { count: found.len() as u64, queues }
 }
 
@@ -134,10 +143,11 @@ pub(super) fn describe_refusal(node: &Node, refusal: &MetadataError) -> String {
                 name(node)
             )
         }
-        MetadataError::OnlyCopies { node, n_queues } => format!(
-            "node '{}' has the only replica of {n_queues} queues, which would be lost: run it until \
-             other nodes have in-sync replicas, or delete the queues first",
-            name(node)
+        MetadataError::OnlyCopies { node: holder, n_queues } => format!(
+            "node '{}' has the only in-sync replica of {n_queues} queues. Run it until other nodes \
+             have in-sync replicas, or else: {}",
+            name(holder),
+            advice::for_sole_replicas(node, *holder)
         ),
         other => other.to_string(),
     }
@@ -275,20 +285,26 @@ impl Cluster for ClusterView {
     }
 
     fn copies(&self, queue: QueueId) -> Option<ReplicaSetView> {
-        self.node.with_metadata(|metadata| {
-            let record = metadata.queue(queue)?;
-            let name = |id: NodeId| metadata.node(id).map(|node| Arc::clone(&node.name));
-            let copies = record.replicas.iter().filter_map(|replica| {
-                let (in_sync, online) = (replica.is_in_sync(), metadata.is_live(replica.node));
-                Some(ReplicaView { node: name(replica.node)?, in_sync, online })
-            });
-            Some(ReplicaSetView {
-                leader: record.leader.and_then(|leader| name(leader.node)),
-                copies: copies.collect(),
-                min_in_sync: record.min_in_sync,
-                lost: record.is_lost(),
-            })
-        })
+        self.node.with_metadata(|metadata| metadata.replica_set(queue))
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        // A lease counts from its heartbeat, and begins once the commit index of then is applied.
+        let renewed_after = self.clock.now().plus(LEASE_MS);
+        let renewal = async move {
+            while self.consensus.lease_until() <= renewed_after {
+                tokio::time::sleep(CATCH_UP_INTERVAL).await;
+            }
+        };
+        Box::pin(async { tokio::time::timeout(CATCH_UP_TIMEOUT, renewal).await.is_ok() })
+    }
+
+    fn awaits_first_replicas(&self) -> bool {
+        let Some(me) = self.node.membership() else { return false };
+        let is_filling = !self.has_first_replicas.load(Ordering::Relaxed)
+            && self.node.with_metadata(|metadata| metadata.is_filling(me.node));
+        self.has_first_replicas.fetch_or(!is_filling, Ordering::Relaxed);
+        is_filling
     }
 
     fn redundancy(&self, queue: QueueId) -> Option<Redundancy> {

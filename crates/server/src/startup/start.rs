@@ -327,6 +327,7 @@ impl Server {
                 majority: Arc::clone(&self.majority),
                 maintenance: Arc::clone(&self.maintenance),
                 displacement: Arc::clone(&self.displacement),
+                has_first_replicas: false.into(),
             }),
             samples: Arc::default(),
             body_bytes_max: config.management.max_body_size.0 as usize,

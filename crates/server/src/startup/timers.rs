@@ -100,7 +100,8 @@ pub(super) fn set_alarms(
     let excluding_reserve = |free| reserve::free_excluding_reserve(data_dir, free, thresholds.disk);
     readings.disk_free = readings.disk_free.map(excluding_reserve);
     let alarms = Alarms::of(&readings, thresholds);
-    node.set_disk_free(readings.disk_free);
+    let room = readings.disk_free.map(|free| free.saturating_sub(thresholds.disk));
+    node.set_disk_free(readings.disk_free, room);
     node.set_alarm(alarms.reason());
     (readings, alarms)
 }

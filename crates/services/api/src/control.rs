@@ -87,6 +87,9 @@ pub struct UnderReplicatedQueue {
     pub in_sync: u64,
     pub target: u64,
     pub restoring: bool,
+    /// The obstacle to its restoration, such as a lack of disk space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// The result of creating or joining a cluster.

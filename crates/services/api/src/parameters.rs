@@ -10,6 +10,14 @@ pub struct NodeParameters {
     pub memory: Option<String>,
 }
 
+/// The query parameters of the check for load balancers.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct InServiceParameters {
+    /// If `true`, also fail after the node's start until its new replicas are in sync.
+    pub restored: Option<String>,
+}
+
 /// The query parameters of an export.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

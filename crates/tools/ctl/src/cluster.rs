@@ -247,11 +247,11 @@ fn under_replicated(UnderReplicated { count, queues }: UnderReplicated) -> Vec<S
     }
     let mut lines = vec![String::new(), format!("under-replicated queues: {count}")];
     let mut n_unlisted = count;
-    for UnderReplicatedQueue { vhost, name, in_sync, target, restoring } in queues {
-        let next = match restoring {
+    for UnderReplicatedQueue { vhost, name, in_sync, target, restoring, reason } in queues {
+        let next = reason.as_deref().unwrap_or(match restoring {
             true => "being restored",
             false => "start its nodes, add a node, or run `leveret ctl grow`",
-        };
+        });
         lines.push(format!("  '{name}' in vhost '{vhost}': {in_sync} of {target} in sync; {next}"));
         n_unlisted = n_unlisted.saturating_sub(1);
     }
@@ -336,6 +336,8 @@ mod tests {
             'q' in vhost '/': 2 of 3 in sync; being restored\n  and 2 more";
         let text = status(3, json!([queue]));
         assert!(text.ends_with(expected), "{text}");
+        let queue = json!({"name": "q", "restoring": true, "reason": "too little disk space"});
+        assert!(status(1, json!([queue])).ends_with("in sync; too little disk space"));
     }
 
     #[test]

@@ -87,9 +87,10 @@ spec:
             periodSeconds: 30
             timeoutSeconds: 20
             failureThreshold: 6
+          # A pod with a new volume is not ready until it has its replicas, so a rollout waits.
           readinessProbe:
             httpGet:
-              path: {{ printf "%s/api/health/checks/is-in-service" (include "leveret.pathPrefix" .) | quote }}
+              path: {{ printf "%s/api/health/checks/is-in-service?restored=true" (include "leveret.pathPrefix" .) | quote }}
               port: management
             periodSeconds: 5
             timeoutSeconds: 5

@@ -41,7 +41,12 @@ fn open_frames_keep_their_released_bytes() {
     let all = samples![
         PeerFrame::Basic(_) => [PeerFrame::Basic(Frame::LevelQuery)],
         PeerFrame::Transfer(_) => transfers().map(PeerFrame::from),
-        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy),
+        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy);
+        unreleased:
+        PeerFrame::Sizing(_) => [PeerFrame::Sizing(crate::wire::Sizing::Answer {
+            queue: QueueId(7),
+            bytes: 1 << 20,
+        })],
     ];
     let encode = |frame: &PeerFrame| {
         let mut bytes = Vec::new();

@@ -80,7 +80,7 @@ fn due_messages_wait_while_the_disk_has_no_space_to_spare() {
     broker.connect().publish("later", "", &[("x-delay", Value::Int(1000))]).flush(broker.now);
     broker.node.set_alarm(Some("low on disk".into()));
     for (free, n_ready) in [(16 << 20, 0), (17 << 20, 1)] {
-        broker.node.set_disk_free(Some(free));
+        broker.node.set_disk_free(Some(free), None);
         broker.pass(5_000);
         let cell = broker.node.state().queues().get(queue).unwrap();
         assert_eq!(cell.queue.lock().counts().ready, n_ready);
@@ -126,7 +126,7 @@ fn binding_with_a_large_replay_is_refused_until_the_alarm_ends() {
 fn small_replays_share_an_allowance_that_draining_renews() {
     for (n, disk_free, n_bound) in [(10, 1 << 30, 8), (1, 0, 2)] {
         let broker = alarmed_after("x-recent-history", n);
-        broker.node.set_disk_free(Some(disk_free));
+        broker.node.set_disk_free(Some(disk_free), None);
         let bound = (0..20).filter_map(|at| bind_new(&broker, &format!("q{at}")).ok());
         assert_eq!(Vec::from_iter(bound), vec![n as u64; n_bound]);
         broker.node.purge_queue("/", "q0", broker.now).unwrap();
@@ -204,7 +204,7 @@ fn exhausted_disk_retires_only_settled_records_up_to_twice_the_window() {
     };
     for (limit, is_kept) in [(600_000, true), (400_000, false)] {
         let broker = alarmed_after("fanout", 10);
-        broker.node.set_disk_free(Some(0));
+        broker.node.set_disk_free(Some(0), None);
         broker.node.set_window(limit);
         broker.node.state().journal().request_checkpoints();
         assert_eq!(window(&broker) == 10, is_kept);

@@ -14,6 +14,7 @@
 //! | `receipts` | runs with receipts and visibility timeouts |
 //! | `workbench` | runs with an operator who removes chosen messages |
 //! | `mirroring` | runs with every `ha-*` setting |
+//! | `disks` | runs with disks of different sizes |
 //! | `runbook` | runs in which an operator replaces every node |
 //! | `planted` | the bugs that the simulator must find |
 //!
@@ -21,6 +22,7 @@
 //! fails prints its trace.
 
 mod actions;
+mod disks;
 mod faults;
 mod ledger;
 mod mirroring;

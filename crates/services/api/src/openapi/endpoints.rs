@@ -427,7 +427,8 @@ fn traffic() -> Vec<Endpoint> {
 #[rustfmt::skip]
 fn health() -> Vec<Endpoint> {
     vec![
-        get("/health/checks/is-in-service", Anonymous, health_check(),
+        get("/health/checks/is-in-service", Anonymous,
+            health_check().query::<InServiceParameters>(),
             "Fails while the node is draining, has no Raft majority or lease, or is still \
              connecting to peers, and on a witness."),
         get("/health/checks/ready-to-serve-clients", Anonymous, health_check(),

@@ -8,7 +8,7 @@ use crate::json;
 use crate::timestamp::rfc3339;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use leveret_api::{ExpiringCertificate, HealthCheck, NodeAlarm, read};
+use leveret_api::{ExpiringCertificate, HealthCheck, InServiceParameters, NodeAlarm, read};
 use leveret_model::view::{Alarm, MemberState, MemberView};
 
 /// RabbitMQ's error text for an unknown time unit.
@@ -55,7 +55,14 @@ pub(super) async fn reached_target_size(request: Request) -> ApiResult {
 }
 
 pub(super) async fn in_service(request: Request) -> ApiResult {
-    unfit_for_clients(&request.app).map_or_else(ok, |reason| failed(&reason))
+    if let Some(reason) = unfit_for_clients(&request.app) {
+        return failed(&reason);
+    }
+    let InServiceParameters { restored } = request.parse_query()?;
+    if restored.as_deref() == Some("true") && request.app.cluster.awaits_first_replicas() {
+        return failed("this node is still receiving its replicas");
+    }
+    ok()
 }
 
 /// Returns the reason why a load balancer must not send clients to this node, if there is one.

@@ -22,7 +22,10 @@ pub(super) fn availability(facts: &Facts) -> Option<Finding> {
             Some(Cause::NoReplicaInSync.finding(
                 "The queue has no leader, and no replica is known to have all its messages.",
                 promote.map_or_else(
-                    || "Start a node with a replica and promote it, or delete the queue.".into(),
+                    || {
+                        "Start a node with a replica, and run `leveret ctl promote_queue QUEUE NODE`."
+                            .into()
+                    },
                     |promote| format!("Promote a replica: {promote}."),
                 ),
             ))

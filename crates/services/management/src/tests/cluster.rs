@@ -223,6 +223,8 @@ async fn exchange_statistics_include_the_peers() {
 struct OneReplicaShort {
     is_restoring: bool,
     is_witness: bool,
+    /// Whether the Raft leader does not confirm this node's metadata.
+    is_stale: bool,
 }
 
 const FIVE_NODES: [&str; 5] = ["rabbit@test", "rabbit@2", "rabbit@3", "rabbit@4", "rabbit@new"];
@@ -251,6 +253,14 @@ impl Cluster for OneReplicaShort {
 
     fn redundancy(&self, _: QueueId) -> Option<Redundancy> {
         Some(Redundancy { target: 5, n_in_sync: 4, is_restoring: self.is_restoring })
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { !self.is_stale })
+    }
+
+    fn awaits_first_replicas(&self) -> bool {
+        self.is_restoring
     }
 
     fn change(&self, _: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
@@ -291,7 +301,8 @@ async fn under_replicated_queues_are_counted_and_grow_mends_streams_too() {
 #[tokio::test]
 async fn checks_before_a_restart_fail_while_replicas_are_restored() {
     let waiting = with_each_type(OneReplicaShort::default()).await;
-    let restoring = with_each_type(OneReplicaShort { is_restoring: true, is_witness: false }).await;
+    let restoring =
+        with_each_type(OneReplicaShort { is_restoring: true, ..Default::default() }).await;
     for (check, names) in [("quorum", &["quorum", "stream"][..]), ("mirror-sync", &["classic"])] {
         let path = format!("/api/health/checks/node-is-{check}-critical");
         expect(&waiting, "GET", &path, None, 200).await;
@@ -301,9 +312,25 @@ async fn checks_before_a_restart_fail_while_replicas_are_restored() {
 }
 
 #[tokio::test]
+async fn checks_before_a_restart_fail_on_a_node_whose_metadata_may_be_stale() {
+    let stale = with_each_type(OneReplicaShort { is_stale: true, ..Default::default() }).await;
+    for check in ["quorum", "mirror-sync"] {
+        let path = format!("/api/health/checks/node-is-{check}-critical");
+        expect(&stale, "GET", &path, None, 503).await;
+    }
+}
+
+#[tokio::test]
+async fn readiness_waits_for_the_first_replicas_only_on_request() {
+    let new = with_each_type(OneReplicaShort { is_restoring: true, ..Default::default() }).await;
+    expect(&new, "GET", "/api/health/checks/is-in-service", None, 200).await;
+    expect(&new, "GET", "/api/health/checks/is-in-service?restored=true", None, 503).await;
+}
+
+#[tokio::test]
 async fn witness_is_not_in_service() {
     for (is_witness, status) in [(false, 200), (true, 503)] {
-        let fake = with_each_type(OneReplicaShort { is_restoring: false, is_witness }).await;
+        let fake = with_each_type(OneReplicaShort { is_witness, ..Default::default() }).await;
         for check in ["is-in-service", "ready-to-serve-clients"] {
             expect(&fake, "GET", &format!("/api/health/checks/{check}"), None, status).await;
         }

@@ -599,7 +599,7 @@ impl Run {
         let (reason, disk_free) = *alarms.choose(&mut self.world.random).unwrap();
         let machine = self.any_machine();
         trace!(self, "{machine} is {reason}, free: {disk_free:?}");
-        self.node(machine).set_disk_free(disk_free);
+        self.node(machine).set_disk_free(disk_free, None);
         self.node(machine).set_alarm(Some(reason.into()));
         self.alarmed = Some(machine);
     }

@@ -137,6 +137,8 @@ pub(super) struct Plan {
     pub(super) has_receipts: bool,
     /// Whether an operator replaces every node after the faults. No seed selects it.
     pub(super) replaces_nodes: bool,
+    /// The bytes that each machine's disk takes before its alarm. No seed selects any.
+    pub(super) disk_sizes: Vec<u64>,
 }
 
 /// Keeps each item with the given probability, and repeats it by its weight.
@@ -244,6 +246,7 @@ impl Plan {
             settle_probability: random.random_range(0.1..1.0),
             has_receipts: false,
             replaces_nodes: false,
+            disk_sizes: Vec::new(),
         }
     }
 

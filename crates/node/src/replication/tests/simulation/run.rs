@@ -54,6 +54,9 @@ impl Run {
                 self.step();
             }
         }
+        if !self.scene.plan.disk_sizes.is_empty() {
+            self.replace_with_a_small_disk();
+        }
         if self.scene.plan.replaces_nodes {
             self.replace_every_node();
         }
@@ -149,6 +152,9 @@ impl Run {
         self.watch.look_at(machine, &mut self.scene);
         if self.scene.world.running(machine).is_none() {
             return;
+        }
+        if let Some(size) = self.scene.plan.disk_sizes.get(machine) {
+            self.scene.world.measure_disk(machine, *size);
         }
         for _ in 0..TURNS_MAX {
             let mut is_idle = true;

@@ -141,12 +141,16 @@ impl Run {
             }
         };
         self.watch.after_rollback(new);
-        let node = self.scene.world.id(new);
-        self.scene.world.command(ClusterCommand::SetIdentity { node, name, address: "".into() });
+        self.rename(new, name);
         new
     }
 
-    fn name_of(&self, at: usize) -> Arc<str> {
+    pub(super) fn rename(&mut self, at: usize, name: Arc<str>) {
+        let node = self.scene.world.id(at);
+        self.scene.world.command(ClusterCommand::SetIdentity { node, name, address: "".into() });
+    }
+
+    pub(super) fn name_of(&self, at: usize) -> Arc<str> {
         let world = &self.scene.world;
         Arc::clone(&world.metadata().node(world.id(at)).unwrap().name)
     }
@@ -197,6 +201,8 @@ pub(super) fn replicate_all(plan: &mut Plan, seed: u64) {
         }
     }
     plan.settle_probability /= 4.0;
+    // These leave queues with so few replicas that every node is critical.
+    plan.faults.retain(|fault| !matches!(fault, Fault::ReplaceNode | Fault::ChangeMembers));
 }
 
 #[test]
@@ -204,7 +210,5 @@ fn replacing_every_node_by_the_runbook_loses_nothing() {
     check_seeds(40, |plan, seed| {
         replicate_all(plan, seed);
         plan.replaces_nodes = true;
-        // That fault leaves queues with fewer nodes than their policy names.
-        plan.faults.retain(|fault| *fault != Fault::ReplaceNode);
     });
 }

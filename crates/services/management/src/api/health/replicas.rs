@@ -1,7 +1,7 @@
 //! Health checks on queue replicas: whether this node can be stopped safely, and whether every
 //! queue has a leader.
 
-use super::{App, failed_with, ok, ok_with};
+use super::{App, failed, failed_with, ok, ok_with};
 use crate::api::{ApiResult, Request};
 use crate::filter::{FILTERING, Filter};
 use leveret_api::{CriticalQueue, HealthCheck};
@@ -58,62 +58,82 @@ fn needs_majority(kind: QueueKind) -> bool {
     matches!(kind, QueueKind::Quorum | QueueKind::Stream)
 }
 
-/// Fails with the `critical` queues, or else with the queues of these kinds that are getting a new
-/// replica. A rolling replacement of nodes must not go on before they have it.
-fn report_or_restoring(
-    app: &App,
-    (reason, critical): (&str, &[Arc<QueueMeta>]),
-    is_checked: fn(QueueKind) -> bool,
-) -> ApiResult {
-    if !critical.is_empty() {
-        return report(reason, critical);
-    }
-    let restoring = queues(app, |queue, _| {
-        is_checked(queue.kind) && app.cluster.redundancy(queue.id).is_some_and(|it| it.is_restoring)
-    });
-    report("There are queues whose replicas are being restored", &restoring)
-}
-
 /// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority,
 /// and while such a queue is being restored.
 pub(in crate::api) async fn quorum_critical(request: Request) -> ApiResult {
-    let Some((own, members)) = membership(&request.app) else { return single_node() };
-    let voters = members.iter().filter(|member| member.votes);
-    let left =
-        voters.clone().filter(|voter| voter.is_running() && voter.connected && !voter.here).count();
-    if own.votes && left <= voters.count() / 2 {
-        let reason = "the cluster would lose its Raft majority if the target node is shut down";
-        return failed_with(
-            reason,
-            HealthCheck { queues: Some(Vec::new()), ..HealthCheck::default() },
-        );
-    }
-    let critical = queues(&request.app, |queue, view| {
-        let mut ready = view.copies.iter().filter(|replica| replica.in_sync && replica.online);
-        let here = ready.clone().any(|replica| replica.node == own.name);
-        let left = ready.by_ref().filter(|replica| replica.node != own.name).count();
-        needs_majority(queue.kind) && here && left < view.min_in_sync as usize
-    });
-    let reason =
-        "There are quorum queues that would lose their quorum if the target node is shut down";
-    report_or_restoring(&request.app, (reason, &critical), needs_majority)
+    check_with_current_metadata(&request.app, quorum_failure).await
 }
 
 /// Fails if this node leads a mirrored queue that has no online, in-sync mirror, and while a
 /// mirrored queue is being restored.
 pub(in crate::api) async fn mirror_sync_critical(request: Request) -> ApiResult {
-    let Some((own, _)) = membership(&request.app) else { return single_node() };
-    let critical = queues(&request.app, |queue, view| {
-        let other = |replica: &leveret_model::view::ReplicaView| {
-            replica.in_sync && replica.online && replica.node != own.name
-        };
+    check_with_current_metadata(&request.app, mirror_failure).await
+}
+
+/// Passes only if `failure` finds nothing in metadata that is newer than the request. Otherwise a
+/// node could approve the next step of a replacement before it has heard of the last.
+async fn check_with_current_metadata(
+    app: &App,
+    failure: fn(&App, &MemberView, &[MemberView]) -> Option<ApiResult>,
+) -> ApiResult {
+    let check = || {
+        let Some((own, members)) = membership(app) else { return Some(single_node()) };
+        failure(app, &own, &members).or_else(|| returning_node(&members))
+    };
+    if let Some(response) = check() {
+        return response;
+    }
+    if !app.cluster.catch_up().await {
+        return failed("the Raft leader has not confirmed that this node's metadata is current");
+    }
+    check().unwrap_or_else(ok)
+}
+
+/// Fails if a node runs but has not registered, so that the state of its replicas is unknown.
+fn returning_node(members: &[MemberView]) -> Option<ApiResult> {
+    let is_returning = |member: &&MemberView| member.connected && !member.is_running();
+    let member = members.iter().filter(|member| !member.witness).find(is_returning)?;
+    Some(failed(&format!("node {} is running, but not back in service yet", member.name)))
+}
+
+fn quorum_failure(app: &App, own: &MemberView, members: &[MemberView]) -> Option<ApiResult> {
+    let voters = members.iter().filter(|member| member.votes);
+    let left =
+        voters.clone().filter(|voter| voter.is_running() && voter.connected && !voter.here).count();
+    if own.votes && left <= voters.count() / 2 {
+        let reason = "the cluster would lose its Raft majority if the target node is shut down";
+        let no_queues = HealthCheck { queues: Some(Vec::new()), ..HealthCheck::default() };
+        return Some(failed_with(reason, no_queues));
+    }
+    let critical =
+        queues(app, |queue, view| needs_majority(queue.kind) && view.needs_for_majority(&own.name));
+    let reason =
+        "There are quorum queues that would lose their quorum if the target node is shut down";
+    failure_for(reason, &critical).or_else(|| restoring(app, needs_majority))
+}
+
+fn mirror_failure(app: &App, own: &MemberView, _: &[MemberView]) -> Option<ApiResult> {
+    let critical = queues(app, |queue, view| {
         !needs_majority(queue.kind)
             && crate::api::replicas::is_mirrored(queue, view.copies.len())
-            && view.leader.as_ref() == Some(&own.name)
-            && !view.copies.iter().any(other)
+            && view.needs_as_leader(&own.name)
     });
     let reason = "There are classic mirrored queues without online synchronised mirrors";
-    report_or_restoring(&request.app, (reason, &critical), |kind| !needs_majority(kind))
+    failure_for(reason, &critical).or_else(|| restoring(app, |kind| !needs_majority(kind)))
+}
+
+/// Fails with the queues of these kinds that are being restored. A rolling replacement of nodes
+/// must not go on before that has ended.
+fn restoring(app: &App, is_checked: fn(QueueKind) -> bool) -> Option<ApiResult> {
+    let restoring = queues(app, |queue, _| {
+        let redundancy = app.cluster.redundancy(queue.id);
+        is_checked(queue.kind) && redundancy.is_some_and(|found| found.is_restoring)
+    });
+    failure_for("There are queues whose replicas are being restored", &restoring)
+}
+
+fn failure_for(reason: &str, queues: &[Arc<QueueMeta>]) -> Option<ApiResult> {
+    (!queues.is_empty()).then(|| report(reason, queues))
 }
 
 /// Fails if a quorum queue or stream has no leader. The path may filter by vhost and name pattern.
