@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
 use super::transfer::{Transfer, encoded_bytes};
-use super::{Envelope, Frame, KINDS, WireError, put_frame};
+use super::{Envelope, Frame, KINDS, Sizing, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
 const OPEN_KINDS: u8 = 23;
@@ -20,6 +20,8 @@ pub enum PeerFrame {
     Transfer(Box<Transfer>),
     /// The open part of the proxy protocol.
     Proxy(Box<ProxyMessage>),
+    /// The size of a copy that a follower needs.
+    Sizing(Sizing),
     /// The receiver's report that it is behind with the frames of this connection.
     ReadLag {
         /// The least time for which they wait, in milliseconds.
@@ -61,6 +63,7 @@ impl PeerFrame {
             Self::Transfer(message) => encoded_bytes(message),
             Self::Proxy(message) => encoded_bytes(message),
             Self::ReadLag { .. } => 0,
+            Self::Sizing(message) => encoded_bytes(message),
         }
     }
 
@@ -75,6 +78,7 @@ impl PeerFrame {
             Self::Transfer(_) => 19,
             Self::Proxy(_) => 20,
             Self::ReadLag { .. } => 23,
+            Self::Sizing(_) => 21,
         }
     }
 

@@ -44,6 +44,10 @@ fn open_frames_keep_their_released_bytes() {
         PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy);
         unreleased:
         PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 1 }],
+        PeerFrame::Sizing(_) => [PeerFrame::Sizing(crate::wire::Sizing::Answer {
+            queue: QueueId(7),
+            bytes: 1 << 20,
+        })],
     ];
     let encode = |frame: &PeerFrame| {
         let mut bytes = Vec::new();

@@ -14,14 +14,19 @@
 //! | `receipts` | runs with receipts and visibility timeouts |
 //! | `workbench` | runs with an operator who removes chosen messages |
 //! | `operations` | runs with wrong clocks, and with a rise of the feature level |
+//! | `mirroring` | runs with every `ha-*` setting |
+//! | `disks` | runs with disks of different sizes |
+//! | `runbook` | runs in which an operator replaces every node |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
 //! fails prints its trace.
 
 mod actions;
+mod disks;
 mod faults;
 mod ledger;
+mod mirroring;
 mod operations;
 mod plan;
 mod planted;
@@ -31,6 +36,7 @@ mod requests;
 mod rest;
 mod routes;
 mod run;
+mod runbook;
 mod scene;
 mod socket;
 mod user;
