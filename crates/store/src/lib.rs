@@ -33,6 +33,7 @@ mod memory;
 mod message_store;
 mod meta;
 pub mod raw_log;
+mod read_fault;
 mod renamed;
 #[cfg(feature = "rocksdb")]
 mod rocks;
@@ -53,7 +54,12 @@ pub use message_store::MessageStore;
 #[cfg(feature = "rocksdb")]
 pub use meta::RocksMeta;
 pub use meta::{MemoryMeta, MetaError, MetaKey, MetaSnapshot, MetaStore};
+#[doc(hidden)]
+pub use read_fault::ReadFault;
 pub use renamed::*;
+#[cfg(feature = "rocksdb")]
+#[doc(hidden)]
+pub use rocks::WrittenBatch;
 #[cfg(feature = "rocksdb")]
 pub use rocks::{
     BackupReport, CheckReport, Corruption, GcReport, OpenReport, RepairReport, RocksOptions,

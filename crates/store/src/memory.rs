@@ -4,6 +4,7 @@
 //! checksums values like the on-disk store. It uses no disk or clock and is not meant for large
 //! data.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -45,6 +46,8 @@ struct Inner {
     next_slot: u64,
     /// Slots below this may have been allocated. Survives a crash.
     slot_mark: u64,
+    /// The chunks whose reads fail, with the operating system's error text. Survives a crash.
+    read_errors: BTreeMap<ChunkKey, &'static str>,
 }
 
 impl MemoryStore {
@@ -82,6 +85,17 @@ impl MemoryStore {
             batch.corrupt(place);
         }
         inner.current.corrupt(place)
+    }
+
+    /// Makes the reads of a chunk fail with an error text of the operating system, or with `None`
+    /// succeed again.
+    #[doc(hidden)]
+    pub fn set_read_error(&self, key: ChunkKey, text: Option<&'static str>) {
+        let read_errors = &mut self.inner.lock().read_errors;
+        match text {
+            Some(text) => read_errors.insert(key, text),
+            None => read_errors.remove(&key),
+        };
     }
 
     fn with_state(id: StoreId, inner: Inner) -> Self {
@@ -148,6 +162,9 @@ impl MessageStore for MemoryStore {
         let name = keys::chunk(key);
         let value = self.inner.lock().current.chunks.get(&name).cloned();
         let value = value.ok_or(ReadError::Missing { place })?;
+        if let Some(text) = self.inner.lock().read_errors.get(key) {
+            return Err(StoreError::Io { doing: "reading a chunk", detail: (*text).into() }.into());
+        }
         let (len, _) = frame::verify_chunk(place, &name, &value)?;
         Ok(value.slice(..len))
     }

@@ -32,6 +32,7 @@ use crate::{
 };
 
 mod backup;
+mod bad_sectors;
 mod cause;
 mod chunk_data;
 mod chunks;
@@ -58,6 +59,7 @@ mod window;
 pub(crate) use tests::TempDir;
 
 pub use backup::{BackupReport, restore};
+pub use chunk_data::WrittenBatch;
 pub use columns::open_files_max;
 pub use gc::GcReport;
 pub use inspect::{CheckReport, Corruption, check as check_directory};
@@ -65,7 +67,8 @@ pub use open::OpenReport;
 pub use repair::{RepairReport, repair};
 pub use staging::StagingDir;
 
-use chunk_data::ChunkLocation;
+use bad_sectors::DamagedChunks;
+use chunk_data::{ChunkLocation, IfUnreadable};
 use chunks::Chunks;
 use columns::Column;
 use db::{Db, Scan, reading, store_error};
@@ -145,6 +148,7 @@ pub struct RocksStore {
     counters: Counters,
     /// Held for a whole pass of garbage collection, and taken before any other lock.
     collector: Mutex<gc::Collector>,
+    damaged: DamagedChunks,
     /// Declared last, so that the directory is unlocked only after the database is closed.
     lock: directory::Lock,
 }
@@ -227,10 +231,15 @@ impl RocksStore {
     /// # Errors
     /// The same as [`MessageStore::write`], and `Misuse` unless the offsets of `splices` are
     /// ascending and within the record.
-    pub fn write_spliced(
+    pub fn write_spliced(&self, batch: Batch, splices: &[Splice]) -> Result<Gcn, StoreError> {
+        self.write_with(batch, splices, IfUnreadable::Fail)
+    }
+
+    fn write_with(
         &self,
         mut batch: Batch,
         mut splices: &[Splice],
+        if_unreadable: IfUnreadable<'_>,
     ) -> Result<Gcn, StoreError> {
         self.ensure_running()?;
         let content = spliced(&batch.record, splices)?;
@@ -239,11 +248,12 @@ impl RocksStore {
             batch.record = content.to_vec();
             splices = &[];
         }
-        let locations =
-            chunk_data::locate(self, &mut batch.chunks).map_err(|error| match error {
+        let locations = chunk_data::locate(self, &mut batch.chunks, if_unreadable).map_err(
+            |error| match error {
                 StoreError::Misuse(_) => error,
                 _ => self.stop(error),
-            })?;
+            },
+        )?;
         if !batch.is_record_only() {
             // Sync before taking the writer lock, so that other threads rarely wait on it for an
             // fsync.
@@ -513,7 +523,7 @@ impl MessageStore for RocksStore {
             read.map(|(data, _)| data).inspect(count)
         };
         let first = read();
-        if !matches!(first, Err(ReadError::Damaged { .. })) {
+        if matches!(first, Ok(_) | Err(ReadError::Missing { .. })) {
             return first;
         }
         // The chunk may have been dropped or moved and its segment recycled. Retry with recycling
@@ -521,7 +531,7 @@ impl MessageStore for RocksStore {
         let pin = self.data.lock().pin();
         let again = read();
         drop(pin);
-        again
+        again.inspect_err(|error| self.retain_file_of(key, error))
     }
 
     fn read_record(&self, gcn: Gcn) -> Result<Option<Bytes>, ReadError> {

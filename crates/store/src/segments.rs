@@ -43,6 +43,8 @@ mod tests;
 pub(crate) use content::Content;
 pub(crate) use part::Part;
 pub(crate) use scan::OnCorruption;
+#[cfg(test)]
+pub(crate) use tests::break_sector;
 
 /// The alignment of entries. Overwriting a whole page avoids reading it first.
 pub(crate) const BLOCK: usize = 4096;
@@ -406,7 +408,7 @@ impl Segment {
     /// Reads `len` bytes at offset `at`, or describes why they are missing.
     fn read(&self, at: u64, len: usize) -> io::Result<Result<Vec<u8>, String>> {
         let mut bytes = vec![0; len];
-        match File::open(&self.path).and_then(|file| file.read_exact_at(&mut bytes, at)) {
+        match File::open(&self.path).and_then(|file| read_exact_at(&file, &mut bytes, at)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Ok(Err("the segment file is missing".into()))
             }
@@ -423,7 +425,14 @@ pub(crate) fn file_bytes(directory: &Path, kind: Kind, number: u64) -> u64 {
     std::fs::metadata(path_of(directory, kind, number)).map_or(0, |file| file.len())
 }
 
-fn path_of(directory: &Path, kind: Kind, number: u64) -> PathBuf {
+/// Fills `bytes` from a segment's file. Tests can make a sector fail.
+pub(crate) fn read_exact_at(file: &File, bytes: &mut [u8], at: u64) -> io::Result<()> {
+    #[cfg(test)]
+    tests::check_sectors(file, at..at + bytes.len() as u64)?;
+    file.read_exact_at(bytes, at)
+}
+
+pub(crate) fn path_of(directory: &Path, kind: Kind, number: u64) -> PathBuf {
     directory.join(format!("{number}.{}", kind.extension()))
 }
 

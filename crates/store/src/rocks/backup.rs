@@ -38,7 +38,7 @@ pub(super) fn backup(store: &RocksStore, target: &Path) -> Result<BackupReport, 
     Checkpoint::new(&store.db.db)
         .and_then(|checkpoint| checkpoint.create_checkpoint(directory::database(staging.path())))
         .map_err(|error| store_error(OPERATION, &error))?;
-    copy_segments(&store.database(), &directory::database(staging.path()), last)?;
+    copy_segments(store, &directory::database(staging.path()), last)?;
     directory::set_identity(staging.path(), store.id)?;
     Marker::open(staging.path(), marked_gcn)?;
     staging.finish()?;
@@ -64,19 +64,19 @@ fn pin(store: &RocksStore) -> Result<([Arc<()>; 2], u64), StoreError> {
 
 /// Hard-links the segments, except commit log segments after `last`, which are still being written
 /// and are copied. Those may be ahead of the database; recovery ignores records after a gap.
-fn copy_segments(from: &Path, to: &Path, last: u64) -> Result<(), StoreError> {
+fn copy_segments(store: &RocksStore, to: &Path, last: u64) -> Result<(), StoreError> {
     let copied = || -> std::io::Result<()> {
-        for entry in std::fs::read_dir(from)? {
+        for entry in std::fs::read_dir(store.database())? {
             let path = entry?.path();
             let Some(name) = path.file_name().filter(|_| is_segment(&path)) else { continue };
             let is_written = path.extension().is_some_and(|of| of == Kind::Commits.extension())
                 && number_of(&path).is_none_or(|number| number > last);
             if is_written || std::fs::hard_link(&path, to.join(name)).is_err() {
-                match std::fs::copy(&path, to.join(name)) {
+                match store.copy_segment(&path, &to.join(name)) {
                     // The segment was already free when the backup began.
                     Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                     copied => copied?,
-                };
+                }
                 File::open(to.join(name))?.sync_all()?;
             }
         }

@@ -14,12 +14,13 @@ use super::columns::Column;
 use super::db::{Db, store_error};
 use super::{RocksStore, into_store_error, required_value};
 use crate::batch::check::NOT_IN_RECORD;
+use crate::commit_log::Record;
 use crate::frame::{self, ChunkAddress, PartAddress};
 use crate::keys::{self, CHUNK_KEY};
-use crate::segments::{Kind, Part, Span};
+use crate::segments::{Kind, Part, Span, path_of};
 use crate::{
-    ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, ReadError, RecordPart,
-    StoreError, StoredItem,
+    Batch, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, ReadError, ReadFault,
+    RecordPart, Splice, StoreError, StoredItem,
 };
 
 /// The operation named in the errors of garbage collection.
@@ -52,13 +53,51 @@ impl ChunkLocation {
     }
 }
 
+/// The handling of chunks whose data is in a record that is corrupt or unreadable.
+pub(super) enum IfUnreadable<'a> {
+    Fail,
+    /// They are written without valid data, and their keys are added here.
+    Note(&'a mut Vec<ChunkKey>),
+}
+
+/// The result of [`RocksStore::write_despite_damage`].
+#[derive(Debug)]
+pub struct WrittenBatch {
+    /// The group commit.
+    pub gcn: Gcn,
+    /// The new chunks that may lack their data. The caller must replace them.
+    pub damaged: Vec<ChunkKey>,
+}
+
+impl RocksStore {
+    /// Like [`Self::write_spliced`], but goes on if the data of a chunk is in a record that has
+    /// become corrupt or unreadable. That is for a caller that still has the data in memory.
+    ///
+    /// # Errors
+    /// The same as [`Self::write_spliced`].
+    #[doc(hidden)]
+    pub fn write_despite_damage(
+        &self,
+        batch: Batch,
+        splices: &[Splice],
+    ) -> Result<WrittenBatch, StoreError> {
+        let mut damaged = Vec::new();
+        let gcn = self.write_with(batch, splices, IfUnreadable::Note(&mut damaged))?;
+        for key in &mut damaged {
+            key.gcn = gcn;
+        }
+        Ok(WrittenBatch { gcn, damaged })
+    }
+}
+
 /// Chooses a location for each chunk, and stores the data of those that do not go to the database.
 pub(super) fn locate(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
+    if_unreadable: IfUnreadable<'_>,
 ) -> Result<Vec<ChunkLocation>, StoreError> {
     let mut locations = vec![ChunkLocation::Database; chunks.len()];
-    reference_in_records(store, chunks, &mut locations)?;
+    reference_in_records(store, chunks, &mut locations, if_unreadable)?;
     write_large(store, chunks, &mut locations)?;
     Ok(locations)
 }
@@ -70,11 +109,12 @@ fn reference_in_records(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
     locations: &mut [ChunkLocation],
+    mut if_unreadable: IfUnreadable<'_>,
 ) -> Result<(), StoreError> {
     let mut by_record: BTreeMap<Gcn, Vec<_>> = BTreeMap::new();
     for (chunk, location) in chunks.iter_mut().zip(locations) {
         if let Some(gcn) = chunk.data.record() {
-            by_record.entry(gcn).or_default().push((&mut chunk.data, location));
+            by_record.entry(gcn).or_default().push((chunk, location));
         }
     }
     for (gcn, chunks) in by_record {
@@ -84,24 +124,28 @@ fn reference_in_records(
             let fits = logged.as_ref().is_none_or(|it| log.segments.fits(it.span.bytes() as usize));
             (logged, !fits)
         };
-        let sizes = chunks.iter().map(|(data, _)| data.len());
+        let sizes = chunks.iter().map(|(chunk, _)| chunk.data.len());
         let live_bytes = if is_oversized { sizes.min().unwrap_or(0) } else { sizes.sum() };
-        let stays = logged.filter(|record| live_bytes as u64 >= record.span.bytes() / 2);
+        let stays = logged.as_ref().filter(|record| live_bytes as u64 >= record.span.bytes() / 2);
         // The record is read only if a chunk needs its bytes.
         let mut record = None;
-        for (data, location) in chunks {
+        for (chunk, location) in chunks {
+            let (key, data) = (chunk.key(gcn), &mut chunk.data);
             if let (Some(logged), ChunkData::InRecord(part)) = (&stays, &*data)
                 && let Some(part) = logged.part(*part)
             {
                 *location = ChunkLocation::Record(part);
                 continue;
             }
-            let record = match &mut record {
-                Some(record) => record,
-                None => {
-                    let read = store.read_record(gcn).map_err(into_store_error)?;
-                    record.insert(read.ok_or(NOT_IN_RECORD)?)
+            let read = record.get_or_insert_with(|| read_record(store, gcn, logged.as_ref()));
+            let record = match (&*read, &mut if_unreadable) {
+                (Ok(record), _) => record.as_ref().ok_or(NOT_IN_RECORD)?,
+                (Err(error), IfUnreadable::Note(keys)) if error.fault() != ReadFault::Transient => {
+                    *location = locate_unread(data, logged.as_ref());
+                    keys.push(key);
+                    continue;
                 }
+                (Err(error), _) => return Err(into_store_error(error.clone())),
             };
             match &stays {
                 Some(logged) => {
@@ -113,6 +157,31 @@ fn reference_in_records(
         }
     }
     Ok(())
+}
+
+/// Reads a record, twice if necessary, and retains its segment if that has a bad sector.
+fn read_record(
+    store: &RocksStore,
+    gcn: Gcn,
+    logged: Option<&Record>,
+) -> Result<Option<Bytes>, ReadError> {
+    store.read_record(gcn).or_else(|_| store.read_record(gcn)).inspect_err(|error| {
+        if let Some(logged) = logged.filter(|_| error.fault() == ReadFault::Unreadable) {
+            store.retain_file(&path_of(&store.database(), Kind::Commits, logged.span.number()));
+        }
+    })
+}
+
+/// Returns the location of a chunk whose record cannot be read. If its range has a checksum of its
+/// own, it stays there, where it may be intact. Otherwise it becomes empty.
+fn locate_unread(data: &mut ChunkData, logged: Option<&Record>) -> ChunkLocation {
+    if let (Some(logged), ChunkData::InRecord(part)) = (logged, &*data)
+        && let Some(part) = logged.part(*part)
+    {
+        return ChunkLocation::Record(part);
+    }
+    *data = Vec::new().into();
+    ChunkLocation::Database
 }
 
 /// Returns the part that holds `data` in the record at `span`.

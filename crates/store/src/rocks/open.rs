@@ -84,6 +84,7 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
         stopped: OnceLock::new(),
         counters: Counters::new(),
         collector: Mutex::default(),
+        damaged: super::DamagedChunks::default(),
         lock,
     })
 }

@@ -11,6 +11,7 @@ use super::{RocksOptions, RocksStore, Written, directory};
 use crate::testing::{Step, Subject, conformance, run};
 use crate::{Gcn, MessageStore, Slot, StoreId};
 
+mod bad_sectors;
 mod corruption;
 mod garbage;
 mod large;

@@ -201,3 +201,23 @@ fn superseded_entries_do_not_reappear_after_recycling() {
     assert_eq!(found(&temp, 60, OnCorruption::Stop), (61..=90).collect::<Vec<_>>());
     drop(held);
 }
+
+thread_local! {
+    /// The inodes and offsets that the current test cannot read.
+    static BAD_SECTORS: std::cell::RefCell<Vec<(u64, u64)>> = const { std::cell::RefCell::new(Vec::new()) };
+}
+
+/// Makes this thread's reads of one offset of a segment fail with `EIO`, whatever its later name.
+pub(crate) fn break_sector(path: &Path, at: u64) {
+    let inode = std::fs::metadata(path).expect("the segment exists").ino();
+    BAD_SECTORS.with_borrow_mut(|sectors| sectors.push((inode, at)));
+}
+
+pub(super) fn check_sectors(file: &File, range: std::ops::Range<u64>) -> io::Result<()> {
+    let inode = file.metadata()?.ino();
+    let is_hit = |(bad_inode, at): &(u64, u64)| *bad_inode == inode && range.contains(at);
+    if BAD_SECTORS.with_borrow(|sectors| sectors.iter().any(is_hit)) {
+        return Err(rustix::io::Errno::IO.into());
+    }
+    Ok(())
+}

@@ -133,8 +133,10 @@ impl Round {
                         done.bytes += bytes;
                     }
                     Ok(None) => {}
-                    Err(ReadError::Store(error)) => return Err(error),
-                    Err(ReadError::Damaged { .. } | ReadError::Missing { .. }) => done.damaged += 1,
+                    Err(error) => {
+                        store.skip_chunk(&key, &error)?;
+                        done.damaged += 1;
+                    }
                 }
                 self.after = Some(key);
                 if done.bytes >= budget {

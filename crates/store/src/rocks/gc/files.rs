@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::{GcReport, Pass};
 use crate::rocks::{RocksStore, chunk_data};
 use crate::segments::{Kind, SPARE, file_bytes};
-use crate::{ChunkKey, ReadError, StoreError};
+use crate::{ChunkKey, StoreError};
 
 /// The free commit log segments that a quiet store keeps, so that a slow publisher still overwrites
 /// a file instead of growing one.
@@ -127,8 +127,10 @@ fn move_chunks(
                 copies.push(copied);
             }
             Ok(None) => {}
-            Err(ReadError::Store(error)) => return Err(error),
-            Err(ReadError::Damaged { .. } | ReadError::Missing { .. }) => done.damaged += 1,
+            Err(error) => {
+                store.skip_chunk(key, &error)?;
+                done.damaged += 1;
+            }
         }
         if done.bytes - switched >= pass.small {
             chunk_data::switch_to(store, std::mem::take(&mut copies))?;
