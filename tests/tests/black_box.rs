@@ -13,6 +13,7 @@ mod conformance;
 mod crash;
 mod ctl;
 mod ctl_recordings;
+mod damaged_chunks;
 mod dashboards;
 mod disk_errors;
 mod docker;

@@ -16,6 +16,8 @@ pub mod dedup;
 mod handshake;
 mod open;
 pub mod proxy;
+#[doc(hidden)]
+pub mod repair;
 pub mod routing;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;

@@ -46,6 +46,8 @@ pub use crate::renamed::queue::*;
 #[doc(hidden)]
 pub use coordinator::Attempt;
 pub use coordinator::Queue;
+#[doc(hidden)]
+pub use coordinator::repair::{IfAbsent, LiveChunk, Restored};
 pub use delivery::settle::{Settle, Settlement};
 #[doc(hidden)]
 pub use leveret_model::queue::lookup;

@@ -1,3 +1,4 @@
-//! Reads and writes the forms that feature levels 0 and 1 use. No other module knows them.
+//! Reads and writes the forms that older feature levels use. No other module knows them.
 
+pub(crate) mod chunk_repair;
 pub(crate) mod reply_address;

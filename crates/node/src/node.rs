@@ -1,12 +1,12 @@
 //! [`Node`]: builds the parts of a broker and delegates each entry point to its owner.
 
+mod chunks;
 mod config;
 mod delegate;
 
 use std::sync::Arc;
 use std::task::Waker;
 
-use bytes::Bytes;
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::{Frame, PeerFrame};
@@ -47,8 +47,8 @@ use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::routing::{DeadLetterRouter, Router};
 use crate::state::{
-    ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, Membership, NodeState, Peers,
-    Removal, Sender, StateConfig, Timer, Turn,
+    DemandObserver, DemandWatch, Endpoints, Leads, Membership, NodeState, Peers, Removal, Sender,
+    StateConfig, Timer, Turn,
 };
 use crate::stats::{Spans, Stats};
 use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
@@ -170,6 +170,7 @@ impl Node {
                 Timer::Lookups => self.origin.lookups().tick(&mut turn),
                 Timer::Assignments => self.applier.backlog().step(now),
                 Timer::Rebuilds => self.replicas.tick_rebuilds(),
+                Timer::Repairs => self.replicas.repair().tick(now),
                 Timer::Transients => self.applier.transient().step(now),
             }
             self.dispatcher.finish(&mut turn);
@@ -491,34 +492,6 @@ impl Node {
         self.commit.rebuilder().serve_replicas(store, now)
     }
 
-    /// Returns the next chunk to read. If there is none, `waker` is woken when there is.
-    pub fn next_load(&self, waker: &Waker) -> Option<ChunkLoad> {
-        self.commit.loader().next_load(waker)
-    }
-
-    /// Passes a chunk to its queue; `bytes` is `None` if it is corrupt or missing. Returns `false`
-    /// if messages that the queue still had are lost.
-    pub fn loaded(&self, load: ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
-        self.commit.loader().loaded(load, bytes, now)
-    }
-
-    /// Returns the queue that a chunk is read for, unless it has been deleted.
-    pub fn queue_of_load(&self, load: &ChunkLoad) -> Option<Arc<QueueMeta>> {
-        self.state.queue_meta(load.queue())
-    }
-
-    /// Reports a chunk with a wrong checksum, so that an in-sync replica takes over. Returns the
-    /// load if there is none: its messages are lost, which the caller reports to [`Node::loaded`].
-    pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
-        self.replicas.repair().repair_replica(load, now)
-    }
-
-    /// Begins a pass that checks the stored chunks of this node's replicas.
-    #[doc(hidden)]
-    pub fn scrub(&self) -> crate::replication::Scrub {
-        self.replicas.scrub()
-    }
-
     /// Sets how many bytes of commit records are retained; the default is 64 MiB. A smaller window
     /// shortens recovery after a crash and writes more messages twice.
     pub fn set_window(&self, bytes: u64) {
@@ -602,7 +575,6 @@ impl Node {
         self.resume_senders(now);
         self.deletions.retry_deletions(now);
         self.applier.recent().expire(now);
-        self.state.journal().loads().retry_postponed();
         self.replicas.resume_after_lapse(previous, now);
     }
 
@@ -639,6 +611,9 @@ impl Node {
         let frame = match frame {
             PeerFrame::Basic(frame) => frame,
             PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
+            PeerFrame::Repair(message) => {
+                return self.replicas.repair().receive(from, *message, now);
+            }
             PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
         };
         match frame {

@@ -26,7 +26,7 @@ use leveret_cluster::replication::{ProducerState, ReplicaMessage};
 use leveret_engine::{QueueId, Timestamp};
 
 use self::assignment::AssignmentApplier;
-use self::repair::ReplicaRepair;
+use self::repair::ChunkRepair;
 use self::snapshots::SnapshotSender;
 use self::validate::SuspendedFollowers;
 use crate::executor::QueueExecutor;
@@ -50,7 +50,7 @@ pub(crate) struct ReplicaManager {
     peers: Arc<Peers>,
     executor: Arc<QueueExecutor>,
     assignments: Arc<AssignmentApplier>,
-    repair: Arc<ReplicaRepair>,
+    repair: Arc<ChunkRepair>,
     snapshots: Arc<SnapshotSender>,
     /// Followers that received data which they cannot decode.
     suspended: SuspendedFollowers,
@@ -65,8 +65,8 @@ impl ReplicaManager {
         executor: &Arc<QueueExecutor>,
     ) -> Arc<Self> {
         let assignments = AssignmentApplier::new(state, remote, executor);
-        let repair = ReplicaRepair::new(state, proposer);
-        let snapshots = SnapshotSender::new(state, proposer, executor, &repair);
+        let repair = ChunkRepair::new(state, proposer, executor);
+        let snapshots = SnapshotSender::new(state, executor, &repair);
         Arc::new(Self {
             state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
@@ -87,7 +87,7 @@ impl ReplicaManager {
         Scrub::new(&self.state, &self.repair)
     }
 
-    pub(crate) fn repair(&self) -> &ReplicaRepair {
+    pub(crate) fn repair(&self) -> &ChunkRepair {
         &self.repair
     }
 

@@ -72,7 +72,7 @@ pub(crate) use self::ids::{
 pub use self::journal::ChunkLoad;
 pub(crate) use self::journal::{
     BEFORE_ANY_EXPIRY, ChunkDestination, ClosedGroup, Content, DroppedSlots, Entry, Generation,
-    JournalState, ReplicaWrite, Scope, chunk_key,
+    JournalState, ReplicaWrite, Scope, chunk_id, chunk_key,
 };
 pub(crate) use self::letters::{DeletedSource, Letter, LetterOutcome, LetterTracker, RetryPolicy};
 pub(crate) use self::mailbox::{Errand, Mail, Ready, Retry, Source};
@@ -84,7 +84,7 @@ pub(crate) use self::queues::{
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::removal::Removal;
-pub(crate) use self::replica::{ReplicaDriver, SnapshotStage, decode_entry_ops};
+pub(crate) use self::replica::{Holdings, ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
 pub(crate) use self::send_queues::Sender;
 pub(crate) use self::timers::{AT_ONCE, Armed, Timer};

@@ -13,4 +13,5 @@ mod world;
 pub(crate) use client::{Client, bodies};
 pub(crate) use clients::{Publisher, drain, get, get_content};
 pub(crate) use receiver::{Receiver, declare_with_sessions, send_to_session};
+pub(crate) use world::damage::Harm;
 pub(crate) use world::{Detail, Touched, World};

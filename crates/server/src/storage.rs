@@ -30,8 +30,8 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::transport::send_frames_after;
-use leveret_node::{ChunkLoad, Node, SealedGroup};
-use leveret_store::{Gcn, MessageStore, ReadError, RocksStore, failpoint};
+use leveret_node::{Node, SealedGroup};
+use leveret_store::{Gcn, MessageStore, RocksStore, failpoint};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tracing::error;
@@ -303,9 +303,9 @@ impl Shared {
         if batch.is_empty() {
             return false;
         }
-        let gcn = self.store.write_spliced(batch, &group.take_splices());
-        let gcn = gcn.unwrap_or_else(|failed| exit_on_failure(&failed));
-        self.node.written(group, gcn);
+        let written = self.store.write_despite_damage(batch, &group.take_splices());
+        let written = written.unwrap_or_else(|failed| exit_on_failure(&failed));
+        self.node.written_with_damage(group, written.gcn, &written.damaged, self.clock.now());
         true
     }
 
@@ -351,6 +351,7 @@ impl Shared {
         while !self.stopping.load(Ordering::Acquire) {
             let done = self.store.collect_garbage_within(COLLECT_BYTES, self.disk_free());
             let done = done.unwrap_or_else(|failed| exit_on_failure(&failed));
+            self.node.check_chunks(&self.store.take_damaged_chunks());
             if self.node.has_alarm() {
                 // Otherwise spare files could keep the disk alarm active although the queues are
                 // empty.
@@ -361,7 +362,7 @@ impl Shared {
         }
     }
 
-    /// Runs the scrubber, which paces the node's search for corrupt replicas.
+    /// Runs the scrubber, which paces the node's search for damaged chunks.
     fn run_scrubber(self) {
         let (mut scrub, mut pause) = (None, FIRST_SCRUB_AFTER);
         loop {
@@ -371,7 +372,7 @@ impl Shared {
             }
             let mut pass = scrub.take().unwrap_or_else(|| self.node.scrub());
             let has_more = pass.step(&*self.store, SCRUB_STEP_BYTES, self.clock.now());
-            scrub = has_more.unwrap_or_else(|failed| exit_on_failure(&failed)).then_some(pass);
+            scrub = has_more.then_some(pass);
             pause = if scrub.is_some() { STEP_PAUSE } else { SCRUB_INTERVAL };
         }
     }
@@ -386,32 +387,11 @@ impl Shared {
         let waker = waker();
         while !self.stopping.load(Ordering::Acquire) {
             match self.node.next_load(&waker) {
-                Some(load) => self.read_chunk(load),
+                Some(load) => {
+                    let read = self.store.read_chunk(&load.key);
+                    self.node.finish_load(&load, read, self.clock.now());
+                }
                 None => thread::park(),
-            }
-        }
-    }
-
-    fn read_chunk(&self, load: ChunkLoad) {
-        let (chunk, read) = (load.key, self.store.read_chunk(&load.key));
-        let meta = self.node.queue_of_load(&load);
-        let (vhost, queue) = meta.as_ref().map(|meta| (&*meta.vhost, &*meta.name)).unzip();
-        let load = match &read {
-            Err(ReadError::Store(failed)) => exit_on_failure(failed),
-            Err(ReadError::Damaged { .. }) => self.node.repair_replica(load, self.clock.now()),
-            Ok(_) | Err(ReadError::Missing { .. }) => Some(load),
-        };
-        let Some(load) = load else {
-            error!(vhost, queue, %chunk, "cannot read chunk; an in-sync replica takes over");
-            return;
-        };
-        if self.node.loaded(load, read.as_ref().ok(), self.clock.now()) {
-            return;
-        }
-        match read {
-            Ok(_) => error!(vhost, queue, %chunk, "cannot decode chunk; its messages are lost"),
-            Err(damage) => {
-                error!(vhost, queue, %damage, "cannot read chunk; its messages are lost")
             }
         }
     }

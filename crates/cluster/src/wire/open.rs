@@ -4,11 +4,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
+use super::repair::RepairMessage;
 use super::transfer::{Transfer, encoded_bytes};
 use super::{Envelope, Frame, KINDS, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 20;
+const OPEN_KINDS: u8 = 22;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -20,6 +21,8 @@ pub enum PeerFrame {
     Transfer(Box<Transfer>),
     /// The open part of the proxy protocol.
     Proxy(Box<ProxyMessage>),
+    /// The repair of a damaged chunk.
+    Repair(Box<RepairMessage>),
 }
 
 impl From<Frame> for PeerFrame {
@@ -47,6 +50,12 @@ impl From<ProxyNotice> for PeerFrame {
     }
 }
 
+impl From<RepairMessage> for PeerFrame {
+    fn from(message: RepairMessage) -> Self {
+        Self::Repair(Box::new(message))
+    }
+}
+
 impl PeerFrame {
     /// Like [`Frame::payload_bytes`].
     #[must_use]
@@ -55,6 +64,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.payload_bytes(),
             Self::Transfer(message) => encoded_bytes(message),
             Self::Proxy(message) => encoded_bytes(message),
+            Self::Repair(message) => encoded_bytes(message),
         }
     }
 
@@ -68,6 +78,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.kind(),
             Self::Transfer(_) => 19,
             Self::Proxy(_) => 20,
+            Self::Repair(_) => 22,
         }
     }
 

@@ -13,6 +13,7 @@ mod log;
 mod lookup;
 mod operator;
 mod publish;
+pub(super) mod repair;
 mod sessions;
 mod settle;
 mod storage;

@@ -11,6 +11,8 @@ mod arrival;
 pub mod checkpoint;
 pub(super) mod chunk;
 pub(super) mod disk;
+#[doc(hidden)]
+pub mod excerpt;
 pub(super) mod level;
 pub(super) mod log;
 pub(super) mod marks;

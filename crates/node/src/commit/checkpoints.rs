@@ -169,6 +169,7 @@ impl Checkpointer {
         let mut written = Vec::new();
         journal.clear_checkpoint_request();
         self.pending.release_pending(batch, &mut written);
+        self.replace_damaged_chunks(batch, &mut written);
         self.reclaimer.rewrite_chunks(batch, &mut written);
         self.page_out(batch, &mut written, slot)?;
         if journal.take_sweep() {
@@ -196,6 +197,29 @@ impl Checkpointer {
             window.skips_record_parts = !batch.chunks.iter().any(is_in_record);
         }
         Ok(written)
+    }
+
+    /// Writes the restored messages of damaged chunks to new ones. The repair repeats its request
+    /// for a queue that is skipped.
+    fn replace_damaged_chunks(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
+        let tasks = self.executor.store_tasks();
+        for cell in tasks.take_replacements() {
+            if self.pending.contains(&cell) || self.state.letter_throttle().is_disk_exhausted() {
+                tasks.retry_replacement(&cell);
+                continue;
+            }
+            self.pending.add_checkpoint(batch, written, &cell, |queue| {
+                let mut guard = cell.replica.lock();
+                if guard.as_ref().is_some_and(|driver| driver.receives_snapshot()) {
+                    return None;
+                }
+                let checkpoint = queue.replace_damaged_chunks();
+                if let Some(outgoing) = guard.as_mut().and_then(|driver| driver.outgoing()) {
+                    outgoing.replacement_created(checkpoint.number);
+                }
+                Some(checkpoint)
+            });
+        }
     }
 
     /// Checkpoints the queues with obsolete chunks, so that idle queues also release their disk

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use leveret_engine::Timestamp;
+use leveret_engine::{Effects, Queue, Timestamp};
+use leveret_store::{ChunkKey, ReadError, StoredItem};
 
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::replication::ReplicaManager;
-use crate::state::{ChunkLoad, NodeState, Turn};
+use crate::state::{ChunkLoad, IdMap, NodeState, QueueCell, Turn, chunk_id};
 
 /// Loads paged-out chunks back into their queues.
 pub(crate) struct ChunkLoader {
@@ -39,31 +40,99 @@ impl ChunkLoader {
         self.state.journal().loads().next(waker)
     }
 
-    /// Passes a chunk to its queue; `bytes` is `None` if it is corrupt or missing.
-    ///
-    /// Returns false if the queue lost messages. Returns true if they were loaded, are no longer
-    /// needed, or another replica takes over.
-    pub(crate) fn loaded(&self, load: ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
-        // The chunks of a deleted queue may be gone from the store, which is no damage.
+    /// Passes a chunk to its queue, or a failure to the repair.
+    pub(crate) fn finish_load(
+        &self,
+        load: &ChunkLoad,
+        read: Result<Bytes, ReadError>,
+        now: Timestamp,
+    ) {
+        let is_accepted = self.with_queue(load, now, |queue, fx| {
+            queue.offer_chunk(load.id, read.as_ref().ok(), now, fx)
+        });
+        let error = match read {
+            Ok(bytes) if is_accepted => {
+                return self.replicas.repair().note_read(load.key, &bytes, now);
+            }
+            Ok(_) => damaged(load.key, "it does not have the queue's messages"),
+            Err(error) => error,
+        };
+        self.replicas.repair().report(&load.cell, load.key, &error, now);
+    }
+
+    /// Like [`Self::finish_load`], where `None` stands for a corrupt chunk. A queue without other
+    /// replicas drops its messages at once, and the result is then false.
+    pub(crate) fn loaded(&self, load: &ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
+        let has_others = self.replicas.repair().has_other_replicas(&load.cell);
+        if !has_others
+            && !self.with_queue(load, now, |queue, fx| queue.chunk_loaded(load.id, bytes, now, fx))
+        {
+            return false;
+        }
+        let read = bytes.cloned().ok_or_else(|| damaged(load.key, "its reader has rejected it"));
+        match read {
+            Ok(bytes) if !has_others => self.replicas.repair().note_read(load.key, &bytes, now),
+            read => self.finish_load(load, read, now),
+        }
+        true
+    }
+
+    /// Has chunks read although no queue waits for them, so that damage is reported.
+    pub(crate) fn check_chunks(&self, keys: &[ChunkKey]) {
+        for (cell, key) in self.owners(keys) {
+            self.state.journal().loads().request(&cell, &mut vec![chunk_id(key)]);
+        }
+    }
+
+    /// Has new chunks that lack their data written again. `complete_write` tells their queues that
+    /// they are stored, which would otherwise evict their messages.
+    pub(crate) fn replace_unwritten(
+        &self,
+        keys: &[ChunkKey],
+        complete_write: impl FnOnce(),
+        now: Timestamp,
+    ) {
+        let owners = self.owners(keys);
+        for (cell, key) in &owners {
+            cell.queue.lock().mark_damaged(chunk_id(*key));
+        }
+        complete_write();
+        for (cell, key) in &owners {
+            let error = damaged(*key, "the commit record with its data cannot be read");
+            self.replicas.repair().report(cell, *key, &error, now);
+        }
+    }
+
+    /// Returns the queue of each chunk that has one.
+    fn owners(&self, keys: &[ChunkKey]) -> Vec<(Arc<QueueCell>, ChunkKey)> {
+        if keys.is_empty() {
+            return Vec::new();
+        }
+        let cells = self.state.queues().all().into_iter();
+        let by_slot: IdMap<_, _> =
+            cells.filter_map(|cell| Some((cell.journal.slot()?, cell))).collect();
+        keys.iter().filter_map(|key| Some((Arc::clone(by_slot.get(&key.slot)?), *key))).collect()
+    }
+
+    /// Runs `offer` on the queue that has requested a chunk, and returns its result. Returns true
+    /// if that queue has been rebuilt or deleted since.
+    fn with_queue(
+        &self,
+        load: &ChunkLoad,
+        now: Timestamp,
+        offer: impl FnOnce(&mut Queue, &mut Effects) -> bool,
+    ) -> bool {
         if !load.is_wanted() || load.cell.journal.is_deleted() {
             return true;
         }
-        let key = load.key;
-        let load = if load.is_unusable(bytes) {
-            self.replicas.repair().repair_replica(load, now)
-        } else {
-            Some(load)
-        };
-        let Some(ChunkLoad { cell, id, .. }) = load else {
-            tracing::error!(chunk = %key, "a chunk is missing or cannot be decoded; an in-sync replica takes over");
-            return true;
-        };
         let mut turn = Turn::new(now);
-        let is_intact = self
-            .executor
-            .with_queue(&cell, &mut turn, |queue, fx| queue.chunk_loaded(id, bytes, now, fx));
-        self.executor.retry_gets(&cell, &mut turn);
+        let is_accepted = self.executor.with_queue(&load.cell, &mut turn, offer);
+        self.executor.retry_gets(&load.cell, &mut turn);
         self.dispatcher.finish(&mut turn);
-        is_intact
+        is_accepted
     }
+}
+
+fn damaged(key: ChunkKey, detail: &str) -> ReadError {
+    ReadError::Damaged { place: StoredItem::Chunk(key), detail: detail.into() }
 }

@@ -10,7 +10,7 @@ use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::view::AdminMessage;
 use leveret_engine::{Effects, Queue, QueueFormat};
-use leveret_store::{MessageStore, ReadError, Slot, StoreError};
+use leveret_store::{MessageStore, ReadError, ReadFault, Slot, StoreError};
 
 use super::group::SealedGroup;
 use super::scan::{RecoveryError, StoredQueue, scan_store};
@@ -80,8 +80,17 @@ impl<'a> QuarantinedReplica<'a> {
         loop {
             while let Some(id) = self.fx.loads.pop() {
                 let bytes = match self.store.read_chunk(&chunk_key(self.slot, id)) {
-                    Err(ReadError::Store(failed)) => return Some(Err(failed)),
-                    read => read.ok(),
+                    Ok(bytes) => Some(bytes),
+                    Err(error) => match (error.fault(), error) {
+                        (ReadFault::Transient, ReadError::Store(failed)) => {
+                            return Some(Err(failed));
+                        }
+                        (_, error) => {
+                            let (vhost, queue) = (&**self.queue.vhost(), &**self.queue.name());
+                            tracing::error!(vhost, queue, %error, "cannot set a damaged chunk aside");
+                            None
+                        }
+                    },
                 };
                 self.queue.chunk_loaded(id, bytes.as_ref(), BEFORE_ANY_EXPIRY, &mut self.fx);
             }
@@ -98,7 +107,7 @@ impl<'a> QuarantinedReplica<'a> {
     }
 }
 
-/// Skips corrupt chunks.
+/// Skips corrupt and unreadable chunks.
 impl Iterator for QuarantinedReplica<'_> {
     type Item = Result<AdminMessage, StoreError>;
 

@@ -1,4 +1,5 @@
-//! Runs the store tasks of replicas: rebuilds queues from the store, then sends snapshot parts.
+//! Runs the store tasks of replicas: rebuilds queues from the store, then sends the messages that
+//! peers need for repairs and snapshots.
 
 use std::sync::Arc;
 
@@ -74,7 +75,9 @@ impl ReplicaRebuilder {
             return Err(fatal.into());
         }
         self.rebuild_due(store, now)?;
-        Ok(self.replicas.snapshots().serve_parts(store, now)?)
+        self.replicas.repair().serve_requests(store, now);
+        self.replicas.snapshots().serve_parts(store, now);
+        Ok(())
     }
 
     fn rebuild_due(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), ReplicaError> {

@@ -117,7 +117,7 @@ impl QueueRecovery {
         self.dispatcher.finish(&mut turn);
         while let Some(load) = self.loader.next_load(Waker::noop()) {
             match store.read_chunk(&load.key) {
-                Ok(bytes) => _ = self.loader.loaded(load, Some(&bytes), now),
+                Ok(bytes) => self.loader.finish_load(&load, Ok(bytes), now),
                 Err(_) => return self.state.journal().loads().put_back(load),
             }
         }

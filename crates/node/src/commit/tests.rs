@@ -9,6 +9,7 @@ mod released;
 mod sparse;
 mod spliced;
 mod unreadable;
+mod unwritten;
 
 use std::sync::Arc;
 use std::task::Waker;

@@ -23,6 +23,8 @@ pub(crate) struct StoreTasks {
     rebuild_timer: Armed,
     /// Queues that need a checkpoint for an incoming or outgoing snapshot.
     checkpoints: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
+    /// Queues that need a checkpoint to replace or delete damaged chunks.
+    replacements: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
     /// Queues that have snapshot parts to send.
     snapshots: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
     /// The reason why the process must stop.
@@ -38,6 +40,7 @@ impl StoreTasks {
             rebuilds_from: AtomicU64::default(),
             rebuild_timer: Armed::default(),
             checkpoints: Mutex::default(),
+            replacements: Mutex::default(),
             snapshots: Mutex::default(),
             fatal: Mutex::default(),
         })
@@ -58,6 +61,22 @@ impl StoreTasks {
     /// Like [`Self::request_snapshot`], but leaves it to the next group that is written anyway.
     pub(crate) fn retry_checkpoint(&self, cell: &Arc<QueueCell>) {
         self.checkpoints.lock().insert(cell.id, Arc::clone(cell));
+    }
+
+    /// Requests a checkpoint that replaces or deletes a queue's damaged chunks.
+    pub(crate) fn request_replacement(&self, cell: &Arc<QueueCell>) {
+        self.retry_replacement(cell);
+        self.state.journal().request_checkpoints();
+    }
+
+    /// Like [`Self::request_replacement`], but leaves it to the next group that is written anyway.
+    pub(crate) fn retry_replacement(&self, cell: &Arc<QueueCell>) {
+        self.replacements.lock().insert(cell.id, Arc::clone(cell));
+    }
+
+    /// Takes the queues with damaged chunks to replace.
+    pub(crate) fn take_replacements(&self) -> impl Iterator<Item = Arc<QueueCell>> + use<> {
+        std::mem::take(&mut *self.replacements.lock()).into_values()
     }
 
     /// Returns the reason why the process must stop, if there is one.

@@ -5,8 +5,8 @@
 //! written to the leader's store first. The chunks that the follower lacks are then read and sent,
 //! [throttled](throttle) in favour of publishers. A chunk that has been deleted by then held no
 //! live messages, and the follower learns that from the log entries after the snapshot. Sparse
-//! chunks are therefore not rewritten during a transfer. A follower with a disk alarm gets no
-//! chunks.
+//! chunks are therefore not rewritten during a transfer. A damaged chunk holds the snapshot up
+//! until it is replaced or deleted. A follower with a disk alarm gets no chunks.
 
 mod throttle;
 
@@ -20,13 +20,12 @@ use leveret_cluster::replication::stored::{SnapshotChunk, SnapshotPayload};
 use leveret_cluster::replication::{NextPart, SnapshotRead};
 use leveret_engine::queue::storage::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
 use leveret_engine::{Corrupt, Timestamp};
-use leveret_store::{ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError};
+use leveret_store::{ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError, StoredItem};
 use parking_lot::Mutex;
 
 use self::throttle::SnapshotThrottle;
-use super::repair::ReplicaRepair;
+use super::repair::ChunkRepair;
 use crate::executor::QueueExecutor;
-use crate::proposals::MetadataProposer;
 use crate::state::{NodeState, Peers, QueueCell, SnapshotStage, Turn, count_visits};
 
 /// The minimum that one part is charged against [`Limits::snapshot_round_bytes`].
@@ -36,9 +35,8 @@ const PART_BYTES_MIN: usize = 4 << 10;
 pub(crate) struct SnapshotSender {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
-    proposer: Arc<MetadataProposer>,
     executor: Arc<QueueExecutor>,
-    repair: Arc<ReplicaRepair>,
+    repair: Arc<ChunkRepair>,
     throttle: Mutex<SnapshotThrottle>,
     /// Bytes of snapshot parts that followers have not acknowledged.
     in_flight: Arc<AtomicUsize>,
@@ -47,14 +45,12 @@ pub(crate) struct SnapshotSender {
 impl SnapshotSender {
     pub(super) fn new(
         state: &Arc<NodeState>,
-        proposer: &Arc<MetadataProposer>,
         executor: &Arc<QueueExecutor>,
-        repair: &Arc<ReplicaRepair>,
+        repair: &Arc<ChunkRepair>,
     ) -> Arc<Self> {
         Arc::new(Self {
             state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
-            proposer: Arc::clone(proposer),
             executor: Arc::clone(executor),
             repair: Arc::clone(repair),
             throttle: Mutex::default(),
@@ -76,13 +72,9 @@ impl SnapshotSender {
         }
     }
 
-    pub(crate) fn serve_parts(
-        &self,
-        store: &dyn MessageStore,
-        now: Timestamp,
-    ) -> Result<(), StoreError> {
+    pub(crate) fn serve_parts(&self, store: &dyn MessageStore, now: Timestamp) {
         if !self.throttle.lock().allows(now) {
-            return Ok(());
+            return;
         }
         let round_bytes = Limits::get().snapshot_round_bytes as isize;
         let (mut budget, mut waiting) = (round_bytes, Vec::new());
@@ -111,8 +103,15 @@ impl SnapshotSender {
             };
             let mut deferred = Vec::new();
             for read in reads {
-                if budget <= 0 || !self.serve_part(store, &cell, &read, &mut budget, now)? {
+                if budget <= 0 {
                     deferred.push(read);
+                    continue;
+                }
+                match self.serve_part(store, &cell, &read, &mut budget, now) {
+                    Ok(true) => {}
+                    Ok(false) => deferred.push(read),
+                    // The part is requested again, and the scrub repairs a damaged index entry.
+                    Err(error) => tracing::error!(%error, "cannot list the chunks for a snapshot"),
                 }
             }
             let _queue = cell.queue.lock();
@@ -134,7 +133,6 @@ impl SnapshotSender {
         if budget <= 0 {
             self.state.journal().request_tasks();
         }
-        Ok(())
     }
 
     /// Reports `written` bytes of synced ops to the throttle, and resumes paused snapshots.
@@ -180,6 +178,7 @@ impl SnapshotSender {
                 })?;
                 outgoing.stage = SnapshotStage::Listed { state: Arc::clone(state), chunks };
             }
+            outgoing.refresh_keys(store, slot)?;
             let SnapshotStage::Listed { state, chunks } = &outgoing.stage else { return Ok(false) };
             match chunks.get(number as usize).copied() {
                 Some((key, index)) => (Ok((key, index)), outgoing.follows(index.n, batch_size)),
@@ -187,23 +186,11 @@ impl SnapshotSender {
             }
         };
         let state = match found {
-            Ok((key, index)) => {
-                match read_part(store, &key, index, retained_upto(read, key.priority))? {
-                    Ok(state) => state,
-                    Err(error) if let Some(command) = self.repair.repair_command(cell.id) => {
-                        tracing::error!(
-                        damage = %error,
-                        "cannot read a chunk for a snapshot; failing over. Check the disk"
-                        );
-                        // The part is requested again for as long as this node leads.
-                        self.proposer.propose_cluster_command(command, now, Box::new(|_| {}));
-                        return Ok(true);
-                    }
-                    // The messages are lost on the leader too; the queue reports that when it loads
-                    // them.
-                    Err(_) => SnapshotPayload::Gone,
-                }
-            }
+            Ok(chunk) => match self.read_part(store, cell, read, chunk, now) {
+                Some(part) => part,
+                // The part is requested again for as long as this node leads.
+                None => return Ok(true),
+            },
             Err(state) => SnapshotPayload::State(state),
         };
         if let SnapshotPayload::Chunk(chunk) = &state
@@ -215,6 +202,44 @@ impl SnapshotSender {
         }
         *budget -= self.send_part(cell, read, &state, follows, now).max(PART_BYTES_MIN) as isize;
         Ok(true)
+    }
+
+    /// Reads the part of a chunk that the follower lacks. Returns `None` while the chunk is
+    /// damaged: the follower must get its messages, or the op that drops them.
+    fn read_part(
+        &self,
+        store: &dyn MessageStore,
+        cell: &Arc<QueueCell>,
+        read: &SnapshotRead,
+        (key, index): (ChunkKey, ChunkIndex),
+        now: Timestamp,
+    ) -> Option<SnapshotPayload> {
+        if self.repair.delays_snapshot(key, read.node) {
+            return None;
+        }
+        let part = store.read_chunk(&key).and_then(|data| {
+            part_from(&data, &key, index, retained_upto(read, key.priority)).map_err(|error| {
+                ReadError::Damaged { place: StoredItem::Chunk(key), detail: error.to_string() }
+            })
+        });
+        let error = match part {
+            Ok(part) => return Some(part),
+            Err(error) => error,
+        };
+        if self.repair.report(cell, key, &error, now) {
+            self.repair.delays_snapshot(key, read.node);
+            return None;
+        }
+        let awaits_replacement = {
+            let _queue = cell.queue.lock();
+            cell.replica.lock().as_ref()?.outgoing_ref()?.awaits_replacement()
+        };
+        if !awaits_replacement && matches!(error, ReadError::Missing { .. }) {
+            return Some(SnapshotPayload::Gone);
+        }
+        // The chunk is obsolete, but only a written checkpoint shows that no later leader needs it.
+        self.executor.store_tasks().request_replacement(cell);
+        None
     }
 
     /// Sends a part and returns its size in bytes.
@@ -245,22 +270,6 @@ impl SnapshotSender {
 /// Returns the position up to which the follower already has all live messages of a priority.
 fn retained_upto(read: &SnapshotRead, priority: u8) -> u64 {
     read.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
-}
-
-/// Reads a chunk from position `from` on. The inner error describes a chunk that is corrupt or
-/// cannot be decoded.
-fn read_part(
-    store: &dyn MessageStore,
-    key: &ChunkKey,
-    index: ChunkIndex,
-    from: u64,
-) -> Result<Result<SnapshotPayload, String>, StoreError> {
-    Ok(match store.read_chunk(key) {
-        Ok(data) => part_from(&data, key, index, from).map_err(|error| format!("{key}: {error}")),
-        Err(ReadError::Missing { .. }) => Ok(SnapshotPayload::Gone),
-        Err(error @ ReadError::Damaged { .. }) => Err(error.to_string()),
-        Err(ReadError::Store(error)) => return Err(error),
-    })
 }
 
 /// Builds a part from the messages of a chunk at or after position `from`.

@@ -3,6 +3,7 @@
 
 mod annotations;
 mod clients;
+mod damage;
 mod dead_letters;
 mod deduplication;
 mod deleting;

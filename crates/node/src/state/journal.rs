@@ -52,7 +52,7 @@ pub(crate) use self::cell::JournalState;
 pub(crate) use self::closing::DroppedSlots;
 pub(crate) use self::generation::{Generation, Scope};
 pub use self::loads::ChunkLoad;
-pub(crate) use self::loads::chunk_key;
+pub(crate) use self::loads::{chunk_id, chunk_key};
 pub(crate) use self::replicas::{BEFORE_ANY_EXPIRY, ChunkDestination, ReplicaWrite};
 
 /// For how many groups after an ack more acks are expected. Deferring costs the writer a timer per

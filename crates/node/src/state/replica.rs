@@ -9,6 +9,7 @@ mod applier;
 mod cell;
 mod departures;
 mod handover;
+mod holdings;
 mod incoming;
 mod leadership;
 mod lifecycle;
@@ -43,6 +44,7 @@ use super::journal::{ReplicaWrite, op_size};
 
 pub(crate) use self::applier::decode_entry_ops;
 pub(crate) use self::cell::ReplicaCell;
+pub(crate) use self::holdings::Holdings;
 pub(crate) use self::outgoing::SnapshotStage;
 
 /// The minimum interval between timer-driven polls of a replica, in milliseconds.
@@ -390,6 +392,11 @@ impl ReplicaDriver {
     fn transfers_snapshot(&self) -> bool {
         self.state.leadership().is_some_and(|it| it.outgoing.is_some())
             || self.state.incoming().is_some()
+    }
+
+    /// Returns whether a snapshot is being received.
+    pub(crate) fn receives_snapshot(&self) -> bool {
+        self.state.incoming().is_some()
     }
 
     /// Returns whether an incoming or outgoing snapshot needs a checkpoint.

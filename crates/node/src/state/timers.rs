@@ -38,6 +38,8 @@ pub(crate) enum Timer {
     Assignments,
     /// The next scan of the store for replicas that wait to be rebuilt.
     Rebuilds,
+    /// The next attempts to repair damaged chunks.
+    Repairs,
     /// The next step of merging or rechecking the transient topology.
     Transients,
     /// The next steps of the lookups that wait.

@@ -1,6 +1,7 @@
 //! [`World`]: the simulated machines and the event loop that drives them.
 
 mod clocks;
+pub(super) mod damage;
 mod detail;
 mod disk;
 mod faults;
@@ -78,6 +79,8 @@ pub(crate) struct World {
     pub(crate) body_bytes: usize,
     /// Rewrites the replication messages that are sent to one machine.
     pub(crate) rewrite: Option<(usize, Rewrite)>,
+    /// Whether a test has damaged a chunk.
+    pub(crate) has_damage: bool,
 }
 
 struct Machine {
@@ -256,6 +259,7 @@ impl World {
             copied: 0,
             body_bytes: 0,
             rewrite: None,
+            has_damage: false,
         };
         roles.iter().for_each(|role| _ = world.add_machine(*role));
         if level > FeatureLevel::V0 {

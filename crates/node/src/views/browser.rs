@@ -150,7 +150,9 @@ impl QueueBrowser {
                 if unreadable.replace(chunk) != Some(chunk) {
                     continue;
                 }
-                let text = format!("cannot read messages from disk: {reason}");
+                // The store's reader meets the damage too, and starts the repair.
+                self.state.journal().loads().request(&cell, &mut vec![chunk]);
+                let text = format!("cannot read messages from disk: {reason}; try again later");
                 return Err(WorkbenchError::Unavailable(text));
             }
             n_to_skip -= n_skipped;

@@ -41,7 +41,8 @@ fn open_frames_keep_their_released_bytes() {
     let all = samples![
         PeerFrame::Basic(_) => [PeerFrame::Basic(Frame::LevelQuery)],
         PeerFrame::Transfer(_) => transfers().map(PeerFrame::from),
-        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy),
+        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy);
+        unreleased: PeerFrame::Repair(_) => crate::wire::repair::samples(),
     ];
     let encode = |frame: &PeerFrame| {
         let mut bytes = Vec::new();

@@ -1,6 +1,7 @@
 //! Checkpoints, paging and recovery.
 
 use super::Queue;
+use super::repair::IfAbsent;
 use crate::format::QueueFormat;
 use crate::ids::SeqRange;
 use crate::queue::effects::Effects;
@@ -11,13 +12,14 @@ use crate::queue::storage::checkpoint::{
 use crate::queue::storage::disk::entry_cost;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::encode::LoggedChunk;
-use crate::queue::storage::ops::{DropReason, LogMode, OpIndex};
+use crate::queue::storage::ops::{LogMode, OpIndex};
 use crate::queue::storage::paging::{PagedOut, Pager};
 use crate::queue::storage::recovery::Recovery;
 use crate::queue::storage::sparse;
 use crate::queue::storage::sparse::DiskSurvey;
 use crate::time::Timestamp;
 use bytes::Bytes;
+use std::ops::Range;
 
 /// Checkpoints and recovery.
 impl Queue {
@@ -185,6 +187,26 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) -> bool {
+        if self.offer_chunk(id, data, now, fx) {
+            return true;
+        }
+        if self.replica.is_leader() {
+            self.restore_chunk(id, &[], IfAbsent::Drop, now, fx);
+        } else {
+            self.abandon_load(id);
+        }
+        false
+    }
+
+    /// Like [`Self::chunk_loaded`], but after `false` the queue still waits for the chunk.
+    #[doc(hidden)]
+    pub fn offer_chunk(
+        &mut self,
+        id: ChunkId,
+        data: Option<&Bytes>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> bool {
         let at = self.messages.index_of(id.first.level());
         let Some((at, range)) =
             at.and_then(|at| Some((at, self.messages[at].waits_for(id)?.positions())))
@@ -193,36 +215,51 @@ impl Queue {
             self.resume_after_load(now, fx);
             return true;
         };
-        let level = &mut self.messages[at];
-        if data.is_some_and(|data| self.parked.read_due_ahead(level, &range, data, &self.settings))
-        {
+        let Some(data) = data else { return false };
+        if self.parked.read_due_ahead(&mut self.messages[at], &range, data, &self.settings) {
             self.disk.count_read();
             self.park_undelayed(now, fx);
             self.send_dead_letters(fx);
             return true;
         }
+        if !self.messages.load(at, id.first.index(), &range, data, &mut self.parked) {
+            return false;
+        }
+        self.disk.count_read();
+        self.finish_load(id, &range, data.len(), now, fx);
+        true
+    }
 
-        let first = id.first.index();
-        let here =
-            data.is_some_and(|data| self.messages.load(at, first, &range, data, &mut self.parked));
-        if here {
-            self.disk.count_read();
-        } else if self.replica.is_leader() {
-            let mut lost = Vec::new();
-            self.messages[at].live_parts(range.clone(), &mut lost);
-            lost.into_iter().for_each(|part| self.discard(at, part, DropReason::Lost, fx));
-        } else if let Some(slot) = self.messages[at].slot_mut(first) {
+    /// Stops waiting for a chunk. It is requested again when its messages are needed.
+    #[doc(hidden)]
+    pub fn abandon_load(&mut self, id: ChunkId) {
+        if self.awaits_chunk(id)
+            && let Some(level) = self.messages.level_mut(id.first.level())
+            && let Some(slot) = level.slot_mut(id.first.index())
+        {
             slot.abandon_load();
         }
+    }
+
+    /// Continues a leader's work after a chunk of `bytes` with the positions `range` has arrived.
+    pub(super) fn finish_load(
+        &mut self,
+        id: ChunkId,
+        range: &Range<u64>,
+        bytes: usize,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         if !self.replica.is_leader() {
-            return here;
+            return;
         }
-        if self.n_delayed_retries() > 0 {
-            self.emit_all(delays::shortened_retries(&self.messages[at], &range), fx);
+        if self.n_delayed_retries() > 0
+            && let Some(level) = self.messages.level(id.first.level())
+        {
+            self.emit_all(delays::shortened_retries(level, range), fx);
         }
         self.resume_after_load(now, fx);
-        self.parked.note_read(id.first, data.map_or(0, Bytes::len), &mut self.messages);
-        here
+        self.parked.note_read(id.first, bytes, &mut self.messages);
     }
 
     /// Finds the chunks that may be sparse and have not changed since the previous call. The
@@ -270,7 +307,7 @@ impl Queue {
         }
     }
 
-    fn pager(&mut self) -> Pager<'_> {
+    pub(super) fn pager(&mut self) -> Pager<'_> {
         let (n_messages, may_grow) = (self.n_messages(), !self.replica.is_replicated());
         let (last, format) = (self.last_op().unwrap_or_default(), self.format);
         let Self { messages, disk, parked, consumers, groups, settings, dedup, stream, .. } = self;

@@ -58,6 +58,8 @@ pub(in crate::queue) struct ChunkRef {
     pub(in crate::queue) loading: bool,
     /// Whether to evict the block once the chunk is stored.
     pub(super) leaving: bool,
+    /// Whether the chunk cannot be read, so that the block must not be evicted.
+    pub(in crate::queue) is_damaged: bool,
     /// How much of the chunk is live.
     pub(super) usage: ChunkUsage,
 }
@@ -86,6 +88,11 @@ impl Slot {
     /// Whether the block is in memory and not yet in a chunk.
     pub(super) fn can_flush(&self) -> bool {
         self.chunk_ref.is_none() && self.block.is_some()
+    }
+
+    /// Whether the block is in memory and its chunk cannot be read.
+    pub(super) fn awaits_replacement(&self) -> bool {
+        self.block.is_some() && self.chunk_ref.as_ref().is_some_and(|chunk| chunk.is_damaged)
     }
 
     fn total_bytes(&self) -> usize {
@@ -162,6 +169,7 @@ impl Slot {
             as_transient,
             loading: false,
             leaving: false,
+            is_damaged: false,
             usage: ChunkUsage::new(stored as u64, self.live),
         }));
         let meta = ChunkMeta {

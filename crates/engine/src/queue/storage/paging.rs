@@ -129,6 +129,16 @@ impl Pager<'_> {
         }))
     }
 
+    /// Does the work of [`Queue::replace_damaged_chunks`].
+    pub(in crate::queue) fn replace_damaged_chunks(&mut self) -> Checkpoint {
+        self.checkpointer.checkpoint_with(|level, number, chunks| {
+            let damaged = level.slots().filter(|slot| slot.awaits_replacement());
+            for first in Vec::from_iter(damaged.map(Slot::first)) {
+                chunks.extend(level.rewrite(first, false, number));
+            }
+        })
+    }
+
     /// Returns the memory of the blocks that are in no chunk, in bytes.
     fn unflushed_memory(&self) -> usize {
         let slots = self.checkpointer.messages.iter().flat_map(|level| level.slots());
@@ -177,7 +187,7 @@ impl Pager<'_> {
             }
             let leaving = slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.leaving);
             let key = (at, slot.first());
-            let is_kept = leaving || (!may_flush && slot.can_flush());
+            let is_kept = leaving || slot.awaits_replacement() || (!may_flush && slot.can_flush());
             if !is_kept && !near.contains(&key) && !self.is_assigned(key, assigned) {
                 found += slot.memory();
                 all.push(key);

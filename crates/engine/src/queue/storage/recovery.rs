@@ -348,6 +348,7 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
             as_transient: meta.flags & ChunkMeta::TRANSIENT != 0,
             loading: false,
             leaving: false,
+            is_damaged: false,
             // The descriptor counts only bodies, so assume at least a typical chunk.
             usage: ChunkUsage::new(meta.bytes.max(CHUNK_BYTES_MIN as u64), meta.n),
         })),

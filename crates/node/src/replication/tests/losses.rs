@@ -23,19 +23,15 @@ fn corrupt_leader() -> (World, QueueId) {
 }
 
 #[test]
-fn corrupt_leader_fails_over_and_is_rebuilt() {
+fn corrupt_leader_fetches_its_messages_and_goes_on_leading() {
     let (mut world, queue) = corrupt_leader();
     assert_eq!(get(&mut world, 0, queue, None), None);
-    assert_eq!(wait_for_leader(&mut world, queue), 1);
-    wait_in_sync(&mut world, queue);
-    world.move_leader(queue, 0);
-    wait_for_leader(&mut world, queue);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
-    assert_eq!(world.leader(queue), Some(0));
+    assert_eq!((world.leader(queue), world.copied), (Some(0), 0));
 }
 
 #[test]
-fn new_follower_is_not_synced_from_a_corrupt_leader() {
+fn new_follower_of_a_corrupt_leader_gets_all_messages() {
     let (mut world, queue) = corrupt_leader();
     world.wipe(2);
     wait_in_sync(&mut world, queue);

@@ -46,7 +46,7 @@ fn repaired_replica_is_copied_again_before_it_counts_as_in_sync() {
 }
 
 #[test]
-fn scrub_has_a_corrupt_follower_copied_again_before_it_leads() {
+fn scrub_repairs_a_corrupt_follower_before_it_leads() {
     let (mut world, queue) = mirrored(4);
     world.set_window(512);
     publish(&mut world, queue, 0..50);
@@ -54,9 +54,12 @@ fn scrub_has_a_corrupt_follower_copied_again_before_it_leads() {
     assert!(world.corrupt_chunks(2, queue) > 0);
     world.scrub(1);
     world.run_for(1_000);
-    assert_eq!(world.copied, 0, "an intact replica stays");
     world.scrub(2);
     world.run_for(100);
+    assert_eq!(world.copied, 0, "every replica stays");
+    world.crash(2, 0);
+    world.start(2);
+    world.run_for(1_000);
     wait_in_sync(&mut world, queue);
     (0..2).for_each(|of| world.crash(of, 0));
     assert_eq!(wait_for_leader(&mut world, queue), 2);

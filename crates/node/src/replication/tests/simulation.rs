@@ -13,12 +13,14 @@
 //! | `watch`, `rest` | checks inside the nodes: after each event, and at rest |
 //! | `receipts` | runs with receipts and visibility timeouts |
 //! | `workbench` | runs with an operator who removes chosen messages |
+//! | `damage` | runs with corrupt and unreadable chunks |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
 //! fails prints its trace.
 
 mod actions;
+mod damage;
 mod faults;
 mod ledger;
 mod plan;

@@ -40,7 +40,7 @@ fn messages(deliveries: &[Delivery]) -> Vec<(u64, u32)> {
 }
 
 /// A client that reads the stream through one node, and resubscribes when it is cancelled.
-struct Reader {
+pub(super) struct Reader {
     client: Client,
     from: StreamOffset,
     is_subscribing: bool,
@@ -48,13 +48,13 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(world: &World, on: usize, from: StreamOffset) -> Self {
+    pub(super) fn new(world: &World, on: usize, from: StreamOffset) -> Self {
         let client = Client::new(world.node(on).unwrap(), world.time());
         Self { client, from, is_subscribing: false, is_subscribed: false }
     }
 
     /// Returns and acks the new deliveries.
-    fn read(&mut self, world: &mut World, queue: QueueId) -> Vec<(u64, u32)> {
+    pub(super) fn read(&mut self, world: &mut World, queue: QueueId) -> Vec<(u64, u32)> {
         let client = &mut self.client;
         client.now = world.time();
         let taken = client.take();

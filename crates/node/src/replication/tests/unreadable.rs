@@ -84,7 +84,7 @@ fn a_follower_that_cannot_decode_a_snapshot_does_not_become_in_sync() {
 }
 
 #[test]
-fn a_leader_that_cannot_decode_a_chunk_hands_over_and_drops_nothing() {
+fn a_leader_that_cannot_decode_a_chunk_fetches_its_messages() {
     for bytes in [Some(Bytes::from_static(&[99])), None] {
         let (mut world, queue) = mirrored(82);
         world.set_window(512);
@@ -97,13 +97,14 @@ fn a_leader_that_cannot_decode_a_chunk_hands_over_and_drops_nothing() {
         assert_eq!(wait_for_leader(&mut world, queue), 0);
         load_as(&mut world, queue, bytes.as_ref());
         world.run_for(100);
-        assert_ne!(wait_for_leader(&mut world, queue), 0);
+        assert_eq!(wait_for_leader(&mut world, queue), 0);
         assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
     }
 }
 
 /// Makes machine 0 load the first chunk of a queue, and answers with `bytes`.
 fn load_as(world: &mut World, queue: leveret_engine::QueueId, bytes: Option<&Bytes>) {
+    world.has_damage = true;
     let (node, now) = (Arc::clone(world.node(0).unwrap()), world.time());
     let (cell, mut turn) = (node.state().queues().get(queue).unwrap(), Turn::new(now));
     node.executor().with_queue(&cell, &mut turn, |queue, fx| queue.load_ready(fx));

@@ -4,11 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
-use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
-use leveret_engine::queue::storage::checkpoint::{ChunkId, check_chunk};
+use leveret_engine::queue::storage::checkpoint::ChunkId;
 use leveret_engine::queue::storage::ops::OpIndex;
-use leveret_engine::{ChannelKey, QueueId};
+use leveret_engine::{ChannelKey, QueueId, Seq};
 use leveret_store::{ChunkKey, Gcn, Slot};
 use parking_lot::Mutex;
 
@@ -44,14 +43,6 @@ impl ChunkLoad {
         self.cell.id
     }
 
-    /// Returns whether a replicated queue needs the chunk and it is missing or corrupt. Another
-    /// replica may still have it.
-    pub(crate) fn is_unusable(&self, bytes: Option<&Bytes>) -> bool {
-        self.cell.replica.is_present()
-            && bytes.is_none_or(|bytes| check_chunk(bytes).is_err())
-            && self.cell.queue.lock().awaits_chunk(self.id)
-    }
-
     /// Returns whether the queue that requested the chunk has not been rebuilt or discarded since.
     pub(crate) fn is_wanted(&self) -> bool {
         self.cell.journal.is_current(self.generation, Scope::Queue)
@@ -67,8 +58,6 @@ pub(crate) struct LoadQueue {
 #[derive(Default)]
 struct Inner {
     wanted: VecDeque<ChunkLoad>,
-    /// Corrupt chunks whose repair could not be committed to Raft, to be read again later.
-    postponed: Vec<ChunkLoad>,
     wakers: Vec<Waker>,
     /// `basic.get` calls that wait until the queue's head is in memory and may be delivered.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
@@ -138,19 +127,6 @@ impl LoadQueue {
         self.inner.lock().wanted.push_front(load);
     }
 
-    /// Postpones a chunk until [`Self::retry_postponed`].
-    pub(crate) fn postpone(&self, load: ChunkLoad) {
-        self.inner.lock().postponed.push(load);
-    }
-
-    /// Requests the postponed chunks again.
-    pub(crate) fn retry_postponed(&self) {
-        let postponed = std::mem::take(&mut self.inner.lock().postponed);
-        for ChunkLoad { cell, id, .. } in postponed.into_iter().filter(ChunkLoad::is_wanted) {
-            self.request(&cell, &mut vec![id]);
-        }
-    }
-
     /// Requests chunks of a queue and wakes the readers.
     pub(crate) fn request(&self, cell: &Arc<QueueCell>, ids: &mut Vec<ChunkId>) {
         self.push(ChunkLoad::all_of(cell, ids));
@@ -180,4 +156,9 @@ impl LoadQueue {
 /// Converts the engine's chunk id to the store's key.
 pub(crate) fn chunk_key(slot: Slot, id: ChunkId) -> ChunkKey {
     ChunkKey { slot, priority: id.first.level(), first_seq: id.first.index(), gcn: Gcn(id.gcn) }
+}
+
+/// Converts the store's key to the engine's chunk id.
+pub(crate) fn chunk_id(key: ChunkKey) -> ChunkId {
+    ChunkId { first: Seq::new(key.priority, key.first_seq), gcn: key.gcn.0 }
 }

@@ -1,18 +1,21 @@
 //! The progress of the snapshots that a leader sends to its followers.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leveret_cluster::ids::{NodeId, Position};
 use leveret_cluster::replication::{NextPart, Replica, SnapshotRead};
 use leveret_engine::Queue;
-use leveret_store::{ChunkIndex, ChunkKey};
+use leveret_store::{ChunkIndex, ChunkKey, MessageStore, Slot, StoreError};
 
 /// A queue's outgoing snapshots, and the parts that are requested for them.
 #[derive(Debug, Default)]
 pub(crate) struct OutgoingSnapshots {
     outgoing: Vec<OutgoingSnapshot>,
     pub(crate) reads: Vec<SnapshotRead>,
+    /// The number of an unwritten checkpoint that replaces damaged chunks.
+    replacement: Option<u64>,
 }
 
 /// A snapshot that is being sent to one follower.
@@ -24,6 +27,8 @@ pub(crate) struct OutgoingSnapshot {
     in_flight: InFlightBytes,
     /// The number of messages sent in the current batch.
     in_batch: u64,
+    /// Whether listed chunks may have been replaced.
+    has_stale_keys: bool,
 }
 
 /// One snapshot's share of the node's bytes in flight. Dropping it releases the share.
@@ -73,6 +78,26 @@ impl OutgoingSnapshot {
         NextPart::OnArrival
     }
 
+    /// Points the list at the replacements of damaged chunks. The parts keep their numbers.
+    pub(crate) fn refresh_keys(
+        &mut self,
+        store: &dyn MessageStore,
+        slot: Slot,
+    ) -> Result<(), StoreError> {
+        if self.has_stale_keys
+            && let SnapshotStage::Listed { chunks, .. } = &mut self.stage
+        {
+            let order = |key: &ChunkKey| (Reverse(key.priority), key.first_seq);
+            store.chunk_indexes(slot, &mut |key, index| {
+                if let Ok(at) = chunks.binary_search_by_key(&order(&key), |(key, _)| order(key)) {
+                    chunks[at] = (key, index);
+                }
+            })?;
+        }
+        self.has_stale_keys = false;
+        Ok(())
+    }
+
     fn restart(&mut self) {
         if let SnapshotStage::Listed { state, .. } = &self.stage {
             self.stage = SnapshotStage::Stored { state: Arc::clone(state) };
@@ -110,7 +135,7 @@ impl OutgoingSnapshots {
     /// Starts the newly requested snapshots, each replacing the follower's previous one. Returns
     /// whether any was started.
     pub(crate) fn begin_outgoing(&mut self, total_in_flight: &Arc<AtomicUsize>) -> bool {
-        let Self { outgoing, reads } = self;
+        let Self { outgoing, reads, .. } = self;
         let mut any = false;
         for SnapshotRead { node, at, part, .. } in reads {
             match outgoing.iter_mut().find(|snapshot| snapshot.node == *node && snapshot.at == *at)
@@ -119,7 +144,14 @@ impl OutgoingSnapshots {
                     outgoing.retain(|snapshot| snapshot.node != *node);
                     let in_flight = InFlightBytes { own: 0, all: Arc::clone(total_in_flight) };
                     let (node, at, stage) = (*node, *at, SnapshotStage::Wanted);
-                    outgoing.push(OutgoingSnapshot { node, at, stage, in_flight, in_batch: 0 });
+                    outgoing.push(OutgoingSnapshot {
+                        node,
+                        at,
+                        stage,
+                        in_flight,
+                        in_batch: 0,
+                        has_stale_keys: false,
+                    });
                     any = true;
                 }
                 // The follower restarts, possibly with other messages, so list the chunks again.
@@ -157,9 +189,21 @@ impl OutgoingSnapshots {
         }
     }
 
+    /// Records that checkpoint `number` replaces damaged chunks.
+    pub(crate) fn replacement_created(&mut self, number: u64) {
+        self.replacement = Some(number);
+    }
+
+    /// Returns whether the replacement of a damaged chunk has yet to be written.
+    pub(crate) fn awaits_replacement(&self) -> bool {
+        self.replacement.is_some()
+    }
+
     /// Records that a checkpoint was written.
     pub(super) fn checkpoint_stored(&mut self, written: u64) {
+        let has_replaced = self.replacement.take_if(|number| *number == written).is_some();
         for snapshot in &mut self.outgoing {
+            snapshot.has_stale_keys |= has_replaced;
             if let SnapshotStage::Made { number, state } = &snapshot.stage
                 && *number == written
             {

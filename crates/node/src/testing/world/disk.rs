@@ -8,7 +8,7 @@ use std::hash::Hasher;
 use std::sync::{Arc, LazyLock};
 use std::task::{Wake, Waker};
 
-use leveret_store::{MessageStore, ReadError};
+use leveret_store::MessageStore;
 use rand::Rng;
 
 use super::{Event, World};
@@ -69,7 +69,7 @@ impl World {
                 let takes = self.random.random_range(0..9) + self.disk_delay(of);
                 self.disk_step_in(takes, of, DiskStep::Load(Box::new(load)));
             } else {
-                self.load(of, load);
+                self.load(of, &load);
             }
         }
     }
@@ -78,7 +78,7 @@ impl World {
         match step {
             DiskStep::Write => self.write(of),
             DiskStep::Sync => self.sync(of),
-            DiskStep::Load(load) => self.load(of, *load),
+            DiskStep::Load(load) => self.load(of, &load),
         }
     }
 
@@ -150,24 +150,12 @@ impl World {
         self.begin_sync(of);
     }
 
-    fn load(&mut self, of: usize, load: ChunkLoad) {
+    fn load(&mut self, of: usize, load: &ChunkLoad) {
         let (now, node) = (self.time_of(of), self.node(of).unwrap());
-        let (key, read) = (load.key, self.machines[of].store.read_chunk(&load.key));
-        // No disk of a detailed world is damaged, so a repair would hide a bug.
-        let needs_repair = self.detail.is_some()
-            && load.is_wanted()
-            && !load.cell.journal.is_deleted()
-            && load.is_unusable(read.as_ref().ok());
-        let is_intact = !needs_repair
-            && match &read {
-                Err(ReadError::Damaged { .. }) => node.repair_replica(load, now).is_none(),
-                read => node.loaded(load, read.as_ref().ok(), now),
-            };
-        assert!(
-            is_intact,
-            "D1: machine {of} has lost the chunk {key}: {:?}",
-            read.map(|it| it.len())
-        );
+        node.finish_load(load, self.machines[of].store.read_chunk(&load.key), now);
+        // On intact disks, a repair would hide a bug.
+        let (n_damaged, _) = node.replicas().repair().n_damaged_and_attempts();
+        assert!(self.has_damage || n_damaged == 0, "D1: machine {of} has lost a chunk");
     }
 }
 

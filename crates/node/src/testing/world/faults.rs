@@ -4,7 +4,7 @@ use leveret_cluster::ids::DataDirId;
 use leveret_cluster::liveness::Controller;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::QueueId;
-use leveret_store::{MemoryStore, MessageStore, StoredItem};
+use leveret_store::{MemoryStore, MessageStore};
 
 use super::World;
 
@@ -152,22 +152,6 @@ impl World {
         assert!(self.machines[of].process.is_none(), "machine {of} is running");
         self.note(format!("restore {of}"));
         (self.machines[of].store, self.controller) = (copy, Controller::new());
-    }
-
-    /// Flips a bit in every chunk of a queue on one machine. Returns the number of chunks.
-    pub(crate) fn corrupt_chunks(&mut self, of: usize, queue: QueueId) -> usize {
-        let slot =
-            self.node(of).unwrap().state().queues().get(queue).unwrap().journal.slot().unwrap();
-        let (store, mut keys) = (&self.machines[of].store, Vec::new());
-        store.chunk_indexes(slot, &mut |key, _| keys.push(key)).unwrap();
-        keys.into_iter().filter(|key| store.corrupt(StoredItem::Chunk(*key))).count()
-    }
-
-    /// Runs a whole pass of a machine's scrub, one chunk at a time.
-    pub(crate) fn scrub(&mut self, of: usize) {
-        let mut scrub = self.node(of).unwrap().scrub();
-        while scrub.step(&self.machines[of].store, 1, self.time_of(of)).unwrap() {}
-        self.pump();
     }
 
     /// Commits a cluster command directly, and ignores a refusal.

@@ -278,6 +278,14 @@ impl Level {
         self.slots.range(from..)
     }
 
+    /// Returns the live slots that overlap `range`.
+    pub(in crate::queue) fn slots_in(&self, range: Range<u64>) -> impl Iterator<Item = &Slot> {
+        let Range { start, end } = range;
+        let from = self.slot_index(start).unwrap_or(0);
+        let slots = self.slots.range(from..).take_while(move |slot| slot.first < end);
+        slots.filter(move |slot| slot.is_live() && slot.end() > start)
+    }
+
     pub(in crate::queue) fn slots(&self) -> impl DoubleEndedIterator<Item = &Slot> {
         self.slots.iter()
     }
@@ -307,12 +315,15 @@ impl Level {
 
     /// Evicts the block of the slot at `first`, now or as soon as its chunk is stored. Returns the
     /// bytes that this frees and whether the block is already evicted, or `None` if it has no
-    /// chunk.
+    /// intact chunk.
     pub(in crate::queue::storage) fn evict(&mut self, first: u64) -> Option<(usize, bool)> {
         let at = self.slot_index(first)?;
         let slot = &mut self.slots[at];
         let stored = slot.stored_gcn().is_some();
         let chunk_ref = slot.chunk_ref.as_mut().filter(|_| slot.block.is_some())?;
+        if chunk_ref.is_damaged {
+            return None;
+        }
         if !stored {
             chunk_ref.leaving = true;
             return Some((slot.memory(), false));

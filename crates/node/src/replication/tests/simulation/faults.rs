@@ -9,6 +9,7 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use super::actions::{Action, Aim};
 use super::ledger::Target;
 use super::plan::{Feature, Kind};
+use super::recovery::RECOVERY_MS;
 use super::{Run, trace};
 use crate::testing::World;
 
@@ -51,6 +52,8 @@ pub(super) enum Fault {
     RestoreSnapshot,
     /// Flips bits in the chunks of a follower, and runs its scrub.
     CorruptFollower,
+    /// Damages chunks on several replicas. No seed selects it; see [`super::damage`].
+    DamageChunks,
     /// Restarts a machine with a wrong wall clock.
     SkewClock,
     Pause,
@@ -214,6 +217,7 @@ impl Run {
             Fault::RollBackDisk => self.lose_disk(at, World::roll_back_disk),
             Fault::RestoreSnapshot => self.restore_snapshot(at, ms),
             Fault::CorruptFollower => self.corrupt_follower(at),
+            Fault::DamageChunks => self.damage_chunks(),
             Fault::SkewClock => {
                 world.skew_clock(at, if other.is_multiple_of(2) { SKEW_MS } else { -SKEW_MS });
                 self.restart(at);
@@ -328,11 +332,14 @@ impl Run {
         let mut queues = Vec::from_iter(stored.map(|cell| cell.id));
         queues.retain(|queue| world.leader(*queue).is_some_and(|leader| leader != at));
         queues.sort_unstable();
-        if let Some(queue) = queues.choose(&mut world.random) {
-            self.has_lost_members = true;
-            world.corrupt_chunks(at, *queue);
+        if let Some(&queue) = queues.choose(&mut world.random) {
+            world.corrupt_chunks(at, queue);
             world.scrub(at);
-            self.pass(100);
+            // Later faults may take the other replicas.
+            self.wait_until(RECOVERY_MS, |run| {
+                let damaged = run.scene.world.damaged_live_chunks(at, queue);
+                damaged.first().map_or(Ok(()), |key| Err(format!("L1: {key} is not repaired")))
+            });
         }
     }
 

@@ -101,6 +101,10 @@ impl Run {
     fn must_be_available(&self, queue: usize, up: &[usize]) -> bool {
         let world = &self.scene.world;
         let Some(id) = self.scene.routes.id(queue) else { return false };
+        // A follower's snapshot may wait for a chunk that only a stopped machine has.
+        if world.leader(id).is_some_and(|at| !world.damaged_live_chunks(at, id).is_empty()) {
+            return false;
+        }
         let is_up = |node| up.iter().any(|at| world.id(*at) == node);
         world.metadata().queue(id).is_some_and(|record| {
             let members = || record.replicas.iter().filter(|replica| replica.member);

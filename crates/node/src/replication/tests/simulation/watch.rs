@@ -21,7 +21,7 @@ use crate::state::{Leads, QueueCell};
 const RECENT_RECORDS: usize = 6;
 
 /// The timers of a node that belong to no queue.
-const NODE_TIMERS_MAX: usize = 6;
+const NODE_TIMERS_MAX: usize = 7;
 
 /// The time after which a node nacks the publishes to a queue that it cannot use, in milliseconds.
 const REFUSED_AFTER_MS: u64 = 60_000;
