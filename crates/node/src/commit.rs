@@ -32,7 +32,6 @@ use leveret_store::{Batch, Gcn, Slot, StoreError};
 use self::checkpoints::Checkpointer;
 use self::encode::WrittenCheckpoint;
 use self::group::GroupMember;
-use self::loads::ChunkLoader;
 use self::pending::PendingCheckpoints;
 use self::rebuild::ReplicaRebuilder;
 use self::recovery::QueueRecovery;
@@ -47,6 +46,7 @@ use crate::state::{
 };
 
 pub use self::group::SealedGroup;
+pub use self::loads::ChunkLoader;
 pub use self::quarantine::QuarantinedReplica;
 pub use self::rebuild::ReplicaError;
 pub use self::recovery::{Delivered, Recovered};

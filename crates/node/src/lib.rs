@@ -90,6 +90,8 @@ pub mod workbench;
 
 pub use auth::{Authenticator, BlockingRunner};
 pub use client::{ClientSession, OutputState};
+#[doc(hidden)]
+pub use commit::ChunkLoader;
 pub use commit::{
     Delivered, QuarantinedReplica, Recovered, RecoveryError, ReplicaError, SealedGroup,
 };

@@ -1,6 +1,5 @@
 //! [`Node`]: builds the parts of a broker and delegates each entry point to its owner.
 
-mod chunks;
 mod config;
 mod delegate;
 
@@ -34,7 +33,9 @@ use self::delegate::delegate;
 use crate::alarms::Alarms;
 use crate::auth::{Authenticator, BlockingRunner};
 use crate::client::{ClientServices, ClientSession};
-use crate::commit::{Delivered, GroupCommit, Recovered, RecoveryError, ReplicaError, SealedGroup};
+use crate::commit::{
+    ChunkLoader, Delivered, GroupCommit, Recovered, RecoveryError, ReplicaError, SealedGroup,
+};
 use crate::dedup::{Deduplicator, KeyStore};
 use crate::dispatch::Dispatcher;
 use crate::events::{ClusterEventBatch, ClusterEvents, Events, PendingClusterEvent};
@@ -47,8 +48,8 @@ use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::routing::{DeadLetterRouter, Router};
 use crate::state::{
-    DemandObserver, DemandWatch, Endpoints, Leads, Membership, NodeState, Peers, Removal, Sender,
-    StateConfig, Timer, Turn,
+    ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, Membership, NodeState, Peers,
+    Removal, Sender, StateConfig, Timer, Turn,
 };
 use crate::stats::{Spans, Stats};
 use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
@@ -490,6 +491,23 @@ impl Node {
         now: Timestamp,
     ) -> Result<(), ReplicaError> {
         self.commit.rebuilder().serve_replicas(store, now)
+    }
+
+    /// Returns the next chunk to read. If there is none, `waker` is woken when there is.
+    pub fn next_load(&self, waker: &Waker) -> Option<ChunkLoad> {
+        self.commit.loader().next_load(waker)
+    }
+
+    /// Returns the receiver of the chunks that are read, and of those that are damaged.
+    #[doc(hidden)]
+    pub fn chunk_loader(&self) -> &ChunkLoader {
+        self.commit.loader()
+    }
+
+    /// Begins a pass that checks the stored chunks of this node's replicas.
+    #[doc(hidden)]
+    pub fn scrub(&self) -> crate::replication::Scrub {
+        self.replicas.scrub()
     }
 
     /// Sets how many bytes of commit records are retained; the default is 64 MiB. A smaller window

@@ -1,13 +1,15 @@
 //! Deprecated aliases for the names that release 0.1.0 had.
 
+use std::sync::Arc;
 use std::task::Waker;
 
+use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{ClusterCallback, ProposalCallback, ProposalResult};
 use leveret_engine::event::cluster::ClusterEvent;
-use leveret_engine::{Command, Timestamp, TopologyCommand};
+use leveret_engine::{Command, QueueMeta, Timestamp, TopologyCommand};
 use leveret_store::MessageStore;
 
 use crate::{
@@ -222,5 +224,26 @@ impl Node {
     /// clients has acknowledged it. `done` is called exactly once, possibly before this returns.
     pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
         self.propose_and_ack(TopologyCommand::from_legacy(command), now, done);
+    }
+}
+
+/// The released ways to report a chunk read. They cannot tell a read error from corruption.
+impl Node {
+    /// Passes a chunk to its queue; `bytes` is `None` if it is corrupt or missing. Returns `false`
+    /// if the queue has no other replica, and messages that it still had are lost.
+    pub fn loaded(&self, load: ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
+        self.chunk_loader().loaded(&load, bytes, now)
+    }
+
+    /// Returns the queue that a chunk is read for, unless it has been deleted.
+    pub fn queue_of_load(&self, load: &ChunkLoad) -> Option<Arc<QueueMeta>> {
+        self.chunk_loader().queue_of(load)
+    }
+
+    /// Reports a chunk with a wrong checksum, so that its messages are fetched from other replicas.
+    /// Returns the load if there are none: its messages are lost, which the caller reports to
+    /// [`Node::loaded`].
+    pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
+        self.chunk_loader().repair_from_peers(load, now)
     }
 }

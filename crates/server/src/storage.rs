@@ -305,7 +305,8 @@ impl Shared {
         }
         let written = self.store.write_despite_damage(batch, &group.take_splices());
         let written = written.unwrap_or_else(|failed| exit_on_failure(&failed));
-        self.node.written_with_damage(group, written.gcn, &written.damaged, self.clock.now());
+        let complete = || self.node.written(group, written.gcn);
+        self.node.chunk_loader().replace_unwritten(&written.damaged, complete, self.clock.now());
         true
     }
 
@@ -351,7 +352,7 @@ impl Shared {
         while !self.stopping.load(Ordering::Acquire) {
             let done = self.store.collect_garbage_within(COLLECT_BYTES, self.disk_free());
             let done = done.unwrap_or_else(|failed| exit_on_failure(&failed));
-            self.node.check_chunks(&self.store.take_damaged_chunks());
+            self.node.chunk_loader().check_chunks(&self.store.take_damaged_chunks());
             if self.node.has_alarm() {
                 // Otherwise spare files could keep the disk alarm active although the queues are
                 // empty.
@@ -389,7 +390,7 @@ impl Shared {
             match self.node.next_load(&waker) {
                 Some(load) => {
                     let read = self.store.read_chunk(&load.key);
-                    self.node.finish_load(&load, read, self.clock.now());
+                    self.node.chunk_loader().finish_load(&load, read, self.clock.now());
                 }
                 None => thread::park(),
             }

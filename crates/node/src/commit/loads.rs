@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use leveret_engine::{Effects, Queue, Timestamp};
+use leveret_engine::{Effects, Queue, QueueMeta, Timestamp};
 use leveret_store::{ChunkKey, ReadError, StoredItem};
 
 use crate::dispatch::Dispatcher;
@@ -13,7 +13,8 @@ use crate::replication::ReplicaManager;
 use crate::state::{ChunkLoad, IdMap, NodeState, QueueCell, Turn, chunk_id};
 
 /// Loads paged-out chunks back into their queues.
-pub(crate) struct ChunkLoader {
+#[doc(hidden)]
+pub struct ChunkLoader {
     state: Arc<NodeState>,
     executor: Arc<QueueExecutor>,
     replicas: Arc<ReplicaManager>,
@@ -41,12 +42,7 @@ impl ChunkLoader {
     }
 
     /// Passes a chunk to its queue, or a failure to the repair.
-    pub(crate) fn finish_load(
-        &self,
-        load: &ChunkLoad,
-        read: Result<Bytes, ReadError>,
-        now: Timestamp,
-    ) {
+    pub fn finish_load(&self, load: &ChunkLoad, read: Result<Bytes, ReadError>, now: Timestamp) {
         let is_accepted = self.with_queue(load, now, |queue, fx| {
             queue.offer_chunk(load.id, read.as_ref().ok(), now, fx)
         });
@@ -77,8 +73,21 @@ impl ChunkLoader {
         true
     }
 
+    /// Starts the repair of a corrupt chunk, or returns the load if its queue has no other replica.
+    pub(crate) fn repair_from_peers(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
+        if !self.replicas.repair().has_other_replicas(&load.cell) {
+            return Some(load);
+        }
+        self.loaded(&load, None, now);
+        None
+    }
+
+    pub(crate) fn queue_of(&self, load: &ChunkLoad) -> Option<Arc<QueueMeta>> {
+        self.state.queue_meta(load.queue())
+    }
+
     /// Has chunks read although no queue waits for them, so that damage is reported.
-    pub(crate) fn check_chunks(&self, keys: &[ChunkKey]) {
+    pub fn check_chunks(&self, keys: &[ChunkKey]) {
         for (cell, key) in self.owners(keys) {
             self.state.journal().loads().request(&cell, &mut vec![chunk_id(key)]);
         }
@@ -86,7 +95,7 @@ impl ChunkLoader {
 
     /// Has new chunks that lack their data written again. `complete_write` tells their queues that
     /// they are stored, which would otherwise evict their messages.
-    pub(crate) fn replace_unwritten(
+    pub fn replace_unwritten(
         &self,
         keys: &[ChunkKey],
         complete_write: impl FnOnce(),

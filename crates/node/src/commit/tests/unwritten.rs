@@ -17,7 +17,7 @@ fn chunks_without_data_are_written_again_before_their_messages_leave_memory() {
     let gcn = bench.store.write(batch.clone()).unwrap();
     let keys = Vec::from_iter(batch.chunks.iter().map(|chunk| chunk.key(gcn)));
     assert!(!keys.is_empty());
-    bench.node.written_with_damage(&mut group, gcn, &keys, NOW);
+    bench.node.chunk_loader().replace_unwritten(&keys, || bench.node.written(&mut group, gcn), NOW);
     bench.node.synced(group, NOW);
     bench.node.tick(NOW);
     bench.commit();

@@ -210,7 +210,7 @@ fn unreadable_last_copy_is_given_up_sooner_if_a_consumer_waits() {
         let (mut world, queue) = stored(World::new(3, 8), false);
         let (key, lost) = harm(&mut world, 0, queue, 20, Harm::BadSector);
         if !is_consumed {
-            world.node(0).unwrap().check_chunks(&[key]);
+            world.node(0).unwrap().chunk_loader().check_chunks(&[key]);
             world.run_for(UNNEEDED_READ_PATIENCE_MS - 1_000);
             assert_eq!(n_counted(&world), 0);
             world.run_for(20_000);
@@ -228,7 +228,7 @@ fn damaged_chunk_whose_messages_are_in_memory_is_written_again() {
     world.body_bytes = 20_000;
     fill(&mut world, queue);
     let (key, _) = harm(&mut world, 0, queue, 20, Harm::FlippedBit);
-    world.node(0).unwrap().check_chunks(&[key]);
+    world.node(0).unwrap().chunk_loader().check_chunks(&[key]);
     world.pump();
     world.node(0).unwrap().limit_memory(0);
     wait_until_repaired(&mut world, queue);

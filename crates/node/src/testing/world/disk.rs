@@ -152,7 +152,7 @@ impl World {
 
     fn load(&mut self, of: usize, load: &ChunkLoad) {
         let (now, node) = (self.time_of(of), self.node(of).unwrap());
-        node.finish_load(load, self.machines[of].store.read_chunk(&load.key), now);
+        node.chunk_loader().finish_load(load, self.machines[of].store.read_chunk(&load.key), now);
         // On intact disks, a repair would hide a bug.
         let (n_damaged, _) = node.replicas().repair().n_damaged_and_attempts();
         assert!(self.has_damage || n_damaged == 0, "D1: machine {of} has lost a chunk");
