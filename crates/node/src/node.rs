@@ -7,7 +7,6 @@ mod liveness;
 use std::sync::Arc;
 use std::task::Waker;
 
-use bytes::Bytes;
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::{Frame, PeerFrame};
@@ -35,7 +34,9 @@ use self::delegate::delegate;
 use crate::alarms::Alarms;
 use crate::auth::{Authenticator, BlockingRunner};
 use crate::client::{ClientServices, ClientSession};
-use crate::commit::{Delivered, GroupCommit, Recovered, RecoveryError, ReplicaError, SealedGroup};
+use crate::commit::{
+    ChunkLoader, Delivered, GroupCommit, Recovered, RecoveryError, ReplicaError, SealedGroup,
+};
 use crate::dedup::{Deduplicator, KeyStore};
 use crate::dispatch::Dispatcher;
 use crate::events::{ClusterEventBatch, ClusterEvents, Events, PendingClusterEvent};
@@ -171,6 +172,7 @@ impl Node {
                 Timer::Lookups => self.origin.lookups().tick(&mut turn),
                 Timer::Assignments => self.applier.backlog().step(now),
                 Timer::Rebuilds => self.replicas.tick_rebuilds(),
+                Timer::Repairs => self.replicas.repair().tick(now),
                 Timer::Transients => self.applier.transient().step(now),
             }
             self.dispatcher.finish(&mut turn);
@@ -497,21 +499,10 @@ impl Node {
         self.commit.loader().next_load(waker)
     }
 
-    /// Passes a chunk to its queue; `bytes` is `None` if it is corrupt or missing. Returns `false`
-    /// if messages that the queue still had are lost.
-    pub fn loaded(&self, load: ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
-        self.commit.loader().loaded(load, bytes, now)
-    }
-
-    /// Returns the queue that a chunk is read for, unless it has been deleted.
-    pub fn queue_of_load(&self, load: &ChunkLoad) -> Option<Arc<QueueMeta>> {
-        self.state.queue_meta(load.queue())
-    }
-
-    /// Reports a chunk with a wrong checksum, so that an in-sync replica takes over. Returns the
-    /// load if there is none: its messages are lost, which the caller reports to [`Node::loaded`].
-    pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
-        self.replicas.repair().repair_replica(load, now)
+    /// Returns the receiver of the chunks that are read, and of those that are damaged.
+    #[doc(hidden)]
+    pub fn chunk_loader(&self) -> &ChunkLoader {
+        self.commit.loader()
     }
 
     /// Begins a pass that checks the stored chunks of this node's replicas.
@@ -621,6 +612,9 @@ impl Node {
             PeerFrame::Basic(frame) => frame,
             PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
             PeerFrame::Sizing(message) => return self.replicas.room().receive(from, message, now),
+            PeerFrame::Repair(message) => {
+                return self.replicas.repair().receive(from, *message, now);
+            }
             PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
             PeerFrame::ReadLag { .. } => return,
         };

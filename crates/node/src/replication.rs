@@ -28,7 +28,7 @@ use leveret_cluster::replication::{Backlog, ProducerState, ReplicaMessage};
 use leveret_engine::{QueueId, Timestamp};
 
 use self::assignment::AssignmentApplier;
-use self::repair::ReplicaRepair;
+use self::repair::ChunkRepair;
 use self::room::CopyAdmission;
 use self::snapshots::SnapshotSender;
 use self::validate::SuspendedFollowers;
@@ -53,7 +53,7 @@ pub(crate) struct ReplicaManager {
     peers: Arc<Peers>,
     executor: Arc<QueueExecutor>,
     assignments: Arc<AssignmentApplier>,
-    repair: Arc<ReplicaRepair>,
+    repair: Arc<ChunkRepair>,
     snapshots: Arc<SnapshotSender>,
     /// Followers that received data which they cannot decode.
     suspended: SuspendedFollowers,
@@ -71,8 +71,8 @@ impl ReplicaManager {
         executor: &Arc<QueueExecutor>,
     ) -> Arc<Self> {
         let assignments = AssignmentApplier::new(state, remote, executor);
-        let repair = ReplicaRepair::new(state, proposer);
-        let snapshots = SnapshotSender::new(state, proposer, executor, &repair);
+        let repair = ChunkRepair::new(state, proposer, executor);
+        let snapshots = SnapshotSender::new(state, executor, &repair);
         Arc::new(Self {
             state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
@@ -95,7 +95,7 @@ impl ReplicaManager {
         Scrub::new(&self.state, &self.repair)
     }
 
-    pub(crate) fn repair(&self) -> &ReplicaRepair {
+    pub(crate) fn repair(&self) -> &ChunkRepair {
         &self.repair
     }
 
@@ -230,12 +230,6 @@ impl ReplicaManager {
             self.executor.poll_replica(cell, &mut turn);
             self.state.finish(&mut turn);
         });
-    }
-
-    /// Runs the periodic work that needs current metadata.
-    pub(crate) fn on_new_lease(&self, now: Timestamp) {
-        self.watch_lease();
-        self.room.review_all(now);
     }
 
     /// Arms the timer for the end of the lease. It is the only timer that idle leaders need.

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
+use super::repair::RepairMessage;
 use super::transfer::{Transfer, encoded_bytes};
 use super::{Envelope, Frame, KINDS, Sizing, WireError, put_frame};
 
@@ -22,6 +23,8 @@ pub enum PeerFrame {
     Proxy(Box<ProxyMessage>),
     /// The size of a copy that a follower needs.
     Sizing(Sizing),
+    /// The repair of a damaged chunk.
+    Repair(Box<RepairMessage>),
     /// The receiver's report that it is behind with the frames of this connection.
     ReadLag {
         /// The least time for which they wait, in milliseconds.
@@ -54,6 +57,12 @@ impl From<ProxyNotice> for PeerFrame {
     }
 }
 
+impl From<RepairMessage> for PeerFrame {
+    fn from(message: RepairMessage) -> Self {
+        Self::Repair(Box::new(message))
+    }
+}
+
 impl PeerFrame {
     /// Like [`Frame::payload_bytes`].
     #[must_use]
@@ -64,6 +73,7 @@ impl PeerFrame {
             Self::Proxy(message) => encoded_bytes(message),
             Self::ReadLag { .. } => 0,
             Self::Sizing(message) => encoded_bytes(message),
+            Self::Repair(message) => encoded_bytes(message),
         }
     }
 
@@ -77,8 +87,9 @@ impl PeerFrame {
             Self::Basic(frame) => frame.kind(),
             Self::Transfer(_) => 19,
             Self::Proxy(_) => 20,
-            Self::ReadLag { .. } => 23,
             Self::Sizing(_) => 21,
+            Self::Repair(_) => 22,
+            Self::ReadLag { .. } => 23,
         }
     }
 

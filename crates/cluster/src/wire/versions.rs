@@ -74,7 +74,7 @@ impl PeerFrame {
         match self {
             Self::Basic(frame) => frame.min_version(),
             Self::Transfer(_) | Self::Proxy(_) => VERSION_5,
-            Self::Sizing(_) | Self::ReadLag { .. } => VERSION_6,
+            Self::Sizing(_) | Self::Repair(_) | Self::ReadLag { .. } => VERSION_6,
         }
     }
 }

@@ -36,7 +36,7 @@ impl Node {
         self.resume_senders(now);
         self.deletions.retry_deletions(now);
         self.applier.recent().expire(now);
-        self.state.journal().loads().retry_postponed();
+        self.replicas.room().review_all(now);
         self.replicas.resume_deliveries(now);
     }
 

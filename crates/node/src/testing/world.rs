@@ -2,6 +2,7 @@
 
 mod capacity;
 mod clocks;
+pub(super) mod damage;
 mod detail;
 mod disk;
 mod faults;
@@ -79,6 +80,8 @@ pub(crate) struct World {
     pub(crate) body_bytes: usize,
     /// Rewrites the replication messages that are sent to one machine.
     pub(crate) rewrite: Option<(usize, Rewrite)>,
+    /// Whether a test has damaged a chunk.
+    pub(crate) has_damage: bool,
 }
 
 struct Machine {
@@ -258,6 +261,7 @@ impl World {
             copied: 0,
             body_bytes: 0,
             rewrite: None,
+            has_damage: false,
         };
         roles.iter().for_each(|role| _ = world.add_machine(*role));
         if level > FeatureLevel::V0 {

@@ -43,11 +43,12 @@ fn open_frames_keep_their_released_bytes() {
         PeerFrame::Transfer(_) => transfers().map(PeerFrame::from),
         PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy);
         unreleased:
-        PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 1 }],
         PeerFrame::Sizing(_) => [PeerFrame::Sizing(crate::wire::Sizing::Answer {
             queue: QueueId(7),
             bytes: 1 << 20,
         })],
+        PeerFrame::Repair(_) => crate::wire::repair::samples(),
+        PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 1 }],
     ];
     let encode = |frame: &PeerFrame| {
         let mut bytes = Vec::new();

@@ -17,12 +17,14 @@
 //! | `mirroring` | runs with every `ha-*` setting |
 //! | `disks` | runs with disks of different sizes |
 //! | `runbook` | runs in which an operator replaces every node |
+//! | `damage` | runs with corrupt and unreadable chunks |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
 //! fails prints its trace.
 
 mod actions;
+mod damage;
 mod disks;
 mod faults;
 mod ledger;
