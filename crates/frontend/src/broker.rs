@@ -71,6 +71,21 @@ pub trait Broker {
         self.authenticate(login, now)
     }
 
+    /// Applies the limit on failed logins to a signature that the protocol has verified itself, and
+    /// counts it as one unless it `is_valid`. The user of `login` is the name of the key.
+    ///
+    /// # Errors
+    /// The key is locked out at this address. The client must not learn whether it was valid.
+    #[doc(hidden)]
+    fn screen_signature(
+        &self,
+        _login: &LoginRequest<'_>,
+        _is_valid: bool,
+        _now: Timestamp,
+    ) -> Result<(), AuthError> {
+        Ok(())
+    }
+
     /// Names the connection's protocol with its version, such as `Web STOMP 1.2`, in place of
     /// [`Protocol::NAME`](crate::Protocol::NAME), and makes `info` known before the turn ends. Call
     /// it before [`authenticate`](Broker::authenticate), so that the login is counted and reported

@@ -45,6 +45,8 @@ pub struct ClientState {
     scratch: Option<Box<Scratch>>,
     /// When the cached decisions of the user's external backend expire.
     decisions_deadline: Option<Timestamp>,
+    /// Whether those decisions belong to an HTTP request, which is one operation until it ends.
+    pub(crate) shares_decisions: bool,
 }
 
 impl ClientState {
@@ -65,6 +67,7 @@ impl ClientState {
             pending_settle: None,
             scratch: None,
             decisions_deadline: None,
+            shares_decisions: false,
         }
     }
 
@@ -101,7 +104,7 @@ impl ClientState {
 
     /// Caches the permissions that the backend granted for an operation.
     pub fn end_inquiry(&mut self, now: Timestamp) {
-        if let Some(decisions) = self.decisions() {
+        if let Some(decisions) = self.decisions().filter(|_| !self.shares_decisions) {
             decisions.end_operation();
             self.decisions_deadline.get_or_insert_with(|| now.plus(DECISIONS_CACHED_MS));
         }

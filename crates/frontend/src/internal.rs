@@ -18,19 +18,16 @@ mod responses;
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table, Value};
-use leveret_model::auth::LoginResult;
 use leveret_model::link::{IGNORE_CC, is_client_with};
-use leveret_model::{
-    BrokerError, ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology,
-};
+use leveret_model::{ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology};
 
-use crate::access::Access;
-use crate::alarm::AlarmState;
 use crate::broker::{Answer, Broker, Call, Event, Watchers};
 use crate::client::ClientState;
 use crate::config::{ConnectionConfig, Mechanism, Peer};
 use crate::confirms::Confirmation;
-use crate::deferred::Deferred;
+use crate::connection::{
+    self, ConnectionCore, LoginCredentials, LoginFailure, LoginProgress, Operations,
+};
 use crate::error::ErrorReply;
 use crate::extension::Notice;
 use crate::info::{
@@ -80,7 +77,7 @@ pub struct InternalClient {
     consumers: Consumers,
     config: Arc<ConnectionConfig>,
     phase: Phase,
-    alarm: AlarmState,
+    core: ConnectionCore,
     /// The reason of the alarm for which a publish waits.
     blocked_reason: Option<Arc<str>>,
     /// One for each channel number from 1. The first also serves the connection's own requests.
@@ -88,17 +85,14 @@ pub struct InternalClient {
     n_channels_opened: u32,
     /// `Some` if the client is a link.
     link: Option<Box<Introduction>>,
-    /// The result of a link's login, while it is pending.
-    login: Option<Deferred<LoginResult>>,
-    /// The permissions that the user's external backend is being asked for.
-    inquiry: Option<Deferred<()>>,
+    /// `Some` in the phases that wait for it.
+    login: Option<connection::Login>,
+    operations: Operations,
     /// The channel whose first request must be repeated as soon as the backend has answered.
     retrying: Option<u16>,
     /// The error that has closed the connection.
     error: Option<ErrorReply>,
-    connected_at: Timestamp,
     delivery_time: Timestamp,
-    end: ConnectionEnd,
 }
 
 /// The interface of a link. It has a second channel, and reopens a channel after an error. Its
@@ -116,6 +110,7 @@ impl InternalClient {
         assert_eq!(self.phase, Phase::Starting);
         self.lanes.resize_with(Self::LINK_CHANNEL_MAX.into(), Lane::default);
         self.consumers.set_role(Role::Link);
+        self.client.shares_decisions = false;
         self.link = Some(Box::new(link));
     }
 
@@ -213,14 +208,17 @@ impl InternalClient {
         };
         let checked = request.check_size(&self.config);
         if checked.is_ok() && request.is_publish() {
-            self.blocked_reason = self.alarm.on_publish();
+            self.blocked_reason = self.core.alarm.on_publish();
             if self.blocked_reason.is_some() {
                 return self.lane(number).requests.push_front(request);
             }
         }
-        let is_retry = self.retrying.take().is_some();
+        self.retrying = None;
         let result = checked.and_then(|()| self.process(number, &request, now, broker));
-        if result.is_err() && self.phase == Phase::Running && self.inquire(broker) {
+        let key = self.client.key();
+        if self.phase == Phase::Running
+            && self.operations.must_repeat(&result, key, &mut self.client, broker, now)
+        {
             self.retrying = Some(number);
             return self.lane(number).requests.push_front(request);
         }
@@ -228,9 +226,6 @@ impl InternalClient {
             // A link's request counts as one frame.
             self.client.counters.frames_received += 1;
             self.client.counters.bytes_received += request.n_bytes() as u64;
-            if is_retry {
-                self.client.end_inquiry(now);
-            }
         }
         self.check(number, result, now, broker);
     }
@@ -245,7 +240,9 @@ impl InternalClient {
         let can_open = self.phase == Phase::Running && self.lane(number).channel.is_none();
         match request {
             Request::Open { vhost } if self.phase == Phase::Opening => {
-                return self.open(vhost.clone(), now, broker);
+                self.login = Some(connection::Login::open(vhost.clone()));
+                self.phase = Phase::Admitting;
+                return self.advance_login(None, now, broker);
             }
             Request::OpenChannel { .. } if can_open => self.add_channel(number),
             Request::Open { .. } | Request::OpenChannel { .. } => return Err(out_of_order()),
@@ -306,7 +303,7 @@ impl InternalClient {
     }
 
     /// Leaves [`Phase::Starting`], and logs in a link that has credentials.
-    fn start<B: Broker>(&mut self, now: Timestamp, broker: &B) -> Result<(), ErrorReply> {
+    fn start<B: Broker>(&mut self, now: Timestamp, broker: &mut B) -> Result<(), ErrorReply> {
         let Some(Login { user, password }) = self.link.as_ref().and_then(|it| it.login.as_ref())
         else {
             self.phase = Phase::Opening;
@@ -314,104 +311,45 @@ impl InternalClient {
         };
         if !self.config.mechanisms.contains(&Mechanism::Plain) {
             let reason = "unknown authentication mechanism 'PLAIN'".to_owned();
-            self.set_end(ConnectionEnd::Handshake(reason));
+            self.core.set_end(ConnectionEnd::Handshake(reason));
             return Err(ErrorReply::login_refused(Mechanism::Plain));
         }
-        let result = broker.authenticate(&self.client.peer.log_in(user, password.as_bytes()), now);
-        self.login = Some(Deferred::new(result, broker.waker(self.client.key())));
+        let credentials = LoginCredentials::new(user, password.as_bytes());
+        self.login = Some(connection::Login::start(credentials, None, &self.client, broker, now));
         self.phase = Phase::LoggingIn;
-        self.poll_backend(now, broker)
+        self.advance_login(None, now, broker)
     }
 
-    fn on_login(&mut self, result: LoginResult) -> Result<(), ErrorReply> {
-        match result {
-            Ok(user) => self.client.set_user(user),
-            Err(error) => {
-                let login = self.link.as_ref().and_then(|link| link.login.as_ref());
-                let user = login.map(|login| login.user.clone()).unwrap_or_default();
-                self.set_end(ConnectionEnd::LoginRefused { user, reason: error.to_string() });
-                return Err(ErrorReply::login_refused(Mechanism::Plain));
-            }
-        }
-        self.phase = Phase::Opening;
-        Ok(())
-    }
-
-    /// Asks the user's external backend for undecided checks. Returns `false` if there are none.
-    fn inquire<B: Broker>(&mut self, broker: &B) -> bool {
-        self.inquiry = self.client.inquire(self.client.key(), broker);
-        if self.inquiry.is_some() {
-            broker.waker(self.client.key()).wake();
-        }
-        self.inquiry.is_some()
-    }
-
-    fn poll_backend<B: Broker>(&mut self, now: Timestamp, broker: &B) -> Result<(), ErrorReply> {
-        if let Some(result) = self.login.as_mut().and_then(Deferred::poll) {
-            self.login = None;
-            return self.on_login(result);
-        }
-        let is_decided = self.inquiry.take_if(|inquiry| inquiry.poll().is_some()).is_some();
-        if is_decided && self.phase == Phase::Admitting {
-            return self.enter_vhost(now, broker);
-        }
-        Ok(())
-    }
-
-    fn enter_vhost<B: Broker>(&mut self, now: Timestamp, broker: &B) -> Result<(), ErrorReply> {
-        let permitted = Access::new(&self.client, &broker.topology()).check_vhost();
-        if let Err(error) = permitted {
-            return if self.inquire(broker) { Ok(()) } else { Err(error.into()) };
-        }
-        if self.link.is_some() {
-            self.client.end_inquiry(now);
-        }
-        self.phase = Phase::Running;
-        self.lane(Self::CHANNEL).responses.push(Response::Opened);
-        Ok(())
-    }
-
-    fn open<B: Broker>(
+    fn advance_login<B: Broker>(
         &mut self,
-        vhost: Arc<str>,
+        answer: Option<Answer>,
         now: Timestamp,
         broker: &mut B,
     ) -> Result<(), ErrorReply> {
-        if broker.topology().vhost(&vhost).is_none() {
-            return Err(BrokerError::VhostNotFound(vhost).into());
-        }
-        self.client.vhost = vhost.clone();
-        self.phase = Phase::Admitting;
-        let call = Call::Open { vhost, user: self.client.user_name.clone() };
-        match broker.call(self.client.key(), call) {
-            Some(answer) => self.on_answer(answer, now, broker),
-            None => Ok(()),
-        }
-    }
-
-    /// Handles the answer to a call of the connection itself.
-    fn on_answer<B: Broker>(
-        &mut self,
-        answer: Answer,
-        now: Timestamp,
-        broker: &B,
-    ) -> Result<(), ErrorReply> {
-        match (self.phase, answer) {
-            (Phase::Admitting, Answer::Opened(result)) => {
-                // As in RabbitMQ, the limits are checked before the permission.
-                result?;
-                self.enter_vhost(now, broker)?;
+        let Some(login) = &mut self.login else { return Ok(()) };
+        match login.advance(answer, &mut self.client, broker, now) {
+            Ok(LoginProgress::Pending) => return Ok(()),
+            Ok(LoginProgress::Authenticated) => self.phase = Phase::Opening,
+            Ok(LoginProgress::Open) => {
+                self.phase = Phase::Running;
+                self.lane(Self::CHANNEL).responses.push(Response::Opened);
             }
-            (Phase::Closing, _) => self.finish_close(),
-            _ => {}
+            Err(LoginFailure::Vhost(error) | LoginFailure::Admission(error)) => {
+                return Err(error.into());
+            }
+            Err(failure) => {
+                self.core.set_end(failure.to_end());
+                return Err(ErrorReply::login_refused(Mechanism::Plain));
+            }
         }
+        self.login = None;
         Ok(())
     }
 
     /// Closes in the same way as an AMQP client. The answer to the final command shows that the
     /// node has processed the earlier publishes and settlements.
     fn close<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
-        self.set_end(ConnectionEnd::ByClient { code: 200, text: "Goodbye".to_owned() });
+        self.core.set_end(ConnectionEnd::ByClient { code: 200, text: "Goodbye".to_owned() });
         self.release(now, broker);
         self.phase = Phase::Closing;
         let command = Command::DeleteOwned { connection: self.client.id };
@@ -443,7 +381,9 @@ impl InternalClient {
             self.close_channel(number, now, broker);
             self.lane(number).requests.clear();
         }
-        (self.login, self.inquiry, self.retrying) = (None, None, None);
+        self.login = None;
+        self.operations = Operations::default();
+        self.retrying = None;
     }
 
     /// Acts on the error of a channel. It closes the connection if its reply code is a connection
@@ -474,7 +414,7 @@ impl InternalClient {
     /// Closes the connection because of an error.
     fn abort<B: Broker>(&mut self, error: ErrorReply, now: Timestamp, broker: &mut B) {
         self.release(now, broker);
-        self.set_end(ConnectionEnd::ByServer { code: error.code, text: error.text.clone() });
+        self.core.set_end(ConnectionEnd::ByServer { code: error.code, text: error.text.clone() });
         self.phase = Phase::Closed;
         self.error.get_or_insert(error);
     }
@@ -484,12 +424,6 @@ impl InternalClient {
         let n_bytes = self.lanes.iter_mut().map(|lane| lane.responses.take_new_bytes()).sum();
         if self.link.is_some() {
             out.push_external(n_bytes);
-        }
-    }
-
-    fn set_end(&mut self, end: ConnectionEnd) {
-        if self.end == ConnectionEnd::Open {
-            self.end = end;
         }
     }
 
@@ -509,23 +443,22 @@ impl Protocol for InternalClient {
         if let Some(user) = user {
             client.set_user(user);
         }
+        client.shares_decisions = true;
         Self {
             client,
             consumers: Consumers::new(Arc::clone(&config), Role::Operator),
             config,
             phase: Phase::Starting,
-            alarm: AlarmState::Clear,
+            core: ConnectionCore::new(now),
             blocked_reason: None,
             lanes: vec![Lane::default()],
             n_channels_opened: 0,
             link: None,
             login: None,
-            inquiry: None,
+            operations: Operations::default(),
             retrying: None,
             error: None,
-            connected_at: now,
             delivery_time: now,
-            end: ConnectionEnd::Open,
         }
     }
 
@@ -558,10 +491,14 @@ impl Protocol for InternalClient {
     fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, _: &mut Output) {
         let mut result = Ok(());
         match event {
-            Event::Answer { answer: Answer::Noted, .. } => result = self.poll_backend(now, broker),
-            Event::Answer { channel, answer } if channel == self.client.key() => {
-                result = self.on_answer(answer, now, broker);
+            Event::Answer { answer: Answer::Noted, .. } => {
+                self.operations.poll();
+                result = self.advance_login(None, now, broker);
             }
+            Event::Answer { channel, answer } if channel == self.client.key() => match self.phase {
+                Phase::Closing => self.finish_close(),
+                _ => result = self.advance_login(Some(answer), now, broker),
+            },
             Event::Answer { channel, answer } => {
                 self.lanes.iter_mut().for_each(|lane| lane.on_late_answer(channel, &answer));
                 if !self.client.requeue_abandoned(channel, &answer, broker) {
@@ -578,10 +515,10 @@ impl Protocol for InternalClient {
                     Ok(())
                 });
             }
-            Event::Alarm(Some(reason)) => self.alarm.raise(reason),
-            Event::Alarm(None) => {
-                self.alarm.clear();
-                self.blocked_reason = None;
+            Event::Alarm(reason) => {
+                if self.core.on_alarm(reason) {
+                    self.blocked_reason = None;
+                }
             }
             Event::Close { .. } if matches!(self.phase, Phase::Closing | Phase::Closed) => {}
             Event::Close { code, text } => result = Err(ErrorReply::new(code, &text)),
@@ -609,14 +546,18 @@ impl Protocol for InternalClient {
         }
     }
 
-    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, _out: &mut Output) {
-        if self.client.expire_decisions(now) {
-            self.channels().for_each(Channel::clear_routes);
+    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+        if self.phase != Phase::Running {
+            return;
         }
-        if self.phase == Phase::Running && self.client.token_deadline().is_some_and(|at| now >= at)
-        {
-            self.abort(ErrorReply::credential_expired(), now, broker);
-            self.client.flush_settles(broker);
+        match self.core.tick(&mut self.client, out, now) {
+            Ok(due) if due.clear_routes => self.channels().for_each(Channel::clear_routes),
+            Ok(_) => {}
+            // Without heartbeats, only the token can expire.
+            Err(_) => {
+                self.abort(ErrorReply::credential_expired(), now, broker);
+                self.client.flush_settles(broker);
+            }
         }
     }
 
@@ -659,7 +600,7 @@ impl Protocol for InternalClient {
     }
 
     fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
-        self.set_end(ConnectionEnd::SocketLost);
+        self.core.set_end(ConnectionEnd::SocketLost);
         self.release(now, broker);
         self.client.flush_settles(broker);
         self.phase = Phase::Closed;
@@ -669,8 +610,8 @@ impl Protocol for InternalClient {
         match self.phase {
             Phase::Starting | Phase::Opening => true,
             Phase::Running => {
-                !self.alarm.is_blocked()
-                    && self.inquiry.is_none()
+                !self.core.alarm.is_blocked()
+                    && !self.operations.is_waiting()
                     && !self.client.has_too_many_unconfirmed()
                     && !self.lanes.iter().all(Lane::is_waiting)
             }
@@ -696,22 +637,21 @@ impl Protocol for InternalClient {
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        let deadlines = [self.client.token_deadline(), self.client.decisions_deadline()];
-        deadlines.into_iter().flatten().min().filter(|_| self.phase == Phase::Running)
+        self.core.next_deadline(&self.client).filter(|_| self.phase == Phase::Running)
     }
 
     fn state(&self) -> ConnectionState {
         match self.phase {
             Phase::Starting | Phase::LoggingIn => ConnectionState::Starting,
             Phase::Opening | Phase::Admitting => ConnectionState::Opening,
-            Phase::Running => self.alarm.connection_state(),
+            Phase::Running => self.core.alarm.connection_state(),
             Phase::Closing => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
     }
 
     fn end(&self) -> ConnectionEnd {
-        self.end.clone()
+        self.core.end()
     }
 
     fn counters(&self) -> ConnectionCounters {
@@ -725,23 +665,13 @@ impl Protocol for InternalClient {
     fn info(&self) -> ConnectionInfo {
         let link = self.link.as_deref();
         let has_login = link.is_some_and(|link| link.login.is_some());
-        let name = link.and_then(|link| link.client_properties.get("connection_name")?.as_str());
+        let properties = link.map_or_else(client_properties, |link| link.client_properties.clone());
         ConnectionInfo {
-            id: self.client.id,
-            peer: self.client.peer.address.clone(),
-            user: self.client.user_name.clone(),
-            vhost: self.client.vhost.clone(),
             mechanism: if has_login { Mechanism::Plain } else { Mechanism::External }.name(),
-            client_properties: link
-                .map_or_else(client_properties, |it| it.client_properties.clone()),
-            user_provided_name: name.map(str::to_owned),
-            state: self.state(),
             channel_max: link.map_or(self.config.channel_max, |link| link.channel_max),
             frame_max: link.map_or(self.config.frame_max, |link| link.frame_max),
-            heartbeat: 0,
             channels: self.lanes.iter().filter(|lane| lane.channel.is_some()).count(),
-            connected_at: self.connected_at,
-            counters: self.counters(),
+            ..self.core.info(&self.client, self.state(), properties)
         }
     }
 

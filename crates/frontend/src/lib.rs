@@ -20,6 +20,9 @@
 //! | Type | Scope | Purpose |
 //! |---|---|---|
 //! | [`ClientState`] | connection | identity, counters, settlement batching, firehose |
+//! | `connection::ConnectionCore` | connection | heartbeats, token expiry, the end and the snapshot |
+//! | `connection::Login` | connection | authentication, connection limits, access to the vhost |
+//! | `connection::Operations` | channel | waits for an external backend's permissions |
 //! | [`Access`] | request | permission checks and topology lookups |
 //! | [`AlarmState`] | connection | blocks publishers during a resource alarm |
 //! | `subscriber::Consumers` | connection | finds the consumer of a delivery; timers |
@@ -36,6 +39,8 @@ mod broker;
 mod client;
 mod config;
 mod confirms;
+#[doc(hidden)]
+pub mod connection;
 #[doc(hidden)]
 pub mod declarer;
 mod deferred;

@@ -43,6 +43,11 @@ pub const QUEUES_COUNTED: usize = 1024;
 /// granted. It bounds how long a revoked permission stays usable.
 pub const DECISIONS_CACHED_MS: u64 = 60_000;
 
+/// The interval in milliseconds of the heartbeats to a client that asked for none, while its socket
+/// is not read. They detect a dead client, and release its resources, within a minute.
+#[doc(hidden)]
+pub const PAUSED_HEARTBEAT_MS: u32 = 15_000;
+
 /// The maximum number of uncommitted settlements per channel, counted in runs of consecutive tags.
 #[doc(hidden)]
 pub const TRANSACTION_ACKS_MAX: usize = 1_000_000;

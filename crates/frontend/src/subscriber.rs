@@ -19,6 +19,7 @@ mod activity;
 mod bcc;
 mod consumers;
 mod credit;
+mod deadline;
 mod delivery_times;
 mod outstanding;
 mod prefetch;
@@ -59,11 +60,13 @@ pub use consumers::{Consumer, Consumers, Recipient, Role};
 pub use credit::{
     CreditEvent, CreditSubscriber, LinkFlow, Modification, ModifyError, failed_deliveries,
 };
+pub use deadline::DeliveryDeadline;
 pub use outstanding::Tags;
 pub use receipts::ANNOTATION_ADDRESS;
 pub use session::{SessionEvent, SessionLock};
 pub use sink::{DeliverySink, FetchedMessage, Outgoing};
 pub use subscription::{Subscription, tag_in_use, tag_or_generated};
+pub use visibility::{Progress as AckProgress, timeout_ms as visibility_timeout_ms};
 
 /// The environment of a subscriber's operation.
 #[derive(Debug)]
@@ -284,7 +287,7 @@ impl Subscriber {
         if !no_ack {
             let seq = delivery.first_seq;
             let value = Delivered { queue, consumer: None, seq, deadline: 0, timeout_ms: 0 };
-            self.outstanding.push(1, value, visibility_ms, cx.consumers.timers(), cx.now);
+            self.outstanding.push(1, value, visibility_ms, cx.consumers.deadline(), cx.now);
         }
         cx.client.tap_if_watched(self.key.number, queue, &delivery, cx.broker);
         Ok(Some(FetchedMessage { tag, remaining, delivery }))
@@ -304,7 +307,7 @@ impl Subscriber {
         stats: &mut ChannelStats,
         sink: &mut impl DeliverySink<'b>,
     ) {
-        let Recipient { consumer, delivery, timers, now } = recipient;
+        let Recipient { consumer, delivery, deadline, now } = recipient;
         debug_assert_eq!(consumer.channel, self.key.number);
         let first_tag = self.outstanding.take_tags(delivery.n);
         let receipts = self.outstanding.receipts().filter(|_| consumer.has_receipts);
@@ -318,10 +321,10 @@ impl Subscriber {
                 queue: consumer.queue,
                 consumer: Some(consumer.id),
                 seq: delivery.first_seq,
-                deadline: timers.ack.start(timeout_ms, now),
+                deadline: ack_timeout::start(timeout_ms, deadline, now),
                 timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
             };
-            self.outstanding.push(delivery.n, value, consumer.visibility_ms, timers, now);
+            self.outstanding.push(delivery.n, value, consumer.visibility_ms, deadline, now);
         }
         stats.count(client, |counters| counters.add(&counted));
         stats.record_queue(consumer.queue, |stats| {
@@ -379,7 +382,7 @@ impl Subscriber {
 
     /// Discards them, which makes their deliveries unacknowledged again.
     pub fn rollback(&mut self, consumers: &mut Consumers) {
-        self.outstanding.rollback(consumers.timers());
+        self.outstanding.rollback(consumers.deadline());
     }
 
     /// Applies a message to [`ANNOTATION_ADDRESS`]. Returns `false` if it names no unsettled
@@ -395,19 +398,21 @@ impl Subscriber {
         self.outstanding.annotate(message, cx)
     }
 
-    /// Requeues the deliveries that have exceeded their consumer timeout, and passes the tags of
-    /// the consumers that it cancels to `notify`. Call it on every channel once
-    /// [`Consumers::take_ack_timeout`] holds.
+    /// Requeues the deliveries that have exceeded their visibility or consumer timeout, and passes
+    /// the tags of the consumers that it cancels to `notify`. Call it on every channel once
+    /// [`Consumers::deadline`] is due.
     ///
     /// # Errors
     /// A late consumer cannot be cancelled, so the channel must be closed.
     // rabbitmq: consumer timeout, as in 4.3
-    pub fn check_ack_timeouts<B: Broker>(
+    pub fn check_timeouts<B: Broker>(
         &mut self,
+        input: Input,
         cx: &mut SubscribeContext<'_, B>,
         mut notify: impl FnMut(&str),
     ) -> Result<(), ErrorReply> {
-        let late = self.outstanding.overdue(cx.consumers.timers(), cx.now);
+        self.check_visibility_timeouts(input, cx);
+        let late = self.outstanding.overdue(cx.consumers.deadline(), cx.now);
         // Cancel first, so that no message is requeued to a consumer that is about to time out.
         for run in &late {
             if let Some(tag) = self.cancel_timed_out(&run.value, cx)? {
@@ -448,9 +453,7 @@ impl Subscriber {
         self.outstanding.timed_out().is_some()
     }
 
-    /// Requeues the deliveries that have exceeded their visibility timeout. Call it on every
-    /// channel once [`Consumers::take_visibility_timeout`] holds.
-    pub fn check_visibility_timeouts<B: Broker>(
+    fn check_visibility_timeouts<B: Broker>(
         &mut self,
         input: Input,
         cx: &mut SubscribeContext<'_, B>,

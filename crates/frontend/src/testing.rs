@@ -12,7 +12,7 @@ use leveret_model::QueueFormat;
 use leveret_model::auth::{
     Credentials, HashAlgorithm, LoginRequest, PasswordHash, PeerAddress, User,
 };
-use leveret_model::command::{Change, Outcome};
+use leveret_model::command::{Change, Outcome, PermissionSpec};
 use leveret_model::exchange::{ExchangeCounters, RetainedMessage};
 use leveret_model::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_model::record::sections::{Sections, SectionsBuf};
@@ -46,6 +46,12 @@ pub struct FakeNode {
     pub defer: bool,
     /// The number of messages reported to the firehose.
     pub n_tapped: usize,
+    /// Whether every signature is locked out.
+    #[doc(hidden)]
+    pub is_locked_out: bool,
+    /// The number of invalid signatures.
+    #[doc(hidden)]
+    pub n_invalid_signatures: std::cell::Cell<u32>,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
@@ -82,6 +88,8 @@ impl FakeNode {
             now,
             defer: false,
             n_tapped: 0,
+            is_locked_out: false,
+            n_invalid_signatures: 0.into(),
             topology,
             version,
             queues: BTreeMap::new(),
@@ -125,6 +133,22 @@ impl FakeNode {
             self.replay(spec);
         }
         Ok(applied.outcome)
+    }
+
+    /// Gives `guest` one pattern for each of its permissions in `/`.
+    ///
+    /// # Panics
+    /// If a pattern is invalid.
+    #[doc(hidden)]
+    pub fn permit(&mut self, configure: &str, write: &str, read: &str) {
+        let applied = self.apply(&Command::SetPermission(PermissionSpec {
+            user: "guest".into(),
+            vhost: "/".into(),
+            configure: configure.into(),
+            write: write.into(),
+            read: read.into(),
+        }));
+        assert!(applied.is_ok(), "{applied:?}");
     }
 
     fn apply_change(&mut self, change: Change) {
@@ -562,6 +586,16 @@ impl Broker for FakeNode {
             }
             Credentials::Certificate => self.topology().authenticate_external(login.user, peer),
         }
+    }
+
+    fn screen_signature(
+        &self,
+        _: &LoginRequest<'_>,
+        is_valid: bool,
+        _: Timestamp,
+    ) -> Result<(), AuthError> {
+        self.n_invalid_signatures.update(|n| n + u32::from(!is_valid));
+        if self.is_locked_out { Err(AuthError::TooManyFailures) } else { Ok(()) }
     }
 
     fn route_versions(&self) -> Option<&RouteVersions> {

@@ -97,6 +97,21 @@ impl Logins {
         Ok(())
     }
 
+    /// A valid signature is not counted, because the login of its user follows.
+    fn screen_signature(
+        &mut self,
+        attempt: Attempt<'_>,
+        is_valid: bool,
+        now: Timestamp,
+    ) -> Result<(), AuthError> {
+        let key = self.failures.key(attempt.login.ip(), attempt.login.user);
+        self.check_limit(attempt, key, now)?;
+        if !is_valid {
+            _ = self.record(attempt, key, Err(AuthError::InvalidCredentials.into()), now);
+        }
+        Ok(())
+    }
+
     /// Counts the outcome of a login. The limit applies again, so that concurrent guesses beyond it
     /// reveal nothing.
     fn record(
@@ -174,6 +189,26 @@ impl Authenticator {
             let attempt = Attempt { login: &login, protocol: name, client: client.as_ref() };
             this.attempt(backends, attempt, now).await
         })
+    }
+
+    /// Applies the limit on failed logins to a signature that the caller has verified, and counts
+    /// an invalid one under `protocol`. The user of `login` is the name of the key.
+    ///
+    /// # Errors
+    /// The key is locked out at this address.
+    #[doc(hidden)]
+    pub fn screen_signature(
+        &self,
+        protocol: &'static str,
+        login: &LoginRequest<'_>,
+        is_valid: bool,
+        now: Timestamp,
+    ) -> Result<(), AuthError> {
+        self.logins.lock().screen_signature(
+            Attempt { login, protocol, client: None },
+            is_valid,
+            now,
+        )
     }
 
     /// Authenticates an internal user or a token without waiting. The broker itself uses
@@ -340,6 +375,24 @@ mod tests {
                 Timestamp(1_000_000),
             )
             .err()
+    }
+
+    #[test]
+    fn invalid_signatures_lock_out_valid_ones_of_that_key_only() {
+        let mut logins = Logins { failures_max: Some(3), ..Logins::default() };
+        let mut screen = |user, is_valid| {
+            let (protocol, proof) = (LoginProtocol::Http, Credentials::Certificate);
+            let login =
+                LoginRequest { protocol, user, proof, address: "192.0.2.1", loopback: false };
+            let attempt = Attempt { login: &login, protocol: AMQP_0_9_1, client: None };
+            logins.screen_signature(attempt, is_valid, Timestamp(1_000_000))
+        };
+        for _ in 0..3 {
+            assert_eq!((screen("shop", true), screen("shop", false)), (Ok(()), Ok(())));
+        }
+        assert_eq!(screen("shop", true), Err(AuthError::TooManyFailures));
+        assert_eq!(screen("other", true), Ok(()));
+        assert_eq!((logins.http.succeeded, logins.http.failed), (0, 4));
     }
 
     #[test]

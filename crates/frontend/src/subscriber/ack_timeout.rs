@@ -12,62 +12,49 @@ use std::ops::Range;
 use leveret_model::seq::RangeSet;
 use leveret_model::{ConsumerId, Timestamp};
 
+use super::deadline::DeliveryDeadline;
 use crate::error::ErrorReply;
 use crate::limits::{CONSUMER_TIMEOUT_TICK_MS, TIMED_OUT_RANGES_MAX};
 use crate::tag_runs::Run;
 use crate::unacked::{Delivered, Unacked};
 
-/// A connection's timer for its deliveries. It is never later than the earliest deadline. Settling
-/// does not move it, so it may fire with nothing to do.
-#[derive(Debug, Default)]
-pub(super) struct AckTimer {
-    /// A [`Delivered::deadline`].
-    earliest: Option<u32>,
+/// Returns and watches the [`Delivered::deadline`] of a delivery made now, or 0 if `timeout_ms` is
+/// 0. It is rounded up, so that a timeout never fires early.
+#[inline]
+pub(super) fn start(timeout_ms: u64, timer: &mut DeliveryDeadline, now: Timestamp) -> u32 {
+    if timeout_ms == 0 {
+        return 0;
+    }
+    let deadline = now.plus(timeout_ms).0.div_ceil(CONSUMER_TIMEOUT_TICK_MS);
+    // A deadline after the year 2106 counts as none.
+    let deadline = u32::try_from(deadline).unwrap_or(0);
+    watch(deadline, timer);
+    deadline
 }
 
-impl AckTimer {
-    /// Returns and watches the deadline of a delivery made now, or 0 if `timeout_ms` is 0. It is
-    /// rounded up, so that a timeout never fires early.
-    #[inline]
-    pub(super) fn start(&mut self, timeout_ms: u64, now: Timestamp) -> u32 {
-        if timeout_ms == 0 {
-            return 0;
-        }
-        let deadline = now.plus(timeout_ms).0.div_ceil(CONSUMER_TIMEOUT_TICK_MS);
-        // A deadline after the year 2106 counts as none.
-        let deadline = u32::try_from(deadline).unwrap_or(0);
-        self.watch(deadline);
-        deadline
-    }
-
-    /// Lets a delivery time out `ms` from now, if it has a consumer timeout.
-    pub(super) fn restart(&mut self, delivered: &mut Delivered, ms: u64, now: Timestamp) {
-        if delivered.deadline > 0 {
-            // A timeout of 0 would mean none.
-            delivered.deadline = self.start(ms.max(1), now);
-            delivered.timeout_ms = u32::try_from(ms).unwrap_or(u32::MAX);
-        }
-    }
-
-    /// Makes the timer fire no later than `deadline`, unless that is 0.
-    #[inline]
-    pub(super) fn watch(&mut self, deadline: u32) {
-        if deadline > 0 && self.earliest.is_none_or(|earliest| deadline < earliest) {
-            self.earliest = Some(deadline);
-        }
-    }
-
-    pub(super) fn due(&self) -> Option<Timestamp> {
-        self.earliest.map(time_of)
-    }
-
-    /// Clears the timer if it is due, and returns whether it was. The caller must then check every
-    /// channel, which sets it again.
-    pub(super) fn take_if_due(&mut self, now: Timestamp) -> bool {
-        self.earliest.take_if(|earliest| time_of(*earliest) <= now).is_some()
+/// Lets a delivery time out `ms` from now, if it has a consumer timeout.
+pub(super) fn restart(
+    delivered: &mut Delivered,
+    ms: u64,
+    timer: &mut DeliveryDeadline,
+    now: Timestamp,
+) {
+    if delivered.deadline > 0 {
+        // A timeout of 0 would mean none.
+        delivered.deadline = start(ms.max(1), timer, now);
+        delivered.timeout_ms = u32::try_from(ms).unwrap_or(u32::MAX);
     }
 }
 
+/// Watches a [`Delivered::deadline`], unless it is 0.
+#[inline]
+pub(super) fn watch(deadline: u32, timer: &mut DeliveryDeadline) {
+    if deadline > 0 {
+        timer.watch(time_of(deadline));
+    }
+}
+
+#[inline]
 fn time_of(deadline: u32) -> Timestamp {
     Timestamp(u64::from(deadline) * CONSUMER_TIMEOUT_TICK_MS)
 }
@@ -118,7 +105,7 @@ impl TimedOut {
 /// Returns the deliveries that have timed out, and sets the timer for the others.
 pub(super) fn overdue(
     unacked: &Unacked,
-    timer: &mut AckTimer,
+    timer: &mut DeliveryDeadline,
     now: Timestamp,
 ) -> Vec<Run<Delivered>> {
     let mut late = Vec::new();
@@ -126,7 +113,7 @@ pub(super) fn overdue(
         if time_of(run.value.deadline) <= now {
             late.push(*run);
         } else {
-            timer.watch(run.value.deadline);
+            watch(run.value.deadline, timer);
         }
     }
     late

@@ -1,4 +1,4 @@
-//! The consumers of a connection, and the timers of their deliveries.
+//! The consumers of a connection, and the deadline of their deliveries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,9 +7,8 @@ use leveret_codec::Table;
 use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::{ConsumerId, Delivery, QueueId, Settlement, Timestamp, Topology};
 
-use super::Input;
-use super::ack_timeout::AckTimer;
-use super::visibility::{self, VisibilityTimer};
+use super::deadline::DeliveryDeadline;
+use super::visibility;
 use crate::broker::{Broker, Watchers};
 use crate::client::ClientState;
 use crate::config::ConnectionConfig;
@@ -37,14 +36,7 @@ pub struct Consumers {
     /// Whether it has had a consumer in credit mode, whose client says which requeues have failed.
     uses_credit: bool,
     by_id: BTreeMap<ConsumerId, Consumer>,
-    timers: Timers,
-}
-
-/// The next checks for deliveries that have timed out.
-#[derive(Debug, Default)]
-pub(super) struct Timers {
-    pub(super) ack: AckTimer,
-    pub(super) visibility: VisibilityTimer,
+    deadline: DeliveryDeadline,
 }
 
 /// The connection's record of a consumer.
@@ -82,7 +74,7 @@ pub struct Consumer {
 pub struct Recipient<'a, 'b> {
     pub(super) consumer: &'a Consumer,
     pub(super) delivery: &'b Delivery,
-    pub(super) timers: &'a mut Timers,
+    pub(super) deadline: &'a mut DeliveryDeadline,
     pub(super) now: Timestamp,
 }
 
@@ -99,8 +91,8 @@ impl Consumers {
     /// Creates an empty table.
     #[must_use]
     pub fn new(config: Arc<ConnectionConfig>, role: Role) -> Self {
-        let (by_id, timers) = Default::default();
-        Self { config, role, hears_cancels: false, uses_credit: false, by_id, timers }
+        let (by_id, deadline) = Default::default();
+        Self { config, role, hears_cancels: false, uses_credit: false, by_id, deadline }
     }
 
     /// Changes the role, once the client has introduced itself.
@@ -132,7 +124,7 @@ impl Consumers {
         now: Timestamp,
     ) -> Option<Recipient<'_, 'b>> {
         let consumer = self.by_id.get(&delivery.consumer)?;
-        Some(Recipient { consumer, delivery, timers: &mut self.timers, now })
+        Some(Recipient { consumer, delivery, deadline: &mut self.deadline, now })
     }
 
     /// Implements [`Protocol::tap`](crate::Protocol::tap).
@@ -157,18 +149,13 @@ impl Consumers {
     #[inline]
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        [self.timers.ack.due(), self.timers.visibility.due()].into_iter().flatten().min()
+        self.deadline.due()
     }
 
-    /// Returns whether a consumer timeout may have passed, and if so clears that timer.
-    pub fn take_ack_timeout(&mut self, now: Timestamp) -> bool {
-        self.timers.ack.take_if_due(now)
-    }
-
-    /// Returns whether a visibility timeout may have passed, and if so clears that timer. It is
-    /// postponed while the broker holds back the client's input.
-    pub fn take_visibility_timeout(&mut self, now: Timestamp, input: Input) -> bool {
-        self.timers.visibility.take_if_due(now, input == Input::HeldBack)
+    /// Returns the deadline of the connection's deliveries. Once it is due, every subscriber must
+    /// [check its timeouts](super::Subscriber::check_timeouts).
+    pub fn deadline(&mut self) -> &mut DeliveryDeadline {
+        &mut self.deadline
     }
 
     #[inline]
@@ -197,10 +184,6 @@ impl Consumers {
 
     pub(super) fn config(&self) -> &ConnectionConfig {
         &self.config
-    }
-
-    pub(super) fn timers(&mut self) -> &mut Timers {
-        &mut self.timers
     }
 
     /// Returns the settlement that a queue gets for the one that the client asks for.

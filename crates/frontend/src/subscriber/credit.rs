@@ -10,7 +10,7 @@ use leveret_model::{
 };
 
 use super::subscription::Pacing;
-use super::{Pending, SubscribeContext, Subscriber, Subscription, Tags};
+use super::{Input, Pending, SubscribeContext, Subscriber, Subscription, Tags};
 use crate::broker::{Broker, Call};
 use crate::error::ErrorReply;
 use crate::extension::Request;
@@ -270,20 +270,31 @@ impl CreditSubscriber {
         }
     }
 
-    /// Requeues the deliveries that have exceeded their consumer timeout, and passes their tags to
-    /// `released`. The consumer stays, and rests for one timeout if the queue has others. Call it
-    /// in place of [`Subscriber::check_ack_timeouts`].
-    pub fn release_timed_out<B: Broker>(
+    /// Takes the place of [`Subscriber::check_timeouts`], and returns the tags that have exceeded
+    /// their consumer timeout, in ascending order.
+    ///
+    /// The consumer is not cancelled. It rests for one timeout if the queue has others. A single
+    /// active consumer makes way for the next, until its client settles a late delivery.
+    // rabbitmq: AMQP 1.0 consumer timeout, as in 4.3
+    pub fn check_timeouts<B: Broker>(
         &mut self,
+        input: Input,
         cx: &mut SubscribeContext<'_, B>,
-        mut released: impl FnMut(Range<u64>),
-    ) {
+    ) -> Vec<Range<u64>> {
+        self.subscriber.check_visibility_timeouts(input, cx);
         let outstanding = &mut self.subscriber.outstanding;
-        let late = outstanding.overdue(cx.consumers.timers(), cx.now);
-        let Some(first) = late.first() else { return };
-        cx.broker.rest(self.queue, self.id, first.value.timeout_ms.into());
+        let late = outstanding.overdue(cx.consumers.deadline(), cx.now);
+        let Some(first) = late.first() else { return Vec::new() };
+        let is_single_active = (cx.broker.topology().queue_by_id(self.queue))
+            .is_some_and(|queue| queue.settings.single_active_consumer);
+        if !(is_single_active && outstanding.suspend(&late, cx)) {
+            cx.broker.rest(self.queue, self.id, first.value.timeout_ms.into());
+        }
         outstanding.time_out(&late, cx, |_: QueueId, _: &super::Consumers| ());
-        late.iter().for_each(|run| released(run.first..run.first + u64::from(run.n)));
+        let mut tags =
+            Vec::from_iter(late.iter().map(|run| run.first..run.first + u64::from(run.n)));
+        tags.sort_unstable_by_key(|tags| tags.start);
+        tags
     }
 
     /// Like [`Subscriber::close`], at the client's request. Only a classic queue counts the
@@ -445,12 +456,12 @@ mod tests {
     fn timeout_releases_the_deliveries_and_keeps_the_consumer() {
         let mut bench = Bench::new();
         bench.publish("qq");
-        let (mut link, mut released) = (bench.subscribe(), Vec::new());
+        let mut link = bench.subscribe();
         link.flow(LinkFlow { limit: 2, ..LinkFlow::default() }, &mut bench.cx());
         bench.deliver(&mut link);
         bench.node.now = Timestamp(1000);
-        link.release_timed_out(&mut bench.cx(), |tags| released.extend(tags));
-        assert_eq!(released, [1, 2]);
+        let released = link.check_timeouts(Input::Processed, &mut bench.cx());
+        assert_eq!(Vec::from_iter(released.into_iter().flatten()), [1, 2]);
         link.subscriber.settle(Tags::One(1), Settlement::Ack, &mut bench.cx()).unwrap();
         link.flow(LinkFlow { limit: 4, ..LinkFlow::default() }, &mut bench.cx());
         bench.deliver(&mut link);

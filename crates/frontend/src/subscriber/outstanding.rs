@@ -13,7 +13,8 @@ use leveret_model::{ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp
 
 use super::ack_timeout::{self, TimedOut};
 use super::activity::{Activity, Moment, Source, source_of};
-use super::consumers::{Consumers, Timers};
+use super::consumers::Consumers;
+use super::deadline::DeliveryDeadline;
 use super::delivery_times::DeliveryTimes;
 use super::receipts::{self, Receipts};
 use super::released::Released;
@@ -78,7 +79,7 @@ impl Outstanding {
         n: u32,
         value: Delivered,
         visibility_ms: u64,
-        timers: &mut Timers,
+        timer: &mut DeliveryDeadline,
         now: Timestamp,
     ) {
         let run = Run { first: self.last_tag + 1 - u64::from(n), n, value };
@@ -88,7 +89,7 @@ impl Outstanding {
         self.unacked.push(run);
         if visibility_ms > 0 {
             let visibility = self.visibility.get_or_insert_default();
-            visibility.start(&run, visibility_ms, &mut timers.visibility, now);
+            visibility.start(&run, visibility_ms, timer, now);
         }
     }
 
@@ -399,16 +400,16 @@ impl Outstanding {
         }
     }
 
-    pub(super) fn rollback(&mut self, timers: &mut Timers) {
+    pub(super) fn rollback(&mut self, timer: &mut DeliveryDeadline) {
         for (run, _) in self.take_staged() {
-            timers.ack.watch(run.value.deadline);
+            ack_timeout::watch(run.value.deadline, timer);
             self.unacked.restore(run);
         }
         if let Some(receipts) = &mut self.receipts {
             receipts.rollback();
         }
         if let Some(visibility) = &self.visibility {
-            visibility.on_rollback(&mut timers.visibility);
+            visibility.on_rollback(timer);
         }
     }
 
@@ -444,7 +445,7 @@ impl Outstanding {
         headers.update(receipts.annotation(tag, self.staged.is_some()));
         // A keep-alive cannot wait for the commit of the work that it covers.
         if let Some(ms) = headers.extend_ms {
-            self.restart_timeout(tag, ms, cx.consumers.timers(), cx.now);
+            self.restart_timeout(tag, ms, cx.consumers.deadline(), cx.now);
             let run = Run { first: tag, n: 1, value: delivered };
             self.activity.note_kept_alive(&run, moment(&self.times, cx));
         }
@@ -472,27 +473,31 @@ impl Outstanding {
             None if value.timeout_ms > 0 => value.timeout_ms.into(),
             None => LOCK_DEFAULT_MS,
         };
-        self.restart_timeout(tag, ms, cx.consumers.timers(), cx.now);
+        self.restart_timeout(tag, ms, cx.consumers.deadline(), cx.now);
         self.activity.note_kept_alive(&Run { first: tag, n: 1, value }, moment(&self.times, cx));
         Some(cx.now.plus(ms))
     }
 
     /// Lets a delivery time out `ms` from now, if it has a timeout of either kind.
-    fn restart_timeout(&mut self, tag: u64, ms: u64, timers: &mut Timers, now: Timestamp) {
+    fn restart_timeout(&mut self, tag: u64, ms: u64, timer: &mut DeliveryDeadline, now: Timestamp) {
         let visibility = self.visibility.as_mut();
-        if visibility.is_some_and(|it| it.restart(tag, ms, &mut timers.visibility, now)) {
+        if visibility.is_some_and(|it| it.restart(tag, ms, timer, now)) {
             return;
         }
         if let Some(mut run) = self.unacked.take(tag) {
-            timers.ack.restart(&mut run.value, ms, now);
+            ack_timeout::restart(&mut run.value, ms, timer, now);
             self.unacked.restore(run);
         }
     }
 
     /// Returns the deliveries that have exceeded their consumer timeout, and sets the timer for the
     /// others.
-    pub(super) fn overdue(&self, timers: &mut Timers, now: Timestamp) -> Vec<Run<Delivered>> {
-        ack_timeout::overdue(&self.unacked, &mut timers.ack, now)
+    pub(super) fn overdue(
+        &self,
+        timer: &mut DeliveryDeadline,
+        now: Timestamp,
+    ) -> Vec<Run<Delivered>> {
+        ack_timeout::overdue(&self.unacked, timer, now)
     }
 
     /// Requeues the result of [`Self::overdue`].
@@ -510,6 +515,23 @@ impl Outstanding {
             self.apply(run, Settlement::Requeue, cx, &mut free);
         }
         self.timed_out.get_or_insert_default().record(late, &self.unacked);
+    }
+
+    /// Serves the consumer of the result of [`Self::overdue`] no further until its client settles
+    /// one of those deliveries. Returns `false` for locks, whose loss the client is not told of.
+    pub(super) fn suspend<B: Broker>(
+        &mut self,
+        late: &[Run<Delivered>],
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> bool {
+        let has_locks = self.visibility.as_ref().is_some_and(|visibility| visibility.are_locks());
+        let (Some(first), Some(last), false) = (late.first(), late.last(), has_locks) else {
+            return false;
+        };
+        let tags = first.first..=last.first + u64::from(last.n) - 1;
+        let released = self.released.get_or_insert_default();
+        released.record(source_of(first), tags, cx.consumers, cx.broker);
+        true
     }
 
     pub(super) fn timed_out(&self) -> Option<&TimedOut> {

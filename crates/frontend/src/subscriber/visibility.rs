@@ -14,21 +14,13 @@ use std::collections::BTreeMap;
 use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::{ConsumerId, QueueId, QueueMeta, Timestamp};
 
-use self::progress::Progress;
+pub use self::progress::Progress;
+use super::deadline::{DeliveryDeadline, round_up};
 use super::{Input, SubscribeContext, Tags};
 use crate::broker::Broker;
-use crate::limits::{VISIBILITY_GRACE_MS, VISIBILITY_TICK_MS_MAX, VISIBILITY_TICKS};
+use crate::limits::VISIBILITY_GRACE_MS;
 use crate::tag_runs::{Run, RunValue, TagRuns};
 use crate::unacked::{Delivered, Unacked};
-
-/// A connection's timer for its visibility timeouts. It is never later than the earliest deadline,
-/// except while the connection is not read. Settling does not move it.
-#[derive(Debug, Default)]
-pub(super) struct VisibilityTimer {
-    earliest: Option<Timestamp>,
-    /// Whether the connection was not being read when the timer was last due.
-    was_paused: bool,
-}
 
 /// The state of a channel that has had a delivery with a visibility timeout.
 #[derive(Debug, Default)]
@@ -67,56 +59,21 @@ impl RunValue for Deadline {
 }
 
 /// Returns the visibility timeout of a queue's deliveries in milliseconds; 0 means none.
-pub(super) fn timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
+#[must_use]
+pub fn timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
     // A queue with a visibility timeout counts deliveries, which is cheaper to check.
     let may_have_one = !no_ack && queue.settings.counts_deliveries;
     let timeout = || queue.effective_settings(DeliveryLimitRules::default()).visibility_timeout_ms;
     may_have_one.then(timeout).flatten().unwrap_or(0)
 }
 
-/// Rounds a time up to the resolution of a timeout of `ms`.
-fn round_up(at: Timestamp, ms: u64) -> Timestamp {
-    let tick = (ms / VISIBILITY_TICKS).clamp(1, VISIBILITY_TICK_MS_MAX);
-    Timestamp(at.0.div_ceil(tick).saturating_mul(tick))
-}
-
-impl VisibilityTimer {
-    pub(super) fn due(&self) -> Option<Timestamp> {
-        self.earliest
-    }
-
-    /// Clears the timer if it is due, and returns whether it was. The caller must then check every
-    /// channel, which sets it again.
-    ///
-    /// While the broker does not read the connection, and shortly afterwards, the timer is
-    /// postponed instead: the client may have settled in time.
-    pub(super) fn take_if_due(&mut self, now: Timestamp, is_paused: bool) -> bool {
-        if self.earliest.take_if(|earliest| *earliest <= now).is_none() {
-            return false;
-        }
-        let is_postponed = std::mem::replace(&mut self.was_paused, is_paused) || is_paused;
-        if is_postponed {
-            self.watch(now.plus(VISIBILITY_GRACE_MS));
-        }
-        !is_postponed
-    }
-
-    /// Returns and watches the end of a timeout that starts now. It is rounded up, so that
-    /// deliveries share deadlines and few checks cover them all.
-    fn start(&mut self, ms: u64, now: Timestamp) -> Timestamp {
-        let at = round_up(now.plus(ms), ms);
-        self.watch(at);
-        at
-    }
-
-    fn watch(&mut self, at: Timestamp) {
-        self.earliest = Some(self.earliest.map_or(at, |earliest| earliest.min(at)));
-    }
-}
-
 impl Visibility {
     pub(super) fn use_locks(&mut self) {
         self.are_locks = true;
+    }
+
+    pub(super) fn are_locks(&self) -> bool {
+        self.are_locks
     }
 
     /// Returns when a delivery times out and the length of its timeout, if it has one.
@@ -177,7 +134,7 @@ impl Visibility {
     }
 
     /// Watches the deadlines that have passed while a transaction had settled their deliveries.
-    pub(super) fn on_rollback(&self, timer: &mut VisibilityTimer) {
+    pub(super) fn on_rollback(&self, timer: &mut DeliveryDeadline) {
         self.deadlines.iter().for_each(|run| timer.watch(run.value.at));
     }
 
@@ -186,7 +143,7 @@ impl Visibility {
         &mut self,
         run: &Run<Delivered>,
         timeout_ms: u64,
-        timer: &mut VisibilityTimer,
+        timer: &mut DeliveryDeadline,
         now: Timestamp,
     ) {
         let at = timer.start(timeout_ms, now);
@@ -201,7 +158,7 @@ impl Visibility {
         &mut self,
         tag: u64,
         ms: u64,
-        timer: &mut VisibilityTimer,
+        timer: &mut DeliveryDeadline,
         now: Timestamp,
     ) -> bool {
         let Some(mut run) = self.deadlines.take(tag) else { return false };
@@ -220,7 +177,7 @@ impl Visibility {
         input: Input,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Vec<Run<Delivered>> {
-        let (timer, mut late) = (&mut cx.consumers.timers().visibility, Vec::new());
+        let (timer, mut late) = (cx.consumers.deadline(), Vec::new());
         // The queue, the rest and the last late tag of each late consumer.
         let mut rests = BTreeMap::new();
         for due in self.deadlines.iter() {

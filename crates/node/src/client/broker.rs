@@ -360,6 +360,15 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.auth.authenticate_over(self.handle.protocol(), login, Some(client), now)
     }
 
+    fn screen_signature(
+        &self,
+        login: &LoginRequest<'_>,
+        is_valid: bool,
+        now: Timestamp,
+    ) -> Result<(), AuthError> {
+        self.services.auth.screen_signature(self.handle.protocol(), login, is_valid, now)
+    }
+
     fn identify(&mut self, protocol: &'static str, info: leveret_frontend::ConnectionInfo) {
         self.handle.identify(protocol, info);
     }

@@ -12,7 +12,6 @@ mod channels;
 mod closing;
 mod events;
 mod frames;
-mod heartbeat;
 mod methods;
 mod protocol;
 pub(crate) mod shared;
@@ -21,20 +20,19 @@ mod token;
 
 use std::sync::Arc;
 
-use leveret_codec::Splitter;
+use leveret_codec::{Splitter, Table};
+use leveret_frontend::connection::{ConnectionCore, Login};
 use leveret_frontend::{
-    AlarmState, Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, Output, Peer, Watchers,
+    Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionState, Output, Peer, Watchers,
 };
 use leveret_model::{ChannelKey, ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::channel::DeliveryEncoder;
-use crate::handshake::Login;
 use crate::limits::BUFFERED_BYTES_MAX;
 
 use backend::BackendWait;
 use channels::Channels;
-use heartbeat::Heartbeat;
 use shared::{Context, Shared};
 
 /// The lifecycle phase of a connection.
@@ -83,20 +81,19 @@ pub struct Connection {
     channels: Channels,
     pub(crate) phase: Phase,
     pub(crate) splitter: Splitter,
-    pub(crate) heartbeat: Heartbeat,
-    alarm: AlarmState,
-    pub(crate) login: Login,
-    /// The method that waits for an authentication backend.
+    pub(crate) core: ConnectionCore,
+    /// `Some` while connection.start-ok or connection.open waits for the node or a backend.
+    pub(crate) login: Option<Box<Login>>,
+    pub(crate) client_properties: Table,
+    /// The start of the handshake's timeout.
+    pub(crate) handshake_since: Timestamp,
+    /// The method of an open connection that waits for an authentication backend.
     backend_wait: Option<Box<BackendWait>>,
-    connected_at: Timestamp,
     incarnation: u32,
     /// The number of input bytes that the last `receive` did not consume.
     unconsumed: usize,
-    /// Whether the node has stopped reading the socket.
-    input_paused: bool,
     /// The channels whose buffered frames wait until the client has read its responses.
     deferred: Vec<u16>,
-    end: ConnectionEnd,
 }
 
 impl Connection {
@@ -114,16 +111,14 @@ impl Connection {
             shared,
             channels: Channels::default(),
             phase: Phase::Header,
-            heartbeat: Heartbeat::default(),
-            alarm: AlarmState::Clear,
-            login: Login::default(),
+            core: ConnectionCore::new(now),
+            login: None,
+            client_properties: Table::new(),
+            handshake_since: now,
             backend_wait: None,
-            connected_at: now,
             incarnation: 0,
             unconsumed: 0,
-            input_paused: false,
             deferred: Vec::new(),
-            end: ConnectionEnd::Open,
         }
     }
 
@@ -140,6 +135,9 @@ impl Connection {
         out: &mut Output,
     ) -> usize {
         self.shared.now = now;
+        if input.len() > self.unconsumed {
+            self.core.note_input(now);
+        }
         let mut used = 0;
         if self.phase == Phase::Header && !input.is_empty() {
             used = self.protocol_header(input, out);
@@ -197,12 +195,12 @@ impl Connection {
         match self.phase {
             Phase::Admitting | Phase::ClosingByClient | Phase::Closed => false,
             Phase::Running => {
-                !self.alarm.is_blocked()
+                !self.core.alarm.is_blocked()
                     && self.backend_wait.is_none()
                     && self.shared.buffered_bytes < BUFFERED_BYTES_MAX
                     && !self.shared.client.has_too_many_unconfirmed()
             }
-            Phase::Starting => self.backend_wait.is_none(),
+            Phase::Starting => self.login.is_none(),
             _ => true,
         }
     }
@@ -216,12 +214,10 @@ impl Connection {
     /// Handles the loss of the socket: cancels all consumers and requeues all unacknowledged
     /// messages. The node deletes the exclusive queues.
     pub fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
-        if self.end == ConnectionEnd::Open {
-            self.end = match self.phase {
-                Phase::Header => ConnectionEnd::HealthCheck,
-                _ => ConnectionEnd::SocketLost,
-            };
+        if self.phase == Phase::Header {
+            self.core.set_end(ConnectionEnd::HealthCheck);
         }
+        self.core.note_closed(&self.shared.client);
         self.release_channels(now, broker, &mut Output::new());
         self.phase = Phase::Closed;
     }
@@ -229,13 +225,7 @@ impl Connection {
     /// Returns how the connection ended, or [`ConnectionEnd::Open`] if it has not.
     #[must_use]
     pub fn end(&self) -> ConnectionEnd {
-        self.end.clone()
-    }
-
-    pub(crate) fn set_end(&mut self, end: ConnectionEnd) {
-        if self.end == ConnectionEnd::Open {
-            self.end = end;
-        }
+        self.core.end()
     }
 
     /// Returns a snapshot of the connection for the management API.
@@ -243,20 +233,10 @@ impl Connection {
     pub fn info(&self) -> ConnectionInfo {
         let shared = &self.shared;
         ConnectionInfo {
-            id: shared.client.id,
-            peer: shared.client.peer.address.clone(),
-            user: shared.client.user_name.clone(),
-            vhost: shared.client.vhost.clone(),
-            mechanism: self.login.mechanism.map_or("", leveret_frontend::Mechanism::name),
-            client_properties: self.login.client_properties.clone(),
-            user_provided_name: self.login.connection_name(),
-            state: self.state(),
             channel_max: shared.channel_max,
             frame_max: shared.frame_max,
-            heartbeat: self.heartbeat.seconds(),
             channels: self.channels.len(),
-            connected_at: self.connected_at,
-            counters: self.counters(),
+            ..self.core.info(&shared.client, self.state(), self.client_properties.clone())
         }
     }
 
@@ -286,7 +266,7 @@ impl Connection {
             Phase::Header | Phase::Starting => ConnectionState::Starting,
             Phase::Tuning => ConnectionState::Tuning,
             Phase::Opening | Phase::Admitting => ConnectionState::Opening,
-            Phase::Running => self.alarm.connection_state(),
+            Phase::Running => self.core.alarm.connection_state(),
             Phase::ClosingByClient | Phase::AwaitingClose { .. } => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }

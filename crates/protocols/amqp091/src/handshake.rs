@@ -4,49 +4,28 @@
 //! As in RabbitMQ, most handshake errors are not reported; the socket is closed after three
 //! seconds.
 
-mod sasl;
 mod start;
 
 use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
-use leveret_frontend::{
-    Access, Answer, Broker, Call, ConnectionEnd, Deferred, ErrorReply, Mechanism, Output,
+use leveret_frontend::connection::{
+    IdleTimeouts, IdleTimer, Login, LoginFailure, LoginProgress, sasl,
 };
-use leveret_model::auth::{Credentials, LoginRequest, LoginResult};
-use leveret_model::{BrokerError, Timestamp};
+use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
+use leveret_frontend::{Answer, Broker, ConnectionEnd, ErrorReply, Mechanism, Output};
+use leveret_model::Timestamp;
 
-use crate::connection::backend::BackendWait;
 use crate::connection::shared::Capabilities;
 use crate::connection::{Connection, Phase};
 use crate::error::ConnectionError;
-use crate::limits::FRAME_MIN;
+use crate::limits::{FRAME_MIN, MISSED_HEARTBEATS_MAX};
 
-pub(crate) use sasl::{SaslLogin, credentials};
 pub(crate) use start::start;
 
 /// The class and method id of connection.open, reported when it is refused.
 const CONNECTION_OPEN: (u16, u16) = (10, 40);
-
-/// The mechanism and client properties from connection.start-ok.
-#[derive(Debug, Default)]
-pub(crate) struct Login {
-    pub(crate) mechanism: Option<Mechanism>,
-    pub(crate) client_properties: Table,
-    /// Whether the login has had to wait for a backend.
-    pub(crate) has_waited: bool,
-    /// The end of that wait.
-    pub(crate) resumed_at: Option<Timestamp>,
-}
-
-impl Login {
-    /// Returns the `connection_name` client property.
-    pub(crate) fn connection_name(&self) -> Option<String> {
-        let name = self.client_properties.get("connection_name")?.as_bytes()?;
-        Some(String::from_utf8_lossy(name).into_owned())
-    }
-}
 
 impl Connection {
     /// Handles the protocol header and returns the number of bytes consumed.
@@ -62,7 +41,7 @@ impl Connection {
             }
             Some(ProtocolHeader::Unsupported) => {
                 out.buf().extend_from_slice(&REFUSAL);
-                self.set_end(ConnectionEnd::WrongProtocol);
+                self.core.set_end(ConnectionEnd::WrongProtocol);
                 self.phase = Phase::Closed;
                 input.len()
             }
@@ -77,71 +56,59 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        self.login.client_properties = Table::from(&method.client_properties);
-        self.shared.set_capabilities(capabilities(&self.login.client_properties));
+        self.client_properties = Table::from(&method.client_properties);
+        self.shared.set_capabilities(capabilities(&self.client_properties));
         let name = method.mechanism.as_str();
-        let mechanism = Mechanism::parse(name).filter(|mechanism| self.offers(*mechanism));
-        let Some(mechanism) = mechanism else {
+        let client = &self.shared.client;
+        let found = sasl::offered(&self.shared.config, &client.peer).find(|it| it.name() == name);
+        let Some(mechanism) = found else {
             return self.silent_close(format!("unknown authentication mechanism '{name}'"), now);
         };
-        self.login.mechanism = Some(mechanism);
-        let Some(login) =
-            credentials(mechanism, method.response.as_bytes(), &self.shared.client.peer)
-        else {
+        self.core.mechanism = mechanism.name();
+        let response = method.response.as_bytes();
+        // rabbitmq: over this protocol, PLAIN takes no authorization identity
+        let has_identity = mechanism == Mechanism::Plain && !response.starts_with(&[0]);
+        let credentials = sasl::parse(mechanism, response, &client.peer).filter(|_| !has_identity);
+        let Some(credentials) = credentials else {
             return self.silent_close(format!("{name} response is invalid"), now);
         };
-        let SaslLogin { user, password } = login;
-        let client = &self.shared.client;
-        let proof = match (&password, &client.peer.known) {
-            (Some(password), _) => Credentials::Password(password),
-            // A connection from within the process is already authenticated.
-            (None, Some(known)) => {
-                return self.on_login_result(Ok(Arc::clone(known)), &user, mechanism, now, out);
-            }
-            (None, None) => Credentials::Certificate,
-        };
-        let request = LoginRequest { proof, ..client.peer.log_in(&user, &[]) };
-        let result = Deferred::new(broker.authenticate(&request, now), broker.waker(client.key()));
-        self.await_backend(BackendWait::Login { user, mechanism, result }, now, broker, out);
+        self.login = Some(Box::new(Login::start(credentials, None, client, broker, now)));
+        self.advance_login(None, now, broker, out);
     }
 
-    fn offers(&self, mechanism: Mechanism) -> bool {
-        let has_name = self.shared.client.peer.certificate_name.is_some();
-        self.shared.config.mechanisms.contains(&mechanism)
-            && (mechanism != Mechanism::External || has_name)
-    }
-
-    /// Completes connection.start-ok. `claimed` is the user name that the client sent.
-    pub(crate) fn on_login_result(
+    /// Completes connection.start-ok or connection.open, if its answers have arrived. A connection
+    /// that has begun to close abandons it.
+    pub(crate) fn advance_login<B: Broker>(
         &mut self,
-        result: LoginResult,
-        claimed: &str,
-        mechanism: Mechanism,
+        answer: Option<Answer>,
         now: Timestamp,
+        broker: &mut B,
         out: &mut Output,
     ) {
-        self.login.resumed_at = self.login.has_waited.then_some(now);
-        match result {
-            Ok(user) => {
-                self.shared.client.set_user(user);
-                self.tune(out);
+        let is_awaited = matches!(self.phase, Phase::Starting | Phase::Admitting);
+        let Some(mut login) = self.login.take().filter(|_| is_awaited) else { return };
+        if answer.is_some() && self.phase == Phase::Starting {
+            // The time that a backend takes does not count against the client.
+            self.handshake_since = now;
+        }
+        match login.advance(answer, &mut self.shared.client, broker, now) {
+            Ok(LoginProgress::Pending) => self.login = Some(login),
+            Ok(LoginProgress::Authenticated) => self.tune(out),
+            Ok(LoginProgress::Open) => self.send_open_ok(out),
+            Err(LoginFailure::Vhost(error) | LoginFailure::Admission(error)) => {
+                self.put_close(&ConnectionError::Refused(error.into()), CONNECTION_OPEN, now, out);
             }
-            Err(error) => self.login_refused(claimed, error.to_string(), mechanism, now, out),
+            Err(failure) => self.login_refused(&failure, now, out),
         }
     }
 
     /// Ends a failed login. Only clients with the `authentication_failure_close` capability get
     /// connection.close; for others the socket closes silently.
-    fn login_refused(
-        &mut self,
-        user: &str,
-        reason: String,
-        mechanism: Mechanism,
-        now: Timestamp,
-        out: &mut Output,
-    ) {
-        self.set_end(ConnectionEnd::LoginRefused { user: user.to_owned(), reason });
-        if self.shared.capabilities.authentication_failure_close {
+    fn login_refused(&mut self, failure: &LoginFailure, now: Timestamp, out: &mut Output) {
+        self.core.set_end(failure.to_end());
+        if let Some(mechanism) = Mechanism::parse(self.core.mechanism)
+            && self.shared.capabilities.authentication_failure_close
+        {
             let error = ConnectionError::Refused(ErrorReply::login_refused(mechanism));
             self.put_close(&error, (0, 0), now, out);
         } else {
@@ -180,7 +147,15 @@ impl Connection {
         self.shared.frame_max = method.frame_max;
         self.shared.channel_max = method.channel_max;
         self.splitter.set_frame_max(method.frame_max);
-        self.heartbeat.start(method.heartbeat, now);
+        // rabbitmq: heartbeats
+        let interval_ms = u32::from(method.heartbeat) * 1000;
+        let timeouts = IdleTimeouts {
+            heartbeat_s: method.heartbeat,
+            receive_ms: interval_ms * MISSED_HEARTBEATS_MAX,
+            send_ms: interval_ms / 2,
+            paused_send_ms: PAUSED_HEARTBEAT_MS,
+        };
+        self.core.idle = IdleTimer::new(timeouts, now);
         self.phase = Phase::Opening;
     }
 
@@ -192,60 +167,18 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        let vhost: Arc<str> = Arc::from(method.virtual_host.as_str());
-        if broker.topology().vhost(&vhost).is_none() {
-            return self.open_refused(BrokerError::VhostNotFound(vhost), now, out);
-        }
-        self.shared.client.vhost = vhost.clone();
-        let user = self.shared.client.user_name.clone();
+        self.login = Some(Box::new(Login::open(Arc::from(method.virtual_host.as_str()))));
         self.phase = Phase::Admitting;
-        if let Some(answer) = broker.call(self.shared.client.key(), Call::Open { vhost, user }) {
-            self.on_open_answer(answer, now, broker, out);
-        }
+        self.advance_login(None, now, broker, out);
     }
 
-    /// Completes connection.open. As in RabbitMQ, vhost access is checked after the connection
-    /// limits.
-    pub(crate) fn on_open_answer<B: Broker>(
-        &mut self,
-        answer: Answer,
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) {
-        match answer {
-            Answer::Opened(Ok(())) => self.check_vhost_access(now, broker, out),
-            Answer::Opened(Err(error)) => self.open_refused(error, now, out),
-            _ => {}
-        }
-    }
-
-    /// Opens the vhost if the user has access to it, which an external backend may decide later.
-    pub(crate) fn check_vhost_access<B: Broker>(
-        &mut self,
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) {
-        let client = &mut self.shared.client;
-        let permitted = Access::new(client, &broker.topology()).check_vhost();
-        if let Err(error) = permitted {
-            return match client.inquire(client.key(), broker) {
-                Some(inquiry) => self.await_backend(BackendWait::Vhost(inquiry), now, broker, out),
-                None => self.open_refused(error, now, out),
-            };
-        }
-        client.end_inquiry(now);
+    fn send_open_ok(&mut self, out: &mut Output) {
         self.phase = Phase::Running;
         if self.shared.capabilities.is_link {
             leveret_codec::put_description(out.buf(), 0, &[]);
         }
         let ok = connection::AMQPMethod::OpenOk(connection::OpenOk {});
         put_method(out.buf(), 0, &AMQPClass::Connection(ok));
-    }
-
-    fn open_refused(&mut self, error: BrokerError, now: Timestamp, out: &mut Output) {
-        self.put_close(&ConnectionError::Refused(error.into()), CONNECTION_OPEN, now, out);
     }
 }
 

@@ -22,7 +22,10 @@ pub(crate) const UNREAD_RETURNS_BYTES_MAX: usize = UNREAD_REPLIES_BYTES_MAX;
 
 /// The interval in milliseconds of the heartbeats sent to a client that disabled heartbeats, while
 /// its socket is not read. They detect a dead client, and release its resources, within a minute.
-pub const PAUSED_HEARTBEAT_MS: u64 = 15_000;
+pub const PAUSED_HEARTBEAT_MS: u64 = leveret_frontend::limits::PAUSED_HEARTBEAT_MS as u64;
+
+/// The heartbeat intervals after which a silent client is closed. RabbitMQ takes two to three.
+pub(crate) const MISSED_HEARTBEATS_MAX: u32 = 3;
 
 /// The default maximum frame size before tuning, as in RabbitMQ 4.1 and later. It fits passwords
 /// and client properties, and bounds the memory that an unauthenticated peer can use.

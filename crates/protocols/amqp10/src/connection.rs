@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Close, Frame, FrameKind, Transfer, descriptor_code, put_heartbeat};
-use leveret_frontend::subscriber::{Input, SubscribeContext, Subscriber};
+use leveret_frontend::connection::{Expiry, IdleTimeouts, IdleTimer};
+use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
+use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
     ConnectionEnd, ConnectionInfo, ConnectionState, Container, ErrorReply, Event, Notice, Output,
@@ -19,7 +21,6 @@ use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topolog
 use crate::desk::{Desk, Wake};
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
-use crate::idle::IdleTimers;
 use crate::late_login::LateLogin;
 use crate::limits::{ALARM_GRACE_BYTES, CLOSE_WAIT_MS};
 use crate::sessions::Sessions;
@@ -42,15 +43,10 @@ struct Control {
     late_login: Option<Box<LateLogin>>,
     /// Set from the first request in the dialect of Service Bus on.
     desk: Option<Box<Desk>>,
-    idle: IdleTimers,
     name: &'static str,
     /// The bytes of transfers since the current alarm was raised.
     alarm_bytes: usize,
-    /// Whether the node has stopped reading the socket.
-    is_input_paused: bool,
-    connected_at: Timestamp,
     delivery_time: Timestamp,
-    end: ConnectionEnd,
 }
 
 #[derive(Debug)]
@@ -92,8 +88,8 @@ impl Connection {
         cx.shared.client.flush_settles(cx.broker);
         cx.shared.inbound.release();
         cx.shared.outbound.release();
-        let is_paused = control.is_held_back(cx.shared) || cx.out.has_too_many_responses();
-        control.idle.set_paused(is_paused, now);
+        let wants_read = control.wants_read(cx.shared);
+        cx.shared.core.track_backpressure(wants_read, cx.out, now);
     }
 }
 
@@ -124,10 +120,7 @@ impl Control {
                 self.late_login = None;
                 self.sessions.count_early(cx)
             }
-            Err((fault, end)) => {
-                end.into_iter().for_each(|end| self.set_end(end));
-                Err(fault)
-            }
+            Err(fault) => Err(fault),
         };
         if let Some(desk) = &mut self.desk {
             // An SDK reports the response to its token, and takes a mere close for an outage.
@@ -188,17 +181,13 @@ impl Control {
                 shared.undecided.is_none()
                     && !self.late_login.as_ref().is_some_and(|login| login.is_running())
                     && !self.sessions.is_waiting()
-                    && !shared.alarm.is_blocked()
+                    && !shared.core.alarm.is_blocked()
                     && !shared.client.has_too_many_unconfirmed()
             }
             Phase::Handshake(handshake, _) => handshake.wants_input(),
             Phase::Closing(_) | Phase::Refused(_) => true,
             Phase::Leaving | Phase::Closed => false,
         }
-    }
-
-    fn is_held_back(&self, shared: &Shared) -> bool {
-        self.is_input_paused || !self.wants_read(shared)
     }
 
     /// Processes input as far as possible, and returns the number of bytes consumed.
@@ -251,10 +240,10 @@ impl Control {
         }
         match descriptor_code(frame.body)? {
             Close::CODE => return self.on_close(&Close::decode(frame.body)?.0, cx),
-            Transfer::CODE if !cx.shared.alarm.is_clear() => {
+            Transfer::CODE if !cx.shared.core.alarm.is_clear() => {
                 self.alarm_bytes += frame.body.len();
                 if self.alarm_bytes > ALARM_GRACE_BYTES {
-                    cx.shared.alarm.on_publish();
+                    cx.shared.core.alarm.on_publish();
                 }
             }
             _ => {}
@@ -268,7 +257,7 @@ impl Control {
         let text =
             close.error.map_or("close", |error| error.description.unwrap_or(error.condition));
         let text = text[..text.floor_char_boundary(u8::MAX.into())].to_owned();
-        self.set_end(ConnectionEnd::ByClient { code: 200, text });
+        cx.shared.core.set_end(ConnectionEnd::ByClient { code: 200, text });
         self.close_sessions(false, cx);
         self.phase = Phase::Leaving;
         let client = &mut cx.shared.client;
@@ -315,8 +304,14 @@ impl Control {
         if let Err(refusal) = handshake.advance(answer, cx) {
             self.refuse(refusal, cx);
         } else if matches!(**handshake, Handshake::Done) {
-            let receive_ms = u64::from(cx.shared.config.heartbeat) * 1000;
-            self.idle = IdleTimers::new(cx.shared.terms.idle_ms.into(), receive_ms, cx.now);
+            // spec: 2.4.5. An empty frame counts as output, so the longest silence is two checks.
+            let timeouts = IdleTimeouts {
+                heartbeat_s: cx.shared.config.heartbeat,
+                receive_ms: u32::from(cx.shared.config.heartbeat) * 1000,
+                send_ms: cx.shared.terms.idle_ms / 4,
+                paused_send_ms: PAUSED_HEARTBEAT_MS / 2,
+            };
+            cx.shared.core.idle = IdleTimer::new(timeouts, cx.now);
             self.phase = Phase::Running;
             if cx.shared.terms.is_login_late {
                 let deadline = cx.now.plus(cx.shared.config.handshake_timeout_ms);
@@ -331,7 +326,7 @@ impl Control {
             Refusal::Silently(end) => (end, Phase::Refused(cx.now.plus(CLOSE_WAIT_MS))),
             Refusal::Explained(fault) => return self.put_close(&fault, cx),
         };
-        self.set_end(end);
+        cx.shared.core.set_end(end);
         self.phase = phase;
     }
 
@@ -346,10 +341,8 @@ impl Control {
             | Event::Reply { channel, .. } => *channel,
             Event::Close { code, text } => return Err(ErrorReply::new(*code, text).into()),
             Event::Alarm(reason) => {
-                if let Some(reason) = reason {
-                    cx.shared.alarm.raise(Arc::clone(reason));
-                } else {
-                    cx.shared.alarm.clear();
+                cx.shared.core.on_alarm(reason.clone());
+                if reason.is_none() {
                     self.alarm_bytes = 0;
                 }
                 self.sessions.mark_all();
@@ -395,40 +388,40 @@ impl Control {
     }
 
     fn tick_running<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        let (now, is_held_back) = (cx.now, self.is_held_back(cx.shared));
-        self.idle.set_paused(is_held_back || cx.out.has_too_many_responses(), now);
-        if self.idle.has_timed_out(now) {
-            let seconds = cx.shared.config.heartbeat;
-            self.set_end(ConnectionEnd::HeartbeatTimeout { seconds });
-            let text = format!("no frame received from the client within {seconds} s");
-            self.put_close(&Fault::connection(RESOURCE_LIMIT_EXCEEDED, text), cx);
-            self.phase = Phase::Closed;
-            return Ok(());
+        let (now, wants_read) = (cx.now, self.wants_read(cx.shared));
+        let input = cx.shared.core.track_backpressure(wants_read, cx.out, now);
+        let due = match cx.shared.core.tick(&mut cx.shared.client, cx.out, now) {
+            Ok(due) => due,
+            Err(Expiry::Idle) => {
+                let seconds = cx.shared.config.heartbeat;
+                let text = format!("no frame received from the client within {seconds} s");
+                self.put_close(&Fault::connection(RESOURCE_LIMIT_EXCEEDED, text), cx);
+                self.phase = Phase::Closed;
+                return Ok(());
+            }
+            Err(Expiry::Token) => {
+                return Err(Fault::connection(UNAUTHORIZED_ACCESS, "credential expired"));
+            }
+        };
+        if due.heartbeat {
+            put_heartbeat(cx.out.buf());
         }
-        if cx.shared.client.token_deadline().is_some_and(|at| now >= at) {
-            return Err(Fault::connection(UNAUTHORIZED_ACCESS, "credential expired"));
+        if due.clear_routes {
+            self.sessions.iter_mut().for_each(|session| session.clear_routes());
         }
         if let Some(login) = &mut self.late_login
             && login.deadline().is_some_and(|at| now >= at)
         {
-            login.time_out(cx.shared)?;
+            login.time_out(cx)?;
             self.advance_login(None, cx)?;
         }
-        self.sessions.check_expiries(cx)?;
-        if self.idle.take_beat(now, cx.out.total()) {
-            put_heartbeat(cx.out.buf());
+        let check = cx.shared.consumers.deadline().take_if_due(input, now);
+        if cx.shared.bus.as_mut().is_some_and(|bus| bus.tokens.expire(now) || check.is_some()) {
+            self.sessions.check_expiries(cx)?;
         }
-        if cx.shared.client.expire_decisions(now) {
-            self.sessions.iter_mut().for_each(|session| session.clear_routes());
-        }
-        let input = if is_held_back { Input::HeldBack } else { Input::Processed };
-        if cx.shared.consumers.take_visibility_timeout(now, input) {
-            self.sessions.iter_mut().for_each(|it| it.check_visibility_timeouts(input, cx));
-            self.desk.iter_mut().for_each(|it| it.locks.check_visibility_timeouts(input, cx));
-        }
-        if cx.shared.consumers.take_ack_timeout(now) {
-            self.sessions.iter_mut().for_each(|session| session.check_ack_timeouts(cx));
-            self.desk.iter_mut().for_each(|desk| desk.locks.check_ack_timeouts(cx));
+        if let Some(input) = check {
+            self.sessions.check_timeouts(input, cx);
+            self.desk.iter_mut().for_each(|desk| desk.locks.check_timeouts(input, cx));
         }
         self.sessions.tick(cx)
     }
@@ -446,46 +439,30 @@ impl Control {
     }
 
     fn put_close<B: Broker>(&mut self, fault: &Fault, cx: &mut Context<'_, B>) {
-        self.set_end(fault.to_end());
+        cx.shared.core.set_end(fault.to_end());
         self.close_sessions(true, cx);
         Close { error: Some(fault.to_error()) }.put(cx.out.buf(), 0);
         self.phase = Phase::Closing(cx.now.plus(CLOSE_WAIT_MS));
-    }
-
-    fn set_end(&mut self, end: ConnectionEnd) {
-        if self.end == ConnectionEnd::Open {
-            self.end = end;
-        }
     }
 
     fn state(&self, shared: &Shared) -> ConnectionState {
         match &self.phase {
             Phase::Handshake(handshake, _) => handshake.state(),
             Phase::Running if self.late_login.is_some() => ConnectionState::Opening,
-            Phase::Running => shared.alarm.connection_state(),
+            Phase::Running => shared.core.alarm.connection_state(),
             Phase::Leaving | Phase::Closing(_) | Phase::Refused(_) => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
     }
 
     fn info(&self, shared: &Shared) -> ConnectionInfo {
-        let Shared { client, terms, config, .. } = shared;
-        let name = terms.client_properties.get("connection_name").and_then(|it| it.as_str());
+        let properties = shared.terms.client_properties.clone();
         ConnectionInfo {
-            id: client.id,
-            peer: client.peer.address.clone(),
-            user: client.user_name.clone(),
-            vhost: client.vhost.clone(),
-            mechanism: terms.mechanism,
-            client_properties: terms.client_properties.clone(),
-            user_provided_name: name.map(str::to_owned),
-            state: self.state(shared),
             channel_max: shared.sessions_max() - 1,
             frame_max: shared.frame_max(),
-            heartbeat: config.heartbeat,
+            heartbeat: shared.config.heartbeat,
             channels: self.sessions.len(),
-            connected_at: self.connected_at,
-            counters: client.counters(),
+            ..shared.core.info(&shared.client, self.state(shared), properties)
         }
     }
 }
@@ -512,15 +489,11 @@ impl Protocol for Connection {
             sessions: Sessions::default(),
             late_login: None,
             desk: None,
-            idle: IdleTimers::default(),
             name: Self::NAME,
             alarm_bytes: 0,
-            is_input_paused: false,
-            connected_at: now,
             delivery_time: now,
-            end: ConnectionEnd::Open,
         };
-        Self { shared: Shared::new(ClientState::new(id, peer), config), control }
+        Self { shared: Shared::new(ClientState::new(id, peer), config, now), control }
     }
 
     fn receive<B: Broker>(
@@ -531,8 +504,7 @@ impl Protocol for Connection {
         out: &mut Output,
     ) -> usize {
         let mut n_used = 0;
-        self.control.is_input_paused = false;
-        self.control.idle.note_input(now);
+        self.shared.core.note_input(now);
         self.turn(now, broker, out, |control, cx| {
             n_used = control.receive(input, cx);
             Ok(())
@@ -562,7 +534,7 @@ impl Protocol for Connection {
         if matches!(self.control.phase, Phase::Running) {
             self.turn(now, broker, out, Control::tick_running);
         } else if self.next_deadline().is_some_and(|at| now >= at) {
-            self.control.set_end(ConnectionEnd::HandshakeTimeout);
+            self.shared.core.set_end(ConnectionEnd::HandshakeTimeout);
             self.control.phase = Phase::Closed;
         }
     }
@@ -600,9 +572,7 @@ impl Protocol for Connection {
     }
 
     fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
-        let was_silent = self.shared.client.counters.bytes_received == 0;
-        let end = if was_silent { ConnectionEnd::HealthCheck } else { ConnectionEnd::SocketLost };
-        self.control.set_end(end);
+        self.shared.core.note_closed(&self.shared.client);
         self.control.phase = Phase::Closed;
         self.turn(now, broker, &mut Output::new(), |control, cx| {
             control.close_sessions(true, cx);
@@ -624,7 +594,7 @@ impl Protocol for Connection {
 
     fn set_input_paused(&mut self, paused: bool) {
         // The node's answer includes the connection's own pauses, which may end before the next.
-        self.control.is_input_paused = paused && self.wants_read();
+        self.shared.core.set_input_paused(paused && self.wants_read());
     }
 
     fn is_closed(&self) -> bool {
@@ -632,15 +602,14 @@ impl Protocol for Connection {
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        let Shared { client, consumers, .. } = &self.shared;
+        let Shared { client, core, consumers, bus, .. } = &self.shared;
         match &self.control.phase {
             Phase::Running => {
-                let access = [client.token_deadline(), client.decisions_deadline()];
-                let timers = [self.control.idle.next_deadline(), consumers.next_deadline()];
                 let login = self.control.late_login.as_ref().and_then(|login| login.deadline());
-                let bus = self.shared.bus.as_ref().and_then(|bus| bus.next_deadline());
-                let links = self.control.sessions.next_deadline(&self.shared);
-                access.into_iter().chain(timers).chain([login, bus, links]).flatten().min()
+                let tokens = bus.as_ref().and_then(|bus| bus.tokens.next_expiry());
+                let shared = [core.next_deadline(client), consumers.next_deadline()];
+                let own = [login, tokens, self.control.sessions.next_deadline()];
+                shared.into_iter().chain(own).flatten().min()
             }
             // A backend has its own timeout.
             Phase::Handshake(handshake, until) => handshake.wants_input().then_some(*until),
@@ -654,7 +623,7 @@ impl Protocol for Connection {
     }
 
     fn end(&self) -> ConnectionEnd {
-        self.control.end.clone()
+        self.shared.core.end()
     }
 
     fn counters(&self) -> ConnectionCounters {

@@ -18,7 +18,8 @@ mod rules;
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_amqp10::condition::UNAUTHORIZED_ACCESS;
-use leveret_frontend::{Answer, Broker, ChannelStats, ClientState, Deferred, Unstored};
+use leveret_frontend::connection::Operations;
+use leveret_frontend::{Answer, Broker, ChannelStats, ClientState, Unstored};
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::{ChannelKey, Confirm};
 
@@ -49,7 +50,7 @@ struct Task {
 #[derive(Debug)]
 enum State {
     /// An authentication backend decides on a permission. The request then starts again.
-    Undecided(Deferred<()>),
+    Undecided(Operations),
     Started(Wait),
 }
 
@@ -72,7 +73,7 @@ impl Desk {
         let inbox = cx.shared.bus.as_mut().map(|bus| std::mem::take(&mut bus.inbox));
         for request in inbox.into_iter().flatten() {
             let key = cx.shared.next_key(request.link.number - 1);
-            self.start(key, request, sessions, cx);
+            self.start(key, request, Operations::default(), sessions, cx);
         }
         while let Some(serial) = self.confirmed.pop_first() {
             if let Some(key) = self.tasks.get(&serial).map(|task| task.key) {
@@ -85,22 +86,22 @@ impl Desk {
         &mut self,
         key: ChannelKey,
         request: Request,
+        mut operations: Operations,
         sessions: &mut Sessions,
         cx: &mut Context<'_, B>,
     ) {
-        let step = loop {
+        while operations.poll() {
             let step = self.operation(key, sessions, cx).start(&request);
+            // Any other error may follow an effect.
             let is_refused = step.as_ref().is_err_and(|it| it.condition == UNAUTHORIZED_ACCESS);
-            let inquiry = is_refused.then(|| cx.shared.client.inquire(key, cx.broker)).flatten();
-            let Some(mut inquiry) = inquiry else { break step };
-            if inquiry.poll().is_none() {
-                let state = State::Undecided(inquiry);
-                self.tasks.insert(key.incarnation, Task { key, request, state });
-                return;
+            let client = &mut cx.shared.client;
+            if !(is_refused && operations.must_repeat(&step, key, client, cx.broker, cx.now)) {
+                operations.finish(client, cx.now);
+                return self.follow(key, request, step, sessions, cx);
             }
-        };
-        cx.shared.client.end_inquiry(cx.now);
-        self.follow(key, request, step, sessions, cx);
+        }
+        let state = State::Undecided(operations);
+        self.tasks.insert(key.incarnation, Task { key, request, state });
     }
 
     /// Continues a request, unless an earlier error has ended it.
@@ -111,14 +112,9 @@ impl Desk {
         sessions: &mut Sessions,
         cx: &mut Context<'_, B>,
     ) {
-        let Some(mut task) = self.tasks.remove(&key.incarnation) else { return };
-        if let State::Undecided(inquiry) = &mut task.state
-            && inquiry.poll().is_some()
-        {
-            return self.start(key, task.request, sessions, cx);
-        }
+        let Some(task) = self.tasks.remove(&key.incarnation) else { return };
         match task.state {
-            State::Undecided(_) => _ = self.tasks.insert(key.incarnation, task),
+            State::Undecided(operations) => self.start(key, task.request, operations, sessions, cx),
             State::Started(wait) => {
                 let step = self.operation(key, sessions, cx).resume(wait, wake);
                 self.follow(key, task.request, step, sessions, cx);

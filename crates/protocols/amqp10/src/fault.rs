@@ -2,8 +2,8 @@
 
 use leveret_amqp10::condition::{
     CONNECTION_FORCED, DECODE_ERROR, FRAMING_ERROR, INTERNAL_ERROR, NOT_ALLOWED, NOT_FOUND,
-    NOT_IMPLEMENTED, PRECONDITION_FAILED, RESOURCE_LIMIT_EXCEEDED, RESOURCE_LOCKED,
-    UNAUTHORIZED_ACCESS,
+    NOT_IMPLEMENTED, PRECONDITION_FAILED, RESOURCE_DELETED, RESOURCE_LIMIT_EXCEEDED,
+    RESOURCE_LOCKED, UNAUTHORIZED_ACCESS,
 };
 use leveret_amqp10::{DecodeError, Error};
 use leveret_codec::ReplyCode;
@@ -60,6 +60,10 @@ impl Fault {
 
     pub(crate) fn connection(condition: &'static str, description: impl Into<String>) -> Box<Self> {
         Self::link(condition, description).ending(Scope::Connection)
+    }
+
+    pub(crate) fn queue_deleted() -> Box<Self> {
+        Self::link(RESOURCE_DELETED, "the queue has been deleted")
     }
 
     pub(crate) fn ending(mut self: Box<Self>, scope: Scope) -> Box<Self> {

@@ -1,5 +1,5 @@
-//! The steps from the protocol header to the broker's `open`: SASL, the client's limits, the vhost
-//! and the connection limits.
+//! The steps from the protocol header to the broker's `open`: SASL, the client's limits and the
+//! vhost.
 // spec: 2.2, 2.4.1 and 5.3
 
 use std::sync::Arc;
@@ -9,17 +9,11 @@ use leveret_amqp10::{
     FRAME_BYTES_MIN, Frame, FrameKind, MapBuf, Open, ProtocolHeader, Sasl, SaslChallenge,
     SaslMechanisms, SaslOutcome, Symbols, to_table,
 };
-use leveret_codec::TableView;
-use leveret_frontend::{
-    Access, Answer, Broker, Call, ConnectionEnd, ConnectionState, Deferred, ErrorReply, Mechanism,
-    Output,
-};
-use leveret_model::BrokerError;
-use leveret_model::auth::{Credentials, LoginRequest, LoginResult};
+use leveret_frontend::connection::{Login, LoginCredentials, LoginFailure, LoginProgress, sasl};
+use leveret_frontend::{Answer, Broker, ConnectionEnd, ConnectionState, Mechanism, Output};
 
 use crate::fault::{Fault, Handled};
 use crate::limits::{IDLE_TIMEOUT_MS_MIN, INITIAL_FRAME_MAX};
-use crate::settings::Login;
 use crate::shared::{Context, Shared};
 
 const ANONYMOUS: &str = "ANONYMOUS";
@@ -34,17 +28,12 @@ pub(crate) enum Handshake {
     SaslInit,
     /// The client has left out the initial response of its mechanism.
     SaslResponse,
-    /// The client has named a user; the password is empty for a certificate.
-    Claimed(Login),
-    Authenticating(String, Deferred<LoginResult>),
+    /// The client has named a user.
+    Claimed(LoginCredentials),
+    Authenticating(Login),
     AmqpHeader,
     Open,
-    /// The client has named this vhost.
-    Requested(Arc<str>),
-    /// The node checks the connection limits.
-    Admitting,
-    /// An external backend decides on the vhost.
-    Authorizing(Deferred<()>),
+    Opening(Login),
     Done,
 }
 
@@ -71,9 +60,7 @@ impl Handshake {
     pub(crate) fn state(&self) -> ConnectionState {
         match self {
             Self::AmqpHeader | Self::Open => ConnectionState::Tuning,
-            Self::Requested(_) | Self::Admitting | Self::Authorizing(_) | Self::Done => {
-                ConnectionState::Opening
-            }
+            Self::Opening(_) | Self::Done => ConnectionState::Opening,
             _ => ConnectionState::Starting,
         }
     }
@@ -110,7 +97,7 @@ impl Handshake {
                     put_open(cx.shared, cx.out);
                     Self::Done
                 } else {
-                    Self::Requested(vhost)
+                    Self::Opening(Login::open(vhost))
                 };
             }
             (Self::SaslInit | Self::SaslResponse, FrameKind::Sasl) => {
@@ -161,13 +148,13 @@ impl Handshake {
             (Self::SaslInit, Sasl::Init(init)) => {
                 let offered = mechanisms(shared).into_iter().find(|it| *it == init.mechanism);
                 let unknown = || refuse_login("", "the SASL mechanism is not offered", out);
-                shared.terms.mechanism = offered.ok_or_else(unknown)?;
+                shared.core.mechanism = offered.ok_or_else(unknown)?;
                 init.initial_response
             }
             (Self::SaslResponse, Sasl::Response(it)) => Some(it.response),
             _ => return Err(invalid("a SASL frame is out of order")),
         };
-        let login = match (Mechanism::parse(shared.terms.mechanism), response) {
+        let login = match (Mechanism::parse(shared.core.mechanism), response) {
             (None, _) if shared.settings.service_bus.is_some() => {
                 shared.terms.is_login_late = true;
                 SaslOutcome { code: SaslOutcome::OK, additional_data: None }.put(out.buf());
@@ -175,18 +162,13 @@ impl Handshake {
                 return Ok(());
             }
             (None, _) => shared.settings.anonymous_login.clone(),
-            (Some(Mechanism::External), _) => shared
-                .client
-                .peer
-                .certificate_name
-                .as_ref()
-                .and_then(|it| login(it.as_bytes(), b"")),
-            (Some(Mechanism::Plain), Some(response)) => plain(response),
-            (Some(Mechanism::AmqPlain), Some(response)) => amqplain(response),
-            (Some(_), None) => {
+            (Some(Mechanism::Plain | Mechanism::AmqPlain), None) => {
                 SaslChallenge::default().put(out.buf());
                 *self = Self::SaslResponse;
                 return Ok(());
+            }
+            (Some(mechanism), response) => {
+                sasl::parse(mechanism, response.unwrap_or_default(), &shared.client.peer)
             }
         };
         let malformed = || refuse_login("", "the SASL response is invalid", out);
@@ -197,107 +179,44 @@ impl Handshake {
     /// Runs the steps that need no input, as far as the node and the backends have answered.
     pub(crate) fn advance<B: Broker>(
         &mut self,
-        mut answer: Option<Answer>,
+        answer: Option<Answer>,
         cx: &mut Context<'_, B>,
     ) -> Result<(), Refusal> {
-        loop {
-            let Shared { client, terms, bus, .. } = &mut *cx.shared;
-            *self = match (&mut *self, answer.take()) {
-                (Self::Claimed(Login { user, password }), _) => {
-                    let mut request: LoginRequest<'_> = client.peer.log_in(user, password);
-                    // A token is verified already, as a certificate is.
-                    if terms.mechanism == Mechanism::External.name() || bus.is_some() {
-                        request.proof = Credentials::Certificate;
-                    }
-                    let result = cx.broker.authenticate(&request, cx.now);
-                    let result = Deferred::new(result, cx.broker.waker(client.key()));
-                    Self::Authenticating(std::mem::take(user), result)
-                }
-                (Self::Authenticating(name, result), _) => {
-                    let Some(result) = result.poll() else { return Ok(()) };
-                    let vhost = terms.late_vhost.take();
-                    client.set_user(result.map_err(|error| match vhost {
-                        Some(_) => login_refused(name, &error.to_string()),
-                        None => refuse_login(name, &error.to_string(), cx.out),
-                    })?);
-                    vhost.map_or_else(
-                        || {
-                            let code = SaslOutcome::OK;
-                            SaslOutcome { code, additional_data: None }.put(cx.out.buf());
-                            Self::AmqpHeader
-                        },
-                        Self::Requested,
-                    )
-                }
-                (Self::Requested(vhost), _) => {
-                    if cx.broker.topology().vhost(vhost).is_none() {
-                        return Err(refuse_vhost(BrokerError::VhostNotFound(Arc::clone(vhost))));
-                    }
-                    client.vhost = Arc::clone(vhost);
-                    let call =
-                        Call::Open { vhost: Arc::clone(vhost), user: client.user_name.clone() };
-                    answer = cx.broker.call(client.key(), call);
-                    Self::Admitting
-                }
-                (Self::Admitting, Some(Answer::Opened(result))) => {
-                    result.map_err(refuse_vhost)?;
-                    Self::check_vhost(cx)?
-                }
-                (Self::Authorizing(inquiry), _) => match inquiry.poll() {
-                    Some(()) => Self::check_vhost(cx)?,
-                    None => return Ok(()),
-                },
-                _ => return Ok(()),
-            };
-        }
-    }
-
-    fn check_vhost<B: Broker>(cx: &mut Context<'_, B>) -> Result<Self, Refusal> {
         let client = &mut cx.shared.client;
-        let permitted = Access::new(client, &cx.broker.topology()).check_vhost();
-        if let Err(error) = permitted {
-            let inquiry = client.inquire(client.key(), cx.broker);
-            return inquiry.map(Self::Authorizing).ok_or_else(|| refuse_vhost(error));
+        if let Self::Claimed(credentials) = self {
+            let login = Login::start(credentials.clone(), None, client, cx.broker, cx.now);
+            *self = Self::Authenticating(login);
         }
-        client.end_inquiry(cx.now);
-        if !cx.shared.terms.is_login_late {
-            put_open(cx.shared, cx.out);
+        let (Self::Authenticating(login) | Self::Opening(login)) = self else { return Ok(()) };
+        match login.advance(answer, client, cx.broker, cx.now) {
+            Ok(LoginProgress::Pending) => {}
+            Ok(LoginProgress::Authenticated) => {
+                SaslOutcome { code: SaslOutcome::OK, additional_data: None }.put(cx.out.buf());
+                *self = Self::AmqpHeader;
+            }
+            Ok(LoginProgress::Open) => {
+                put_open(cx.shared, cx.out);
+                *self = Self::Done;
+            }
+            Err(LoginFailure::Credentials { user, reason }) => {
+                return Err(refuse_login(&user, &reason, cx.out));
+            }
+            Err(failure) => return Err(Refusal::Silently(failure.to_end())),
         }
-        Ok(Self::Done)
+        Ok(())
     }
 }
 
 fn mechanisms(shared: &Shared) -> Vec<&'static str> {
-    let has_external =
-        shared.settings.offers_external && shared.client.peer.certificate_name.is_some();
-    let usable = shared.config.mechanisms.iter();
-    let usable = usable.filter(|it| has_external || **it != Mechanism::External);
+    let usable = sasl::offered(&shared.config, &shared.client.peer);
+    let usable = usable.filter(|it| shared.settings.offers_external || *it != Mechanism::External);
     let anonymous: &[&str] = match (&shared.settings.service_bus, &shared.settings.anonymous_login)
     {
         (Some(_), _) => &[ANONYMOUS, TOKEN_FOLLOWS],
         (None, Some(_)) => &[ANONYMOUS],
         (None, None) => &[],
     };
-    usable.map(|it| it.name()).chain(anonymous.iter().copied()).collect()
-}
-
-/// Parses `identity\0user\0password`. The identity must be empty or the user.
-fn plain(response: &[u8]) -> Option<Login> {
-    let mut parts = response.split(|byte| *byte == 0);
-    let (identity, user, password) = (parts.next()?, parts.next()?, parts.next()?);
-    let is_valid = (identity.is_empty() || identity == user) && parts.next().is_none();
-    login(user, password).filter(|_| is_valid)
-}
-
-/// Parses the fields of a 0-9-1 table that include `LOGIN` and `PASSWORD`.
-fn amqplain(response: &[u8]) -> Option<Login> {
-    let table = TableView::new(response);
-    table.check().ok()?;
-    login(table.get("LOGIN")?.as_bytes()?, table.get("PASSWORD")?.as_bytes()?)
-}
-
-fn login(user: &[u8], password: &[u8]) -> Option<Login> {
-    Some(Login { user: str::from_utf8(user).ok()?.to_owned(), password: password.to_vec() })
+    usable.map(Mechanism::name).chain(anonymous.iter().copied()).collect()
 }
 
 /// Records the client's terms, and returns its vhost.
@@ -353,14 +272,5 @@ fn invalid(reason: impl std::fmt::Display) -> Refusal {
 
 fn refuse_login(user: &str, reason: &str, out: &mut Output) -> Refusal {
     SaslOutcome { code: SaslOutcome::AUTH, additional_data: None }.put(out.buf());
-    login_refused(user, reason)
-}
-
-fn login_refused(user: &str, reason: &str) -> Refusal {
     Refusal::Now(ConnectionEnd::LoginRefused { user: user.to_owned(), reason: reason.to_owned() })
-}
-
-fn refuse_vhost(error: BrokerError) -> Refusal {
-    let ErrorReply { code, text } = error.into();
-    Refusal::Silently(ConnectionEnd::ByServer { code, text })
 }

@@ -1,22 +1,18 @@
 //! The operations of an attach or of a management request, which may wait for the node or for an
 //! authentication backend. Only their own link waits with them.
-//!
-//! *Invariant:* an operation checks permissions before it has any effect, so it can be repeated
-//! once a backend has decided.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
-use leveret_frontend::declarer::{Step, TopologyReply, TopologyRequest};
+use leveret_frontend::connection::{Operations, TokenRenewal};
+use leveret_frontend::declarer::{Binding, Step, TopologyReply, TopologyRequest};
 use leveret_frontend::subscriber::{CreditSubscriber, Subscription};
 use leveret_frontend::{
-    Access, Answer, Broker, Call, ChannelStats, Declarer, Deferred, ErrorReply, REPLY_PREFIX,
-    Request,
+    Access, Answer, Broker, Call, ChannelStats, Declarer, ErrorReply, REPLY_PREFIX, Request,
 };
-use leveret_model::auth::LoginResult;
 use leveret_model::{
-    BrokerError, ChannelKey, Permission, QueueDeclare, QueueKind, QueueMeta, ResourceName, User,
+    BrokerError, ChannelKey, Permission, QueueDeclare, QueueKind, QueueMeta, ResourceName,
 };
 
 use crate::shared::Context;
@@ -26,7 +22,9 @@ pub(crate) enum Op {
     Topology(TopologyRequest),
     /// Declares an exclusive classic queue with a name that the broker has chosen.
     DeclareTemporary(Arc<str>),
-    /// Reads the counts of a queue, even if it is exclusive to another connection.
+    /// Fails unless the user may see this binding.
+    CheckBinding(Binding),
+    /// Reads the counts of a queue that the user may see, even if it is exclusive to another connection.
     Count(String),
     /// Fails unless the user may publish to this exchange.
     CheckWrite(String),
@@ -69,8 +67,8 @@ pub(crate) struct Job {
     /// The first is the one in progress.
     ops: VecDeque<Op>,
     wait: Option<Wait>,
-    /// Whether a backend has been asked about the first operation.
-    has_inquired: bool,
+    /// The wait of the first operation for a backend's permissions.
+    operations: Operations,
     declarer: Declarer,
     pub(crate) results: Results,
 }
@@ -78,14 +76,13 @@ pub(crate) struct Job {
 #[derive(Debug)]
 enum Wait {
     Node,
-    Permission(Deferred<()>),
-    Login(Deferred<LoginResult>),
+    Token(TokenRenewal),
 }
 
 impl Job {
     pub(crate) fn new(key: ChannelKey, handle: u32, ops: Vec<Op>) -> Self {
-        let (declarer, results) = Default::default();
-        Self { key, handle, ops: ops.into(), wait: None, has_inquired: false, declarer, results }
+        let (operations, declarer, results) = Default::default();
+        Self { key, handle, ops: ops.into(), wait: None, operations, declarer, results }
     }
 
     /// Runs the operations as far as possible, and returns whether all are complete. The first call
@@ -98,21 +95,18 @@ impl Job {
     ) -> Result<bool, ErrorReply> {
         while !self.ops.is_empty() {
             match &mut self.wait {
+                None if !self.operations.poll() => return Ok(false),
                 None => {
                     wake = self.start(stats, cx)?;
                     continue;
                 }
-                Some(Wait::Permission(inquiry)) => {
-                    if inquiry.poll().is_none() {
-                        return Ok(false);
+                Some(Wait::Token(renewal)) => {
+                    match renewal.poll(&mut cx.shared.client, cx.broker) {
+                        Some(Ok(())) => cx.shared.has_new_token = true,
+                        Some(Err(_)) => return Err(token_refused(&cx.shared.client.user_name)),
+                        None => return Ok(false),
                     }
-                    self.wait = None;
-                    continue;
                 }
-                Some(Wait::Login(login)) => match login.poll() {
-                    Some(result) => renew_token(result, cx)?,
-                    None => return Ok(false),
-                },
                 Some(Wait::Node) => match wake.take() {
                     None | Some(Wake::Answer(Answer::Noted)) => return Ok(false),
                     Some(wake) => self.complete(wake, stats, cx)?,
@@ -124,8 +118,8 @@ impl Job {
         Ok(true)
     }
 
-    /// Starts the first operation. Afterwards it is complete, or `wait` is set. Returns the node's
-    /// answer if that has come at once.
+    /// Starts the first operation. Afterwards it is complete or waits. Returns the node's answer
+    /// if that has come at once.
     fn start<B: Broker>(
         &mut self,
         stats: &mut ChannelStats,
@@ -133,14 +127,8 @@ impl Job {
     ) -> Result<Option<Wake>, ErrorReply> {
         let checked = self.check(stats, cx);
         let client = &mut cx.shared.client;
-        if checked.is_err()
-            && let Some(inquiry) = client.inquire(self.key, cx.broker)
-        {
-            (self.wait, self.has_inquired) = (Some(Wait::Permission(inquiry)), true);
+        if self.operations.must_repeat(&checked, self.key, client, cx.broker, cx.now) {
             return Ok(None);
-        }
-        if std::mem::take(&mut self.has_inquired) {
-            client.end_inquiry(cx.now);
         }
         if let Some(call) = checked? {
             self.wait = Some(Wait::Node);
@@ -169,9 +157,14 @@ impl Job {
             Op::DeclareTemporary(name) => return Ok(Some(declare_temporary(name, cx)?)),
             Op::Count(name) => {
                 let topology = cx.broker.topology();
-                let queue = Access::new(client, &topology).find_queue(name);
-                let queue = queue.ok_or_else(|| missing_queue(&client.vhost, name))?;
+                let access = Access::new(client, &topology);
+                access.check_queue_visible(name)?;
+                let queue =
+                    access.find_queue(name).ok_or_else(|| missing_queue(&client.vhost, name))?;
                 return Ok(Some(Call::Counts { queue: queue.id }));
+            }
+            Op::CheckBinding(binding) => {
+                Access::new(client, &cx.broker.topology()).check_binding_visible(binding)?;
             }
             Op::CheckWrite(name) => check_write(name, Access::new(client, &cx.broker.topology()))?,
             Op::CheckReply(token) => {
@@ -198,12 +191,9 @@ impl Job {
                 self.results.subscriber = Some(subscriber);
                 return Ok(Some(call));
             }
-            // rabbitmq: a password is not replaced
-            Op::RenewToken(_) if !client.user.as_deref().is_some_and(has_token) => {}
             Op::RenewToken(token) => {
-                let request = client.peer.log_in(&client.user_name, token);
-                let result = cx.broker.authenticate(&request, cx.now);
-                self.wait = Some(Wait::Login(Deferred::new(result, cx.broker.waker(self.key))));
+                let renewal = TokenRenewal::start(token, self.key, client, cx.broker, cx.now);
+                self.wait = renewal.map(Wait::Token);
             }
         }
         Ok(None)
@@ -278,22 +268,7 @@ fn check_write(exchange: &str, access: Access<'_>) -> Result<(), BrokerError> {
     }
 }
 
-/// Accepts a token of the same user that has access to the vhost.
-fn renew_token<B: Broker>(result: LoginResult, cx: &mut Context<'_, B>) -> Result<(), ErrorReply> {
-    let client = &mut cx.shared.client;
-    let is_valid = |user: &Arc<User>| {
-        has_token(user)
-            && user.name == client.user_name
-            && cx.broker.topology().check_vhost(user, &client.vhost).is_ok()
-    };
-    let Some(user) = result.ok().filter(is_valid) else {
-        let text = format!("the new token was refused for user '{}'", client.user_name);
-        return Err(ErrorReply::new(ReplyCode::ACCESS_REFUSED, &text));
-    };
-    (client.user, cx.shared.has_new_token) = (Some(user), true);
-    Ok(())
-}
-
-fn has_token(user: &User) -> bool {
-    user.grant.is_some() && user.decisions().is_none()
+fn token_refused(user: &str) -> ErrorReply {
+    let text = format!("the new token was refused for user '{user}'");
+    ErrorReply::new(ReplyCode::ACCESS_REFUSED, &text)
 }

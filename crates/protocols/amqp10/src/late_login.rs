@@ -8,37 +8,33 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Attach, Frame, descriptor_code};
-use leveret_frontend::{Answer, Broker, ConnectionEnd};
+use leveret_frontend::connection::{Login, LoginCredentials, LoginFailure, LoginProgress};
+use leveret_frontend::{Answer, Broker};
 use leveret_model::Timestamp;
 
 use crate::dialect::service_bus::{ServiceBus, is_token_link};
 use crate::fault::{Fault, Handled, explanation};
-use crate::handshake::{Handshake, Refusal};
 use crate::limits::{ANONYMOUS_BYTES_MAX, ANONYMOUS_FRAMES_MAX};
 use crate::link::address_of;
-use crate::settings::Login;
-use crate::shared::{Context, Shared};
+use crate::shared::Context;
 
 #[derive(Debug)]
 pub(crate) struct LateLogin {
     deadline: Timestamp,
     n_frames: usize,
     n_bytes: usize,
-    /// The steps from the claim of a user to the check of the vhost, once they have begun.
-    steps: Option<Handshake>,
+    /// `Some` once the user is named.
+    login: Option<Login>,
 }
-
-/// The reason for closing the connection, for the client and for the log.
-pub(crate) type Refused = (Box<Fault>, Option<ConnectionEnd>);
 
 impl LateLogin {
     pub(crate) fn new(deadline: Timestamp) -> Self {
-        Self { deadline, n_frames: 0, n_bytes: 0, steps: None }
+        Self { deadline, n_frames: 0, n_bytes: 0, login: None }
     }
 
     /// Returns whether the login has begun. No frame is processed meanwhile.
     pub(crate) fn is_running(&self) -> bool {
-        self.steps.is_some()
+        self.login.is_some()
     }
 
     /// Returns when [`Self::time_out`] is due. A backend has its own timeout.
@@ -64,7 +60,7 @@ impl LateLogin {
             return Ok(());
         }
         if !is_token_link(address_of(&Attach::decode(frame.body)?.0)) {
-            return self.claim_anonymous(cx.shared);
+            return self.claim_anonymous(cx);
         }
         let terms = &mut cx.shared.terms;
         (terms.dialect, terms.nonce) =
@@ -73,23 +69,25 @@ impl LateLogin {
         Ok(())
     }
 
-    pub(crate) fn time_out(&mut self, shared: &Shared) -> Handled {
-        if shared.bus.is_some() {
+    pub(crate) fn time_out<B: Broker>(&mut self, cx: &Context<'_, B>) -> Handled {
+        if cx.shared.bus.is_some() {
             return Err(Fault::connection(
                 UNAUTHORIZED_ACCESS,
                 "no valid token has arrived in time",
             ));
         }
-        self.claim_anonymous(shared)
+        self.claim_anonymous(cx)
     }
 
-    fn claim_anonymous(&mut self, shared: &Shared) -> Handled {
+    fn claim_anonymous<B: Broker>(&mut self, cx: &Context<'_, B>) -> Handled {
+        let shared = &*cx.shared;
         let text = "anonymous logins are off: log in with SASL, or put a token to $cbs";
         // A client that has skipped SASL has not asked for the anonymous login.
-        let has_asked = !shared.terms.mechanism.is_empty();
+        let has_asked = !shared.core.mechanism.is_empty();
         let login = shared.settings.anonymous_login.clone().filter(|_| has_asked);
         let login = login.ok_or_else(|| Fault::connection(UNAUTHORIZED_ACCESS, text))?;
-        self.steps = Some(Handshake::Claimed(login));
+        let vhost = shared.terms.late_vhost.clone();
+        self.login = Some(Login::start(login, vhost, &shared.client, cx.broker, cx.now));
         Ok(())
     }
 
@@ -99,30 +97,28 @@ impl LateLogin {
         &mut self,
         answer: Option<Answer>,
         cx: &mut Context<'_, B>,
-    ) -> Result<bool, Refused> {
-        if self.steps.is_none()
+    ) -> Handled<bool> {
+        let client = &mut cx.shared.client;
+        if self.login.is_none()
             && let Some((user, vhost)) = cx.shared.bus.as_ref().and_then(|bus| bus.tokens.owner())
         {
-            let login = Login { user: user.to_string(), password: Vec::new() };
-            cx.shared.terms.late_vhost = Some(Arc::clone(vhost));
-            self.steps = Some(Handshake::Claimed(login));
+            let (credentials, vhost) = (LoginCredentials::verified(user), Arc::clone(vhost));
+            self.login = Some(Login::start(credentials, Some(vhost), client, cx.broker, cx.now));
         }
-        let Some(steps) = &mut self.steps else { return Ok(false) };
-        steps.advance(answer, cx).map_err(explain)?;
-        Ok(matches!(steps, Handshake::Done))
+        let Some(login) = &mut self.login else { return Ok(false) };
+        let failure = match login.advance(answer, client, cx.broker, cx.now) {
+            Ok(progress) => return Ok(progress == LoginProgress::Open),
+            Err(failure) => failure,
+        };
+        cx.shared.core.set_end(failure.to_end());
+        Err(match failure {
+            LoginFailure::Credentials { .. } => {
+                let text = "the login was refused; the broker's log has the reason";
+                Fault::connection(UNAUTHORIZED_ACCESS, text)
+            }
+            LoginFailure::Vhost(error) | LoginFailure::Admission(error) => {
+                Fault::connection(UNAUTHORIZED_ACCESS, explanation(&error.into()))
+            }
+        })
     }
-}
-
-fn explain(refusal: Refusal) -> Refused {
-    let (text, end) = match refusal {
-        Refusal::Explained(fault) => return (fault, None),
-        Refusal::Silently(ConnectionEnd::ByServer { code, text }) => {
-            let reply = leveret_frontend::ErrorReply { code, text };
-            (explanation(&reply).to_owned(), ConnectionEnd::ByServer { code, text: reply.text })
-        }
-        Refusal::Now(end) | Refusal::Silently(end) => {
-            ("the login was refused; the broker's log has the reason".to_owned(), end)
-        }
-    };
-    (Fault::connection(UNAUTHORIZED_ACCESS, text), Some(end))
 }

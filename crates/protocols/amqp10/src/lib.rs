@@ -27,7 +27,6 @@ mod desk;
 mod dialect;
 mod fault;
 mod handshake;
-mod idle;
 mod job;
 mod late_login;
 mod limits;
@@ -46,7 +45,7 @@ mod tests;
 use leveret_amqp10::ProtocolHeader;
 
 pub use connection::Connection;
-pub use settings::{Login, Settings, Transport};
+pub use settings::{Settings, Transport};
 
 /// The protocol headers that start a connection of AMQP 1.0.
 pub const HEADERS: &[&[u8]] =

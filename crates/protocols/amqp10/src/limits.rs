@@ -11,9 +11,9 @@ pub(crate) const FRAME_MAX_CEILING: u32 = 1024 * 1024;
 /// The shortest idle timeout in milliseconds that a client may ask for, as in RabbitMQ.
 pub(crate) const IDLE_TIMEOUT_MS_MIN: u32 = 1000;
 
-/// The interval in milliseconds of the empty frames to a client that asked for none, while its
-/// socket is not read. Only a write can then detect that it is gone.
-pub(crate) const PAUSED_HEARTBEAT_MS: u64 = 15_000;
+/// The time in milliseconds for which a link waits to learn why its consumer was cancelled. The
+/// queue's leader may report a deletion before this node has applied it.
+pub(crate) const CANCEL_CAUSE_WAIT_MS: u64 = 1000;
 
 /// The time in milliseconds for which a connection waits for the client's `close`, and after which
 /// it closes the socket of a refused handshake.

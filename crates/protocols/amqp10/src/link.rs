@@ -205,7 +205,7 @@ impl Link {
         if let Some((locking, _)) = self.locking()
             && let Some(at) = locking.check(now)?
         {
-            bus.check_links_at(at);
+            cx.shared.consumers.deadline().watch(at);
         }
         Ok(())
     }

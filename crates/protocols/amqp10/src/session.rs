@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_amqp10::condition::{
-    FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, PRECONDITION_FAILED, RESOURCE_DELETED,
-    TRANSFER_LIMIT_EXCEEDED, UNATTACHED_HANDLE,
+    FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, PRECONDITION_FAILED, TRANSFER_LIMIT_EXCEEDED,
+    UNATTACHED_HANDLE,
 };
 use leveret_amqp10::{
     Attach, DeliveryState, Detach, Disposition, Flow, Modified, Outbound, Role, Transfer,
@@ -259,7 +259,8 @@ impl Session {
         self.with_link(handle, cx, |link, channel, cx| {
             match (event, &mut link.state) {
                 (Event::Reply { block, .. }, State::Outgoing(it)) => it.reply(&block, channel, cx),
-                (Event::Cancelled { .. }, _) => return Err(queue_deleted()),
+                (Event::Cancelled { .. }, State::Outgoing(it)) => it.on_cancelled(cx.now),
+                (Event::Cancelled { .. }, _) => return Err(Fault::queue_deleted()),
                 (event, state) => unreachable!("{event:?} does not fit {state:?}"),
             }
             Ok(())
@@ -283,7 +284,7 @@ impl Session {
         }
         self.with_link(handle, cx, |link, _, _| match (notice, &mut link.state) {
             (Notice::Consumer { notice, .. }, State::Outgoing(it)) => it.on_notice(notice),
-            (Notice::QueueDeleted { .. }, State::Incoming(_)) => Err(queue_deleted()),
+            (Notice::QueueDeleted { .. }, State::Incoming(_)) => Err(Fault::queue_deleted()),
             _ => Ok(()),
         })
     }
@@ -362,7 +363,7 @@ impl Session {
         }
         // A Service Bus receiver needs transfers for its tokens and locks, and may clear the alarm.
         let is_closed =
-            !cx.shared.alarm.is_clear() && (cx.shared.bus.is_none() || self.publishes());
+            !cx.shared.core.alarm.is_clear() && (cx.shared.bus.is_none() || self.publishes());
         self.channel.update_window(is_closed, cx.out);
         Ok(())
     }
@@ -424,27 +425,16 @@ impl Session {
         Ok(())
     }
 
-    /// Requeues the deliveries that have exceeded their consumer timeout, and tells the client.
-    pub(crate) fn check_ack_timeouts<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+    /// Requeues the deliveries that are held too long, and tells the client of consumer timeouts.
+    pub(crate) fn check_timeouts<B: Broker>(&mut self, input: Input, cx: &mut Context<'_, B>) {
         for (handle, link) in &mut self.links {
             let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { continue };
-            let late = queue.time_out(&mut cx.for_subscriber(&mut self.channel.stats));
+            let late = queue.check_timeouts(input, &mut cx.for_subscriber(&mut self.channel.stats));
             // A client of Service Bus learns of a lost lock when it settles.
             if !late.is_empty() && cx.shared.bus.is_none() {
                 self.channel.put_released(*handle, &late, cx.out);
             }
         }
-        if cx.shared.bus.is_some() {
-            self.forget_lost_locks();
-        }
-    }
-
-    pub(crate) fn check_visibility_timeouts<B: Broker>(
-        &mut self,
-        input: Input,
-        cx: &mut Context<'_, B>,
-    ) {
-        self.visit_subscribers(cx, |it, cx| it.check_visibility_timeouts(input, cx));
         if cx.shared.bus.is_some() {
             self.forget_lost_locks();
         }
@@ -666,8 +656,4 @@ fn without_details(outcome: DeliveryState<'_>) -> DeliveryState<'_> {
 #[cold]
 fn unattached(handle: u32) -> Box<Fault> {
     Fault::session(UNATTACHED_HANDLE, format!("handle {handle} is not attached"))
-}
-
-fn queue_deleted() -> Box<Fault> {
-    Fault::link(RESOURCE_DELETED, "the queue has been deleted or has no leader")
 }

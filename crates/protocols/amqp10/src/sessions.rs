@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
 use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
+use leveret_frontend::subscriber::Input;
 use leveret_frontend::{
     Answer, Broker, Call, ChannelStats, ClientState, Event, Notice, Output, Unstored,
 };
@@ -126,7 +127,7 @@ impl Sessions {
             ));
         }
         let key = cx.shared.next_key(channel);
-        let state = Channel::new(channel, begin, !cx.shared.alarm.is_clear());
+        let state = Channel::new(channel, begin, !cx.shared.core.alarm.is_clear());
         let session = Box::new(Session::new(key, state));
         if cx.shared.client.user.is_none() {
             self.insert(session, cx);
@@ -220,15 +221,20 @@ impl Sessions {
     }
 
     /// Returns when [`Self::tick`] is due.
-    pub(crate) fn next_deadline(&self, shared: &Shared) -> Option<Timestamp> {
-        self.postponed.front().map(|(at, ..)| *at).into_iter().chain(shared.next_start).min()
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        self.postponed.front().map(|(at, ..)| *at)
+    }
+
+    /// Requeues the deliveries that are held too long, and flushes the links that wait for a time.
+    pub(crate) fn check_timeouts<B: Broker>(&mut self, input: Input, cx: &mut Context<'_, B>) {
+        for session in self.iter_mut() {
+            session.check_timeouts(input, cx);
+            session.mark_starved();
+        }
+        self.mark_all();
     }
 
     pub(crate) fn tick<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        if cx.shared.next_start.take_if(|at| *at <= cx.now).is_some() {
-            self.iter_mut().for_each(Session::mark_starved);
-            self.mark_all();
-        }
         while let Some((_, key, notice)) = self.postponed.pop_front_if(|(at, ..)| *at <= cx.now) {
             self.pass_notice(key, notice, cx)?;
         }
@@ -272,12 +278,12 @@ impl Sessions {
 
     /// Publishes the message that has waited for an authentication backend, if that has decided.
     pub(crate) fn poll_undecided<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        while let Some(message) = cx.shared.undecided.take_if(|it| it.inquiry.poll().is_some()) {
+        while let Some(message) = cx.shared.undecided.take_if(|_| cx.shared.operations.poll()) {
             if let Some(channel) = self.open_channel(message.link) {
                 self.with_session(channel, cx, |it, cx| it.republish(&message, cx))?;
             }
             if cx.shared.undecided.is_none() {
-                cx.shared.client.end_inquiry(cx.now);
+                cx.shared.operations.finish(&mut cx.shared.client, cx.now);
             }
         }
         Ok(())
@@ -321,12 +327,8 @@ impl Sessions {
 
     /// Detaches the Service Bus links whose token or session lock has expired.
     pub(crate) fn check_expiries<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        let Some(bus) = &mut cx.shared.bus else { return Ok(()) };
-        let is_due = bus.links_deadline.take_if(|at| *at <= cx.now).is_some();
-        if bus.tokens.expire(cx.now) || is_due {
-            for channel in Vec::from_iter(self.by_channel.keys().copied()) {
-                self.with_session(channel, cx, Session::check_expiries)?;
-            }
+        for channel in Vec::from_iter(self.by_channel.keys().copied()) {
+            self.with_session(channel, cx, Session::check_expiries)?;
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! The settings that AMQP 1.0 has besides those of `ConnectionConfig`.
 
-use std::fmt;
 use std::sync::Arc;
 
+use leveret_frontend::connection::LoginCredentials;
 use leveret_service_bus::SasKeys;
 
 /// The settings of one connection.
@@ -13,7 +13,7 @@ pub struct Settings {
     /// The vhost of a client that names none.
     pub default_vhost: Arc<str>,
     /// The login of SASL `ANONYMOUS`, which is not offered without one.
-    pub anonymous_login: Option<Login>,
+    pub anonymous_login: Option<LoginCredentials>,
     /// Whether SASL `EXTERNAL` is offered, if the listener has it. Qpid Proton prefers it even to a
     /// password that it was given.
     pub offers_external: bool,
@@ -40,22 +40,6 @@ impl Default for Settings {
             permits_address_v1: false,
             service_bus: None,
         }
-    }
-}
-
-/// A user name and a password.
-#[derive(Clone)]
-pub struct Login {
-    /// The user name.
-    pub user: String,
-    /// The password or token.
-    pub password: Vec<u8>,
-}
-
-/// Hides the password.
-impl fmt::Debug for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
     }
 }
 

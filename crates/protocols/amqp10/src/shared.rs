@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use leveret_amqp10::{Inbound, Outbound};
 use leveret_codec::Table;
+use leveret_frontend::connection::{ConnectionCore, Operations};
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
 use leveret_frontend::{
-    Access, AlarmState, Broker, ChannelException, ChannelStats, ClientState, ConnectionConfig,
-    Deferred, Output,
+    Access, Broker, ChannelException, ChannelStats, ClientState, ConnectionConfig, Output,
 };
 use leveret_model::{ChannelKey, Timestamp};
 
@@ -20,23 +20,23 @@ use crate::settings::Settings;
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) client: ClientState,
+    pub(crate) core: ConnectionCore,
     pub(crate) consumers: Consumers,
     pub(crate) config: Arc<ConnectionConfig>,
     pub(crate) settings: Settings,
     pub(crate) terms: Terms,
     /// Set once the client has chosen the dialect of Service Bus.
     pub(crate) bus: Option<Box<Bus>>,
-    pub(crate) alarm: AlarmState,
     /// Whether the token was renewed in this call, so that permissions must be checked again.
     pub(crate) has_new_token: bool,
     /// The message that waits for an authentication backend. No frame is processed meanwhile.
     pub(crate) undecided: Option<Box<Undecided>>,
+    /// The wait of that message.
+    pub(crate) operations: Operations,
     /// The bytes of incomplete incoming messages.
     pub(crate) partial_bytes: usize,
     /// The bytes of direct replies and management responses that wait for a window or for credit.
     pub(crate) held_reply_bytes: usize,
-    /// The earliest time at which a link starts to read its stream, or puts back held messages.
-    pub(crate) next_start: Option<Timestamp>,
     pub(crate) inbound: Inbound,
     pub(crate) outbound: Outbound,
     /// The buffer for the exchange and routing key of a message that has its own.
@@ -48,8 +48,6 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 pub(crate) struct Terms {
     pub(crate) dialect: &'static dyn Dialect,
-    /// Empty before the client has chosen one.
-    pub(crate) mechanism: &'static str,
     pub(crate) container_id: String,
     pub(crate) client_properties: Table,
     /// The largest frame that the broker sends.
@@ -74,7 +72,6 @@ pub(crate) struct Receipt {
 
 #[derive(Debug)]
 pub(crate) struct Undecided {
-    pub(crate) inquiry: Deferred<()>,
     pub(crate) link: ChannelKey,
     pub(crate) receipt: Receipt,
     pub(crate) payload: Vec<u8>,
@@ -89,10 +86,9 @@ pub(crate) struct Context<'a, B> {
 }
 
 impl Shared {
-    pub(crate) fn new(client: ClientState, config: Arc<ConnectionConfig>) -> Self {
+    pub(crate) fn new(client: ClientState, config: Arc<ConnectionConfig>, now: Timestamp) -> Self {
         let terms = Terms {
             dialect: &RabbitMq,
-            mechanism: "",
             container_id: String::new(),
             client_properties: Table::new(),
             frame_max: 0,
@@ -103,17 +99,17 @@ impl Shared {
         };
         Self {
             client,
+            core: ConnectionCore::new(now),
             consumers: Consumers::new(Arc::clone(&config), Role::Application),
             config,
             settings: Settings::default(),
             terms,
             bus: None,
-            alarm: AlarmState::Clear,
             has_new_token: false,
             undecided: None,
+            operations: Operations::default(),
             partial_bytes: 0,
             held_reply_bytes: 0,
-            next_start: None,
             inbound: Inbound::default(),
             outbound: Outbound::default(),
             address: Vec::new(),
@@ -151,6 +147,21 @@ impl<B: Broker> Context<'_, B> {
     ) -> SubscribeContext<'s, B> {
         let Shared { client, consumers, .. } = &mut *self.shared;
         SubscribeContext { client, consumers, stats, broker: self.broker, now: self.now }
+    }
+
+    /// Keeps a refused message if a backend has yet to decide on it, and returns whether it does.
+    #[cold]
+    pub(crate) fn hold_if_undecided(
+        &mut self,
+        link: ChannelKey,
+        receipt: Receipt,
+        payload: &[u8],
+    ) -> bool {
+        let Shared { client, operations, undecided, .. } = &mut *self.shared;
+        if operations.must_repeat(&Err::<(), ()>(()), link, client, self.broker, self.now) {
+            *undecided = Some(Box::new(Undecided { link, receipt, payload: payload.into() }));
+        }
+        undecided.is_some()
     }
 
     /// Lets the dialect plan with a view of the topology.

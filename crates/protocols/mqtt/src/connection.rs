@@ -15,15 +15,17 @@ mod saves;
 mod session;
 mod subscribe;
 mod subscriptions;
+mod timeouts;
 mod turn;
 
 use std::sync::{Arc, LazyLock};
 
+use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimeouts, IdleTimer, Operations};
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
-    AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, Event, Notice, Output, OwnHolders, Peer,
-    Protocol, Put, Subscriber, Watchers,
+    Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
+    ConnectionInfo, ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put,
+    Subscriber, Watchers,
 };
 use leveret_model::view::holders::{HolderId, HolderView, Survey};
 use leveret_model::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology};
@@ -31,7 +33,7 @@ use leveret_model::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology}
 use self::conversation::{Conversation, Phase};
 use self::framer::{Cut, Framer};
 use self::session::WillFate;
-use self::turn::{Flow, Inquiry, Turn};
+use self::turn::{Flow, Turn};
 use crate::codec::cursor::Cursor;
 use crate::codec::encode::put_disconnect;
 use crate::codec::{self, Packet, Version};
@@ -47,18 +49,12 @@ pub struct Connection {
     hub: Arc<Hub>,
     conversation: Conversation,
     framer: Framer,
-    inquiry: Inquiry,
-    alarm: AlarmState,
+    core: ConnectionCore,
+    operations: Operations,
     version: Version,
     is_web: bool,
-    is_input_paused: bool,
-    mechanism: &'static str,
     /// The only client id that the client's certificate allows.
     certified_id: Option<Box<str>>,
-    keep_alive_s: u16,
-    connected_at: Timestamp,
-    /// When the client last sent anything, or could not be read.
-    heard_at: Timestamp,
     now: Timestamp,
 }
 
@@ -84,8 +80,11 @@ impl Connection {
         broker: &'a mut B,
         out: &'a mut Output,
     ) -> (&'a mut Conversation, Turn<'a, B>) {
-        let Self { client, hub, conversation, inquiry, version, now, .. } = self;
-        (conversation, Turn { client, inquiry, hub, broker, out, version: *version, now: *now })
+        let Self { client, hub, conversation, core, operations, version, now, .. } = self;
+        (
+            conversation,
+            Turn { client, core, operations, hub, broker, out, version: *version, now: *now },
+        )
     }
 
     /// Handles the packets at the start of `input`, and adds their bytes to `used`.
@@ -139,8 +138,14 @@ impl Connection {
         let mut body = Cursor(body);
         self.version = codec::decode_version(first, &mut body)?;
         let connect = codec::decode_connect(self.version, body)?;
-        self.keep_alive_s = connect.keep_alive_s;
-        self.mechanism = login::mechanism(&connect, &self.split(broker, out).1);
+        // spec: 3.1.2.10, one and a half times the keep alive
+        let timeouts = IdleTimeouts {
+            heartbeat_s: connect.keep_alive_s,
+            receive_ms: u32::from(connect.keep_alive_s) * 1500,
+            ..IdleTimeouts::default()
+        };
+        self.core.idle = IdleTimer::new(timeouts, self.now);
+        self.core.mechanism = login::mechanism(&connect, &self.split(broker, out).1);
         let client_id = Some(connect.client_id).filter(|id| id.len() <= CLIENT_ID_BYTES_MAX);
         self.client.client_id = client_id.map(Arc::from);
         broker.identify(self.name(), self.info());
@@ -163,7 +168,7 @@ impl Connection {
         out: &mut Output,
     ) -> Result<Flow, Fault> {
         let packet = codec::decode(self.version, first, body)?;
-        if matches!(packet, Packet::Publish(_)) && self.alarm.on_publish().is_some() {
+        if matches!(packet, Packet::Publish(_)) && self.core.alarm.on_publish().is_some() {
             return Ok(Flow::Repeat);
         }
         let (conversation, mut cx) = self.split(broker, out);
@@ -182,6 +187,7 @@ impl Connection {
         if let Err(fault) = result.and_then(|answer| conversation.advance(answer, &mut cx)) {
             conversation.fail(fault, &mut cx);
         }
+        self.core.track_backpressure(self.wants_read(), out, self.now);
     }
 
     fn stop<B: Broker>(
@@ -195,17 +201,28 @@ impl Connection {
         conversation.stop(end, fate, &mut cx);
     }
 
-    /// Returns when the client has been silent for too long.
-    #[inline]
-    fn silence_deadline(&self) -> Option<Timestamp> {
-        match self.conversation.phase() {
-            Phase::New => Some(self.connected_at.plus(self.hub.settings.login_timeout_ms)),
-            // spec: 3.1.2.10, one and a half times the keep alive
-            Phase::Running if self.keep_alive_s > 0 => {
-                Some(self.heard_at.plus(u64::from(self.keep_alive_s) * 1500))
+    /// Returns when a client that has sent no CONNECT is closed.
+    fn login_deadline(&self) -> Timestamp {
+        self.core.connected_at().plus(self.hub.settings.login_timeout_ms)
+    }
+
+    fn tick_running<B: Broker>(&mut self, broker: &mut B, out: &mut Output) -> Result<(), Fault> {
+        let now = self.now;
+        let input = self.core.track_backpressure(self.wants_read(), out, now);
+        match self.core.tick(&mut self.client, out, now) {
+            Ok(due) if due.clear_routes => self.conversation.clear_routes(),
+            Ok(_) => {}
+            Err(Expiry::Idle) => {
+                put_disconnect(out.buf(), self.version, Reason::KEEP_ALIVE_TIMEOUT);
+                self.stop(self.core.end(), WillFate::Publish, broker, out);
+                return Ok(());
             }
-            _ => None,
+            Err(Expiry::Token) => {
+                return Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, "credential expired"));
+            }
         }
+        self.conversation.deliveries_mut().check_timeouts(input, broker, now);
+        Ok(())
     }
 
     // rabbitmq: the protocol of a connection in the HTTP API
@@ -231,16 +248,11 @@ impl Protocol for Connection {
             hub: Arc::clone(&UNCONFIGURED),
             conversation: Conversation::new(config.max_message_size),
             framer: Framer::default(),
-            inquiry: Inquiry::default(),
-            alarm: AlarmState::default(),
+            core: ConnectionCore::new(now),
+            operations: Operations::default(),
             version: Version::V311,
             is_web: false,
-            is_input_paused: false,
-            mechanism: "",
             certified_id: None,
-            keep_alive_s: 0,
-            connected_at: now,
-            heard_at: now,
             now,
         }
     }
@@ -252,7 +264,8 @@ impl Protocol for Connection {
         broker: &mut B,
         out: &mut Output,
     ) -> usize {
-        (self.now, self.heard_at) = (now, now);
+        self.now = now;
+        self.core.note_input(now);
         let is_start =
             self.conversation.phase() == Phase::New && self.client.counters.bytes_received == 0;
         if is_start && input.first().is_some_and(|first| first >> 4 != codec::CONNECT) {
@@ -271,7 +284,7 @@ impl Protocol for Connection {
         self.now = now;
         let result = match event {
             Event::Answer { answer: Answer::Noted, .. } => {
-                self.inquiry.poll();
+                self.operations.poll();
                 self.conversation.check_claim(&self.client).map(|()| None)
             }
             Event::Answer { answer, .. } => Ok(Some(answer)),
@@ -287,11 +300,9 @@ impl Protocol for Connection {
                     .check_claim(&self.client)
                     .and_then(|()| Err(Fault::new(Reason::UNSPECIFIED, text)))
             }
-            Event::Alarm(Some(reason)) => return self.alarm.raise(reason),
-            Event::Alarm(None) => {
-                self.alarm.clear();
-                self.heard_at = now;
-                return;
+            Event::Alarm(reason) => {
+                self.core.on_alarm(reason);
+                Ok(None)
             }
             Event::Close { text, .. } if broker.is_shutting_down() => {
                 Err(Fault::new(Reason::SHUTTING_DOWN, text))
@@ -307,26 +318,15 @@ impl Protocol for Connection {
 
     fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         self.now = now;
-        if self.is_input_paused || !self.wants_read() {
-            self.heard_at = now;
-        }
-        if self.silence_deadline().is_some_and(|at| now >= at) {
-            let mut end = ConnectionEnd::HandshakeTimeout;
-            if self.conversation.phase() == Phase::Running {
-                put_disconnect(out.buf(), self.version, Reason::KEEP_ALIVE_TIMEOUT);
-                end = ConnectionEnd::HeartbeatTimeout { seconds: self.keep_alive_s };
+        let mut result = Ok(());
+        match self.conversation.phase() {
+            Phase::New if now >= self.login_deadline() => {
+                self.stop(ConnectionEnd::HandshakeTimeout, WillFate::Publish, broker, out);
             }
-            self.stop(end, WillFate::Publish, broker, out);
+            Phase::Running => result = self.tick_running(broker, out),
+            _ => {}
         }
-        if self.client.expire_decisions(now) {
-            self.conversation.clear_routes();
-        }
-        let is_running = self.conversation.phase() == Phase::Running;
-        let result = match is_running && self.client.token_deadline().is_some_and(|at| now >= at) {
-            true => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, "credential expired")),
-            false => Ok(None),
-        };
-        self.finish(result, broker, out);
+        self.finish(result.map(|()| None), broker, out);
     }
 
     fn batch_end(&mut self, _: &mut Output) {}
@@ -336,7 +336,9 @@ impl Protocol for Connection {
         self.now = now;
     }
 
-    fn refresh_settings(&mut self, _: &Topology) {}
+    fn refresh_settings(&mut self, topology: &Topology) {
+        self.conversation.deliveries_mut().refresh_settings(topology);
+    }
 
     #[inline]
     fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
@@ -358,16 +360,16 @@ impl Protocol for Connection {
 
     fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
         self.now = now;
-        let is_silent = self.client.counters.bytes_received == 0;
-        let end = if is_silent { ConnectionEnd::HealthCheck } else { ConnectionEnd::SocketLost };
         let mut unsent = Output::new();
         let (conversation, mut cx) = self.split(broker, &mut unsent);
-        conversation.abort(end, &mut cx);
+        conversation.abort(&mut cx);
     }
 
     #[inline]
     fn wants_read(&self) -> bool {
-        self.conversation.wants_packet() && !self.inquiry.is_pending() && !self.alarm.is_blocked()
+        self.conversation.wants_packet()
+            && !self.operations.is_waiting()
+            && !self.core.alarm.is_blocked()
     }
 
     #[inline]
@@ -380,7 +382,8 @@ impl Protocol for Connection {
     }
 
     fn set_input_paused(&mut self, paused: bool) {
-        self.is_input_paused = paused;
+        // The node's answer includes the connection's own pauses, which may end before the next.
+        self.core.set_input_paused(paused && self.wants_read());
     }
 
     #[inline]
@@ -390,10 +393,12 @@ impl Protocol for Connection {
 
     #[inline]
     fn next_deadline(&self) -> Option<Timestamp> {
-        let is_running = self.conversation.phase() == Phase::Running;
-        let access = [self.client.token_deadline(), self.client.decisions_deadline()];
-        let own = [self.silence_deadline(), self.conversation.deadline(self.now)];
-        own.into_iter().chain(access.into_iter().filter(|_| is_running)).flatten().min()
+        let own = match self.conversation.phase() {
+            Phase::New => Some(self.login_deadline()),
+            Phase::Running => self.core.next_deadline(&self.client),
+            _ => None,
+        };
+        own.into_iter().chain(self.conversation.deadline(self.now)).min()
     }
 
     #[inline]
@@ -401,14 +406,14 @@ impl Protocol for Connection {
         match self.conversation.phase() {
             Phase::New => ConnectionState::Starting,
             Phase::Opening => ConnectionState::Opening,
-            Phase::Running => self.alarm.connection_state(),
+            Phase::Running => self.core.alarm.connection_state(),
             Phase::Draining(..) => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
     }
 
     fn end(&self) -> ConnectionEnd {
-        self.conversation.end()
+        self.core.end()
     }
 
     #[inline]
@@ -423,21 +428,10 @@ impl Protocol for Connection {
     fn info(&self) -> ConnectionInfo {
         let client_id = self.client.client_id.as_deref().filter(|id| !id.is_empty());
         let property = |id: &str| ("client_id".to_owned(), id.into());
+        let properties = Table(client_id.map(|id| vec![property(id)]).unwrap_or_default());
         ConnectionInfo {
-            id: self.client.id,
-            peer: self.client.peer.address.clone(),
-            user: self.client.user_name.clone(),
-            vhost: self.client.vhost.clone(),
-            mechanism: self.mechanism,
-            client_properties: Table(client_id.map(|id| vec![property(id)]).unwrap_or_default()),
             user_provided_name: client_id.map(str::to_owned),
-            state: self.state(),
-            channel_max: 0,
-            frame_max: 0,
-            heartbeat: self.keep_alive_s,
-            channels: 0,
-            connected_at: self.connected_at,
-            counters: self.counters(),
+            ..self.core.info(&self.client, self.state(), properties)
         }
     }
 

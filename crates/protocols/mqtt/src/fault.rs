@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use leveret_frontend::connection::LoginFailure;
 use leveret_frontend::{ErrorReply, PublishError};
 use leveret_model::BrokerError;
 
@@ -91,6 +92,15 @@ impl From<BrokerError> for Fault {
             _ => Reason::UNSPECIFIED,
         };
         Self::new(reason, error.explain())
+    }
+}
+
+impl From<LoginFailure> for Fault {
+    fn from(failure: LoginFailure) -> Self {
+        match failure {
+            LoginFailure::Credentials { reason, .. } => Self::new(Reason::BAD_CREDENTIALS, reason),
+            LoginFailure::Vhost(error) | LoginFailure::Admission(error) => error.into(),
+        }
     }
 }
 

@@ -11,6 +11,7 @@ mod released;
 #[path = "../../../engine/src/queue/tests/samples.rs"]
 mod samples;
 mod sessions;
+mod timeouts;
 
 use leveret_model::ConnectionId;
 

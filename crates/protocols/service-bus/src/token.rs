@@ -4,7 +4,7 @@
 use crate::address::{after_host, path_of};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_model::Timestamp;
+use leveret_model::{AuthError, Timestamp};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::hmac;
 use std::borrow::Cow;
@@ -65,6 +65,9 @@ pub enum TokenError {
     /// It is authentic, but no longer valid.
     #[error("ExpiredToken: The token is expired.")]
     Expired,
+    /// Its key is locked out at the client's address, whether or not it is valid.
+    #[error("TooManyFailures: Too many tokens were refused. Try again in a minute.")]
+    LockedOut,
 }
 
 impl SasKey {
@@ -105,6 +108,30 @@ impl SasKeys {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the name of the key that a token claims, if it is a shared access signature.
+    #[must_use]
+    pub fn claimed_key(token: &str) -> Option<Cow<'_, str>> {
+        let [.., name] = fields(token)?;
+        decode(name).ok()
+    }
+
+    /// Verifies a client's token as a login. `screen` applies the limit on failed logins to the
+    /// name of its key, and is told whether the token is valid.
+    ///
+    /// # Errors
+    /// See [`TokenError`].
+    pub fn authenticate(
+        &self,
+        token: &str,
+        now: Timestamp,
+        screen: impl FnOnce(&str, bool) -> Result<(), AuthError>,
+    ) -> Result<Grant, TokenError> {
+        let verified = self.verify(token, now);
+        let key_name = Self::claimed_key(token).unwrap_or_default();
+        screen(&key_name, verified.is_ok()).map_err(|_| TokenError::LockedOut)?;
+        verified
     }
 
     /// Verifies a token. The comparison of its signature takes constant time.

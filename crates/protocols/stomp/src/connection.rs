@@ -9,28 +9,28 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf as _, BytesMut};
 use leveret_codec::Table;
-use leveret_frontend::subscriber::{Consumers, Input, Role, SubscribeContext, Subscriber};
+use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimer, Login, LoginProgress};
+use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
-    AlarmState, Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, ErrorReply, Event, Mechanism, Notice, Output,
-    OwnHolders, Peer, Protocol, Put, Watchers,
+    Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
+    ConnectionInfo, ConnectionState, ErrorReply, Event, Notice, Output, OwnHolders, Peer, Protocol,
+    Put, Watchers,
 };
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, Splitter, Version, padding_len};
-use crate::handshake::{Claim, Handshake, Terms, negotiate_version};
-use crate::heartbeat::Heartbeat;
+use crate::handshake::{self, Heartbeats, Terms, negotiate_version};
 use crate::limits::{CLOSE_WAIT_MS, DRAIN_MS_MAX, DRAIN_SILENCE_MS};
 use crate::responses::Response;
 use crate::session::{CHANNEL, Context, Session};
-use crate::settings::{Login, Settings, Transport};
+use crate::settings::{Settings, Transport};
 use crate::writer::{FrameWriter, HEARTBEAT, put_error};
 
 #[derive(Debug)]
 enum Phase {
     AwaitingConnect,
-    LoggingIn(Box<Handshake>),
+    LoggingIn(Box<Login>),
     /// The vhost is open, and the channel is not yet.
     Opening,
     Running,
@@ -51,6 +51,7 @@ enum Phase {
 #[derive(Debug)]
 pub struct Connection {
     client: ClientState,
+    core: ConnectionCore,
     consumers: Consumers,
     config: Arc<ConnectionConfig>,
     terms: Terms,
@@ -61,27 +62,19 @@ pub struct Connection {
     splitter: Splitter,
     /// Whether execution has stopped for another reason than an incomplete frame.
     is_stalled: bool,
-    /// Whether the node has stopped reading the socket.
-    is_input_paused: bool,
-    heartbeat: Heartbeat,
-    alarm: AlarmState,
-    http_login: Option<Login>,
-    /// `None` before the login.
-    mechanism: Option<Mechanism>,
+    /// Its credentials are dropped at the login.
+    transport: Transport,
     /// Whether the client has sent CONNECT, and so expects CONNECTED.
     has_sent_connect: bool,
-    connected_at: Timestamp,
     delivery_time: Timestamp,
-    end: ConnectionEnd,
 }
 
 impl Connection {
     /// Sets the listener's settings, before any input.
     pub fn configure(&mut self, settings: Arc<Settings>, transport: Transport) {
         self.terms.settings = settings;
-        if let Transport::WebSocket(login) = transport {
-            (self.terms.is_web, self.http_login) = (true, login);
-        }
+        self.terms.is_web = !matches!(transport, Transport::Tcp);
+        self.transport = transport;
     }
 
     fn split<'a, B>(
@@ -99,7 +92,7 @@ impl Connection {
             Phase::AwaitingConnect => true,
             Phase::Running => {
                 self.session.is_ready()
-                    && !self.alarm.is_blocked()
+                    && !self.core.alarm.is_blocked()
                     && !self.client.has_too_many_unconfirmed()
             }
             Phase::Closing { .. } => self.session.is_busy() && self.session.is_ready(),
@@ -181,7 +174,7 @@ impl Connection {
             }
             return self.log_in(None, now, broker, out);
         }
-        if frame.command == b"SEND" && self.alarm.on_publish().is_some() {
+        if frame.command == b"SEND" && self.core.alarm.on_publish().is_some() {
             return Ok(());
         }
         *rest = &rest[len..];
@@ -190,7 +183,7 @@ impl Connection {
             return self.connect(frame, now, broker, out);
         }
         if frame.command == b"DISCONNECT" {
-            self.set_end(ConnectionEnd::ByClient { code: 200, text: "DISCONNECT".to_owned() });
+            self.core.set_end(ConnectionEnd::ByClient { code: 200, text: "DISCONNECT".to_owned() });
             self.phase = Phase::Closing { until: now.plus(CLOSE_WAIT_MS), has_failed: false };
         }
         let (session, mut cx) = self.split(broker, now);
@@ -208,7 +201,8 @@ impl Connection {
         if self.terms.version == Version::V1_0 {
             frame = frame.in_version(Version::V1_0);
         }
-        self.heartbeat = Heartbeat::negotiate(frame, now)?;
+        self.terms.heartbeats = Heartbeats::negotiate(frame)?;
+        self.core.idle = IdleTimer::new(self.terms.heartbeats.timeouts(), now);
         self.log_in(Some(frame), now, broker, out)
     }
 
@@ -219,13 +213,16 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) -> Outcome {
-        let (http_login, Terms { settings, version, is_web, .. }) =
-            (self.http_login.take(), &self.terms);
-        let claim = Claim::new(connect, http_login, &self.client.peer, settings);
-        self.mechanism = claim.as_ref().ok().map(Claim::mechanism);
+        let Terms { settings, version, is_web, .. } = &self.terms;
+        let transport = std::mem::replace(&mut self.transport, Transport::Tcp);
+        let credentials = handshake::credentials(connect, transport, &self.client.peer, settings);
+        if let Ok(credentials) = &credentials {
+            self.core.mechanism = credentials.mechanism().name();
+        }
         broker.identify(if *is_web { version.web_name() } else { version.name() }, self.info());
-        self.phase =
-            Phase::LoggingIn(Handshake::start(claim?, settings, &self.client, broker, now).into());
+        let vhost = handshake::vhost(connect, settings, &broker.topology())?;
+        let login = Login::start(credentials?, Some(vhost), &self.client, broker, now);
+        self.phase = Phase::LoggingIn(Box::new(login));
         self.on_own_answer(Answer::Noted, now, broker, out)
     }
 
@@ -237,8 +234,11 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) -> Outcome {
-        let Phase::LoggingIn(handshake) = &mut self.phase else { return Ok(()) };
-        if handshake.advance(answer, &mut self.client, broker, now)? {
+        let Phase::LoggingIn(login) = &mut self.phase else { return Ok(()) };
+        let progress = login.advance(Some(answer), &mut self.client, broker, now);
+        let progress =
+            progress.map_err(|failure| handshake::refusal(failure, &self.client.vhost))?;
+        if progress == LoginProgress::Open {
             self.terms.session = format!("session-{}", URL_SAFE_NO_PAD.encode(broker.random()));
             self.phase = Phase::Opening;
             let (session, mut cx) = self.split(broker, now);
@@ -254,7 +254,7 @@ impl Connection {
             return;
         }
         self.phase = Phase::Running;
-        self.heartbeat.note_input(now);
+        self.core.idle = IdleTimer::new(self.terms.heartbeats.timeouts(), now);
         if !self.has_sent_connect {
             return;
         }
@@ -263,7 +263,8 @@ impl Connection {
         if !self.terms.settings.hides_server {
             frame.name("server").text("RabbitMQ/").text(&self.config.product_version);
         }
-        let Heartbeat { send_ms, receive_ms, .. } = self.heartbeat;
+        let Heartbeats { send_s, receive_s } = self.terms.heartbeats;
+        let [send_ms, receive_ms] = [send_s, receive_s].map(|seconds| u32::from(seconds) * 1000);
         frame.name("session").text(&self.terms.session);
         frame.name("heart-beat").display(format_args!("{send_ms},{receive_ms}"));
         frame.name("version").text(self.terms.version.number());
@@ -278,7 +279,7 @@ impl Connection {
             fault = fault.into_fatal();
         }
         if let Some(end) = fault.end.take() {
-            self.set_end(end);
+            self.core.set_end(end);
             self.phase = Phase::Closing { until: now.plus(CLOSE_WAIT_MS), has_failed: true };
             let (session, mut cx) = self.split(broker, now);
             session.stop(&mut cx);
@@ -295,7 +296,7 @@ impl Connection {
         out: &mut Output,
     ) {
         if let Some(end) = fault.end.take() {
-            self.set_end(end);
+            self.core.set_end(end);
         }
         put_error(&self.session.responses.abandon(fault), self.terms.version, out);
         self.start_draining(now);
@@ -320,38 +321,32 @@ impl Connection {
         {
             if has_failed { self.start_draining(now) } else { self.phase = Phase::Closed }
         }
-        let is_paused = self.is_input_paused || !self.wants_read() || out.has_too_many_responses();
-        self.heartbeat.set_paused(is_paused, now);
+        self.core.track_backpressure(self.wants_read(), out, now);
     }
 
     fn tick_running<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
-        let is_held_back = self.is_input_paused || !self.wants_read();
-        self.heartbeat.set_paused(is_held_back || out.has_too_many_responses(), now);
-        if self.heartbeat.has_timed_out(now) {
-            self.set_end(ConnectionEnd::HeartbeatTimeout { seconds: self.heartbeat.seconds() });
-            self.phase = Phase::Closed;
-            return;
-        }
-        if self.client.token_deadline().is_some_and(|at| now >= at) {
-            return self.abort(ErrorReply::credential_expired().into(), now, broker, out);
-        }
-        if self.heartbeat.take_beat(now, out.total()) {
+        let input = self.core.track_backpressure(self.wants_read(), out, now);
+        let due = match self.core.tick(&mut self.client, out, now) {
+            Ok(due) => due,
+            Err(Expiry::Idle) => return self.phase = Phase::Closed,
+            Err(Expiry::Token) => {
+                return self.abort(ErrorReply::credential_expired().into(), now, broker, out);
+            }
+        };
+        if due.heartbeat {
             out.buf().extend_from_slice(HEARTBEAT);
+            self.core.idle.discount_heartbeat(out.total());
+        }
+        if due.clear_routes {
+            self.session.clear_routes();
         }
         let (session, mut cx) = self.split(broker, now);
-        let result =
-            session.tick(if is_held_back { Input::HeldBack } else { Input::Processed }, &mut cx);
+        let result = session.check_timeouts(input, &mut cx);
         self.check(result, now, broker);
     }
 
     fn is_ending(&self) -> bool {
         matches!(self.phase, Phase::Closing { .. } | Phase::Draining { .. } | Phase::Closed)
-    }
-
-    fn set_end(&mut self, end: ConnectionEnd) {
-        if self.end == ConnectionEnd::Open {
-            self.end = end;
-        }
     }
 }
 
@@ -365,27 +360,23 @@ impl Protocol for Connection {
         Self {
             session: Session::new(&client),
             client,
+            core: ConnectionCore::new(now),
             consumers: Consumers::new(Arc::clone(&config), Role::Application),
             config,
             terms: Terms {
                 settings,
                 is_web: false,
                 version: Version::V1_0,
+                heartbeats: Heartbeats::default(),
                 session: String::new(),
             },
             phase: Phase::AwaitingConnect,
             inbox: BytesMut::new(),
             splitter: Splitter::default(),
             is_stalled: false,
-            is_input_paused: false,
-            heartbeat: Heartbeat::default(),
-            alarm: AlarmState::Clear,
-            http_login: None,
-            mechanism: None,
+            transport: Transport::Tcp,
             has_sent_connect: false,
-            connected_at: now,
             delivery_time: now,
-            end: ConnectionEnd::Open,
         }
     }
 
@@ -397,8 +388,7 @@ impl Protocol for Connection {
         out: &mut Output,
     ) -> usize {
         self.client.counters.bytes_received += input.len() as u64;
-        self.is_input_paused = false;
-        self.heartbeat.note_input(now);
+        self.core.note_input(now);
         if let Phase::Draining { silent_at, .. } = &mut self.phase {
             *silent_at = now.plus(DRAIN_SILENCE_MS);
         }
@@ -421,8 +411,7 @@ impl Protocol for Connection {
             Event::Cancelled { consumer, .. } => {
                 result = self.session.on_cancelled(consumer, &mut self.consumers);
             }
-            Event::Alarm(Some(reason)) => self.alarm.raise(reason),
-            Event::Alarm(None) => _ = self.alarm.clear(),
+            Event::Alarm(reason) => _ = self.core.on_alarm(reason),
             Event::Close { code, text } => {
                 self.abort(ErrorReply::new(code, &text).into(), now, broker, out)
             }
@@ -461,7 +450,7 @@ impl Protocol for Connection {
                 self.abort(Fault::fatal("Confirms timed out", detail), now, broker, out);
             }
             _ => {
-                self.set_end(ConnectionEnd::HandshakeTimeout);
+                self.core.set_end(ConnectionEnd::HandshakeTimeout);
                 self.phase = Phase::Closed;
             }
         }
@@ -495,12 +484,7 @@ impl Protocol for Connection {
     }
 
     fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
-        let was_silent = self.client.counters.bytes_received == 0;
-        self.set_end(if was_silent {
-            ConnectionEnd::HealthCheck
-        } else {
-            ConnectionEnd::SocketLost
-        });
+        self.core.note_closed(&self.client);
         self.phase = Phase::Closed;
         let (session, mut cx) = self.split(broker, now);
         session.close(&mut cx);
@@ -517,13 +501,13 @@ impl Protocol for Connection {
 
     fn has_buffered_input(&self) -> bool {
         let has_frames = !self.inbox.is_empty() || self.session.is_busy();
-        self.is_stalled && has_frames && !self.is_ending() && !self.alarm.is_blocked()
+        self.is_stalled && has_frames && !self.is_ending() && !self.core.alarm.is_blocked()
     }
 
     fn set_input_paused(&mut self, paused: bool) {
         // The node's answer includes the connection's own pauses, which may end before the next
         // one.
-        self.is_input_paused = paused && self.wants_read();
+        self.core.set_input_paused(paused && self.wants_read());
     }
 
     fn is_closed(&self) -> bool {
@@ -533,14 +517,14 @@ impl Protocol for Connection {
     fn next_deadline(&self) -> Option<Timestamp> {
         match self.phase {
             Phase::AwaitingConnect => {
-                Some(self.connected_at.plus(self.terms.settings.login_timeout_ms))
+                Some(self.core.connected_at().plus(self.terms.settings.login_timeout_ms))
             }
             // A backend has its own timeout.
             Phase::LoggingIn(_) | Phase::Opening | Phase::Closed => None,
             Phase::Running => {
-                let access = [self.client.token_deadline(), self.client.decisions_deadline()];
-                let timers = [self.heartbeat.next_deadline(), self.consumers.next_deadline()];
-                access.into_iter().chain(timers).flatten().min()
+                let timers =
+                    [self.core.next_deadline(&self.client), self.consumers.next_deadline()];
+                timers.into_iter().flatten().min()
             }
             Phase::Closing { until, .. } => Some(until),
             Phase::Draining { until, silent_at } => Some(until.min(silent_at)),
@@ -551,14 +535,14 @@ impl Protocol for Connection {
         match self.phase {
             Phase::AwaitingConnect | Phase::LoggingIn(_) => ConnectionState::Starting,
             Phase::Opening => ConnectionState::Opening,
-            Phase::Running => self.alarm.connection_state(),
+            Phase::Running => self.core.alarm.connection_state(),
             Phase::Closing { .. } | Phase::Draining { .. } => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
     }
 
     fn end(&self) -> ConnectionEnd {
-        self.end.clone()
+        self.core.end()
     }
 
     fn counters(&self) -> ConnectionCounters {
@@ -576,20 +560,10 @@ impl Protocol for Connection {
             client_properties.insert("session_id", self.terms.session.as_str());
         }
         ConnectionInfo {
-            id: self.client.id,
-            peer: self.client.peer.address.clone(),
-            user: self.client.user_name.clone(),
-            vhost: self.client.vhost.clone(),
-            mechanism: self.mechanism.map_or("", Mechanism::name),
-            client_properties,
-            user_provided_name: None,
-            state: self.state(),
             channel_max: 1,
             frame_max: u32::try_from(self.terms.settings.frame_bytes_max).unwrap_or(u32::MAX),
-            heartbeat: self.heartbeat.seconds(),
             channels: usize::from(self.session.is_open()),
-            connected_at: self.connected_at,
-            counters: self.counters(),
+            ..self.core.info(&self.client, self.state(), client_properties)
         }
     }
 

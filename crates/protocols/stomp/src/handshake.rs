@@ -1,18 +1,16 @@
-//! The steps from a CONNECT frame to an open vhost: the version, the login, the connection limits
-//! and the permission.
+//! Reads a CONNECT frame: the version, the heart-beats, the credentials and the vhost.
 
 use std::sync::Arc;
 
-use leveret_codec::ReplyCode;
-use leveret_frontend::{
-    Access, Answer, Broker, Call, ClientState, ConnectionEnd, Deferred, ErrorReply, Mechanism, Peer,
-};
-use leveret_model::auth::{Credentials, LoginRequest, LoginResult};
-use leveret_model::{BrokerError, Timestamp};
+use leveret_frontend::connection::{IdleTimeouts, LoginCredentials, LoginFailure};
+use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
+use leveret_frontend::{ErrorReply, Peer};
+use leveret_model::{BrokerError, Topology};
 
 use crate::fault::{Fault, Outcome};
-use crate::frame::{Frame, Version};
-use crate::settings::{Login, Settings};
+use crate::frame::{Frame, Version, parse_number};
+use crate::limits::MISSED_HEARTBEATS_MAX;
+use crate::settings::{Settings, Transport};
 
 /// The terms on which a connection runs.
 #[derive(Debug)]
@@ -20,6 +18,7 @@ pub(crate) struct Terms {
     pub(crate) settings: Arc<Settings>,
     pub(crate) is_web: bool,
     pub(crate) version: Version,
+    pub(crate) heartbeats: Heartbeats,
     /// The session's id, which is part of each message id.
     pub(crate) session: String,
 }
@@ -32,130 +31,77 @@ pub(crate) fn negotiate_version(connect: Frame<'_>) -> Outcome<Version> {
     Version::ALL.into_iter().rfind(is_offered).ok_or_else(mismatch)
 }
 
-/// The user that a client claims to be, and its vhost.
-pub(crate) struct Claim {
-    user: String,
-    /// `None` for a certificate.
-    password: Option<Vec<u8>>,
-    host: Option<Arc<str>>,
+/// The negotiated intervals in seconds, of which 0 means none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Heartbeats {
+    pub(crate) send_s: u16,
+    pub(crate) receive_s: u16,
 }
 
-impl Claim {
-    /// Chooses among the frame's login, that of the upgrade request, the certificate and the
-    /// default. `connect` is `None` for a client that has left it out.
-    pub(crate) fn new(
-        connect: Option<Frame<'_>>,
-        http_login: Option<Login>,
-        peer: &Peer,
-        settings: &Settings,
-    ) -> Outcome<Self> {
-        let text = |name| connect.map_or(Ok(None), |frame| frame.text(name));
-        let (login, host) = (text("login")?, text("host")?.map(Arc::from));
-        let passcode = connect.and_then(|frame| frame.get("passcode")).map(Vec::from);
-        let certificate =
-            peer.certificate_name.as_ref().filter(|_| settings.logs_in_by_certificate);
-        let default = settings.default_login.as_ref();
-        let (user, password) = match (login, http_login, certificate) {
-            (None, Some(Login { user, password }), _) => (user, Some(password)),
-            (None, None, Some(name)) => (name.to_string(), None),
-            (login, ..) => {
-                let Some(user) = login.as_deref().or_else(|| Some(&default?.user)) else {
-                    return Err(login_refused("", "no login, and stomp.default_user is unset"));
-                };
-                let own = || default.filter(|it| it.user == user).map(|it| it.password.clone());
-                (user.to_owned(), Some(passcode.or_else(own).unwrap_or_default()))
-            }
+impl Heartbeats {
+    // rabbitmq: the client's intervals apply, in whole seconds
+    pub(crate) fn negotiate(connect: Frame<'_>) -> Outcome<Self> {
+        let interval = |text: &str| match parse_number::<u64>(text.as_bytes())? {
+            0 => Some(0),
+            ms => Some(u16::try_from(ms / 1000).unwrap_or(u16::MAX).max(1)),
         };
-        Ok(Self { user, password, host })
+        let text = connect.text("heart-beat")?;
+        let pair = text.as_deref().unwrap_or("0,0").split_once(',');
+        let Some((receive_s, send_s)) = pair.and_then(|(a, b)| interval(a).zip(interval(b))) else {
+            return Err(Fault::invalid_header("heart-beat", "two numbers, such as 10000,10000"));
+        };
+        Ok(Self { send_s, receive_s })
     }
 
-    pub(crate) fn mechanism(&self) -> Mechanism {
-        if self.password.is_some() { Mechanism::Plain } else { Mechanism::External }
-    }
-}
-
-/// A login in progress.
-#[derive(Debug)]
-pub(crate) struct Handshake {
-    user: String,
-    vhost: Arc<str>,
-    stage: Stage,
-}
-
-#[derive(Debug)]
-enum Stage {
-    Authenticating(Deferred<LoginResult>),
-    /// The node checks the connection limits.
-    Admitting,
-    /// An external backend decides on the vhost.
-    Authorizing(Deferred<()>),
-}
-
-impl Handshake {
-    /// Starts the login. [`Self::advance`] must follow, with [`Answer::Noted`].
-    pub(crate) fn start<B: Broker>(
-        Claim { user, password, host }: Claim,
-        settings: &Settings,
-        client: &ClientState,
-        broker: &B,
-        now: Timestamp,
-    ) -> Self {
-        let proof = password.as_deref().map_or(Credentials::Certificate, Credentials::Password);
-        let request = LoginRequest { proof, ..client.peer.log_in(&user, &[]) };
-        let result = Deferred::new(broker.authenticate(&request, now), broker.waker(client.key()));
-        // spec: clients send the broker's host name unless they are given a vhost
-        let is_vhost =
-            |host: &Arc<str>| !is_host_name(host) || broker.topology().vhost(host).is_some();
-        let vhost = host.filter(is_vhost).unwrap_or_else(|| Arc::clone(&settings.default_vhost));
-        Self { user, vhost, stage: Stage::Authenticating(result) }
-    }
-
-    /// Continues with an answer to the connection. Returns whether the vhost is open.
-    pub(crate) fn advance<B: Broker>(
-        &mut self,
-        answer: Answer,
-        client: &mut ClientState,
-        broker: &mut B,
-        now: Timestamp,
-    ) -> Outcome<bool> {
-        match (&mut self.stage, answer) {
-            (Stage::Authenticating(login), _) => {
-                let Some(result) = login.poll() else { return Ok(false) };
-                client.set_user(
-                    result.map_err(|error| login_refused(&self.user, &error.to_string()))?,
-                );
-                if broker.topology().vhost(&self.vhost).is_none() {
-                    return Err(self.denied(BrokerError::VhostNotFound(self.vhost.clone())));
-                }
-                (client.vhost, self.stage) = (self.vhost.clone(), Stage::Admitting);
-                let call = Call::Open { vhost: self.vhost.clone(), user: client.user_name.clone() };
-                let answer = broker.call(client.key(), call);
-                return answer.map_or(Ok(false), |it| self.advance(it, client, broker, now));
-            }
-            (Stage::Admitting, Answer::Opened(result)) => result.map_err(|error| {
-                let reply = ErrorReply::from(error);
-                bad_connect(format!("Connection refused: {reply}"), reply)
-            })?,
-            (Stage::Admitting, _) => return Ok(false),
-            (Stage::Authorizing(inquiry), _) => {
-                if inquiry.poll().is_none() {
-                    return Ok(false);
-                }
-            }
+    pub(crate) fn timeouts(self) -> IdleTimeouts {
+        IdleTimeouts {
+            heartbeat_s: self.receive_s,
+            receive_ms: u32::from(self.receive_s) * 1000 * MISSED_HEARTBEATS_MAX,
+            send_ms: u32::from(self.send_s) * 1000 / 2,
+            paused_send_ms: PAUSED_HEARTBEAT_MS,
         }
-        let permitted = Access::new(client, &broker.topology()).check_vhost();
-        if let Err(error) = permitted {
-            let inquiry = client.inquire(client.key(), broker).ok_or_else(|| self.denied(error))?;
-            self.stage = Stage::Authorizing(inquiry);
-            return self.advance(Answer::Noted, client, broker, now);
-        }
-        client.end_inquiry(now);
-        Ok(true)
     }
+}
 
-    fn denied(&self, error: BrokerError) -> Box<Fault> {
-        bad_connect(format!("Virtual host '{}' access denied", self.vhost), error.into())
+/// Chooses among the login of the upgrade request or else the frame, the certificate and the
+/// default. `connect` is `None` for a client that has left it out.
+pub(crate) fn credentials(
+    connect: Option<Frame<'_>>,
+    transport: Transport,
+    peer: &Peer,
+    settings: &Settings,
+) -> Outcome<LoginCredentials> {
+    let connect = match transport {
+        Transport::WebSocketWithHttpAuth(Some(credentials)) => return Ok(credentials),
+        // rabbitmq: the frame cannot stand in for a missing header either
+        Transport::WebSocketWithHttpAuth(None) => None,
+        Transport::Tcp | Transport::WebSocket => connect,
+    };
+    let login = connect.map_or(Ok(None), |frame| frame.text("login"))?;
+    let certificate = peer.certificate_name.as_ref().filter(|_| settings.logs_in_by_certificate);
+    if let (None, Some(name)) = (&login, certificate) {
+        return Ok(LoginCredentials::verified(name));
     }
+    let default = settings.default_login.as_ref();
+    let Some(user) = login.as_deref().or_else(|| default.map(LoginCredentials::user)) else {
+        let reason = "no login, and stomp.default_user is unset".to_owned();
+        return Err(refusal(LoginFailure::Credentials { user: String::new(), reason }, ""));
+    };
+    Ok(match (connect.and_then(|frame| frame.get("passcode")), default) {
+        (None, Some(default)) if default.user() == user => default.clone(),
+        (passcode, _) => LoginCredentials::new(user, &passcode.unwrap_or_default()),
+    })
+}
+
+// spec: clients send the broker's host name unless they are given a vhost
+pub(crate) fn vhost(
+    connect: Option<Frame<'_>>,
+    settings: &Settings,
+    topology: &Topology,
+) -> Outcome<Arc<str>> {
+    let host = connect.map_or(Ok(None), |frame| frame.text("host"))?;
+    let named = host.filter(|host| !is_host_name(host) || topology.vhost(host).is_some());
+    Ok(named.map_or_else(|| Arc::clone(&settings.default_vhost), Arc::from))
 }
 
 /// Returns whether a text could be a host name or an IP address, with or without a port.
@@ -163,16 +109,19 @@ fn is_host_name(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte))
 }
 
-fn bad_connect(detail: String, logged: ErrorReply) -> Box<Fault> {
-    let mut fault = Box::<Fault>::from(logged);
-    (fault.message, fault.detail) = ("Bad CONNECT".to_owned(), detail);
-    fault
-}
-
-fn login_refused(user: &str, reason: &str) -> Box<Fault> {
-    let refused = ErrorReply::new(ReplyCode::ACCESS_REFUSED, "");
-    let mut fault = bad_connect(format!("Access refused for user '{user}'"), refused);
-    fault.end =
-        Some(ConnectionEnd::LoginRefused { user: user.to_owned(), reason: reason.to_owned() });
+/// Returns the ERROR for a failed login. `vhost` is the client's, if it has got so far.
+pub(crate) fn refusal(failure: LoginFailure, vhost: &str) -> Box<Fault> {
+    let detail = match &failure {
+        LoginFailure::Credentials { user, .. } => format!("Access refused for user '{user}'"),
+        LoginFailure::Vhost(BrokerError::VhostNotFound(name)) => {
+            format!("Virtual host '{name}' access denied")
+        }
+        LoginFailure::Vhost(_) => format!("Virtual host '{vhost}' access denied"),
+        LoginFailure::Admission(error) => {
+            format!("Connection refused: {}", ErrorReply::from(error.clone()))
+        }
+    };
+    let mut fault = Fault::refuse("Bad CONNECT", detail);
+    fault.end = Some(failure.to_end());
     fault
 }

@@ -5,7 +5,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
-//! | `handshake` | the CONNECT frame, the login and the vhost |
+//! | `handshake` | reads the version, heart-beats, credentials and vhost of a CONNECT |
 //! | `session` | executes the frames of an open connection, in order |
 //! | `responses` | holds back receipts until the earlier messages are confirmed |
 //! | `subscriptions`, `transactions` | the state that those frames leave |
@@ -24,7 +24,6 @@ mod destination;
 mod fault;
 mod frame;
 mod handshake;
-mod heartbeat;
 mod limits;
 mod message;
 mod responses;
@@ -40,7 +39,7 @@ mod usage;
 mod writer;
 
 pub use connection::Connection;
-pub use settings::{Login, Settings, Transport};
+pub use settings::{Settings, Transport};
 pub use usage::TransactionUsage;
 pub use writer::frame_len;
 

@@ -28,6 +28,5 @@ pub(crate) const DRAIN_SILENCE_MS: u64 = 100;
 /// The longest time in milliseconds for which input is discarded in that way.
 pub(crate) const DRAIN_MS_MAX: u64 = 3_000;
 
-/// The interval in milliseconds of the heart-beats to a client that asked for none, while its
-/// socket is not read. Only a write can then detect that it is gone.
-pub(crate) const PAUSED_HEARTBEAT_MS: u64 = 15_000;
+/// The heart-beat intervals after which a silent client is closed.
+pub(crate) const MISSED_HEARTBEATS_MAX: u32 = 3;

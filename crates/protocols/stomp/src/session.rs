@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_codec::Table;
+use leveret_frontend::connection::Operations;
 use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
 use leveret_frontend::subscriber::{self, Consumers, Input, SubscribeContext, Tags};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ChannelInfo, ChannelStats, ClientState, Confirmation,
-    ConnectionConfig, Declarer, Deferred, Message, Output, PublishContext, PublishHooks, Publisher,
-    Put, Subscriber, check_body_size,
+    ConnectionConfig, Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put,
+    Subscriber, check_body_size,
 };
 use leveret_model::view::DeleteConditions;
 use leveret_model::{
@@ -108,7 +109,6 @@ struct NewSubscription {
 #[derive(Debug)]
 enum Wait {
     Open,
-    Backend(Deferred<()>),
     Topology,
     Subscribe(Subscription),
     Unsubscribe(Arc<str>),
@@ -122,8 +122,8 @@ pub(crate) struct Session {
     is_counted: bool,
     ops: VecDeque<Op>,
     wait: Option<Wait>,
-    /// Whether a backend has been asked about the first operation.
-    has_inquired: bool,
+    /// The wait of the first operation for a backend.
+    operations: Operations,
     publisher: Publisher,
     subscriber: Subscriber,
     declarer: Declarer,
@@ -148,7 +148,7 @@ impl Session {
             is_counted: false,
             ops: VecDeque::new(),
             wait: None,
-            has_inquired: false,
+            operations: Operations::default(),
             publisher,
             subscriber: Subscriber::new(key, 0),
             declarer: Declarer::default(),
@@ -176,6 +176,7 @@ impl Session {
     pub(crate) fn is_ready(&self) -> bool {
         let awaits_confirms = matches!(self.ops.front(), Some(Op::AwaitConfirms));
         self.wait.is_none()
+            && !self.operations.is_waiting()
             && !self.responses.is_full()
             && !(awaits_confirms && self.publisher.unconfirmed() > 0)
     }
@@ -245,13 +246,10 @@ impl Session {
     ) -> Outcome {
         let Some(op) = self.ops.pop_front() else { unreachable!("the session has no operation") };
         let result = self.run(&op, cx, out);
-        if result.is_err() && self.inquire(cx) {
+        // A SEND asks the backend itself, for the publish that it then queues.
+        if !matches!(op, Op::Send(_)) && self.must_repeat(&result, cx) {
             self.ops.push_front(op);
             return Ok(());
-        }
-        // The inquiry of a SEND belongs to the publish that it has queued.
-        if !matches!(op, Op::Send(_)) && std::mem::take(&mut self.has_inquired) {
-            cx.client.end_inquiry(cx.now);
         }
         result.map_err(|fault| self.of_pending_frame(fault))
     }
@@ -265,12 +263,8 @@ impl Session {
         fault.into_fatal().of_receipt(receipts.next())
     }
 
-    /// Asks the user's external backend for undecided checks. Returns `false` if there are none.
-    fn inquire<B: Broker>(&mut self, cx: &Context<'_, B>) -> bool {
-        let Some(mut inquiry) = cx.client.inquire(self.key, cx.broker) else { return false };
-        self.wait = inquiry.poll().is_none().then_some(Wait::Backend(inquiry));
-        self.has_inquired = true;
-        true
+    fn must_repeat<B: Broker>(&mut self, result: &Outcome, cx: &mut Context<'_, B>) -> bool {
+        self.operations.must_repeat(result, self.key, cx.client, cx.broker, cx.now)
     }
 
     fn run<B: Broker>(&mut self, op: &Op, cx: &mut Context<'_, B>, out: &mut Output) -> Outcome {
@@ -327,11 +321,7 @@ impl Session {
         out: &mut Output,
     ) -> Outcome {
         if matches!(answer, Answer::Noted) {
-            if let Some(Wait::Backend(inquiry)) = &mut self.wait
-                && inquiry.poll().is_some()
-            {
-                self.wait = None;
-            }
+            self.operations.poll();
         } else if !self.subscriber.absorb(&answer) && self.wait.is_some() {
             self.complete(answer, cx, out).map_err(|fault| self.of_pending_frame(fault))?;
         }
@@ -395,7 +385,7 @@ impl Session {
         });
         if needed.is_empty() {
             let result = self.publish(frame, &destination, reply_queue, cx);
-            if result.is_ok() || !self.inquire(cx) {
+            if !self.must_repeat(&result, cx) {
                 return result;
             }
         } else {
@@ -619,19 +609,24 @@ impl Session {
         self.responses.write(self.publisher.first_unconfirmed(), terms.version, out);
     }
 
-    /// Runs the timeouts of deliveries and of a backend's decisions.
-    pub(crate) fn tick<B: Broker>(&mut self, input: Input, cx: &mut Context<'_, B>) -> Outcome {
-        if cx.client.expire_decisions(cx.now) {
-            self.publisher.clear_routes();
-        }
-        let cx = &mut cx.for_subscriber(&mut self.stats);
-        if cx.consumers.take_visibility_timeout(cx.now, input) {
-            self.subscriber.check_visibility_timeouts(input, cx);
-            self.subscriptions.forget_taken_back(|tag| self.subscriber.is_unacked(tag));
-        }
-        if cx.consumers.take_ack_timeout(cx.now) {
+    pub(crate) fn clear_routes(&mut self) {
+        self.publisher.clear_routes();
+    }
+
+    /// Requeues the deliveries that are held too long.
+    pub(crate) fn check_timeouts<B: Broker>(
+        &mut self,
+        input: Input,
+        cx: &mut Context<'_, B>,
+    ) -> Outcome {
+        if let Some(input) = cx.consumers.deadline().take_if_due(input, cx.now) {
             // Without cancel notices, a late consumer is an error instead of being cancelled.
-            self.subscriber.check_ack_timeouts(cx, |_| {})?;
+            self.subscriber.check_timeouts(
+                input,
+                &mut cx.for_subscriber(&mut self.stats),
+                |_| {},
+            )?;
+            self.subscriptions.forget_taken_back(|tag| self.subscriber.is_unacked(tag));
         }
         Ok(())
     }
@@ -640,6 +635,7 @@ impl Session {
     /// messages. Confirms still arrive.
     pub(crate) fn stop<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
         (self.ops, self.wait) = (VecDeque::new(), None);
+        self.operations = Operations::default();
         (self.transactions, self.subscriptions) = Default::default();
         if std::mem::take(&mut self.is_counted) {
             let consumers = self.subscriber.close(&mut cx.for_subscriber(&mut self.stats));
@@ -679,7 +675,7 @@ impl Session {
             global_prefetch: 0,
             confirm: true,
             transactional: uncommitted.is_some(),
-            waiting: self.wait.is_some(),
+            waiting: self.wait.is_some() || self.operations.is_waiting(),
             counters: self.stats.totals,
             flows: self.stats.info(),
         }

@@ -1,7 +1,8 @@
 //! The settings of a STOMP listener and of one connection.
 
-use std::fmt;
 use std::sync::Arc;
+
+use leveret_frontend::connection::LoginCredentials;
 
 use crate::usage::TransactionUsage;
 
@@ -11,7 +12,7 @@ pub struct Settings {
     /// The vhost of a client that names none.
     pub default_vhost: Arc<str>,
     /// The login of a client that gives none; `None` refuses such a client.
-    pub default_login: Option<Login>,
+    pub default_login: Option<LoginCredentials>,
     /// The exchange of `/topic/` destinations.
     pub topic_exchange: String,
     /// Whether a client without a login is the user that its certificate names.
@@ -54,27 +55,13 @@ impl Default for Settings {
     }
 }
 
-/// A user name and a password.
-#[derive(Clone)]
-pub struct Login {
-    /// The user name.
-    pub user: String,
-    /// The password or token.
-    pub password: Vec<u8>,
-}
-
-/// Hides the password.
-impl fmt::Debug for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
-    }
-}
-
 /// The way in which a client is connected.
 #[derive(Clone, Debug)]
 pub enum Transport {
     /// TCP, with or without TLS.
     Tcp,
-    /// WebSocket, with the login of its upgrade request if that is to be used.
-    WebSocket(Option<Login>),
+    /// WebSocket, with or without TLS.
+    WebSocket,
+    /// WebSocket, whose upgrade request has these credentials or none. Those of CONNECT are ignored.
+    WebSocketWithHttpAuth(Option<LoginCredentials>),
 }

@@ -207,7 +207,7 @@ impl<'b> DeliverySink<'b> for MessageSink<'_> {
 
     fn send(&mut self, consumer: &Consumer, message: Outgoing<'b, '_>) {
         let Outgoing { tag, redelivered, record, properties } = message;
-        let Terms { version, session, settings, is_web } = self.terms;
+        let Terms { version, session, settings, is_web, .. } = self.terms;
         let mut frame = FrameWriter::new("MESSAGE", *version, self.out);
         if let Some(id) = id_of(&consumer.tag) {
             frame.name("subscription").text(id);

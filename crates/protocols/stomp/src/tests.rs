@@ -1,15 +1,17 @@
 //! Conversations with a connection on a fake node.
 
 use leveret_codec::{PropertiesWriter, Table, TableWriter, Value};
+use leveret_frontend::connection::LoginCredentials;
+use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
 use leveret_frontend::{Broker as _, ConnectionEnd, Event, Peer, Protocol as _};
 use leveret_model::{Body, Command, NewRecord, QueueDeclare};
 
 use crate::limits::{
-    CLOSE_WAIT_MS, DRAIN_SILENCE_MS, HEAD_BYTES_MAX, HEADERS_MAX, PAUSED_HEARTBEAT_MS,
-    TRANSACTION_BYTES_MAX, WAITING_RESPONSE_BYTES_MAX,
+    CLOSE_WAIT_MS, DRAIN_SILENCE_MS, HEAD_BYTES_MAX, HEADERS_MAX, TRANSACTION_BYTES_MAX,
+    WAITING_RESPONSE_BYTES_MAX,
 };
 use crate::testing::{CONNECT, ID, World};
-use crate::{Login, Settings};
+use crate::{Settings, Transport};
 
 /// Builds a frame from its command and headers, separated by spaces.
 fn frame(head: &str, body: &str) -> String {
@@ -119,12 +121,26 @@ fn bad_first_frames_get_an_error_and_close() {
 
 #[test]
 fn anonymous_login_is_the_default_user_and_follows_loopback_users() {
-    let default_login = Some(Login { user: "guest".to_owned(), password: b"guest".into() });
+    let default_login = Some(LoginCredentials::new("guest", b"guest"));
     let settings = Settings { default_login, connects_implicitly: true, ..Settings::default() };
     let mut local = World::new(settings.clone());
     assert_eq!(summary(&local.ask(&["SEND destination:q receipt:r"])), ["RECEIPT r"]);
     let mut remote = World::with_peer(settings, Peer::default());
     assert_eq!(summary(&remote.ask(&["CONNECT"])), ["ERROR Bad CONNECT"]);
+}
+
+#[test]
+fn http_auth_decides_the_user_whatever_the_connect_frame_says() {
+    let answer = |password: Option<&[u8]>, connect: &str| {
+        let upgrade = password.map(|password| LoginCredentials::new("guest", password));
+        let mut world = World::new(Settings::default());
+        world.connection.configure(Default::default(), Transport::WebSocketWithHttpAuth(upgrade));
+        summary(&world.ask(&[connect]))
+    };
+    let valid = "CONNECT login:guest passcode:guest";
+    assert_eq!(answer(Some(b"guest"), "CONNECT login:other passcode:wrong"), ["CONNECTED"]);
+    assert_eq!(answer(Some(b"wrong"), valid), ["ERROR Bad CONNECT"]);
+    assert_eq!(answer(None, valid), ["ERROR Bad CONNECT"]);
 }
 
 #[test]
@@ -423,7 +439,7 @@ fn alarm_holds_back_a_send_without_timing_the_client_out() {
         summary(&world.ask(&["BEGIN transaction:t receipt:1", "SEND destination:q receipt:2"])),
         ["RECEIPT 1"]
     );
-    world.pass(2 * PAUSED_HEARTBEAT_MS);
+    world.pass(2 * u64::from(PAUSED_HEARTBEAT_MS));
     assert_eq!(world.take_frames(), ["\n"]);
     world.node.post(ID, Event::Alarm(None));
     assert_eq!(summary(&world.ask(&[])), ["RECEIPT 2"]);

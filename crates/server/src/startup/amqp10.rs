@@ -9,17 +9,18 @@ use crate::net::listener::protocol::ProtocolListener;
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
 use leveret_frontend::Mechanism;
-use leveret_protocol_amqp10::{Connection, HEADERS, Login, SUBPROTOCOLS, Settings, Transport};
+use leveret_frontend::connection::LoginCredentials;
+use leveret_protocol_amqp10::{Connection, HEADERS, SUBPROTOCOLS, Settings, Transport};
 use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
 /// Returns the protocol as a guest of the AMQP ports.
 pub(super) fn guest(additions: &Additions, config: Receiver<Arc<Config>>) -> Guest {
-    let additions = additions.clone();
+    let source = SettingsSource::new(additions, config);
     Guest {
         prefixes: HEADERS,
         serve: Box::new(move |arrival| {
-            let settings = settings(&additions, &config.borrow());
+            let settings = source.current();
             serve_arrival(arrival, |it: &mut Connection| it.configure(settings, Transport::Tcp))
         }),
     }
@@ -29,30 +30,68 @@ pub(super) fn web_listener(
     additions: &Additions,
     config: Receiver<Arc<Config>>,
 ) -> ProtocolListener {
-    let own = Arc::new(additions.clone());
+    let source = SettingsSource::new(additions, config);
     let subprotocols =
         Subprotocols { names: SUBPROTOCOLS, is_required: true, framing: Framing::Stream };
     let configure = move |connection: &mut Connection, _| {
-        connection.configure(settings(&own, &config.borrow()), Transport::WebSocket);
+        connection.configure(source.current(), Transport::WebSocket);
     };
     ProtocolListener::new(configure).over_websocket(&additions.web_amqp, subprotocols)
 }
 
-/// Returns the settings of a new connection, which follow a reload of the mechanisms.
-fn settings(additions: &Additions, config: &Config) -> Settings {
-    let section = &additions.amqp10;
-    let mechanisms = &config.amqp.auth_mechanisms;
-    let is_offered = mechanisms.is_empty() || mechanisms.iter().any(|name| name == ANONYMOUS);
-    let user = Some(&section.anonymous_user).filter(|user| is_offered && !user.is_empty());
-    let password = section.anonymous_pass.0.as_bytes();
-    Settings {
-        node_name: config.node_name.clone(),
-        default_vhost: config.auth.default_vhost.as_str().into(),
-        anonymous_login: user.map(|user| Login { user: user.clone(), password: password.into() }),
-        offers_external: mechanisms.iter().any(|name| name == Mechanism::External.name()),
-        sessions_max: section.session_max_per_connection,
-        links_max: section.link_max_per_session,
-        permits_address_v1: section.permit_address_v1,
-        service_bus: super::service_bus::keys(config, additions),
+/// The settings of new connections. Only the mechanisms follow a reload: the reloaded
+/// configuration also has the values that wait for a restart.
+#[derive(Clone)]
+struct SettingsSource {
+    at_start: Settings,
+    config: Receiver<Arc<Config>>,
+}
+
+impl SettingsSource {
+    fn new(additions: &Additions, live: Receiver<Arc<Config>>) -> Self {
+        let (section, config) = (&additions.amqp10, Arc::clone(&live.borrow()));
+        let anonymous =
+            LoginCredentials::new(&section.anonymous_user, section.anonymous_pass.0.as_bytes());
+        let at_start = Settings {
+            node_name: config.node_name.clone(),
+            default_vhost: config.auth.default_vhost.as_str().into(),
+            anonymous_login: Some(anonymous).filter(|login| !login.user().is_empty()),
+            offers_external: false,
+            sessions_max: section.session_max_per_connection,
+            links_max: section.link_max_per_session,
+            permits_address_v1: section.permit_address_v1,
+            service_bus: super::service_bus::keys(&config, additions),
+        };
+        Self { at_start, config: live }
+    }
+
+    fn current(&self) -> Settings {
+        let config = self.config.borrow();
+        let mechanisms = &config.amqp.auth_mechanisms;
+        let has = |wanted: &str| mechanisms.iter().any(|name| name == wanted);
+        let mut settings = self.at_start.clone();
+        settings.offers_external = has(Mechanism::External.name());
+        if !mechanisms.is_empty() && !has(ANONYMOUS) {
+            settings.anonymous_login = None;
+        }
+        settings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reload_changes_the_mechanisms_but_not_the_vhost() {
+        let (sender, receiver) = tokio::sync::watch::channel(Arc::new(Config::default()));
+        let source = SettingsSource::new(&Additions::default(), receiver);
+        let mut reloaded = Config::default();
+        reloaded.auth.default_vhost = "other".to_owned();
+        reloaded.amqp.auth_mechanisms = vec!["EXTERNAL".to_owned()];
+        sender.send_replace(Arc::new(reloaded));
+        let settings = source.current();
+        assert_eq!(&*settings.default_vhost, "/");
+        assert!(settings.offers_external && settings.anonymous_login.is_none());
     }
 }

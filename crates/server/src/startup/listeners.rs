@@ -136,6 +136,7 @@ impl Server {
             let certificates = (!config.amqp.tls_listen.is_empty())
                 .then(|| self.live.acceptors.subscribe(TlsService::Amqp));
             let port = if has_tls { Port::Tls } else { Port::Plain(certificates) };
+            let keys = service_bus::screened(keys, &self.node, &self.clock);
             guests.extend(service_bus::guests(&keys, state, port, &self.closing.subscribe()));
         }
         guests

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::metadata::FeatureLevel;
+use leveret_engine::view::AMQP_0_9_1;
 use leveret_management::State;
-use leveret_management::service_bus::{import_entities, service_bus_router};
+use leveret_management::service_bus::{Keys, import_entities, service_bus_router};
 use leveret_node::Node;
 use leveret_service_bus::emulator::{self, Declaration};
 use leveret_service_bus::{EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, SasKey, SasKeys};
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
+use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::definitions::DefinitionsError;
@@ -38,6 +40,18 @@ pub(super) fn keys(config: &Config, additions: &Additions) -> Option<Arc<SasKeys
     Some(Arc::new(SasKeys::new(own.chain(public).collect()))).filter(|keys| !keys.is_empty())
 }
 
+/// Puts the keys of the administration API under the node's limit on failed logins.
+pub(super) fn screened(all: Arc<SasKeys>, node: &Node, clock: &Arc<Clock>) -> Keys {
+    let (authenticator, clock) = (Arc::clone(node.authenticator()), Arc::clone(clock));
+    Keys {
+        all,
+        // A login over HTTP is counted as such, whatever protocol is named.
+        screen: Arc::new(move |login, is_valid| {
+            authenticator.screen_signature(AMQP_0_9_1, login, is_valid, clock.now())
+        }),
+    }
+}
+
 /// The transport security of an AMQP listener.
 pub(super) enum Port {
     Tls,
@@ -47,13 +61,13 @@ pub(super) enum Port {
 
 /// Returns the guests that serve the administration API on an AMQP listener.
 pub(super) fn guests(
-    keys: &Arc<SasKeys>,
+    keys: &Keys,
     state: &State,
     port: Port,
     closing: &watch::Receiver<bool>,
 ) -> Vec<Guest> {
     let guest = |scheme, tls| {
-        let router = service_bus_router(state.clone(), Arc::clone(keys), scheme);
+        let router = service_bus_router(state.clone(), keys.clone(), scheme);
         http_guest::guest(router, tls, closing.clone())
     };
     match port {

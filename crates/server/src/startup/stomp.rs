@@ -6,8 +6,9 @@ use crate::config::websocket::MessageType;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::websocket::upgrade::Subprotocols;
 use crate::net::websocket::{Encoding, Framing};
+use leveret_frontend::connection::LoginCredentials;
 use leveret_protocol_stomp::{
-    Connection, Login, SUBPROTOCOLS, Settings, TransactionUsage, Transport, frame_len,
+    Connection, SUBPROTOCOLS, Settings, TransactionUsage, Transport, frame_len,
 };
 use std::sync::{Arc, LazyLock};
 
@@ -35,20 +36,22 @@ fn serving(additions: &Additions) -> ProtocolListener {
     let settings = Arc::new(settings(&additions.stomp));
     let uses_http_auth = additions.web_stomp.use_http_auth;
     ProtocolListener::new(move |connection: &mut Connection, upgrade| {
-        let transport = upgrade.map_or(Transport::Tcp, |upgrade| {
-            let credentials = upgrade.credentials.filter(|_| uses_http_auth);
-            Transport::WebSocket(credentials.map(|(user, password)| Login { user, password }))
-        });
+        let transport = match upgrade {
+            None => Transport::Tcp,
+            Some(upgrade) if uses_http_auth => Transport::WebSocketWithHttpAuth(
+                upgrade.credentials.map(|(user, password)| LoginCredentials::new(&user, &password)),
+            ),
+            Some(_) => Transport::WebSocket,
+        };
         connection.configure(Arc::clone(&settings), transport);
     })
 }
 
 fn settings(stomp: &Stomp) -> Settings {
-    let login =
-        Login { user: stomp.default_user.clone(), password: stomp.default_pass.0.clone().into() };
+    let login = LoginCredentials::new(&stomp.default_user, stomp.default_pass.0.as_bytes());
     Settings {
         default_vhost: stomp.default_vhost.as_str().into(),
-        default_login: Some(login).filter(|login| !login.user.is_empty()),
+        default_login: Some(login).filter(|login| !login.user().is_empty()),
         topic_exchange: stomp.default_topic_exchange.clone(),
         logs_in_by_certificate: stomp.ssl_cert_login,
         connects_implicitly: stomp.implicit_connect,

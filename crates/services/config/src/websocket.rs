@@ -74,8 +74,8 @@ pub struct WebStomp {
     /// Type of the messages that carry frames to clients: `text` or `binary`. A frame that is not
     /// UTF-8 is always sent as `binary`.
     pub ws_frame: MessageType,
-    /// Whether the basic authentication of the upgrade request is the login of a client whose
-    /// CONNECT frame has none.
+    /// Whether the basic authentication of the upgrade request is the login, in place of that of
+    /// the CONNECT frame.
     pub use_http_auth: bool,
 }
 

@@ -8,10 +8,12 @@ use crate::Client;
 use crate::budget::REQUESTER;
 use crate::caller::{AuthenticatedUser, credentials};
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use leveret_model::auth::User;
+use leveret_service_bus::SasKeys;
 use std::borrow::Cow;
 
 /// The log target of audit lines, for use in `log.level` filters.
@@ -21,7 +23,7 @@ pub(crate) async fn log(mut request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let path = redact_path(request.uri().path()).into_owned();
     let client = request.extensions().get::<Client>().map(Client::to_string).unwrap_or_default();
-    let claimed_name = credentials(request.headers()).map(|(name, _)| name).ok();
+    let claimed_name = claimed_name(request.headers());
     let authenticated = AuthenticatedUser::default();
     request.extensions_mut().insert(authenticated.clone());
     let response = REQUESTER.scope(authenticated.clone(), next.run(request)).await;
@@ -41,6 +43,12 @@ pub(crate) async fn log(mut request: Request, next: Next) -> Response {
         tracing::warn!(target: TARGET, user, claimed, client, %method, path, status, "refused by HTTP");
     }
     response
+}
+
+/// Returns the user, or the key of a shared access signature, that a request names.
+fn claimed_name(headers: &HeaderMap) -> Option<String> {
+    let key = || SasKeys::claimed_key(headers.get(AUTHORIZATION)?.to_str().ok()?).map(String::from);
+    credentials(headers).map(|(name, _)| name).ok().or_else(key)
 }
 
 /// Returns a request's path for a log line. It masks the password of

@@ -1,10 +1,9 @@
 //! Holds a method or a message while an external backend decides a permission, and then repeats it.
-//!
-//! *Invariant:* a handler checks permissions before it has any effect, so repeating it is safe.
 
 use bytes::Bytes;
 use leveret_codec::{Method, decode_method};
-use leveret_frontend::{Broker, Deferred, Message};
+use leveret_frontend::connection::Operations;
+use leveret_frontend::{Broker, Message};
 use leveret_model::{BODY_BY_REFERENCE, Body};
 
 use crate::channel::{Channel, PendingCall};
@@ -14,7 +13,7 @@ use crate::error::{ConnectionError, Fault};
 /// An operation that waits for the backend.
 #[derive(Debug)]
 pub(super) struct Authorizing {
-    inquiry: Deferred<()>,
+    operations: Operations,
     operation: Operation,
 }
 
@@ -55,10 +54,12 @@ impl Channel {
         operation: impl FnOnce() -> Operation,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let Some(inquiry) = context.shared.client.inquire(self.key, context.broker) else {
-            return Err(fault);
-        };
-        self.resume(Box::new(Authorizing { inquiry, operation: operation() }), context)
+        let (mut operations, failed) = (Operations::default(), Err(fault));
+        let client = &mut context.shared.client;
+        if !operations.must_repeat(&failed, self.key, client, context.broker, context.now) {
+            return failed;
+        }
+        self.resume(Box::new(Authorizing { operations, operation: operation() }), context)
     }
 
     /// Polls the backend's response, if the channel waits for one.
@@ -81,17 +82,18 @@ impl Channel {
         mut pending: Box<Authorizing>,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        while pending.inquiry.poll().is_some() {
+        while pending.operations.poll() {
             let result = self.repeat(&pending.operation, context);
             let client = &mut context.shared.client;
-            if result.is_err()
-                && let Some(inquiry) = client.inquire(self.key, context.broker)
-            {
-                pending.inquiry = inquiry;
-                continue;
+            if !pending.operations.must_repeat(
+                &result,
+                self.key,
+                client,
+                context.broker,
+                context.now,
+            ) {
+                return result;
             }
-            client.end_inquiry(context.now);
-            return result;
         }
         self.waiting = Some(PendingCall::Authorize(pending));
         Ok(())

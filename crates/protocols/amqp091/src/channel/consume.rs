@@ -215,20 +215,17 @@ impl Channel {
         Ok(())
     }
 
-    /// Sends basic.cancel for the consumers that a consumer timeout cancels.
-    pub(crate) fn check_ack_timeouts<B: Broker>(
+    /// Requeues the deliveries that are held too long, and sends basic.cancel for the consumers
+    /// that a consumer timeout cancels.
+    pub(crate) fn check_timeouts<B: Broker>(
         &mut self,
+        input: Input,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
+        let input = if self.buffered_bytes > 0 { Input::HeldBack } else { input };
         let number = self.key.number;
         let (subscriber, mut cx, out) = self.subscriber(context);
-        Ok(subscriber.check_ack_timeouts(&mut cx, |tag| put_cancel(number, tag, out))?)
-    }
-
-    pub(crate) fn check_visibility_timeouts<B: Broker>(&mut self, context: &mut Context<'_, B>) {
-        let input = if self.buffered_bytes > 0 { Input::HeldBack } else { Input::Processed };
-        let (subscriber, mut cx, _) = self.subscriber(context);
-        subscriber.check_visibility_timeouts(input, &mut cx);
+        Ok(subscriber.check_timeouts(input, &mut cx, |tag| put_cancel(number, tag, out))?)
     }
 
     /// Borrows the subscriber together with its context and the output.

@@ -1,22 +1,18 @@
-//! The waits of a connection for authentication backends, and of its close for the channels.
+//! The waits of an open connection for a new token, and of its close for the channels.
 //! The socket is not read meanwhile.
 
 use leveret_codec::amqp::connection;
-use leveret_frontend::{Broker, Deferred, Mechanism, Output};
+use leveret_frontend::connection::TokenRenewal;
+use leveret_frontend::{Broker, Output};
 use leveret_model::Timestamp;
-use leveret_model::auth::LoginResult;
 
 use crate::connection::{Connection, Phase};
 
 /// The method that a connection cannot complete yet.
 #[derive(Debug)]
 pub(crate) enum BackendWait {
-    /// connection.start-ok, with the user name that the client claims.
-    Login { user: String, mechanism: Mechanism, result: Deferred<LoginResult> },
-    /// connection.open.
-    Vhost(Deferred<()>),
     /// connection.update-secret.
-    Secret(Deferred<LoginResult>),
+    Secret(TokenRenewal),
     /// connection.close, which must not overtake a publish that waits for its permission, nor,
     /// until the given time, frames that are buffered behind a call.
     Close(connection::Close, Timestamp),
@@ -45,19 +41,8 @@ impl Connection {
     ) {
         let Some(mut wait) = self.backend_wait.take() else { return };
         match (self.phase, &mut *wait) {
-            (Phase::Starting, BackendWait::Login { user, mechanism, result }) => {
-                if let Some(result) = result.poll() {
-                    return self.on_login_result(result, user, *mechanism, now, out);
-                }
-                self.login.has_waited = true;
-            }
-            (Phase::Admitting, BackendWait::Vhost(inquiry)) => {
-                if inquiry.poll().is_some() {
-                    return self.check_vhost_access(now, broker, out);
-                }
-            }
-            (Phase::Running, BackendWait::Secret(result)) => {
-                if let Some(result) = result.poll() {
+            (Phase::Running, BackendWait::Secret(renewal)) => {
+                if let Some(result) = renewal.poll(&mut self.shared.client, broker) {
                     return self.on_secret_result(result, now, broker, out);
                 }
             }
@@ -79,13 +64,6 @@ impl Connection {
         match self.backend_wait.as_deref() {
             Some(BackendWait::Close(_, until)) if *until > self.shared.now => Some(*until),
             _ => None,
-        }
-    }
-
-    /// Discards the backend's cached decisions once they are due, with the routes based on them.
-    pub(super) fn expire_decisions(&mut self, now: Timestamp) {
-        if self.shared.client.expire_decisions(now) {
-            self.channels.iter_mut().for_each(|channel| channel.clear_routes());
         }
     }
 }

@@ -67,13 +67,13 @@ impl Connection {
             self.close_deadline(now)
         };
         let expects = if error.is_fatal() { Expects::Nothing } else { Expects::CloseOk };
-        self.set_end(ConnectionEnd::ByServer { code: reply.code, text: reply.text });
+        self.core.set_end(ConnectionEnd::ByServer { code: reply.code, text: reply.text });
         self.phase = Phase::AwaitingClose { until, expects };
     }
 
     /// Closes the socket after [`SILENT_CLOSE_MS`] without sending anything.
     pub(crate) fn silent_close(&mut self, reason: String, now: Timestamp) {
-        self.set_end(ConnectionEnd::Handshake(reason));
+        self.core.set_end(ConnectionEnd::Handshake(reason));
         let until = now.plus(SILENT_CLOSE_MS);
         self.phase = Phase::AwaitingClose { until, expects: Expects::Nothing };
     }
@@ -82,7 +82,7 @@ impl Connection {
     /// seconds.
     // rabbitmq: error classes
     pub(super) fn close_deadline(&self, now: Timestamp) -> Timestamp {
-        let heartbeat = u64::from(self.heartbeat.seconds()) * 1000;
+        let heartbeat = u64::from(self.core.idle.heartbeat_s()) * 1000;
         now.plus(if heartbeat == 0 { CLOSE_WAIT_MS_MAX } else { heartbeat.min(CLOSE_WAIT_MS_MAX) })
     }
 

@@ -30,6 +30,7 @@ impl Connection {
                 })
             }
             Event::Answer { channel, answer: Answer::Noted } if channel.number == 0 => {
+                self.advance_login(Some(Answer::Noted), now, broker, out);
                 self.poll_backend(now, broker, out);
             }
             Event::Answer { channel, answer: Answer::Noted } => {
@@ -64,8 +65,11 @@ impl Connection {
                     Ok(())
                 });
             }
-            Event::Alarm(Some(reason)) => self.alarm.raise(reason),
-            Event::Alarm(None) => self.alarm_cleared(now, out),
+            Event::Alarm(reason) => {
+                if self.core.on_alarm(reason) {
+                    self.unblock(now, out);
+                }
+            }
             Event::Close { code, text } => self.force_close(code, text, now, broker, out),
         }
         if matches!(self.backend_wait.as_deref(), Some(BackendWait::Close(..))) {
@@ -122,7 +126,7 @@ impl Connection {
         out: &mut Output,
     ) {
         match self.phase {
-            Phase::Admitting => self.on_open_answer(answer, now, broker, out),
+            Phase::Admitting => self.advance_login(Some(answer), now, broker, out),
             Phase::ClosingByClient => self.send_close_ok(now, out),
             _ => {}
         }
@@ -131,8 +135,8 @@ impl Connection {
     /// Handles a content frame during an alarm: blocks the connection and sends connection.blocked.
     // rabbitmq: connection.blocked
     pub(super) fn on_content(&mut self, out: &mut Output) {
-        let Some(reason) = self.alarm.on_publish() else { return };
-        self.heartbeat.pause(true, self.shared.now);
+        let Some(reason) = self.core.alarm.on_publish() else { return };
+        self.core.idle.set_paused(true, self.shared.now);
         if self.shared.capabilities.connection_blocked {
             let blocked = connection::Blocked { reason: short_string(&reason) };
             let method = AMQPClass::Connection(connection::AMQPMethod::Blocked(blocked));
@@ -140,11 +144,8 @@ impl Connection {
         }
     }
 
-    fn alarm_cleared(&mut self, now: Timestamp, out: &mut Output) {
-        if !self.alarm.clear() {
-            return;
-        }
-        self.heartbeat.pause(false, now);
+    fn unblock(&mut self, now: Timestamp, out: &mut Output) {
+        self.core.idle.set_paused(false, now);
         if self.phase == Phase::Running && self.shared.capabilities.connection_blocked {
             let unblocked = connection::AMQPMethod::Unblocked(connection::Unblocked {});
             put_method(out.buf(), 0, &AMQPClass::Connection(unblocked));
@@ -168,7 +169,7 @@ impl Connection {
             }
             Phase::AwaitingClose { .. } | Phase::ClosingByClient | Phase::Closed => {}
             _ => {
-                self.set_end(ConnectionEnd::ByServer { code, text });
+                self.core.set_end(ConnectionEnd::ByServer { code, text });
                 self.phase = Phase::Closed;
             }
         }

@@ -104,7 +104,7 @@ impl Connection {
         }
         // During an alarm, content is handled frame by frame so that its first frame blocks the
         // connection.
-        let rest = if self.alarm.is_clear() { rest } else { &[] };
+        let rest = if self.core.alarm.is_clear() { rest } else { &[] };
         let Self { shared, channels, splitter, .. } = self;
         let Some(channel) = channels.get_mut(frame.channel) else {
             self.open_channel(frame, now, broker, out);
@@ -120,7 +120,7 @@ impl Connection {
             return 0;
         }
         // An annotation stores nothing, and the consumer that sends it helps to end the alarm.
-        let may_block = !self.alarm.is_clear() && !channel.expects_annotation();
+        let may_block = !self.core.alarm.is_clear() && !channel.expects_annotation();
         match channel.frame(frame, rest, splitter, &mut context) {
             Ok(taken) if channel.state() == State::Open && !may_block => taken,
             result => self.after_frame(frame, result, now, broker, out),

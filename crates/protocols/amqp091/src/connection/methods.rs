@@ -64,7 +64,7 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        self.set_end(ConnectionEnd::ByClient {
+        self.core.set_end(ConnectionEnd::ByClient {
             code: method.reply_code,
             text: method.reply_text.as_str().to_owned(),
         });

@@ -100,7 +100,7 @@ impl Protocol for Connection {
     }
 
     fn set_input_paused(&mut self, paused: bool) {
-        self.input_paused = paused;
+        self.core.set_input_paused(paused);
     }
 
     #[inline]

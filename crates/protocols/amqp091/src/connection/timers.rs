@@ -2,12 +2,14 @@
 //! and delivery acknowledgements.
 
 use leveret_codec::put_heartbeat;
+use leveret_frontend::connection::Expiry;
 use leveret_frontend::subscriber::Input;
-use leveret_frontend::{Broker, ConnectionEnd, Output};
+use leveret_frontend::{Broker, ConnectionEnd, ErrorReply, Output};
 use leveret_model::Timestamp;
 
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Phase};
+use crate::error::ConnectionError;
 
 impl Connection {
     /// Runs the timers. Required once [`next_deadline`](Self::next_deadline) is reached, and
@@ -15,94 +17,92 @@ impl Connection {
     pub fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         self.shared.now = now;
         self.replay_deferred(now, broker, out);
+        let input = self.core.track_backpressure(self.wants_read(), out, now);
         match self.phase {
             Phase::AwaitingClose { until, .. } if now >= until => self.phase = Phase::Closed,
             Phase::AwaitingClose { .. } | Phase::Closed | Phase::ClosingByClient => {}
-            Phase::Running => {
-                self.tick_heartbeat(now, out);
-                self.check_ack_timeouts(now, broker, out);
-                self.check_visibility_timeouts(now, broker, out);
-                self.check_token(now, broker, out);
-                self.expire_decisions(now);
-                self.poll_backend(now, broker, out);
-            }
+            Phase::Running => self.tick_running(input, now, broker, out),
             _ if self.handshake_deadline().is_some_and(|at| now >= at) => {
-                self.set_end(ConnectionEnd::HandshakeTimeout);
+                self.core.set_end(ConnectionEnd::HandshakeTimeout);
                 self.phase = Phase::Closed;
             }
-            _ => self.tick_heartbeat(now, out),
+            _ => match self.core.tick_idle(out, now) {
+                Ok(true) => self.send_heartbeat(out),
+                Ok(false) => {}
+                Err(_) => self.phase = Phase::Closed,
+            },
         }
     }
 
     /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let heartbeat = self.heartbeat.next_deadline();
         match self.phase {
             Phase::AwaitingClose { until, .. } => Some(until),
             Phase::Closed | Phase::ClosingByClient => None,
             Phase::Running => {
-                let client = &self.shared.client;
-                let access = [client.token_deadline(), client.decisions_deadline()];
-                [heartbeat, self.shared.consumers.next_deadline(), self.close_wait_deadline()]
-                    .into_iter()
-                    .chain(access)
-                    .flatten()
-                    .min()
+                let own = self.core.next_deadline(&self.shared.client);
+                let all = [own, self.shared.consumers.next_deadline(), self.close_wait_deadline()];
+                all.into_iter().flatten().min()
             }
-            _ => heartbeat.into_iter().chain(self.handshake_deadline()).min(),
+            _ => self.core.idle.next_deadline().into_iter().chain(self.handshake_deadline()).min(),
         }
     }
 
     /// Returns the deadline of the handshake. A backend has its own timeout, so the client's
     /// time is suspended while it waits for one, and starts again after such a login.
     fn handshake_deadline(&self) -> Option<Timestamp> {
-        let start = self.login.resumed_at.unwrap_or(self.connected_at);
-        self.backend_wait.is_none().then(|| start.plus(self.shared.config.handshake_timeout_ms))
+        let is_suspended = self.login.as_ref().is_some_and(|login| login.waits_for_backend());
+        (!is_suspended).then(|| self.handshake_since.plus(self.shared.config.handshake_timeout_ms))
     }
 
-    fn tick_heartbeat(&mut self, now: Timestamp, out: &mut Output) {
-        // The peer must not time out while the server applies backpressure.
-        let paused = self.input_paused || !self.wants_read() || out.has_too_many_responses();
-        self.heartbeat.pause(paused, now);
-        let due = self.heartbeat.tick(now, out.total(), self.shared.client.counters.bytes_received);
-        if due.timed_out {
-            let seconds = self.heartbeat.seconds();
-            self.set_end(ConnectionEnd::HeartbeatTimeout { seconds });
-            self.phase = Phase::Closed;
-        } else if due.send && out.is_empty() {
-            put_heartbeat(out.buf());
-            self.heartbeat.note_sent(out.total());
-        }
-    }
-
-    fn check_visibility_timeouts<B: Broker>(
+    fn tick_running<B: Broker>(
         &mut self,
+        input: Input,
         now: Timestamp,
         broker: &mut B,
         out: &mut Output,
     ) {
-        let is_paused = self.input_paused || !self.wants_read();
-        let input = if is_paused { Input::HeldBack } else { Input::Processed };
-        if !self.shared.consumers.take_visibility_timeout(now, input) {
-            return;
+        let due = match self.core.tick(&mut self.shared.client, out, now) {
+            Ok(due) => due,
+            Err(Expiry::Idle) => return self.phase = Phase::Closed,
+            Err(Expiry::Token) => {
+                let error = ConnectionError::Refused(ErrorReply::credential_expired());
+                return self.fail(error, (0, 0), now, broker, out);
+            }
+        };
+        if due.heartbeat {
+            self.send_heartbeat(out);
         }
-        let mut context = Context { shared: &mut self.shared, broker, out, now };
-        self.channels.iter_mut().for_each(|it| it.check_visibility_timeouts(&mut context));
-        self.finish_turn(now, broker, out);
+        if due.clear_routes {
+            self.channels.iter_mut().for_each(|channel| channel.clear_routes());
+        }
+        if let Some(input) = self.shared.consumers.deadline().take_if_due(input, now) {
+            self.check_timeouts(input, now, broker, out);
+        }
+        self.poll_backend(now, broker, out);
+    }
+
+    fn send_heartbeat(&mut self, out: &mut Output) {
+        if out.is_empty() {
+            put_heartbeat(out.buf());
+            self.core.idle.discount_heartbeat(out.total());
+        }
     }
 
     // rabbitmq: consumer timeout
-    fn check_ack_timeouts<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
-        if !self.shared.consumers.take_ack_timeout(now) {
-            return;
-        }
+    fn check_timeouts<B: Broker>(
+        &mut self,
+        input: Input,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
         for number in self.channels.numbers() {
             let Self { shared, channels, .. } = self;
             let Some(channel) = channels.get_mut(number) else { continue };
-            if let Err(fault) =
-                channel.check_ack_timeouts(&mut Context { shared, broker, out, now })
-            {
+            let mut context = Context { shared, broker, out, now };
+            if let Err(fault) = channel.check_timeouts(input, &mut context) {
                 channel.clear_method();
                 self.fault(number, fault, now, broker, out);
             }

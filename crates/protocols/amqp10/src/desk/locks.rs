@@ -105,16 +105,8 @@ impl Locks {
         }
     }
 
-    pub(crate) fn check_visibility_timeouts<B: Broker>(
-        &mut self,
-        input: Input,
-        cx: &mut Context<'_, B>,
-    ) {
-        self.visit_subscribers(cx, |it, cx| it.check_visibility_timeouts(input, cx));
-    }
-
-    pub(crate) fn check_ack_timeouts<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
-        self.visit(cx, |credit, cx| credit.release_timed_out(cx, |_| ()));
+    pub(crate) fn check_timeouts<B: Broker>(&mut self, input: Input, cx: &mut Context<'_, B>) {
+        self.visit(cx, |credit, cx| _ = credit.check_timeouts(input, cx));
     }
 
     pub(crate) fn visit_subscribers<B: Broker>(

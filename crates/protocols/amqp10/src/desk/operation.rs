@@ -23,7 +23,7 @@ use crate::dialect::Environment;
 use crate::dialect::service_bus::condition::{ARGUMENT_ERROR, entity_not_found, lock_lost};
 use crate::dialect::service_bus::locks::LockToken;
 use crate::dialect::service_bus::message::{self, Facts, timestamp};
-use crate::dialect::service_bus::{Counter, Place, PlaceKind, Request, verdict};
+use crate::dialect::service_bus::{Counter, Place, PlaceKind, Request, tokens, verdict};
 use crate::fault::{Fault, Handled};
 use crate::link::stored;
 use crate::outbox::{Outbox, cannot_schedule, due_of};
@@ -140,7 +140,8 @@ impl<B: Broker> Operation<'_, '_, B> {
         let (Some(bus), Some(keys)) = (&mut shared.bus, &shared.settings.service_bus) else {
             unreachable!("only a listener with keys selects the dialect");
         };
-        bus.tokens.put(keys, token, audience, self.cx.now)?;
+        let grant = tokens::verify(keys, token, &shared.client.peer, self.cx.broker, self.cx.now)?;
+        bus.tokens.put(&grant, audience)?;
         let is_logged_in = shared.client.user.is_some();
         Ok(if is_logged_in { Step::Done(Reply::TokenAccepted) } else { Step::Wait(Wait::Login) })
     }

@@ -50,8 +50,6 @@ pub(crate) struct Bus {
     pub(crate) former_owners: Vec<ConsumerId>,
     /// Whether the connection ends without the client's `close`.
     pub(crate) is_lost: bool,
-    /// A time at or before the next end of a session lock, or of a wait for a session.
-    pub(crate) links_deadline: Option<Timestamp>,
 }
 
 /// A request to `$cbs` or `$management`. It has no `Debug` output, since it may contain a token.
@@ -87,16 +85,6 @@ pub(crate) enum PlaceKind {
     Topic,
     /// A transfer dead-letter queue, which never has messages.
     Empty,
-}
-
-impl Bus {
-    pub(crate) fn check_links_at(&mut self, at: Timestamp) {
-        self.links_deadline = Some(self.links_deadline.map_or(at, |other| other.min(at)));
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        self.links_deadline.into_iter().chain(self.tokens.next_expiry()).min()
-    }
 }
 
 impl std::fmt::Debug for Request {

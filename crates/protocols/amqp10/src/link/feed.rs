@@ -8,10 +8,10 @@
 use std::ops::Range;
 
 use leveret_amqp10::Outbound;
-use leveret_amqp10::condition::INVALID_FIELD;
+use leveret_amqp10::condition::{ILLEGAL_STATE, INVALID_FIELD};
 use leveret_frontend::subscriber::{
-    Consumer, Consumers, CreditSubscriber, DeliverySink, LinkFlow, Modification, ModifyError,
-    Outgoing, SubscribeContext, Tags, failed_deliveries,
+    Consumer, Consumers, CreditSubscriber, DeliverySink, Input, LinkFlow, Modification,
+    ModifyError, Outgoing, SubscribeContext, Tags, failed_deliveries,
 };
 use leveret_frontend::{Broker, ChannelStats};
 use leveret_model::{Delivery, Seq, Settlement, Timestamp};
@@ -19,7 +19,7 @@ use leveret_model::{Delivery, Seq, Settlement, Timestamp};
 use super::sender::{Parts, Sender, Wire, stored};
 use crate::dialect::{Consumption, History, Verdict};
 use crate::fault::{Fault, Handled};
-use crate::limits::{HELD_MAX, HELD_MS_MAX, STREAM_START_MS};
+use crate::limits::{CANCEL_CAUSE_WAIT_MS, HELD_MAX, HELD_MS_MAX, STREAM_START_MS};
 use crate::selector::selects;
 use crate::shared::Context;
 
@@ -35,6 +35,8 @@ pub(crate) struct QueueFeed {
     pub(super) starts_at: Option<Timestamp>,
     /// The time at which the held messages return to the queue.
     pub(super) holds_until: Option<Timestamp>,
+    /// When the broker cancelled the consumer.
+    pub(super) cancelled_at: Option<Timestamp>,
 }
 
 impl QueueFeed {
@@ -50,6 +52,7 @@ impl QueueFeed {
             has_timed_out: false,
             starts_at,
             holds_until: None,
+            cancelled_at: None,
         }
     }
 
@@ -169,17 +172,34 @@ impl QueueFeed {
         }
     }
 
-    /// Requeues the deliveries that have exceeded the consumer timeout, and returns their tags in
-    /// ascending order.
-    pub(crate) fn time_out<B: Broker>(
+    /// Requeues the deliveries that are held too long, and returns the tags of those that have
+    /// exceeded the consumer timeout, in ascending order.
+    pub(crate) fn check_timeouts<B: Broker>(
         &mut self,
+        input: Input,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Vec<Range<u64>> {
-        let mut late = Vec::new();
-        self.credit.release_timed_out(cx, |tags| late.push(tags));
-        late.sort_unstable_by_key(|tags| tags.start);
+        let late = self.credit.check_timeouts(input, cx);
         self.has_timed_out |= !late.is_empty();
         late
+    }
+
+    /// Returns whether the link waits to learn why its consumer was cancelled.
+    ///
+    /// # Errors
+    /// The cause is known. Clients give up on a deleted queue, and retry one that is unavailable.
+    pub(super) fn check_cancelled<B: Broker>(&self, cx: &mut Context<'_, B>) -> Handled<bool> {
+        let Some(until) = self.cancelled_at.map(|at| at.plus(CANCEL_CAUSE_WAIT_MS)) else {
+            return Ok(false);
+        };
+        if cx.broker.topology().queue_by_id(self.credit.queue()).is_none() {
+            return Err(Fault::queue_deleted());
+        }
+        if cx.now >= until {
+            return Err(Fault::link(ILLEGAL_STATE, "the queue is unavailable or has a new leader"));
+        }
+        cx.shared.consumers.deadline().watch(until);
+        Ok(true)
     }
 }
 

@@ -111,6 +111,12 @@ impl Outgoing {
         Ok(())
     }
 
+    /// Notes that the broker has cancelled the consumer. A later flush ends the link.
+    pub(crate) fn on_cancelled(&mut self, now: Timestamp) {
+        let Feed::Queue(queue) = &mut self.feed else { unreachable!("only a queue cancels") };
+        queue.cancelled_at.get_or_insert(now);
+    }
+
     #[inline]
     pub(crate) fn deliver(
         &mut self,
@@ -184,6 +190,11 @@ impl Outgoing {
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled<bool> {
+        if let Feed::Queue(queue) = &self.feed
+            && queue.check_cancelled(cx)?
+        {
+            return Ok(true);
+        }
         self.resume(channel, cx);
         if let Some((size, max)) = self.sender.oversize.zip(self.sender.bytes_max) {
             let text = format!("message size {size} is larger than the link's max size {max}");
@@ -206,7 +217,7 @@ impl Outgoing {
         if let Feed::Queue(queue) = &mut self.feed {
             queue.starts_at.take_if(|at| *at <= cx.now);
             if let Some(at) = queue.starts_at.or(queue.holds_until) {
-                cx.shared.next_start = Some(cx.shared.next_start.map_or(at, |other| other.min(at)));
+                cx.shared.consumers.deadline().watch(at);
                 room = 0;
             }
             let cx = &mut cx.for_subscriber(&mut channel.stats);

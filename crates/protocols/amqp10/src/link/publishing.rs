@@ -16,7 +16,7 @@ use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Tim
 use crate::channel::Channel;
 use crate::dialect::{Dialect, Route};
 use crate::fault::{Fault, Handled};
-use crate::shared::{Context, Receipt, Shared, Undecided};
+use crate::shared::{Context, Receipt, Shared};
 
 #[derive(Debug)]
 pub(crate) struct Publishing {
@@ -108,9 +108,7 @@ impl Publishing {
         channel: u16,
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        if let Some(inquiry) = cx.shared.client.inquire(self.key, cx.broker) {
-            let undecided = Undecided { inquiry, link: self.key, receipt, payload: payload.into() };
-            cx.shared.undecided = Some(Box::new(undecided));
+        if cx.hold_if_undecided(self.key, receipt, payload) {
             return Ok(());
         }
         let is_user_id = matches!(*error, PublishError::UserId { .. });

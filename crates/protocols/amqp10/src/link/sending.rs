@@ -10,7 +10,7 @@ use crate::channel::Channel;
 use crate::dialect::service_bus::Place;
 use crate::fault::Handled;
 use crate::outbox::Outbox;
-use crate::shared::{Context, Receipt, Undecided};
+use crate::shared::{Context, Receipt};
 
 #[derive(Debug)]
 pub(super) struct Sending {
@@ -43,12 +43,10 @@ impl Sending {
             reject(receipt, fault.clone(), channel.number, cx.out)?;
             return Err(fault);
         }
-        let Some(inquiry) = cx.shared.client.inquire(self.key, cx.broker) else {
-            return reject(receipt, fault, channel.number, cx.out);
-        };
-        let undecided = Undecided { inquiry, link: self.key, receipt, payload: payload.into() };
-        cx.shared.undecided = Some(Box::new(undecided));
-        Ok(())
+        if cx.hold_if_undecided(self.key, receipt, payload) {
+            return Ok(());
+        }
+        reject(receipt, fault, channel.number, cx.out)
     }
 
     pub(super) fn flush<B>(&mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {

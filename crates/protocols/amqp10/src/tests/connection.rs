@@ -1,10 +1,10 @@
 //! Tests of the handshake, the timers, sessions and the close.
 
 use leveret_amqp10::{Begin, Close, Detach, End, ProtocolHeader, SaslInit, SaslResponse};
+use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::{ConnectionConfig, ConnectionEnd, Event, Mechanism, Peer, Protocol as _};
 
 use super::*;
-use crate::Login;
 use crate::limits::{ATTACH_BYTES_MAX, CLOSE_WAIT_MS, INITIAL_FRAME_MAX};
 use crate::testing::{ID, login};
 
@@ -15,7 +15,7 @@ fn last_line(mut world: World, mechanism: &str, response: &[u8]) -> String {
 
 #[test]
 fn each_mechanism_logs_in_only_under_its_conditions() {
-    let guest = Some(Login { user: "guest".into(), password: b"guest".into() });
+    let guest = Some(LoginCredentials::new("guest", b"guest"));
     let settings =
         Settings { anonymous_login: guest, offers_external: true, ..Settings::default() };
     let mechanisms = vec![Mechanism::Plain, Mechanism::AmqPlain, Mechanism::External];

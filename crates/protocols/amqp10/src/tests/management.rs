@@ -132,3 +132,27 @@ fn sender_to_a_deleted_queue_is_detached_after_the_response() {
     world.pass(DELETED_DETACH_MS);
     assert_eq!(world.lines(), ["detach amqp:resource-deleted"]);
 }
+
+#[test]
+fn queues_and_bindings_are_described_only_with_a_permission() {
+    let bindings = "GET /bindings?src=amq.direct&dstq=q&key=";
+    let unbind = "DELETE /bindings/src=amq.direct;dstq=q;key=;args=00";
+    let refused = "end amqp:unauthorized-access";
+    for (line, write, read, expected) in [
+        ("GET /queues/q", "^$", "^$", refused),
+        ("GET /queues/missing", "^$", "^$", refused),
+        ("GET /queues/q", "^q$", "^$", "200"),
+        ("GET /queues/q", "^$", "^q$", "200"),
+        (bindings, "^q$", "^$", refused),
+        (bindings, "^$", ".*", refused),
+        (bindings, "^q$", "^amq", "200"),
+        (unbind, "^$", "^$", refused),
+        (unbind, "^q$", "^amq", "204"),
+    ] {
+        let mut world = paired(WIDE);
+        world.request("PUT /queues/q", &[]);
+        world.node.permit("^$", write, read);
+        let response = world.request(line, &[]);
+        assert!(response.starts_with(expected), "{line} with {write} and {read}: {response}");
+    }
+}

@@ -1,10 +1,12 @@
 //! Tests of links on which the client receives.
 
 use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols};
-use leveret_frontend::Protocol as _;
+use leveret_frontend::{Event, Protocol as _};
 
 use super::*;
-use crate::limits::{HELD_MAX, HELD_MS_MAX, STREAM_START_MS, UNSENT_REPLY_BYTES_MAX};
+use crate::limits::{
+    CANCEL_CAUSE_WAIT_MS, HELD_MAX, HELD_MS_MAX, STREAM_START_MS, UNSENT_REPLY_BYTES_MAX,
+};
 
 fn settled(attach: &Attach<'static>) -> Attach<'static> {
     Attach { snd_settle_mode: SenderSettleMode::Settled, ..*attach }
@@ -151,6 +153,48 @@ fn consumer_timeout_releases_the_delivery_and_keeps_the_link() {
     world.put(outcome(0, DeliveryState::Accepted));
     world.put(credit(1, 2));
     assert_eq!(world.lines(), ["a"]);
+}
+
+#[test]
+fn single_active_consumer_makes_way_after_its_timeout() {
+    for kind in ["classic", "quorum"] {
+        let arguments = [("x-single-active-consumer", true.into())];
+        let mut world = with_queue(kind, &arguments);
+        let properties = MapBuf::new(|map| map.entry("rabbitmq:consumer-timeout", 1000_u32));
+        world.attach(&Attach { properties: properties.view(), ..receiver(1, "/queues/q") });
+        world.attach(&receiver(2, "/queues/q"));
+        world.put(credit(1, 9));
+        world.put(credit(2, 9));
+        world.publish(["a", "b"]);
+        world.pass(5000);
+        let links = &world.connection.sessions()[0].outgoing;
+        assert_eq!([0, 1].map(|at| links[at].link.delivery_count), [2, 2], "{kind}");
+    }
+}
+
+#[test]
+fn cancelled_consumer_hears_of_a_deletion_only_if_its_queue_is_gone() {
+    for (is_deleted, expected) in
+        [(false, "detach amqp:illegal-state"), (true, "detach amqp:resource-deleted")]
+    {
+        let mut world = with_queue("classic", &[]);
+        world.put(Detach { handle: TO_QUEUE, closed: true, error: None });
+        world.attach(&receiver(1, "/queues/q"));
+        let info = world.connection.channel_infos().remove(0);
+        let channel =
+            leveret_model::ChannelKey { incarnation: info.key.incarnation + 2, ..info.key };
+        world
+            .node
+            .post(channel.connection, Event::Cancelled { channel, consumer: info.consumers[0].id });
+        world.send([]);
+        assert_eq!(world.lines(), [""; 0]);
+        if is_deleted {
+            let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
+            world.node.apply(&delete).unwrap();
+        }
+        world.pass(CANCEL_CAUSE_WAIT_MS);
+        assert_eq!(world.lines(), [expected]);
+    }
 }
 
 #[test]

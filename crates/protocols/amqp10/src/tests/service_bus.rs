@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use leveret_amqp10::{BATCH_FORMAT, Begin, Detach, MapBuf, Source, put_value};
+use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::{Broker as _, ConnectionConfig, Event, Peer};
 use leveret_model::limits::LOOKUP_NUMBERS_MAX;
 use leveret_service_bus::{Description, Plan, Planner, SasKey, SasKeys};
 
 use super::*;
-use crate::Login;
 use crate::limits::{
     ANONYMOUS_BYTES_MAX, ANONYMOUS_FRAMES_MAX, DESK_REQUEST_BYTES_MAX, REQUESTS_MAX,
     RULES_PAGE_MAX, SESSION_WAIT_MS_DEFAULT, SESSION_WAIT_MS_MAX, TOKEN_BYTES_MAX, TOKENS_MAX,
@@ -221,7 +221,7 @@ fn token_of_a_missing_user_closes_the_connection() {
 
 #[test]
 fn anonymous_login_does_not_depend_on_service_bus() {
-    let guest = Some(Login { user: "guest".into(), password: b"guest".into() });
+    let guest = Some(LoginCredentials::new("guest", b"guest"));
     for (settings, last) in [
         (Settings { anonymous_login: guest.clone(), ..with_keys() }, "attach"),
         (Settings { anonymous_login: guest, ..Settings::default() }, "attach"),
@@ -410,4 +410,14 @@ fn lost_locks_are_forgotten_at_the_limit() {
         assert_eq!(counts(&world), (n_locks, 0));
         assert_eq!(world.connection.sessions()[0].n_unsettled, n_kept);
     }
+}
+
+#[test]
+fn wrong_key_counts_as_a_failed_login_and_a_lockout_refuses_the_right_one() {
+    let mut world = without_token();
+    let wrong = token(&SasKey::new("guest", "wrong", "guest", "/"), "", HOUR_S);
+    assert_eq!(put_token(&mut world, &wrong, "q"), [UNAUTHORIZED]);
+    assert_eq!(world.node.n_invalid_signatures.get(), 1);
+    world.node.is_locked_out = true;
+    assert_eq!(put_token(&mut world, &token(&key("guest"), "", HOUR_S), "q"), [UNAUTHORIZED]);
 }

@@ -39,7 +39,6 @@ pub(super) enum Phase {
 
 pub(super) struct Conversation {
     phase: Phase,
-    end: Option<Box<ConnectionEnd>>,
     body_bytes_max: u64,
     opening: Option<Box<Opening>>,
     plan: Option<Box<Plan>>,
@@ -58,12 +57,11 @@ struct Exchanges {
 
 impl Conversation {
     pub(super) fn new(body_bytes_max: u64) -> Self {
-        let (end, opening, plan, session, subscriptions, deliveries, scans, exchanges) =
+        let (opening, plan, session, subscriptions, deliveries, scans, exchanges) =
             Default::default();
         let phase = Phase::New;
         Self {
             phase,
-            end,
             body_bytes_max,
             opening,
             plan,
@@ -77,10 +75,6 @@ impl Conversation {
 
     pub(super) fn phase(&self) -> Phase {
         self.phase
-    }
-
-    pub(super) fn end(&self) -> ConnectionEnd {
-        self.end.as_deref().cloned().unwrap_or_default()
     }
 
     pub(super) fn deliveries(&self) -> &Deliveries {
@@ -119,8 +113,8 @@ impl Conversation {
         }
         let opening = self.opening.as_ref().map(|it| it.deadline(now));
         let scans = self.scans.as_ref().and_then(|it| it.deadline());
-        let backlog = self.deliveries.backlog.deadline().filter(|_| self.phase == Phase::Running);
-        [opening, self.plan.as_ref().map(|it| it.deadline()), scans, backlog]
+        let deliveries = self.deliveries.deadline().filter(|_| self.phase == Phase::Running);
+        [opening, self.plan.as_ref().map(|it| it.deadline()), scans, deliveries]
             .into_iter()
             .flatten()
             .min()
@@ -196,7 +190,7 @@ impl Conversation {
             let is_known = self.exchanges.as_mut().is_some_and(|it| it.publishes.release(id));
             (Some(AckKind::Complete), is_known)
         } else {
-            self.deliveries.holders.wake();
+            self.deliveries.note_answer(id, cx.now);
             match self.deliveries.flights.on_ack(kind, id, why)? {
                 Progress::None => return Ok(()),
                 Progress::Settled(place, how) => {
@@ -410,7 +404,7 @@ impl Conversation {
         fate: WillFate,
         cx: &mut Turn<'_, B>,
     ) {
-        self.end.get_or_insert_with(|| Box::new(end));
+        cx.core.set_end(end);
         (self.opening, self.plan, self.scans) = (None, None, None);
         self.collect(cx);
         if self.must_drain() {
@@ -422,8 +416,8 @@ impl Conversation {
     }
 
     /// Handles the loss of the transport.
-    pub(super) fn abort<B: Broker>(&mut self, end: ConnectionEnd, cx: &mut Turn<'_, B>) {
-        self.end.get_or_insert_with(|| Box::new(end));
+    pub(super) fn abort<B: Broker>(&mut self, cx: &mut Turn<'_, B>) {
+        cx.core.note_closed(cx.client);
         self.collect(cx);
         let fate = match self.phase {
             Phase::Draining(_, fate) => fate,

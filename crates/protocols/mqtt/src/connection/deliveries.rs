@@ -6,11 +6,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use leveret_frontend::limits::VISIBILITY_GRACE_MS;
+use leveret_frontend::subscriber::{Input, visibility_timeout_ms};
 use leveret_frontend::{Broker, Call, ClientState, ConsumerInfo, MessageCounters, Output};
-use leveret_model::view::holders::{HeldDelivery, HolderId, HolderView, Survey};
+use leveret_model::view::holders::{
+    HeldDelivery, HolderId, HolderView, REST_UNTIL_SETTLED, Survey,
+};
 use leveret_model::{
     ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Settle, Settlement,
-    StreamRead, Table, Timestamp,
+    StreamRead, Table, Timestamp, Topology,
 };
 use smallvec::SmallVec;
 
@@ -19,6 +23,7 @@ use super::flights::{Flights, Place};
 use super::holders::Holders;
 use super::retained::Scans;
 use super::subscriptions::{Grant, Subscriptions};
+use super::timeouts::{TimedConsumer, Timeouts};
 use crate::codec::Version;
 use crate::limits::BACKED_UP_BYTES;
 use crate::message::digest;
@@ -35,6 +40,8 @@ pub(super) struct Deliveries {
     pub(super) flights: Flights,
     pub(super) holders: Holders,
     pub(super) backlog: Backlog,
+    /// Absent until a consumer has a visibility timeout.
+    timeouts: Option<Box<Timeouts>>,
     /// The settlements that the node has not been given yet.
     settles: Vec<(QueueId, Settle)>,
     /// The most flights. It is 0 before the CONNACK and after the end.
@@ -119,6 +126,7 @@ impl Deliveries {
         let consumer = broker.next_consumer_id();
         self.sources.push(Source { queue, consumer, share, no_ack });
         self.holders.add(consumer, queue_name);
+        self.refresh_settings(&broker.topology());
         let spec = ConsumerSpec {
             id: consumer,
             channel: client.key(),
@@ -160,6 +168,9 @@ impl Deliveries {
     pub(super) fn deliver(&mut self, delivery: &Delivery, to: &mut Recipient<'_>) -> bool {
         let source = self.sources.iter().find(|it| it.consumer == delivery.consumer);
         let Some(source) = source.cloned() else { return false };
+        if let Some(timeouts) = &mut self.timeouts {
+            timeouts.on_delivery(source.consumer, to.now);
+        }
         // Without a prefetch nothing bounds the messages that would wait.
         let is_next = source.no_ack || self.waiting.is_empty() && self.window > 0;
         let n_sent = if is_next { self.send_run(&source, delivery, to) } else { 0 };
@@ -257,6 +268,7 @@ impl Deliveries {
         let id = match qos {
             0 => Some(0),
             _ if self.is_window_full() => None,
+            1 if is_own => self.flights.own_or_spare_id(place.position),
             _ if is_own => self.flights.own_id(place.position),
             _ => self.flights.shared_id(),
         };
@@ -393,9 +405,95 @@ impl Deliveries {
         let n = n_before - self.n_unacked();
         // Without a flight no answer would end the rest.
         if n > 0 && self.flights.len() > 0 {
-            self.holders.rest(queue, consumer);
+            self.holders.rest(queue, consumer, REST_UNTIL_SETTLED);
         }
         n
+    }
+
+    /// Reads the visibility timeouts of the consumers' queues.
+    pub(super) fn refresh_settings(&mut self, topology: &Topology) {
+        for &Source { queue, consumer: id, no_ack, .. } in &self.sources {
+            let meta = topology.queue_by_id(queue);
+            let timeout_ms = meta.map_or(0, |meta| visibility_timeout_ms(meta, no_ack));
+            if timeout_ms > 0 || self.timeouts.is_some() {
+                self.timeouts.get_or_insert_default().set(TimedConsumer { queue, id, timeout_ms });
+            }
+        }
+    }
+
+    /// Returns when a delivery may time out, or the backlog is checked.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        let timeout = self.timeouts.as_ref().and_then(|timeouts| timeouts.deadline.due());
+        timeout.into_iter().chain(self.backlog.deadline()).min()
+    }
+
+    /// Notes that the client answers the delivery with this packet id.
+    #[inline]
+    pub(super) fn note_answer(&mut self, id: u16, now: Timestamp) {
+        self.holders.wake();
+        if let Some(timeouts) = &mut self.timeouts
+            && let Some(sent_at) = self.flights.sent_at(id)
+        {
+            timeouts.on_answer(sent_at, now);
+        }
+    }
+
+    /// Requeues the deliveries that have exceeded their visibility timeout.
+    pub(super) fn check_timeouts(
+        &mut self,
+        input: Input,
+        broker: &mut impl Broker,
+        now: Timestamp,
+    ) {
+        let Some(mut timeouts) = self.timeouts.take() else { return };
+        match timeouts.deadline.take_if_due(input, now) {
+            None => {}
+            Some(Input::HeldBack) => timeouts.deadline.watch(now.plus(VISIBILITY_GRACE_MS)),
+            Some(Input::Processed) => {
+                for consumer in timeouts.consumers.clone() {
+                    self.time_out(consumer, &mut timeouts, broker, now);
+                }
+                timeouts.consumers.retain(|consumer| {
+                    self.queue_of(consumer.id).is_some()
+                        || self.has_waiting(consumer.id)
+                        || self.flights.unsettled().any(|(_, place)| place.consumer == consumer.id)
+                });
+            }
+        }
+        self.timeouts = Some(timeouts);
+    }
+
+    fn time_out(
+        &mut self,
+        TimedConsumer { queue, id, timeout_ms }: TimedConsumer,
+        timeouts: &mut Timeouts,
+        broker: &mut impl Broker,
+        now: Timestamp,
+    ) {
+        let late = self.flights.requeue_if(|place| {
+            place.consumer == id && timeouts.is_late(place.sent_at, timeout_ms, now)
+        });
+        if !late.is_empty() {
+            broker.count_visibility_timeouts(late.len() as u64);
+        }
+        // A packet id stays in the window until it is answered, even if its message is requeued.
+        let is_stalled = self.is_window_full()
+            && self.flights.last_sent_at().is_some_and(|at| timeouts.is_late(at, timeout_ms, now));
+        if is_stalled && (!late.is_empty() || self.has_waiting(id)) {
+            self.holders.rest(queue, id, REST_UNTIL_SETTLED);
+        } else if !late.is_empty() {
+            self.holders.rest(queue, id, timeout_ms);
+        }
+        late.into_iter().for_each(|place| self.settle(place, Settlement::RequeueFailed));
+        if is_stalled {
+            self.requeue_waiting(|source| source.consumer == id);
+        } else if self.has_waiting(id) {
+            timeouts.on_delivery(id, now);
+        }
+    }
+
+    fn has_waiting(&self, consumer: ConsumerId) -> bool {
+        self.waiting.iter().any(|(source, _)| source.consumer == consumer)
     }
 
     fn requeue_waiting(&mut self, is_chosen: impl Fn(&Source) -> bool) {

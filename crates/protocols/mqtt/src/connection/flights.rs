@@ -34,8 +34,6 @@ pub(super) struct Place {
 pub(super) struct Flights {
     by_id: HashMap<u16, Flight>,
     last_shared_id: u16,
-    /// The messages that the client received before this connection, and that may still be queued.
-    received_earlier: Vec<Released>,
     /// Absent until a persistent session gets a QoS 2 message.
     reservations: Option<Box<Reservations>>,
 }
@@ -50,6 +48,8 @@ struct Reservations {
     saved: SaveNumber,
     /// The ids that need a PUBREL, because their messages are gone.
     abandoned: Vec<u16>,
+    /// The messages that the client received before this connection, and that may still be queued.
+    received_earlier: Vec<Released>,
 }
 
 struct Reservation {
@@ -101,7 +101,7 @@ impl Flight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     AwaitsAck,
-    /// An operator has requeued the message. Its PUBACK only frees the id.
+    /// An operator or a timeout has requeued the message. Its PUBACK only frees the id.
     Requeued,
     AwaitsReceived,
     /// The PUBREC is being saved. The message is still in its queue.
@@ -128,8 +128,42 @@ impl Flights {
     /// Returns the id for a message of the session's queue, or `None` while another one has it.
     #[inline]
     pub(super) fn own_id(&self, position: Seq) -> Option<u16> {
-        let spread = position.index() + u64::from(position.level()) * IDS_PER_PRIORITY;
-        Some((spread % u64::from(OWN_IDS)) as u16 + 1).filter(|id| !self.by_id.contains_key(id))
+        Some(id_of(position)).filter(|id| !self.by_id.contains_key(id))
+    }
+
+    /// Like [`Self::own_id`], for QoS 1. The client may never free the id of a requeued message, so
+    /// another one stands in for it.
+    #[inline]
+    pub(super) fn own_or_spare_id(&mut self, position: Seq) -> Option<u16> {
+        let id = id_of(position);
+        match self.by_id.get(&id).map(|flight| flight.stage) {
+            None => Some(id),
+            Some(Stage::Requeued) => self.shared_id(),
+            Some(_) => None,
+        }
+    }
+
+    /// Returns when the message with this id was sent.
+    pub(super) fn sent_at(&self, id: u16) -> Option<Timestamp> {
+        self.by_id.get(&id).map(|flight| flight.place.sent_at)
+    }
+
+    /// Returns when the newest message was sent.
+    pub(super) fn last_sent_at(&self) -> Option<Timestamp> {
+        self.by_id.values().map(|flight| flight.place.sent_at).max()
+    }
+
+    /// Gives up the chosen QoS 1 messages, and returns them in order.
+    pub(super) fn requeue_if(&mut self, mut is_chosen: impl FnMut(&Place) -> bool) -> Vec<Place> {
+        let mut places = Vec::new();
+        for flight in self.by_id.values_mut() {
+            if flight.stage == Stage::AwaitsAck && is_chosen(&flight.place) {
+                flight.stage = Stage::Requeued;
+                places.push(flight.place);
+            }
+        }
+        places.sort_unstable();
+        places
     }
 
     /// Reserves the id of the next QoS 2 message, and returns whether it can be sent.
@@ -274,7 +308,9 @@ impl Flights {
             all.by_id
                 .insert(message.id, Reservation { message, save: Some(0), is_inherited: true });
         }
-        self.received_earlier = released;
+        if !released.is_empty() {
+            self.reservations.get_or_insert_default().received_earlier = released;
+        }
     }
 
     /// Returns whether an earlier connection has delivered this message. A queue can reuse a
@@ -282,8 +318,9 @@ impl Flights {
     #[inline]
     pub(super) fn take_received(&mut self, position: Seq, digest: impl Fn() -> u32) -> bool {
         let is_same = |it: &Released| it.position == position.0 && it.digest == digest();
-        let at = self.received_earlier.iter().position(is_same);
-        at.map(|at| self.received_earlier.swap_remove(at)).is_some()
+        let Some(all) = &mut self.reservations else { return false };
+        let at = all.received_earlier.iter().position(is_same);
+        at.map(|at| all.received_earlier.swap_remove(at)).is_some()
     }
 
     /// Removes all flights, and returns the messages that are still in their queues, in order.
@@ -302,15 +339,17 @@ impl Flights {
     /// Gives up the messages of a consumer, and returns them in order. Returns `None` if one has
     /// QoS 2, which the client would then get twice.
     pub(super) fn requeue(&mut self, queue: QueueId, consumer: ConsumerId) -> Option<Vec<Place>> {
-        let is_held = |it: &&mut Flight| {
-            it.is_unsettled() && (it.place.queue, it.place.consumer) == (queue, consumer)
-        };
-        let mut held: Vec<_> = self.by_id.values_mut().filter(is_held).collect();
-        if held.iter().any(|it| it.stage != Stage::AwaitsAck) {
-            return None;
-        }
-        held.sort_unstable_by_key(|it| it.place);
-        held.iter_mut().for_each(|it| it.stage = Stage::Requeued);
-        Some(held.iter().map(|it| it.place).collect())
+        let is_held = |place: &Place| (place.queue, place.consumer) == (queue, consumer);
+        let has_qos2 = self.by_id.values().any(|flight| {
+            flight.is_unsettled() && flight.stage != Stage::AwaitsAck && is_held(&flight.place)
+        });
+        (!has_qos2).then(|| self.requeue_if(is_held))
     }
+}
+
+/// Returns the packet id of a message of the session's queue.
+#[inline]
+fn id_of(position: Seq) -> u16 {
+    let spread = position.index() + u64::from(position.level()) * IDS_PER_PRIORITY;
+    (spread % u64::from(OWN_IDS)) as u16 + 1
 }

@@ -1,6 +1,7 @@
 //! A client's consumers as an operator sees them: their progress, and whether they are released.
 //! Hot path: an ack costs a search among the consumers, of which there is usually one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_frontend::Broker;
@@ -18,10 +19,16 @@ const SAMPLE_MS: u64 = 1_000;
 #[derive(Default)]
 pub(super) struct Holders {
     records: Vec<Record>,
-    /// The released consumers. They get nothing until the client acknowledges again.
-    resting: Vec<(QueueId, ConsumerId)>,
+    /// Absent until a consumer is released or late.
+    rests: Option<Box<Rests>>,
+}
+
+#[derive(Default)]
+struct Rests {
+    /// The consumers that rest until the client acknowledges again, each with the longest time.
+    resting: BTreeMap<(QueueId, ConsumerId), u64>,
     /// The changes of `resting` that the queues have not been told, as lengths of the rest.
-    rests: Vec<(QueueId, ConsumerId, u64)>,
+    unsent: Vec<(QueueId, ConsumerId, u64)>,
 }
 
 #[derive(Default)]
@@ -65,26 +72,26 @@ impl Holders {
         }
     }
 
-    pub(super) fn rest(&mut self, queue: QueueId, consumer: ConsumerId) {
-        if !self.resting.contains(&(queue, consumer)) {
-            self.resting.push((queue, consumer));
-        }
-        self.rests.push((queue, consumer, REST_UNTIL_SETTLED));
+    /// Rests a consumer until the client answers, and for at most `ms`.
+    pub(super) fn rest(&mut self, queue: QueueId, consumer: ConsumerId, ms: u64) {
+        let rests = self.rests.get_or_insert_default();
+        rests.resting.insert((queue, consumer), ms);
+        rests.unsent.push((queue, consumer, ms));
     }
 
     /// Ends the rests, because the client has answered.
     #[inline]
     pub(super) fn wake(&mut self) {
-        while let Some((queue, consumer)) = self.resting.pop() {
-            self.rests.push((queue, consumer, 0));
+        let Some(rests) = &mut self.rests else { return };
+        while let Some(((queue, consumer), _)) = rests.resting.pop_first() {
+            rests.unsent.push((queue, consumer, 0));
         }
     }
 
     #[inline]
     pub(super) fn flush_rests(&mut self, broker: &mut impl Broker) {
-        if !self.rests.is_empty() {
-            self.rests.drain(..).for_each(|(queue, consumer, ms)| broker.rest(queue, consumer, ms));
-        }
+        let Some(rests) = &mut self.rests else { return };
+        rests.unsent.drain(..).for_each(|(queue, consumer, ms)| broker.rest(queue, consumer, ms));
     }
 
     /// Adds a consumer's settlements to a view that has its deliveries.
@@ -94,7 +101,8 @@ impl Holders {
             *record;
         let is_active = last_ack.is_some_and(|at| now.since(at) < 2 * PERIOD_MS);
         view.is_oldest_overtaken = view.oldest.is_some_and(|at| at < record.acked_upto);
-        view.is_released = self.resting.contains(&(view.queue, consumer));
+        let rest = self.rests.as_ref().and_then(|rests| rests.resting.get(&(view.queue, consumer)));
+        view.is_released = rest == Some(&REST_UNTIL_SETTLED);
         view.progress = Progress {
             n_acked,
             n_recently_acked: if is_active { n_acked - n_before } else { 0 },

@@ -4,14 +4,15 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
+use leveret_frontend::connection::{Login, LoginProgress};
 use leveret_frontend::{Access, Answer, Broker, Call};
 use leveret_model::names::server_named;
 use leveret_model::{Command, Permission, QueueMeta, Timestamp};
 use tracing::warn;
 
-use super::login::{self, Login};
+use super::login;
 use super::plan::{Plan, Step};
-use super::session::{Claim, Session, check_will};
+use super::session::{Claim, Session, check_will, will_to_cancel};
 use super::subscribe;
 use super::subscriptions::Subscriptions;
 use super::turn::Turn;
@@ -37,8 +38,6 @@ pub(super) struct Opening {
 
 enum Stage {
     Login(Login),
-    Vhost,
-    Admission,
     /// The store must be current before the previous session is read.
     Reading(SharedStore, Option<Ticket>),
     /// The previous connection gets some time to store its state.
@@ -111,7 +110,7 @@ impl Opening {
 
     /// Returns the name that the client has given, while its login is undecided or refused.
     pub(super) fn claimed_user(&self) -> Option<&str> {
-        if let Stage::Login(login) = &self.stage { Some(&login.user) } else { None }
+        if let Stage::Login(login) = &self.stage { login.claimed_user() } else { None }
     }
 
     pub(super) fn deadline(&self, now: Timestamp) -> Timestamp {
@@ -131,29 +130,15 @@ impl Opening {
         if cx.now >= self.timeout_at {
             return Err(Fault::new(Reason::UNAVAILABLE, "timeout while opening the session"));
         }
-        while !cx.inquiry.is_pending() {
+        while !cx.operations.is_waiting() {
             self.stage = match &mut self.stage {
                 Stage::Login(login) => {
-                    let Some(result) = login.result.poll() else { break };
-                    let refused = |why| Fault::new(Reason::BAD_CREDENTIALS, format!("{why}"));
-                    cx.client.set_user(result.map_err(refused)?);
-                    cx.client.vhost = Arc::clone(&login.vhost);
-                    Stage::Vhost
-                }
-                Stage::Vhost => {
-                    let checked = Access::new(cx.client, &cx.broker.topology()).check_vhost();
-                    if cx.must_repeat_checks() {
-                        continue;
-                    }
+                    let progress = login.advance(answer.take(), cx.client, cx.broker, cx.now);
                     // The node keeps totals for the vhost of every connection.
-                    checked.inspect_err(|_| cx.client.vhost = Arc::default())?;
-                    let (vhost, user) = (cx.client.vhost.clone(), cx.client.user_name.clone());
-                    answer = cx.call(Call::Open { vhost, user });
-                    Stage::Admission
-                }
-                Stage::Admission => {
-                    let Some(Answer::Opened(result)) = answer.take() else { break };
-                    result?;
+                    let progress = progress.inspect_err(|_| cx.client.vhost = Arc::default())?;
+                    if progress != LoginProgress::Open {
+                        break;
+                    }
                     read_store(cx)
                 }
                 Stage::Reading(store, ticket) => {
@@ -202,6 +187,7 @@ impl Opening {
         let is_present = !self.is_clean_start && previous.map_or_else(|| queue.is_some(), lasts);
         let shares =
             previous.filter(|_| is_present).map(|it| it.shares.clone()).unwrap_or_default();
+        let cancelled_will = will_to_cancel(&store, &self.client_id, is_present, cx);
         let (restored, will) = {
             let topology = cx.broker.topology();
             let restored = if is_present {
@@ -218,7 +204,10 @@ impl Opening {
             };
             let will =
                 self.will.as_ref().map(|will| check_will(will, cx.client, &topology, cx.hub));
-            (restored, will)
+            // Only a client that could have set a will may cancel it.
+            let may_cancel = cancelled_will
+                .map_or(Ok(()), |will| check_will(&will, cx.client, &topology, cx.hub));
+            (may_cancel.and(restored), will)
         };
         if cx.must_repeat_checks() {
             return Ok(None);

@@ -135,7 +135,7 @@ impl Publishes {
             Err(_) if cx.must_repeat_checks() => return Ok(Flow::Repeat),
             Err(fault) => self.refuse(fault, qos, cx)?,
         };
-        cx.end_checks();
+        cx.operations.finish(cx.client, cx.now);
         if qos == 0 {
             return Ok(Flow::Done);
         }

@@ -74,8 +74,7 @@ impl Session {
         let expiry_s = requested_expiry_s.min(claim.expiry_s_max);
         let is_durable = is_present || expiry_s > 0;
         let (waker, owner) = (cx.broker.waker(cx.client.key()), cx.hub.owner(cx.broker));
-        let will_owner = shared.lock().get(Kind::Will, &client_id).and_then(|(_, it)| it.owner());
-        let continues = is_present && will_owner.is_some_and(|it| cx.hub.is_running(it, cx.broker));
+        let continues = is_present && has_running_will(&shared, &client_id, cx);
         let mut store = shared.lock();
         store.check_live()?;
         let is_known = store.get(Kind::Session, &client_id).is_some();
@@ -111,17 +110,16 @@ impl Session {
         Ok((session, ticket))
     }
 
-    /// Cancels the previous connection's will, or makes it due. As in Mosquitto, it is cancelled if
-    /// its delay has not passed, or if this connection `continues` a session that had a client.
+    /// Cancels the previous connection's will, or makes it due.
     fn decide_will(&self, store: &mut Store, continues: bool, now: Timestamp) {
         let Some((_, value)) = store.get(Kind::Will, &self.client_id) else { return };
         let Value::Will(will) = &*value else { return };
         let value = match will.due_at {
-            Some(at) if at <= now || will.delay_s == 0 => return,
-            None if will.delay_s == 0 && !continues => {
+            _ if is_cancelled(will, continues, now) => None,
+            Some(_) => return,
+            None => {
                 Some(Value::Will(Will { owner: self.owner, due_at: Some(now), ..will.clone() }))
             }
-            _ => None,
         };
         let stamp = store.new_stamp(Kind::Will, &self.client_id, now);
         store.write(Kind::Will, &self.client_id, stamp, value);
@@ -327,6 +325,34 @@ impl Session {
         let (mut store, id) = (self.store.lock(), &self.client_id);
         let known = self.qos2.unwrap_or_else(|| store.new_stamp(Kind::Qos2, id, now));
         self.qos2 = Some(store.write_after(Kind::Qos2, id, known, state.map(Value::Qos2)));
+    }
+}
+
+/// Returns the will that a claim to the client id would cancel.
+pub(super) fn will_to_cancel<B: Broker>(
+    store: &SharedStore,
+    client_id: &str,
+    is_present: bool,
+    cx: &Turn<'_, B>,
+) -> Option<Will> {
+    let (_, value) = store.lock().get(Kind::Will, client_id)?;
+    let Value::Will(will) = &*value else { return None };
+    let continues = is_present && has_running_will(store, client_id, cx);
+    is_cancelled(will, continues, cx.now).then(|| will.clone())
+}
+
+/// Returns whether the client id has a will of a process that may still have its connection.
+fn has_running_will<B: Broker>(store: &SharedStore, client_id: &str, cx: &Turn<'_, B>) -> bool {
+    let owner = store.lock().get(Kind::Will, client_id).and_then(|(_, will)| will.owner());
+    owner.is_some_and(|owner| cx.hub.is_running(owner, cx.broker))
+}
+
+/// As in Mosquitto, a new connection cancels a will whose delay has not passed, or if it
+/// `continues` a session that had a client.
+fn is_cancelled(will: &Will, continues: bool, now: Timestamp) -> bool {
+    match will.due_at {
+        Some(at) => at > now && will.delay_s > 0,
+        None => will.delay_s > 0 || continues,
     }
 }
 

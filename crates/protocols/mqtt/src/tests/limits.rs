@@ -132,3 +132,9 @@ fn client_id_must_be_the_one_in_the_certificate() {
         );
     }
 }
+
+#[test]
+fn idle_connection_does_not_grow() {
+    let bytes = size_of::<crate::Connection>();
+    assert!(bytes <= 1256, "a connection has {bytes} bytes");
+}

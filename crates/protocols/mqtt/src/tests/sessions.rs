@@ -103,3 +103,26 @@ fn takeover_publishes_the_will_only_if_the_session_ends() {
         assert_eq!(world.packets(watcher).len(), n_wills);
     }
 }
+
+#[test]
+fn only_a_client_that_may_publish_a_will_cancels_it() {
+    for (write, reason, n_wills) in [(".*", 0, 0), ("^$", 0x87, 1)] {
+        for is_connected in [false, true] {
+            let mut world = world();
+            let watcher = world.clean("watcher");
+            world.subscribe(watcher, "w", 0);
+            let (device, ..) = world.try_connect(&with_will(0, 5));
+            if !is_connected {
+                world.drop_socket(device);
+            }
+            world.node.permit(".*", write, ".*");
+            let (_, connack, _) =
+                world.try_connect(&connect_packet("a", CLEAN, NO_PROPERTIES, &[]));
+            assert_eq!(connack[1], reason);
+            world.node.permit(".*", ".*", ".*");
+            world.drop_socket(device);
+            world.pass(12_000);
+            assert_eq!(world.packets(watcher).len(), n_wills);
+        }
+    }
+}

@@ -19,7 +19,7 @@ use axum::http::header::{CONTENT_TYPE, HOST, IF_MATCH};
 use axum::http::{Method, StatusCode};
 use axum::middleware::{from_fn, map_response};
 use axum::response::{IntoResponse, Response};
-use leveret_service_bus::{SasKeys, atom};
+use leveret_service_bus::atom;
 
 use self::caller::KeyHolder;
 use self::documents::{Documents, Page};
@@ -28,13 +28,14 @@ use self::resource::Resource;
 use super::App;
 use crate::{State, audit};
 
+pub use caller::Keys;
 pub use import::{ImportError, import_entities};
 
 /// The largest request body.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns the router of the administration API. `scheme` is that of the URLs in its responses.
-pub fn service_bus_router(state: State, keys: Arc<SasKeys>, scheme: &'static str) -> Router {
+pub fn service_bus_router(state: State, keys: Keys, scheme: &'static str) -> Router {
     let app = Arc::new(state);
     let handle = move |request: Request| async move {
         // The task leaves the connection threads, and completes a change if the client goes away.
@@ -50,7 +51,7 @@ pub fn service_bus_router(state: State, keys: Arc<SasKeys>, scheme: &'static str
 
 async fn answer(
     app: &App,
-    keys: &SasKeys,
+    keys: &Keys,
     scheme: &str,
     request: Request,
 ) -> Result<Response, Failure> {

@@ -113,9 +113,10 @@ fn plan(
         }
         ("GET", ["", "bindings"]) => {
             let (binding, _) = binding_of_pairs(&query.replace('+', " "), '&')?;
-            (None, Kind::Known(list_bindings(&binding, env)))
+            let list = list_bindings(&binding, env);
+            (Some(Op::CheckBinding(binding)), Kind::Known(list))
         }
-        ("DELETE", ["", "bindings", pairs]) => (unbind(pairs, env)?, Kind::BindingChanged),
+        ("DELETE", ["", "bindings", pairs]) => (Some(unbind(pairs, env)?), Kind::BindingChanged),
         ("PUT", ["", "auth", "tokens"]) => {
             let token = body.as_bytes().ok_or("the body must be the token")?;
             (Some(Op::RenewToken(token.to_vec())), Kind::TokenRenewed)
@@ -238,14 +239,16 @@ fn list_bindings(wanted: &Binding, env: &Environment<'_>) -> Response {
     })
 }
 
-fn unbind(pairs: &str, env: &Environment<'_>) -> Result<Option<Op>, Invalid> {
+fn unbind(pairs: &str, env: &Environment<'_>) -> Result<Op, Invalid> {
     let (mut binding, wanted) = binding_of_pairs(pairs, ';')?;
     if !wanted.is_empty() {
         let mut all = arguments_of_bindings(&binding, env).into_iter();
-        let Some(arguments) = all.find(|it| hash(it) == wanted) else { return Ok(None) };
+        let Some(arguments) = all.find(|it| hash(it) == wanted) else {
+            return Ok(Op::CheckBinding(binding));
+        };
         binding.arguments = arguments;
     }
-    Ok(Some(Op::Topology(TopologyRequest::Unbind { binding, older_arguments: None })))
+    Ok(Op::Topology(TopologyRequest::Unbind { binding, older_arguments: None }))
 }
 
 /// Returns the FNV-1a hash of a binding's arguments, or nothing if it has none.

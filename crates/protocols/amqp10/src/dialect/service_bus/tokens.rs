@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
+use leveret_frontend::{Broker, Peer};
 use leveret_model::Timestamp;
-use leveret_service_bus::{SasKeys, path_of};
+use leveret_service_bus::{Grant, SasKeys, path_of};
 
 use crate::fault::{Fault, Handled};
 use crate::limits::{TOKEN_BYTES_MAX, TOKENS_MAX};
@@ -25,17 +26,7 @@ impl Tokens {
     }
 
     /// Adds a token for `audience`, or replaces the one with the same scope.
-    pub(crate) fn put(
-        &mut self,
-        keys: &SasKeys,
-        token: &str,
-        audience: &str,
-        now: Timestamp,
-    ) -> Handled {
-        if token.len() > TOKEN_BYTES_MAX {
-            return Err(refused(format!("A token has at most {TOKEN_BYTES_MAX} bytes.")));
-        }
-        let grant = keys.verify(token, now).map_err(|error| refused(error.to_string()))?;
+    pub(crate) fn put(&mut self, grant: &Grant, audience: &str) -> Handled {
         if !grant.covers(audience) {
             return Err(refused(format!("The token is not valid for '{}'.", path_of(audience))));
         }
@@ -82,6 +73,22 @@ impl Tokens {
         assert_eq!(self.grants.len(), self.expiries.len(), "each token has one expiry");
         self.grants.len() < n_before
     }
+}
+
+/// Verifies a token under the limit on failed logins.
+pub(crate) fn verify(
+    keys: &SasKeys,
+    token: &str,
+    peer: &Peer,
+    broker: &impl Broker,
+    now: Timestamp,
+) -> Handled<Grant> {
+    if token.len() > TOKEN_BYTES_MAX {
+        return Err(refused(format!("A token has at most {TOKEN_BYTES_MAX} bytes.")));
+    }
+    let screen =
+        |key: &str, is_valid| broker.screen_signature(&peer.log_in(key, &[]), is_valid, now);
+    keys.authenticate(token, now, screen).map_err(|error| refused(error.to_string()))
 }
 
 fn refused(text: impl Into<String>) -> Box<Fault> {

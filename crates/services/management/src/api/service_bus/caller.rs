@@ -19,6 +19,17 @@ use crate::caller::Caller;
 const SUPPLEMENTARY: [&str; 2] =
     ["ServiceBusSupplementaryAuthorization", "ServiceBusDlqSupplementaryAuthorization"];
 
+/// The shared access keys, under the limit on failed logins.
+#[derive(Clone)]
+pub struct Keys {
+    /// The keys.
+    pub all: Arc<SasKeys>,
+    /// Applies that limit to a key's name, and is told whether its signature is valid.
+    pub screen: Arc<Screen>,
+}
+
+type Screen = dyn Fn(&LoginRequest<'_>, bool) -> Result<(), AuthError> + Send + Sync;
+
 pub(super) struct KeyHolder<'a> {
     app: &'a App,
     caller: Caller,
@@ -31,13 +42,23 @@ impl<'a> KeyHolder<'a> {
     /// Checks that the request's token covers `path`, and that its user may enter its vhost.
     pub(super) async fn authenticate(
         app: &'a App,
-        keys: &SasKeys,
+        keys: &Keys,
         parts: &Parts,
         path: &str,
     ) -> Result<Self, Failure> {
+        let client = parts.extensions.get::<Client>();
+        let unnamed = LoginRequest {
+            protocol: LoginProtocol::Http,
+            user: "",
+            proof: Credentials::Certificate,
+            address: &client.map(Client::address).unwrap_or_default(),
+            loopback: client.is_some_and(Client::is_loopback),
+        };
         let verify = |header: &str| {
             let token = parts.headers.get(header)?.to_str().ok()?;
-            Some(keys.verify(token, app.propose.now()))
+            Some(keys.all.authenticate(token, app.propose.now(), |user, is_valid| {
+                (keys.screen)(&LoginRequest { user, ..unnamed }, is_valid)
+            }))
         };
         let missing = || Failure::unauthorized("The request has no shared access signature.");
         let grant = verify("Authorization").ok_or_else(missing)?;
@@ -45,14 +66,7 @@ impl<'a> KeyHolder<'a> {
         if !grant.covers(path) && !grant.covers(parts.uri.path()) {
             return Err(not_covered(path));
         }
-        let client = parts.extensions.get::<Client>();
-        let login = LoginRequest {
-            protocol: LoginProtocol::Http,
-            user: &grant.user,
-            proof: Credentials::Certificate,
-            address: &client.map(Client::address).unwrap_or_default(),
-            loopback: client.is_some_and(Client::is_loopback),
-        };
+        let login = LoginRequest { user: &grant.user, ..unnamed };
         let user = app.propose.authenticate(&login).await.map_err(|error| refused(&error))?;
         let caller = Caller::of(user, &parts.extensions);
         let may_enter = || app.read(|topology| topology.check_vhost(caller.user(), &grant.vhost));
