@@ -18,11 +18,11 @@ use leveret_frontend::{
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
 
-use crate::desk::{Desk, Wake};
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
 use crate::late_login::LateLogin;
 use crate::limits::{ALARM_GRACE_BYTES, CLOSE_WAIT_MS};
+use crate::responder::{Responder, Wake};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
 use crate::shared::{Context, Shared, channel_of};
@@ -42,7 +42,7 @@ struct Control {
     /// Set from `open` until a login that follows it is complete.
     late_login: Option<Box<LateLogin>>,
     /// Set from the first request in the dialect of Service Bus on.
-    desk: Option<Box<Desk>>,
+    responder: Option<Box<Responder>>,
     name: &'static str,
     /// The bytes of transfers since the current alarm was raised.
     alarm_bytes: usize,
@@ -99,11 +99,11 @@ impl Control {
         if cx.shared.bus.is_none() || !matches!(self.phase, Phase::Running) {
             return self.sessions.flush(cx);
         }
-        self.desk.get_or_insert_default().serve(&mut self.sessions, cx);
+        self.responder.get_or_insert_default().serve(&mut self.sessions, cx);
         self.advance_login(None, cx)?;
         self.sessions.flush(cx)?;
         // A link that has failed in the flush may have left locks.
-        self.desk.get_or_insert_default().serve(&mut self.sessions, cx);
+        self.responder.get_or_insert_default().serve(&mut self.sessions, cx);
         Ok(())
     }
 
@@ -122,9 +122,9 @@ impl Control {
             }
             Err(fault) => Err(fault),
         };
-        if let Some(desk) = &mut self.desk {
+        if let Some(responder) = &mut self.responder {
             // An SDK reports the response to its token, and takes a mere close for an outage.
-            desk.on_login(&result, &mut self.sessions, cx);
+            responder.on_login(&result, &mut self.sessions, cx);
             self.sessions.flush(cx)?;
         }
         result
@@ -147,7 +147,7 @@ impl Control {
         self.late_login = None;
         self.sessions.close(cx);
         if cx.shared.bus.is_some() {
-            self.desk.take().unwrap_or_default().close(cx);
+            self.responder.take().unwrap_or_default().close(cx);
         }
     }
 
@@ -158,17 +158,17 @@ impl Control {
         cx: &mut Context<'_, B>,
     ) {
         let client = &mut cx.shared.client;
-        match self.desk.as_mut().filter(|desk| desk.owns(confirm.channel)) {
-            Some(desk) => desk.on_confirm(confirm, unstored, client, cx.broker),
+        match self.responder.as_mut().filter(|responder| responder.owns(confirm.channel)) {
+            Some(responder) => responder.on_confirm(confirm, unstored, client, cx.broker),
             None => self.sessions.on_confirm(confirm, unstored, client, cx.broker),
         }
     }
 
     fn on_notice<B: Broker>(&mut self, notice: Notice, cx: &mut Context<'_, B>) -> Handled {
-        match (notice, &mut self.desk) {
+        match (notice, &mut self.responder) {
             (Notice::Unstored { confirm, why }, _) => self.on_confirm(&confirm, Some(why), cx),
-            (Notice::Found { channel, ticket, result }, Some(desk)) => {
-                desk.wake(channel, Wake::Found { ticket, result }, &mut self.sessions, cx);
+            (Notice::Found { channel, ticket, result }, Some(responder)) => {
+                responder.wake(channel, Wake::Found { ticket, result }, &mut self.sessions, cx);
             }
             (notice, _) => return self.sessions.on_notice(notice, cx),
         }
@@ -357,9 +357,10 @@ impl Control {
                 self.on_own_answer(answer, cx);
             }
             Event::Answer { answer, .. }
-                if let Some(desk) = self.desk.as_mut().filter(|desk| desk.owns(key)) =>
+                if let Some(responder) =
+                    self.responder.as_mut().filter(|responder| responder.owns(key)) =>
             {
-                desk.wake(key, Wake::Answer(answer), &mut self.sessions, cx);
+                responder.wake(key, Wake::Answer(answer), &mut self.sessions, cx);
             }
             event if matches!(self.phase, Phase::Running) => {
                 self.sessions.poll_undecided(cx)?;
@@ -421,7 +422,9 @@ impl Control {
         }
         if let Some(input) = check {
             self.sessions.check_timeouts(input, cx);
-            self.desk.iter_mut().for_each(|desk| desk.locks.check_timeouts(input, cx));
+            self.responder
+                .iter_mut()
+                .for_each(|responder| responder.locks.check_timeouts(input, cx));
         }
         self.sessions.tick(cx)
     }
@@ -488,7 +491,7 @@ impl Protocol for Connection {
             phase: Phase::Handshake(Box::new(Handshake::SaslHeader), until),
             sessions: Sessions::default(),
             late_login: None,
-            desk: None,
+            responder: None,
             name: Self::NAME,
             alarm_bytes: 0,
             delivery_time: now,
@@ -656,7 +659,7 @@ impl Protocol for Connection {
     ) {
         self.turn(now, broker, out, |control, cx| {
             control.sessions.iter_mut().for_each(|it| it.visit_subscribers(cx, &mut visit));
-            control.desk.iter_mut().for_each(|it| it.locks.visit_subscribers(cx, &mut visit));
+            control.responder.iter_mut().for_each(|it| it.locks.visit_subscribers(cx, &mut visit));
             Ok(())
         });
     }

@@ -18,7 +18,7 @@ use leveret_frontend::{Access, ErrorReply, RefusalReason};
 use leveret_model::{QueueMeta, Reason, Record, Seq, Settlement, Timestamp, Topology};
 
 use self::service_bus::locks::{LockToken, Locking};
-use self::service_bus::{Bus, Counter, Place};
+use self::service_bus::{Bus, Place, RequestNode};
 use crate::fault::{Fault, Handled};
 use crate::job::Op;
 use crate::link::Identity;
@@ -28,7 +28,7 @@ pub(crate) use rabbitmq::RabbitMq;
 
 pub(crate) trait Dialect: fmt::Debug + Send + Sync {
     /// Plans a link, or refuses it.
-    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan>;
+    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan>;
 
     /// Returns the address of a queue that the broker has created for a dynamic terminus.
     fn queue_address(&self, name: &str) -> String;
@@ -40,7 +40,7 @@ pub(crate) trait Dialect: fmt::Debug + Send + Sync {
     fn refusal(&self, queue: Option<&str>, reason: RefusalReason) -> (Box<Fault>, MapBuf);
 
     /// Returns the effect of a receiver's outcome.
-    fn verdict(&self, outcome: &DeliveryState<'_>, now: Timestamp) -> Handled<Verdict>;
+    fn settlement(&self, outcome: &DeliveryState<'_>, now: Timestamp) -> Handled<SettlementPlan>;
 
     /// Encodes a stored message for a receiver.
     fn encode<'a>(
@@ -76,7 +76,7 @@ pub(crate) struct Environment<'a> {
 
 /// A link that is attached once `ops` have succeeded.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct LinkPlan {
     pub(crate) ops: Vec<Op>,
     pub(crate) purpose: Purpose,
 }
@@ -133,7 +133,7 @@ pub(crate) struct History {
 
 /// A settlement, and the changes to the message that come with it.
 #[derive(Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct SettlementPlan {
     pub(crate) how: Settlement,
     pub(crate) delay_ms: Option<u64>,
     /// The fields of a 0-9-1 table.
@@ -142,7 +142,7 @@ pub(crate) struct Verdict {
     pub(crate) reason: Option<Reason>,
 }
 
-impl Verdict {
+impl SettlementPlan {
     pub(crate) fn plain(how: Settlement) -> Self {
         Self { how, delay_ms: None, headers: Vec::new(), reason: None }
     }
@@ -153,8 +153,8 @@ impl Verdict {
 pub(crate) enum Node {
     /// It plans each from its encoded message, and the link runs them in order.
     Planner(fn(&[u8], &Environment<'_>) -> Handled<Operation>),
-    /// The connection's [`Desk`](crate::desk::Desk) answers them.
-    Desk(Counter),
+    /// The connection's [`Responder`](crate::responder::Responder) answers them.
+    Responder(RequestNode),
 }
 
 /// A planned request.

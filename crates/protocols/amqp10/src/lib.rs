@@ -14,7 +14,7 @@
 //! | `link` | a link from its attach to its detach, in either direction |
 //! | `job` | the operations of an attach or a request that may wait for the node |
 //! | `dialect` | the meaning of addresses, outcomes and annotations, and the management nodes |
-//! | `desk`, `outbox` | the requests and the batches of Service Bus |
+//! | `responder`, `outbox` | the requests and the batches of Service Bus |
 //!
 //! `leveret-amqp10` has the wire format and the conversion of messages. This crate is internal.
 
@@ -23,7 +23,6 @@
 
 mod channel;
 mod connection;
-mod desk;
 mod dialect;
 mod fault;
 mod handshake;
@@ -32,6 +31,7 @@ mod late_login;
 mod limits;
 mod link;
 mod outbox;
+mod responder;
 mod selector;
 mod session;
 mod sessions;

@@ -82,7 +82,7 @@ pub(crate) const TOKEN_BYTES_MAX: usize = 2048;
 
 /// The size of a request to `$management`, which may hold messages to schedule or a session's
 /// state; a larger one detaches the link.
-pub(crate) const DESK_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub(crate) const RESPONDER_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The milliseconds for which a receiver waits for a session if it names no timeout, and the most
 /// that it may name. Its attach is then refused.

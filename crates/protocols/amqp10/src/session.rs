@@ -21,7 +21,7 @@ use leveret_model::{ChannelKey, Confirm, ConsumerId, Delivery, Permission, Times
 
 use crate::channel::{Channel, Sent};
 use crate::dialect::service_bus::condition::lock_lost;
-use crate::dialect::service_bus::verdict;
+use crate::dialect::service_bus::settlement;
 use crate::fault::{Fault, Handled, Scope};
 use crate::job::Wake;
 use crate::limits::UNLOCKED_KEPT_MAX;
@@ -29,7 +29,7 @@ use crate::link::{Ending, Incoming, Link, QueueFeed, State, Wire, delete_tempora
 use crate::shared::{Context, Shared, Terms, Undecided};
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct Amqp10Session {
     pub(crate) key: ChannelKey,
     pub(crate) channel: Channel,
     /// Whether the channel limits count it, which they do from the login on.
@@ -50,7 +50,7 @@ pub(crate) struct Session {
     settled_runs: Vec<Run<Sent>>,
 }
 
-impl Session {
+impl Amqp10Session {
     pub(crate) fn new(key: ChannelKey, channel: Channel) -> Self {
         let (links, by_serial, by_consumer, marked, starved, answering) = Default::default();
         let (confirmed, settled_runs) = Default::default();
@@ -149,15 +149,16 @@ impl Session {
             self.settle_locks(&runs, disposition, state, cx);
             return Ok(());
         }
-        let verdict = cx.shared.terms.dialect.verdict(&state, cx.now);
+        let settlement = cx.shared.terms.dialect.settlement(&state, cx.now);
         let mut is_applied = true;
         for Run { n, value: Sent { handle, tag }, .. } in runs.drain(..) {
             self.with_link(handle, cx, |link, channel, cx| {
                 // An earlier run may have detached the link.
                 let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { return Ok(()) };
                 let cx = &mut cx.for_subscriber(&mut channel.stats);
-                let verdict = verdict.as_ref().map_err(Clone::clone);
-                let result = verdict.and_then(|it| queue.settle(tag..tag + u64::from(n), it, cx));
+                let settlement = settlement.as_ref().map_err(Clone::clone);
+                let result =
+                    settlement.and_then(|it| queue.settle(tag..tag + u64::from(n), it, cx));
                 is_applied &= result.is_ok();
                 result
             })?;
@@ -180,7 +181,7 @@ impl Session {
         outcome: DeliveryState<'_>,
         cx: &mut Context<'_, B>,
     ) {
-        let verdict = cx.shared.terms.dialect.verdict(&outcome, cx.now);
+        let settlement = cx.shared.terms.dialect.settlement(&outcome, cx.now);
         let channel = self.channel.number;
         let answer = |(first, last), result: Handled, out: &mut Output| {
             let state = Some(match &result {
@@ -205,12 +206,12 @@ impl Session {
                 unreachable!("the deliveries of a link end with it");
             };
             let own = &mut cx.for_subscriber(&mut self.channel.stats);
-            let result = match (&verdict, &feed.plan.locking) {
+            let result = match (&settlement, &feed.plan.locking) {
                 (Err(fault), _) => Err(fault.clone()),
                 (_, Some(locking)) if locking.has_expired(own.now) => {
                     Err(SessionError::LockLost.into())
                 }
-                (Ok(verdict), _) => verdict::apply(verdict, &mut feed.credit, tag, own),
+                (Ok(settlement), _) => settlement::apply(settlement, &mut feed.credit, tag, own),
             };
             // The client may settle it in another way.
             if result.is_err() && feed.credit.subscriber.is_unacked(tag) {
@@ -470,7 +471,7 @@ impl Session {
         Some((link.outgoing()?.queue()?, &mut self.channel.stats))
     }
 
-    /// Passes the desk's response to the link of its request, unless that has ended.
+    /// Passes the responder's response to the link of its request, unless that has ended.
     pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
         let Some(handle) = self.handle_of(link) else { return };
         if let Some(requests) = self.links.get_mut(&handle).and_then(|it| it.incoming()?.requests())

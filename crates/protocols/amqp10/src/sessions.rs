@@ -17,14 +17,14 @@ use crate::channel::Channel;
 use crate::fault::{Fault, Handled, Scope};
 use crate::limits::DELETED_DETACH_MS;
 use crate::link::QueueFeed;
-use crate::session::{Session, on_orphan};
+use crate::session::{Amqp10Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
 
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    by_channel: BTreeMap<u16, Box<Session>>,
+    by_channel: BTreeMap<u16, Box<Amqp10Session>>,
     /// The session whose `begin` waits for the channel limits. No frame is processed meanwhile.
-    beginning: Option<Box<Session>>,
+    beginning: Option<Box<Amqp10Session>>,
     /// The channels that the broker has ended. Their frames are ignored until the client's `end`.
     ending: BTreeSet<u16>,
     /// The sessions that the next flush visits.
@@ -44,11 +44,11 @@ impl Sessions {
         self.beginning.is_some()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Session> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Amqp10Session> {
         self.by_channel.values().map(|session| &**session)
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Session> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Amqp10Session> {
         self.by_channel.values_mut().map(|session| &mut **session)
     }
 
@@ -98,7 +98,7 @@ impl Sessions {
             }
             Performative::Begin(begin) => self.begin(channel, begin, cx),
             Performative::End(_) => {
-                self.with_session(channel, cx, Session::flush)?;
+                self.with_session(channel, cx, Amqp10Session::flush)?;
                 if !self.ending.remove(&channel) {
                     self.end(channel, None, cx);
                 }
@@ -128,7 +128,7 @@ impl Sessions {
         }
         let key = cx.shared.next_key(channel);
         let state = Channel::new(channel, begin, !cx.shared.core.alarm.is_clear());
-        let session = Box::new(Session::new(key, state));
+        let session = Box::new(Amqp10Session::new(key, state));
         if cx.shared.client.user.is_none() {
             self.insert(session, cx);
             return Ok(());
@@ -144,7 +144,7 @@ impl Sessions {
             .try_for_each(|it| self.count(it, cx))
     }
 
-    fn insert<B>(&mut self, session: Box<Session>, cx: &mut Context<'_, B>) {
+    fn insert<B>(&mut self, session: Box<Amqp10Session>, cx: &mut Context<'_, B>) {
         session.channel.put_begin(cx.shared.settings.links_max - 1, cx.out);
         self.marked.insert(session.channel.number);
         self.by_channel.insert(session.channel.number, session);
@@ -317,7 +317,7 @@ impl Sessions {
         self.by_channel.values_mut().find_map(|session| session.find_feed(&is_wanted))
     }
 
-    /// Passes the desk's response to the link of its request, unless that has ended.
+    /// Passes the responder's response to the link of its request, unless that has ended.
     pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
         if let Some(session) = channel_of(link).and_then(|it| self.by_channel.get_mut(&it)) {
             session.respond(link, response, shared);
@@ -328,7 +328,7 @@ impl Sessions {
     /// Detaches the Service Bus links whose token or session lock has expired.
     pub(crate) fn check_expiries<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
         for channel in Vec::from_iter(self.by_channel.keys().copied()) {
-            self.with_session(channel, cx, Session::check_expiries)?;
+            self.with_session(channel, cx, Amqp10Session::check_expiries)?;
         }
         Ok(())
     }
@@ -368,7 +368,7 @@ impl Sessions {
         &mut self,
         channel: u16,
         cx: &mut Context<'c, B>,
-        work: impl FnOnce(&mut Session, &mut Context<'c, B>) -> Handled,
+        work: impl FnOnce(&mut Amqp10Session, &mut Context<'c, B>) -> Handled,
     ) -> Handled {
         match self.by_channel.get_mut(&channel) {
             Some(session) => {

@@ -3,9 +3,9 @@
 mod backlog;
 mod conversation;
 mod deliveries;
-mod flights;
 mod framer;
 mod holders;
+mod in_flight;
 mod login;
 mod opening;
 mod plan;

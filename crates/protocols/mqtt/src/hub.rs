@@ -1,4 +1,4 @@
-//! The state that the MQTT connections of a node share with each other and with its keeper.
+//! The state that the MQTT connections of a node share with each other and with its worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,25 +71,25 @@ impl Hub {
     }
 }
 
-/// Tells the keeper which vhosts have work for it.
+/// Tells the worker which vhosts have work for it.
 #[derive(Default)]
 pub(crate) struct Bell(Mutex<Calls>);
 
 #[derive(Default)]
 struct Calls {
     vhosts: BTreeSet<Arc<str>>,
-    keeper: Option<Waker>,
+    worker: Option<Waker>,
 }
 
 impl Bell {
-    pub(crate) fn connect(&self, keeper: Waker) {
-        self.0.lock().keeper = Some(keeper);
+    pub(crate) fn connect(&self, worker: Waker) {
+        self.0.lock().worker = Some(worker);
     }
 
     pub(crate) fn ring(&self, vhost: &Arc<str>) {
         let mut calls = self.0.lock();
-        if let Some(keeper) = calls.keeper.as_ref().filter(|_| calls.vhosts.is_empty()) {
-            keeper.wake_by_ref();
+        if let Some(worker) = calls.worker.as_ref().filter(|_| calls.vhosts.is_empty()) {
+            worker.wake_by_ref();
         }
         calls.vhosts.insert(Arc::clone(vhost));
     }

@@ -2,14 +2,14 @@
 //!
 //! Messages pass through one topic exchange, and a session's subscriptions are the bindings of its
 //! queue. All other state (retained messages, sessions, wills and QoS 2 packet ids) is in one
-//! *store* per vhost. Each node has a copy in memory, which its [`Keeper`] replicates through an
-//! internal stream. See `docs/internals/decisions/030-mqtt-store.md`.
+//! *store* per vhost. Each node has a copy in memory, which its [`StoreWorker`] replicates through
+//! an internal stream. See `docs/internals/decisions/030-mqtt-store.md`.
 //!
 //! ```text
 //! Connection ── publish, consume ──▶ exchange and queues
 //!     │ read, write
 //!     ▼
-//!   Store ◀── apply, take writes ── Keeper ◀──▶ stream ◀──▶ the keepers of other nodes
+//!   Store ◀── apply, take writes ── StoreWorker ◀──▶ stream ◀──▶ the workers of other nodes
 //! ```
 //!
 //! | Module | Job |
@@ -19,7 +19,7 @@
 //! | `message` | converts messages to records and back |
 //! | `store` | the state of one vhost |
 //! | `hub` | the stores and settings that a node's connections share |
-//! | `keeper` | replicates the stores, publishes wills and ends sessions |
+//! | `store_worker` | replicates the stores, publishes wills and ends sessions |
 //! | `connection` | one client |
 
 #![doc(hidden)]
@@ -29,11 +29,11 @@ mod codec;
 mod connection;
 mod fault;
 mod hub;
-mod keeper;
 mod limits;
 mod message;
 mod settings;
 mod store;
+mod store_worker;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -42,5 +42,5 @@ mod topic;
 
 pub use connection::Connection;
 pub use hub::Hub;
-pub use keeper::Keeper;
 pub use settings::Settings;
+pub use store_worker::StoreWorker;

@@ -81,7 +81,7 @@ pub(crate) const COMPACTION_BYTES_MIN: u64 = if cfg!(test) { 4096 } else { 16 * 
 /// the nodes' clocks.
 pub(crate) const TOMBSTONE_MS: u64 = 60_000;
 
-/// The interval at which a keeper looks for new stores and lost nodes and repeats failed requests,
+/// The interval at which a worker looks for new stores and lost nodes and repeats failed requests,
 /// in milliseconds.
 pub(crate) const POLL_MS: u64 = 1_000;
 
@@ -89,5 +89,5 @@ pub(crate) const POLL_MS: u64 = 1_000;
 /// node is known before its queue is deleted.
 pub(crate) const EXPIRY_GRACE_MS: u64 = 2_000;
 
-/// The wills and expiries that a keeper handles per vhost and turn.
+/// The wills and expiries that a worker handles per vhost and turn.
 pub(crate) const DUTIES_PER_TURN: usize = 256;

@@ -151,7 +151,7 @@ impl Store {
         let entry = Entry { kind, key: Arc::clone(key), stamp, value: value.map(Arc::new) };
         if self.merge(entry, UNLOGGED) {
             self.mark_changed(kind, key);
-            // The keeper may be waiting for the stream, which must not delay a will.
+            // The worker may be waiting for the stream, which must not delay a will.
             if kind == Kind::Will {
                 self.journal.ring();
             }

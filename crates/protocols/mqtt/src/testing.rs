@@ -1,4 +1,4 @@
-//! A fake node with a keeper and clients in virtual time, for tests and fuzzing.
+//! A fake node with a worker and clients in virtual time, for tests and fuzzing.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -9,9 +9,9 @@ use leveret_frontend::{Answer, Event, Output, Peer, Protocol};
 use leveret_model::{ChannelKey, ConnectionId, Timestamp};
 
 use crate::codec::{self, encode};
-use crate::{Connection, Hub, Keeper, Settings};
+use crate::{Connection, Hub, Settings, StoreWorker};
 
-const KEEPER: ConnectionId = ConnectionId(u64::MAX);
+const WORKER: ConnectionId = ConnectionId(u64::MAX);
 
 /// The rounds without any activity after which the world is at rest. The fake node has no wakers,
 /// so each round wakes everything.
@@ -22,7 +22,7 @@ pub struct World {
     /// The node, which outlasts [`Self::crash`].
     pub node: FakeNode,
     pub(crate) hub: Arc<Hub>,
-    keeper: Keeper,
+    worker: StoreWorker,
     clients: BTreeMap<ConnectionId, Client>,
     n_clients: u64,
 }
@@ -63,7 +63,7 @@ impl World {
     pub fn new(settings: Settings) -> Self {
         let node = FakeNode::new(Timestamp(1_000_000));
         let hub = Hub::new(settings, 1);
-        Self { keeper: keeper(&hub, node.now), node, hub, clients: BTreeMap::new(), n_clients: 0 }
+        Self { worker: worker(&hub, node.now), node, hub, clients: BTreeMap::new(), n_clients: 0 }
     }
 
     /// Replaces the process with another one. The clients' messages return to their queues, and
@@ -74,7 +74,7 @@ impl World {
             self.node.connection_gone(id);
         }
         self.hub = Hub::new(self.hub.settings.clone(), self.hub.token + 1);
-        self.keeper = keeper(&self.hub, self.node.now);
+        self.worker = worker(&self.hub, self.node.now);
         self.settle();
     }
 
@@ -82,25 +82,25 @@ impl World {
     #[cfg(test)]
     pub(crate) fn while_cut_off(&mut self, work: impl FnOnce(&mut Self)) {
         let hub = Hub::new(self.hub.settings.clone(), self.hub.token + 100);
-        let other = keeper(&hub, self.node.now);
-        self.cancel_keeper();
+        let other = worker(&hub, self.node.now);
+        self.cancel_worker();
         let own =
-            (std::mem::replace(&mut self.hub, hub), std::mem::replace(&mut self.keeper, other));
+            (std::mem::replace(&mut self.hub, hub), std::mem::replace(&mut self.worker, other));
         work(self);
-        self.cancel_keeper();
-        (self.hub, self.keeper) = own;
+        self.cancel_worker();
+        (self.hub, self.worker) = own;
         self.settle();
     }
 
-    /// Cancels the keeper's consumer, as the loss of its peer connection does.
+    /// Cancels the worker's consumer, as the loss of its peer connection does.
     #[cfg(test)]
-    fn cancel_keeper(&mut self) {
+    fn cancel_worker(&mut self) {
         use leveret_frontend::{Broker, Call};
-        let (channel, queue, consumer) = self.keeper.reader();
+        let (channel, queue, consumer) = self.worker.reader();
         let hand_over = leveret_model::HandOver::AtOnce;
         self.node.call(channel, Call::Cancel { queue, consumer, hand_over });
         let (event, now) = (Event::Cancelled { channel, consumer }, self.node.now);
-        self.keeper.event(event, now, &mut self.node, &mut Output::new());
+        self.worker.event(event, now, &mut self.node, &mut Output::new());
     }
 
     /// Returns an open connection.
@@ -187,7 +187,7 @@ impl World {
 
     /// Returns whether anything has happened.
     fn round(&mut self) -> bool {
-        let Self { node, keeper, clients, .. } = self;
+        let Self { node, worker, clients, .. } = self;
         let (now, mut unused, mut is_active) = (node.now, Output::new(), false);
         for Client { connection, unread, out } in clients.values_mut() {
             if connection.wants_read() && !unread.is_empty() {
@@ -199,13 +199,13 @@ impl World {
             connection.tick(now, node, out);
             node.flush();
         }
-        keeper.tick(now, node, &mut unused);
+        worker.tick(now, node, &mut unused);
         node.flush();
         while let Some((id, event)) = node.next_event() {
             is_active = true;
             match clients.get_mut(&id) {
                 Some(client) => client.connection.event(event, now, node, &mut client.out),
-                None if id == KEEPER => keeper.event(event, now, node, &mut unused),
+                None if id == WORKER => worker.event(event, now, node, &mut unused),
                 None => {}
             }
         }
@@ -219,7 +219,7 @@ impl World {
                             node.give_back(queue, &delivery);
                         }
                     }
-                    None => _ = keeper.deliver(&delivery, &mut unused),
+                    None => _ = worker.deliver(&delivery, &mut unused),
                 }
             }
         }
@@ -227,10 +227,10 @@ impl World {
     }
 }
 
-fn keeper(hub: &Arc<Hub>, now: Timestamp) -> Keeper {
-    let mut keeper = Keeper::new(KEEPER, Arc::default(), Peer::default(), now);
-    keeper.serve(Arc::clone(hub));
-    keeper
+fn worker(hub: &Arc<Hub>, now: Timestamp) -> StoreWorker {
+    let mut worker = StoreWorker::new(WORKER, Arc::default(), Peer::default(), now);
+    worker.serve(Arc::clone(hub));
+    worker
 }
 
 /// Encodes a packet from its first byte and the parts of its body.

@@ -23,7 +23,7 @@ use crate::frame::{Frame, Splitter, Version, padding_len};
 use crate::handshake::{self, Heartbeats, Terms, negotiate_version};
 use crate::limits::{CLOSE_WAIT_MS, DRAIN_MS_MAX, DRAIN_SILENCE_MS};
 use crate::responses::Response;
-use crate::session::{CHANNEL, Context, Session};
+use crate::session::{CHANNEL, Context, StompSession};
 use crate::settings::{Settings, Transport};
 use crate::writer::{FrameWriter, HEARTBEAT, put_error};
 
@@ -55,7 +55,7 @@ pub struct Connection {
     consumers: Consumers,
     config: Arc<ConnectionConfig>,
     terms: Terms,
-    session: Session,
+    session: StompSession,
     phase: Phase,
     /// Input that is not executed yet.
     inbox: BytesMut,
@@ -81,7 +81,7 @@ impl Connection {
         &'a mut self,
         broker: &'a mut B,
         now: Timestamp,
-    ) -> (&'a mut Session, Context<'a, B>) {
+    ) -> (&'a mut StompSession, Context<'a, B>) {
         let Self { client, consumers, config, terms, session, .. } = self;
         (session, Context { client, consumers, config, terms, broker, now })
     }
@@ -358,7 +358,7 @@ impl Protocol for Connection {
         static DEFAULTS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
         let (client, settings) = (ClientState::new(id, peer), Arc::clone(&DEFAULTS));
         Self {
-            session: Session::new(&client),
+            session: StompSession::new(&client),
             client,
             core: ConnectionCore::new(now),
             consumers: Consumers::new(Arc::clone(&config), Role::Application),

@@ -116,7 +116,7 @@ enum Wait {
 }
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct StompSession {
     key: ChannelKey,
     /// Whether the node counts the channel against its limits, or will once it answers.
     is_counted: bool,
@@ -137,7 +137,7 @@ pub(crate) struct Session {
     known_queue: (String, u64),
 }
 
-impl Session {
+impl StompSession {
     pub(crate) fn new(client: &ClientState) -> Self {
         let key = ChannelKey { number: CHANNEL, incarnation: 1, ..client.key() };
         let mut publisher = Publisher::new(key);

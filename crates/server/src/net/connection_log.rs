@@ -106,7 +106,7 @@ pub(super) fn log_end<P: Protocol>(peer: &Peer, protocol: &P, end: &End) {
             warn!(%client, "closed: the client stopped reading (see amqp.send_timeout)");
         }
         (End::Io(cause), _) => warn!(%client, %cause, "connection lost"),
-        (End::Guest(_), _) => unreachable!("the guest logs the end of the connection"),
+        (End::Secondary(_), _) => unreachable!("the secondary logs the end of the connection"),
         (End::Closed | End::Eof, _) if !P::NAME.starts_with("AMQP") => {
             warn!(%client, "client closed the socket without DISCONNECT");
         }

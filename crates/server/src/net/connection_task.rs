@@ -38,7 +38,7 @@ use crate::clock::Clock;
 use crate::net::connection_log::{self, SpanFields, log_end, log_open};
 use crate::net::cork::Cork;
 use crate::net::deadline::Deadline;
-use crate::net::guests::{self, Arrival, Detection, Guest};
+use crate::net::port_sharing::{self, Arrival, Detection, SecondaryProtocol};
 use crate::net::send_timer::SendTimer;
 use crate::net::tls::TlsInfo;
 use crate::net::workers::{self, Socket};
@@ -203,25 +203,26 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
     serve_host::<P, S>(stream, peer, context, None).await;
 }
 
-/// Like [`serve_protocol`], but hands the connection to the guest that its first bytes select.
+/// Like [`serve_protocol`], but hands the connection over if its first bytes select a secondary
+/// protocol.
 pub(crate) async fn serve_host<P: Protocol, S: Transport>(
     stream: S,
     peer: Peer,
     context: Arc<Context>,
-    guests: Option<Arc<[Guest]>>,
+    secondaries: Option<Arc<[SecondaryProtocol]>>,
 ) {
     let (span, at) = (connection_log::span(&peer), context.clock.now());
     let mut task = Task::<P, S>::open(stream, &peer, &context, &span, at);
-    task.guests = guests;
+    task.secondaries = secondaries;
     let end = task.run(&peer, &span).await;
-    let (End::Guest(index), Some(guests)) = (&end, task.guests.take()) else {
+    let (End::Secondary(index), Some(secondaries)) = (&end, task.secondaries.take()) else {
         task.finish(&end, &span).await;
         return span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
     };
     task.session.withdraw();
     drop(task.timer);
     let (stream, input) = (Box::new(task.stream), task.pending);
-    (guests[*index].serve)(Arrival { stream, input, peer, context, at }).await;
+    (secondaries[*index].serve)(Arrival { stream, input, peer, context, at }).await;
 }
 
 /// Like [`serve_protocol`]. `configure` gives the protocol its own settings before any input.
@@ -252,8 +253,8 @@ pub(super) enum End {
     SendTimeout,
     /// The session panicked.
     Panicked,
-    /// The client speaks the protocol of the guest with this index. Its input is pending.
-    Guest(usize),
+    /// The client speaks the secondary protocol with this index. Its input is pending.
+    Secondary(usize),
 }
 
 struct Task<P: Protocol, S> {
@@ -277,7 +278,7 @@ struct Task<P: Protocol, S> {
     /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
     busy: bool,
     /// The protocols that the client may turn out to speak. `None` once it is known not to.
-    guests: Option<Arc<[Guest]>>,
+    secondaries: Option<Arc<[SecondaryProtocol]>>,
 }
 
 impl<P: Protocol, S: Transport> Task<P, S> {
@@ -298,7 +299,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             lingers_until: None,
             handshake: Some(SpanFields::default()),
             busy: false,
-            guests: None,
+            secondaries: None,
         }
     }
 
@@ -431,7 +432,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             return Err(End::Eof);
         }
         let input = buffer.get(..pending + n).unwrap_or_default();
-        if self.guests.is_some() && self.withholds(input)? {
+        if self.secondaries.is_some() && self.withholds(input)? {
             return Ok(true);
         }
         let acked = self.session.acked();
@@ -451,15 +452,16 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// until more arrive.
     #[inline(never)]
     fn withholds(&mut self, input: &[u8]) -> Result<bool, End> {
-        let result = match guests::detect(self.guests.as_deref().unwrap_or_default(), input) {
-            Detection::Host => {
-                self.guests = None;
-                return Ok(false);
-            }
-            Detection::PerhapsHost => return Ok(false),
-            Detection::PerhapsGuest => Ok(true),
-            Detection::Guest(index) => Err(End::Guest(index)),
-        };
+        let result =
+            match port_sharing::detect(self.secondaries.as_deref().unwrap_or_default(), input) {
+                Detection::Host => {
+                    self.secondaries = None;
+                    return Ok(false);
+                }
+                Detection::PerhapsHost => return Ok(false),
+                Detection::PerhapsSecondary => Ok(true),
+                Detection::Secondary(index) => Err(End::Secondary(index)),
+            };
         (self.pending, self.has_pending_frames) = (input.to_vec(), false);
         result
     }

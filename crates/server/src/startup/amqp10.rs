@@ -4,8 +4,8 @@ use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::amqp10::ANONYMOUS;
 use crate::net::connection_task::serve_arrival;
-use crate::net::guests::Guest;
 use crate::net::listener::protocol::ProtocolListener;
+use crate::net::port_sharing::SecondaryProtocol;
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
 use leveret_frontend::Mechanism;
@@ -14,10 +14,10 @@ use leveret_protocol_amqp10::{Connection, HEADERS, SUBPROTOCOLS, Settings, Trans
 use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
-/// Returns the protocol as a guest of the AMQP ports.
-pub(super) fn guest(additions: &Additions, config: Receiver<Arc<Config>>) -> Guest {
+/// Returns the protocol as a secondary protocol of the AMQP ports.
+pub(super) fn secondary(additions: &Additions, config: Receiver<Arc<Config>>) -> SecondaryProtocol {
     let source = SettingsSource::new(additions, config);
-    Guest {
+    SecondaryProtocol {
         prefixes: HEADERS,
         serve: Box::new(move |arrival| {
             let settings = source.current();

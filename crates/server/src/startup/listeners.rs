@@ -8,9 +8,9 @@ use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::tls::TlsService;
 use crate::net::connection_task::Context;
-use crate::net::guests::Guest;
 use crate::net::http;
 use crate::net::listener::{self, Bound, ListenError, accept, address};
+use crate::net::port_sharing::SecondaryProtocol;
 use crate::net::proxy::Proxies;
 use crate::net::tls::{Acceptors, Certificates, ClientTls, TlsError};
 use crate::net::workers::Workers;
@@ -84,9 +84,9 @@ impl Server {
             let closing = self.closing.subscribe();
             match kind.role() {
                 Role::Amqp => {
-                    let guests = self.guests(config, state, tls.is_some());
+                    let secondaries = self.secondaries(config, state, tls.is_some());
                     let mut acceptor = self.acceptor(tls, &context, &workers);
-                    acceptor.guests = Some(guests.into());
+                    acceptor.secondaries = Some(secondaries.into());
                     let serve = move |socket| -> BoxFuture<'static, ()> {
                         Box::pin(acceptor.clone().run::<Connection>(socket))
                     };
@@ -130,16 +130,22 @@ impl Server {
     }
 
     /// Returns the further protocols of an AMQP listener.
-    fn guests(&self, config: &Config, state: &State, has_tls: bool) -> Vec<Guest> {
-        let mut guests = vec![amqp10::guest(&self.live.additions, self.live.config.subscribe())];
+    fn secondaries(&self, config: &Config, state: &State, has_tls: bool) -> Vec<SecondaryProtocol> {
+        let mut secondaries =
+            vec![amqp10::secondary(&self.live.additions, self.live.config.subscribe())];
         if let Some(keys) = service_bus::keys(config, &self.live.additions) {
             let certificates = (!config.amqp.tls_listen.is_empty())
                 .then(|| self.live.acceptors.subscribe(TlsService::Amqp));
             let port = if has_tls { Port::Tls } else { Port::Plain(certificates) };
             let keys = service_bus::screened(keys, &self.node, &self.clock);
-            guests.extend(service_bus::guests(&keys, state, port, &self.closing.subscribe()));
+            secondaries.extend(service_bus::secondaries(
+                &keys,
+                state,
+                port,
+                &self.closing.subscribe(),
+            ));
         }
-        guests
+        secondaries
     }
 
     fn acceptor(
@@ -155,7 +161,7 @@ impl Server {
             slots: self.slots.clone(),
             context: Arc::clone(context),
             workers: workers.clone(),
-            guests: None,
+            secondaries: None,
         }
     }
 

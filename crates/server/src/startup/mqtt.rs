@@ -1,4 +1,4 @@
-//! Sets up MQTT: its settings, its listeners, and the task of its keeper.
+//! Sets up MQTT: its settings, its listeners, and the task of its worker.
 
 use super::Server;
 use crate::clock::Clock;
@@ -13,7 +13,7 @@ use crate::net::websocket::upgrade::Subprotocols;
 use crate::random::random;
 use leveret_engine::{QueueKind, User};
 use leveret_node::{ClientSession, Node};
-use leveret_protocol_mqtt::{Connection, Hub, Keeper, Settings};
+use leveret_protocol_mqtt::{Connection, Hub, Settings, StoreWorker};
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -28,12 +28,12 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 const FLUSH_POLL: Duration = Duration::from_millis(5);
 
 impl Server {
-    /// Returns the state that the MQTT connections share. The first call starts its keeper.
+    /// Returns the state that the MQTT connections share. The first call starts its worker.
     pub(super) fn mqtt_hub(&mut self) -> Arc<Hub> {
         let hub = self.mqtt.get_or_insert_with(|| {
             let hub = Hub::new(settings(&self.live.additions.mqtt), u64::from_le_bytes(random()));
             let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
-            self.background.spawn(keep(node, clock, Arc::clone(&hub)));
+            self.background.spawn(run_worker(node, clock, Arc::clone(&hub)));
             hub
         });
         Arc::clone(hub)
@@ -78,13 +78,13 @@ fn serving(
     })
 }
 
-/// Runs the keeper until the future is dropped.
-async fn keep(node: Arc<Node>, clock: Arc<Clock>, hub: Arc<Hub>) {
+/// Runs the worker until the future is dropped.
+async fn run_worker(node: Arc<Node>, clock: Arc<Clock>, hub: Arc<Hub>) {
     let mut session =
-        node.open_internal_session::<Keeper>(&Arc::new(User::operator()), clock.now());
+        node.open_internal_session::<StoreWorker>(&Arc::new(User::operator()), clock.now());
     session.hide();
     session.protocol_mut().serve(hub);
-    let mut task = Box::new(KeeperTask { session, clock, timer: Deadline::default() });
+    let mut task = Box::new(StoreWorkerTask { session, clock, timer: Deadline::default() });
     poll_fn(|cx| {
         if catch_unwind(AssertUnwindSafe(|| task.poll(cx))).is_err() {
             // Clients would otherwise wait forever for their acknowledgements.
@@ -108,13 +108,13 @@ pub(super) async fn flush(hub: &Hub) {
     }
 }
 
-struct KeeperTask {
-    session: ClientSession<Keeper>,
+struct StoreWorkerTask {
+    session: ClientSession<StoreWorker>,
     clock: Arc<Clock>,
     timer: Deadline,
 }
 
-impl KeeperTask {
+impl StoreWorkerTask {
     fn poll(&mut self, cx: &mut Context<'_>) {
         let Self { session, clock, timer } = self;
         session.run(clock.now(), cx.waker());
@@ -125,7 +125,7 @@ impl KeeperTask {
     }
 }
 
-impl Drop for KeeperTask {
+impl Drop for StoreWorkerTask {
     fn drop(&mut self) {
         self.session.disconnect(self.clock.now());
     }

@@ -19,8 +19,8 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::definitions::DefinitionsError;
-use crate::net::guests::Guest;
-use crate::net::http_guest;
+use crate::net::port_sharing::SecondaryProtocol;
+use crate::net::shared_http;
 use crate::net::tls::Certificates;
 
 /// The pause before a cluster node tries again to create the entities.
@@ -59,21 +59,21 @@ pub(super) enum Port {
     Plain(Option<Certificates>),
 }
 
-/// Returns the guests that serve the administration API on an AMQP listener.
-pub(super) fn guests(
+/// Returns the secondary protocols that serve the administration API on an AMQP listener.
+pub(super) fn secondaries(
     keys: &Keys,
     state: &State,
     port: Port,
     closing: &watch::Receiver<bool>,
-) -> Vec<Guest> {
-    let guest = |scheme, tls| {
+) -> Vec<SecondaryProtocol> {
+    let secondary = |scheme, tls| {
         let router = service_bus_router(state.clone(), keys.clone(), scheme);
-        http_guest::guest(router, tls, closing.clone())
+        shared_http::secondary(router, tls, closing.clone())
     };
     match port {
-        Port::Tls => vec![guest("https", None)],
-        Port::Plain(None) => vec![guest("http", None)],
-        Port::Plain(tls) => vec![guest("http", None), guest("https", tls)],
+        Port::Tls => vec![secondary("https", None)],
+        Port::Plain(None) => vec![secondary("http", None)],
+        Port::Plain(tls) => vec![secondary("http", None), secondary("https", tls)],
     }
 }
 

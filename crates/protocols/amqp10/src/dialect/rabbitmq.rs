@@ -18,7 +18,7 @@ use leveret_frontend::RefusalReason;
 use leveret_model::{Record, Settlement, Timestamp};
 
 use super::service_bus::locks::LockToken;
-use super::{Dialect, Environment, History, Plan, TagBuffer, Verdict};
+use super::{Dialect, Environment, History, LinkPlan, SettlementPlan, TagBuffer};
 use crate::fault::{Fault, Handled};
 use crate::link::Identity;
 
@@ -26,7 +26,7 @@ use crate::link::Identity;
 pub(crate) struct RabbitMq;
 
 impl Dialect for RabbitMq {
-    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
         terminus::plan(attach, env)
     }
 
@@ -54,17 +54,17 @@ impl Dialect for RabbitMq {
         (Fault::link(condition, format!("{subject} {problem}")), info)
     }
 
-    fn verdict(&self, outcome: &DeliveryState<'_>, now: Timestamp) -> Handled<Verdict> {
+    fn settlement(&self, outcome: &DeliveryState<'_>, now: Timestamp) -> Handled<SettlementPlan> {
         let how = match outcome {
             DeliveryState::Accepted => Settlement::Ack,
             DeliveryState::Released => Settlement::Requeue,
             DeliveryState::Rejected(_) => Settlement::RejectFailed,
-            DeliveryState::Modified(modified) => return verdict_of_modified(modified, now),
+            DeliveryState::Modified(modified) => return settlement_of_modified(modified, now),
             DeliveryState::Received(_) | DeliveryState::Other(_) => {
                 return Err(Fault::link(NOT_IMPLEMENTED, "the delivery state is not an outcome"));
             }
         };
-        Ok(Verdict::plain(how))
+        Ok(SettlementPlan::plain(how))
     }
 
     fn encode<'a>(
@@ -99,7 +99,7 @@ impl Dialect for RabbitMq {
     }
 }
 
-fn verdict_of_modified(modified: &Modified<'_>, now: Timestamp) -> Handled<Verdict> {
+fn settlement_of_modified(modified: &Modified<'_>, now: Timestamp) -> Handled<SettlementPlan> {
     let how = match (modified.undeliverable_here, modified.delivery_failed) {
         (false, false) => Settlement::Requeue,
         (false, true) => Settlement::RequeueFailed,
@@ -115,5 +115,5 @@ fn verdict_of_modified(modified: &Modified<'_>, now: Timestamp) -> Handled<Verdi
     let due = annotations.get("x-opt-delivery-time").and_then(Value::as_timestamp);
     let delay_ms = due.and_then(|at| u64::try_from(at).ok()?.checked_sub(now.0));
     let delay_ms = delay_ms.filter(|ms| *ms > 0 && !modified.undeliverable_here);
-    Ok(Verdict { how, delay_ms, headers: to_table(annotations).to_bytes(), reason: None })
+    Ok(SettlementPlan { how, delay_ms, headers: to_table(annotations).to_bytes(), reason: None })
 }

@@ -4,18 +4,18 @@
 //! |---|---|
 //! | `terminus` | plans a link to an entity |
 //! | `message` | adds the broker's annotations to a message |
-//! | `verdict` | the effects of settlements |
+//! | `settlement` | the effects of settlements |
 //! | `tokens` | the shared access signatures of a connection |
 //! | `locks` | lock tokens, and the locks of a receiving link |
 //!
-//! `crate::desk` answers the requests to `$cbs` and `$management`.
+//! `crate::responder` answers the requests to `$cbs` and `$management`.
 
 pub(crate) mod condition;
 pub(crate) mod locks;
 pub(crate) mod message;
+pub(crate) mod settlement;
 mod terminus;
 pub(crate) mod tokens;
-pub(crate) mod verdict;
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use leveret_model::{ChannelKey, ConsumerId, Record, Timestamp};
 
 use self::locks::LockToken;
 use self::tokens::Tokens;
-use super::{Dialect, Environment, History, Plan, TagBuffer, Verdict};
+use super::{Dialect, Environment, History, LinkPlan, SettlementPlan, TagBuffer};
 use crate::fault::{Fault, Handled};
 use crate::link::Identity;
 
@@ -40,12 +40,12 @@ pub(crate) struct ServiceBus;
 #[derive(Debug, Default)]
 pub(crate) struct Bus {
     pub(crate) tokens: Tokens,
-    /// The requests that the desk has not started.
+    /// The requests that the responder has not started.
     pub(crate) inbox: Vec<Request>,
-    /// The subscribers with locks whose links have ended, by the serial of those, until the desk
-    /// takes them.
+    /// The subscribers with locks whose links have ended, by the serial of those, until the
+    /// responder takes them.
     pub(crate) orphaned: Vec<(u32, CreditSubscriber)>,
-    /// The consumers whose sessions have ended, until the desk has unlocked their deferred
+    /// The consumers whose sessions have ended, until the responder has unlocked their deferred
     /// messages.
     pub(crate) former_owners: Vec<ConsumerId>,
     /// Whether the connection ends without the client's `close`.
@@ -56,13 +56,13 @@ pub(crate) struct Bus {
 pub(crate) struct Request {
     /// The link on which it has arrived.
     pub(crate) link: ChannelKey,
-    pub(crate) counter: Counter,
+    pub(crate) node: RequestNode,
     pub(crate) payload: Vec<u8>,
 }
 
 /// A node that answers requests.
 #[derive(Clone, Debug)]
-pub(crate) enum Counter {
+pub(crate) enum RequestNode {
     Tokens,
     Entity(Place),
 }
@@ -89,12 +89,12 @@ pub(crate) enum PlaceKind {
 
 impl std::fmt::Debug for Request {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Request").field("counter", &self.counter).finish_non_exhaustive()
+        f.debug_struct("Request").field("node", &self.node).finish_non_exhaustive()
     }
 }
 
 impl Dialect for ServiceBus {
-    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+    fn plan_link(&self, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
         terminus::plan(attach, env)
     }
 
@@ -118,8 +118,8 @@ impl Dialect for ServiceBus {
         (Fault::link(condition, format!("{subject} {problem}.")), MapBuf::default())
     }
 
-    fn verdict(&self, outcome: &DeliveryState<'_>, _: Timestamp) -> Handled<Verdict> {
-        verdict::of_outcome(outcome)
+    fn settlement(&self, outcome: &DeliveryState<'_>, _: Timestamp) -> Handled<SettlementPlan> {
+        settlement::of_outcome(outcome)
     }
 
     fn encode<'a>(

@@ -19,10 +19,10 @@ use super::sending::Sending;
 use super::{Credit, Identity, Incoming, Outgoing, State};
 use crate::channel::Channel;
 use crate::dialect::service_bus::locks::Locking;
-use crate::dialect::{Node, Plan, Purpose};
+use crate::dialect::{LinkPlan, Node, Purpose};
 use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake, missing_queue};
-use crate::limits::{DESK_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{REQUEST_BYTES_MAX, RESPONDER_REQUEST_BYTES_MAX};
 use crate::shared::Context;
 
 const OUTCOMES: &[&str] =
@@ -50,7 +50,7 @@ impl Attaching {
             return Err(Fault::link(NOT_IMPLEMENTED, "link recovery is not supported"));
         }
         let dialect = cx.shared.terms.dialect;
-        let Plan { ops, purpose } = cx.plan(|env| dialect.plan_link(attach, env))?;
+        let LinkPlan { ops, purpose } = cx.plan(|env| dialect.plan_link(attach, env))?;
         let job = Job::new(key, attach.handle, ops);
         Ok(Box::new(Self { frame: frame.to_vec(), job, purpose: Some(purpose), credit: None }))
     }
@@ -105,7 +105,7 @@ impl Attaching {
             (Some(Purpose::Requests(node)), None) => {
                 let bytes_max = match node {
                     Node::Planner(_) => REQUEST_BYTES_MAX,
-                    Node::Desk(_) => DESK_REQUEST_BYTES_MAX,
+                    Node::Responder(_) => RESPONDER_REQUEST_BYTES_MAX,
                 };
                 let requests = Requests::new(key, answer.attach.handle, node);
                 answer.accept_sender(Destination::Node(requests), bytes_max as u64, cx)

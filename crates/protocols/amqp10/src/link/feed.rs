@@ -17,7 +17,7 @@ use leveret_frontend::{Broker, ChannelStats};
 use leveret_model::{Delivery, Seq, Settlement, Timestamp};
 
 use super::sender::{Parts, Sender, Wire, stored};
-use crate::dialect::{Consumption, History, Verdict};
+use crate::dialect::{Consumption, History, SettlementPlan};
 use crate::fault::{Fault, Handled};
 use crate::limits::{CANCEL_CAUSE_WAIT_MS, HELD_MAX, HELD_MS_MAX, STREAM_START_MS};
 use crate::selector::selects;
@@ -87,7 +87,7 @@ impl QueueFeed {
     pub(crate) fn settle<B: Broker>(
         &mut self,
         mut tags: Range<u64>,
-        Verdict { how, delay_ms, headers, .. }: &Verdict,
+        SettlementPlan { how, delay_ms, headers, .. }: &SettlementPlan,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Handled {
         self.has_timed_out = false;

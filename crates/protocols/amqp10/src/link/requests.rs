@@ -1,5 +1,5 @@
 //! The requests of a link to a management node. They run one at a time, in order, or at the
-//! connection's desk.
+//! connection's responder.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,8 +25,8 @@ pub(crate) struct Requests {
     node: Node,
     waiting: VecDeque<Vec<u8>>,
     running: Option<(Box<Job>, Respond)>,
-    /// The number of requests that the desk has not answered.
-    n_at_desk: usize,
+    /// The number of requests that the responder has not answered.
+    n_at_responder: usize,
     /// The responses that their link has not taken.
     pub(crate) responses: VecDeque<Vec<u8>>,
 }
@@ -34,18 +34,18 @@ pub(crate) struct Requests {
 impl Requests {
     pub(super) fn new(key: ChannelKey, handle: u32, node: Node) -> Self {
         let (waiting, responses) = Default::default();
-        Self { key, handle, node, waiting, running: None, n_at_desk: 0, responses }
+        Self { key, handle, node, waiting, running: None, n_at_responder: 0, responses }
     }
 
     pub(super) fn n_unanswered(&self) -> u32 {
-        let n_started = usize::from(self.running.is_some()) + self.n_at_desk;
+        let n_started = usize::from(self.running.is_some()) + self.n_at_responder;
         (self.waiting.len() + n_started + self.responses.len()) as u32
     }
 
-    /// Takes the desk's response to one of the link's requests.
+    /// Takes the responder's response to one of the link's requests.
     pub(crate) fn on_response(&mut self, response: Vec<u8>, shared: &mut Shared) {
-        assert!(self.n_at_desk > 0, "the desk answers a request twice");
-        self.n_at_desk -= 1;
+        assert!(self.n_at_responder > 0, "the responder answers a request twice");
+        self.n_at_responder -= 1;
         self.hold(response, shared);
     }
 
@@ -73,10 +73,10 @@ impl Requests {
         if !receipt.is_settled {
             put_outcome(receipt.delivery_id, 1, DeliveryState::Accepted, channel.number, cx.out);
         }
-        if let (Node::Desk(counter), Some(bus)) = (&self.node, &mut cx.shared.bus) {
-            let (counter, payload) = (counter.clone(), payload.to_vec());
-            bus.inbox.push(Request { link: self.key, counter, payload });
-            self.n_at_desk += 1;
+        if let (Node::Responder(node), Some(bus)) = (&self.node, &mut cx.shared.bus) {
+            let (node, payload) = (node.clone(), payload.to_vec());
+            bus.inbox.push(Request { link: self.key, node, payload });
+            self.n_at_responder += 1;
             return Ok(());
         }
         self.waiting.push_back(payload.to_vec());

@@ -10,7 +10,7 @@ use leveret_service_bus::{Description, Plan, Planner, SasKey, SasKeys};
 
 use super::*;
 use crate::limits::{
-    ANONYMOUS_BYTES_MAX, ANONYMOUS_FRAMES_MAX, DESK_REQUEST_BYTES_MAX, REQUESTS_MAX,
+    ANONYMOUS_BYTES_MAX, ANONYMOUS_FRAMES_MAX, REQUESTS_MAX, RESPONDER_REQUEST_BYTES_MAX,
     RULES_PAGE_MAX, SESSION_WAIT_MS_DEFAULT, SESSION_WAIT_MS_MAX, TOKEN_BYTES_MAX, TOKENS_MAX,
     UNLOCKED_KEPT_MAX, UNSENT_REPLY_BYTES_MAX,
 };
@@ -318,7 +318,7 @@ fn request_has_a_limited_size_and_number_of_locks() {
     let tokens = vec![[1_u8; 16]; LOOKUP_NUMBERS_MAX + 1];
     assert_eq!(complete(&mut world, &tokens[1..]), ["410 com.microsoft:message-lock-lost"]);
     assert_eq!(complete(&mut world, &tokens), ["400 com.microsoft:argument-error"]);
-    send_settled(&mut world, MANAGEMENT, &vec![0; DESK_REQUEST_BYTES_MAX + 1]);
+    send_settled(&mut world, MANAGEMENT, &vec![0; RESPONDER_REQUEST_BYTES_MAX + 1]);
     assert_eq!(answers(&mut world), ["detach amqp:link:message-size-exceeded"]);
 }
 

@@ -8,13 +8,13 @@ use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
 
 use super::backlog::Reader;
 use super::deliveries::{Deliveries, Recipient};
-use super::flights::Progress;
+use super::in_flight::Progress;
 use super::opening::{self, Opened, Opening};
-use super::plan::{Outcome, Parts, Plan};
+use super::plan::{Outcome, Parts, RequestPlan};
 use super::publishes::{self, Publishes};
 use super::retained::Scans;
 use super::saves::Saves;
-use super::session::{Session, WillFate};
+use super::session::{MqttSession, WillFate};
 use super::subscribe;
 use super::subscriptions::Subscriptions;
 use super::turn::{Flow, Turn};
@@ -41,8 +41,8 @@ pub(super) struct Conversation {
     phase: Phase,
     body_bytes_max: u64,
     opening: Option<Box<Opening>>,
-    plan: Option<Box<Plan>>,
-    session: Option<Session>,
+    plan: Option<Box<RequestPlan>>,
+    session: Option<MqttSession>,
     subscriptions: Subscriptions,
     deliveries: Deliveries,
     scans: Option<Box<Scans>>,
@@ -97,13 +97,13 @@ impl Conversation {
     #[inline]
     pub(super) fn has_work(&self) -> bool {
         self.deliveries.has_settles()
-            || self.deliveries.flights.has_work()
+            || self.deliveries.in_flight.has_work()
             || self.scans.as_ref().is_some_and(|scans| scans.can_step())
     }
 
     /// Returns whether a QoS 2 message of a persistent session awaits its confirm.
     pub(super) fn must_drain(&self) -> bool {
-        self.session.as_ref().is_some_and(Session::is_durable)
+        self.session.as_ref().is_some_and(MqttSession::is_durable)
             && self.exchanges.as_ref().is_some_and(|it| it.publishes.has_unconfirmed_qos2())
     }
 
@@ -191,7 +191,7 @@ impl Conversation {
             (Some(AckKind::Complete), is_known)
         } else {
             self.deliveries.note_answer(id, cx.now);
-            match self.deliveries.flights.on_ack(kind, id, why)? {
+            match self.deliveries.in_flight.on_ack(kind, id, why)? {
                 Progress::None => return Ok(()),
                 Progress::Settled(place, how) => {
                     cx.client.counters.messages.ack += u64::from(how == Settlement::Ack);
@@ -256,10 +256,11 @@ impl Conversation {
         {
             deliveries.send_waiting(&mut to);
         }
-        if let Some(session) = self.session.as_ref().filter(|_| self.deliveries.flights.has_work())
+        if let Some(session) =
+            self.session.as_ref().filter(|_| self.deliveries.in_flight.has_work())
         {
             let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
-            for id in self.deliveries.flights.take_work(|| it.saves.note_qos2_change(session)) {
+            for id in self.deliveries.in_flight.take_work(|| it.saves.note_qos2_change(session)) {
                 it.saves.reply_after(0, AckKind::Release, id);
             }
             self.acknowledge(cx)?;
@@ -276,7 +277,8 @@ impl Conversation {
     fn limit_backlog<B: Broker>(&mut self, counts: Option<Answer>, cx: &mut Turn<'_, B>) {
         let is_qos0_only = self.deliveries.is_own_no_ack() && self.plan.is_none();
         let is_blocked = !cx.out.is_empty() || !is_qos0_only && self.deliveries.is_window_full();
-        let queue = self.session.as_ref().filter(|it| !it.is_durable()).and_then(Session::queue);
+        let queue =
+            self.session.as_ref().filter(|it| !it.is_durable()).and_then(MqttSession::queue);
         let reader = queue.map(|queue| Reader { queue, is_qos0_only, is_blocked });
         self.deliveries.backlog.advance(counts, reader, cx);
     }
@@ -336,7 +338,7 @@ impl Conversation {
             let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
             it.publishes.restore(&received);
             released.iter().for_each(|each| it.saves.reply_after(0, AckKind::Release, each.id));
-            self.deliveries.flights.restore(released, reserved);
+            self.deliveries.in_flight.restore(released, reserved);
         }
         fault.map_or(Ok(()), Err)
     }
@@ -356,11 +358,11 @@ impl Conversation {
         };
         let Exchanges { publishes, saves } = it;
         saves.advance(session, cx.now, || qos2_state(Some(publishes), &self.deliveries));
-        self.deliveries.flights.note_saved(saves.last_complete());
+        self.deliveries.in_flight.note_saved(saves.last_complete());
         publishes.answer(saves, cx.version, cx.out)?;
         while let Some((kind, id)) = saves.pop_reply() {
             if kind == AckKind::Release
-                && let Some(place) = self.deliveries.flights.release(id)
+                && let Some(place) = self.deliveries.in_flight.release(id)
             {
                 cx.client.counters.messages.ack += 1;
                 self.deliveries.holders.note_ack(place, cx.now);
@@ -486,6 +488,6 @@ impl Exchanges {
 
 fn qos2_state(publishes: Option<&Publishes>, deliveries: &Deliveries) -> Qos2State {
     let received = publishes.map(Publishes::stored).unwrap_or_default();
-    let (released, reserved) = (deliveries.flights.released(), deliveries.flights.reserved());
+    let (released, reserved) = (deliveries.in_flight.released(), deliveries.in_flight.reserved());
     Qos2State { owner: None, received, released, reserved }
 }

@@ -19,8 +19,8 @@ use leveret_model::{
 use smallvec::SmallVec;
 
 use super::backlog::Backlog;
-use super::flights::{Flights, Place};
 use super::holders::Holders;
+use super::in_flight::{InFlight, Place};
 use super::retained::Scans;
 use super::subscriptions::{Grant, Subscriptions};
 use super::timeouts::{TimedConsumer, Timeouts};
@@ -37,14 +37,14 @@ const TAG: &str = "mqtt";
 pub(super) struct Deliveries {
     sources: SmallVec<[Source; 1]>,
     waiting: VecDeque<(Source, Delivery)>,
-    pub(super) flights: Flights,
+    pub(super) in_flight: InFlight,
     pub(super) holders: Holders,
     pub(super) backlog: Backlog,
     /// Absent until a consumer has a visibility timeout.
     timeouts: Option<Box<Timeouts>>,
     /// The settlements that the node has not been given yet.
     settles: Vec<(QueueId, Settle)>,
-    /// The most flights. It is 0 before the CONNACK and after the end.
+    /// The most messages in flight. It is 0 before the CONNACK and after the end.
     window: usize,
     prefetch: u16,
     /// Whether the session outlasts the connection.
@@ -99,11 +99,11 @@ impl Deliveries {
 
     /// Returns whether the client has completed every message that it was given.
     pub(super) fn is_drained(&self) -> bool {
-        self.waiting.is_empty() && self.flights.len() == 0
+        self.waiting.is_empty() && self.in_flight.len() == 0
     }
 
     pub(super) fn is_window_full(&self) -> bool {
-        self.flights.len() >= self.window
+        self.in_flight.len() >= self.window
     }
 
     pub(super) fn is_own_no_ack(&self) -> bool {
@@ -200,7 +200,7 @@ impl Deliveries {
             }
         }
         to.out.mark_deliveries(start);
-        if self.flights.has_work() {
+        if self.in_flight.has_work() {
             self.reserve_ahead(to);
         }
     }
@@ -216,7 +216,7 @@ impl Deliveries {
                 let grant = to.subscriptions.grant(&message, to.client_id);
                 if grant.is_some_and(|it| it.qos.min(message.qos) == 2) {
                     let digest = || digest(message.topic, message.record.body().bytes());
-                    self.flights.reserve_ahead(delivery.first_seq.plus(n.into()), digest);
+                    self.in_flight.reserve_ahead(delivery.first_seq.plus(n.into()), digest);
                 }
             }
         }
@@ -236,7 +236,7 @@ impl Deliveries {
                 Sent::Later => return n,
                 Sent::Done(how) if !source.no_ack => {
                     if source.share.is_none() {
-                        self.flights.unreserve(position);
+                        self.in_flight.unreserve(position);
                     }
                     self.settle(place, how);
                 }
@@ -257,7 +257,7 @@ impl Deliveries {
     ) -> Sent {
         let is_own = source.share.is_none();
         let digest = || digest(message.topic, message.record.body().bytes());
-        if is_redelivered && is_own && self.flights.take_received(place.position, digest) {
+        if is_redelivered && is_own && self.in_flight.take_received(place.position, digest) {
             return Sent::Done(Settlement::Ack);
         }
         let grant = match &source.share {
@@ -268,14 +268,14 @@ impl Deliveries {
         let id = match qos {
             0 => Some(0),
             _ if self.is_window_full() => None,
-            1 if is_own => self.flights.own_or_spare_id(place.position),
-            _ if is_own => self.flights.own_id(place.position),
-            _ => self.flights.shared_id(),
+            1 if is_own => self.in_flight.own_or_spare_id(place.position),
+            _ if is_own => self.in_flight.own_id(place.position),
+            _ => self.in_flight.shared_id(),
         };
         let Some(id) = id else { return Sent::Later };
         let digest = if qos == 2 { digest() } else { 0 };
         let reservation = Released { id, position: place.position.0, digest };
-        if qos == 2 && self.is_durable && !self.flights.reserve(reservation, is_redelivered) {
+        if qos == 2 && self.is_durable && !self.in_flight.reserve(reservation, is_redelivered) {
             return Sent::Later;
         }
         if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
@@ -303,7 +303,7 @@ impl Deliveries {
             return Sent::Done(Settlement::Ack);
         }
         to.counters.deliver += 1;
-        self.flights.insert(id, qos, place, digest);
+        self.in_flight.insert(id, qos, place, digest);
         Sent::InFlight
     }
 
@@ -334,7 +334,7 @@ impl Deliveries {
     /// Returns the number of messages that the queues count as unacknowledged.
     pub(super) fn n_unacked(&self) -> u64 {
         let waiting = self.waiting.iter().filter(|(source, _)| !source.no_ack);
-        self.flights.unsettled().count() as u64
+        self.in_flight.unsettled().count() as u64
             + waiting.map(|(_, it)| u64::from(it.n)).sum::<u64>()
     }
 
@@ -367,7 +367,7 @@ impl Deliveries {
                 HolderView { tag: Some(tag), no_ack, prefetch, ..HolderView::default() },
             );
         }
-        let mut held: Vec<_> = self.flights.unsettled().collect();
+        let mut held: Vec<_> = self.in_flight.unsettled().collect();
         held.sort_unstable_by_key(|(_, place)| (place.sent_at, place.position));
         let sent_at = held.last().map_or(now, |(_, place)| place.sent_at);
         for (Source { queue, consumer, .. }, delivery) in
@@ -398,13 +398,13 @@ impl Deliveries {
 
     /// Requeues the messages of a consumer for an operator, and returns their number.
     pub(super) fn release(&mut self, queue: QueueId, consumer: ConsumerId) -> u64 {
-        let Some(places) = self.flights.requeue(queue, consumer) else { return 0 };
+        let Some(places) = self.in_flight.requeue(queue, consumer) else { return 0 };
         let n_before = self.n_unacked() + places.len() as u64;
         places.into_iter().for_each(|place| self.settle(place, Settlement::Requeue));
         self.requeue_waiting(|source| (source.queue, source.consumer) == (queue, consumer));
         let n = n_before - self.n_unacked();
-        // Without a flight no answer would end the rest.
-        if n > 0 && self.flights.len() > 0 {
+        // Without a message in flight no answer would end the rest.
+        if n > 0 && self.in_flight.len() > 0 {
             self.holders.rest(queue, consumer, REST_UNTIL_SETTLED);
         }
         n
@@ -432,7 +432,7 @@ impl Deliveries {
     pub(super) fn note_answer(&mut self, id: u16, now: Timestamp) {
         self.holders.wake();
         if let Some(timeouts) = &mut self.timeouts
-            && let Some(sent_at) = self.flights.sent_at(id)
+            && let Some(sent_at) = self.in_flight.sent_at(id)
         {
             timeouts.on_answer(sent_at, now);
         }
@@ -456,7 +456,10 @@ impl Deliveries {
                 timeouts.consumers.retain(|consumer| {
                     self.queue_of(consumer.id).is_some()
                         || self.has_waiting(consumer.id)
-                        || self.flights.unsettled().any(|(_, place)| place.consumer == consumer.id)
+                        || self
+                            .in_flight
+                            .unsettled()
+                            .any(|(_, place)| place.consumer == consumer.id)
                 });
             }
         }
@@ -470,7 +473,7 @@ impl Deliveries {
         broker: &mut impl Broker,
         now: Timestamp,
     ) {
-        let late = self.flights.requeue_if(|place| {
+        let late = self.in_flight.requeue_if(|place| {
             place.consumer == id && timeouts.is_late(place.sent_at, timeout_ms, now)
         });
         if !late.is_empty() {
@@ -478,7 +481,10 @@ impl Deliveries {
         }
         // A packet id stays in the window until it is answered, even if its message is requeued.
         let is_stalled = self.is_window_full()
-            && self.flights.last_sent_at().is_some_and(|at| timeouts.is_late(at, timeout_ms, now));
+            && self
+                .in_flight
+                .last_sent_at()
+                .is_some_and(|at| timeouts.is_late(at, timeout_ms, now));
         if is_stalled && (!late.is_empty() || self.has_waiting(id)) {
             self.holders.rest(queue, id, REST_UNTIL_SETTLED);
         } else if !late.is_empty() {
@@ -516,7 +522,7 @@ impl Deliveries {
             let call = Call::Cancel { queue, consumer, hand_over: HandOver::WhenSettled };
             client.call(client.key(), call, broker);
         }
-        for place in self.flights.take_unsettled() {
+        for place in self.in_flight.take_unsettled() {
             self.settle(place, Settlement::Requeue);
         }
         self.requeue_waiting(|_| true);

@@ -8,7 +8,7 @@ use leveret_frontend::Broker;
 use leveret_model::view::holders::{HolderView, Progress, REST_UNTIL_SETTLED};
 use leveret_model::{ConsumerId, QueueId, Timestamp};
 
-use super::flights::Place;
+use super::in_flight::Place;
 
 /// Recent acks are those of the current period of this length and the one before, in milliseconds.
 const PERIOD_MS: u64 = 10_000;

@@ -11,8 +11,8 @@ use leveret_model::{Command, Permission, QueueMeta, Timestamp};
 use tracing::warn;
 
 use super::login;
-use super::plan::{Plan, Step};
-use super::session::{Claim, Session, check_will, will_to_cancel};
+use super::plan::{RequestPlan, Step};
+use super::session::{Claim, MqttSession, check_will, will_to_cancel};
 use super::subscribe;
 use super::subscriptions::Subscriptions;
 use super::turn::Turn;
@@ -50,7 +50,7 @@ enum Stage {
 
 /// The parts of a connection that the opening creates.
 pub(super) struct Opened<'a> {
-    pub(super) session: &'a mut Option<Session>,
+    pub(super) session: &'a mut Option<MqttSession>,
     pub(super) subscriptions: &'a mut Subscriptions,
 }
 
@@ -126,7 +126,7 @@ impl Opening {
         mut answer: Option<Answer>,
         opened: &mut Opened<'_>,
         cx: &mut Turn<'_, B>,
-    ) -> Result<Option<Plan>, Fault> {
+    ) -> Result<Option<RequestPlan>, Fault> {
         if cx.now >= self.timeout_at {
             return Err(Fault::new(Reason::UNAVAILABLE, "timeout while opening the session"));
         }
@@ -229,7 +229,7 @@ impl Opening {
             shares,
             has_will: self.will.is_some(),
         };
-        let (session, ticket) = Session::claim(claim, store, cx)?;
+        let (session, ticket) = MqttSession::claim(claim, store, cx)?;
         *opened.session = Some(session);
         Ok(Some(Stage::Takeover { ticket, until: cx.now.plus(TAKEOVER_WAIT_MS), is_present }))
     }
@@ -237,15 +237,15 @@ impl Opening {
     fn plan<B: Broker>(
         &mut self,
         is_present: bool,
-        session: &Session,
+        session: &MqttSession,
         cx: &Turn<'_, B>,
-    ) -> Result<Plan, Fault> {
+    ) -> Result<RequestPlan, Fault> {
         let connack = self.connack(is_present, session.expiry_s(), cx);
         if connack.len() > self.packet_bytes_max {
             let text = "the client's Maximum Packet Size does not admit a CONNACK";
             return Err(Fault::new(Reason::PACKET_TOO_LARGE, text));
         }
-        let mut plan = Plan::new(connack, cx.now);
+        let mut plan = RequestPlan::new(connack, cx.now);
         match self.find_queue(cx) {
             Some(queue) if session.queue() == Some(queue.id) => {
                 plan.push(Step::Consume { queue: queue.name.clone(), share: None, no_ack: false });

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::deliveries::Deliveries;
 use super::retained::Scans;
-use super::session::Session;
+use super::session::MqttSession;
 use super::subscriptions::Subscriptions;
 use super::turn::Turn;
 use crate::codec::Version;
@@ -39,7 +39,7 @@ pub(super) enum Step {
     Resume { is_present: bool, will: Option<Box<Will>> },
 }
 
-pub(super) struct Plan {
+pub(super) struct RequestPlan {
     steps: VecDeque<Step>,
     awaited: Option<Awaited>,
     /// The content of the current [`Step::Join`].
@@ -69,13 +69,13 @@ pub(super) struct Outcome {
 
 /// The parts of a connection that a plan changes.
 pub(super) struct Parts<'a> {
-    pub(super) session: &'a mut Session,
+    pub(super) session: &'a mut MqttSession,
     pub(super) subscriptions: &'a mut Subscriptions,
     pub(super) deliveries: &'a mut Deliveries,
     pub(super) scans: &'a mut Option<Box<Scans>>,
 }
 
-impl Plan {
+impl RequestPlan {
     pub(super) fn new(reply: Vec<u8>, now: Timestamp) -> Self {
         let (steps, awaited, joining, refusal) = Default::default();
         let outcome = Outcome { reply, ..Outcome::default() };
@@ -153,7 +153,7 @@ impl Plan {
     fn recover<B: Broker>(
         &mut self,
         error: BrokerError,
-        session: &mut Session,
+        session: &mut MqttSession,
         cx: &Turn<'_, B>,
     ) -> Result<(), Fault> {
         let Some((filter, reason_at)) = self.joining.clone() else { return Err(error.into()) };

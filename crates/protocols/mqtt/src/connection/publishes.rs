@@ -11,7 +11,7 @@ use leveret_model::{ChannelKey, Confirm};
 use tracing::warn;
 
 use super::saves::{SaveNumber, Saves};
-use super::session::Session;
+use super::session::MqttSession;
 use super::turn::{Flow, Turn};
 use crate::codec::encode::put_ack;
 use crate::codec::{AckKind, Message, Publish, Version, properties};
@@ -55,7 +55,7 @@ struct Received {
 
 /// The parts of the connection that a publish needs.
 pub(super) struct Context<'a> {
-    pub(super) session: &'a Session,
+    pub(super) session: &'a MqttSession,
     pub(super) saves: &'a mut Saves,
     /// Whether the client has a subscription with No Local.
     pub(super) is_marked: bool,
@@ -231,7 +231,7 @@ impl Publishes {
     #[inline]
     pub(super) fn collect(
         &mut self,
-        session: &Session,
+        session: &MqttSession,
         saves: &mut Saves,
         client: &mut ClientState,
     ) {

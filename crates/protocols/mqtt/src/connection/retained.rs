@@ -8,7 +8,7 @@ use foldhash::HashMap;
 use leveret_frontend::Broker;
 use leveret_model::Timestamp;
 
-use super::session::Session;
+use super::session::MqttSession;
 use super::turn::Turn;
 use crate::fault::Fault;
 use crate::limits::{
@@ -53,7 +53,7 @@ impl Scans {
     pub(super) fn start<B: Broker>(
         &mut self,
         filter: Arc<str>,
-        session: &Session,
+        session: &MqttSession,
         cx: &Turn<'_, B>,
     ) {
         self.cancel(&filter);
@@ -101,7 +101,7 @@ impl Scans {
     /// Does one step if it is due. `is_drained` tells whether the client awaits no delivery.
     pub(super) fn advance<B: Broker>(
         &mut self,
-        session: &Session,
+        session: &MqttSession,
         is_drained: bool,
         cx: &mut Turn<'_, B>,
     ) -> Result<(), Fault> {
@@ -124,7 +124,7 @@ impl Scans {
         Ok(())
     }
 
-    fn start_late_passes(&mut self, session: &Session, is_clustered: bool, now: Timestamp) {
+    fn start_late_passes(&mut self, session: &MqttSession, is_clustered: bool, now: Timestamp) {
         if !is_clustered {
             self.sync = Some((Ticket::default(), now));
         }

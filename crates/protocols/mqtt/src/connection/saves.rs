@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use leveret_model::Timestamp;
 
-use super::session::Session;
+use super::session::MqttSession;
 use crate::codec::AckKind;
 use crate::store::entry::Qos2State;
 use crate::store::journal::Ticket;
@@ -31,7 +31,7 @@ impl Saves {
     }
 
     /// Returns the save that covers a change of the QoS 2 state.
-    pub(super) fn note_qos2_change(&mut self, session: &Session) -> SaveNumber {
+    pub(super) fn note_qos2_change(&mut self, session: &MqttSession) -> SaveNumber {
         self.has_qos2_changed |= session.is_durable();
         if session.is_durable() { self.request() } else { 0 }
     }
@@ -61,7 +61,7 @@ impl Saves {
     #[inline]
     pub(super) fn advance(
         &mut self,
-        session: &mut Session,
+        session: &mut MqttSession,
         now: Timestamp,
         qos2: impl FnOnce() -> Qos2State,
     ) {

@@ -20,7 +20,7 @@ use crate::store::entry::{
 use crate::store::journal::Ticket;
 use crate::topic;
 
-pub(super) struct Session {
+pub(super) struct MqttSession {
     client_id: Arc<str>,
     store: SharedStore,
     waker: Waker,
@@ -63,7 +63,7 @@ pub(super) enum WillFate {
     Successor,
 }
 
-impl Session {
+impl MqttSession {
     /// Takes the client id from any other connection. The ticket is that of the writes, if any.
     pub(super) fn claim<B: Broker>(
         claim: Claim,

@@ -11,7 +11,7 @@ use leveret_model::{
 };
 use tracing::warn;
 
-use super::plan::{Parts, Plan, Step};
+use super::plan::{Parts, RequestPlan, Step};
 use super::subscriptions::Subscriptions;
 use super::turn::Turn;
 use crate::codec::Options;
@@ -33,9 +33,9 @@ pub(super) fn subscribe<B: Broker>(
     filters: &[(&str, Options)],
     parts: &mut Parts<'_>,
     cx: &mut Turn<'_, B>,
-) -> Option<Plan> {
+) -> Option<RequestPlan> {
     let own_queue = topic::session_queue(parts.session.client_id());
-    let (verdicts, n_bindings): (Vec<_>, _) = {
+    let (checks, n_bindings): (Vec<_>, _) = {
         let topology = cx.broker.topology();
         let check = |filter: &str| check(filter, &own_queue, cx.client, &topology, cx.hub);
         let n_bindings = topology.vhost(&cx.client.vhost).map_or(0, |vhost| vhost.n_bindings());
@@ -44,13 +44,13 @@ pub(super) fn subscribe<B: Broker>(
     if cx.must_repeat_checks() {
         return None;
     }
-    let mut plan = Plan::new(Vec::new(), cx.now);
+    let mut plan = RequestPlan::new(Vec::new(), cx.now);
     let (mut reasons, mut own_qos, mut refused) = (Vec::new(), None, None);
     let mut has_shares = false;
     let mut room = cx.hub.settings.max_subscriptions.saturating_sub(n_bindings);
-    for (&(filter, options), verdict) in filters.iter().zip(verdicts) {
+    for (&(filter, options), checked) in filters.iter().zip(checks) {
         if let Err(fault) =
-            verdict.map_err(Fault::from).and_then(|()| admit(filter, &mut room, parts, cx))
+            checked.map_err(Fault::from).and_then(|()| admit(filter, &mut room, parts, cx))
         {
             reasons.push(fault.reason);
             if fault.reason == Reason::NOT_AUTHORIZED && cx.hub.settings.disconnect_on_unauthorized
@@ -92,9 +92,9 @@ pub(super) fn unsubscribe<B: Broker>(
     filters: &[&str],
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
-) -> Plan {
+) -> RequestPlan {
     let own_queue = topic::session_queue(parts.session.client_id());
-    let (mut plan, mut reasons) = (Plan::new(Vec::new(), cx.now), Vec::new());
+    let (mut plan, mut reasons) = (RequestPlan::new(Vec::new(), cx.now), Vec::new());
     let n_shares = parts.session.shares().len();
     for &filter in filters {
         let mut existed = true;
@@ -162,7 +162,7 @@ pub(super) fn join<B: Broker>(
     share: &Share,
     no_ack: bool,
     reason_at: Option<usize>,
-    plan: &mut Plan,
+    plan: &mut RequestPlan,
     cx: &Turn<'_, B>,
 ) {
     plan.push(Step::Join { filter: Arc::clone(&share.filter), reason_at });
@@ -240,7 +240,7 @@ fn add<B: Broker>(
     filter: &str,
     options: Options,
     queue: &Arc<str>,
-    plan: &mut Plan,
+    plan: &mut RequestPlan,
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
 ) {
@@ -265,7 +265,7 @@ fn add_shared<B: Broker>(
     filter: &str,
     options: Options,
     reason_at: usize,
-    plan: &mut Plan,
+    plan: &mut RequestPlan,
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
 ) -> u8 {
@@ -290,7 +290,7 @@ fn unbind<B: Broker>(
     filter: &str,
     options: Option<Options>,
     queue: &Arc<str>,
-    plan: &mut Plan,
+    plan: &mut RequestPlan,
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
 ) {
@@ -333,7 +333,7 @@ fn durable_queue<B: Broker>(name: &Arc<str>, cx: &Turn<'_, B>) -> QueueDeclare {
     let usual = if cx.broker.process().is_some() { QueueKind::Quorum } else { QueueKind::Classic };
     let kind = settings.durable_queue_type.unwrap_or(usual);
     let mut arguments = Table::new();
-    // The keeper deletes the queue when its session ends; this is the longest that can take.
+    // The worker deletes the queue when its session ends; this is the longest that can take.
     let expires_ms = u64::from(settings.max_session_expiry_s.max(1)) * 1000;
     if expires_ms <= TTL_MS_MAX {
         arguments.insert("x-expires", expires_ms as i64);

@@ -33,7 +33,7 @@ pub(crate) struct Index {
     pub(crate) leftovers: BTreeSet<Arc<str>>,
 }
 
-/// Keys by the time at which the keeper must look at them.
+/// Keys by the time at which the worker must look at them.
 #[derive(Default)]
 pub(crate) struct Agenda(BTreeSet<(Timestamp, Kind, Arc<str>)>);
 
@@ -69,7 +69,7 @@ impl Index {
         self.members.get(shared_filter).copied().unwrap_or(0)
     }
 
-    /// Returns when the keeper must act on an entry.
+    /// Returns when the worker must act on an entry.
     pub(crate) fn deadline(&self, value: &Value) -> Option<Timestamp> {
         // The nodes act at different times, so that usually only one of them does.
         let grace_ms = EXPIRY_GRACE_MS + self.token % EXPIRY_GRACE_MS;

@@ -1,4 +1,4 @@
-//! The writes of a store that its keeper has yet to replicate, and the connections that wait for
+//! The writes of a store that its worker has yet to replicate, and the connections that wait for
 //! them.
 
 use std::collections::VecDeque;
@@ -31,7 +31,7 @@ impl Journal {
 
     /// Returns a ticket for everything so far. `waker` is woken when it is done.
     pub(crate) fn sync(&mut self, waker: Option<&Waker>) -> Ticket {
-        // A keeper with unfinished work comes back by itself.
+        // A worker with unfinished work comes back by itself.
         if self.is_idle() {
             self.ring();
         }
@@ -65,7 +65,7 @@ impl Journal {
         self.waiters.drain(..).for_each(|(_, waker)| waker.wake());
     }
 
-    /// Calls the keeper.
+    /// Calls the worker.
     pub(super) fn ring(&self) {
         self.bell.ring(&self.vhost);
     }

@@ -4,7 +4,7 @@
 
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
-use crate::net::guests::Guest;
+use crate::net::port_sharing::SecondaryProtocol;
 use crate::net::proxy::Proxies;
 use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
 use crate::net::workers::{Socket, Workers};
@@ -124,8 +124,14 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
     let tls = tls.map(|certificates| ClientTls { certificates, config: None });
     match Workers::for_runtime() {
         Ok(workers) => {
-            let acceptor =
-                Acceptor { proxies: Proxies::Never, tls, slots, context, workers, guests: None };
+            let acceptor = Acceptor {
+                proxies: Proxies::Never,
+                tls,
+                slots,
+                context,
+                workers,
+                secondaries: None,
+            };
             acceptor.run::<P>(listener).await;
         }
         Err(error) => error!(%error, "cannot start the connection threads"),
@@ -155,7 +161,7 @@ pub(crate) struct Acceptor {
     pub(crate) context: Arc<Context>,
     pub(crate) workers: Workers,
     /// The further protocols that [`Self::run`] serves.
-    pub(crate) guests: Option<Arc<[Guest]>>,
+    pub(crate) secondaries: Option<Arc<[SecondaryProtocol]>>,
 }
 
 impl Acceptor {
@@ -223,15 +229,17 @@ impl Acceptor {
         let tls = self.tls.as_ref().map(ClientTls::current);
         let (admission, context) =
             (self.proxies.admission(peer.remote.ip()), Arc::clone(&self.context));
-        let guests = self.guests.clone();
+        let secondaries = self.secondaries.clone();
         let serve = |mut stream| async move {
             let _slot = slot;
             let Some(peer) = admission.client(&mut stream, peer).await else { return };
             match tls {
-                None => connection_task::serve_host::<P, _>(stream, peer, context, guests).await,
+                None => {
+                    connection_task::serve_host::<P, _>(stream, peer, context, secondaries).await
+                }
                 // Boxed, so that the tasks of plain connections do not reserve space for TLS.
                 Some(acceptor) => {
-                    Box::pin(serve_tls::<P>(stream, peer, acceptor, context, guests)).await
+                    Box::pin(serve_tls::<P>(stream, peer, acceptor, context, secondaries)).await
                 }
             }
         };
@@ -267,10 +275,10 @@ async fn serve_tls<P: Protocol>(
     mut peer: Peer,
     tls: ClientAcceptor,
     context: Arc<Context>,
-    guests: Option<Arc<[Guest]>>,
+    secondaries: Option<Arc<[SecondaryProtocol]>>,
 ) {
     if let Some(stream) = accept_tls(stream, &mut peer, tls).await {
-        connection_task::serve_host::<P, _>(stream, peer, context, guests).await;
+        connection_task::serve_host::<P, _>(stream, peer, context, secondaries).await;
     }
 }
 

@@ -18,7 +18,7 @@ use crate::config::Network;
 use crate::config::websocket::WebListener;
 use crate::net::connection_log;
 use crate::net::connection_task::{Context, Peer, Transport, serve_arrival};
-use crate::net::guests::Arrival;
+use crate::net::port_sharing::Arrival;
 use crate::net::proxy::Proxies;
 use crate::net::tls::{ClientAcceptor, ClientTls};
 use crate::net::websocket::upgrade::{Endpoint, Subprotocols, Upgrade, UpgradeError};

@@ -14,7 +14,7 @@ use leveret_model::{Destination, QueueKind, names};
 use super::address::{self, OldAddress};
 use super::filter::Filters;
 use super::management;
-use crate::dialect::{Consumption, Environment, Node, Plan, Purpose, Route};
+use crate::dialect::{Consumption, Environment, LinkPlan, Node, Purpose, Route};
 use crate::fault::{Fault, Handled};
 use crate::job::{NewConsumer, Op};
 
@@ -30,7 +30,7 @@ const ARGUMENTS: [(&str, &str); 2] =
 /// The bytes of the container id and of the link's name in the name of a dynamic queue.
 const NAME_PART_BYTES_MAX: usize = 100;
 
-pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
     match (attach.role, &attach.source, &attach.target) {
         (Role::Sender, _, Some(AnyTarget::Node(target))) => plan_target(attach, target, env),
         (Role::Sender, _, Some(AnyTarget::Coordinator(_))) => {
@@ -42,8 +42,12 @@ pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> 
     }
 }
 
-fn plan_target(attach: &Attach<'_>, target: &Target<'_>, env: &Environment<'_>) -> Handled<Plan> {
-    let without_ops = |purpose| Plan { ops: Vec::new(), purpose };
+fn plan_target(
+    attach: &Attach<'_>,
+    target: &Target<'_>,
+    env: &Environment<'_>,
+) -> Handled<LinkPlan> {
+    let without_ops = |purpose| LinkPlan { ops: Vec::new(), purpose };
     if target.dynamic {
         let name = dynamic_name(attach, target.address, target.capabilities, env)?;
         return Ok(publish_to("", &name, Some(Op::DeclareTemporary(Arc::clone(&name)))));
@@ -63,7 +67,7 @@ fn plan_target(attach: &Attach<'_>, target: &Target<'_>, env: &Environment<'_>) 
         }
         text => match old_address(text, env)? {
             OldAddress::Exchange { name, key: Some(key) } => publish_to(&name, &key, None),
-            OldAddress::Exchange { name, key: None } => Plan {
+            OldAddress::Exchange { name, key: None } => LinkPlan {
                 ops: vec![Op::CheckWrite(name.clone())],
                 purpose: Purpose::Publish { route: Route::BySubject(name), queue: None },
             },
@@ -73,16 +77,23 @@ fn plan_target(attach: &Attach<'_>, target: &Target<'_>, env: &Environment<'_>) 
     })
 }
 
-fn publish_to(exchange: &str, key: &str, declare: Option<Op>) -> Plan {
+fn publish_to(exchange: &str, key: &str, declare: Option<Op>) -> LinkPlan {
     let token = key.strip_prefix(REPLY_PREFIX).filter(|_| exchange.is_empty());
     let check_reply = token.map(|token| Op::CheckReply(token.into()));
     let ops = [Some(Op::CheckWrite(exchange.to_owned())), declare, check_reply];
     let route = Route::Fixed(encode_address(exchange.as_bytes(), key.as_bytes()));
     let queue = (exchange.is_empty() && token.is_none()).then(|| key.into());
-    Plan { ops: ops.into_iter().flatten().collect(), purpose: Purpose::Publish { route, queue } }
+    LinkPlan {
+        ops: ops.into_iter().flatten().collect(),
+        purpose: Purpose::Publish { route, queue },
+    }
 }
 
-fn plan_source(attach: &Attach<'_>, source: &Source<'_>, env: &Environment<'_>) -> Handled<Plan> {
+fn plan_source(
+    attach: &Attach<'_>,
+    source: &Source<'_>,
+    env: &Environment<'_>,
+) -> Handled<LinkPlan> {
     let (queue, mut ops): (Arc<str>, _) = match source.address.unwrap_or_default() {
         "" if source.dynamic && source.capabilities.contains(VOLATILE_QUEUE) => {
             return plan_replies(attach, source);
@@ -91,7 +102,7 @@ fn plan_source(attach: &Attach<'_>, source: &Source<'_>, env: &Environment<'_>) 
             let name = dynamic_name(attach, source.address, source.capabilities, env)?;
             (Arc::clone(&name), vec![Op::DeclareTemporary(name)])
         }
-        MANAGEMENT => return Ok(Plan { ops: Vec::new(), purpose: Purpose::Responses }),
+        MANAGEMENT => return Ok(LinkPlan { ops: Vec::new(), purpose: Purpose::Responses }),
         text if address::is_version_2(text) => (address::source_queue(text)?.into(), Vec::new()),
         text => match old_address(text, env)? {
             OldAddress::Exchange { name, key } => subscription(name, key.unwrap_or_default(), env),
@@ -114,16 +125,16 @@ fn plan_source(attach: &Attach<'_>, source: &Source<'_>, env: &Environment<'_>) 
     let capabilities = if is_stream { FILTER_CAPABILITIES } else { &[] };
     let consumption =
         Consumption { queue, is_stream, condition, filter: confirmed, capabilities, locking: None };
-    Ok(Plan { ops, purpose: Purpose::Consume(consumption) })
+    Ok(LinkPlan { ops, purpose: Purpose::Consume(consumption) })
 }
 
-fn plan_replies(attach: &Attach<'_>, source: &Source<'_>) -> Handled<Plan> {
+fn plan_replies(attach: &Attach<'_>, source: &Source<'_>) -> Handled<LinkPlan> {
     if attach.snd_settle_mode != SenderSettleMode::Settled || source.expiry_policy != "link-detach"
     {
         let text = "a volatile queue needs snd-settle-mode settled and expiry-policy link-detach";
         return Err(Fault::link(NOT_IMPLEMENTED, text));
     }
-    Ok(Plan { ops: Vec::new(), purpose: Purpose::Replies })
+    Ok(LinkPlan { ops: Vec::new(), purpose: Purpose::Replies })
 }
 
 /// Returns a queue for the link, and the operations that bind it.

@@ -11,8 +11,8 @@ use leveret_service_bus::{Address, Entity, SubQueue, path_of};
 
 use super::condition::ARGUMENT_ERROR;
 use super::locks::{Locking, SESSION_FILTER};
-use super::{Counter, Place, PlaceKind};
-use crate::dialect::{Consumption, Environment, Node, Plan, Purpose};
+use super::{Place, PlaceKind, RequestNode};
+use crate::dialect::{Consumption, Environment, LinkPlan, Node, Purpose};
 use crate::fault::{Fault, Handled};
 use crate::job::{NewConsumer, Op};
 use crate::limits::{SESSION_WAIT_MS_DEFAULT, SESSION_WAIT_MS_MAX};
@@ -22,13 +22,13 @@ pub(crate) fn is_token_link(address: Option<&str>) -> bool {
     address.is_some_and(|address| path_of(address).eq_ignore_ascii_case("$cbs"))
 }
 
-pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPlan> {
     if matches!(attach.target, Some(AnyTarget::Coordinator(_))) {
         return Err(Fault::link(NOT_IMPLEMENTED, "Transactions are not supported."));
     }
     let text = crate::link::address_of(attach);
     if is_token_link(text) {
-        return Ok(to_counter(attach.role, Counter::Tokens));
+        return Ok(to_request_node(attach.role, RequestNode::Tokens));
     }
     let text = text.ok_or_else(|| Fault::link(ARGUMENT_ERROR, "A link needs an address."))?;
     let Some(bus) = env.bus else { unreachable!("the dialect has its state") };
@@ -38,10 +38,10 @@ pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> 
     let entity = address.resolve(env.topology.vhost(vhost).ok_or_else(missing)?)?;
     let place = place_of(&entity, &address);
     match (attach.role, entity) {
-        _ if address.is_management => Ok(to_counter(attach.role, Counter::Entity(place))),
+        _ if address.is_management => Ok(to_request_node(attach.role, RequestNode::Entity(place))),
         (Role::Sender, _) => {
             let (exchange, _) = place.target()?;
-            Ok(Plan {
+            Ok(LinkPlan {
                 ops: vec![Op::CheckWrite(exchange.to_owned())],
                 purpose: Purpose::Send(place),
             })
@@ -49,7 +49,7 @@ pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> 
         (Role::Receiver, Entity::Queue(queue)) => receive_from(&queue, attach, env),
         // Nothing is ever paired with this link.
         (Role::Receiver, Entity::EmptyQueue(_)) => {
-            Ok(Plan { ops: Vec::new(), purpose: Purpose::Responses })
+            Ok(LinkPlan { ops: Vec::new(), purpose: Purpose::Responses })
         }
         (Role::Receiver, Entity::Topic(_)) => {
             Err(not_allowed(&place.name, "is a topic; receive from one of its subscriptions"))
@@ -81,15 +81,19 @@ fn place_of(entity: &Entity, address: &Address<'_>) -> Place {
     Place { name: Arc::clone(name), kind, can_schedule }
 }
 
-fn to_counter(role: Role, counter: Counter) -> Plan {
+fn to_request_node(role: Role, node: RequestNode) -> LinkPlan {
     let purpose = match role {
-        Role::Sender => Purpose::Requests(Node::Desk(counter)),
+        Role::Sender => Purpose::Requests(Node::Responder(node)),
         Role::Receiver => Purpose::Responses,
     };
-    Plan { ops: Vec::new(), purpose }
+    LinkPlan { ops: Vec::new(), purpose }
 }
 
-fn receive_from(queue: &QueueMeta, attach: &Attach<'_>, env: &Environment<'_>) -> Handled<Plan> {
+fn receive_from(
+    queue: &QueueMeta,
+    attach: &Attach<'_>,
+    env: &Environment<'_>,
+) -> Handled<LinkPlan> {
     if queue.kind == QueueKind::Stream {
         return Err(not_allowed(&queue.name, "is a stream, whose messages cannot be settled"));
     }
@@ -120,7 +124,10 @@ fn receive_from(queue: &QueueMeta, attach: &Attach<'_>, env: &Environment<'_>) -
         capabilities: &[],
         locking: Some(locking),
     };
-    Ok(Plan { ops: vec![Op::Subscribe(consumer.into())], purpose: Purpose::Consume(consumption) })
+    Ok(LinkPlan {
+        ops: vec![Op::Subscribe(consumer.into())],
+        purpose: Purpose::Consume(consumption),
+    })
 }
 
 fn not_allowed(name: &str, problem: &str) -> Box<Fault> {

@@ -23,7 +23,7 @@ use crate::dialect::Environment;
 use crate::dialect::service_bus::condition::{ARGUMENT_ERROR, entity_not_found, lock_lost};
 use crate::dialect::service_bus::locks::LockToken;
 use crate::dialect::service_bus::message::{self, Facts, timestamp};
-use crate::dialect::service_bus::{Counter, Place, PlaceKind, Request, tokens, verdict};
+use crate::dialect::service_bus::{Place, PlaceKind, Request, RequestNode, settlement, tokens};
 use crate::fault::{Fault, Handled};
 use crate::link::stored;
 use crate::outbox::{Outbox, cannot_schedule, due_of};
@@ -80,10 +80,10 @@ impl<B: Broker> Operation<'_, '_, B> {
         let (name, body) = (field(fields, "operation", Value::as_text)?, body.unwrap_or_default());
         let unsupported =
             || Fault::link(NOT_IMPLEMENTED, format!("The operation '{name}' is not supported."));
-        let place = match &request.counter {
-            Counter::Tokens if name == "put-token" => return self.put_token(fields, body),
-            Counter::Tokens => return Err(unsupported()),
-            Counter::Entity(place) => place,
+        let place = match &request.node {
+            RequestNode::Tokens if name == "put-token" => return self.put_token(fields, body),
+            RequestNode::Tokens => return Err(unsupported()),
+            RequestNode::Entity(place) => place,
         };
         let body = body.as_map().unwrap_or_default();
         match name.strip_prefix("com.microsoft:").unwrap_or(name) {
@@ -233,16 +233,17 @@ impl<B: Broker> Operation<'_, '_, B> {
 
     fn settle(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
         let (queue, tokens) = (self.readable(place)?, lock_tokens(body)?);
-        let (verdict, mut lookups) = (verdict::of_request(body)?, Vec::new());
+        let (settlement, mut lookups) = (settlement::of_request(body)?, Vec::new());
         for &token in &tokens {
             let deferred = self.locks.deferred(queue, token, self.cx.now);
             if deferred.is_none() {
                 self.locks.with_subscriber((queue, token), self.sessions, self.cx, |it, cx| {
-                    verdict::apply(&verdict, it, token.tag, cx)
+                    settlement::apply(&settlement, it, token.tag, cx)
                 })?;
             }
             lookups.push(deferred.map(|DeferredLock { holder, .. }| {
-                let (how, headers) = (verdict::for_deferred(&verdict), verdict.headers.clone());
+                let (how, headers) =
+                    (settlement::for_deferred(&settlement), settlement.headers.clone());
                 (queue, Lookup::Settle { numbers: vec![token.tag], holder, how, headers })
             }));
         }

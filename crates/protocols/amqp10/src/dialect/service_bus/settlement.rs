@@ -10,13 +10,13 @@ use leveret_model::{Amendment, Reason, Settlement};
 
 use super::condition::{ARGUMENT_ERROR, lock_lost};
 use super::message::{DESCRIPTION, REASON};
-use crate::dialect::Verdict;
+use crate::dialect::SettlementPlan;
 use crate::fault::{Fault, Handled};
 
-pub(super) fn of_outcome(outcome: &DeliveryState<'_>) -> Handled<Verdict> {
+pub(super) fn of_outcome(outcome: &DeliveryState<'_>) -> Handled<SettlementPlan> {
     match outcome {
-        DeliveryState::Accepted => Ok(Verdict::plain(Settlement::Ack)),
-        DeliveryState::Released => Ok(Verdict::plain(Settlement::Requeue)),
+        DeliveryState::Accepted => Ok(SettlementPlan::plain(Settlement::Ack)),
+        DeliveryState::Released => Ok(SettlementPlan::plain(Settlement::Requeue)),
         DeliveryState::Modified(it) if it.undeliverable_here => defer(it.message_annotations),
         DeliveryState::Modified(it) => abandon(it.message_annotations),
         DeliveryState::Rejected(error) => {
@@ -30,10 +30,10 @@ pub(super) fn of_outcome(outcome: &DeliveryState<'_>) -> Handled<Verdict> {
 }
 
 /// Reads the body of `update-disposition`.
-pub(crate) fn of_request(body: Map<'_>) -> Handled<Verdict> {
+pub(crate) fn of_request(body: Map<'_>) -> Handled<SettlementPlan> {
     let changes = body.get("properties-to-modify").and_then(Value::as_map).unwrap_or_default();
     match body.get("disposition-status").and_then(Value::as_text) {
-        Some("completed") => Ok(Verdict::plain(Settlement::Ack)),
+        Some("completed") => Ok(SettlementPlan::plain(Settlement::Ack)),
         Some("abandoned") => abandon(changes),
         Some("defered") => defer(changes),
         Some("suspended") => {
@@ -43,20 +43,23 @@ pub(crate) fn of_request(body: Map<'_>) -> Handled<Verdict> {
     }
 }
 
-fn abandon(changes: Map<'_>) -> Handled<Verdict> {
-    Ok(Verdict { headers: headers(changes)?, ..Verdict::plain(Settlement::RequeueFailed) })
+fn abandon(changes: Map<'_>) -> Handled<SettlementPlan> {
+    Ok(SettlementPlan {
+        headers: headers(changes)?,
+        ..SettlementPlan::plain(Settlement::RequeueFailed)
+    })
 }
 
-fn defer(changes: Map<'_>) -> Handled<Verdict> {
+fn defer(changes: Map<'_>) -> Handled<SettlementPlan> {
     let (delay_ms, headers) = (Some(DEFER_MS), headers(changes)?);
-    Ok(Verdict { delay_ms, headers, ..Verdict::plain(Settlement::Requeue) })
+    Ok(SettlementPlan { delay_ms, headers, ..SettlementPlan::plain(Settlement::Requeue) })
 }
 
 fn dead_letter(
     reason: Option<Value<'_>>,
     description: Option<Value<'_>>,
     changes: Map<'_>,
-) -> Handled<Verdict> {
+) -> Handled<SettlementPlan> {
     let [reason, description] =
         [reason, description].map(|text| text.and_then(Value::as_text).unwrap_or_default());
     let too_long = || {
@@ -64,7 +67,11 @@ fn dead_letter(
         Fault::link(ARGUMENT_ERROR, text)
     };
     let reason = Some(Reason::whole(reason, description).ok_or_else(too_long)?);
-    Ok(Verdict { reason, headers: headers(changes)?, ..Verdict::plain(Settlement::RejectFailed) })
+    Ok(SettlementPlan {
+        reason,
+        headers: headers(changes)?,
+        ..SettlementPlan::plain(Settlement::RejectFailed)
+    })
 }
 
 /// Converts the properties to modify to the fields of a table, and checks those before a request
@@ -84,7 +91,7 @@ fn headers(changes: Map<'_>) -> Handled<Vec<u8>> {
 
 /// Settles a locked delivery. After an error it is as it was.
 pub(crate) fn apply<B: Broker>(
-    verdict: &Verdict,
+    settlement: &SettlementPlan,
     credit: &mut CreditSubscriber,
     tag: u64,
     cx: &mut SubscribeContext<'_, B>,
@@ -92,18 +99,18 @@ pub(crate) fn apply<B: Broker>(
     if !credit.subscriber.is_locked(tag, cx.now) {
         return Err(lock_lost());
     }
-    if verdict.reason.is_some() || verdict.delay_ms.is_some() {
+    if settlement.reason.is_some() || settlement.delay_ms.is_some() {
         let topology = cx.broker.topology();
         let queue = topology.queue_by_id(credit.queue()).ok_or(LookupError::QueueDeleted)?;
-        if verdict.reason.is_some() && queue.settings.dead_letter.is_none() {
+        if settlement.reason.is_some() && queue.settings.dead_letter.is_none() {
             let text = format!("'{}' has no dead-letter queue for the message.", queue.name);
             return Err(Fault::link(NOT_ALLOWED, text));
         }
-        if verdict.delay_ms.is_some() && !queue.is_service_bus() {
+        if settlement.delay_ms.is_some() && !queue.is_service_bus() {
             return Err(LookupError::NotServiceBus.into());
         }
     }
-    let Verdict { how, delay_ms, headers, reason } = verdict;
+    let SettlementPlan { how, delay_ms, headers, reason } = settlement;
     let change = Modification { reason: reason.clone(), delay_ms: *delay_ms, headers };
     credit.settle_modified(tag, *how, change, cx).map_err(|error| match error {
         ModifyError::UnknownTag => lock_lost(),
@@ -112,11 +119,11 @@ pub(crate) fn apply<B: Broker>(
 }
 
 /// Returns the effect on a deferred message, which stays deferred unless it leaves its queue.
-pub(crate) fn for_deferred(verdict: &Verdict) -> lookup::Verdict {
-    match verdict.how {
+pub(crate) fn for_deferred(settlement: &SettlementPlan) -> lookup::Verdict {
+    match settlement.how {
         Settlement::Ack => lookup::Verdict::Complete,
         Settlement::RequeueFailed => lookup::Verdict::Abandon,
-        Settlement::RejectFailed => lookup::Verdict::DeadLetter(verdict.reason.clone()),
+        Settlement::RejectFailed => lookup::Verdict::DeadLetter(settlement.reason.clone()),
         _ => lookup::Verdict::Release,
     }
 }

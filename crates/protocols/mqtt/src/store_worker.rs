@@ -28,8 +28,8 @@ const WILLS: u16 = 2;
 const JANITOR: u16 = 3;
 
 /// Replicates a node's stores, publishes wills and ends sessions. Without it, clients that need a
-/// store wait forever. It does nothing until [`Keeper::serve`] is called.
-pub struct Keeper {
+/// store wait forever. It does nothing until [`StoreWorker::serve`] is called.
+pub struct StoreWorker {
     id: ConnectionId,
     hub: Option<Arc<Hub>>,
     started_at: Timestamp,
@@ -56,7 +56,7 @@ struct Shard {
     inspection: Option<(Ticket, Timestamp)>,
 }
 
-impl Keeper {
+impl StoreWorker {
     /// Starts working for the stores of `hub`.
     pub fn serve(&mut self, hub: Arc<Hub>) {
         self.hub = Some(hub);
@@ -154,7 +154,7 @@ impl Shard {
 }
 
 #[deny(clippy::missing_trait_methods)]
-impl Protocol for Keeper {
+impl Protocol for StoreWorker {
     const NAME: &'static str = "MQTT store";
 
     fn new(id: ConnectionId, _: Arc<ConnectionConfig>, _: Peer, now: Timestamp) -> Self {
@@ -318,7 +318,7 @@ impl Protocol for Keeper {
 
     fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
-    /// A keeper settles every delivery at once.
+    /// A worker settles every delivery at once.
     fn visit_subscribers<B: Broker>(
         &mut self,
         _: Timestamp,

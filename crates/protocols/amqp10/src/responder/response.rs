@@ -9,7 +9,7 @@ use crate::dialect::service_bus::condition::{
     ARGUMENT_ERROR, ENTITY_EXISTS, MESSAGE_LOCK_LOST, MESSAGE_NOT_FOUND, SERVER_BUSY,
     SESSION_LOCK_LOST,
 };
-use crate::dialect::service_bus::{Counter, Request};
+use crate::dialect::service_bus::{Request, RequestNode};
 use crate::fault::{Fault, Handled};
 
 /// The result of a request that has succeeded.
@@ -62,9 +62,9 @@ pub(super) fn encode(request: &Request, result: &Handled<Reply>) -> Vec<u8> {
         Err(fault) => (status_of(fault), fault.description.as_str()),
     };
     // The SDKs depend on the difference between these names.
-    let [status_key, description_key, condition_key] = match request.counter {
-        Counter::Tokens => ["status-code", "status-description", "error-condition"],
-        Counter::Entity(_) => ["statusCode", "statusDescription", "errorCondition"],
+    let [status_key, description_key, condition_key] = match request.node {
+        RequestNode::Tokens => ["status-code", "status-description", "error-condition"],
+        RequestNode::Entity(_) => ["statusCode", "statusDescription", "errorCondition"],
     };
     let fields = MapBuf::new(|map| {
         map.string_entry(status_key, Value::Int(status));

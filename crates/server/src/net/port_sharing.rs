@@ -23,7 +23,7 @@ pub(crate) struct Arrival {
 }
 
 /// A protocol that shares the AMQP ports.
-pub(crate) struct Guest {
+pub(crate) struct SecondaryProtocol {
     /// The starts of its connections. None is a prefix of an AMQP 0-9-1 header.
     pub(crate) prefixes: &'static [&'static [u8]],
     pub(crate) serve: Box<dyn Fn(Arrival) -> BoxFuture<'static, ()> + Send + Sync>,
@@ -36,23 +36,25 @@ pub(super) enum Detection {
     Host,
     /// The input is the start of an AMQP 0-9-1 header, but may become another.
     PerhapsHost,
-    /// The input is the start of a guest's prefix only.
-    PerhapsGuest,
-    /// The guest with this index.
-    Guest(usize),
+    /// The input is the start of a secondary protocol's prefix only.
+    PerhapsSecondary,
+    /// The secondary protocol with this index.
+    Secondary(usize),
 }
 
-pub(super) fn detect(guests: &[Guest], input: &[u8]) -> Detection {
+pub(super) fn detect(secondaries: &[SecondaryProtocol], input: &[u8]) -> Detection {
     match ProtocolHeader::recognise(input) {
         Some(ProtocolHeader::Supported) => return Detection::Host,
         None => return Detection::PerhapsHost,
         Some(ProtocolHeader::Unsupported) => {}
     }
-    let is_complete = |guest: &Guest| guest.prefixes.iter().any(|it| input.starts_with(it));
-    let is_begun = |guest: &Guest| guest.prefixes.iter().any(|it| it.starts_with(input));
-    match guests.iter().position(is_complete) {
-        Some(index) => Detection::Guest(index),
-        None if guests.iter().any(is_begun) => Detection::PerhapsGuest,
+    let is_complete =
+        |secondary: &SecondaryProtocol| secondary.prefixes.iter().any(|it| input.starts_with(it));
+    let is_begun =
+        |secondary: &SecondaryProtocol| secondary.prefixes.iter().any(|it| it.starts_with(input));
+    match secondaries.iter().position(is_complete) {
+        Some(index) => Detection::Secondary(index),
+        None if secondaries.iter().any(is_begun) => Detection::PerhapsSecondary,
         None => Detection::Host,
     }
 }
@@ -62,19 +64,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_prefix_selects_a_guest() {
+    fn only_a_whole_prefix_selects_a_secondary() {
         let serve = |_| -> BoxFuture<'static, ()> { Box::pin(async {}) };
-        let guests = [Guest { prefixes: leveret_protocol_amqp10::HEADERS, serve: Box::new(serve) }];
+        let secondaries = [SecondaryProtocol {
+            prefixes: leveret_protocol_amqp10::HEADERS,
+            serve: Box::new(serve),
+        }];
         for (input, expected) in [
             (&b"AMQP\0\0\x09\x01\x01"[..], Detection::Host),
             (b"AMQP\0", Detection::PerhapsHost),
-            (b"AMQP\0\x01\0", Detection::PerhapsGuest),
-            (b"AMQP\0\x01\0\0", Detection::Guest(0)),
-            (b"AMQP\x03\x01\0\0more", Detection::Guest(0)),
+            (b"AMQP\0\x01\0", Detection::PerhapsSecondary),
+            (b"AMQP\0\x01\0\0", Detection::Secondary(0)),
+            (b"AMQP\x03\x01\0\0more", Detection::Secondary(0)),
             (b"AMQP\x03\x02", Detection::Host),
             (b"GET / HTTP/1.1", Detection::Host),
         ] {
-            assert_eq!(detect(&guests, input), expected, "{input:?}");
+            assert_eq!(detect(&secondaries, input), expected, "{input:?}");
         }
     }
 }

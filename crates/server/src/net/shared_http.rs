@@ -1,4 +1,4 @@
-//! HTTP as a guest of the AMQP ports, for clients that have one address for both protocols.
+//! HTTP on the AMQP ports, for clients that have one address for both protocols.
 
 use std::io::Cursor;
 
@@ -7,8 +7,8 @@ use leveret_management::Client;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 
-use super::guests::{Arrival, Guest};
 use super::http;
+use super::port_sharing::{Arrival, SecondaryProtocol};
 use super::tls::Certificates;
 
 const METHODS: &[&[u8]] = &[b"GET /", b"PUT /", b"DELETE /"];
@@ -16,13 +16,13 @@ const METHODS: &[&[u8]] = &[b"GET /", b"PUT /", b"DELETE /"];
 /// The start of a TLS handshake record.
 const CLIENT_HELLO: &[&[u8]] = &[b"\x16\x03"];
 
-/// Returns a guest for requests, or with `tls` for a TLS handshake that requests follow.
-pub(crate) fn guest(
+/// Returns the protocol for requests, or with `tls` for a TLS handshake that requests follow.
+pub(crate) fn secondary(
     router: Router,
     tls: Option<Certificates>,
     closing: watch::Receiver<bool>,
-) -> Guest {
-    Guest {
+) -> SecondaryProtocol {
+    SecondaryProtocol {
         prefixes: if tls.is_some() { CLIENT_HELLO } else { METHODS },
         serve: Box::new(move |arrival| {
             let client = Client::Network(arrival.peer.remote);

@@ -31,8 +31,8 @@ pub(super) struct Place {
 }
 
 #[derive(Default)]
-pub(super) struct Flights {
-    by_id: HashMap<u16, Flight>,
+pub(super) struct InFlight {
+    by_id: HashMap<u16, InFlightMessage>,
     last_shared_id: u16,
     /// Absent until a persistent session gets a QoS 2 message.
     reservations: Option<Box<Reservations>>,
@@ -65,28 +65,28 @@ impl Reservations {
         self.by_id.insert(message.id, Reservation { message, save: None, is_inherited: false });
     }
 
-    /// Turns the chosen reservations into flights that await PUBCOMP.
+    /// Turns the chosen reservations into messages in flight that await PUBCOMP.
     fn abandon(
         &mut self,
-        flights: &mut HashMap<u16, Flight>,
+        in_flight: &mut HashMap<u16, InFlightMessage>,
         is_gone: impl Fn(&Reservation) -> bool,
     ) {
-        let gone = self.by_id.extract_if(|id, it| is_gone(it) && !flights.contains_key(id));
+        let gone = self.by_id.extract_if(|id, it| is_gone(it) && !in_flight.contains_key(id));
         for id in gone.map(|(id, _)| id).collect::<Vec<_>>() {
             // No message has that position, so none is taken for received.
-            flights.insert(id, Flight::completing(u64::MAX, 0));
+            in_flight.insert(id, InFlightMessage::completing(u64::MAX, 0));
             self.abandoned.push(id);
         }
     }
 }
 
-struct Flight {
+struct InFlightMessage {
     stage: Stage,
     place: Place,
     digest: u32,
 }
 
-impl Flight {
+impl InFlightMessage {
     fn is_unsettled(&self) -> bool {
         !matches!(self.stage, Stage::Requeued | Stage::AwaitsComplete)
     }
@@ -113,14 +113,14 @@ enum Stage {
 pub(super) enum Progress {
     None,
     Settled(Place, Settlement),
-    /// The client has the message. Save that, and then call [`Flights::release`].
+    /// The client has the message. Save that, and then call [`InFlight::release`].
     Received,
     /// The PUBREL can be sent at once, because it was sent before or concerns no message.
     ReleasedBefore,
     Completed,
 }
 
-impl Flights {
+impl InFlight {
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -136,7 +136,7 @@ impl Flights {
     #[inline]
     pub(super) fn own_or_spare_id(&mut self, position: Seq) -> Option<u16> {
         let id = id_of(position);
-        match self.by_id.get(&id).map(|flight| flight.stage) {
+        match self.by_id.get(&id).map(|sent| sent.stage) {
             None => Some(id),
             Some(Stage::Requeued) => self.shared_id(),
             Some(_) => None,
@@ -145,21 +145,21 @@ impl Flights {
 
     /// Returns when the message with this id was sent.
     pub(super) fn sent_at(&self, id: u16) -> Option<Timestamp> {
-        self.by_id.get(&id).map(|flight| flight.place.sent_at)
+        self.by_id.get(&id).map(|sent| sent.place.sent_at)
     }
 
     /// Returns when the newest message was sent.
     pub(super) fn last_sent_at(&self) -> Option<Timestamp> {
-        self.by_id.values().map(|flight| flight.place.sent_at).max()
+        self.by_id.values().map(|sent| sent.place.sent_at).max()
     }
 
     /// Gives up the chosen QoS 1 messages, and returns them in order.
     pub(super) fn requeue_if(&mut self, mut is_chosen: impl FnMut(&Place) -> bool) -> Vec<Place> {
         let mut places = Vec::new();
-        for flight in self.by_id.values_mut() {
-            if flight.stage == Stage::AwaitsAck && is_chosen(&flight.place) {
-                flight.stage = Stage::Requeued;
-                places.push(flight.place);
+        for sent in self.by_id.values_mut() {
+            if sent.stage == Stage::AwaitsAck && is_chosen(&sent.place) {
+                sent.stage = Stage::Requeued;
+                places.push(sent.place);
             }
         }
         places.sort_unstable();
@@ -238,7 +238,7 @@ impl Flights {
     #[inline]
     pub(super) fn insert(&mut self, id: u16, qos: u8, place: Place, digest: u32) {
         let stage = if qos == 1 { Stage::AwaitsAck } else { Stage::AwaitsReceived };
-        let earlier = self.by_id.insert(id, Flight { stage, place, digest });
+        let earlier = self.by_id.insert(id, InFlightMessage { stage, place, digest });
         debug_assert!(earlier.is_none(), "packet id {id} is in use");
     }
 
@@ -249,24 +249,24 @@ impl Flights {
         id: u16,
         why: Reason,
     ) -> Result<Progress, Fault> {
-        let Some(flight) = self.by_id.get_mut(&id) else {
+        let Some(sent) = self.by_id.get_mut(&id) else {
             let is_received = kind == AckKind::Received && !why.is_error();
             return Ok(if is_received { Progress::ReleasedBefore } else { Progress::None });
         };
-        if let (AckKind::Received, Stage::AwaitsReceived) = (kind, flight.stage) {
+        if let (AckKind::Received, Stage::AwaitsReceived) = (kind, sent.stage) {
             self.reservations.iter_mut().for_each(|all| _ = all.by_id.remove(&id));
         }
-        let progress = match (kind, flight.stage) {
+        let progress = match (kind, sent.stage) {
             (AckKind::Ack, Stage::AwaitsAck) | (AckKind::Received, Stage::AwaitsReceived)
                 if why.is_error() =>
             {
-                Progress::Settled(flight.place, Settlement::Reject)
+                Progress::Settled(sent.place, Settlement::Reject)
             }
-            (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(flight.place, Settlement::Ack),
+            (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(sent.place, Settlement::Ack),
             (AckKind::Ack, Stage::Requeued) => Progress::None,
             (AckKind::Complete, Stage::AwaitsComplete) => Progress::Completed,
             (AckKind::Received, Stage::AwaitsReceived) => {
-                flight.stage = Stage::Saving;
+                sent.stage = Stage::Saving;
                 return Ok(Progress::Received);
             }
             (AckKind::Received, Stage::Saving) => return Ok(Progress::None),
@@ -279,16 +279,17 @@ impl Flights {
 
     /// Notes that a PUBREL is sent, and returns the message that can now leave its queue.
     pub(super) fn release(&mut self, id: u16) -> Option<Place> {
-        let flight = self.by_id.get_mut(&id).filter(|it| it.stage == Stage::Saving)?;
-        flight.stage = Stage::AwaitsComplete;
-        Some(flight.place)
+        let sent = self.by_id.get_mut(&id).filter(|it| it.stage == Stage::Saving)?;
+        sent.stage = Stage::AwaitsComplete;
+        Some(sent.place)
     }
 
     /// Returns the QoS 2 deliveries that must not be sent again, oldest first.
     pub(super) fn released(&self) -> Vec<Released> {
-        let is_received = |it: &Flight| matches!(it.stage, Stage::Saving | Stage::AwaitsComplete);
+        let is_received =
+            |it: &InFlightMessage| matches!(it.stage, Stage::Saving | Stage::AwaitsComplete);
         let received = self.by_id.iter().filter(|(_, it)| is_received(it));
-        let stored = |(id, it): (&u16, &Flight)| Released {
+        let stored = |(id, it): (&u16, &InFlightMessage)| Released {
             id: *id,
             position: it.place.position.0,
             digest: it.digest,
@@ -300,7 +301,7 @@ impl Flights {
 
     pub(super) fn restore(&mut self, released: Vec<Released>, reserved: Vec<Released>) {
         for Released { id, position, digest } in &released {
-            self.by_id.insert(*id, Flight::completing(*position, *digest));
+            self.by_id.insert(*id, InFlightMessage::completing(*position, *digest));
         }
         for message in reserved {
             let all = self.reservations.get_or_insert_default();
@@ -323,7 +324,7 @@ impl Flights {
         at.map(|at| all.received_earlier.swap_remove(at)).is_some()
     }
 
-    /// Removes all flights, and returns the messages that are still in their queues, in order.
+    /// Empties the window, and returns the messages that are still in their queues, in order.
     pub(super) fn take_unsettled(&mut self) -> Vec<Place> {
         let mut places: Vec<_> = self.unsettled().map(|(_, place)| place).collect();
         self.by_id.clear();
@@ -340,8 +341,8 @@ impl Flights {
     /// QoS 2, which the client would then get twice.
     pub(super) fn requeue(&mut self, queue: QueueId, consumer: ConsumerId) -> Option<Vec<Place>> {
         let is_held = |place: &Place| (place.queue, place.consumer) == (queue, consumer);
-        let has_qos2 = self.by_id.values().any(|flight| {
-            flight.is_unsettled() && flight.stage != Stage::AwaitsAck && is_held(&flight.place)
+        let has_qos2 = self.by_id.values().any(|sent| {
+            sent.is_unsettled() && sent.stage != Stage::AwaitsAck && is_held(&sent.place)
         });
         (!has_qos2).then(|| self.requeue_if(is_held))
     }

@@ -25,13 +25,13 @@ use leveret_model::{ChannelKey, Confirm};
 
 use self::locks::Locks;
 use self::operation::{Operation, Step, Wait};
-use crate::dialect::service_bus::{Counter, Request};
+use crate::dialect::service_bus::{Request, RequestNode};
 use crate::fault::Handled;
 use crate::sessions::Sessions;
 use crate::shared::Context;
 
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
+pub(crate) struct Responder {
     /// By the serial of their key. The credit of their links limits them.
     tasks: BTreeMap<u32, Task>,
     /// The tasks whose publishes have new responses.
@@ -62,7 +62,7 @@ pub(crate) enum Wake {
     LoggedIn(Handled),
 }
 
-impl Desk {
+impl Responder {
     pub(crate) fn owns(&self, key: ChannelKey) -> bool {
         self.tasks.contains_key(&key.incarnation)
     }
@@ -175,7 +175,7 @@ impl Desk {
             Ok(Step::Done(reply)) => Ok(reply),
             Err(fault) => Err(fault),
         };
-        if let (Counter::Tokens, Err(fault)) = (&request.counter, &result) {
+        if let (RequestNode::Tokens, Err(fault)) = (&request.node, &result) {
             cx.log(key.number - 1, "put-token", fault);
         }
         self.stats.flush();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_frontend::subscriber::{CreditSubscriber, Input, SubscribeContext, Subscriber};
 use leveret_frontend::{Broker, ChannelStats, Request};
-use leveret_model::queue::lookup::{Lookup, Verdict};
+use leveret_model::queue::lookup::{self, Lookup};
 use leveret_model::{ConsumerId, QueueId, Timestamp};
 
 use crate::dialect::service_bus::condition::lock_lost;
@@ -149,7 +149,7 @@ fn unlock<B: Broker>(
     }
     let key = cx.shared.next_key(0);
     for ((queue, holder), numbers) in by_holder {
-        let (how, headers) = (Verdict::Release, Vec::new());
+        let (how, headers) = (lookup::Verdict::Release, Vec::new());
         let lookup = Lookup::Settle { numbers, holder, how, headers };
         cx.broker.request(key, Request::Lookup { queue, ticket: 0, lookup });
     }
