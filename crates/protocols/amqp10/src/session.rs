@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_amqp10::condition::{
-    FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, PRECONDITION_FAILED, RESOURCE_DELETED,
-    TRANSFER_LIMIT_EXCEEDED, UNATTACHED_HANDLE,
+    FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, PRECONDITION_FAILED, TRANSFER_LIMIT_EXCEEDED,
+    UNATTACHED_HANDLE,
 };
 use leveret_amqp10::{
     Attach, DeliveryState, Detach, Disposition, Flow, Modified, Outbound, Role, Transfer,
@@ -21,7 +21,7 @@ use leveret_model::{ChannelKey, Confirm, ConsumerId, Delivery, Permission, Times
 
 use crate::channel::{Channel, Sent};
 use crate::dialect::service_bus::condition::lock_lost;
-use crate::dialect::service_bus::verdict;
+use crate::dialect::service_bus::settlement;
 use crate::fault::{Fault, Handled, Scope};
 use crate::job::Wake;
 use crate::limits::UNLOCKED_KEPT_MAX;
@@ -29,7 +29,7 @@ use crate::link::{Ending, Incoming, Link, QueueFeed, State, Wire, delete_tempora
 use crate::shared::{Context, Shared, Terms, Undecided};
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct Amqp10Session {
     pub(crate) key: ChannelKey,
     pub(crate) channel: Channel,
     /// Whether the channel limits count it, which they do from the login on.
@@ -50,7 +50,7 @@ pub(crate) struct Session {
     settled_runs: Vec<Run<Sent>>,
 }
 
-impl Session {
+impl Amqp10Session {
     pub(crate) fn new(key: ChannelKey, channel: Channel) -> Self {
         let (links, by_serial, by_consumer, marked, starved, answering) = Default::default();
         let (confirmed, settled_runs) = Default::default();
@@ -149,15 +149,16 @@ impl Session {
             self.settle_locks(&runs, disposition, state, cx);
             return Ok(());
         }
-        let verdict = cx.shared.terms.dialect.verdict(&state, cx.now);
+        let settlement = cx.shared.terms.dialect.settlement(&state, cx.now);
         let mut is_applied = true;
         for Run { n, value: Sent { handle, tag }, .. } in runs.drain(..) {
             self.with_link(handle, cx, |link, channel, cx| {
                 // An earlier run may have detached the link.
                 let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { return Ok(()) };
                 let cx = &mut cx.for_subscriber(&mut channel.stats);
-                let verdict = verdict.as_ref().map_err(Clone::clone);
-                let result = verdict.and_then(|it| queue.settle(tag..tag + u64::from(n), it, cx));
+                let settlement = settlement.as_ref().map_err(Clone::clone);
+                let result =
+                    settlement.and_then(|it| queue.settle(tag..tag + u64::from(n), it, cx));
                 is_applied &= result.is_ok();
                 result
             })?;
@@ -180,7 +181,7 @@ impl Session {
         outcome: DeliveryState<'_>,
         cx: &mut Context<'_, B>,
     ) {
-        let verdict = cx.shared.terms.dialect.verdict(&outcome, cx.now);
+        let settlement = cx.shared.terms.dialect.settlement(&outcome, cx.now);
         let channel = self.channel.number;
         let answer = |(first, last), result: Handled, out: &mut Output| {
             let state = Some(match &result {
@@ -205,12 +206,12 @@ impl Session {
                 unreachable!("the deliveries of a link end with it");
             };
             let own = &mut cx.for_subscriber(&mut self.channel.stats);
-            let result = match (&verdict, &feed.plan.locking) {
+            let result = match (&settlement, &feed.plan.locking) {
                 (Err(fault), _) => Err(fault.clone()),
                 (_, Some(locking)) if locking.has_expired(own.now) => {
                     Err(SessionError::LockLost.into())
                 }
-                (Ok(verdict), _) => verdict::apply(verdict, &mut feed.credit, tag, own),
+                (Ok(settlement), _) => settlement::apply(settlement, &mut feed.credit, tag, own),
             };
             // The client may settle it in another way.
             if result.is_err() && feed.credit.subscriber.is_unacked(tag) {
@@ -259,7 +260,8 @@ impl Session {
         self.with_link(handle, cx, |link, channel, cx| {
             match (event, &mut link.state) {
                 (Event::Reply { block, .. }, State::Outgoing(it)) => it.reply(&block, channel, cx),
-                (Event::Cancelled { .. }, _) => return Err(queue_deleted()),
+                (Event::Cancelled { .. }, State::Outgoing(it)) => it.on_cancelled(cx.now),
+                (Event::Cancelled { .. }, _) => return Err(Fault::queue_deleted()),
                 (event, state) => unreachable!("{event:?} does not fit {state:?}"),
             }
             Ok(())
@@ -283,7 +285,7 @@ impl Session {
         }
         self.with_link(handle, cx, |link, _, _| match (notice, &mut link.state) {
             (Notice::Consumer { notice, .. }, State::Outgoing(it)) => it.on_notice(notice),
-            (Notice::QueueDeleted { .. }, State::Incoming(_)) => Err(queue_deleted()),
+            (Notice::QueueDeleted { .. }, State::Incoming(_)) => Err(Fault::queue_deleted()),
             _ => Ok(()),
         })
     }
@@ -362,7 +364,7 @@ impl Session {
         }
         // A Service Bus receiver needs transfers for its tokens and locks, and may clear the alarm.
         let is_closed =
-            !cx.shared.alarm.is_clear() && (cx.shared.bus.is_none() || self.publishes());
+            !cx.shared.core.alarm.is_clear() && (cx.shared.bus.is_none() || self.publishes());
         self.channel.update_window(is_closed, cx.out);
         Ok(())
     }
@@ -424,27 +426,16 @@ impl Session {
         Ok(())
     }
 
-    /// Requeues the deliveries that have exceeded their consumer timeout, and tells the client.
-    pub(crate) fn check_ack_timeouts<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+    /// Requeues the deliveries that are held too long, and tells the client of consumer timeouts.
+    pub(crate) fn check_timeouts<B: Broker>(&mut self, input: Input, cx: &mut Context<'_, B>) {
         for (handle, link) in &mut self.links {
             let Some(queue) = link.outgoing().and_then(|it| it.queue()) else { continue };
-            let late = queue.time_out(&mut cx.for_subscriber(&mut self.channel.stats));
+            let late = queue.check_timeouts(input, &mut cx.for_subscriber(&mut self.channel.stats));
             // A client of Service Bus learns of a lost lock when it settles.
             if !late.is_empty() && cx.shared.bus.is_none() {
                 self.channel.put_released(*handle, &late, cx.out);
             }
         }
-        if cx.shared.bus.is_some() {
-            self.forget_lost_locks();
-        }
-    }
-
-    pub(crate) fn check_visibility_timeouts<B: Broker>(
-        &mut self,
-        input: Input,
-        cx: &mut Context<'_, B>,
-    ) {
-        self.visit_subscribers(cx, |it, cx| it.check_visibility_timeouts(input, cx));
         if cx.shared.bus.is_some() {
             self.forget_lost_locks();
         }
@@ -480,7 +471,7 @@ impl Session {
         Some((link.outgoing()?.queue()?, &mut self.channel.stats))
     }
 
-    /// Passes the desk's response to the link of its request, unless that has ended.
+    /// Passes the responder's response to the link of its request, unless that has ended.
     pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
         let Some(handle) = self.handle_of(link) else { return };
         if let Some(requests) = self.links.get_mut(&handle).and_then(|it| it.incoming()?.requests())
@@ -666,8 +657,4 @@ fn without_details(outcome: DeliveryState<'_>) -> DeliveryState<'_> {
 #[cold]
 fn unattached(handle: u32) -> Box<Fault> {
     Fault::session(UNATTACHED_HANDLE, format!("handle {handle} is not attached"))
-}
-
-fn queue_deleted() -> Box<Fault> {
-    Fault::link(RESOURCE_DELETED, "the queue has been deleted or has no leader")
 }

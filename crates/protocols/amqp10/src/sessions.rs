@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
 use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
+use leveret_frontend::subscriber::Input;
 use leveret_frontend::{
     Answer, Broker, Call, ChannelStats, ClientState, Event, Notice, Output, Unstored,
 };
@@ -16,14 +17,14 @@ use crate::channel::Channel;
 use crate::fault::{Fault, Handled, Scope};
 use crate::limits::DELETED_DETACH_MS;
 use crate::link::QueueFeed;
-use crate::session::{Session, on_orphan};
+use crate::session::{Amqp10Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
 
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    by_channel: BTreeMap<u16, Box<Session>>,
+    by_channel: BTreeMap<u16, Box<Amqp10Session>>,
     /// The session whose `begin` waits for the channel limits. No frame is processed meanwhile.
-    beginning: Option<Box<Session>>,
+    beginning: Option<Box<Amqp10Session>>,
     /// The channels that the broker has ended. Their frames are ignored until the client's `end`.
     ending: BTreeSet<u16>,
     /// The sessions that the next flush visits.
@@ -43,11 +44,11 @@ impl Sessions {
         self.beginning.is_some()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Session> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Amqp10Session> {
         self.by_channel.values().map(|session| &**session)
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Session> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Amqp10Session> {
         self.by_channel.values_mut().map(|session| &mut **session)
     }
 
@@ -97,7 +98,7 @@ impl Sessions {
             }
             Performative::Begin(begin) => self.begin(channel, begin, cx),
             Performative::End(_) => {
-                self.with_session(channel, cx, Session::flush)?;
+                self.with_session(channel, cx, Amqp10Session::flush)?;
                 if !self.ending.remove(&channel) {
                     self.end(channel, None, cx);
                 }
@@ -126,8 +127,8 @@ impl Sessions {
             ));
         }
         let key = cx.shared.next_key(channel);
-        let state = Channel::new(channel, begin, !cx.shared.alarm.is_clear());
-        let session = Box::new(Session::new(key, state));
+        let state = Channel::new(channel, begin, !cx.shared.core.alarm.is_clear());
+        let session = Box::new(Amqp10Session::new(key, state));
         if cx.shared.client.user.is_none() {
             self.insert(session, cx);
             return Ok(());
@@ -143,7 +144,7 @@ impl Sessions {
             .try_for_each(|it| self.count(it, cx))
     }
 
-    fn insert<B>(&mut self, session: Box<Session>, cx: &mut Context<'_, B>) {
+    fn insert<B>(&mut self, session: Box<Amqp10Session>, cx: &mut Context<'_, B>) {
         session.channel.put_begin(cx.shared.settings.links_max - 1, cx.out);
         self.marked.insert(session.channel.number);
         self.by_channel.insert(session.channel.number, session);
@@ -220,15 +221,20 @@ impl Sessions {
     }
 
     /// Returns when [`Self::tick`] is due.
-    pub(crate) fn next_deadline(&self, shared: &Shared) -> Option<Timestamp> {
-        self.postponed.front().map(|(at, ..)| *at).into_iter().chain(shared.next_start).min()
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        self.postponed.front().map(|(at, ..)| *at)
+    }
+
+    /// Requeues the deliveries that are held too long, and flushes the links that wait for a time.
+    pub(crate) fn check_timeouts<B: Broker>(&mut self, input: Input, cx: &mut Context<'_, B>) {
+        for session in self.iter_mut() {
+            session.check_timeouts(input, cx);
+            session.mark_starved();
+        }
+        self.mark_all();
     }
 
     pub(crate) fn tick<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        if cx.shared.next_start.take_if(|at| *at <= cx.now).is_some() {
-            self.iter_mut().for_each(Session::mark_starved);
-            self.mark_all();
-        }
         while let Some((_, key, notice)) = self.postponed.pop_front_if(|(at, ..)| *at <= cx.now) {
             self.pass_notice(key, notice, cx)?;
         }
@@ -272,12 +278,12 @@ impl Sessions {
 
     /// Publishes the message that has waited for an authentication backend, if that has decided.
     pub(crate) fn poll_undecided<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        while let Some(message) = cx.shared.undecided.take_if(|it| it.inquiry.poll().is_some()) {
+        while let Some(message) = cx.shared.undecided.take_if(|_| cx.shared.operations.poll()) {
             if let Some(channel) = self.open_channel(message.link) {
                 self.with_session(channel, cx, |it, cx| it.republish(&message, cx))?;
             }
             if cx.shared.undecided.is_none() {
-                cx.shared.client.end_inquiry(cx.now);
+                cx.shared.operations.finish(&mut cx.shared.client, cx.now);
             }
         }
         Ok(())
@@ -311,7 +317,7 @@ impl Sessions {
         self.by_channel.values_mut().find_map(|session| session.find_feed(&is_wanted))
     }
 
-    /// Passes the desk's response to the link of its request, unless that has ended.
+    /// Passes the responder's response to the link of its request, unless that has ended.
     pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
         if let Some(session) = channel_of(link).and_then(|it| self.by_channel.get_mut(&it)) {
             session.respond(link, response, shared);
@@ -321,12 +327,8 @@ impl Sessions {
 
     /// Detaches the Service Bus links whose token or session lock has expired.
     pub(crate) fn check_expiries<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        let Some(bus) = &mut cx.shared.bus else { return Ok(()) };
-        let is_due = bus.links_deadline.take_if(|at| *at <= cx.now).is_some();
-        if bus.tokens.expire(cx.now) || is_due {
-            for channel in Vec::from_iter(self.by_channel.keys().copied()) {
-                self.with_session(channel, cx, Session::check_expiries)?;
-            }
+        for channel in Vec::from_iter(self.by_channel.keys().copied()) {
+            self.with_session(channel, cx, Amqp10Session::check_expiries)?;
         }
         Ok(())
     }
@@ -366,7 +368,7 @@ impl Sessions {
         &mut self,
         channel: u16,
         cx: &mut Context<'c, B>,
-        work: impl FnOnce(&mut Session, &mut Context<'c, B>) -> Handled,
+        work: impl FnOnce(&mut Amqp10Session, &mut Context<'c, B>) -> Handled,
     ) -> Handled {
         match self.by_channel.get_mut(&channel) {
             Some(session) => {

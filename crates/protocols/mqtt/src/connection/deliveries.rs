@@ -6,19 +6,24 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use leveret_frontend::limits::VISIBILITY_GRACE_MS;
+use leveret_frontend::subscriber::{Input, visibility_timeout_ms};
 use leveret_frontend::{Broker, Call, ClientState, ConsumerInfo, MessageCounters, Output};
-use leveret_model::view::holders::{HeldDelivery, HolderId, HolderView, Survey};
+use leveret_model::view::holders::{
+    HeldDelivery, HolderId, HolderView, REST_UNTIL_SETTLED, Survey,
+};
 use leveret_model::{
     ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Settle, Settlement,
-    StreamRead, Table, Timestamp,
+    StreamRead, Table, Timestamp, Topology,
 };
 use smallvec::SmallVec;
 
 use super::backlog::Backlog;
-use super::flights::{Flights, Place};
 use super::holders::Holders;
+use super::in_flight::{InFlight, Place};
 use super::retained::Scans;
 use super::subscriptions::{Grant, Subscriptions};
+use super::timeouts::{TimedConsumer, Timeouts};
 use crate::codec::Version;
 use crate::limits::BACKED_UP_BYTES;
 use crate::message::digest;
@@ -32,12 +37,14 @@ const TAG: &str = "mqtt";
 pub(super) struct Deliveries {
     sources: SmallVec<[Source; 1]>,
     waiting: VecDeque<(Source, Delivery)>,
-    pub(super) flights: Flights,
+    pub(super) in_flight: InFlight,
     pub(super) holders: Holders,
     pub(super) backlog: Backlog,
+    /// Absent until a consumer has a visibility timeout.
+    timeouts: Option<Box<Timeouts>>,
     /// The settlements that the node has not been given yet.
     settles: Vec<(QueueId, Settle)>,
-    /// The most flights. It is 0 before the CONNACK and after the end.
+    /// The most messages in flight. It is 0 before the CONNACK and after the end.
     window: usize,
     prefetch: u16,
     /// Whether the session outlasts the connection.
@@ -92,11 +99,11 @@ impl Deliveries {
 
     /// Returns whether the client has completed every message that it was given.
     pub(super) fn is_drained(&self) -> bool {
-        self.waiting.is_empty() && self.flights.len() == 0
+        self.waiting.is_empty() && self.in_flight.len() == 0
     }
 
     pub(super) fn is_window_full(&self) -> bool {
-        self.flights.len() >= self.window
+        self.in_flight.len() >= self.window
     }
 
     pub(super) fn is_own_no_ack(&self) -> bool {
@@ -119,6 +126,7 @@ impl Deliveries {
         let consumer = broker.next_consumer_id();
         self.sources.push(Source { queue, consumer, share, no_ack });
         self.holders.add(consumer, queue_name);
+        self.refresh_settings(&broker.topology());
         let spec = ConsumerSpec {
             id: consumer,
             channel: client.key(),
@@ -160,6 +168,9 @@ impl Deliveries {
     pub(super) fn deliver(&mut self, delivery: &Delivery, to: &mut Recipient<'_>) -> bool {
         let source = self.sources.iter().find(|it| it.consumer == delivery.consumer);
         let Some(source) = source.cloned() else { return false };
+        if let Some(timeouts) = &mut self.timeouts {
+            timeouts.on_delivery(source.consumer, to.now);
+        }
         // Without a prefetch nothing bounds the messages that would wait.
         let is_next = source.no_ack || self.waiting.is_empty() && self.window > 0;
         let n_sent = if is_next { self.send_run(&source, delivery, to) } else { 0 };
@@ -189,7 +200,7 @@ impl Deliveries {
             }
         }
         to.out.mark_deliveries(start);
-        if self.flights.has_work() {
+        if self.in_flight.has_work() {
             self.reserve_ahead(to);
         }
     }
@@ -205,7 +216,7 @@ impl Deliveries {
                 let grant = to.subscriptions.grant(&message, to.client_id);
                 if grant.is_some_and(|it| it.qos.min(message.qos) == 2) {
                     let digest = || digest(message.topic, message.record.body().bytes());
-                    self.flights.reserve_ahead(delivery.first_seq.plus(n.into()), digest);
+                    self.in_flight.reserve_ahead(delivery.first_seq.plus(n.into()), digest);
                 }
             }
         }
@@ -225,7 +236,7 @@ impl Deliveries {
                 Sent::Later => return n,
                 Sent::Done(how) if !source.no_ack => {
                     if source.share.is_none() {
-                        self.flights.unreserve(position);
+                        self.in_flight.unreserve(position);
                     }
                     self.settle(place, how);
                 }
@@ -246,7 +257,7 @@ impl Deliveries {
     ) -> Sent {
         let is_own = source.share.is_none();
         let digest = || digest(message.topic, message.record.body().bytes());
-        if is_redelivered && is_own && self.flights.take_received(place.position, digest) {
+        if is_redelivered && is_own && self.in_flight.take_received(place.position, digest) {
             return Sent::Done(Settlement::Ack);
         }
         let grant = match &source.share {
@@ -257,13 +268,14 @@ impl Deliveries {
         let id = match qos {
             0 => Some(0),
             _ if self.is_window_full() => None,
-            _ if is_own => self.flights.own_id(place.position),
-            _ => self.flights.shared_id(),
+            1 if is_own => self.in_flight.own_or_spare_id(place.position),
+            _ if is_own => self.in_flight.own_id(place.position),
+            _ => self.in_flight.shared_id(),
         };
         let Some(id) = id else { return Sent::Later };
         let digest = if qos == 2 { digest() } else { 0 };
         let reservation = Released { id, position: place.position.0, digest };
-        if qos == 2 && self.is_durable && !self.flights.reserve(reservation, is_redelivered) {
+        if qos == 2 && self.is_durable && !self.in_flight.reserve(reservation, is_redelivered) {
             return Sent::Later;
         }
         if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
@@ -291,7 +303,7 @@ impl Deliveries {
             return Sent::Done(Settlement::Ack);
         }
         to.counters.deliver += 1;
-        self.flights.insert(id, qos, place, digest);
+        self.in_flight.insert(id, qos, place, digest);
         Sent::InFlight
     }
 
@@ -322,7 +334,7 @@ impl Deliveries {
     /// Returns the number of messages that the queues count as unacknowledged.
     pub(super) fn n_unacked(&self) -> u64 {
         let waiting = self.waiting.iter().filter(|(source, _)| !source.no_ack);
-        self.flights.unsettled().count() as u64
+        self.in_flight.unsettled().count() as u64
             + waiting.map(|(_, it)| u64::from(it.n)).sum::<u64>()
     }
 
@@ -355,7 +367,7 @@ impl Deliveries {
                 HolderView { tag: Some(tag), no_ack, prefetch, ..HolderView::default() },
             );
         }
-        let mut held: Vec<_> = self.flights.unsettled().collect();
+        let mut held: Vec<_> = self.in_flight.unsettled().collect();
         held.sort_unstable_by_key(|(_, place)| (place.sent_at, place.position));
         let sent_at = held.last().map_or(now, |(_, place)| place.sent_at);
         for (Source { queue, consumer, .. }, delivery) in
@@ -386,16 +398,108 @@ impl Deliveries {
 
     /// Requeues the messages of a consumer for an operator, and returns their number.
     pub(super) fn release(&mut self, queue: QueueId, consumer: ConsumerId) -> u64 {
-        let Some(places) = self.flights.requeue(queue, consumer) else { return 0 };
+        let Some(places) = self.in_flight.requeue(queue, consumer) else { return 0 };
         let n_before = self.n_unacked() + places.len() as u64;
         places.into_iter().for_each(|place| self.settle(place, Settlement::Requeue));
         self.requeue_waiting(|source| (source.queue, source.consumer) == (queue, consumer));
         let n = n_before - self.n_unacked();
-        // Without a flight no answer would end the rest.
-        if n > 0 && self.flights.len() > 0 {
-            self.holders.rest(queue, consumer);
+        // Without a message in flight no answer would end the rest.
+        if n > 0 && self.in_flight.len() > 0 {
+            self.holders.rest(queue, consumer, REST_UNTIL_SETTLED);
         }
         n
+    }
+
+    /// Reads the visibility timeouts of the consumers' queues.
+    pub(super) fn refresh_settings(&mut self, topology: &Topology) {
+        for &Source { queue, consumer: id, no_ack, .. } in &self.sources {
+            let meta = topology.queue_by_id(queue);
+            let timeout_ms = meta.map_or(0, |meta| visibility_timeout_ms(meta, no_ack));
+            if timeout_ms > 0 || self.timeouts.is_some() {
+                self.timeouts.get_or_insert_default().set(TimedConsumer { queue, id, timeout_ms });
+            }
+        }
+    }
+
+    /// Returns when a delivery may time out, or the backlog is checked.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        let timeout = self.timeouts.as_ref().and_then(|timeouts| timeouts.deadline.due());
+        timeout.into_iter().chain(self.backlog.deadline()).min()
+    }
+
+    /// Notes that the client answers the delivery with this packet id.
+    #[inline]
+    pub(super) fn note_answer(&mut self, id: u16, now: Timestamp) {
+        self.holders.wake();
+        if let Some(timeouts) = &mut self.timeouts
+            && let Some(sent_at) = self.in_flight.sent_at(id)
+        {
+            timeouts.on_answer(sent_at, now);
+        }
+    }
+
+    /// Requeues the deliveries that have exceeded their visibility timeout.
+    pub(super) fn check_timeouts(
+        &mut self,
+        input: Input,
+        broker: &mut impl Broker,
+        now: Timestamp,
+    ) {
+        let Some(mut timeouts) = self.timeouts.take() else { return };
+        match timeouts.deadline.take_if_due(input, now) {
+            None => {}
+            Some(Input::HeldBack) => timeouts.deadline.watch(now.plus(VISIBILITY_GRACE_MS)),
+            Some(Input::Processed) => {
+                for consumer in timeouts.consumers.clone() {
+                    self.time_out(consumer, &mut timeouts, broker, now);
+                }
+                timeouts.consumers.retain(|consumer| {
+                    self.queue_of(consumer.id).is_some()
+                        || self.has_waiting(consumer.id)
+                        || self
+                            .in_flight
+                            .unsettled()
+                            .any(|(_, place)| place.consumer == consumer.id)
+                });
+            }
+        }
+        self.timeouts = Some(timeouts);
+    }
+
+    fn time_out(
+        &mut self,
+        TimedConsumer { queue, id, timeout_ms }: TimedConsumer,
+        timeouts: &mut Timeouts,
+        broker: &mut impl Broker,
+        now: Timestamp,
+    ) {
+        let late = self.in_flight.requeue_if(|place| {
+            place.consumer == id && timeouts.is_late(place.sent_at, timeout_ms, now)
+        });
+        if !late.is_empty() {
+            broker.count_visibility_timeouts(late.len() as u64);
+        }
+        // A packet id stays in the window until it is answered, even if its message is requeued.
+        let is_stalled = self.is_window_full()
+            && self
+                .in_flight
+                .last_sent_at()
+                .is_some_and(|at| timeouts.is_late(at, timeout_ms, now));
+        if is_stalled && (!late.is_empty() || self.has_waiting(id)) {
+            self.holders.rest(queue, id, REST_UNTIL_SETTLED);
+        } else if !late.is_empty() {
+            self.holders.rest(queue, id, timeout_ms);
+        }
+        late.into_iter().for_each(|place| self.settle(place, Settlement::RequeueFailed));
+        if is_stalled {
+            self.requeue_waiting(|source| source.consumer == id);
+        } else if self.has_waiting(id) {
+            timeouts.on_delivery(id, now);
+        }
+    }
+
+    fn has_waiting(&self, consumer: ConsumerId) -> bool {
+        self.waiting.iter().any(|(source, _)| source.consumer == consumer)
     }
 
     fn requeue_waiting(&mut self, is_chosen: impl Fn(&Source) -> bool) {
@@ -418,7 +522,7 @@ impl Deliveries {
             let call = Call::Cancel { queue, consumer, hand_over: HandOver::WhenSettled };
             client.call(client.key(), call, broker);
         }
-        for place in self.flights.take_unsettled() {
+        for place in self.in_flight.take_unsettled() {
             self.settle(place, Settlement::Requeue);
         }
         self.requeue_waiting(|_| true);
