@@ -66,13 +66,13 @@ pub trait PublishHooks {
     fn stage(&mut self, _record: &NewRecord<'_>, _staged: Staged<'_>) {}
 }
 
-/// The keys of an MQTT topic that contains dots, or that is too long for a routing key.
+/// The keys of a topic that contains dots, or that is too long for a routing key.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct TopicKeys<'a> {
     /// The routing key before it was cut. It replaces that key in routing and permission checks.
     pub whole: &'a [u8],
-    /// A key with one word for each level, which reaches only the queues of MQTT subscriptions.
+    /// A key with one word for each level, which reaches only the queues that match by levels.
     pub levels: &'a [u8],
 }
 

@@ -133,7 +133,7 @@ impl FakeNode {
             Change::QueueAdded(meta) => {
                 let (vhost, name) = (meta.vhost.clone(), meta.name.clone());
                 let mut queue = Queue::new(meta.id, vhost, name, meta.settings.clone(), now);
-                if meta.is_service_bus() {
+                if meta.numbers_messages() {
                     queue.raise_format(QueueFormat::V2);
                 }
                 self.queues.insert(meta.id, queue);

@@ -125,7 +125,7 @@ pub(crate) enum ExchangeType {
     /// `x-federation-upstream`.
     FederationUpstream,
     /// `x-service-bus-topic`.
-    ServiceBusTopic,
+    Rules,
 }
 
 impl ExchangeType {
@@ -133,7 +133,7 @@ impl ExchangeType {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         match name {
             federation::TYPE => Some(Self::FederationUpstream),
-            rules::TYPE => Some(Self::ServiceBusTopic),
+            rules::TYPE => Some(Self::Rules),
             _ => ExchangeKind::parse(name).map(Self::Basic),
         }
     }
@@ -143,7 +143,7 @@ impl ExchangeType {
         match self {
             Self::Basic(kind) => kind.name(),
             Self::FederationUpstream => federation::TYPE,
-            Self::ServiceBusTopic => rules::TYPE,
+            Self::Rules => rules::TYPE,
         }
     }
 
@@ -151,14 +151,14 @@ impl ExchangeType {
     pub(crate) fn kind(self) -> ExchangeKind {
         match self {
             Self::Basic(kind) => kind,
-            Self::FederationUpstream | Self::ServiceBusTopic => ExchangeKind::Fanout,
+            Self::FederationUpstream | Self::Rules => ExchangeKind::Fanout,
         }
     }
 
     /// Returns the basic type whose state an exchange with these arguments has.
     pub(crate) fn kind_with(self, arguments: &Table) -> ExchangeKind {
         match self {
-            Self::ServiceBusTopic if rules::deduplicates(arguments) => ExchangeKind::Deduplication,
+            Self::Rules if rules::deduplicates(arguments) => ExchangeKind::Deduplication,
             other => other.kind(),
         }
     }
@@ -200,8 +200,8 @@ impl Exchange {
     /// Returns whether the type is `x-service-bus-topic`.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_service_bus_topic(&self) -> bool {
-        self.exchange_type() == ExchangeType::ServiceBusTopic
+    pub fn has_rules(&self) -> bool {
+        self.exchange_type() == ExchangeType::Rules
     }
 
     /// Returns the type by which it routes, which for a delayed message exchange is another one.

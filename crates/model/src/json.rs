@@ -2,7 +2,6 @@
 //! of export files. The broker and its tools share these rules.
 
 pub mod properties;
-pub mod saved;
 
 use crate::parameter::{ParameterValue, owner, uris};
 use base64::Engine as _;

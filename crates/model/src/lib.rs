@@ -39,6 +39,7 @@ pub use time::Timestamp;
 // The topology.
 mod arguments;
 pub mod auth;
+pub mod behaviour;
 pub mod command;
 pub mod exchange;
 pub mod footprint;

@@ -1,5 +1,6 @@
 //! Queue metadata in the topology. It is immutable: a policy change replaces it.
 
+use crate::behaviour::{self, Behaviour, Behaviours};
 use crate::error::{BrokerError, ResourceName};
 use crate::exchange::{delay, history};
 use crate::ids::{ConnectionId, QueueId};
@@ -58,7 +59,11 @@ impl QueueMeta {
     #[doc(hidden)]
     #[must_use]
     pub fn effective_settings(&self, rules: DeliveryLimitRules) -> EffectiveSettings {
-        merge::effective(&self.settings, self.sources(), rules)
+        let mut behaviours = self.declared_behaviours();
+        if self.kind != QueueKind::Stream && self.forward_target().is_some() {
+            behaviours = behaviours.with(Behaviour::Forwards);
+        }
+        merge::effective(&self.settings, self.sources(), behaviours, rules)
     }
 
     /// Returns whether every requeue by a client counts as a failed delivery under these rules.
@@ -66,14 +71,27 @@ impl QueueMeta {
     #[must_use]
     pub fn counts_requeues_under(&self, rules: DeliveryLimitRules) -> bool {
         let is_quorum_3 = rules == DeliveryLimitRules::Rabbit3 && self.kind == QueueKind::Quorum;
-        is_quorum_3 && !self.is_service_bus() || self.limits_requeues()
+        is_quorum_3 && !self.declared_behaviours().has(Behaviour::LocksDeliveries)
+            || self.limits_requeues()
     }
 
-    /// Returns whether the queue has `x-service-bus`.
+    /// Returns whether the queue has [`Behaviour::NumbersMessages`].
     #[doc(hidden)]
     #[must_use]
-    pub fn is_service_bus(&self) -> bool {
-        merge::is_service_bus(self.sources())
+    pub fn numbers_messages(&self) -> bool {
+        self.declared_behaviours().has(Behaviour::NumbersMessages)
+    }
+
+    /// Returns whether the queue also takes the messages whose topic matches level by level, and
+    /// not only those whose routing key matches.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn matches_topic_levels(&self) -> bool {
+        behaviour::matches_topic_levels(&self.name)
+    }
+
+    fn declared_behaviours(&self) -> Behaviours {
+        Behaviours::of_queue(&self.name, self.kind, &self.arguments)
     }
 
     /// Returns whether the queue delivers only to the owners of sessions.
@@ -95,11 +113,12 @@ impl QueueMeta {
         delay::exchange_of(&self.name).is_some() || history::is_queue(&self.name)
     }
 
-    /// Returns whether the queue is the internal stream with the vhost's MQTT state.
+    /// Returns whether the queue is the internal stream with the vhost's sessions and retained
+    /// messages.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_mqtt_store(&self) -> bool {
-        &*self.name == crate::names::MQTT_STORE
+    pub fn is_state_stream(&self) -> bool {
+        behaviour::is_state_stream(&self.name)
     }
 
     /// Checks that `connection` may use the queue.

@@ -55,7 +55,7 @@ pub struct Routed {
     pub(crate) copies: Vec<RuleCopy>,
     /// For each copy the slot of its queue, unless it is a dead letter.
     pub(crate) copy_slots: Vec<Option<u32>>,
-    /// Whether the message has passed a Service Bus topic.
+    /// Whether the message has passed an exchange with rules.
     pub(crate) has_passed_topic: bool,
     /// The distinct exchanges, in the order in which they were found.
     visited: Vec<u32>,

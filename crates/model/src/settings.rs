@@ -1,6 +1,7 @@
 //! The effective settings of a queue. [`crate::policy`] computes them from its arguments and
 //! policies.
 
+use crate::behaviour::Behaviours;
 use crate::queue::DropReason;
 use serde::{Deserialize, Serialize};
 use std::ops::Deref;
@@ -24,16 +25,11 @@ pub struct EffectiveSettings {
     /// Whether a deduplicating queue takes `message_id` as the key of a message that has no
     /// deduplication header.
     pub deduplicates_message_id: bool,
-    /// Whether the queue has sequence numbers, and scheduled and deferred messages. It then has no
-    /// priorities.
-    pub is_service_bus: bool,
-    /// Whether expired messages are dropped although the queue has a dead-letter exchange.
-    pub drops_expired: bool,
     /// Whether messages go only to the owners of their sessions. Only in a quorum queue, which then
     /// has no message groups.
     pub requires_session: bool,
-    /// Whether the queue passes on every message that becomes ready.
-    pub forwards: bool,
+    /// The optional behaviours that have no parameter.
+    pub behaviours: Behaviours,
 }
 
 impl Deref for EffectiveSettings {
@@ -52,10 +48,8 @@ impl From<Arc<QueueSettings>> for EffectiveSettings {
             message_group_header: None,
             visibility_timeout_ms: None,
             deduplicates_message_id: false,
-            is_service_bus: false,
-            drops_expired: false,
             requires_session: false,
-            forwards: false,
+            behaviours: Behaviours::default(),
         }
     }
 }

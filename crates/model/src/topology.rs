@@ -40,6 +40,7 @@ use crate::auth::{Dialects, User};
 use crate::command::{BindingSpec, Change, Command, Outcome};
 use crate::error::{BrokerError, RecordKind};
 use crate::exchange::Exchange;
+use crate::exchange::rules::{PropertyReader, RuleReader};
 use crate::ids::{ConnectionId, QueueId};
 use crate::limits::TopologyLimits;
 use crate::parameter::ParameterValue;
@@ -86,6 +87,7 @@ impl Default for TopologyConfig {
 pub struct Topology {
     config: TopologyConfig,
     capacity: Capacity,
+    rule_reader: &'static dyn RuleReader,
     vhosts: BTreeMap<Arc<str>, Vhost>,
     users: BTreeMap<Arc<str>, Arc<User>>,
     global_parameters: BTreeMap<Arc<str>, ParameterValue>,
@@ -157,6 +159,7 @@ impl Topology {
             ids: QueueIds::new(config.boot),
             config,
             capacity: Capacity::default(),
+            rule_reader: &PropertyReader,
             vhosts: BTreeMap::new(),
             users: BTreeMap::new(),
             global_parameters: BTreeMap::new(),

@@ -33,8 +33,8 @@ use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::Groups;
 use crate::queue::features::groups::sessions::Sessions;
 use crate::queue::features::limits::Backlog;
+use crate::queue::features::lookups::Lookups;
 use crate::queue::features::parked::Parked;
-use crate::queue::features::service_bus::ServiceBus;
 use crate::queue::features::stream::Segments;
 use crate::queue::features::throttle::LetterFlow;
 use crate::queue::features::{expiry, steps};
@@ -49,6 +49,7 @@ use crate::queue::storage::messages::transition::{Moved, Observers, Transition};
 use crate::queue::storage::ops::{DropReason, LogMode};
 use crate::settings::{EffectiveSettings, Overflow, QueueSettings};
 use crate::time::Timestamp;
+use leveret_model::behaviour::{Behaviour, Behaviours};
 use std::sync::Arc;
 
 pub use publish::Attempt;
@@ -69,7 +70,7 @@ pub struct Queue {
     claims: Claims,
     requeue_order: RequeueOrder,
     parked: Parked,
-    service_bus: ServiceBus,
+    lookups: Lookups,
     groups: Groups,
     /// `None` unless deduplication is enabled.
     dedup: Option<Box<DeduplicationWindow>>,
@@ -90,8 +91,7 @@ pub struct Queue {
     is_rejecting: bool,
     /// Whether messages beyond the length limit wait for the next step of dead-lettering.
     has_excess: bool,
-    /// Whether ready messages are passed on to another queue or a topic.
-    forwards: bool,
+    behaviours: Behaviours,
     /// Whether delivery waits until expired messages at the head are dead-lettered.
     head_waits: bool,
     /// The last use of the queue, as defined by `x-expires`.
@@ -132,7 +132,7 @@ impl Queue {
         };
         Self {
             identity: Identity { id, vhost, name },
-            service_bus: ServiceBus::new(&settings),
+            lookups: Lookups::new(&settings),
             settings: settings.stored,
             replica: Replica::STANDALONE,
             messages: Messages::default(),
@@ -154,7 +154,7 @@ impl Queue {
             unsettled_gets: 0,
             is_rejecting: false,
             has_excess: false,
-            forwards: settings.forwards,
+            behaviours: settings.behaviours,
             head_waits: false,
             last_used: now,
             consumer_left: false,
@@ -213,12 +213,12 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        self.service_bus.configure(settings);
+        self.lookups.configure(settings);
         if let Some(seen) = &mut self.dedup {
             seen.set_key_source(key_source(settings));
             seen.set_ttl(settings.deduplication.as_ref().and_then(|window| window.ttl));
         }
-        self.forwards = settings.forwards;
+        self.behaviours = settings.behaviours;
         if settings.requires_session && !self.requires_session() {
             assert!(self.consumers.is_none(), "a queue has sessions from its declaration on");
             self.groups = Groups::of_sessions();
@@ -294,7 +294,7 @@ impl Queue {
                 && (self.has_ready_consumer() || self.requires_session())
             || self.is_auto_delete_due()
             || self.head_waits && !is_blocked
-            || self.forwards
+            || self.behaviours.has(Behaviour::Forwards)
                 && self.replica.is_serving()
                 && expiry::head_level(&self.messages).is_some()
         {

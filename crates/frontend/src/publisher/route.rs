@@ -3,7 +3,6 @@
 
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::rules::{RuleCopy, RuleInput};
-use leveret_model::names::MQTT_QUEUE_PREFIX;
 use leveret_model::record::sections::SectionsBuf;
 use leveret_model::topology::RouteDependencies;
 use leveret_model::{
@@ -329,7 +328,7 @@ fn route<B: Broker, H: PublishHooks>(
     Ok(RouteFacts { traced, is_tailed, screening, dependencies })
 }
 
-/// Returns the queues of MQTT subscriptions that a topic reaches by its levels.
+/// Returns the queues that match topics by their levels, and that this topic reaches.
 fn route_levels<B: Broker, H>(
     message: &Message<'_>,
     keys: TopicKeys<'_>,
@@ -342,7 +341,7 @@ fn route_levels<B: Broker, H>(
     // A stateful exchange must not see the message twice.
     let skip = |_: &Exchange| RouteDecision::Duplicate;
     vhost.route(&exchange, &Routable::from_keys(&[keys.levels]), skip, routed);
-    let queues = vhost.routed(routed).filter(|queue| queue.name.starts_with(MQTT_QUEUE_PREFIX));
+    let queues = vhost.routed(routed).filter(|queue| queue.matches_topic_levels());
     queues.map(|queue| queue.id).collect()
 }
 

@@ -15,9 +15,9 @@ pub struct User {
     pub password: Option<PasswordHash>,
     /// The tags, which control access to the management API. Tags grant no AMQP permissions.
     pub tags: Vec<Arc<str>>,
-    /// The maximum number of connections per node.
+    /// The maximum number of connections in the cluster.
     pub max_connections: Option<u64>,
-    /// The maximum number of channels per node.
+    /// The maximum number of channels in the cluster.
     pub max_channels: Option<u64>,
     /// Whether this is the OS account that runs the broker. It has all permissions, because it
     /// could change the broker's files anyway. Never stored.
@@ -41,6 +41,19 @@ pub struct PeerAddress {
 }
 
 impl User {
+    /// The name of every token that has no user claim.
+    // rabbitmq: the name of a token that has none
+    #[doc(hidden)]
+    pub const NAMELESS: &str = "unknown";
+
+    /// Returns whether the connections, jobs and records of the user `name` are this user's own.
+    /// Unrelated applications share [`Self::NAMELESS`], so nothing is owned under that name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owns(&self, name: &str) -> bool {
+        *self.name == *name && name != Self::NAMELESS
+    }
+
     /// Returns the user that stands for the OS account running the broker.
     #[must_use]
     pub fn operator() -> Self {

@@ -7,8 +7,9 @@
 use super::{DeadLetter, DeathReason};
 use crate::annotation::Reason;
 use crate::arguments::table::{
-    DEAD_LETTER_EXCHANGE, DEAD_LETTER_STRATEGY, FORWARD_EXCHANGE, FORWARD_ROUTING_KEY, SERVICE_BUS,
+    DEAD_LETTER_EXCHANGE, DEAD_LETTER_STRATEGY, FORWARD_EXCHANGE, FORWARD_ROUTING_KEY,
 };
+use crate::behaviour;
 use crate::block::Block;
 use crate::error::BrokerError;
 use crate::queue_meta::QueueMeta;
@@ -65,12 +66,11 @@ impl DeadLetter {
     }
 }
 
-/// Returns the forwarding target in a queue's arguments. Only a Service Bus queue has one.
+/// Returns the forwarding target in a queue's arguments. Only a numbered queue has one.
 pub(crate) fn target_of(arguments: &Table) -> Option<DeadLetterTarget> {
     let text = |name| arguments.get(name).and_then(Value::as_str).map(Arc::from);
     let exchange = text(FORWARD_EXCHANGE.name())?;
-    let is_service_bus = arguments.get(SERVICE_BUS.name()) == Some(&Value::Bool(true));
-    is_service_bus
+    behaviour::asks_for_numbers(arguments)
         .then(|| DeadLetterTarget { exchange, routing_key: text(FORWARD_ROUTING_KEY.name()) })
 }
 

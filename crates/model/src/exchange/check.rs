@@ -28,7 +28,7 @@ pub(crate) fn declare(exchange_type: ExchangeType, arguments: &Table) -> Result<
     match exchange_type {
         ExchangeType::Basic(kind) => declare_kind(kind, arguments),
         ExchangeType::FederationUpstream => max_hops(arguments),
-        ExchangeType::ServiceBusTopic => topic_arguments(arguments),
+        ExchangeType::Rules => topic_arguments(arguments),
     }
 }
 
@@ -53,7 +53,7 @@ fn declare_kind(kind: ExchangeKind, arguments: &Table) -> Result<(), BrokerError
 /// # Errors
 /// [`BrokerError::InvalidArgument`].
 pub(crate) fn binding(exchange: &Exchange, check: BindingCheck<'_>) -> Result<(), BrokerError> {
-    if exchange.is_service_bus_topic() {
+    if exchange.has_rules() {
         return rule(check).map_err(invalid);
     }
     let kind = match exchange.kind {

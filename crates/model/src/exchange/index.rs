@@ -39,7 +39,7 @@ impl Index {
             ExchangeType::FederationUpstream => {
                 Self::Federation(Box::new(FederationIndex::new(arguments)))
             }
-            ExchangeType::ServiceBusTopic => Self::Rules(Box::default()),
+            ExchangeType::Rules => Self::Rules(Box::default()),
         }
     }
 

@@ -1,12 +1,13 @@
 //! The `x-service-bus-topic` exchange, whose bindings are rules: a filter and an optional action on
-//! the message as AMQP 1.0 sees it. This file has the rule and its form as binding arguments.
+//! the message as a [`RuleReader`] shows it. This file has the rule and its form as binding
+//! arguments.
 //!
 //! A destination gets a message once if any rule without an action matches, and once more for each
 //! matching rule with an action.
 
 mod copy;
-mod fields;
 mod index;
+mod reader;
 
 use crate::record::sections::Sections;
 use crate::record::{NewRecord, Record};
@@ -14,8 +15,10 @@ use crate::time::Timestamp;
 use leveret_codec::{Table, Value};
 use leveret_expression::{Action, Condition, Field, Name, Value as Operand};
 
-pub use copy::RuleCopy;
+pub use copy::{Expiry, RuleCopy};
 pub(crate) use index::{Matched, RuleIndex};
+pub(crate) use reader::PropertyReader;
+pub use reader::{RuleMessage, RuleReader};
 
 /// The name of the exchange type.
 pub const TYPE: &str = "x-service-bus-topic";

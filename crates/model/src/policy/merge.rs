@@ -4,6 +4,7 @@
 
 use super::Policy;
 use crate::arguments::{Merge, Row, hundredths, is_header_name, max_age_ms, table};
+use crate::behaviour::{Behaviour, Behaviours};
 use crate::exchange::deduplication::MESSAGE_ID;
 use crate::limits::{
     DELAYED_RETRY_MIN_DEFAULT_MS, DELIVERY_LIMIT_DEFAULT, STREAM_SEGMENT_BYTES_DEFAULT, TTL_MS_MAX,
@@ -194,6 +195,7 @@ pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
 pub(crate) fn effective(
     stored: &Arc<QueueSettings>,
     sources: Sources<'_>,
+    behaviours: Behaviours,
     rules: DeliveryLimitRules,
 ) -> EffectiveSettings {
     let stored = if rules == DeliveryLimitRules::Rabbit3 && has_default_delivery_limit(sources) {
@@ -202,15 +204,13 @@ pub(crate) fn effective(
         Arc::clone(stored)
     };
     if sources.kind == QueueKind::Stream {
-        return stored.into();
+        return EffectiveSettings { behaviours, ..stored.into() };
     }
-    let is_service_bus = is_service_bus(sources);
     // The topology's settings must be those that every release computes.
-    let stored = match is_service_bus {
+    let stored = match behaviours.has(Behaviour::NumbersMessages) {
         true => Arc::new(QueueSettings { max_priority: None, ..(*stored).clone() }),
         false => stored,
     };
-    let expired = sources.argument(&table::DEAD_LETTER_EXPIRED).and_then(Value::as_bool);
     let header = |name: &str| is_header_name(name).then(|| name.into());
     EffectiveSettings {
         stored,
@@ -218,14 +218,8 @@ pub(crate) fn effective(
         visibility_timeout_ms: visibility_timeout(sources),
         deduplicates_message_id: sources.text(&table::DEDUPLICATION_PROPERTY) == Some(MESSAGE_ID),
         requires_session: requires_session(sources),
-        is_service_bus,
-        drops_expired: expired == Some(false),
-        forwards: crate::dead_letter::forward::target_of(sources.arguments).is_some(),
+        behaviours,
     }
-}
-
-pub(crate) fn is_service_bus(sources: Sources<'_>) -> bool {
-    sources.kind == QueueKind::Quorum && sources.flag(&table::SERVICE_BUS)
 }
 
 pub(crate) fn requires_session(sources: Sources<'_>) -> bool {

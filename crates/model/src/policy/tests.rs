@@ -79,7 +79,8 @@ fn group_header_of_the_queue_wins_and_streams_have_none() {
         let arguments = &Table(vec![("x-message-group-header".into(), argument)]);
         let policies = merge::Policies { policy: Some(&user), operator: None };
         let sources = merge::Sources { kind, arguments, policies };
-        merge::effective(&Default::default(), sources, Default::default()).message_group_header
+        merge::effective(&Default::default(), sources, Default::default(), Default::default())
+            .message_group_header
     };
     assert_eq!(header(QueueKind::Quorum, "order".into()).as_deref(), Some("order"));
     // Release 0.1.0 stores any value, in any queue.

@@ -38,14 +38,14 @@ pub fn sequence_number(position: Seq) -> u64 {
     position.index() + 1
 }
 
-/// Returns when a message of a Service Bus queue arrived there, or its due time if that is later.
+/// Returns when a message of a numbered queue arrived there, or its due time if that is later.
 #[must_use]
 pub fn enqueued_at(record: &Record<'_>) -> Option<Timestamp> {
     let arrival = record.sections().arrival()?;
     Some(Schedule::of(record).map_or(arrival, |it| it.due.max(arrival)))
 }
 
-/// The time before which no Service Bus queue delivers a message.
+/// The time before which no numbered queue delivers a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
     /// The due time.
@@ -266,7 +266,7 @@ pub enum LookupError {
     Unavailable,
     /// Only a peek works on other queues, and not on streams.
     #[error("the queue lacks the argument 'x-service-bus'")]
-    NotServiceBus,
+    NotNumbered,
     /// Each priority has its own sequence numbers.
     #[error("the queue has messages of several priorities, whose sequence numbers overlap")]
     SeveralPriorities,

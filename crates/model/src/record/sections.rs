@@ -30,9 +30,11 @@ impl SectionKind {
     pub const FIRST_CARRIED: Self = Self(16);
     /// The parts of an MQTT message that its AMQP 0-9-1 form lacks.
     pub const MQTT: Self = Self(16);
-    /// Marks a record of [`MQTT_STORE`](crate::names::MQTT_STORE). Its content is empty, or the
-    /// offset before which that stream is obsolete, as a little-endian `u64`.
-    pub const MQTT_STORE: Self = Self(17);
+    /// In a stream that compacts, the offset before which the stream is obsolete, as a
+    /// little-endian `u64`; or nothing.
+    pub const COMPACTION: Self = Self(17);
+    /// Marks a record of [`MQTT_STORE`](crate::names::MQTT_STORE), each of which has that section.
+    pub const MQTT_STORE: Self = Self::COMPACTION;
     /// The parts of an AMQP 1.0 message that its AMQP 0-9-1 form lacks.
     pub const AMQP_10: Self = Self(18);
     /// The [`Schedule`](crate::queue::lookup::Schedule) of a message.

@@ -3,10 +3,10 @@
 
 use super::Topology;
 use crate::auth::{AccessCheck, Resource, User};
+use crate::behaviour::STATE_STREAM;
 use crate::command::{BindingSpec, Destination, ExchangeDeclare, QueueDeclare};
 use crate::error::{BrokerError, Permission, ResourceName};
 use crate::exchange::ExchangeKind;
-use crate::names::MQTT_STORE;
 use leveret_codec::Value;
 use std::sync::Arc;
 
@@ -47,7 +47,9 @@ impl Topology {
         let name = resource.checked_name();
         let allowed = match (user.decisions(), &user.grant) {
             // Reading it would bypass the topic permissions.
-            _ if resource == Resource::Queue(MQTT_STORE) && !user.has_tag("administrator") => false,
+            _ if resource == Resource::Queue(STATE_STREAM) && !user.has_tag("administrator") => {
+                false
+            }
             (Some(decisions), _) => {
                 let (vhost, kind, name) = (vhost.into(), resource.kind(), name.into());
                 decisions.allows(AccessCheck::Resource { vhost, kind, name, permission })

@@ -351,7 +351,7 @@ impl Topology {
         if let Destination::Queue(name) = &spec.destination
             && let Some(queue) = self
                 .queue(&spec.vhost, name)
-                .filter(|it| it.is_backing_queue() || it.is_mqtt_store())
+                .filter(|it| it.is_backing_queue() || it.is_state_stream())
         {
             return Err(BrokerError::ReservedName(queue.resource()));
         }

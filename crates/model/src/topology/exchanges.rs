@@ -227,7 +227,7 @@ impl Topology {
         }
         names::check(ResourceKind::Exchange, &declare.vhost, &declare.name)?;
         // A transient exchange would reach the other nodes without a check of their feature level.
-        if exchange_type == ExchangeType::ServiceBusTopic && !declare.durable {
+        if exchange_type == ExchangeType::Rules && !declare.durable {
             return Err(check::invalid(format!("An {} exchange must be durable", rules::TYPE)));
         }
         match declare.arguments.get(ALTERNATE) {

@@ -131,9 +131,9 @@ fn exchange_subject(exchange: &Exchange, owner: PolicyOwner) -> Option<(Subject,
         .then(|| (Subject::exchange(&exchange.name), exchange.policy.clone()))
 }
 
-/// Returns false for a backing queue and the MQTT store, to which policies do not apply.
+/// Returns false for a backing queue and the state stream, to which policies do not apply.
 pub(super) fn takes_policies(queue: &QueueMeta) -> bool {
     delay::exchange_of(&queue.name).is_none()
         && !history::is_queue(&queue.name)
-        && !queue.is_mqtt_store()
+        && !queue.is_state_stream()
 }

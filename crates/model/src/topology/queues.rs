@@ -6,6 +6,7 @@ use super::policies::takes_policies;
 use super::vhost::{QueueEntry, Vhost};
 use super::{Changes, OwnedQueue, Topology};
 use crate::arguments::{self, QUEUE_TYPE, compare_flag, compare_queue_arguments, table};
+use crate::behaviour::is_state_stream;
 use crate::command::{Applied, Change, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
 use crate::exchange::delay;
@@ -158,7 +159,7 @@ fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), Broke
     if kind == QueueKind::Classic {
         return Ok(());
     }
-    if declare.server_named && &*declare.name != names::MQTT_STORE {
+    if declare.server_named && !is_state_stream(&declare.name) {
         return Err(BrokerError::ServerNamed(kind));
     }
     let unsupported = if declare.auto_delete {
@@ -267,7 +268,7 @@ impl Topology {
         let here = vhost.queues.len() as u64 + self.reservations.queues(Some(vhost));
         let all = self.n_queues() + self.reservations.queues(None);
         match (vhost.limits.queues, self.config.limits.queues) {
-            _ if &*declare.name == names::MQTT_STORE => Ok(()),
+            _ if is_state_stream(&declare.name) => Ok(()),
             (Some(limit), _) if is_limit_reached(limit, here, std::iter::once(vhost)) => {
                 Err(BrokerError::VhostQueueLimit { queue: declare.resource(), limit })
             }

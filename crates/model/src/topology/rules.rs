@@ -1,12 +1,13 @@
-//! Admits the rules of a Service Bus topic, and turns their results into copies for queues.
+//! Admits the rules of a topic, and turns their results into copies for queues.
 
+use super::Topology;
 use super::vhost::Vhost;
 use crate::annotation::Reason;
 use crate::command::{BindingSpec, Destination};
 use crate::error::BrokerError;
 use crate::exchange::rules::{
     DEAD_LETTER_FAULTS, FAULT_REASON, Matched, NO_SESSION_REASON, Rule, RuleCopy, RuleIndex,
-    RuleInput,
+    RuleInput, RuleReader,
 };
 use crate::exchange::targets::Target;
 use crate::exchange::{Index, check};
@@ -17,6 +18,18 @@ use crate::session;
 use leveret_codec::Value;
 
 const NO_SESSION_TEXT: &str = "The entity requires sessions, but the message has no session id.";
+
+impl Topology {
+    /// Sets the form in which rules see messages. Until then they see only the stored properties,
+    /// and their actions fail.
+    #[doc(hidden)]
+    pub fn set_rule_reader(&mut self, reader: &'static dyn RuleReader) {
+        self.rule_reader = reader;
+        for vhost in self.vhosts.values_mut() {
+            vhost.rule_reader = reader;
+        }
+    }
+}
 
 impl Vhost {
     /// Returns the number of a topic's rules, and of those with SQL.
@@ -52,7 +65,11 @@ impl Vhost {
         out: &mut Routed,
     ) -> bool {
         let mut targets = std::mem::take(&mut out.targets);
-        let Matched { copies, faults } = index.evaluate(input, || out.random(), &mut targets);
+        let mut matched = Matched::default();
+        self.rule_reader.read(input, &mut |message| {
+            matched = index.evaluate(message, input.now, || out.random(), &mut targets);
+        });
+        let Matched { copies, faults } = matched;
         out.targets = targets;
         let n_before = out.copies.len();
         for (target, mut copy) in copies {

@@ -42,7 +42,7 @@ impl Topology {
                 (ArgumentsSpec::of_queue(queue, arguments.clone()), queue.arguments.to_bytes())
             }
             Command::DeclareExchange(ExchangeDeclare { vhost, name, arguments, .. }) => {
-                let topic = self.exchange(vhost, name).filter(|it| it.is_service_bus_topic())?;
+                let topic = self.exchange(vhost, name).filter(|it| it.has_rules())?;
                 let current = topic.declared_arguments().to_bytes();
                 (ArgumentsSpec::of_topic(topic, arguments.clone()), current)
             }
@@ -55,7 +55,7 @@ impl Topology {
     pub(super) fn admit_arguments(&self, spec: &ArgumentsSpec) -> Result<(), BrokerError> {
         if spec.kind == ResourceKind::Exchange {
             self.topic_to_update(spec)?;
-            return check::declare(ExchangeType::ServiceBusTopic, &spec.arguments);
+            return check::declare(ExchangeType::Rules, &spec.arguments);
         }
         let queue = self.queue_to_update(spec)?;
         for name in table::argument_names().filter(|name| !CHANGEABLE.contains(name)) {
@@ -115,7 +115,7 @@ impl Topology {
         let topic = Arc::new(Exchange {
             alternate: alternate(&spec.arguments, old.policy.as_deref()),
             policy: old.policy.clone(),
-            ..Exchange::new(ExchangeType::ServiceBusTopic, &declare)
+            ..Exchange::new(ExchangeType::Rules, &declare)
         });
         if old.arguments == topic.arguments {
             return Ok(());
@@ -138,7 +138,7 @@ impl Topology {
     /// Whether a topic has the state for deduplication is decided when it is created.
     fn topic_to_update(&self, spec: &ArgumentsSpec) -> Result<Arc<Exchange>, BrokerError> {
         let name = ResourceName::exchange(&spec.vhost, Arc::clone(&spec.name));
-        let found = self.exchange(&spec.vhost, &spec.name).filter(|it| it.is_service_bus_topic());
+        let found = self.exchange(&spec.vhost, &spec.name).filter(|it| it.has_rules());
         let Some(topic) = found else { return Err(BrokerError::NotFound(name)) };
         compare_table_value(rules::DEDUPLICATION, &name, &topic.arguments, &spec.arguments)?;
         Ok(Arc::clone(topic))

@@ -9,7 +9,7 @@ use super::parameters::LinkParameter;
 use super::pauses::StoredPause;
 use crate::auth::{Permissions, TopicPermissions};
 use crate::command::Command;
-use crate::exchange::rules::RuleInput;
+use crate::exchange::rules::{RuleInput, RuleReader};
 use crate::exchange::targets::Target;
 use crate::exchange::{Exchange, Index, RouteDecision, delay, history};
 use crate::ids::QueueId;
@@ -55,6 +55,8 @@ pub struct Vhost {
     pub(super) permissions: BTreeMap<Arc<str>, Arc<Permissions>>,
     /// Keyed by user, then by exchange.
     pub(super) topic_permissions: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Arc<TopicPermissions>>>,
+    /// A copy of the topology's.
+    pub(super) rule_reader: &'static dyn RuleReader,
 }
 
 /// The metadata of a vhost.
@@ -105,7 +107,7 @@ pub(super) struct ExchangeEntry {
 }
 
 impl Vhost {
-    pub(super) fn new(info: VhostInfo) -> Self {
+    pub(super) fn new(info: VhostInfo, rule_reader: &'static dyn RuleReader) -> Self {
         Self {
             info,
             limits: VhostLimits::default(),
@@ -124,6 +126,7 @@ impl Vhost {
             object_bytes: 0,
             permissions: BTreeMap::new(),
             topic_permissions: BTreeMap::new(),
+            rule_reader,
         }
     }
 
@@ -390,7 +393,7 @@ impl Vhost {
 
 /// Returns whether a routing key names an internal queue, which the default exchange skips.
 pub(super) fn is_backing_queue_name(key: &[u8]) -> bool {
-    [delay::PREFIX, history::PREFIX, crate::names::MQTT_STORE]
+    [delay::PREFIX, history::PREFIX, crate::behaviour::STATE_STREAM]
         .iter()
         .any(|prefix| key.starts_with(prefix.as_bytes()))
 }

@@ -73,7 +73,7 @@ impl Topology {
         if spec.name.len() > NAME_BYTES_MAX {
             return Err(BrokerError::Validation("vhost name too long".into()));
         }
-        let mut vhost = Vhost::new(info(spec, false));
+        let mut vhost = Vhost::new(info(spec, false), self.rule_reader);
         vhost.add_predeclared();
         self.n_exchanges += vhost.n_exchanges() as u64;
         self.vhosts.insert(spec.name.clone(), vhost);

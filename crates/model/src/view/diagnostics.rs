@@ -136,10 +136,16 @@ pub enum ConsumerState {
     Waiting,
     /// Its node is down, or cut off from the queue's leader.
     Suspended,
-    /// It has reached this prefetch count.
+    /// It has reached this prefetch count. With 0, it receives by credit and has none left.
     PrefetchFull(u32),
     /// Its channel has reached this shared prefetch count.
     ChannelPrefetchFull(u32),
+}
+
+impl ConsumerState {
+    /// It receives by credit, and has none left. The released enum cannot get a variant for that.
+    #[doc(hidden)]
+    pub const NO_CREDIT: Self = Self::PrefetchFull(0);
 }
 
 /// The outcome of putting a node into maintenance mode.

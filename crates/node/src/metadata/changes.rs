@@ -140,7 +140,7 @@ impl ChangeHandler {
                 self.dedup.exchange_added(&exchange);
                 None
             }
-            Change::ExchangeChanged(topic) if topic.is_service_bus_topic() => {
+            Change::ExchangeChanged(topic) if topic.has_rules() => {
                 let cell = self.state.exchanges().find(&topic.vhost, &topic.name)?;
                 cell.with_keys(|seen| seen.configure(&topic.arguments));
                 None

@@ -75,7 +75,7 @@ impl DeadLetterRouter {
             };
             // A topic accepts a message that no subscription wants. Any other target is waited for.
             let is_topic = (self.state.topology().read().exchange(&dead.vhost, &to.exchange))
-                .is_some_and(|exchange| exchange.is_service_bus_topic());
+                .is_some_and(|exchange| exchange.has_rules());
             let retry_policy =
                 if is_topic { RetryPolicy::WhileRejected } else { RetryPolicy::UntilAccepted };
             let (queue, position) = (dead.source, first.plus(n));

@@ -47,7 +47,10 @@ pub(super) struct SimLog {
 
 pub(super) fn topology() -> Topology {
     let limits = TopologyLimits::default();
-    Topology::new(TopologyConfig { limits, loopback_users: Vec::new(), boot: 1 })
+    let mut topology =
+        Topology::new(TopologyConfig { limits, loopback_users: Vec::new(), boot: 1 });
+    topology.set_rule_reader(&leveret_amqp10_records::Amqp10Reader);
+    topology
 }
 
 impl SimLog {

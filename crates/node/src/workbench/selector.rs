@@ -174,7 +174,7 @@ impl Selector {
         let found = self.node.find_queue(&self.job.plan().request.vhost, name);
         let target = found.map_err(|error| error.explain())?;
         // Any publisher can forge the x-death header that names the target.
-        if target.is_backing_queue() || target.is_mqtt_store() {
+        if target.is_backing_queue() || target.is_state_stream() {
             return Err(BrokerError::ReservedName(target.resource()).explain());
         }
         Ok(Arc::clone(last.insert(target)))

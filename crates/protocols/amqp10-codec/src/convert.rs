@@ -7,6 +7,7 @@
 //! | `deaths` | `x-opt-deaths` and `x-death`, both ways |
 //! | `to_basic` | the 0-9-1 properties of a message's head |
 //! | `from_basic` | the sections that 0-9-1 properties give by themselves |
+//! | `mqtt` | the reply address and correlation id of a message from MQTT |
 //! | `section` | the extension section's format |
 //! | `edits` | applies changes of the stored properties to the sections that were sent |
 //! | `inbound`, `outbound` | whole messages |
@@ -18,6 +19,7 @@ mod edits;
 mod from_basic;
 pub(crate) mod inbound;
 mod keys;
+pub mod mqtt;
 pub(crate) mod outbound;
 pub(crate) mod section;
 mod to_basic;
@@ -27,7 +29,7 @@ pub(crate) mod values;
 type Basic<'a> = leveret_codec::PropertiesWriter<'a>;
 
 /// The `type` of a record whose body is encoded sections.
-const ENCODED_TYPE: &[u8] = b"amqp-1.0";
+pub const ENCODED_TYPE: &[u8] = b"amqp-1.0";
 
 /// The delivery mode of a durable message.
 const PERSISTENT: u8 = 2;
@@ -41,6 +43,8 @@ const CC_ANNOTATION: &str = "x-cc";
 const CC_HEADER: &str = "CC";
 const DEATHS_ANNOTATION: &str = "x-opt-deaths";
 const DEATHS_HEADER: &str = "x-death";
+const EXCHANGE_ANNOTATION: &str = "x-exchange";
+const ROUTING_KEY_ANNOTATION: &str = "x-routing-key";
 const TYPE_ANNOTATION: &str = "x-basic-type";
 
 /// The headers for ids that are not short strings.

@@ -42,7 +42,7 @@
 //! let (mut inbound, mut outbound) = (Inbound::default(), Outbound::default());
 //! let record = inbound.convert(&Message::decode(&sent)?, &InboundOptions::default())?;
 //! let Converted { properties, body, section, .. } = record;
-//! let stored = Stored { properties, body, section, exchange: b"", routing_key: b"q" };
+//! let stored = Stored { properties, body, section, routing_key: b"q", ..Stored::default() };
 //! let payload = outbound.convert(&stored, &Additions::default());
 //! assert!(payload.parts().concat().ends_with(&sent));
 //!
@@ -78,6 +78,7 @@ pub use convert::inbound::{
 pub use convert::outbound::{Additions, Outbound, Payload, Stored};
 pub use convert::section::{SECTION_BYTES_MAX, SECTION_KIND, SECTION_VERSION};
 pub use convert::values::{Style, to_field_value, to_table, write_field_value, write_table};
+pub use convert::{ENCODED_TYPE, mqtt};
 pub use delivery::{DELIVERY_TAG_BYTES_MAX, Delivery};
 pub use error::DecodeError;
 pub use frame::{

@@ -116,7 +116,16 @@ pub fn check_input(input: &[u8]) {
     }
     for section in [None, Some(input)] {
         let (properties, body, exchange, routing_key) = (input, input, input, input);
-        check_record(&Stored { properties, body, section, exchange, routing_key });
+        for is_from_mqtt in [false, true] {
+            check_record(&Stored {
+                properties,
+                body,
+                section,
+                exchange,
+                routing_key,
+                is_from_mqtt,
+            });
+        }
     }
 }
 

@@ -6,6 +6,7 @@ mod frames;
 #[path = "../../../engine/src/queue/tests/golden.rs"]
 mod golden;
 mod messages;
+mod mqtt;
 mod random;
 mod released;
 mod values;
@@ -76,7 +77,7 @@ impl Record {
 
     fn stored(&self) -> Stored<'_> {
         let (properties, body, section) = (&self.properties, &self.body, self.section.as_deref());
-        Stored { properties, body, section, exchange: b"e", routing_key: b"k" }
+        Stored { properties, body, section, exchange: b"e", routing_key: b"k", is_from_mqtt: false }
     }
 
     fn deliver(&self) -> Vec<u8> {

@@ -21,7 +21,7 @@ pub fn queue<'a>(vhost: &'a Vhost, name: &str) -> Result<&'a Arc<QueueMeta>, Err
 /// # Errors
 /// [`Error::NotFound`], also for an exchange of another type.
 pub fn topic<'a>(vhost: &'a Vhost, name: &str) -> Result<&'a Arc<Exchange>, Error> {
-    let found = any_exchange(vhost, name).filter(|it| it.is_service_bus_topic());
+    let found = any_exchange(vhost, name).filter(|it| it.has_rules());
     found.ok_or_else(|| Error::NotFound(name.into()))
 }
 
@@ -50,7 +50,7 @@ pub fn queues(vhost: &Vhost) -> Vec<&Arc<QueueMeta>> {
 /// Returns the topics.
 #[must_use]
 pub fn topics(vhost: &Vhost) -> Vec<&Arc<Exchange>> {
-    let mut topics = Vec::from_iter(vhost.exchanges().filter(|it| it.is_service_bus_topic()));
+    let mut topics = Vec::from_iter(vhost.exchanges().filter(|it| it.has_rules()));
     topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     topics
 }
@@ -94,7 +94,7 @@ pub fn rule(vhost: &Vhost, topic: &str, subscription: &str, name: &str) -> Resul
 /// Returns the queue or the exchange with a name.
 pub(crate) fn entity(vhost: &Vhost, name: &str) -> Option<Entity> {
     let choose = |queue: Option<&Arc<QueueMeta>>, exchange: Option<&Arc<Exchange>>| {
-        let is_topic = exchange.is_some_and(|it| it.is_service_bus_topic());
+        let is_topic = exchange.is_some_and(|it| it.has_rules());
         let queue = queue.filter(|it| is_usable(it) && (is_service_bus(it) || !is_topic));
         let exchange = exchange.filter(|it| !it.is_default());
         queue.cloned().map(Entity::Queue).or_else(|| exchange.cloned().map(Entity::Topic))
@@ -151,7 +151,7 @@ pub(crate) fn is_complete(subscription: &QueueMeta) -> bool {
 
 /// Whether a queue can be an entity. The broker's own cannot, nor one that belongs to a connection.
 fn is_usable(queue: &QueueMeta) -> bool {
-    !queue.is_backing_queue() && !queue.is_mqtt_store() && queue.exclusive_owner.is_none()
+    !queue.is_backing_queue() && !queue.is_state_stream() && queue.exclusive_owner.is_none()
 }
 
 fn is_listed(queue: &QueueMeta) -> bool {

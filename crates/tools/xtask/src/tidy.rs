@@ -10,6 +10,7 @@ mod layers;
 mod links;
 mod manifest;
 mod node;
+mod protocols;
 mod queue;
 mod source;
 mod words;
@@ -76,6 +77,7 @@ fn check_file(root: &Path, path: &str, text: &str) -> anyhow::Result<Vec<Finding
         findings.extend(source::check(path, text));
         findings.extend(doc_tests::check(root, path, text));
         findings.extend(node::check(path, text));
+        findings.extend(protocols::check(path, text));
         findings.extend(queue::check(path, text));
         findings.extend(docs::check_comments(path, text, |named| root.join(named).exists()));
     } else if path == "Cargo.toml" {

@@ -249,7 +249,7 @@ fn lookup_errors() -> Vec<LookupError> {
     samples![
         E::QueueDeleted => [E::QueueDeleted],
         E::Unavailable => [E::Unavailable],
-        E::NotServiceBus => [E::NotServiceBus],
+        E::NotNumbered => [E::NotNumbered],
         E::SeveralPriorities => [E::SeveralPriorities],
         E::NotFound(_) => [E::NotFound(300)],
         E::Locked(_) => [E::Locked(300)],

@@ -17,6 +17,7 @@ use crate::queue::storage::ops::{AckRanges, DropReason, OpIndex, QueueOp};
 use crate::queue::storage::paging;
 use crate::time::Timestamp;
 use crate::view::holders::REST_UNTIL_SETTLED;
+use leveret_model::behaviour::Behaviour;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -147,8 +148,9 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        // An expired lock is routine in a Service Bus queue, but an operator's release is not.
-        let is_lock = self.service_bus.is_enabled() && (1..REST_UNTIL_SETTLED).contains(&ms);
+        // An expired lock is routine, but an operator's release is not.
+        let is_lock = self.behaviours.has(Behaviour::LocksDeliveries)
+            && (1..REST_UNTIL_SETTLED).contains(&ms);
         let may_rest = !self.is_stream() && !is_lock;
         let Some(consumers) = self.consumers.as_mut().filter(|_| may_rest) else { return };
         if let Some(key) = consumers.key(consumer)

@@ -5,7 +5,6 @@ use super::Queue;
 use crate::block::Block;
 use crate::drops::{DropCause, DropDetail, DroppedRuns};
 use crate::ids::{Seq, SeqRange};
-use crate::names;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::delivery::hold::Chosen;
 use crate::queue::effects::Effects;
@@ -20,6 +19,7 @@ use crate::queue::{deaths, n_in, push_seq_ranges};
 use crate::record::sections::SectionKind;
 use crate::settings::{DeadLetterStrategy, Overflow};
 use crate::time::Timestamp;
+use leveret_model::behaviour::Behaviour;
 use std::ops::Range;
 
 /// Removals by an operator.
@@ -210,7 +210,7 @@ impl Queue {
         }
         if self.settings.quorum_consumers {
             (0..self.messages.len()).for_each(|at| _ = self.expire_level(at, now, fx));
-            if self.forwards {
+            if self.behaviours.has(Behaviour::Forwards) {
                 self.forward_ready(fx);
             }
             return;
@@ -301,13 +301,13 @@ impl Queue {
         }
     }
 
-    /// Removes the start of the MQTT store if a record of `block` declares it obsolete.
+    /// Removes the start of a stream that compacts if a record of `block` declares it obsolete.
     pub(super) fn drop_compacted(&mut self, block: &Block, fx: &mut Effects) {
-        if &*self.identity.name != names::MQTT_STORE {
+        if !self.behaviours.has(Behaviour::Compacts) {
             return;
         }
         let offset_in = |at| {
-            let section = block.record(at).sections().get(SectionKind::MQTT_STORE)?;
+            let section = block.record(at).sections().get(SectionKind::COMPACTION)?;
             section.content.try_into().ok().map(u64::from_le_bytes)
         };
         let (first, _) = self.offsets();
@@ -399,7 +399,7 @@ impl Queue {
     /// Whether messages that leave for this reason are dead-lettered.
     pub(super) fn dead_letters(&self, reason: DropReason) -> bool {
         self.settings.dead_letters(reason)
-            && !(reason == DropReason::Expired && self.service_bus.drops_expired())
+            && !(reason == DropReason::Expired && self.behaviours.has(Behaviour::DropsExpired))
     }
 
     /// Whether dead letters are parked until their targets confirm them. Besides on request, a

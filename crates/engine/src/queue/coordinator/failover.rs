@@ -68,7 +68,7 @@ impl Queue {
     /// [`Queue::set_delivery_enabled`]. Publisher confirms continue.
     pub fn pause(&mut self) {
         self.replica.interrupt();
-        self.service_bus.end_term();
+        self.lookups.end_term();
         self.unassign_all();
         // Otherwise a redelivered message would count twice against the consumer's prefetch, but be
         // settled only once.
@@ -98,7 +98,8 @@ impl Queue {
         }
         (self.replica, self.consumer_left) = (before.replica.emptied(), before.consumer_left);
         self.claims = before.claims;
-        self.service_bus = before.service_bus;
+        self.lookups = before.lookups;
+        self.behaviours = before.behaviours;
         self.set_log(log, now, fx);
         self.step_down(fx);
     }

@@ -13,6 +13,7 @@ use crate::queue::storage::ops::{
 };
 use crate::renamed::queue_ops::LoggedOp;
 use crate::time::Timestamp;
+use leveret_model::behaviour::Behaviour;
 use std::sync::Arc;
 
 impl Queue {
@@ -80,13 +81,13 @@ impl Queue {
         self.log.has_confirms_until_durable()
             || self.has_groups()
             || self.is_stream()
-            || self.service_bus.awaits_durability(&self.log)
+            || self.lookups.awaits_durability(&self.log)
     }
 
     /// Whether clients see positions, as offsets or sequence numbers. A crash must then not give
     /// the position of a delivered message to another.
     pub(super) fn delivers_when_durable(&self) -> bool {
-        self.is_stream() || self.service_bus.is_enabled()
+        self.is_stream() || self.behaviours.has(Behaviour::NumbersMessages)
     }
 
     /// Returns a lower bound for the ops that published the live messages; 0 if unknown.

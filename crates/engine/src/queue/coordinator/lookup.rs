@@ -1,5 +1,5 @@
-//! Executes [lookups](crate::queue::lookup), and parks the scheduled messages of a Service Bus
-//! queue.
+//! Executes [lookups](crate::queue::lookup), and parks the scheduled messages of a
+//! numbered queue.
 //!
 //! A deferred message stays parked while it is locked, so no consumer, claim or failover has to
 //! know of the lock. A new leader knows no locks, and accepts a settlement from any holder unless
@@ -12,12 +12,13 @@ use crate::ids::{Seq, SeqRange};
 use crate::limits::LOCK_BYTES_MAX;
 use crate::queue::delivery::numbered::{self, position};
 use crate::queue::effects::Effects;
-use crate::queue::features::service_bus::{self, LEVEL, Lock};
+use crate::queue::features::lookups::{self, LEVEL, Lock};
 use crate::queue::lookup::{FIRST_ID, Found, Lookup, LookupError, Progress, State, Verdict};
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, QueueOp, ReturnCause};
 use crate::queue::{deaths, n_in};
 use crate::time::Timestamp;
+use leveret_model::behaviour::Behaviour;
 use std::collections::BTreeSet;
 
 type Step = Result<Progress, LookupError>;
@@ -50,10 +51,11 @@ impl Queue {
         lookup.check()?;
         let is_peek = matches!(lookup, Lookup::Peek { .. });
         let is_session = matches!(lookup, Lookup::Session(_));
+        let is_numbered = self.behaviours.has(Behaviour::NumbersMessages);
         if self.closed {
             return Err(LookupError::QueueDeleted);
-        } else if !self.service_bus.is_enabled() && !is_session && (!is_peek || self.is_stream()) {
-            return Err(LookupError::NotServiceBus);
+        } else if !is_numbered && !is_session && (!is_peek || self.is_stream()) {
+            return Err(LookupError::NotNumbered);
         } else if !self.replica.is_serving() {
             return Ok(Progress::Waiting);
         }
@@ -66,7 +68,7 @@ impl Queue {
                     return Ok(answer(Found::Messages(Vec::new())));
                 };
                 let (level, session) = (&mut self.messages[at], session.as_deref());
-                Ok(numbered::peek(level, (*from, *n), session, &self.service_bus, now, fx))
+                Ok(numbered::peek(level, (*from, *n), session, &self.lookups, now, fx))
             }
             Lookup::Locate(ids) => Ok(self.index_for(ids, fx).unwrap_or_else(|| {
                 let locate = |id: &u64| self.scheduled(*id, now).first().map_or(*id, |at| at + 1);
@@ -96,12 +98,12 @@ impl Queue {
     fn index_for(&mut self, numbers: &[u64], fx: &mut Effects) -> Option<Progress> {
         let level = self.messages.level_mut(LEVEL)?;
         numbers.iter().find(|number| **number >= FIRST_ID)?;
-        self.service_bus.term().index(level, fx)
+        self.lookups.term().index(level, fx)
     }
 
     /// Returns the positions of the scheduled messages with a sequence number or an id.
     fn scheduled(&mut self, number: u64, now: Timestamp) -> Vec<u64> {
-        let mut all = Vec::from_iter(self.service_bus.term().positions_of(number));
+        let mut all = Vec::from_iter(self.lookups.term().positions_of(number));
         all.push(position(number));
         all.retain(|at| self.is_in_state(*at, State::Scheduled, now));
         all
@@ -144,7 +146,7 @@ impl Queue {
         }
         self.check_receivable(&all, session, now, fx)?;
         for seq in &all {
-            if self.service_bus.lock(seq.index()).is_some_and(|expired| expired.holder != holder) {
+            if self.lookups.lock(seq.index()).is_some_and(|expired| expired.holder != holder) {
                 self.emit(QueueOp::Return { range: one(*seq), from: ReturnCause::Failure }, fx);
             }
         }
@@ -155,7 +157,7 @@ impl Queue {
             else {
                 unreachable!("the messages are in memory")
             };
-            numbered::read(level, piece, &self.service_bus, now)
+            numbered::read(level, piece, &self.lookups, now)
         };
         Ok(answer(Found::Messages(all.iter().map(read).collect())))
     }
@@ -200,9 +202,9 @@ impl Queue {
         holder: u64,
         now: Timestamp,
     ) -> Timestamp {
-        let until = self.service_bus.lock_end(now);
+        let until = self.lookups.lock_end(now);
         let locks = all.into_iter().map(|seq| (seq.index(), Lock { holder, until }));
-        self.service_bus.term().locks.extend(locks);
+        self.lookups.term().locks.extend(locks);
         until
     }
 
@@ -231,10 +233,7 @@ impl Queue {
 
     fn locked_by_other(&self, holder: u64, numbers: &[u64], now: Timestamp) -> Option<u64> {
         let is_other = |lock: Lock| lock.holder != holder && lock.until > now;
-        numbers
-            .iter()
-            .copied()
-            .find(|it| self.service_bus.lock(position(*it)).is_some_and(is_other))
+        numbers.iter().copied().find(|it| self.lookups.lock(position(*it)).is_some_and(is_other))
     }
 
     fn settle_deferred(
@@ -258,7 +257,7 @@ impl Queue {
             self.amend(*seq, &amendment, now, fx).map_err(|_| LookupError::AnnotationRefused)?;
         }
         for &seq in held {
-            let locks = &mut self.service_bus.term().locks;
+            let locks = &mut self.lookups.term().locks;
             let own = locks.extract_if(at_only(seq), |_, lock| lock.holder == holder).count();
             // A repeated lookup finds no lock, and counts no second failure.
             if own > 0 && matches!(how, Verdict::Abandon | Verdict::DeadLetter(_)) {
@@ -288,7 +287,7 @@ impl Queue {
     }
 
     fn is_in_state(&self, at: u64, state: State, now: Timestamp) -> bool {
-        self.messages.level(LEVEL).is_some_and(|level| service_bus::state(level, at, now) == state)
+        self.messages.level(LEVEL).is_some_and(|level| lookups::state(level, at, now) == state)
     }
 
     /// Waits for the last op, which covers an earlier attempt of the same lookup too.
@@ -296,23 +295,28 @@ impl Queue {
         let Some(op) = self.last_op().filter(|op| !self.log.is_durable(*op)) else {
             return answer(Found::Done);
         };
-        self.service_bus.term().awaited = op;
+        self.lookups.term().awaited = op;
         Progress::Changed(op)
     }
 
     #[inline]
     pub(super) fn prune_lookups(&mut self) {
-        self.service_bus.prune(&self.messages, self.parked.delayed().n);
+        self.lookups.prune(&self.messages, self.parked.delayed().n);
     }
 }
 
 /// Scheduled messages.
 impl Queue {
+    #[inline]
+    pub(super) fn schedules_messages(&self) -> bool {
+        self.behaviours.has(Behaviour::SchedulesMessages)
+    }
+
     /// Makes the earliest delayed message ready if it is due, and returns whether it was.
     pub(super) fn release_next(&mut self, now: Timestamp) -> bool {
         let Some(first) = self.parked.pop_due(now) else { return false };
-        let level = self.messages.level(first.level()).filter(|_| self.service_bus.is_enabled());
-        let is_new = level.is_some_and(|level| service_bus::is_undelivered(level, first.index()));
+        let level = self.messages.level(first.level()).filter(|_| self.schedules_messages());
+        let is_new = level.is_some_and(|level| lookups::is_undelivered(level, first.index()));
         let cause = if is_new { Return::Scheduled } else { Return::Due };
         self.transition(one(first), Transition::Ready(cause));
         true
@@ -321,18 +325,18 @@ impl Queue {
     /// Prepares a new leader. No op records the end of a delay, so clients may already hold the
     /// messages that are due, and their settlements would be ignored while these are parked.
     pub(super) fn take_over_schedules(&mut self, now: Timestamp) {
-        if let Some(level) = self.messages.level(LEVEL).filter(|_| self.service_bus.is_enabled()) {
-            self.service_bus.term().begin(level);
+        if let Some(level) = self.messages.level(LEVEL).filter(|_| self.schedules_messages()) {
+            self.lookups.term().begin(level);
             while self.release_next(now) {}
         }
     }
 
     /// Parks the scheduled messages that the previous leader has left ready.
     pub(super) fn park_scheduled(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.service_bus.is_enabled()
+        if self.schedules_messages()
             && let Some(level) = self.messages.level_mut(LEVEL)
         {
-            let ops = self.service_bus.term().missing_delays(level, now, fx);
+            let ops = self.lookups.term().missing_delays(level, now, fx);
             self.emit_all(ops, fx);
         }
     }

@@ -14,7 +14,7 @@ use crate::queue::effects::{
 };
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
-use crate::queue::features::{delays, priorities, service_bus, stream};
+use crate::queue::features::{delays, lookups, priorities, stream};
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause, Visibility};
 use crate::settings::Overflow;
 use crate::time::Timestamp;
@@ -154,8 +154,8 @@ impl Queue {
             return;
         }
         let mut is_full_of_scheduled = false;
-        if self.service_bus.is_enabled() {
-            let n = service_bus::start_ttls(&mut block, self.settings.message_ttl, now);
+        if self.schedules_messages() {
+            let n = lookups::start_ttls(&mut block, self.settings.message_ttl, now);
             is_full_of_scheduled = n > 0 && self.n_scheduled() + n > SCHEDULED_MESSAGES_MAX;
         } else if let Some(ttl) = self.settings.message_ttl {
             block.limit_expiry(now.plus(ttl));
@@ -371,9 +371,9 @@ impl Queue {
             .dedup
             .as_ref()
             .and_then(|seen| seen.keys_op(&self.identity.name, first, &block, now));
-        let delays = if self.service_bus.is_enabled() && self.format >= QueueFormat::V2 {
-            block = service_bus::stamped(&block, now);
-            Some(service_bus::delays(first, &block, 0..block.len(), now))
+        let delays = if self.schedules_messages() && self.format >= QueueFormat::V2 {
+            block = lookups::stamped(&block, now);
+            Some(lookups::delays(first, &block, 0..block.len(), now))
         } else {
             self.settings.delays_for.as_ref().map(|_| delays::published(first, &block, now))
         };

@@ -116,6 +116,7 @@ impl Consumer {
         let state = match &self.spec.channel_credit {
             _ if !active => ConsumerState::Waiting,
             _ if self.suspended => ConsumerState::Suspended,
+            _ if self.grant.is_some() && self.window == 0 => ConsumerState::NO_CREDIT,
             _ if !self.spec.no_ack && prefetch > 0 && unacked >= prefetch => {
                 ConsumerState::PrefetchFull(prefetch)
             }

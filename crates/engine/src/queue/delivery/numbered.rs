@@ -3,7 +3,7 @@
 use super::take;
 use crate::limits::{LOOKUP_MESSAGES_MAX, LOOKUP_STEP_MESSAGES, PEEK_BYTES_MAX};
 use crate::queue::effects::Effects;
-use crate::queue::features::service_bus::{self, ServiceBus};
+use crate::queue::features::lookups::{self, Lookups};
 use crate::queue::lookup::{Found, FoundMessage, LookupError, Progress, State};
 use crate::queue::storage::level::{Level, Piece};
 use crate::queue::storage::paging;
@@ -29,7 +29,7 @@ pub(in crate::queue) fn peek(
     level: &mut Level,
     (from, n): (u64, u32),
     session: Option<&str>,
-    locks: &ServiceBus,
+    locks: &Lookups,
     now: Timestamp,
     fx: &mut Effects,
 ) -> Progress {
@@ -65,10 +65,10 @@ pub(in crate::queue) fn peek(
 pub(in crate::queue) fn read(
     level: &Level,
     piece: Piece<'_>,
-    locks: &ServiceBus,
+    locks: &Lookups,
     now: Timestamp,
 ) -> FoundMessage {
-    let state = service_bus::state(level, piece.start, now);
+    let state = lookups::state(level, piece.start, now);
     let lock = locks.lock(piece.start).filter(|it| it.until > now && state == State::Deferred);
     FoundMessage::new(&take::single(level, piece, true).0, state, lock.map(|it| it.until))
 }

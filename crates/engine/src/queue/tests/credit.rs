@@ -6,6 +6,7 @@ use crate::ids::ConsumerId;
 use crate::queue::Settlement;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::settings::{QueueSettings, StreamSettings};
+use crate::view::ConsumerState;
 use crate::{ConsumerNotice, ConsumerSpec, Flow, Probe, Report, StreamOffset};
 
 fn flow(bench: &mut Bench, id: u64, credit: u64, probe: Probe) {
@@ -159,4 +160,15 @@ fn classic_queue_counts_failures_for_credit_consumers_only() {
         bench.settle(1, 0, 1, how);
     }
     assert_eq!(bench.fx.dead_letters[0].failures, 2);
+}
+
+#[test]
+fn consumer_that_has_used_its_credit_is_reported_as_such() {
+    let mut bench = filled(5, QueueSettings::default());
+    let state = |bench: &Bench| bench.queue.flow().consumers[0].state;
+    assert_eq!(state(&bench), ConsumerState::NO_CREDIT);
+    flow(&mut bench, 1, 2, Probe::None);
+    assert_eq!(state(&bench), ConsumerState::Open);
+    assert_eq!(bench.take_numbers(1), [1, 2]);
+    assert_eq!(state(&bench), ConsumerState::NO_CREDIT);
 }

@@ -5,9 +5,11 @@ use crate::annotation::REASON_HEADER;
 use crate::dead_letter::forward::{FORWARDS_MAX, Forwarded, HOP_LIMIT_REASON};
 use crate::dead_letter::{DeadLetter, DeathReason};
 use crate::limits::DEAD_LETTER_RETRY_MS;
+use crate::queue::storage::ops::{LogMode, OpIndex};
 use crate::settings::{DeadLetterStrategy, DeadLetterTarget, EffectiveSettings, QueueSettings};
 use crate::time::Timestamp;
 use leveret_codec::Properties;
+use leveret_model::behaviour::Behaviour;
 use std::sync::Arc;
 
 /// Returns a queue that had two messages when it began to forward.
@@ -20,7 +22,7 @@ fn forwarding() -> Bench {
     };
     let mut bench = Bench::new(settings.clone());
     bench.publish(0..2);
-    let settings = EffectiveSettings { forwards: true, ..settings.into() };
+    let settings = EffectiveSettings { behaviours: Behaviour::Forwards.into(), ..settings.into() };
     bench.queue.configure(settings, bench.now, &mut bench.fx);
     bench
 }
@@ -77,4 +79,15 @@ fn message_at_the_limit_of_forwards_is_dead_lettered() {
     assert_eq!(dead.reason, DeathReason::Rejected);
     let rejected = dead.republish(Timestamp(0)).next().unwrap();
     assert_eq!(rejected.headers().unwrap().get("x-forward-count"), None);
+}
+
+#[test]
+fn replica_that_was_rebuilt_still_forwards_when_it_leads() {
+    let mut bench = forwarding();
+    bench.queue.reset(LogMode::Memory, bench.now, &mut bench.fx);
+    bench.fx.dead_letters.clear();
+    bench.queue.become_leader(OpIndex(0), bench.now, &mut bench.fx);
+    bench.queue.set_delivery_enabled(true, bench.now, &mut bench.fx);
+    bench.publish(2..3);
+    assert_eq!(answer(&mut bench, true), [2]);
 }

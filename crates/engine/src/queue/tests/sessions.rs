@@ -193,8 +193,11 @@ fn delayed_and_expired_messages_do_not_hold_up_their_session() {
 fn next_owner_takes_over_the_lock_of_a_deferred_message() {
     let mut bench = bench();
     let stored = bench.queue.settings().clone();
-    let settings =
-        EffectiveSettings { requires_session: true, is_service_bus: true, ..stored.into() };
+    let settings = EffectiveSettings {
+        requires_session: true,
+        behaviours: super::support::numbered(),
+        ..stored.into()
+    };
     bench.queue.configure(settings, bench.now, &mut bench.fx);
     bench.send(["x", "x"]);
     bench.consume(ConsumerSpec { prefetch: 1, ..claiming(1, Named("x")) });

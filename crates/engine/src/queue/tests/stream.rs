@@ -8,10 +8,12 @@ use crate::queue::effects::{Budget, Effects, PublishBatch};
 use crate::queue::features::stream::{StreamFilter, StreamOffset, StreamRead};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::{Queue, Settle, Settlement};
+use crate::record::sections::{Section, SectionKind, SectionsBuf};
 use crate::record::{Body, NewRecord};
-use crate::settings::{QueueSettings, StreamSettings};
+use crate::settings::{EffectiveSettings, QueueSettings, StreamSettings};
 use crate::time::Timestamp;
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
+use leveret_model::behaviour::Behaviour;
 use std::sync::Arc;
 
 /// A stream with a fake store.
@@ -447,4 +449,26 @@ fn read_respects_the_budget() {
     bench.settle(1, 0, 40, Settlement::Requeue);
     assert_eq!(bench.queue.counts().consumers, 0);
     assert_eq!(bench.take(1), []);
+}
+
+#[test]
+fn only_a_stream_that_compacts_drops_what_a_record_declares_obsolete() {
+    for (compacts, first) in [(false, 0), (true, 2)] {
+        let mut bench = Bench::new(PLAIN);
+        if compacts {
+            let behaviours = Behaviour::Compacts.into();
+            let settings = EffectiveSettings { behaviours, ..settings(PLAIN).into() };
+            bench.queue.configure(settings, bench.now, &mut bench.fx);
+        }
+        bench.publish(0..3);
+        let content = &2_u64.to_le_bytes();
+        let section = Section { kind: SectionKind::COMPACTION, version: 1, content };
+        let sections = SectionsBuf::new(&[section]).unwrap();
+        let plain = batch(&drafts(3..4)).block;
+        let mut block = crate::Block::new();
+        block.push_with(&plain.record(0).to_new(), sections.view());
+        bench.queue.publish(PublishBatch { block, ..batch(&[]) }, bench.now, &mut bench.fx);
+        bench.sync();
+        assert_eq!(bench.queue.offsets().0, first);
+    }
 }

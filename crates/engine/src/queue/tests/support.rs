@@ -13,6 +13,7 @@ use crate::record::{BODY_BY_REFERENCE, Body, NewRecord};
 use crate::settings::{DeadLetterTarget, QueueExtensions, QueueSettings};
 use crate::time::Timestamp;
 use bytes::Bytes;
+use leveret_model::behaviour::{Behaviour, Behaviours};
 use std::ops::Range;
 
 pub(super) const ALL: Budget = Budget { records: u32::MAX, bytes: u32::MAX };
@@ -230,4 +231,10 @@ impl Bench {
 pub(super) fn signed_numbers(delivery: &Delivery) -> Vec<i64> {
     let sign = if delivery.redelivered { -1 } else { 1 };
     numbers(delivery).into_iter().map(|number| sign * number as i64).collect()
+}
+
+/// Returns the behaviours of a queue with sequence numbers, schedules and locks.
+pub(super) fn numbered() -> Behaviours {
+    let numbered = Behaviours::from(Behaviour::NumbersMessages);
+    numbered.with(Behaviour::SchedulesMessages).with(Behaviour::LocksDeliveries)
 }

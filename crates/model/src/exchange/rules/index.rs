@@ -1,15 +1,13 @@
 //! The rules of one topic, and their evaluation for a message.
 
-use super::fields::Fields;
 use super::{
-    Compiled, RULES_PER_TOPIC_MAX, Rule, RuleCopy, RuleInput, SQL_RULES_PER_TOPIC_MAX,
+    Compiled, RULES_PER_TOPIC_MAX, Rule, RuleCopy, RuleMessage, SQL_RULES_PER_TOPIC_MAX,
     SUBSCRIPTIONS_PER_TOPIC_MAX, Test,
 };
 use crate::exchange::targets::{Target, TargetSet};
-use crate::record::sections::SectionKind;
 use crate::slab::Slab;
+use crate::time::Timestamp;
 use foldhash::HashMap;
-use leveret_amqp10::{Outbound, SECTION_VERSION, Stored};
 use leveret_codec::Table;
 use leveret_expression::{Action, Context, Fault};
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,17 +115,12 @@ impl RuleIndex {
     /// the message unchanged. A destination may then occur more than once.
     pub(crate) fn evaluate(
         &self,
-        input: &RuleInput<'_>,
+        message: &dyn RuleMessage,
+        now: Timestamp,
         mut random: impl FnMut() -> u64,
         targets: &mut Vec<Target>,
     ) -> Matched {
-        let section = input.sections.get(SectionKind::AMQP_10);
-        let section = section.filter(|it| it.version == SECTION_VERSION).map(|it| it.content);
-        let (properties, body) = (input.properties, input.body);
-        let mut outbound = Outbound::default();
-        let head = outbound.head(&Stored { properties, body, section, ..Stored::default() });
-        let message = Fields { head, input: *input };
-        let now_ms = input.now.0.cast_signed();
+        let now_ms = now.0.cast_signed();
         let mut context =
             || Context { now_ms, random: u128::from(random()) << 64 | u128::from(random()) };
 
@@ -135,12 +128,12 @@ impl RuleIndex {
         for (_, entry) in self.evaluated.iter() {
             let is_match = match &entry.rule.test {
                 Test::Constant(truth) => Ok(*truth),
-                Test::Condition(condition) => condition.evaluate(&message, context()),
+                Test::Condition(condition) => condition.evaluate(message, context()),
             };
             match (is_match, &entry.rule.action) {
                 (Ok(false), _) => {}
                 (Ok(true), None) => targets.push(entry.target),
-                (Ok(true), Some(action)) => match act(action, &message, context()) {
+                (Ok(true), Some(action)) => match act(action, message, context()) {
                     Ok(copy) => matched.copies.push((entry.target, copy)),
                     Err(fault) => _ = matched.faults.insert(entry.target, entry.explain(fault)),
                 },
@@ -174,6 +167,6 @@ impl Entry {
     }
 }
 
-fn act(action: &Action, message: &Fields<'_>, context: Context) -> Result<RuleCopy, Fault> {
-    RuleCopy::of_changes(message, &action.evaluate(message, context)?)
+fn act(action: &Action, message: &dyn RuleMessage, context: Context) -> Result<RuleCopy, Fault> {
+    message.copy_with(&action.evaluate(message, context)?)
 }

@@ -66,7 +66,7 @@ impl Exchange {
     pub(crate) fn new(exchange_type: ExchangeType, declare: &ExchangeDeclare) -> Self {
         let mut declare = declare.clone();
         declare.convert_to_legacy();
-        if exchange_type == ExchangeType::ServiceBusTopic {
+        if exchange_type == ExchangeType::Rules {
             declare.arguments.insert(MARKER, rules::TYPE);
         }
         Self {
@@ -90,7 +90,7 @@ impl Exchange {
             ExchangeKind::Fanout | ExchangeKind::Deduplication
                 if marker(&self.arguments) == Some(rules::TYPE) =>
             {
-                ExchangeType::ServiceBusTopic
+                ExchangeType::Rules
             }
             kind => ExchangeType::Basic(kind),
         }

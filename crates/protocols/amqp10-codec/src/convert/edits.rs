@@ -68,9 +68,8 @@ impl<'a> Edits<'a> {
         out: &mut Vec<u8>,
         encoded: &EncodedHead<'_>,
         extra: &[(&'a str, Value<'_>)],
-        address: &mut String,
+        texts: &Texts<'_>,
     ) {
-        let texts = Texts::new(self.now, address);
         match self.edit_properties(&texts.properties(self.now)) {
             Some(edited) => edited.put_section(out),
             None => out.extend_from_slice(encoded.properties),

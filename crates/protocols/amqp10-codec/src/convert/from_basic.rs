@@ -11,13 +11,14 @@ use super::values::{
 };
 use super::{
     Basic, CC_ANNOTATION, CC_HEADER, DEATHS_ANNOTATION, DEATHS_HEADER, QUEUE_PREFIX,
-    TYPE_ANNOTATION, deaths, is_annotation, is_routing_header,
+    TYPE_ANNOTATION, deaths, is_annotation, is_routing_header, mqtt,
 };
 use crate::message::{APPLICATION_PROPERTIES, put_entries};
 use crate::{Properties, Value, Writer};
 
 /// All but the unreserved characters of a URI.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(super) const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Reads encoded properties in one pass. Those from a malformed one on are absent.
 #[inline]
@@ -114,9 +115,10 @@ pub(super) fn put_bare_head(
     basic: &Basic<'_>,
     extra: &[(&str, Value<'_>)],
     address: &mut String,
+    is_from_mqtt: bool,
 ) {
-    if has_properties(basic) {
-        Texts::new(basic, address).properties(basic).put_section(out);
+    if has_properties(basic) || is_from_mqtt && basic.headers.is_some() {
+        Texts::new(basic, address, is_from_mqtt).properties(basic).put_section(out);
     }
     if basic.headers.is_some() || !extra.is_empty() {
         put_entries(out, APPLICATION_PROPERTIES, |map| {
@@ -172,6 +174,8 @@ pub(super) fn write_application_properties<'a>(
 /// The properties that must be text in AMQP 1.0.
 pub(super) struct Texts<'a> {
     reply_to: Option<&'a str>,
+    /// The correlation id of a message from MQTT, which is always binary.
+    correlation_data: Option<&'a [u8]>,
     content_type: Option<Cow<'a, str>>,
     content_encoding: Option<Cow<'a, str>>,
     group_id: Option<Cow<'a, str>>,
@@ -179,15 +183,18 @@ pub(super) struct Texts<'a> {
 
 impl<'a> Texts<'a> {
     /// `address` is the buffer for `reply-to`.
-    pub(super) fn new(basic: &Basic<'a>, address: &'a mut String) -> Self {
-        let reply_to = basic.reply_to.map(|queue| {
+    pub(super) fn new(basic: &Basic<'a>, address: &'a mut String, is_from_mqtt: bool) -> Self {
+        let has_reply_to = if let Some(queue) = basic.reply_to {
             address.clear();
             address.push_str(QUEUE_PREFIX);
             address.extend(percent_encode(queue, ESCAPED));
-            address.as_str()
-        });
+            true
+        } else {
+            is_from_mqtt && mqtt::put_reply_address(basic, address)
+        };
         Self {
-            reply_to,
+            reply_to: has_reply_to.then_some(address.as_str()),
+            correlation_data: if is_from_mqtt { mqtt::correlation_data(basic) } else { None },
             content_type: basic.content_type.map(symbol),
             content_encoding: basic.content_encoding.map(symbol),
             group_id: basic.app_id.map(text),
@@ -196,11 +203,12 @@ impl<'a> Texts<'a> {
 
     pub(super) fn properties<'p>(&'p self, basic: &Basic<'p>) -> Properties<'p> {
         let id = |id: &'p [u8]| parse_urn(id).map_or_else(|| string_or_binary(id), Value::Uuid);
+        let correlation_id = self.correlation_data.map(Value::Binary);
         Properties {
             message_id: basic.message_id.map(id).into(),
             user_id: basic.user_id,
             reply_to: self.reply_to,
-            correlation_id: basic.correlation_id.map(id).into(),
+            correlation_id: correlation_id.or_else(|| basic.correlation_id.map(id)).into(),
             content_type: self.content_type.as_deref(),
             content_encoding: self.content_encoding.as_deref(),
             creation_time: basic.timestamp.map(milliseconds),

@@ -258,7 +258,7 @@ fn is_head_restored(
         return false;
     }
     trial.clear();
-    from_basic::put_bare_head(trial, basic, &[], address);
+    from_basic::put_bare_head(trial, basic, &[], address, false);
     if trial.strip_prefix(encoded.properties) != Some(encoded.application_properties) {
         return false;
     }

@@ -1,17 +1,18 @@
 //! Converts the parts of a record to an AMQP 1.0 message. It cannot fail. Hot path.
 
 use super::edits::{Edits, write_sent};
+use super::from_basic::Texts;
 use super::keys::Keys;
 use super::section::Section;
 use super::to_basic::ToBasic;
 use super::values::{string_or_binary, ttl};
-use super::{Basic, ENCODED_TYPE, MESSAGE_ID_HEADER, PERSISTENT, from_basic, release};
+use super::{
+    Basic, ENCODED_TYPE, EXCHANGE_ANNOTATION, MESSAGE_ID_HEADER, PERSISTENT,
+    ROUTING_KEY_ANNOTATION, from_basic, mqtt, release,
+};
 use crate::message::{ANNOTATIONS, DELIVERY_ANNOTATIONS, EncodedHead, decode_tail, put_entries};
 use crate::types::code;
 use crate::{Head, Header, Value, Writer, put_data_head};
-
-const EXCHANGE_ANNOTATION: &str = "x-exchange";
-const ROUTING_KEY_ANNOTATION: &str = "x-routing-key";
 
 /// The parts of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub struct Stored<'a> {
     pub exchange: &'a [u8],
     /// The routing key that it was published with.
     pub routing_key: &'a [u8],
+    /// Whether an MQTT client published it, so that some headers stand for [its fields](mqtt).
+    pub is_from_mqtt: bool,
 }
 
 /// The facts of one delivery.
@@ -150,6 +153,13 @@ impl Outbound {
                 basic.type_ = None;
                 Shape::Encoded
             }
+            _ if stored.is_from_mqtt
+                && basic.content_type == Some(mqtt::ENCODED_CONTENT_TYPE)
+                && decode_tail(stored.body).is_ok() =>
+            {
+                basic.content_type = None;
+                Shape::Encoded
+            }
             _ => Shape::Data,
         };
 
@@ -185,13 +195,14 @@ impl Outbound {
             put_annotations(out, stored, additions, false, |map, seen| {
                 edits.write_annotations(map, seen);
             });
-            edits.put_bare_head(out, &encoded, extra, &mut self.address);
+            let texts = Texts::new(&now, &mut self.address, stored.is_from_mqtt);
+            edits.put_bare_head(out, &encoded, extra, &texts);
         } else {
             let has_none = basic.headers.is_none() && basic.type_.is_none();
             put_annotations(out, stored, additions, has_none, |map, seen| {
                 from_basic::write_annotations(map, seen, &basic, |_| true);
             });
-            from_basic::put_bare_head(out, &basic, extra, &mut self.address);
+            from_basic::put_bare_head(out, &basic, extra, &mut self.address, stored.is_from_mqtt);
         }
         shape
     }

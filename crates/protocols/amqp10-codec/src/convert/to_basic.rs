@@ -11,8 +11,8 @@ use super::keys::Keys;
 use super::values::{FIELD_LEVELS, Slot, digits, put_value, seconds, urn};
 use super::{
     Basic, CC_ANNOTATION, CC_HEADER, CORRELATION_ID_HEADER, DEATHS_ANNOTATION, DEATHS_HEADER,
-    MESSAGE_ID_HEADER, QUEUE_PREFIX, TYPE_ANNOTATION, deaths, is_annotation, is_routing_header,
-    release,
+    EXCHANGE_ANNOTATION, MESSAGE_ID_HEADER, QUEUE_PREFIX, ROUTING_KEY_ANNOTATION, TYPE_ANNOTATION,
+    deaths, is_annotation, is_routing_header, release,
 };
 use crate::{Head, Value};
 
@@ -59,7 +59,8 @@ pub(super) fn header_of<'a>(annotation: &'a str, value: Value<'_>) -> Option<&'a
     match annotation {
         CC_ANNOTATION => Some(CC_HEADER),
         DEATHS_ANNOTATION if deaths::are_deaths(value) => Some(DEATHS_HEADER),
-        TYPE_ANNOTATION => None,
+        // A delivery has its own route; one that the publisher names is stale or forged.
+        TYPE_ANNOTATION | EXCHANGE_ANNOTATION | ROUTING_KEY_ANNOTATION => None,
         _ => Some(annotation).filter(|it| is_annotation(it.as_bytes()) && is_short(it.as_bytes())),
     }
 }

@@ -8,9 +8,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use leveret_amqp10::{Delivery, Payload, SECTION_KIND, SECTION_VERSION, Stored};
+use leveret_amqp10::{Delivery, Payload, Stored};
+use leveret_amqp10_records::stored_form;
 use leveret_frontend::Output;
-use leveret_model::record::sections::SectionKind;
 use leveret_model::{BODY_BY_REFERENCE, Body, Record};
 
 use super::Identity;
@@ -75,13 +75,10 @@ struct Progress {
 /// Returns the parts of a record, with the properties that its consumer sees.
 #[inline]
 pub(crate) fn stored<'a>(record: &Record<'a>, properties: &'a [u8]) -> Stored<'a> {
-    let section = record.sections().get(SectionKind(SECTION_KIND));
     Stored {
-        properties,
-        body: record.body().bytes(),
-        section: section.filter(|it| it.version == SECTION_VERSION).map(|it| it.content),
         exchange: record.exchange(),
         routing_key: record.routing_key(),
+        ..stored_form(properties, record.body().bytes(), record.sections())
     }
 }
 

@@ -119,7 +119,7 @@ fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
     let policies = vhosts.iter().flat_map(|vhost| vhost.policies());
     let queues = vhosts.iter().flat_map(|vhost| vhost.queues());
     let queues = queues.filter(|queue| {
-        queue.exclusive_owner.is_none() && !queue.is_backing_queue() && !queue.is_mqtt_store()
+        queue.exclusive_owner.is_none() && !queue.is_backing_queue() && !queue.is_state_stream()
     });
     let exchanges = vhosts.iter().flat_map(|vhost| vhost.exchanges());
     // rabbitmq: as 3.10. 4.3 omits internal exchanges, and then rejects its own export because of

@@ -24,7 +24,8 @@ use std::sync::Arc;
 pub(super) mod amqp10;
 pub(super) mod compressed;
 
-pub(super) use leveret_model::json::{decode_payload, properties, saved};
+pub(super) use leveret_amqp10_records::saved;
+pub(super) use leveret_model::json::{decode_payload, properties};
 
 /// The AMQP reply code (INTERNAL_ERROR) that the backend reports on a timeout.
 const TIMED_OUT: u16 = 541;

@@ -50,7 +50,7 @@ async fn find_pausable(
 ) -> Result<Arc<QueueMeta>, ApiError> {
     let queue = queues::find(app, caller, vhost, name)?;
     caller.authorize(|| queues::check(app, caller, vhost, name, Permission::Configure)).await?;
-    if queue.is_mqtt_store() {
+    if queue.is_state_stream() {
         return Err(ApiError::bad_request("a pause of this stream would lock out MQTT clients"));
     }
     queues::check_not_exclusive(&queue)?;

@@ -69,7 +69,8 @@ pub(super) fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
     }
     if let Some(queue_stats) = queue_stats {
         insert_stats(&mut value, &queue_stats);
-        value.messages_deferred = queue.is_service_bus().then(|| app.registry.n_deferred(queue.id));
+        value.messages_deferred =
+            queue.numbers_messages().then(|| app.registry.n_deferred(queue.id));
         insert_residence(app, &mut value, queue, &queue_stats);
         let subject = &Subject::Queue(queue.id);
         value.idle_since = Some(stats::idle_since(app, subject));

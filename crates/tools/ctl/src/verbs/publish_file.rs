@@ -8,11 +8,11 @@ use crate::text_lines::TextLines;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_amqp10_records::saved::SavedMessage;
 use leveret_api::{
     ImportRequest, Imported, ImportedMessage, PublishRequest, Published, read, to_json,
 };
 use leveret_model::json::properties;
-use leveret_model::json::saved::SavedMessage;
 use serde_json::{Map, Value};
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};

@@ -13,6 +13,7 @@ struct Layer {
 }
 
 const AMQP10: &str = "leveret-amqp10";
+const AMQP10_RECORDS: &str = "leveret-amqp10-records";
 const API: &str = "leveret-api";
 const AUTH: &str = "leveret-auth";
 const CLIENT: &str = "leveret-client";
@@ -48,8 +49,13 @@ const LAYERS: &[Layer] = &[
     Layer { package: API, may_use: &[], reason: "the broker and its tools share only the JSON" },
     Layer {
         package: MODEL,
-        may_use: &[CODEC, AMQP10, EXPRESSION],
-        reason: "most crates use the model, so it must not depend on the queue",
+        may_use: &[CODEC, EXPRESSION],
+        reason: "most crates use the model, so it depends on neither the queue nor a protocol",
+    },
+    Layer {
+        package: AMQP10_RECORDS,
+        may_use: &[MODEL, CODEC, AMQP10, EXPRESSION],
+        reason: "a conversion sees one message, and no connection or queue",
     },
     Layer {
         package: ENGINE,
@@ -73,7 +79,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: LINKS,
-        may_use: &[CLIENT, TLS, FRONTEND, MODEL, AMQP10, CODEC],
+        may_use: &[CLIENT, TLS, FRONTEND, MODEL, AMQP10, AMQP10_RECORDS, CODEC],
         reason: "a link is a client of both brokers, with no other access to the node",
     },
     Layer {
@@ -83,12 +89,12 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CTL,
-        may_use: &[API, CLIENT, CONFIG, MODEL, CODEC, TEXT],
+        may_use: &[API, CLIENT, CONFIG, MODEL, AMQP10_RECORDS, CODEC, TEXT],
         reason: "the tools reach a broker through its HTTP API and AMQP",
     },
     Layer {
         package: PROTOCOL,
-        may_use: &[FRONTEND, MODEL, AMQP10, CODEC, EXPRESSION, SERVICE_BUS],
+        may_use: &[FRONTEND, MODEL, AMQP10, AMQP10_RECORDS, CODEC, EXPRESSION, SERVICE_BUS],
         reason: "connections and channels see queues only through the frontend",
     },
     Layer {
@@ -103,7 +109,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: MANAGEMENT,
-        may_use: &[API, MODEL, AMQP10, SERVICE_BUS, TEXT],
+        may_use: &[API, MODEL, AMQP10, AMQP10_RECORDS, SERVICE_BUS, TEXT],
         reason: "the HTTP API reads and commands through the model's traits",
     },
     Layer {
@@ -127,6 +133,7 @@ const LAYERS: &[Layer] = &[
         may_use: &[
             API,
             AMQP10,
+            AMQP10_RECORDS,
             CODEC,
             STORE,
             ENGINE,
@@ -187,7 +194,8 @@ const LAYERS: &[Layer] = &[
 
 /// Further dependencies that a package may have only for its tests, so that a change in them does
 /// not rebuild it in the product. The tests of every package may also use [`FEATURES`].
-const FOR_TESTS: &[(&str, &str)] = &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE)];
+const FOR_TESTS: &[(&str, &str)] =
+    &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE), (NODE, AMQP10_RECORDS)];
 
 /// Checks the workspace dependencies of one member's manifest.
 pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {

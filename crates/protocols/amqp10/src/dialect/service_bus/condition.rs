@@ -59,7 +59,7 @@ impl From<LookupError> for Box<Fault> {
             LookupError::Session(error) => return error.into(),
             LookupError::QueueDeleted => NOT_FOUND,
             LookupError::Unavailable | LookupError::TooManyOpen => SERVER_BUSY,
-            LookupError::NotServiceBus
+            LookupError::NotNumbered
             | LookupError::SeveralPriorities
             | LookupError::NoDeadLetterExchange => NOT_ALLOWED,
             LookupError::NotFound(_) | LookupError::Locked(_) => MESSAGE_NOT_FOUND,

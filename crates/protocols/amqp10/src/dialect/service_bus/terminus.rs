@@ -74,8 +74,8 @@ fn place_of(entity: &Entity, address: &Address<'_>) -> Place {
     let is_part = address.subscription.is_some() || address.sub_queue != SubQueue::Main;
     let (name, kind, can_schedule) = match entity {
         Entity::Queue(queue) if is_part => (&queue.name, PlaceKind::SubQueue, false),
-        Entity::Queue(queue) => (&queue.name, PlaceKind::Queue, queue.is_service_bus()),
-        Entity::Topic(topic) => (&topic.name, PlaceKind::Topic, topic.is_service_bus_topic()),
+        Entity::Queue(queue) => (&queue.name, PlaceKind::Queue, queue.numbers_messages()),
+        Entity::Topic(topic) => (&topic.name, PlaceKind::Topic, topic.has_rules()),
         Entity::EmptyQueue(queue) => (&queue.name, PlaceKind::Empty, false),
     };
     Place { name: Arc::clone(name), kind, can_schedule }

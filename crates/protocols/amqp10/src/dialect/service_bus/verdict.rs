@@ -99,8 +99,8 @@ pub(crate) fn apply<B: Broker>(
             let text = format!("'{}' has no dead-letter queue for the message.", queue.name);
             return Err(Fault::link(NOT_ALLOWED, text));
         }
-        if verdict.delay_ms.is_some() && !queue.is_service_bus() {
-            return Err(LookupError::NotServiceBus.into());
+        if verdict.delay_ms.is_some() && !queue.numbers_messages() {
+            return Err(LookupError::NotNumbered.into());
         }
     }
     let Verdict { how, delay_ms, headers, reason } = verdict;

@@ -1,10 +1,11 @@
 //! The sending link of an AMQP 1.0 destination: turns records into messages. Hot path.
 
 use bytes::BytesMut;
-use leveret_amqp10::{Additions, Outbound, SECTION_KIND, SECTION_VERSION, Stored};
+use leveret_amqp10::{Additions, Outbound};
+use leveret_amqp10_records::stored_form;
 use leveret_client::amqp10::Session;
 use leveret_frontend::internal::PackedMessage;
-use leveret_model::record::sections::{SectionKind, Sections};
+use leveret_model::record::sections::Sections;
 
 use super::{Edits, Forwarder, LINK, Node};
 use crate::amqp::cc;
@@ -73,15 +74,9 @@ impl Sender {
     fn convert(&mut self, message: &PackedMessage) -> Layout {
         self.n_begun += 1;
         let hidden = if self.hides_cc { cc::hide(message.properties()) } else { None };
-        let section = Sections::parse(message.sections()).ok().and_then(|sections| {
-            sections.get(SectionKind(SECTION_KIND)).filter(|it| it.version == SECTION_VERSION)
-        });
-        let stored = Stored {
-            properties: hidden.as_deref().unwrap_or_else(|| message.properties()),
-            body: message.body(),
-            section: section.map(|section| section.content),
-            ..Stored::default()
-        };
+        let properties = hidden.as_deref().unwrap_or_else(|| message.properties());
+        let sections = Sections::parse(message.sections()).unwrap_or(Sections::NONE);
+        let stored = stored_form(properties, message.body(), sections);
         let forwarded = self.forwarder.iter().flat_map(Forwarder::annotations);
         let annotations: Vec<_> = forwarded.chain(self.edits.annotations()).collect();
         let application_properties: Vec<_> = self.edits.application_properties().collect();

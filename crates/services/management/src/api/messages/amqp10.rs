@@ -1,8 +1,10 @@
 //! Reads the AMQP 1.0 form of a stored message, for the workbench's views and searches.
 
-use leveret_amqp10::{Additions, Body, BodyKind, Head, Map, Message, Outbound, Stored, Value};
+use leveret_amqp10::{
+    Additions, Body, BodyKind, ENCODED_TYPE, Head, Map, Message, Outbound, Stored, Value,
+};
+use leveret_amqp10_records::stored_form;
 use leveret_api::{Amqp10Body, Amqp10Message, Amqp10Value};
-use leveret_model::json::saved::stored_form;
 use leveret_model::record::sections::Sections;
 use leveret_model::view::Properties;
 use std::collections::BTreeMap;
@@ -10,9 +12,6 @@ use std::fmt::{self, Write};
 
 /// The most bytes of text that one body is decoded to.
 const TEXT_BYTES_MAX: usize = 8 * 1024 * 1024;
-
-/// The `type` property of a message whose body is encoded sections.
-const ENCODED_TYPE: &[u8] = b"amqp-1.0";
 
 /// The fields of the properties section that AMQP 0-9-1 does not have.
 pub(in crate::api) const OWN_FIELDS: [&str; 6] =
@@ -202,7 +201,7 @@ mod tests {
             });
             assert_eq!(leveret_api::to_json(&form.to_api(usize::MAX)), expected);
             assert_eq!([form.field("subject"), form.field("to")], [Some("a \"b\"".into()), None]);
-            assert!(leveret_model::json::saved::is_decodable(&form.0));
+            assert!(leveret_amqp10_records::saved::is_decodable(&form.0));
         });
     }
 

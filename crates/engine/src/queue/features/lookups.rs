@@ -1,4 +1,4 @@
-//! The settings and the volatile state of a Service Bus queue, and its scheduled messages.
+//! The volatile state of a queue that numbers its messages, and its scheduled messages.
 //!
 //! A scheduled message is parked until it is due, and a deferred one until [`DEFERRED`]. Both are
 //! therefore as durable as any delayed retry. The state here belongs to one leader's term: the
@@ -16,20 +16,19 @@ use crate::queue::storage::ops::{OpIndex, QueueOp};
 use crate::queue::storage::paging;
 use crate::settings::EffectiveSettings;
 use crate::time::Timestamp;
+use leveret_model::behaviour::Behaviour;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The only level to which a Service Bus queue appends.
+/// The only level to which a numbered queue appends.
 pub(in crate::queue) const LEVEL: u8 = 0;
 
-/// It is empty in a queue with neither `x-service-bus` nor `x-dead-letter-expired`.
+/// It is empty without [`Behaviour::NumbersMessages`].
 #[derive(Debug, Default)]
-pub(in crate::queue) struct ServiceBus(Option<Box<Inner>>);
+pub(in crate::queue) struct Lookups(Option<Box<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    is_enabled: bool,
-    drops_expired: bool,
     lock_ms: u64,
     term: Term,
 }
@@ -55,7 +54,7 @@ pub(in crate::queue) struct Lock {
     pub(in crate::queue) until: Timestamp,
 }
 
-impl ServiceBus {
+impl Lookups {
     pub(in crate::queue) fn new(settings: &EffectiveSettings) -> Self {
         let mut new = Self::default();
         new.configure(settings);
@@ -63,24 +62,12 @@ impl ServiceBus {
     }
 
     pub(in crate::queue) fn configure(&mut self, settings: &EffectiveSettings) {
-        if !settings.is_service_bus && !settings.drops_expired {
+        if !settings.behaviours.has(Behaviour::NumbersMessages) {
             self.0 = None;
             return;
         }
         let inner = self.0.get_or_insert_default();
-        (inner.is_enabled, inner.drops_expired) = (settings.is_service_bus, settings.drops_expired);
         inner.lock_ms = settings.visibility_timeout_ms.unwrap_or(LOCK_DEFAULT_MS);
-    }
-
-    /// Whether the queue has `x-service-bus`.
-    #[inline]
-    pub(in crate::queue) fn is_enabled(&self) -> bool {
-        self.0.as_ref().is_some_and(|inner| inner.is_enabled)
-    }
-
-    /// Whether expired messages are dropped although the queue has a dead-letter exchange.
-    pub(in crate::queue) fn drops_expired(&self) -> bool {
-        self.0.as_ref().is_some_and(|inner| inner.drops_expired)
     }
 
     /// Returns the end of a lock that starts now.
@@ -94,7 +81,7 @@ impl ServiceBus {
     }
 
     pub(in crate::queue) fn term(&mut self) -> &mut Term {
-        let Some(inner) = &mut self.0 else { unreachable!("only a Service Bus queue has terms") };
+        let Some(inner) = &mut self.0 else { unreachable!("only a numbered queue has terms") };
         &mut inner.term
     }
 
@@ -105,8 +92,9 @@ impl ServiceBus {
     /// Whether a delivery or the answer to a lookup waits for an op to be durable.
     #[inline]
     pub(in crate::queue) fn awaits_durability(&self, log: &OpLog) -> bool {
-        let inner = self.0.as_ref().filter(|inner| inner.is_enabled);
-        inner.is_some_and(|inner| log.n_hidden() > 0 || !log.is_durable(inner.term.awaited))
+        self.0
+            .as_ref()
+            .is_some_and(|inner| log.n_hidden() > 0 || !log.is_durable(inner.term.awaited))
     }
 
     /// Forgets the locks and ids of messages that are no longer parked, once they outnumber the

@@ -1,17 +1,40 @@
-//! Lets a rule read the fields of a message.
+//! Lets the rules of a topic read and change a message as AMQP 1.0 sees it.
 
-use super::RuleInput;
-use leveret_amqp10::{Head, Value};
-use leveret_expression::{Field, Message, Value as Operand};
+mod copy;
+#[cfg(test)]
+mod tests;
 
-pub(super) const PARTITION_KEY: &str = "x-opt-partition-key";
+use crate::stored_form;
+use leveret_amqp10::{Head, Outbound, Value};
+use leveret_expression::{Change, Fault, Field, Message, Value as Operand};
+use leveret_model::exchange::rules::{RuleCopy, RuleInput, RuleMessage, RuleReader};
+
+const PARTITION_KEY: &str = "x-opt-partition-key";
 const SCHEDULED_TIME: &str = "x-opt-scheduled-enqueue-time";
 const DEAD_LETTER_SOURCE: &str = "x-last-death-queue";
 
+/// Shows rules the AMQP 1.0 form of each message.
+#[derive(Debug)]
+pub struct Amqp10Reader;
+
+impl RuleReader for Amqp10Reader {
+    fn read(&self, input: &RuleInput<'_>, evaluate: &mut dyn FnMut(&dyn RuleMessage)) {
+        let mut outbound = Outbound::default();
+        let head = outbound.head(&stored_form(input.properties, input.body, input.sections));
+        evaluate(&Fields { head, input: *input });
+    }
+}
+
 /// A message in both of its forms.
-pub(super) struct Fields<'a> {
-    pub(super) head: Head<'a>,
-    pub(super) input: RuleInput<'a>,
+struct Fields<'a> {
+    head: Head<'a>,
+    input: RuleInput<'a>,
+}
+
+impl RuleMessage for Fields<'_> {
+    fn copy_with(&self, changes: &[Change<'_>]) -> Result<RuleCopy, Fault> {
+        copy::of_changes(self, changes)
+    }
 }
 
 impl Message for Fields<'_> {

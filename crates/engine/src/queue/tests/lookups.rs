@@ -22,6 +22,7 @@ use crate::record::{Body, NewRecord};
 use crate::settings::{DeadLetterStrategy, EffectiveSettings, QueueSettings};
 use crate::time::Timestamp;
 use leveret_codec::{Properties, TableWriter};
+use leveret_model::behaviour::Behaviour;
 
 const LOCK_MS: u64 = 5000;
 
@@ -54,8 +55,11 @@ impl Fixture {
         };
         set(&mut stored);
         let visibility_timeout_ms = Some(LOCK_MS);
-        let settings =
-            EffectiveSettings { is_service_bus: true, visibility_timeout_ms, ..stored.into() };
+        let settings = EffectiveSettings {
+            behaviours: super::support::numbered(),
+            visibility_timeout_ms,
+            ..stored.into()
+        };
         let (now, mut fx) = (Timestamp(1000), Effects::default());
         let mut queue = create(&settings, now);
         queue.set_log(log_from(OpIndex(1)), now, &mut fx);
@@ -228,7 +232,8 @@ fn expired_lock_does_not_rest_its_consumer() {
 #[test]
 fn expired_messages_can_be_dropped_while_rejected_ones_are_dead_lettered() {
     let mut it = Fixture::new(|settings| settings.message_ttl = Some(10));
-    let settings = EffectiveSettings { drops_expired: true, ..it.settings.clone() };
+    let behaviours = it.settings.behaviours.with(Behaviour::DropsExpired);
+    let settings = EffectiveSettings { behaviours, ..it.settings.clone() };
     it.bench.queue.configure(settings, it.bench.now, &mut it.bench.fx);
     it.publish(0..2);
     it.bench.get();
@@ -297,7 +302,7 @@ fn ordinary_queue_allows_only_a_peek_of_one_priority() {
     let cancel = Lookup::Cancel(vec![1]);
     bench.publish_drafts(&[Draft { priority: 3, ..Draft::default() }]);
     assert_eq!(error(&mut bench, &peek), None);
-    assert_eq!(error(&mut bench, &cancel), Some(LookupError::NotServiceBus));
+    assert_eq!(error(&mut bench, &cancel), Some(LookupError::NotNumbered));
     bench.publish(1..2);
     assert_eq!(error(&mut bench, &peek), Some(LookupError::SeveralPriorities));
 }

@@ -1,13 +1,14 @@
 //! Reads a line of a message export as the publish route would, so that a tool can check a whole
 //! file before it publishes any of it.
 
-use super::{JsonError, decode_payload, optional_text, properties};
-use crate::limits::TTL_MS_MAX;
-use crate::record::sections::{SectionKind, Sections, SectionsBuf};
+use crate::stored_form;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_amqp10::{Additions, Message, Outbound, SECTION_KIND, SECTION_VERSION, Stored};
+use leveret_amqp10::{Additions, Message, Outbound, Stored};
 use leveret_codec::Properties;
+use leveret_model::json::{JsonError, decode_payload, optional_text, properties};
+use leveret_model::limits::TTL_MS_MAX;
+use leveret_model::record::sections::{SectionKind, Sections, SectionsBuf};
 use serde_json::{Map, Value, json};
 
 /// A valid message from a file.
@@ -113,18 +114,9 @@ pub fn read_sections(
     let bytes = STANDARD.decode(base64.unwrap_or_default()).map_err(|_| invalid())?;
     let sections = Sections::parse(&bytes).map_err(|_| invalid())?;
     let is_valid = sections == sections.carried()
-        && sections.get(SectionKind::MQTT_STORE).is_none()
+        && sections.get(SectionKind::COMPACTION).is_none()
         && is_decodable(&stored_form(properties, body, sections));
     if is_valid { Ok(sections.into()) } else { Err(invalid()) }
-}
-
-/// Returns a message's parts as the AMQP 1.0 conversion takes them.
-#[must_use]
-pub fn stored_form<'a>(properties: &'a [u8], body: &'a [u8], sections: Sections<'a>) -> Stored<'a> {
-    let section = sections.get(SectionKind(SECTION_KIND));
-    let section = section.filter(|section| section.version == SECTION_VERSION);
-    let section = section.map(|section| section.content);
-    Stored { properties, body, section, ..Stored::default() }
 }
 
 /// Returns whether AMQP 1.0 consumers could decode a message. Deliveries trust a section's checksum

@@ -1,0 +1,108 @@
+//! Translates the released names and arguments that belong to a client protocol into behaviours.
+//! The rest of the model, the queue and the publisher ask only for a [`Behaviour`].
+
+use crate::arguments::table::{DEAD_LETTER_EXPIRED, SERVICE_BUS};
+use crate::names::{MQTT_QUEUE_PREFIX, MQTT_STORE};
+use crate::settings::QueueKind;
+use leveret_codec::{Table, Value};
+
+/// Something that a queue does only on request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Behaviour {
+    /// Clients name messages by sequence numbers, to peek at, defer and lock them. The queue has no
+    /// priorities, and delivers only durable messages, so that a crash never reuses a number.
+    NumbersMessages,
+    /// A record gets its arrival time, and one with a schedule waits for its due time, at which its
+    /// TTL starts. Requires [`Self::NumbersMessages`].
+    SchedulesMessages,
+    /// A visibility timeout is a lock, whose expiry is routine and does not rest the consumer.
+    LocksDeliveries,
+    /// Expired messages are dropped although the queue has a dead-letter exchange.
+    DropsExpired,
+    /// Every message that becomes ready is passed on to another queue or a topic.
+    Forwards,
+    /// A record of this stream may declare all records before an offset obsolete.
+    Compacts,
+}
+
+/// A set of behaviours.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Behaviours(u8);
+
+impl Behaviours {
+    /// Returns the behaviours that a queue's declaration asks for.
+    pub(crate) fn of_queue(name: &str, kind: QueueKind, arguments: &Table) -> Self {
+        let mut all = Self::default();
+        if kind == QueueKind::Stream {
+            return if is_state_stream(name) { all.with(Behaviour::Compacts) } else { all };
+        }
+        if kind == QueueKind::Quorum && asks_for_numbers(arguments) {
+            all = all.with(Behaviour::NumbersMessages);
+            all = all.with(Behaviour::SchedulesMessages).with(Behaviour::LocksDeliveries);
+        }
+        if arguments.get(DEAD_LETTER_EXPIRED.name()) == Some(&Value::Bool(false)) {
+            all = all.with(Behaviour::DropsExpired);
+        }
+        all
+    }
+
+    /// Returns this set and `behaviour`.
+    #[must_use]
+    pub const fn with(self, behaviour: Behaviour) -> Self {
+        Self(self.0 | 1 << behaviour as u8)
+    }
+
+    /// Returns whether the set contains `behaviour`.
+    #[inline]
+    #[must_use]
+    pub const fn has(self, behaviour: Behaviour) -> bool {
+        self.0 & 1 << behaviour as u8 != 0
+    }
+}
+
+impl From<Behaviour> for Behaviours {
+    fn from(behaviour: Behaviour) -> Self {
+        Self::default().with(behaviour)
+    }
+}
+
+/// The internal stream in which the broker keeps a vhost's sessions, wills and retained messages.
+/// Policies do not apply to it, and only the broker publishes to it.
+pub(crate) const STATE_STREAM: &str = MQTT_STORE;
+
+pub(crate) fn is_state_stream(queue: &str) -> bool {
+    queue == STATE_STREAM
+}
+
+/// Returns whether a queue's consumer compares each message's topic with its own filters.
+pub(crate) fn matches_topic_levels(queue: &str) -> bool {
+    queue.starts_with(MQTT_QUEUE_PREFIX)
+}
+
+/// Returns whether a queue's arguments ask for [`Behaviour::NumbersMessages`].
+pub(crate) fn asks_for_numbers(arguments: &Table) -> bool {
+    arguments.get(SERVICE_BUS.name()) == Some(&Value::Bool(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Behaviour::*;
+    use super::*;
+
+    #[test]
+    fn names_and_arguments_become_behaviours() {
+        let flag = |name: &str, value| Table(vec![(name.into(), Value::Bool(value))]);
+        let numbered = [NumbersMessages, SchedulesMessages, LocksDeliveries];
+        for (name, kind, arguments, wanted) in [
+            ("q", QueueKind::Quorum, flag("x-service-bus", true), &numbered[..]),
+            ("q", QueueKind::Quorum, flag("x-service-bus", false), &[]),
+            ("q", QueueKind::Classic, flag("x-service-bus", true), &[]),
+            ("q", QueueKind::Quorum, flag("x-dead-letter-expired", false), &[DropsExpired]),
+            ("amq.mqtt.store", QueueKind::Stream, Table::new(), &[Compacts]),
+            ("amq.mqtt.store2", QueueKind::Stream, Table::new(), &[]),
+        ] {
+            let wanted = wanted.iter().copied().fold(Behaviours::default(), Behaviours::with);
+            assert_eq!(Behaviours::of_queue(name, kind, &arguments), wanted, "{arguments:?}");
+        }
+    }
+}
