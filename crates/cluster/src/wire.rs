@@ -12,6 +12,8 @@
 mod auth;
 #[doc(hidden)]
 pub mod calls;
+#[doc(hidden)]
+pub mod clients;
 pub mod dedup;
 mod handshake;
 mod open;

@@ -136,7 +136,7 @@ impl Authenticator {
             chain: OnceLock::default(),
             tokens: OnceLock::default(),
             passwords: Passwords::default(),
-            admission: Admission::new(connection_max),
+            admission: Admission::new(state, connection_max),
         })
     }
 

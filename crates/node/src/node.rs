@@ -557,9 +557,8 @@ impl Node {
         self.state.peers().membership()
     }
 
-    /// Returns the feature level that this node has applied; a standalone node has one too.
-    /// Nodes learn of a rise at different times, so it limits what a node writes and sends, never
-    /// what it accepts.
+    /// Returns the feature level that this node has applied, also when standalone. Nodes learn of
+    /// a rise at different times, so it limits what a node writes and sends, not what it accepts.
     #[inline]
     pub fn feature_level(&self) -> FeatureLevel {
         self.state.peers().feature_level()
@@ -596,6 +595,7 @@ impl Node {
         // The rest needs current metadata, which a new lease guarantees.
         self.replicas.watch_lease();
         self.cluster_events.publish_due_events(now);
+        self.auth.admission().review_limits();
         self.origin.failover().apply_timeouts(now);
         self.leader.roll_call().review_roll_calls(now);
         self.leader.sweep().run_if_due(now);
@@ -630,14 +630,14 @@ impl Node {
         }
     }
 
-    /// Handles a frame from an authenticated peer, in the order of sending. Frames for Raft and for
-    /// the transport do not come here.
+    /// Handles an authenticated peer's frames in order, except those for Raft and the transport.
     #[doc(hidden)]
     pub fn receive_peer_frame(&self, from: NodeId, frame: PeerFrame, now: Timestamp) {
         self.state.peers().note_heard(now);
         let transient = self.applier.transient();
         let frame = match frame {
             PeerFrame::Basic(frame) => frame,
+            PeerFrame::Clients(report) => return self.auth.admission().receive(from, *report),
             PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
             PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
         };
@@ -664,6 +664,7 @@ impl Node {
         self.coordinator.outbound_connected(node, incarnation, now, sync_topology);
         self.cluster_events.send_sent_events(node);
         self.alarms.send_alarm_to(node, incarnation, now);
+        self.auth.admission().send_report_to(node);
         self.dedup.sharing().peer_up(node, now);
     }
 
@@ -683,8 +684,7 @@ impl Node {
 
 /// Alarms, cluster events and traces.
 impl Node {
-    /// Raises or clears this node's resource alarm. While there is a reason, such as
-    /// `low on memory`, the publishers of all nodes are blocked.
+    /// Sets or clears this node's alarm, such as `low on memory`. It blocks all nodes' publishers.
     pub fn set_alarm(&self, reason: Option<Arc<str>>) {
         self.alarms.set_alarm(reason);
     }

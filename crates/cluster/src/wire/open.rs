@@ -4,11 +4,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
+use super::clients::ClientReport;
 use super::transfer::{Transfer, encoded_bytes};
 use super::{Envelope, Frame, KINDS, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 20;
+const OPEN_KINDS: u8 = 24;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -20,6 +21,8 @@ pub enum PeerFrame {
     Transfer(Box<Transfer>),
     /// The open part of the proxy protocol.
     Proxy(Box<ProxyMessage>),
+    /// The counts for the limits on connections and channels.
+    Clients(Box<ClientReport>),
 }
 
 impl From<Frame> for PeerFrame {
@@ -55,6 +58,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.payload_bytes(),
             Self::Transfer(message) => encoded_bytes(message),
             Self::Proxy(message) => encoded_bytes(message),
+            Self::Clients(report) => encoded_bytes(report),
         }
     }
 
@@ -68,6 +72,7 @@ impl PeerFrame {
             Self::Basic(frame) => frame.kind(),
             Self::Transfer(_) => 19,
             Self::Proxy(_) => 20,
+            Self::Clients(_) => 24,
         }
     }
 

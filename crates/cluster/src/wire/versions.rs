@@ -74,6 +74,7 @@ impl PeerFrame {
         match self {
             Self::Basic(frame) => frame.min_version(),
             Self::Transfer(_) | Self::Proxy(_) => VERSION_5,
+            Self::Clients(_) => VERSION_6,
         }
     }
 }

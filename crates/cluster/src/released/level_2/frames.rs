@@ -17,6 +17,7 @@ use crate::released::V0_3;
 use crate::released::level_1::frames::{POSITION, TAG, routing_entries};
 use crate::released::samples::{samples, variants};
 use crate::wire::calls::{ProxyCall, ProxyMessage, ProxyNotice};
+use crate::wire::clients::ClientReport;
 use crate::wire::routing::Tag;
 use crate::wire::transfer::{Fetch, Page, PageEnd, Summary, Transfer, TransferBody, TransferId};
 use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
@@ -41,7 +42,13 @@ fn open_frames_keep_their_released_bytes() {
     let all = samples![
         PeerFrame::Basic(_) => [PeerFrame::Basic(Frame::LevelQuery)],
         PeerFrame::Transfer(_) => transfers().map(PeerFrame::from),
-        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy),
+        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy);
+        unreleased:
+        PeerFrame::Clients(_) => [PeerFrame::Clients(Box::new(ClientReport {
+            incarnation: Incarnation(25),
+            is_complete: true,
+            counts: Vec::new(),
+        }))],
     ];
     let encode = |frame: &PeerFrame| {
         let mut bytes = Vec::new();
