@@ -81,6 +81,10 @@ impl QueueExecutor {
         })
     }
 
+    pub(crate) fn stats(&self) -> &Stats {
+        &self.stats
+    }
+
     /// Returns how many dropped messages a call collects.
     #[inline]
     pub(crate) fn drop_detail(&self) -> DropDetail {

@@ -60,7 +60,7 @@ use self::timers::Timers;
 
 pub use self::connections::Endpoints;
 pub(crate) use self::connections::{ConnectionDetails, ConnectionHandle, SentTotals};
-pub(crate) use self::consumer::{ProxyConsumer, decode_delivery, weight};
+pub(crate) use self::consumer::{PROTOCOL_ARGUMENT, ProxyConsumer, decode_delivery, weight};
 pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;

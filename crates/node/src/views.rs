@@ -76,16 +76,23 @@ impl NodeViews {
     ) -> (BTreeMap<&'static str, DeliveredByKind>, HashMap<&'static str, u64>) {
         let (cells, deleted) = self.state.queues().all_and_deleted();
         let (mut delivered, mut connections) = (deleted.delivered, Vec::new());
+        let mut consumers = HashMap::new();
         deleted.closing.values().for_each(|cell| add_delivered(&mut delivered, &cell.queue.lock()));
         for cell in cells {
             let is_led = self.peers.leads(cell.id);
             let queue = cell.queue.lock();
             add_delivered(&mut delivered, &queue);
             if is_led {
-                connections.extend(queue.consumers().map(|it| it.spec.channel.connection));
+                for spec in queue.consumers().map(|consumer| consumer.spec) {
+                    if self.peers.is_foreign(spec.id.0) {
+                        let protocol = self.stats.deliveries().remote_protocol(spec);
+                        *consumers.entry(protocol.unwrap_or(AMQP_0_9_1)).or_default() += 1;
+                    } else {
+                        connections.push(spec.channel.connection);
+                    }
+                }
             }
         }
-        let mut consumers = HashMap::new();
         for id in connections {
             let protocol = self.state.connections().with(id, ConnectionHandle::other_protocol);
             *consumers.entry(protocol.flatten().unwrap_or(AMQP_0_9_1)).or_default() += 1;
@@ -184,9 +191,10 @@ impl Registry for NodeViews {
                 unacked: consumer.unacked,
                 timeout_ms,
                 arguments: {
-                    // The marker of credit mode is not the client's.
+                    // These markers are not the client's.
                     let mut own = consumer.spec.arguments.clone();
                     own.remove(leveret_engine::CREDIT_ARGUMENT);
+                    own.remove(crate::state::PROTOCOL_ARGUMENT);
                     own
                 },
                 user: Arc::clone(&consumer.spec.user),
@@ -341,7 +349,10 @@ impl Registry for NodeViews {
         }
         let (delivered, consumers) = self.deliveries_by_protocol();
         let mut all = self.stats.connections().protocol_counters();
-        all.entry(AMQP_0_9_1).or_default();
+        // The clients of other nodes may have protocols that none has used here.
+        for name in delivered.keys().chain(consumers.keys()) {
+            all.entry(*name).or_default();
+        }
         let totals = all.into_iter().map(|(name, counters)| ProtocolTotals {
             name,
             publishers: publishers.get(name).copied().unwrap_or(0),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::{
     DeliveryBatch, ProxyRequest, RemoteConsumerSpec, delivery_weight,
@@ -30,6 +31,9 @@ use self::grant::RelayedGrant;
 use super::connections::ConnectionHandle;
 use super::peers::Peers;
 use super::ranges::{ranges_of, row};
+
+/// The argument that tells a queue's leader the protocol of a consumer, unless it is AMQP 0-9-1.
+pub(crate) const PROTOCOL_ARGUMENT: &str = "x-leveret-protocol";
 
 /// A local client's consumer on a remote queue.
 pub(crate) struct ProxyConsumer {
@@ -161,11 +165,19 @@ impl ProxyConsumer {
     }
 
     /// Returns the spec to register with a remote leader.
-    pub(crate) fn remote_spec(&self) -> RemoteConsumerSpec {
+    pub(crate) fn remote_spec(&self, peers: &Peers) -> RemoteConsumerSpec {
         let spec = &self.spec;
         let inbox = self.inbox.lock();
-        let (next, arguments) = (inbox.next, inbox.arguments(spec));
+        let next = inbox.next;
+        let mut arguments = inbox.arguments(spec);
         drop(inbox);
+        // An older leader would list the argument as the client's.
+        if peers.is_cluster_at(FeatureLevel::V3) {
+            arguments.remove(PROTOCOL_ARGUMENT);
+            if let Some(protocol) = self.handle.other_protocol() {
+                arguments.insert(PROTOCOL_ARGUMENT, protocol);
+            }
+        }
         RemoteConsumerSpec {
             id: spec.id,
             channel: spec.channel,

@@ -45,11 +45,15 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(node: &Arc<Node>, now: Timestamp) -> Self {
+        Self::speaking(leveret_engine::view::AMQP_0_9_1, node, now)
+    }
+
+    /// Creates a client whose connection has this protocol.
+    pub(crate) fn speaking(protocol: &'static str, node: &Arc<Node>, now: Timestamp) -> Self {
         let node = Arc::clone(node);
         let id = node.state().ids().connection();
         let endpoints = Endpoints { local: "test".into(), tls: None };
-        let handle =
-            Arc::new(ConnectionHandle::new(id, leveret_engine::view::AMQP_0_9_1, endpoints));
+        let handle = Arc::new(ConnectionHandle::new(id, protocol, endpoints));
         node.state().connections().add(&handle);
         let channel = ChannelKey { connection: id, number: 1, incarnation: 1 };
         Self {

@@ -75,6 +75,7 @@ impl ConsumerHandler {
             let had_claims = queue.has_claims(from.0);
             if !present.is_empty() {
                 present.iter().for_each(|settle| _ = queue.unclaim(from.0, settle.range));
+                self.executor.stats().deliveries().add_remote_acks(queue, &present);
                 queue.settle(&present, now, fx);
             }
             let earlier: Vec<_> = split.earlier.iter().map(settle_of).collect();

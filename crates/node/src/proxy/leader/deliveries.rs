@@ -49,7 +49,9 @@ impl DeliverySender {
         if let Some(cell) = self.state.queues().get(queue) {
             self.executor.with_queue(&cell, turn, |queue, fx| {
                 let mut last = Vec::new();
-                queue.take_remaining(consumer, now, &mut last, fx);
+                self.executor.stats().deliveries().count_remote_take(queue, consumer, |queue| {
+                    queue.take_remaining(consumer, now, &mut last, fx);
+                });
                 self.send_taken(from, queue, &last, now, fx);
                 self.remote.consumers().mark_cancelled(from, consumer);
                 queue.cancel(consumer, HandOver::AtOnce, now, fx);
@@ -72,7 +74,10 @@ impl DeliverySender {
                 let bytes =
                     u32::try_from(room).unwrap_or(u32::MAX).min(Limits::get().delivery_pass_bytes);
                 let budget = Budget { records: Limits::get().delivery_pass_records, bytes };
-                let more = queue.take_in_order(consumer, budget, now, &mut taken, fx);
+                let counts = self.executor.stats().deliveries();
+                let more = counts.count_remote_take(queue, consumer, |queue| {
+                    queue.take_in_order(consumer, budget, now, &mut taken, fx)
+                });
                 self.send_taken(node, queue, &taken, now, fx);
                 taken.clear();
                 more

@@ -112,11 +112,11 @@ impl Requester {
                 Route::Here(_) | Route::There(..)
                     if holds_gets && self.open_requests.hold_if_get(number) => {}
                 Route::There(node, epoch) if self.peers.is_reachable(node) => {
-                    let (proxy, is_v1) = (self.proxies.get(queue), self.peers.uses_rosters());
+                    let proxy = self.proxies.get(queue);
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
                     let mut state = proxy.as_ref().map(|proxy| proxy.state.lock());
                     if let Some((connection, message)) =
-                        self.open_requests.prepare(number, node, is_v1)
+                        self.open_requests.prepare(number, node, &self.peers)
                     {
                         let follows_publishes = has_majority
                             && !matches!(

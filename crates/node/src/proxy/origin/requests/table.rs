@@ -14,7 +14,7 @@ use leveret_engine::{
 use leveret_frontend::{Answer, Counts, Event};
 use parking_lot::Mutex;
 
-use crate::state::{ConnectionHandle, ProxyConsumer, Removal};
+use crate::state::{ConnectionHandle, Peers, ProxyConsumer, Removal};
 
 /// The bits of a request's number. On the wire, the bits above count the attempts of a consume
 /// request, because only the response to the last one says which deliveries are valid.
@@ -171,8 +171,9 @@ impl RequestTable {
         &self,
         number: u64,
         node: NodeId,
-        is_v1: bool,
+        peers: &Peers,
     ) -> Option<(ConnectionId, ProxyRequest)> {
+        let is_v1 = peers.uses_rosters();
         let mut inner = self.inner.lock();
         let open = inner.open.get_mut(&number)?;
         (open.sent_to, open.is_held) = (Some(node), false);
@@ -186,7 +187,7 @@ impl RequestTable {
                 consumer.attach_after(Some(node), is_v1.then_some(request));
                 let (held, was_active) = (consumer.held(), consumer.was_active());
                 let resumes = is_v1 && consumer.is_announced();
-                let consumer = Box::new(consumer.remote_spec());
+                let consumer = Box::new(consumer.remote_spec(peers));
                 match resumes {
                     true => ProxyRequest::Resume { request, queue, consumer, held, was_active },
                     false => ProxyRequest::Consume { request, queue, consumer },
