@@ -66,8 +66,9 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
     let active = in_state(|state| state != ConsumerState::Waiting);
     let open = in_state(|state| state == ConsumerState::Open);
     let suspended = in_state(|state| state == ConsumerState::Suspended);
+    let without_credit = in_state(|state| state == ConsumerState::NO_CREDIT);
     let full = in_state(|state| {
-        matches!(state, ConsumerState::PrefetchFull(_) | ConsumerState::ChannelPrefetchFull(_))
+        matches!(state, ConsumerState::PrefetchFull(1..) | ConsumerState::ChannelPrefetchFull(_))
     });
     if let Some(first) = suspended.first() {
         findings.push(Cause::ConsumerUnreachable.finding(
@@ -88,6 +89,16 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
             "If the backlog does not shrink, check that the client reads its socket, or add consumers.",
         )),
         _ => {}
+    }
+    if let Some(first) = without_credit.first().filter(|_| open.is_empty()) {
+        findings.push(Cause::PrefetchFull.finding(
+            format!(
+                "The queue has {ready}, but the client has granted no further credit to {}.",
+                name(first, without_credit.len())
+            ),
+            "Check that the application is receiving; otherwise raise its link credit, prefetch \
+             count or session window, or add consumers.",
+        ));
     }
     let n_waiting = (flow.consumers.len() - active.len()) as u64;
     if let Some(first) = active.first().filter(|_| n_waiting > 0) {

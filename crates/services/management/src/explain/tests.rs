@@ -303,3 +303,16 @@ fn lost_dead_letters_name_the_exchange_until_the_loss_is_old() {
     facts.now = facts.now.plus(troubles::LOSS_REPORTED_MS);
     assert_finds(&facts, &[]);
 }
+
+#[test]
+fn receiver_without_credit_is_named_instead_of_the_network() {
+    let problems = |states: &[ConsumerState]| {
+        let findings = explain(&with_backlog(states)).findings;
+        findings.into_iter().map(|finding| finding.problem).collect::<Vec<_>>().join(" ")
+    };
+    let alone = problems(&[ConsumerState::NO_CREDIT]);
+    assert!(alone.contains("no further credit") && !alone.contains("prefetch"), "{alone}");
+    let mixed = problems(&[ConsumerState::NO_CREDIT, ConsumerState::PrefetchFull(3)]);
+    assert!(mixed.contains("no further credit") && mixed.contains("prefetch 3"), "{mixed}");
+    assert!(!problems(&[ConsumerState::NO_CREDIT, ConsumerState::Open]).contains("credit"));
+}
