@@ -40,9 +40,13 @@ impl Issuer {
 
     /// Starts a broker that trusts this issuer.
     fn broker(&self, folder: &Folder) -> Broker {
+        self.broker_with(folder, Options::default())
+    }
+
+    fn broker_with(&self, folder: &Folder, options: Options) -> Broker {
         let file = folder.path().join("keys.json");
         std::fs::write(&file, self.keys()).unwrap();
-        let options = Options::default()
+        let options = options
             .set("LEVERET_AUTH_OAUTH2_RESOURCE_SERVER_ID", "rabbitmq")
             .set("LEVERET_AUTH_OAUTH2_JWKS_FILE", file);
         folder.broker(options).unwrap()
@@ -131,6 +135,43 @@ fn token_scopes_determine_permissions() {
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("/api/users/nobody")).collect();
     assert_eq!(lines.len(), 2, "{log}");
     assert!(lines.iter().all(|line| line.contains("user=\"anna\"")), "{lines:?}");
+}
+
+#[test]
+fn tokens_without_a_user_claim_log_in_but_own_nothing() {
+    let (issuer, folder) = (Issuer::new(), Folder::new("oauth2"));
+    let broker = issuer.broker(&folder);
+    let nameless = |id: u32| issuer.token_with("", 3600, &json!({"sub": null, "jti": id}));
+    let mut client = Client::login(broker.amqp(), &login(&nameless(1)));
+    client.open(1);
+    let api = Management(broker.management());
+    let is_listed = || (api.get("/api/channels") != json!([])).then_some(());
+    eventually("the channel is listed", TIMEOUT, is_listed);
+    let name = api.get("/api/connections")[0]["name"].as_str().unwrap().replace(' ', "%20");
+    let connection = format!("/api/connections/{}", name.replace('>', "%3E"));
+
+    let other = nameless(2);
+    assert_eq!(api.request_as(&other, "GET", "/api/whoami").1["name"], "unknown");
+    for list in ["/api/connections", "/api/channels", "/api/vhosts/%2F/connections"] {
+        assert_eq!(api.request_as(&other, "GET", list), (200, json!([])), "{list}");
+    }
+    for path in [&connection, "/api/connections/username/unknown"] {
+        assert_eq!(api.request_as(&other, "DELETE", path).0, 401, "{path}");
+    }
+    client.call(0, renew(&nameless(3)));
+    assert_eq!(broker.log().matches("a token has no user claim").count(), 1);
+}
+
+#[test]
+fn tokens_without_a_user_claim_are_refused_on_request() {
+    let (issuer, folder) = (Issuer::new(), Folder::new("oauth2"));
+    let options = Options::default().set("LEVERET_AUTH_OAUTH2_NAMELESS_TOKENS", "refuse");
+    let broker = issuer.broker_with(&folder, options);
+    let nameless = issuer.token_with("", 3600, &json!({"sub": null}));
+    assert!(Client::raw(broker.amqp()).try_log_in(&login(&nameless)).is_err());
+    let api = Management(broker.management());
+    assert_eq!(api.request_as(&nameless, "GET", "/api/whoami").0, 401);
+    assert_eq!(api.request_as(&issuer.token("anna", 3600), "GET", "/api/whoami").0, 200);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::cluster::start::{ClusterEndpoint, ControlPlane};
 use crate::cluster::{
     self, ClusterView, GracefulStop, Maintenance, MajorityWatch, PeerHttpService,
 };
-use crate::config::additions::Additions;
+use crate::config::additions::{Additions, NamelessTokens};
 use crate::config::data_location::rabbitmq_nodes;
 use crate::config::formation::Formation;
 use crate::config::{Config, LdapTls};
@@ -54,11 +54,16 @@ struct Integrations {
 }
 
 impl Integrations {
-    fn new(config: &Config, clock: &Arc<Clock>) -> Result<Self, StartError> {
+    fn new(
+        config: &Config,
+        nameless: NamelessTokens,
+        clock: &Arc<Clock>,
+    ) -> Result<Self, StartError> {
         Ok(Self {
             webhook: WebhookClient::new(&config.notices.webhook)?,
             traces: Exporter::new(&config.traces)?,
-            tokens: Keys::new(&config.auth.oauth2, Arc::<Clock>::clone(clock))?.map(Arc::new),
+            tokens: Keys::new(&config.auth.oauth2, Arc::<Clock>::clone(clock))?
+                .map(|keys| Arc::new(keys.with_nameless_tokens(nameless))),
         })
     }
 }
@@ -66,7 +71,7 @@ impl Integrations {
 /// Checks the URLs, CA files and signing keys of the external services, without contacting them.
 pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
     let clock = Arc::new(Clock::start());
-    let integrations = Integrations::new(config, &clock)?;
+    let integrations = Integrations::new(config, NamelessTokens::default(), &clock)?;
     // The server names have been checked with the configuration.
     let backends = Chain::new(&config.auth, &LdapTls::default(), integrations.tokens, clock);
     backends.map(drop).map_err(StartError::AuthBackends)
@@ -110,7 +115,8 @@ impl Server {
         let data_dir = DataDir::lock(&config.data_dir)?;
         let tls = listeners::load_tls(&config, &additions)?;
         let clock = Arc::new(Clock::start());
-        let integrations = Integrations::new(&config, &clock)?;
+        let integrations =
+            Integrations::new(&config, additions.auth.oauth2.nameless_tokens, &clock)?;
         let ldap_tls = &additions.auth.ldap.ssl_options;
         let backends = Chain::new(
             &config.auth,

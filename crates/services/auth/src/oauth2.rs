@@ -19,13 +19,14 @@ use jsonwebtoken::dangerous::insecure_decode;
 use key::Key;
 use leveret_client::http::address::AddressError;
 use leveret_config::OAuth2;
+use leveret_config::additions::NamelessTokens;
 use leveret_model::Timestamp;
 use leveret_model::auth::{TokenError, TokenValidator, User};
 use provider::Provider;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -76,6 +77,9 @@ pub struct Keys {
     providers: BTreeMap<String, Arc<Provider>>,
     verify_issuer: bool,
     leeway_seconds: u64,
+    nameless: NamelessTokens,
+    /// Logs the first token without a user claim.
+    nameless_warning: Once,
     clock: Arc<dyn Clock>,
 }
 
@@ -103,8 +107,16 @@ impl Keys {
             providers,
             verify_issuer: config.verify_issuer,
             leeway_seconds: config.leeway.into(),
+            nameless: NamelessTokens::Admit,
+            nameless_warning: Once::new(),
             clock,
         }))
+    }
+
+    /// Sets the treatment of tokens without a user claim, which are admitted by default.
+    #[must_use]
+    pub fn with_nameless_tokens(self, nameless: NamelessTokens) -> Self {
+        Self { nameless, ..self }
     }
 
     /// Rereads the key files. [`Self::trust`] applies the result.
@@ -185,12 +197,31 @@ impl Keys {
         if self.verify_issuer && !token.provider.is_issuer(claims["iss"].as_str()) {
             return Err(TokenError::Issuer);
         }
-        // rabbitmq: the name of a token that has none
-        let name = token.audience.user_name(claims).unwrap_or("unknown");
+        let name = match token.audience.user_name(claims) {
+            Some(name) => name,
+            None => self.admit_nameless(token.audience)?,
+        };
         let expires_at = Timestamp(expires.saturating_mul(1000));
         let (grant, tags) = scopes::grant(token.audience, claims, expires_at)?;
         let grant = grant.on_wall_clock(self.clock.wall_offset().clone());
         Ok(User::from_token(Arc::from(name), tags, grant))
+    }
+
+    /// Returns the user name for a token that has none, unless such tokens are refused.
+    fn admit_nameless(&self, audience: &Audience) -> Result<&'static str, TokenError> {
+        if self.nameless == NamelessTokens::Refuse {
+            return Err(TokenError::NoUser);
+        }
+        self.nameless_warning.call_once(|| {
+            tracing::warn!(
+                audience = audience.id,
+                user = User::NAMELESS,
+                "a token has no user claim; all such tokens share one user name, which owns no \
+                 connections or jobs; set auth.oauth2.preferred_username_claims, or \
+                 auth.oauth2.nameless_tokens = refuse"
+            );
+        });
+        Ok(User::NAMELESS)
     }
 }
 

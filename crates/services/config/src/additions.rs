@@ -48,6 +48,25 @@ pub struct Additions {
 #[serde(deny_unknown_fields, default)]
 pub struct Auth {
     pub ldap: Ldap,
+    pub oauth2: OAuth2,
+}
+
+/// The newer keys of `[auth.oauth2]`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct OAuth2 {
+    /// Treatment of a token without a user claim: `admit` logs it in as `unknown`, a name that owns
+    /// no connections or jobs, and `refuse` rejects it.
+    pub nameless_tokens: NamelessTokens,
+}
+
+/// The treatment of a token without a user claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NamelessTokens {
+    #[default]
+    Admit,
+    Refuse,
 }
 
 /// The newer keys of `[auth.ldap]`.

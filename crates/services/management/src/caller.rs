@@ -194,6 +194,11 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Result<(String, String), ApiEr
 }
 
 impl Caller {
+    /// Returns whether the connections, jobs and records of the user `name` are the caller's own.
+    pub(crate) fn owns(&self, name: &str) -> bool {
+        self.user.owns(name)
+    }
+
     /// Returns the authenticated user.
     pub(crate) fn user(&self) -> &Arc<User> {
         &self.user

@@ -125,7 +125,7 @@ fn to_api(
 // rabbitmq: only connections that have opened a vhost are listed
 fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
     let mut connections = app.registry.connections();
-    let is_seen = |of: &ConnectionView| caller.is_monitor() || of.user == *caller.name();
+    let is_seen = |of: &ConnectionView| caller.is_monitor() || caller.owns(&of.user);
     connections.retain(|connection| !connection.vhost.is_empty() && is_seen(connection));
     sort::by_key(&mut connections, |connection| connection.id);
     connections
@@ -181,7 +181,7 @@ fn find_in_path(request: &Request) -> Result<ConnectionView, ApiError> {
 fn find(app: &App, caller: &Caller, wanted: &str) -> Result<ConnectionView, ApiError> {
     let connection = app.registry.connections().into_iter().find(|c| name(c) == wanted);
     let connection = connection.ok_or_else(ApiError::not_found)?;
-    if caller.is_monitor() || connection.user == *caller.name() {
+    if caller.is_monitor() || caller.owns(&connection.user) {
         return Ok(connection);
     }
     Err(ApiError::not_allowed("User not authorised to access object"))
@@ -198,7 +198,7 @@ pub(super) async fn sessions(request: Request) -> ApiResult {
 
 pub(super) async fn close(request: Request) -> ApiResult {
     let connection = find_in_path(&request)?;
-    if connection.user != *request.caller.name() {
+    if !request.caller.owns(&connection.user) {
         request.caller.require_administrator()?;
     }
     let reason = request.head.reason().unwrap_or(CLOSE_REASON);
@@ -519,7 +519,7 @@ async fn reply_consumers(request: Request, vhost: Option<String>) -> ApiResult {
     let rows = move |_: &ListQuery| {
         let mut rows = consumer_rows(&app, |consumer| {
             vhost.as_ref().is_none_or(|vhost| *consumer.vhost == **vhost)
-                && (caller.is_monitor() || consumer.user == *caller.name())
+                && (caller.is_monitor() || caller.owns(&consumer.user))
         });
         if head.local_only {
             return rows;

@@ -74,7 +74,7 @@ pub(super) async fn survey(
         all.filter(|(queue, _)| caller.can_list_objects(topology, &queue.vhost)).collect()
     });
     let all = if found.is_empty() { Vec::new() } else { app.registry.connections() };
-    let visible = all.iter().filter(|it| caller.is_monitor() || it.user == *caller.name());
+    let visible = all.iter().filter(|it| caller.is_monitor() || caller.owns(&it.user));
     let visible: HashMap<_, _> = visible.map(|connection| (connection.id, connection)).collect();
     let to_api = |(queue, view): (Arc<QueueMeta>, HolderView)| {
         let connection = visible.get(&view.id.connection).map(|it| connections::details(it));
@@ -199,7 +199,7 @@ pub(super) async fn release(request: Request) -> ApiResult {
     let (list, _) = of_queue(app, caller, head, &queue).await;
     let holder = list.consumers.iter().find(|holder| holder.id == id).ok_or_else(gone)?;
     // As for closing its connection.
-    if holder.user != **caller.name() {
+    if !caller.owns(&holder.user) {
         caller.require_administrator()?;
     }
     if !force && !head.local_only {

@@ -132,7 +132,7 @@ fn restrict_to_caller(app: &App, caller: &Caller, query: &ListQuery, overview: &
     }
     (overview.queue_totals, overview.message_stats) = (read(&lengths), read(&messages));
     let mut connections = app.registry.connections();
-    connections.retain(|connection| connection.user == *caller.name());
+    connections.retain(|connection| caller.owns(&connection.user));
     let objects = &mut overview.object_totals;
     objects.connections = connections.len() as u64;
     objects.channels = connections.iter().map(|connection| u64::from(connection.channels)).sum();

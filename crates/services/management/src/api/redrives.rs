@@ -90,7 +90,7 @@ async fn find(app: &App, caller: &Caller, id: u64) -> Result<RedriveView, ApiErr
 /// must require the tag `policymaker`.
 async fn is_visible(app: &App, caller: &Caller, view: &RedriveView) -> bool {
     let Redrive { user, vhost, queue, .. } = &view.wanted;
-    let is_starter = user.name == *caller.name() && !user.operator;
+    let is_starter = caller.owns(&user.name) && !user.operator;
     let check = || {
         app.read(|topology| {
             caller.require_vhost_access(topology, vhost)?;

@@ -142,7 +142,9 @@ impl Route {
     fn check_tag(&self, request: &Request) -> Result<(), ApiError> {
         let checked = request.caller.require(self.access);
         match self.own_user_refusal {
-            Some(_) if request.param("user") == Some(&**request.caller.name()) => Ok(()),
+            Some(_) if request.param("user").is_some_and(|user| request.caller.owns(user)) => {
+                Ok(())
+            }
             Some(refusal) => checked.map_err(|_| ApiError::not_allowed(refusal)),
             None => checked,
         }

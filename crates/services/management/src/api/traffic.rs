@@ -33,7 +33,7 @@ fn exchange_target(exchange: &Exchange) -> Target {
 
 /// Returns whether the caller may learn of a user's connections.
 fn may_see(caller: &Caller, user: &str) -> bool {
-    caller.is_monitor() || **caller.name() == *user
+    caller.is_monitor() || caller.owns(user)
 }
 
 /// Returns a publisher's identity, or only the kind [`HIDDEN`].

@@ -130,8 +130,7 @@ pub(super) async fn restrict(app: &App, caller: &Caller, groups: &mut [api::Drop
             restrict_topics(app, caller, group).await;
         }
         let publishers = group.messages.iter_mut().filter_map(|it| it.publisher.as_mut());
-        for publisher in publishers.filter(|it| !caller.is_monitor() && it.user != **caller.name())
-        {
+        for publisher in publishers.filter(|it| !caller.is_monitor() && !caller.owns(&it.user)) {
             (publisher.connection, publisher.client_name) = (None, None);
         }
     }
