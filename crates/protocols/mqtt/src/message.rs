@@ -15,7 +15,7 @@ use leveret_model::record::sections::{SectionKind, Sections};
 
 use crate::codec::cursor::Cursor;
 use crate::codec::encode::put_binary;
-use crate::codec::properties::{Ids, Properties};
+use crate::codec::properties::{Ids, Properties, Value};
 use crate::fault::{Fault, Reason};
 
 const SECTION_VERSION: u8 = 1;
@@ -27,8 +27,8 @@ const EXPIRES: u8 = 0x10;
 const PUBLISHER: u8 = 0x20;
 const TOPIC: u8 = 0x40;
 
-/// The header for a Response Topic, as a routing key.
-const REPLY_TO_TOPIC: &str = "x-reply-to-topic";
+/// The header for the publisher's client id, with `mqtt.set_client_id_annotation`.
+const CLIENT_ID: &str = "x-opt-mqtt-client-id";
 /// The header for Correlation Data that is not a short string.
 const CORRELATION_ID: &str = "x-correlation-id";
 
@@ -56,9 +56,14 @@ struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    /// Encodes the section into `out`, with the properties that reach subscribers.
+    /// Encodes the section into `out`, with the properties that reach subscribers. A user property
+    /// with the `reserved` name is left out.
     #[inline]
-    fn encode<'o>(&self, out: &'o mut Vec<u8>) -> Result<Sections<'o>, Fault> {
+    fn encode<'o>(
+        &self,
+        reserved: Option<&str>,
+        out: &'o mut Vec<u8>,
+    ) -> Result<Sections<'o>, Fault> {
         let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         let flags = self.qos
             | bit(self.marks.version.is_some(), RETAINED)
@@ -75,7 +80,9 @@ impl<'a> Section<'a> {
             put_binary(out, text);
         }
         for property in self.properties.iter().filter(|it| Ids::FORWARDED.contains(it.id)) {
-            out.extend_from_slice(property.encoded);
+            if !matches!(property.value, Value::Pair(name, _) if Some(name) == reserved) {
+                out.extend_from_slice(property.encoded);
+            }
         }
         let too_large =
             || Fault::new(Reason::PACKET_TOO_LARGE, "the topic and properties exceed 64 KiB");
@@ -127,7 +134,7 @@ mod tests {
         let copy = Section { qos: 1, marks: Marks { is_copy: true, ..marks }, ..least };
         let samples = [("least", least), ("whole", whole), ("copy", copy)];
         let encoded = samples.map(|(name, section)| {
-            (name.to_owned(), section.encode(&mut Vec::new()).unwrap().as_bytes().to_vec())
+            (name.to_owned(), section.encode(None, &mut Vec::new()).unwrap().as_bytes().to_vec())
         });
         let golden = Golden::check("0.3.0-sections.hex", &encoded);
         for (name, section) in samples {

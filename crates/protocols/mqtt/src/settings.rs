@@ -13,6 +13,7 @@ pub struct Settings {
     /// The user and password of clients that give none. `None` refuses those clients.
     pub anonymous: Option<(Arc<str>, Arc<str>)>,
     pub ssl_cert_login: bool,
+    pub set_client_id_annotation: bool,
     pub ignore_colons_in_username: bool,
     pub disconnect_on_unauthorized: bool,
     pub login_timeout_ms: u64,

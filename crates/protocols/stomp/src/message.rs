@@ -4,9 +4,12 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp10::mqtt::parse_exchange_address;
+use leveret_amqp10_records::exact_texts;
 use leveret_codec::{
     Properties, PropertiesWriter, SHORT_STRING_MAX, TableView, TableWriter, ValueView,
 };
+use leveret_model::record::sections::Sections;
 
 use crate::destination::{PREFIXES, REPLY_QUEUE};
 use crate::fault::{Fault, Outcome};
@@ -127,7 +130,8 @@ fn number<T: std::str::FromStr>(
 }
 
 /// Appends the headers that a message's properties give.
-pub(crate) fn put_properties(frame: &mut FrameWriter<'_>, properties: Properties<'_>) {
+pub(crate) fn put_properties(frame: &mut FrameWriter<'_>, encoded: &[u8], sections: Sections<'_>) {
+    let properties = Properties::new(encoded);
     let texts = [
         properties.content_type(),
         properties.content_encoding(),
@@ -144,8 +148,7 @@ pub(crate) fn put_properties(frame: &mut FrameWriter<'_>, properties: Properties
         }
     }
     if let Some(address) = properties.reply_to() {
-        let is_destination = PREFIXES.iter().any(|prefix| address.starts_with(prefix.as_bytes()));
-        frame.name("reply-to").text(if is_destination { "" } else { REPLY_QUEUE }).text(address);
+        put_reply_to(frame, address);
     }
     match properties.delivery_mode() {
         Some(2) => _ = frame.name("persistent").display(true),
@@ -158,8 +161,24 @@ pub(crate) fn put_properties(frame: &mut FrameWriter<'_>, properties: Properties
     if let Some(seconds) = properties.timestamp() {
         frame.name("timestamp").display(seconds);
     }
+    let exact = exact_texts(encoded, sections);
     for (name, value) in properties.headers().unwrap_or_default().iter().map_while(Result::ok) {
+        let value = exact.get(name).map_or(value, |text| ValueView::LongString(text.as_bytes()));
         put_header(frame, name, value);
+    }
+}
+
+/// Appends a reply address as a destination to which the receiver can send.
+fn put_reply_to(frame: &mut FrameWriter<'_>, address: &[u8]) {
+    frame.name("reply-to");
+    if let Some(names) = parse_exchange_address(address) {
+        frame.text("/exchange");
+        for name in names {
+            frame.text("/").text(String::from_utf8_lossy(&name).replace('/', "%2F"));
+        }
+    } else {
+        let is_destination = PREFIXES.iter().any(|prefix| address.starts_with(prefix.as_bytes()));
+        frame.text(if is_destination { "" } else { REPLY_QUEUE }).text(address);
     }
 }
 

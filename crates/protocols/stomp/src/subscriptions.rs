@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use leveret_codec::{Properties, SHORT_STRING_MAX};
+use leveret_codec::SHORT_STRING_MAX;
 use leveret_frontend::Output;
 use leveret_frontend::subscriber::{Consumer, DeliverySink, Outgoing};
 use leveret_model::{Body, Delivery, Settlement};
@@ -220,7 +220,7 @@ impl<'b> DeliverySink<'b> for MessageSink<'_> {
             frame.name(name).text(&*consumer.tag).display(rest);
         }
         frame.name("redelivered").display(redelivered);
-        message::put_properties(&mut frame, Properties::new(properties));
+        message::put_properties(&mut frame, properties, record.sections());
         match record.body() {
             Body::Shared(body) if !is_web => frame.finish_with_shared(body),
             body => frame.finish_with(body.bytes()),

@@ -366,6 +366,17 @@ fn reply_reaches_a_temporary_queue() {
 }
 
 #[test]
+fn reply_reaches_the_exchange_of_an_amqp_1_0_address() {
+    let mut world = World::connected();
+    let request = "SEND destination:q reply-to:/exchanges/amq.topic/r.%C3%A9%2Fs";
+    let subscribe = "SUBSCRIBE id:r destination:/topic/r.é%2Fs";
+    let requests = world.ask(&[subscribe, "SUBSCRIBE id:s destination:q", request]);
+    let address = header(&requests[0], "reply-to").unwrap();
+    let reply = world.ask(&[&format!("SEND destination:{address}")]);
+    assert_eq!(header(&reply[0], "subscription"), Some("r"));
+}
+
+#[test]
 fn publishers_headers_cannot_break_or_forge_a_frame() {
     let mut table = Vec::new();
     let mut writer = TableWriter::new(&mut table);

@@ -141,6 +141,7 @@ fn settings(mqtt: &Mqtt) -> Settings {
         exchange: mqtt.exchange.as_str().into(),
         anonymous: allows_anonymous.then_some(anonymous),
         ssl_cert_login: mqtt.ssl_cert_login,
+        set_client_id_annotation: mqtt.set_client_id_annotation,
         ignore_colons_in_username: mqtt.ignore_colons_in_username,
         disconnect_on_unauthorized: mqtt.disconnect_on_unauthorized,
         login_timeout_ms: mqtt.login_timeout,

@@ -49,6 +49,9 @@ pub struct Mqtt {
     pub ssl_cert_login_san_type: SanType,
     /// Its position among the certificate's names of that type, starting at 0.
     pub ssl_cert_login_san_index: usize,
+    /// Whether each message gets its publisher's client id as the header `x-opt-mqtt-client-id`,
+    /// which replaces a user property of that name.
+    pub set_client_id_annotation: bool,
     /// Whether a colon in a user name is an ordinary character instead of the end of a vhost.
     pub ignore_colons_in_username: bool,
     /// Whether a publish or subscription without permission closes the connection.
@@ -122,6 +125,7 @@ impl Default for Mqtt {
             ssl_cert_client_id_from: ClientIdFrom::None,
             ssl_cert_login_san_type: SanType::Dns,
             ssl_cert_login_san_index: 0,
+            set_client_id_annotation: false,
             ignore_colons_in_username: false,
             disconnect_on_unauthorized: true,
             login_timeout: 10_000,

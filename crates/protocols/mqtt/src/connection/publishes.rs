@@ -190,7 +190,8 @@ impl Publishes {
         };
         let publisher = parts.is_marked.then(|| parts.session.client_id().as_bytes());
         let marks = Marks { version: stamp.map(|it| it.version), is_copy: false, publisher };
-        let reason = self.producer.publish(message, marks, cx.origin())?;
+        let reason =
+            self.producer.publish(message, parts.session.client_id(), marks, cx.origin())?;
         if let Some(stamp) = stamp {
             store.lock().retain(message, stamp, cx.now);
         }

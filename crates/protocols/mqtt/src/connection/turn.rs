@@ -70,7 +70,11 @@ impl<B: Broker> Turn<'_, B> {
 
     #[inline]
     pub(super) fn origin(&mut self) -> Origin<'_, B> {
-        let exchange = &self.hub.settings.exchange;
-        Origin { exchange, client: self.client, broker: self.broker, now: self.now }
+        Origin {
+            settings: &self.hub.settings,
+            client: self.client,
+            broker: self.broker,
+            now: self.now,
+        }
     }
 }

@@ -121,8 +121,8 @@ impl Wills {
             None
         });
         let marks = Marks { version: stamp.map(|it| it.version), ..Marks::default() };
-        let origin = Origin { exchange: &settings.exchange, client: &mut self.client, broker, now };
-        if let Err(fault) = self.producer.publish(&message, marks, origin) {
+        let origin = Origin { settings, client: &mut self.client, broker, now };
+        if let Err(fault) = self.producer.publish(&message, client_id, marks, origin) {
             warn!(vhost = &*vhost, client_id, reason = &*fault.text, "cannot publish an MQTT will");
             return false;
         }

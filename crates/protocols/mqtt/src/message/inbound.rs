@@ -4,6 +4,7 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
+use leveret_amqp10::mqtt::{DEFAULT_EXCHANGE, REPLY_TO_EXCHANGE, REPLY_TO_TOPIC};
 use leveret_codec::{PropertiesWriter, SHORT_STRING_MAX, TableWriter, ValueView};
 use leveret_frontend::{
     Broker, ChannelStats, ClientState, Confirmation, FlowsInfo, PublishContext, PublishHooks,
@@ -14,11 +15,12 @@ use leveret_model::record::sections::Sections;
 use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
 
-use super::{CORRELATION_ID, Marks, REPLY_TO_TOPIC, Section};
+use super::{CLIENT_ID, CORRELATION_ID, Marks, Section};
 use crate::codec::Message;
 use crate::codec::cursor::printable;
 use crate::codec::properties::{self, Value};
 use crate::fault::{Fault, Reason};
+use crate::settings::Settings;
 use crate::store::entry::StoredMessage;
 use crate::topic;
 
@@ -36,7 +38,7 @@ pub(crate) struct Producer {
 
 /// The environment of a publish.
 pub(crate) struct Origin<'a, B> {
-    pub(crate) exchange: &'a str,
+    pub(crate) settings: &'a Settings,
     pub(crate) client: &'a mut ClientState,
     pub(crate) broker: &'a mut B,
     pub(crate) now: Timestamp,
@@ -55,10 +57,13 @@ impl Producer {
     pub(crate) fn publish<B: Broker>(
         &mut self,
         message: &Message<'_>,
+        client_id: &str,
         marks: Marks<'_>,
-        Origin { exchange, client, broker, now }: Origin<'_, B>,
+        Origin { settings, client, broker, now }: Origin<'_, B>,
     ) -> Result<Reason, Fault> {
-        let record = self.composer.compose(exchange, message, expiry_ms(message), marks, now)?;
+        let client_id = settings.set_client_id_annotation.then_some(client_id);
+        let added = Added { client_id, expiry_ms: expiry_ms(message), now };
+        let record = self.composer.compose(settings, message, added, marks)?;
         let shared =
             (message.payload.len() >= BODY_BY_REFERENCE).then(|| message.payload.to_vec().into());
         let body = shared.as_ref().map_or(Body::Inline(message.payload), Body::Shared);
@@ -143,6 +148,15 @@ pub(crate) struct Composer {
     section: Vec<u8>,
 }
 
+/// The values that the broker adds to a message's properties.
+#[derive(Clone, Copy)]
+struct Added<'a> {
+    /// The publisher's client id, if it becomes a header.
+    client_id: Option<&'a str>,
+    expiry_ms: Option<u64>,
+    now: Timestamp,
+}
+
 struct Composed<'a> {
     address: &'a [u8],
     properties: &'a [u8],
@@ -156,13 +170,13 @@ impl Composer {
         &mut self,
         (topic, stored, version): (&str, &StoredMessage, u64),
         queue: QueueId,
-        Origin { exchange, broker, now, .. }: Origin<'_, B>,
+        Origin { settings, broker, now, .. }: Origin<'_, B>,
     ) -> Result<(), Fault> {
         let marks = Marks { version: Some(version), is_copy: true, publisher: None };
         let StoredMessage { expires_at, payload, .. } = stored;
-        let expiry_ms = expires_at.map(|at| at.since(now));
+        let added = Added { client_id: None, expiry_ms: expires_at.map(|at| at.since(now)), now };
         let Composed { address, properties, sections, .. } =
-            self.compose(exchange, &stored.view(topic), expiry_ms, marks, now)?;
+            self.compose(settings, &stored.view(topic), added, marks)?;
         let (persistent, expires_at, body) = (stored.qos > 0, *expires_at, body_of(payload));
         let record = NewRecord { address, properties, persistent, priority: 0, expires_at, body };
         broker.set_sections(sections);
@@ -173,12 +187,12 @@ impl Composer {
     #[inline]
     fn compose(
         &mut self,
-        exchange: &str,
+        settings: &Settings,
         message: &Message<'_>,
-        expiry_ms: Option<u64>,
+        added: Added<'_>,
         marks: Marks<'_>,
-        now: Timestamp,
     ) -> Result<Composed<'_>, Fault> {
+        let exchange = &*settings.exchange;
         let topic = message.topic.as_bytes();
         let stored_len = message.topic.floor_char_boundary(SHORT_STRING_MAX);
         self.address.clear();
@@ -189,16 +203,17 @@ impl Composer {
         let is_lossy = stored_len < topic.len() || topic.contains(&b'.');
         let section = Section {
             qos: message.qos,
-            expires: expiry_ms.is_some(),
+            expires: added.expiry_ms.is_some(),
             marks,
             topic: is_lossy.then_some(topic),
             properties: message.properties,
         };
-        let sections = section.encode(&mut self.section)?;
-        let properties: &[u8] = match (message.properties.0, message.qos) {
-            ([], 0) => &TRANSIENT,
-            ([], _) => &PERSISTENT,
-            _ => convert(message, expiry_ms, now, &mut self.headers, &mut self.properties),
+        let reserved = settings.set_client_id_annotation.then_some(CLIENT_ID);
+        let sections = section.encode(reserved, &mut self.section)?;
+        let properties: &[u8] = match (message.properties.0, added.client_id) {
+            ([], None) if message.qos == 0 => &TRANSIENT,
+            ([], None) => &PERSISTENT,
+            _ => convert(message, settings, added, &mut self.headers, &mut self.properties),
         };
         let mut keys = None;
         if is_lossy {
@@ -219,8 +234,8 @@ pub(crate) fn body_of(payload: &Bytes) -> Body<'_> {
 /// Encodes the AMQP 0-9-1 properties of a message into `out`. `headers` is a temporary buffer.
 fn convert<'o>(
     message: &Message<'_>,
-    expiry_ms: Option<u64>,
-    now: Timestamp,
+    settings: &Settings,
+    Added { client_id, expiry_ms, now }: Added<'_>,
     headers: &mut Vec<u8>,
     out: &'o mut Vec<u8>,
 ) -> &'o [u8] {
@@ -229,6 +244,9 @@ fn convert<'o>(
     let is_short = |bytes: &[u8]| bytes.len() <= SHORT_STRING_MAX;
     headers.clear();
     let mut table = TableWriter::new(headers);
+    if let Some(client_id) = client_id {
+        table.string(CLIENT_ID, client_id);
+    }
     for property in message.properties.iter() {
         match (property.id, property.value) {
             (properties::CONTENT_TYPE, Value::Bytes(text)) if is_short(text) && text.is_ascii() => {
@@ -240,9 +258,16 @@ fn convert<'o>(
             },
             (properties::RESPONSE_TOPIC, Value::Bytes(name)) => {
                 table.string(REPLY_TO_TOPIC, topic::key(name).collect::<SmallVec<[u8; 256]>>());
+                if *settings.exchange != *DEFAULT_EXCHANGE {
+                    table.string(REPLY_TO_EXCHANGE, &*settings.exchange);
+                }
             }
             // As headers, the first two would be invalid, and the others could be repeated.
-            (_, Value::Pair("CC" | "BCC" | REPLY_TO_TOPIC | CORRELATION_ID, _)) => {}
+            (
+                _,
+                Value::Pair("CC" | "BCC" | REPLY_TO_TOPIC | REPLY_TO_EXCHANGE | CORRELATION_ID, _),
+            ) => {}
+            (_, Value::Pair(CLIENT_ID, _)) if settings.set_client_id_annotation => {}
             (_, Value::Pair(name, value)) if is_short(name.as_bytes()) => pairs.push((name, value)),
             _ => {}
         }
@@ -264,3 +289,6 @@ fn convert<'o>(
     assert!(written.is_ok(), "only short strings were given");
     out
 }
+
+#[cfg(test)]
+mod tests;

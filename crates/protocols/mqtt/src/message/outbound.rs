@@ -4,12 +4,15 @@
 use std::io::Write as _;
 
 use bytes::BufMut;
+use leveret_amqp10::ENCODED_TYPE;
+use leveret_amqp10::mqtt::{ENCODED_CONTENT_TYPE, REPLY_TO_TOPIC, parse_exchange_address};
+use leveret_amqp10_records::exact_texts;
 use leveret_codec::{SHORT_STRING_MAX, ValueView};
 use leveret_frontend::Output;
 use leveret_model::{Body, Record, Timestamp};
 use smallvec::SmallVec;
 
-use super::{CORRELATION_ID, Marks, REPLY_TO_TOPIC, Section};
+use super::{CORRELATION_ID, Marks, Section};
 use crate::codec::cursor::printable;
 use crate::codec::encode::{self, REMAINING_MAX, put_binary, put_varint, varint_len};
 use crate::codec::properties;
@@ -26,6 +29,8 @@ pub(crate) struct Stored<'a> {
     pub(crate) marks: Marks<'a>,
     pub(crate) route: Route,
     section: Option<Section<'a>>,
+    /// The exchange of MQTT.
+    exchange: &'a str,
 }
 
 /// The way in which a message reached a session's queue.
@@ -51,7 +56,7 @@ pub(crate) struct Header<'a> {
 
 impl<'a> Stored<'a> {
     #[inline]
-    pub(crate) fn new(record: Record<'a>, exchange: &str, buffer: &'a mut TopicBuffer) -> Self {
+    pub(crate) fn new(record: Record<'a>, exchange: &'a str, buffer: &'a mut TopicBuffer) -> Self {
         let (key, section) = (record.routing_key(), Section::decode(record.sections()));
         // Dead-lettering keeps the section, but may replace the key.
         let is_unchanged = |topic: &&[u8]| {
@@ -70,7 +75,7 @@ impl<'a> Stored<'a> {
         let is_persistent = || leveret_codec::Properties::new(record.properties()).delivery_mode();
         let qos = section.map_or_else(|| u8::from(is_persistent() == Some(2)), |it| it.qos);
         let marks = section.map(|it| it.marks).unwrap_or_default();
-        Self { record, topic, qos, marks, route, section }
+        Self { record, topic, qos, marks, route, section, exchange }
     }
 
     /// Returns when the message's expiry interval ends.
@@ -98,7 +103,7 @@ impl<'a> Stored<'a> {
         }
         match &self.section {
             Some(section) => out.extend_from_slice(section.properties.0),
-            None => convert(leveret_codec::Properties::new(self.record.properties()), out),
+            None => convert(&self.record, self.exchange, out),
         }
         out
     }
@@ -148,18 +153,30 @@ fn topic_of_key<'a>(key: &[u8], buffer: &'a mut TopicBuffer) -> &'a [u8] {
     if key.is_empty() { b"_" } else { &buffer[..key.len().min(SHORT_STRING_MAX)] }
 }
 
-/// Appends the MQTT 5 properties of a message from another protocol.
-fn convert(given: leveret_codec::Properties<'_>, out: &mut Vec<u8>) {
+/// Appends the MQTT 5 properties of a message from another protocol. `exchange` is that of MQTT.
+fn convert(record: &Record<'_>, exchange: &str, out: &mut Vec<u8>) {
+    let given = leveret_codec::Properties::new(record.properties());
     let fits = |bytes: &&[u8]| u16::try_from(bytes.len()).is_ok();
     let is_text = |bytes: &&[u8]| fits(bytes) && printable(bytes).is_some();
     let headers = given.headers().unwrap_or_default();
-    let header = |name| headers.get(name).and_then(ValueView::as_bytes);
+    let header = |name| match headers.get(name)? {
+        ValueView::LongString(bytes) | ValueView::ByteArray(bytes) => Some(bytes),
+        _ => None,
+    };
+    let address = given.reply_to().and_then(parse_exchange_address);
+    let address_key = match &address {
+        Some([name, key]) if name == exchange.as_bytes() && !key.is_empty() => Some(&key[..]),
+        _ => None,
+    };
     let reply_key = header(REPLY_TO_TOPIC).filter(|key| key.len() <= SHORT_STRING_MAX);
+    let reply_key = address_key.or(reply_key);
+    let encoded_type = (given.type_() == Some(ENCODED_TYPE)).then_some(ENCODED_CONTENT_TYPE);
+    let correlation = header(CORRELATION_ID).or_else(|| given.correlation_id());
     let mut buffer = [0; SHORT_STRING_MAX];
     for (id, value) in [
-        (properties::CONTENT_TYPE, given.content_type().filter(is_text)),
+        (properties::CONTENT_TYPE, given.content_type().filter(is_text).or(encoded_type)),
         (properties::RESPONSE_TOPIC, reply_key.map(|key| topic_of_key(key, &mut buffer))),
-        (properties::CORRELATION_DATA, header(CORRELATION_ID).or_else(|| given.correlation_id())),
+        (properties::CORRELATION_DATA, correlation),
     ] {
         if let Some(value) = value.filter(fits) {
             out.push(id);
@@ -168,7 +185,9 @@ fn convert(given: leveret_codec::Properties<'_>, out: &mut Vec<u8>) {
     }
     let is_converted =
         |name: &[u8]| [REPLY_TO_TOPIC, CORRELATION_ID].iter().any(|it| it.as_bytes() == name);
+    let exact = exact_texts(record.properties(), record.sections());
     for (name, value) in headers.iter().map_while(Result::ok) {
+        let value = exact.get(name).map_or(value, |text| ValueView::LongString(text.as_bytes()));
         let mut scalar = std::io::Cursor::new([0; 32]);
         let written = match value {
             ValueView::LongString(_) | ValueView::Void => Ok(()),

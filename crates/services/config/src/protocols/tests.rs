@@ -131,3 +131,54 @@ fn keys_of_amqp_1_0_are_read() {
         assert!(load("amqp10.conf", line, "none").unwrap_err().contains(named), "{line}");
     }
 }
+
+#[test]
+fn client_id_annotation_takes_effect_in_both_formats() {
+    let key = "mqtt.message_interceptors.incoming.set_client_id_annotation.enabled";
+    let terms = "[{rabbitmq_mqtt, [{message_interceptors, [{rabbit_mqtt_msg_interceptor_client_id, #{}}]}]}].";
+    for (file, text, is_set) in [
+        ("id.conf", format!("{key} = true"), true),
+        ("id.conf", format!("{key} = false"), false),
+        ("id.config", terms.to_owned(), true),
+    ] {
+        let loaded = load(file, &text, "rabbitmq_mqtt").unwrap();
+        assert_eq!(loaded.mqtt.set_client_id_annotation, is_set, "{text}");
+    }
+}
+
+#[test]
+fn default_user_of_the_old_amqp_1_0_plugin_takes_effect() {
+    for (file, text, user) in [
+        ("old.conf", "amqp1_0.default_user = none", ""),
+        ("old.conf", "amqp1_0.default_user = a\nanonymous_login_user = b", "b"),
+        ("old.config", "[{rabbitmq_amqp1_0, [{default_user, none}]}].", ""),
+    ] {
+        assert_eq!(load(file, text, "none").unwrap().amqp10.anonymous_user, user, "{text}");
+    }
+}
+
+#[test]
+fn protections_that_leveret_lacks_stop_the_start() {
+    let load = |file, text: &str| load(file, text, "rabbitmq_web_mqtt");
+    for (key, harmless, restricting) in [
+        ("mqtt.tcp_listen_options.ip", "0.0.0.0", "10.0.0.1"),
+        ("mqtt.message_interceptors.incoming.other.enabled", "false", "true"),
+        ("message_interceptors.incoming.set_header_timestamp.overwrite", "false", "true"),
+        (
+            "mqtt.retained_message_store",
+            "rabbit_mqtt_retained_msg_store_ets",
+            "rabbit_mqtt_retained_msg_store_noop",
+        ),
+    ] {
+        assert!(load("lacks.conf", &format!("{key} = {harmless}")).is_ok(), "{key}");
+        let error = load("lacks.conf", &format!("{key} = {restricting}")).unwrap_err();
+        assert!(error.contains("restrict access") && error.contains(key), "{error}");
+    }
+    for terms in [
+        r#"[{rabbitmq_mqtt, [{tcp_listen_options, [{bind_to_device, <<"eth1">>}]}]}]."#,
+        "[{rabbitmq_web_mqtt, [{tcp_config, [{ifaddr, {10,0,0,1}}]}]}].",
+        "[{rabbitmq_mqtt, [{message_interceptors, [{own_module, #{}}]}]}].",
+    ] {
+        assert!(load("lacks.config", terms).unwrap_err().contains("restrict access"), "{terms}");
+    }
+}

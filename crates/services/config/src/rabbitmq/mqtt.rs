@@ -64,7 +64,7 @@ pub(super) fn add(
         ["mqtt", "default_user"] if leaf(table, "mqtt.anonymous_user").is_some() => {}
         ["mqtt", "default_pass"] if leaf(table, "mqtt.anonymous_pass").is_some() => {}
         ["anonymous_login_user"] | ["mqtt", "default_user"] => {
-            let user = if matches!(value, "none" | "undefined") { "" } else { value };
+            let user = anonymous_user(value);
             put(table, "mqtt.anonymous_user", user.into());
             if words.len() == 1 {
                 put(table, "amqp10.anonymous_user", user.into());
@@ -89,8 +89,21 @@ pub(super) fn add(
             };
             put(table, EXPIRY, seconds.into());
         }
+        // The key of RabbitMQ 3.x sorts before the one that replaces it.
+        ["amqp1_0", "default_user"] => {
+            put(table, "amqp10.anonymous_user", anonymous_user(value).into());
+        }
+        ["mqtt", "message_interceptors", "incoming", "set_client_id_annotation", "enabled"]
+        | ["mqtt", "message_interceptors", "rabbit_mqtt_msg_interceptor_client_id"] => {
+            assign(table, known, "mqtt.set_client_id_annotation", value)?;
+        }
         ["mqtt", name] if SAME.contains(name) => assign(table, known, &words.join("."), value)?,
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// Returns the user of clients without credentials, which is empty if there is none.
+fn anonymous_user(value: &str) -> &str {
+    if matches!(value, "none" | "undefined") { "" } else { value }
 }

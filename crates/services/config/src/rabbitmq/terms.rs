@@ -89,6 +89,9 @@ pub(super) fn key_of(application: &str, name: &str) -> Option<String> {
     let prefix = APPLICATIONS.iter().find(|(known, _)| *known == application);
     let key = match prefix {
         Some((_, prefix)) => format!("{prefix}{name}"),
+        None if application == "rabbitmq_amqp1_0" && name == "default_user" => {
+            return Some("amqp1_0.default_user".to_owned());
+        }
         None if matches!(application, "kernel" | "ssl") => format!("{application}.{name}"),
         None => return None,
     };

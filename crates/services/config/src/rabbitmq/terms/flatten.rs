@@ -171,6 +171,8 @@ fn accounts(key: &[&str], term: &Term) -> Converted {
         (["stomp", "default_user"], List(items)) if items.is_empty() => one("", ""),
         (["default_user_tags"], List(items)) if items.is_empty() => one("administrator", "false"),
         (["loopback_users" | "default_user_tags"], _) => members(),
+        // An interceptor without options is active, but would give no line.
+        ([.., "message_interceptors", _], Map(options)) if options.is_empty() => one("", "true"),
         (["default_permissions"], _) => {
             let names = ["configure", "write", "read"].map(segments);
             let patterns = texts(term).filter(|patterns| patterns.len() == names.len());
