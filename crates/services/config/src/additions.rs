@@ -5,15 +5,20 @@
 //! one table, which [`split`] then divides between the two types.
 
 use super::amqp10::Amqp10;
+use super::auth_backends::LdapTls;
+use super::model::{CertLoginFrom, Cluster, ClusterTls, Config, Tls};
 use super::mqtt::Mqtt;
 use super::service_bus::ServiceBus;
 use super::sign_on::WebOAuth;
 use super::stomp::Stomp;
-use super::websocket::{WebListener, WebStomp};
-use super::{Config, LdapTls, Secret};
+use super::table::merge;
+use super::tls_section::{Verify, set_example};
+use super::values::Secret;
+use super::web_section::{WebListener, WebStomp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
+use std::path::PathBuf;
 use std::sync::LazyLock;
 use toml::{Table, Value};
 
@@ -130,11 +135,11 @@ pub(super) fn defaults() -> Table {
 }
 
 /// Like [`defaults`], with an example value for each optional key.
-pub(super) fn examples() -> Table {
+fn examples() -> Table {
     let mut example = Additions::default();
-    super::tls::set_example(&mut example.web_stomp.listener.tls);
-    super::tls::set_example(&mut example.web_mqtt.tls);
-    super::tls::set_example(&mut example.web_amqp.tls);
+    set_example(&mut example.web_stomp.listener.tls);
+    set_example(&mut example.web_mqtt.tls);
+    set_example(&mut example.web_amqp.tls);
     Table::try_from(example).unwrap_or_default()
 }
 
@@ -174,4 +179,31 @@ pub(super) fn extend_schema(schema: &mut Json, added: &Json) {
             section => extend_schema(section, property),
         }
     }
+}
+
+/// Returns every key with an example value of its type.
+pub(super) fn known_keys() -> Table {
+    let mut example = Config {
+        tls: Tls {
+            certfile: Some(PathBuf::new()),
+            keyfile: Some(PathBuf::new()),
+            cacertfile: Some(PathBuf::new()),
+            verify: Verify::VerifyNone,
+            fail_if_no_peer_cert: false,
+            cert_login_from: CertLoginFrom::DistinguishedName,
+        },
+        cluster: Cluster {
+            tls: ClusterTls {
+                certfile: Some(PathBuf::new()),
+                keyfile: Some(PathBuf::new()),
+                cacertfile: Some(PathBuf::new()),
+            },
+            ..Cluster::default()
+        },
+        ..Config::default()
+    };
+    super::tls::set_examples(&mut example);
+    let mut known = Table::try_from(example).unwrap_or_default();
+    merge(&mut known, examples());
+    known
 }

@@ -4,7 +4,8 @@
 //! precedence applies whichever name a layer uses. If one layer sets a key under both names, the
 //! current name wins, with a warning if the values differ.
 
-use super::load::{leaf, put, variable_name};
+use super::process::variable_name;
+use super::table::{leaf, put};
 use toml::{Table, Value};
 
 /// The former and current path of each renamed key or section.

@@ -1,6 +1,7 @@
 //! The `[amqp10]` section.
 
-use super::{ConfigError, Secret};
+use super::error::ConfigError;
+use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

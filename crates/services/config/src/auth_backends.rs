@@ -1,6 +1,8 @@
 //! The sections of the authentication backends: `[auth.http]`, `[auth.ldap]` and `[auth.cache]`.
 
-use super::{Secret, Verify, values};
+use super::tls_section::Verify;
+use super::values;
+use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

@@ -2,8 +2,9 @@
 //! restart.
 
 use crate::additions::Additions;
-use crate::load::merge;
-use crate::{Config, aliases, toml_error};
+use crate::model::Config;
+use crate::table::merge;
+use crate::{aliases, toml_error};
 use toml::{Table, Value};
 use tracing::warn;
 
@@ -108,7 +109,7 @@ pub(crate) fn is_reloadable(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::known_keys;
+    use crate::additions::known_keys;
 
     #[test]
     fn runtime_change_accepts_only_reloadable_keys() {

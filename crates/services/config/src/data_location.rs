@@ -8,16 +8,15 @@
 
 pub mod rabbitmq_nodes;
 
-use super::Config;
 use super::environment::Environment;
+use super::error::ConfigError;
 use super::files::Files;
 use super::layout::is_rabbitmq_file;
-use super::load::{ConfigError, host_name};
+use super::model::Config;
+use super::process::host_name;
 use crate::data_files::{JOINING, MEMBER, MESSAGES, META};
+pub use crate::process::VOLUME;
 use std::path::{Path, PathBuf};
-
-/// The variable that the container image sets to its volume.
-pub const VOLUME: &str = "LEVERET_CONTAINER_VOLUME";
 
 /// The data directory of the 0.1.0 image, relative to the volume.
 const LEGACY: &str = "data";

@@ -7,9 +7,9 @@ pub mod complete;
 mod script;
 mod tls;
 
-use super::files::Files;
-use super::layout::{BITNAMI_HOMES, HOME};
-use super::load::{ConfigError, parse_variable, put};
+use super::error::ConfigError;
+use super::files::{BITNAMI_HOMES, Files, HOME};
+use super::table::{parse_variable, put};
 use arguments::Argument;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,5 +195,5 @@ impl Environment {
 /// Extracts the global level from a `RABBITMQ_LOG` list such as `debug,+color`.
 fn level(list: &str) -> Option<&'static str> {
     let mut parts = list.split(',').map(str::trim);
-    parts.find_map(|part| super::rabbitmq::level(part).ok())
+    parts.find_map(|part| super::values::level(part).ok())
 }

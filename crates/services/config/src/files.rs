@@ -1,11 +1,18 @@
 //! Reads configuration files as the broker sees them: on this machine, or through the mounts of a
 //! container that `leveret doctor` examines.
 
-use super::ConfigError;
+use super::error::ConfigError;
 use leveret_text::decode_text;
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _};
 use std::path::{Component, Path, PathBuf};
+
+/// The configuration directory of RabbitMQ's image.
+pub const HOME: &str = "/etc/rabbitmq";
+
+/// The configuration directories of Bitnami's image. The first overrides the second.
+pub(super) const BITNAMI_HOMES: [&str; 2] =
+    ["/bitnami/rabbitmq/conf", "/opt/bitnami/rabbitmq/etc/rabbitmq"];
 
 /// The maximum size of a configuration file in bytes. A larger file stops the start.
 pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;

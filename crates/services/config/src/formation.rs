@@ -9,9 +9,12 @@ mod tests;
 
 pub use pods::Pod;
 
-use super::load::host_name;
-use super::{Config, ConfigError, Secret};
+use super::error::ConfigError;
+use super::model::Config;
+use super::process::host_name;
+use super::values::Secret;
 use crate::data_files;
+pub use crate::model::NODE_TIMEOUT_MS_MIN;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -39,10 +42,6 @@ pub const SECRET_MIN: usize = 8;
 
 /// The most nodes in a cluster. The server asserts that `leveret-cluster` agrees.
 pub const NODES_MAX: usize = 64;
-
-/// The default and the minimum of `cluster.node_timeout`. A shorter timeout could fence a node
-/// whose lease is still valid. The server asserts that `leveret-cluster` agrees.
-pub const NODE_TIMEOUT_MS_MIN: u64 = 4_000;
 
 /// The distance between the AMQP port and the default distribution port.
 // rabbitmq: RABBITMQ_DIST_PORT
@@ -325,17 +324,6 @@ fn is_standalone(config: &Config) -> bool {
     !data_files::is_new(&config.data_dir) && !data_files::is_member(&config.data_dir)
 }
 
-/// Masks the credentials among the keys, such as those of unsupported backends.
-pub(super) fn mask_secrets(keys: &mut Keys) {
-    for (key, value) in keys {
-        if ["password", "secret_key", "token"].iter().any(|end| key.ends_with(end)) {
-            "***".clone_into(value);
-        } else if value.contains("://") {
-            *value = leveret_text::redact(value);
-        }
-    }
-}
-
 fn has_secret(config: &Config) -> bool {
     !config.cluster.secret.0.is_empty() || !config.cluster.secret_file.is_empty()
 }
@@ -362,9 +350,7 @@ fn use_long_name(config: &mut Config, variables: Variables<'_>, has_cookie: bool
     let is_long = match variables.get("RABBITMQ_USE_LONGNAME") {
         Some(value) => matches!(value.to_ascii_lowercase().as_str(), "true" | "1" | "yes"),
         None => {
-            has_cookie
-                && system.contains('.')
-                && variables.get(super::data_location::VOLUME).is_some()
+            has_cookie && system.contains('.') && variables.get(super::process::VOLUME).is_some()
         }
     };
     let local_part = variables.get("RABBITMQ_NODENAME").unwrap_or("rabbit");

@@ -5,9 +5,10 @@
 
 // rabbitmq: rabbit_prelaunch_conf
 
-use super::ConfigError;
 use super::environment::Environment;
-use super::files::{Files, has_extension};
+use super::error::ConfigError;
+pub use super::files::HOME;
+use super::files::{BITNAMI_HOMES, Files, has_extension};
 use std::path::{Path, PathBuf};
 
 /// The extension of RabbitMQ's `key = value` format.
@@ -15,13 +16,6 @@ const CONF: &str = "conf";
 
 /// The extension of files with Erlang terms.
 const TERMS: &str = "config";
-
-/// The configuration directory of RabbitMQ's image.
-pub const HOME: &str = "/etc/rabbitmq";
-
-/// The configuration directories of Bitnami's image. The first overrides the second.
-pub(super) const BITNAMI_HOMES: [&str; 2] =
-    ["/bitnami/rabbitmq/conf", "/opt/bitnami/rabbitmq/etc/rabbitmq"];
 
 /// The files to read. Later ones override earlier ones.
 #[derive(Debug, Default)]

@@ -1,20 +1,55 @@
 //! The configuration: one TOML file, with every key also available as an environment variable and
 //! the common ones as flags. RabbitMQ's files and variables are read too.
 //!
+//! A module imports only from the modules below it in this table; `cargo xtask tidy` checks that.
+//!
 //! | Module | Job |
 //! |---|---|
-//! | `model`, [`additions`] | the keys and their defaults; larger sections have their own modules |
 //! | [`load`] | merges the layers and validates the result |
-//! | [`environment`], [`layout`], `rabbitmq` | read RabbitMQ's variables and files |
-//! | [`erlang`] | parses Erlang terms |
-//! | [`plugins`] | RabbitMQ's plugins and their support |
-//! | [`mqtt`] | the settings of MQTT |
-//! | `protocols`, [`websocket`] | the listeners of the client protocols that are plugins in RabbitMQ |
-//! | [`data_location`], [`data_files`] | find the data directory, and name its contents |
-//! | [`formation`] | translates RabbitMQ's peer discovery |
-//! | [`topology`], [`vhost_defaults`], [`definitions`] | the objects that a broker starts with |
+//! | `reference` | generates the reference page |
 //! | [`changes`] | compares two configurations for a reload |
-//! | [`mod@reference`] | generates the reference page and the JSON Schema |
+//! | [`topology`] | the topology that a broker starts with |
+//! | [`vhost_defaults`] | the objects that a new vhost starts with |
+//! | [`definitions`] | lists the definitions files to import |
+//! | `rabbitmq` | translates RabbitMQ's files |
+//! | `unsupported` | finds the restrictions that would have no effect |
+//! | `protocols` | the listeners of the client protocols that are plugins in RabbitMQ |
+//! | [`plugins`] | RabbitMQ's plugins and their support |
+//! | [`formation`] | translates RabbitMQ's peer discovery |
+//! | [`data_location`] | finds the data directory |
+//! | [`layout`] | finds RabbitMQ's files |
+//! | [`environment`] | reads RabbitMQ's variables |
+//! | `toml_error` | describes errors without their values |
+//! | `schema` | generates the JSON Schema |
+//! | [`websocket`] | finds and validates the sections of WebSocket listeners |
+//! | [`additions`] | the keys that are newer than `Config` |
+//! | [`amqp10`] | the section of AMQP 1.0 |
+//! | [`mqtt`] | the section of MQTT |
+//! | [`service_bus`] | the section of Service Bus |
+//! | [`stomp`] | the section of STOMP |
+//! | [`tls`] | the effective TLS settings of each listener |
+//! | `model` | `Config`, its smaller sections and their defaults |
+//! | `auth_backends` | the sections of the authentication backends |
+//! | `oauth2` | the section of OAuth 2 |
+//! | [`sign_on`] | the section of single sign-on |
+//! | `new_vhosts` | the section of defaults for vhosts |
+//! | [`shovels`] | the section of static shovels |
+//! | `traces` | the section of tracing |
+//! | `web_section` | the section of a WebSocket listener |
+//! | `tls_section` | the TLS section of a listener |
+//! | `permissions` | the permissions of a configured user |
+//! | `default_queue_type` | the value of that key |
+//! | `password_hashing` | the value of that key |
+//! | `network` | addresses and networks as values |
+//! | [`values`] | sizes, secrets and lists as values |
+//! | [`aliases`] | former names of keys |
+//! | [`erlang`] | parses Erlang terms |
+//! | [`files`] | reads files, also through a container's mounts |
+//! | [`data_files`] | names the contents of the data directory |
+//! | `process` | the names of leveret's variables, and of the host |
+//! | `spelling` | compares the names of keys |
+//! | `table` | TOML tables by dotted paths |
+//! | `error` | `ConfigError` |
 //!
 //! Start reading at [`load::merge_layers`].
 //!
@@ -35,6 +70,7 @@ mod default_queue_type;
 pub mod definitions;
 pub mod environment;
 pub mod erlang;
+mod error;
 pub mod files;
 pub mod formation;
 pub mod layout;
@@ -45,22 +81,29 @@ mod network;
 mod new_vhosts;
 mod oauth2;
 mod password_hashing;
+mod permissions;
 pub mod plugins;
+mod process;
 mod protocols;
 mod rabbitmq;
 pub mod reference;
 mod renamed;
+mod schema;
 pub mod service_bus;
 pub mod shovels;
 pub mod sign_on;
+mod spelling;
 pub mod stomp;
+mod table;
 pub mod tls;
+mod tls_section;
 mod toml_error;
 pub mod topology;
 mod traces;
 mod unsupported;
 pub mod values;
 pub mod vhost_defaults;
+mod web_section;
 pub mod websocket;
 
 #[cfg(any(test, feature = "testing"))]
@@ -79,10 +122,12 @@ pub use network::Network;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::{OAuth2, OAuthProvider, ResourceServer};
 pub use password_hashing::PasswordHashing;
+pub use permissions::Permissions;
 #[expect(deprecated, reason = "re-exports a released name")]
 pub use renamed::Notices;
 pub use shovels::ShovelSettings;
 pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};
+pub use tls_section::Verify;
 pub use traces::Traces;
 pub use unsupported::Unenforced;
 pub use values::{ByteSize, MemoryWatermark, Secret};

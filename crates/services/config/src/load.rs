@@ -4,26 +4,28 @@
 //! An unknown key in a file is an error that suggests the nearest known key, because a silently
 //! ignored setting is noticed too late.
 
-use super::additions::{self, Additions};
+use super::additions::{self, Additions, known_keys};
 use super::data_location::{self, Container};
 use super::environment::Environment;
+use super::error::did_you_mean;
 use super::files::Files;
-use super::formation::NODE_TIMEOUT_MS_MIN;
 use super::layout::is_rabbitmq_file;
+use super::model::{Config, NODE_TIMEOUT_MS_MIN};
+use super::process::{VOLUME, host_name, variable_name};
+use super::spelling::nearest;
+use super::table::{leaf, merge, parse_variable, paths, put};
 use super::toml_error;
 use super::unsupported::{Unenforced, Unsupported};
-use super::{
-    CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, plugins, protocols, rabbitmq,
-};
+use super::{aliases, plugins, protocols, rabbitmq};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
-/// The prefix of leveret's environment variables.
-pub const ENVIRONMENT_PREFIX: &str = "LEVERET_";
+pub use super::error::ConfigError;
+pub use super::process::ENVIRONMENT_PREFIX;
 
 /// Variables that have the prefix but are not configuration keys.
-const OTHER_VARIABLES: [&str; 2] = ["LEVERET_CONFIG", data_location::VOLUME];
+const OTHER_VARIABLES: [&str; 2] = ["LEVERET_CONFIG", VOLUME];
 
 /// Settings from command-line flags. `None` or an empty list means that the flag was not given.
 #[derive(Clone, Debug, Default)]
@@ -44,67 +46,6 @@ pub struct Flags {
     pub cluster_listen: Option<String>,
     /// `log.level`.
     pub log_level: Option<String>,
-}
-
-/// An invalid configuration.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// A file cannot be read.
-    #[error("cannot read the configuration file {}: {source}", path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// The system error.
-        source: std::io::Error,
-    },
-    /// The file is not valid TOML, or a value has the wrong type.
-    #[error("{}: {source}", path.display())]
-    BadFile {
-        /// The file.
-        path: PathBuf,
-        /// The parse error, with its position.
-        source: Box<toml::de::Error>,
-    },
-    /// The file has an unknown key.
-    #[error("{}: unknown key `{key}`{}", path.display(), did_you_mean(nearest.as_deref()))]
-    UnknownKey {
-        /// The file.
-        path: PathBuf,
-        /// The key's dotted path.
-        key: String,
-        /// The most similar known key.
-        nearest: Option<String>,
-    },
-    /// A line of one of RabbitMQ's files is invalid.
-    #[error("{}:{line}: {reason}", path.display())]
-    BadLine {
-        /// The file.
-        path: PathBuf,
-        /// The line number, starting at 1.
-        line: usize,
-        /// The reason.
-        reason: String,
-    },
-    /// An environment variable has an invalid value.
-    #[error("environment variable {name}: {reason}")]
-    BadVariable {
-        /// The variable.
-        name: String,
-        /// The reason. Must not include the value, which may be a secret.
-        reason: String,
-    },
-    /// A value has the right type but is out of range or conflicts with another.
-    #[error("{key}: {reason}")]
-    Unusable {
-        /// The key.
-        key: &'static str,
-        /// The reason and the accepted values.
-        reason: String,
-    },
-}
-
-fn did_you_mean(nearest: Option<&str>) -> String {
-    nearest.map_or_else(String::new, |key| format!("; did you mean `{key}`?"))
 }
 
 /// The configuration and the warnings from loading it.
@@ -175,7 +116,7 @@ impl Merged {
         warnings.extend(plugins::warning(&plugins));
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
-        super::mqtt::validate(&config, &additions)?;
+        super::mqtt::validate(&config, &additions.mqtt)?;
         additions.amqp10.validate()?;
         warnings.extend(additions.service_bus.validate(&config)?);
         additions.stomp.validate(&config, &additions.web_stomp.listener)?;
@@ -285,18 +226,6 @@ pub fn merge_layers(
 const UNCHECKED_ISSUER: &str = "auth_oauth2.issuer only locates the signing keys: as in RabbitMQ, \
     the `iss` claim of a token is not checked; LEVERET_AUTH_OAUTH2_VERIFY_ISSUER=true checks it";
 
-/// Merges `above` into `below` recursively. Values in `above` win.
-pub(super) fn merge(below: &mut Table, above: Table) {
-    for (key, value) in above {
-        match (below.get_mut(&key), value) {
-            (Some(Value::Table(below)), Value::Table(above)) => merge(below, above),
-            (_, value) => {
-                below.insert(key, value);
-            }
-        }
-    }
-}
-
 fn read_file(
     path: &Path,
     files: &Files,
@@ -371,33 +300,6 @@ fn fold_keywords(table: &mut Table, known: &Table) -> bool {
     is_folded
 }
 
-/// Returns every key with an example value of its type.
-pub(crate) fn known_keys() -> Table {
-    let mut example = Config {
-        tls: Tls {
-            certfile: Some(PathBuf::new()),
-            keyfile: Some(PathBuf::new()),
-            cacertfile: Some(PathBuf::new()),
-            verify: Verify::VerifyNone,
-            fail_if_no_peer_cert: false,
-            cert_login_from: CertLoginFrom::DistinguishedName,
-        },
-        cluster: Cluster {
-            tls: ClusterTls {
-                certfile: Some(PathBuf::new()),
-                keyfile: Some(PathBuf::new()),
-                cacertfile: Some(PathBuf::new()),
-            },
-            ..Cluster::default()
-        },
-        ..Config::default()
-    };
-    super::tls::set_examples(&mut example);
-    let mut known = Table::try_from(example).unwrap_or_default();
-    merge(&mut known, additions::examples());
-    known
-}
-
 fn unknown_key(given: &Table, known: &Table, prefix: &str) -> Option<String> {
     given.iter().find_map(|(key, value)| match (known.get(key), value) {
         (None, _) => Some(format!("{prefix}{key}")),
@@ -408,58 +310,6 @@ fn unknown_key(given: &Table, known: &Table, prefix: &str) -> Option<String> {
         }
         _ => None,
     })
-}
-
-/// Returns the dotted paths of all leaves.
-pub(super) fn paths(known: &Table, prefix: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for (key, value) in known {
-        match value {
-            Value::Table(inner) => found.extend(paths(inner, &format!("{prefix}{key}."))),
-            _ => found.push(format!("{prefix}{key}")),
-        }
-    }
-    found
-}
-
-/// The longest name that gets a spelling hint, in bytes. The cost of a comparison is the product of
-/// both lengths, and a candidate may contain segments of the name.
-const HINTED_BYTES_MAX: usize = 128;
-
-/// Returns the known key that is most similar to `written`: one with the same last segment in
-/// another section, or within a small edit distance. A name over [`HINTED_BYTES_MAX`] has none.
-pub(super) fn nearest(written: &str, known: &[String]) -> Option<String> {
-    if written.len() > HINTED_BYTES_MAX {
-        return None;
-    }
-    let ranked = known.iter().map(|key| {
-        let whole = distance(written, key);
-        let has_same_name = written.rsplit('.').next() == key.rsplit('.').next();
-        ((if has_same_name { whole.min(2) } else { whole }, whole), key)
-    });
-    let ((near, _), best) = ranked.min_by_key(|(rank, _)| *rank)?;
-    (near <= 3.max(written.len() / 3)).then(|| best.clone())
-}
-
-/// Returns the Levenshtein distance.
-pub(super) fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let cost = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = cost.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
-}
-
-/// Returns the environment variable of a key.
-pub(super) fn variable_name(path: &str) -> String {
-    ENVIRONMENT_PREFIX.to_owned() + &path.replace('.', "_").to_uppercase()
 }
 
 fn overlay_environment(
@@ -496,52 +346,6 @@ fn overlay_environment(
     Ok(warnings)
 }
 
-/// Parses a variable as the type of `kind`. A numeric key's value that is not a number stays a
-/// string, because sizes may have a unit; deserialisation validates it.
-pub(super) fn parse_variable(text: &str, kind: Option<&Value>) -> Result<Value, String> {
-    let texts = |text: &str| {
-        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        Value::Array(parts.map(|part| Value::String(part.to_owned())).collect())
-    };
-    Ok(match kind {
-        Some(Value::Array(_)) => texts(text),
-        Some(Value::Boolean(_)) => {
-            Value::Boolean(text.trim().parse().map_err(|_| "expected true or false".to_owned())?)
-        }
-        Some(Value::Integer(_) | Value::Float(_)) => {
-            let text = text.trim();
-            let whole = text.parse().map(Value::Integer);
-            let number = whole.or_else(|_| text.parse().map(Value::Float));
-            number.unwrap_or_else(|_| Value::String(text.to_owned()))
-        }
-        _ => Value::String(text.to_owned()),
-    })
-}
-
-pub(super) fn leaf<'a>(table: &'a Table, path: &str) -> Option<&'a Value> {
-    match path.split_once('.') {
-        None => table.get(path),
-        Some((section, rest)) => leaf(table.get(section)?.as_table()?, rest),
-    }
-}
-
-pub(super) fn put(table: &mut Table, path: &str, value: Value) {
-    put_at(table, &path.split('.').collect::<Vec<_>>(), value);
-}
-
-/// Like [`put`], for path segments that may contain dots.
-pub(super) fn put_at(table: &mut Table, path: &[&str], value: Value) {
-    let [section, rest @ ..] = path else { return };
-    if rest.is_empty() {
-        table.insert((*section).to_owned(), value);
-        return;
-    }
-    let inner = table.entry(*section).or_insert_with(|| Value::Table(Table::new()));
-    if let Value::Table(inner) = inner {
-        put_at(inner, rest, value);
-    }
-}
-
 fn overlay_flags(table: &mut Table, flags: &Flags) {
     let mut text = |path: &str, value: Option<String>| {
         if let Some(value) = value {
@@ -562,12 +366,6 @@ fn overlay_flags(table: &mut Table, flags: &Flags) {
             put(table, path, Value::Array(list.iter().cloned().map(Value::String).collect()));
         }
     }
-}
-
-pub(super) fn host_name() -> String {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let short = name.split('.').next().unwrap_or_default();
-    if short.is_empty() { "localhost".to_owned() } else { short.to_owned() }
 }
 
 /// The valid range of `cluster.node_timeout`.

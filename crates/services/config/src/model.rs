@@ -4,16 +4,26 @@
 //! each default from the `Default` implementation, so a comment states the meaning, the unit and
 //! the behaviour at the limit, and explains only defaults that are special.
 
-use crate::formation::NODE_TIMEOUT_MS_MIN;
-use crate::{
-    AuthCache, ByteSize, DefaultQueueType, HttpAuth, LdapAuth, ListenerTls, MemoryWatermark,
-    MetricsAuthentication, Network, NewVhosts, OAuth2, PasswordHashing, SanLogin, Secret,
-    ShovelSettings, Traces, formation, network, values,
-};
+use crate::auth_backends::{AuthCache, HttpAuth, LdapAuth, MetricsAuthentication};
+use crate::default_queue_type::DefaultQueueType;
+use crate::network::Network;
+use crate::new_vhosts::NewVhosts;
+use crate::oauth2::OAuth2;
+use crate::password_hashing::PasswordHashing;
+use crate::permissions::Permissions;
+use crate::shovels::ShovelSettings;
+use crate::tls_section::{ListenerTls, SanLogin, Verify};
+use crate::traces::Traces;
+use crate::values::{ByteSize, MemoryWatermark, Secret};
+use crate::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+
+/// The default and the minimum of `cluster.node_timeout`. A shorter timeout could fence a node
+/// whose lease is still valid. The server asserts that `leveret-cluster` agrees.
+pub const NODE_TIMEOUT_MS_MIN: u64 = 4_000;
 
 /// The complete configuration. A key's environment variable is `LEVERET_` followed by its path in
 /// upper case with `_` as the separator: `amqp.listen` is `LEVERET_AMQP_LISTEN`. Lists are
@@ -95,7 +105,7 @@ impl Config {
         let mut masked = self.clone();
         masked.auth.http.redact();
         masked.shovels.values_mut().for_each(ShovelSettings::redact);
-        formation::mask_secrets(&mut masked.cluster_formation);
+        mask_secrets(&mut masked.cluster_formation);
         let secrets = [
             &mut masked.amqp.tls.password,
             &mut masked.management.tls.password,
@@ -216,17 +226,6 @@ pub struct Tls {
     /// Part of the client certificate that is the user name for SASL `EXTERNAL`:
     /// `distinguished_name` or `common_name`.
     pub cert_login_from: CertLoginFrom,
-}
-
-/// Whether client certificates are verified.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Verify {
-    /// Client certificates are not requested.
-    #[default]
-    VerifyNone,
-    /// A client certificate, if sent, must be signed by a configured CA.
-    VerifyPeer,
 }
 
 /// The part of a client certificate that names the user.
@@ -386,18 +385,6 @@ pub struct Auth {
     /// `write:VHOST/NAME`, `configure:VHOST/NAME` and `tag:TAG` grant access; `*` is a wildcard.
     /// Password logins keep working unless `auth.backends` excludes them.
     pub oauth2: OAuth2,
-}
-
-/// A user's permissions in a vhost: regular expressions over queue and exchange names.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct Permissions {
-    /// Names that the user may declare and delete.
-    pub configure: String,
-    /// Names that the user may publish to and bind.
-    pub write: String,
-    /// Names that the user may consume from.
-    pub read: String,
 }
 
 /// The `[definitions]` section: definitions files to import at every start.
@@ -667,9 +654,13 @@ impl Default for Auth {
     }
 }
 
-impl Default for Permissions {
-    fn default() -> Self {
-        let everything = || ".*".to_owned();
-        Self { configure: everything(), write: everything(), read: everything() }
+/// Masks the credentials among the keys, such as those of unsupported backends.
+fn mask_secrets(keys: &mut BTreeMap<String, String>) {
+    for (key, value) in keys {
+        if ["password", "secret_key", "token"].iter().any(|end| key.ends_with(end)) {
+            "***".clone_into(value);
+        } else if value.contains("://") {
+            *value = leveret_text::redact(value);
+        }
     }
 }

@@ -1,8 +1,12 @@
 //! The `[mqtt]` section.
 
-use super::additions::Additions;
+use super::error::ConfigError;
+use super::model::Config;
+use super::network::Network;
 use super::tls::TlsService;
-use super::{ByteSize, Config, ConfigError, Network, SanType, Secret, network, values};
+use super::tls_section::SanType;
+use super::values::{ByteSize, Secret};
+use super::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -146,8 +150,7 @@ impl Default for Mqtt {
 }
 
 /// Validates the section.
-pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), ConfigError> {
-    let mqtt = &additions.mqtt;
+pub(super) fn validate(config: &Config, mqtt: &Mqtt) -> Result<(), ConfigError> {
     let is_size = |size: ByteSize| (1..=PACKET_BYTES_MAX).contains(&size.0);
     let (sizes, proxies) = ("expected 1 to 268435460 bytes", "requires mqtt.proxy_protocol = true");
     for (is_valid, key, reason) in [

@@ -1,6 +1,8 @@
 //! The `[new_vhosts]` section.
 
-use super::{Permissions, Secret, values};
+use super::permissions::Permissions;
+use super::values;
+use super::values::Secret;
 use leveret_model::ParameterValue;
 use leveret_model::auth::Pattern;
 use leveret_model::command::ApplyTo;

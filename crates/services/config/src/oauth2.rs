@@ -1,6 +1,7 @@
 //! The `[auth.oauth2]` section.
 
-use super::{Secret, values};
+use super::values;
+use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -3,13 +3,27 @@
 
 mod table;
 
-pub use super::protocols::opens_listener;
 pub use table::{Support, built_in, dependencies, support, with_dependencies};
 
-use super::ConfigError;
 use super::environment::Environment;
+use super::error::ConfigError;
 use super::files::Files;
 use std::collections::BTreeSet;
+
+/// Each protocol's section, which is its plugin's name after `rabbitmq_`, and its default port.
+pub(super) const SECTIONS: [(&str, u16); 5] = [
+    ("mqtt", 1883),
+    ("stomp", 61613),
+    ("web_amqp", 15678),
+    ("web_mqtt", 15675),
+    ("web_stomp", 15674),
+];
+
+/// Returns whether a plugin is a protocol, which runs only while it is enabled.
+#[must_use]
+pub fn opens_listener(plugin: &str) -> bool {
+    SECTIONS.iter().any(|(section, _)| plugin.strip_prefix("rabbitmq_") == Some(section))
+}
 use std::path::PathBuf;
 
 /// The name of the file that lists the enabled plugins.

@@ -1,25 +1,10 @@
 //! The client protocols that are plugins in RabbitMQ. One listens only if its plugin is enabled or
 //! a key names an address.
 
-use super::load::{leaf, put};
-use super::plugins;
+use super::plugins::{self, SECTIONS};
+use super::table::{leaf, put};
 use std::collections::BTreeSet;
 use toml::{Table, Value};
-
-/// Each protocol's section, which is its plugin's name after `rabbitmq_`, and its default port.
-const SECTIONS: [(&str, u16); 5] = [
-    ("mqtt", 1883),
-    ("stomp", 61613),
-    ("web_amqp", 15678),
-    ("web_mqtt", 15675),
-    ("web_stomp", 15674),
-];
-
-/// Returns whether a plugin is a protocol, which runs only while it is enabled.
-#[must_use]
-pub fn opens_listener(plugin: &str) -> bool {
-    SECTIONS.iter().any(|(section, _)| plugin.strip_prefix("rabbitmq_") == Some(section))
-}
 
 /// Gives the protocols of the `enabled` plugins their default address, unless `listen` is set.
 pub(super) fn open_default_listeners(table: &mut Table, enabled: &BTreeSet<String>) {

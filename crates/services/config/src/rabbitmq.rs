@@ -28,9 +28,10 @@ mod websocket;
 
 use super::environment::Environment;
 use super::environment::arguments::{self, Argument};
+use super::error::ConfigError;
 use super::files::Files;
 use super::layout::{Layout, terms_file};
-use super::load::{ConfigError, nearest};
+use super::spelling::nearest;
 use super::unsupported::{self, Restriction};
 use crate::erlang;
 use bitnami::Bitnami;
@@ -38,8 +39,6 @@ use settings::{Key, Origin, Setting, Settings};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use toml::Table;
-
-pub(super) use keys::{level, matches_pattern};
 
 /// The maximum depth of `include` lines. A deeper one, as in a cycle, is an error.
 const INCLUDE_DEPTH_MAX: usize = 8;

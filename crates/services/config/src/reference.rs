@@ -1,12 +1,14 @@
-//! Generates the configuration reference page and the JSON Schema from the doc comments and
-//! defaults of the configuration structs.
+//! Generates the configuration reference page from the JSON Schema and the defaults.
 
-use super::additions::{self, Additions};
+use super::additions;
 use super::aliases::ALIASES;
-use super::{Config, changes, load};
-use schemars::generate::SchemaSettings;
+use super::model::Config;
+use super::schema::{current_schema, description};
+use super::{changes, table};
 use serde_json::Value;
 use std::fmt::Write as _;
+
+pub use super::schema::schema;
 
 const HEAD: &str = "\
 # Configuration reference
@@ -55,53 +57,16 @@ Between sources, the usual precedence applies whichever name is used.
 |---|---|
 ";
 
-/// Returns the JSON Schema of the configuration file. Former key names are marked as deprecated.
-pub fn schema() -> Value {
-    let mut schema = current_schema();
-    for (former, current) in ALIASES {
-        let (former, current) = (pointer(former), pointer(current));
-        if let Some(mut property) = schema.pointer(&current).cloned()
-            && let Some((parent, name)) = former.rsplit_once('/')
-            && let Some(properties) = schema.pointer_mut(parent)
-        {
-            property["deprecated"] = true.into();
-            properties[name] = property;
-        }
-    }
-    schema
-}
-
-fn current_schema() -> Value {
-    let settings =
-        SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
-    let added = settings.clone().into_generator().into_root_schema_for::<Additions>().to_value();
-    let mut schema = settings.into_generator().into_root_schema_for::<Config>().to_value();
-    additions::extend_schema(&mut schema, &added);
-    schema
-}
-
-/// Returns the unit of a key, which the first sentence of its description names.
-pub(super) fn unit(path: &str) -> Option<&'static str> {
-    let text = description(schema().pointer(&pointer(path))?).to_lowercase();
-    let mut words = text.split(". ").next()?.split(|c: char| !c.is_alphabetic());
-    words.find_map(|word| ["milliseconds", "seconds", "bytes"].into_iter().find(|it| *it == word))
-}
-
-/// Returns the JSON pointer to a key's schema.
-fn pointer(path: &str) -> String {
-    format!("/properties/{}", path.replace('.', "/properties/"))
-}
-
 /// Returns the reference page as Markdown.
 pub fn page() -> String {
     let (schema, mut defaults) =
         (current_schema(), toml::Table::try_from(Config::default()).unwrap_or_default());
-    load::merge(&mut defaults, additions::defaults());
+    table::merge(&mut defaults, additions::defaults());
     let mut page = format!("{HEAD}\n## Top-level keys\n");
     write_keys(&mut page, "", &schema, &defaults);
     page.push_str(FORMER_NAMES);
     for (former, current) in ALIASES {
-        let is_section = load::leaf(&defaults, current).is_some_and(toml::Value::is_table);
+        let is_section = table::leaf(&defaults, current).is_some_and(toml::Value::is_table);
         let suffix = if is_section { ".*" } else { "" };
         let _ = writeln!(page, "| `{former}{suffix}` | `{current}{suffix}` |");
     }
@@ -117,7 +82,7 @@ fn write_keys(page: &mut String, prefix: &str, section: &Value, defaults: &toml:
     }
     for (key, schema) in keys {
         let path = format!("{prefix}{key}");
-        let default = load::leaf(defaults, &path).map_or_else(|| "unset".to_owned(), default_cell);
+        let default = table::leaf(defaults, &path).map_or_else(|| "unset".to_owned(), default_cell);
         let reload = if changes::is_reloadable(&path) { "yes" } else { "" };
         let text = description(schema).replace('|', "\\|");
         let _ = writeln!(page, "| `{path}` | {default} | {reload} | {text} |");
@@ -127,11 +92,6 @@ fn write_keys(page: &mut String, prefix: &str, section: &Value, defaults: &toml:
         let _ = write!(page, "\n{heading} `[{prefix}{name}]`\n\n{}\n", description(schema));
         write_keys(page, &format!("{prefix}{name}."), schema, defaults);
     }
-}
-
-fn description(schema: &Value) -> String {
-    let text = schema.get("description").and_then(Value::as_str).unwrap_or_default();
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a default as it is written in the file.
@@ -150,6 +110,7 @@ fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::{pointer, unit};
 
     #[test]
     fn every_key_has_a_description() {
@@ -162,7 +123,7 @@ mod tests {
 
     #[test]
     fn every_duration_has_a_unit() {
-        let keys = load::paths(&load::known_keys(), "");
+        let keys = table::paths(&additions::known_keys(), "");
         let is_duration =
             |key: &&String| ["timeout", "interval", "ttl"].iter().any(|end| key.ends_with(end));
         for key in keys.iter().filter(is_duration) {

@@ -1,6 +1,8 @@
 //! The `[service_bus]` section.
 
-use super::{Config, ConfigError, Secret};
+use super::error::ConfigError;
+use super::model::Config;
+use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

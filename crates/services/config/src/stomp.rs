@@ -1,8 +1,12 @@
 //! The `[stomp]` section.
 
+use super::error::ConfigError;
+use super::model::Config;
+use super::network::Network;
 use super::tls::TlsService;
-use super::websocket::WebListener;
-use super::{ByteSize, Config, ConfigError, Network, Secret, network, values};
+use super::values::{ByteSize, Secret};
+use super::web_section::WebListener;
+use super::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,10 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "test support")]
 
-use super::data_location::VOLUME;
 use super::environment::complete::IMAGE_DEFAULTS;
 use super::files::{Files, Mount};
 use super::load::{CheckParts, Loaded, Validated, merge_layers};
+use super::process::VOLUME;
 use super::{ConfigError, Flags};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};

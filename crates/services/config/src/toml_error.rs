@@ -4,7 +4,7 @@
 //! can be under any key, so only positions, keys and types are shown. Types are named as an
 //! operator knows them, with the unit of the key.
 
-use super::reference;
+use super::schema;
 use toml::de::{DeTable, DeValue, Error};
 
 /// Returns an error that gives the position in `text`, and the key if the text is valid TOML.
@@ -55,7 +55,7 @@ pub(super) fn in_plain_words(error: &Error, key: Option<&str>) -> String {
     else {
         return message.to_owned();
     };
-    let whole_number = || match key.and_then(reference::unit) {
+    let whole_number = || match key.and_then(schema::unit) {
         Some(unit) => format!("a whole number of {unit}"),
         None => "a whole number".to_owned(),
     };

@@ -1,7 +1,8 @@
 //! The topology of a new broker: its limits, and its default user and vhosts.
 
+use crate::model::Config;
+use crate::permissions::Permissions;
 use crate::vhost_defaults::{DrawSalt, VhostDefaults};
-use crate::{Config, Permissions};
 use leveret_model::auth::PasswordHash;
 use leveret_model::command::{PermissionSpec, VhostSpec};
 use leveret_model::limits::TopologyLimits;

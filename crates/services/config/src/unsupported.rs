@@ -11,7 +11,8 @@ pub(super) mod keys;
 mod variables;
 
 use super::environment::Environment;
-use super::{Config, ConfigError};
+use super::error::ConfigError;
+use super::model::Config;
 
 /// Returns whether a configuration achieves the purpose of a setting by other means.
 type IsRedundant = fn(&Config) -> bool;

@@ -231,3 +231,19 @@ pub(super) fn one_or_many<'de, D: Deserializer<'de>>(
         OneOrMany::Many(texts) => texts,
     })
 }
+
+/// Converts a RabbitMQ log level to leveret's.
+pub(crate) fn level(value: &str) -> Result<&'static str, String> {
+    Ok(match value {
+        "debug" => "debug",
+        "info" | "notice" => "info",
+        "warning" | "warn" => "warn",
+        "error" | "critical" | "alert" | "emergency" => "error",
+        "none" => "off",
+        _ => {
+            return Err(format!(
+                "{value} is not a level: expected debug, info, warning, error or none"
+            ));
+        }
+    })
+}

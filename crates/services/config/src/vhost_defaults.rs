@@ -1,6 +1,7 @@
 //! Converts the `[new_vhosts]` section to commands for a newly created vhost.
 
-use crate::{Config, NewPolicy, NewUser, NewVhosts};
+use crate::model::Config;
+use crate::new_vhosts::{NewPolicy, NewUser, NewVhosts};
 use leveret_model::Command;
 use leveret_model::auth::{HashAlgorithm, PasswordHash, Pattern, SALT_BYTES};
 use leveret_model::command::{ApplyTo, PermissionSpec, PolicySpec, UserSpec, VhostLimit};

@@ -2,8 +2,7 @@
 //! stand for `rabbitmq.conf` keys are translated in `rabbitmq::bitnami`.
 
 use super::{Environment, PREFIX};
-use crate::files::Files;
-use crate::layout::BITNAMI_HOMES;
+use crate::files::{BITNAMI_HOMES, Files};
 use std::path::Path;
 
 /// The directories of the data: the image's, and that of Bitnami's Helm chart.

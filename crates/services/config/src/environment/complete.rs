@@ -4,9 +4,9 @@
 
 use super::script::{self, Certainty, Lookup};
 use super::{Environment, PREFIX, arguments, bitnami};
-use crate::data_location::VOLUME;
+use crate::error::ConfigError;
 use crate::files::Files;
-use crate::load::{ConfigError, host_name};
+use crate::process::{VOLUME, host_name};
 use std::path::{Path, PathBuf};
 
 /// The variables that the image sets to RabbitMQ's defaults. Other sources override them.

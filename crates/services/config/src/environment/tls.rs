@@ -4,7 +4,8 @@
 // rabbitmq: its Docker image, up to 3.8
 
 use super::{Environment, PREFIX};
-use crate::load::{ConfigError, put};
+use crate::error::ConfigError;
+use crate::table::put;
 use toml::{Table, Value};
 
 /// The file settings: the key, the suffix of its variable, and that variable's older name.

@@ -1,7 +1,7 @@
 //! Finds the Erlang cookie, which serves as the cluster secret.
 
 use super::{SECRET_MIN, Variables};
-use crate::data_location::VOLUME;
+use crate::process::VOLUME;
 use std::io::ErrorKind;
 use std::path::Path;
 

@@ -3,8 +3,8 @@
 use super::{
     Formation, Keys, ORDERED_START, Variables, address_of, host_of, join_address, own_address,
 };
-use crate::Config;
 use crate::formation::NODES_MAX;
+use crate::model::Config;
 
 /// The keys that a variable overrides: `K8S_HOST` sets `k8s.host`.
 // rabbitmq: rabbitmq_peer_discovery_k8s, up to 4.0

@@ -1,8 +1,8 @@
 //! Translates the keys of the authentication backends: `auth_backends`, `auth_http`, `auth_ldap`
 //! and `auth_cache`, and those that require authentication over HTTP.
 
-use crate::BackendKind;
-use crate::load::put;
+use crate::auth_backends::BackendKind;
+use crate::table::put;
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 

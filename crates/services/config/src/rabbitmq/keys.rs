@@ -6,7 +6,9 @@ use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::websocket::{self, WebKeys};
 use super::{Translated, mqtt, new_vhosts, sign_on, stomp};
-use crate::load::{leaf, parse_variable, put};
+use crate::spelling::matches_pattern;
+use crate::table::{leaf, parse_variable, put};
+use crate::values::level;
 use crate::{additions, toml_error};
 use toml::{Table, Value};
 
@@ -145,20 +147,6 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
     tls.chain(same.chain(converted).chain(without_effect()).map(filled)).collect()
 }
 
-/// Returns whether a key matches. `$` is any segment, and a final `*` any number of segments.
-pub(crate) fn matches_pattern(pattern: &str, words: &[&str]) -> bool {
-    let mut words = words.iter();
-    for wanted in pattern.split('.') {
-        match (wanted, words.next()) {
-            ("*", _) => return true,
-            ("$", Some(_)) => {}
-            (wanted, Some(word)) if wanted == *word => {}
-            _ => return false,
-        }
-    }
-    words.next().is_none()
-}
-
 /// A listener whose IP address and port are set by separate keys.
 #[derive(Debug, Default)]
 pub(super) struct ListenerParts {
@@ -209,7 +197,7 @@ impl Translator {
     pub(super) fn new(memory_total: Option<u64>) -> Self {
         Self {
             memory_total,
-            known: crate::load::known_keys(),
+            known: additions::known_keys(),
             translated: Translated::default(),
             management: ListenerParts::default(),
             management_tls: ListenerParts::default(),
@@ -512,20 +500,4 @@ pub(super) fn expect_none(value: &str) -> Result<(), String> {
 
 pub(super) fn parse_bool(value: &str) -> Result<bool, String> {
     value.parse().map_err(|_| format!("expected true or false, found {value}"))
-}
-
-/// Converts a RabbitMQ log level to leveret's.
-pub(crate) fn level(value: &str) -> Result<&'static str, String> {
-    Ok(match value {
-        "debug" => "debug",
-        "info" | "notice" => "info",
-        "warning" | "warn" => "warn",
-        "error" | "critical" | "alert" | "emergency" => "error",
-        "none" => "off",
-        _ => {
-            return Err(format!(
-                "{value} is not a level: expected debug, info, warning, error or none"
-            ));
-        }
-    })
 }

@@ -2,7 +2,7 @@
 //! with AMQP 1.0.
 
 use super::keys::{address, assign, expect_none, push};
-use crate::load::{leaf, put};
+use crate::table::{leaf, put};
 use toml::{Table, Value};
 
 /// The keys below `mqtt` that keep their name. RabbitMQ lacks the last six.

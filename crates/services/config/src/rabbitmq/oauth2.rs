@@ -1,7 +1,7 @@
 //! Translates the `auth_oauth2.*` keys to `[auth.oauth2]`.
 // rabbitmq: rabbitmq_auth_backend_oauth2.schema
 
-use crate::load::put_at;
+use crate::table::put_at;
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 

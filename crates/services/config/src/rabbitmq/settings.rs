@@ -1,7 +1,7 @@
 //! The settings of all of RabbitMQ's sources, as `rabbitmq.conf` keys with their origins.
 
-use crate::ConfigError;
 use crate::environment::PREFIX;
+use crate::error::ConfigError;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;

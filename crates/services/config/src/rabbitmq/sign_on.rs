@@ -3,7 +3,7 @@
 // rabbitmq: rabbitmq_management.schema
 
 use super::keys::parse_bool;
-use crate::load::put_at;
+use crate::table::put_at;
 use toml::{Table, Value};
 
 /// The keys outside `oauth_resource_servers`, as candidates for a spelling hint.

@@ -1,7 +1,7 @@
 //! Translates the `stomp` keys of `rabbitmq.conf`.
 
 use super::keys::{address, assign, expect_none, push};
-use crate::load::put;
+use crate::table::put;
 use toml::{Table, Value};
 
 /// The keys below `stomp` that keep their name.

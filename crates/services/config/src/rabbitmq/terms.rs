@@ -9,8 +9,8 @@
 mod flatten;
 
 use super::settings::{Origin, Setting, Settings, segments};
-use crate::ConfigError;
 use crate::erlang::Term;
+use crate::error::ConfigError;
 
 /// The error for a value that only an Erlang runtime could compute.
 pub(super) const HAS_CODE: &str = "leveret does not run Erlang code; write the value itself";

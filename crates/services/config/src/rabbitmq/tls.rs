@@ -2,7 +2,7 @@
 //! inherits none, so the result keeps AMQP's client verification away from the HTTP listeners.
 
 use super::keys::assign;
-use crate::load::{leaf, put};
+use crate::table::{leaf, put};
 use crate::tls::CRL_SOURCE_HTTP;
 use std::collections::BTreeMap;
 use toml::{Table, Value};

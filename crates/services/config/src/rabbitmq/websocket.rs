@@ -1,7 +1,7 @@
 //! Translates the keys of `rabbitmq.conf` for protocols over WebSocket, except those of TLS.
 
 use super::keys::{ListenerParts, address, assign, expect_none, push};
-use crate::load::{leaf, put};
+use crate::table::{leaf, put};
 use toml::{Table, Value};
 
 /// The sections, each with its default ports without and with TLS.

@@ -1,7 +1,7 @@
 //! Classifies the `rabbitmq.conf` keys without effect by the rules in `key_classes.txt`.
 
 use super::{IsRedundant, NEVER, Restriction};
-use crate::rabbitmq::matches_pattern;
+use crate::spelling::matches_pattern;
 
 const RULES: &str = include_str!("key_classes.txt");
 

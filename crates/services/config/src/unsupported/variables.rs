@@ -4,7 +4,7 @@
 
 use super::{IsRedundant, NEVER, Unsupported, replaces_guest};
 use crate::environment::{Environment, PREFIX};
-use crate::load::distance;
+use crate::spelling::distance;
 use std::path::Path;
 
 /// The words that mark one of leveret's variables as a matter of access.

@@ -9,7 +9,8 @@ use super::Finding;
 
 /// The source directories whose `lib.rs` lists the modules, highest first, in the first column of a
 /// table.
-pub(super) const ORDERED_CRATES: [&str; 2] = ["crates/node/src/", "crates/server/src/"];
+pub(super) const ORDERED_CRATES: [&str; 3] =
+    ["crates/node/src/", "crates/server/src/", "crates/services/config/src/"];
 
 /// The import order of one crate's modules.
 pub(super) struct ImportOrder {
