@@ -549,9 +549,8 @@ impl Node {
         self.state.peers().membership()
     }
 
-    /// Returns the feature level that this node has applied; a standalone node has one too.
-    /// Nodes learn of a rise at different times, so it limits what a node writes and sends, never
-    /// what it accepts.
+    /// Returns the feature level that this node has applied, also when standalone. Nodes learn of
+    /// a rise at different times, so it limits what a node writes and sends, not what it accepts.
     #[inline]
     pub fn feature_level(&self) -> FeatureLevel {
         self.state.peers().feature_level()
@@ -610,6 +609,7 @@ impl Node {
         let transient = self.applier.transient();
         let frame = match frame {
             PeerFrame::Basic(frame) => frame,
+            PeerFrame::Clients(report) => return self.auth.admission().receive(from, *report),
             PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
             PeerFrame::Sizing(message) => return self.replicas.room().receive(from, message, now),
             PeerFrame::Repair(message) => {
@@ -641,6 +641,7 @@ impl Node {
         self.coordinator.outbound_connected(node, incarnation, now, sync_topology);
         self.cluster_events.send_sent_events(node);
         self.alarms.send_alarm_to(node, incarnation, now);
+        self.auth.admission().send_report_to(node);
         self.dedup.sharing().peer_up(node, now);
         self.replicas.peer_reconnected(node, now);
     }
@@ -661,8 +662,7 @@ impl Node {
 
 /// Alarms, cluster events and traces.
 impl Node {
-    /// Raises or clears this node's resource alarm. While there is a reason, such as
-    /// `low on memory`, the publishers of all nodes are blocked.
+    /// Sets or clears this node's alarm, such as `low on memory`. It blocks all nodes' publishers.
     pub fn set_alarm(&self, reason: Option<Arc<str>>) {
         self.alarms.set_alarm(reason);
     }

@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
 use super::repair::RepairMessage;
+use super::clients::ClientReport;
 use super::transfer::{Transfer, encoded_bytes};
 use super::{Envelope, Frame, KINDS, Sizing, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 23;
+const OPEN_KINDS: u8 = 24;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -30,6 +31,8 @@ pub enum PeerFrame {
         /// The least time for which they wait, in milliseconds.
         lag_ms: u64,
     },
+    /// The counts for the limits on connections and channels.
+    Clients(Box<ClientReport>),
 }
 
 impl From<Frame> for PeerFrame {
@@ -74,6 +77,7 @@ impl PeerFrame {
             Self::ReadLag { .. } => 0,
             Self::Sizing(message) => encoded_bytes(message),
             Self::Repair(message) => encoded_bytes(message),
+            Self::Clients(report) => encoded_bytes(report),
         }
     }
 
@@ -90,6 +94,7 @@ impl PeerFrame {
             Self::Sizing(_) => 21,
             Self::Repair(_) => 22,
             Self::ReadLag { .. } => 23,
+            Self::Clients(_) => 24,
         }
     }
 

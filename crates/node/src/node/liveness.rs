@@ -30,6 +30,7 @@ impl Node {
     pub fn run_lease_work(&self, now: Timestamp) {
         self.applier.convert_due(now);
         self.cluster_events.publish_due_events(now);
+        self.auth.admission().review_limits();
         self.origin.failover().apply_timeouts(now);
         self.leader.roll_call().review_roll_calls(now);
         self.leader.sweep().run_if_due(now);

@@ -1,8 +1,12 @@
 //! The `[mqtt]` section.
 
-use super::additions::Additions;
+use super::error::ConfigError;
+use super::model::Config;
+use super::network::Network;
 use super::tls::TlsService;
-use super::{ByteSize, Config, ConfigError, Network, SanType, Secret, network, values};
+use super::tls_section::SanType;
+use super::values::{ByteSize, Secret};
+use super::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +53,9 @@ pub struct Mqtt {
     pub ssl_cert_login_san_type: SanType,
     /// Its position among the certificate's names of that type, starting at 0.
     pub ssl_cert_login_san_index: usize,
+    /// Whether each message gets its publisher's client id as the header `x-opt-mqtt-client-id`,
+    /// which replaces a user property of that name.
+    pub set_client_id_annotation: bool,
     /// Whether a colon in a user name is an ordinary character instead of the end of a vhost.
     pub ignore_colons_in_username: bool,
     /// Whether a publish or subscription without permission closes the connection.
@@ -122,6 +129,7 @@ impl Default for Mqtt {
             ssl_cert_client_id_from: ClientIdFrom::None,
             ssl_cert_login_san_type: SanType::Dns,
             ssl_cert_login_san_index: 0,
+            set_client_id_annotation: false,
             ignore_colons_in_username: false,
             disconnect_on_unauthorized: true,
             login_timeout: 10_000,
@@ -142,8 +150,7 @@ impl Default for Mqtt {
 }
 
 /// Validates the section.
-pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), ConfigError> {
-    let mqtt = &additions.mqtt;
+pub(super) fn validate(config: &Config, mqtt: &Mqtt) -> Result<(), ConfigError> {
     let is_size = |size: ByteSize| (1..=PACKET_BYTES_MAX).contains(&size.0);
     let (sizes, proxies) = ("expected 1 to 268435460 bytes", "requires mqtt.proxy_protocol = true");
     for (is_valid, key, reason) in [

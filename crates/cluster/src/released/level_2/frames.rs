@@ -17,6 +17,7 @@ use crate::released::V0_3;
 use crate::released::level_1::frames::{POSITION, TAG, routing_entries};
 use crate::released::samples::{samples, variants};
 use crate::wire::calls::{ProxyCall, ProxyMessage, ProxyNotice};
+use crate::wire::clients::ClientReport;
 use crate::wire::routing::Tag;
 use crate::wire::transfer::{Fetch, Page, PageEnd, Summary, Transfer, TransferBody, TransferId};
 use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
@@ -49,6 +50,11 @@ fn open_frames_keep_their_released_bytes() {
         })],
         PeerFrame::Repair(_) => crate::wire::repair::samples(),
         PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 1 }],
+        PeerFrame::Clients(_) => [PeerFrame::Clients(Box::new(ClientReport {
+            incarnation: Incarnation(25),
+            is_complete: true,
+            counts: Vec::new(),
+        }))],
     ];
     let encode = |frame: &PeerFrame| {
         let mut bytes = Vec::new();
@@ -256,7 +262,7 @@ fn lookup_errors() -> Vec<LookupError> {
     samples![
         E::QueueDeleted => [E::QueueDeleted],
         E::Unavailable => [E::Unavailable],
-        E::NotServiceBus => [E::NotServiceBus],
+        E::NotNumbered => [E::NotNumbered],
         E::SeveralPriorities => [E::SeveralPriorities],
         E::NotFound(_) => [E::NotFound(300)],
         E::Locked(_) => [E::Locked(300)],

@@ -9,8 +9,8 @@
 mod flatten;
 
 use super::settings::{Origin, Setting, Settings, segments};
-use crate::ConfigError;
 use crate::erlang::Term;
+use crate::error::ConfigError;
 
 /// The error for a value that only an Erlang runtime could compute.
 pub(super) const HAS_CODE: &str = "leveret does not run Erlang code; write the value itself";
@@ -89,6 +89,9 @@ pub(super) fn key_of(application: &str, name: &str) -> Option<String> {
     let prefix = APPLICATIONS.iter().find(|(known, _)| *known == application);
     let key = match prefix {
         Some((_, prefix)) => format!("{prefix}{name}"),
+        None if application == "rabbitmq_amqp1_0" && name == "default_user" => {
+            return Some("amqp1_0.default_user".to_owned());
+        }
         None if matches!(application, "kernel" | "ssl") => format!("{application}.{name}"),
         None => return None,
     };

@@ -106,8 +106,8 @@ pub(crate) fn apply<B: Broker>(
             let text = format!("'{}' has no dead-letter queue for the message.", queue.name);
             return Err(Fault::link(NOT_ALLOWED, text));
         }
-        if settlement.delay_ms.is_some() && !queue.is_service_bus() {
-            return Err(LookupError::NotServiceBus.into());
+        if settlement.delay_ms.is_some() && !queue.numbers_messages() {
+            return Err(LookupError::NotNumbered.into());
         }
     }
     let SettlementPlan { how, delay_ms, headers, reason } = settlement;
