@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
-use super::repair::RepairMessage;
 use super::clients::ClientReport;
+use super::repair::RepairMessage;
 use super::transfer::{Transfer, encoded_bytes};
 use super::{Envelope, Frame, KINDS, Sizing, WireError, put_frame};
 

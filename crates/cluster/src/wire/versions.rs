@@ -74,7 +74,9 @@ impl PeerFrame {
         match self {
             Self::Basic(frame) => frame.min_version(),
             Self::Transfer(_) | Self::Proxy(_) => VERSION_5,
-            Self::Sizing(_) | Self::Repair(_) | Self::ReadLag { .. } | Self::Clients(_) => VERSION_6,
+            Self::Sizing(_) | Self::Repair(_) | Self::ReadLag { .. } | Self::Clients(_) => {
+                VERSION_6
+            }
         }
     }
 }

@@ -18,9 +18,9 @@ use super::layout::is_rabbitmq_file;
 use super::model::Config;
 use super::process::host_name;
 use crate::data_files::{JOINING, MEMBER, MESSAGES, META};
+pub use crate::process::VOLUME;
 use rabbitmq_nodes::SIBLING_SUFFIXES;
 use std::collections::BTreeSet;
-pub use crate::process::VOLUME;
 use std::path::{Path, PathBuf};
 
 /// The data directory of the 0.1.0 image, relative to the volume.
