@@ -81,9 +81,11 @@ pub fn open_files_max(descriptor_limit: u64) -> u64 {
 /// # Errors
 /// The linked RocksDB version does not know an option that is set by name.
 pub(super) fn database(options: &RocksOptions) -> Result<Options, rocksdb::Error> {
-    // Do not flush on open or close: the write-ahead log has the data.
+    // Do not flush on open or close: the write-ahead log has the data. Do not preallocate: the
+    // first write to each log would take more than a memtable's size at once, and could raise the
+    // disk alarm of a node that has stored next to nothing.
     let mut db = Options::default().get_options_from_string(
-        "avoid_flush_during_recovery=true;avoid_flush_during_shutdown=true",
+        "avoid_flush_during_recovery=true;avoid_flush_during_shutdown=true;allow_fallocate=false",
     )?;
     // Recover a prefix across all log files, because the pages of an unsynced tail may reach the
     // disk in any order. The marker decides whether the prefix is long enough.

@@ -39,7 +39,6 @@ impl Db {
         missing: IfMissing,
     ) -> Result<Self, rocksdb::Error> {
         let mut database = columns::database(options)?;
-        super::directory::limit_preallocation(&mut database, path)?;
         database.create_if_missing(missing == IfMissing::Create);
         database.create_missing_column_families(missing == IfMissing::Create);
         let db = DB::open_cf_descriptors(&database, path, columns::descriptors(options))?;
