@@ -464,9 +464,16 @@ fn only_a_stream_that_compacts_drops_what_a_record_declares_obsolete() {
         let content = &2_u64.to_le_bytes();
         let section = Section { kind: SectionKind::COMPACTION, version: 1, content };
         let sections = SectionsBuf::new(&[section]).unwrap();
-        let plain = batch(&drafts(3..4)).block;
+        let record = NewRecord {
+            address: b"\0\0",
+            properties: &[0, 0],
+            persistent: true,
+            priority: 0,
+            expires_at: None,
+            body: Body::Inline(b""),
+        };
         let mut block = crate::Block::new();
-        block.push_with(&plain.record(0).to_new(), sections.view());
+        block.push_with(&record, sections.view());
         bench.queue.publish(PublishBatch { block, ..batch(&[]) }, bench.now, &mut bench.fx);
         bench.sync();
         assert_eq!(bench.queue.offsets().0, first);
