@@ -84,7 +84,7 @@ impl ConnectionCore {
         self.connected_at
     }
 
-    /// Applies an [`Event::Alarm`](crate::Event::Alarm). Returns whether it unblocks the connection.
+    /// Applies an [`Event::Alarm`](crate::Event::Alarm). Returns whether that ends a block.
     pub fn on_alarm(&mut self, reason: Option<Arc<str>>) -> bool {
         let Some(reason) = reason else { return self.alarm.clear() };
         self.alarm.raise(reason);

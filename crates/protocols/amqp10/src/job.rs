@@ -24,7 +24,7 @@ pub(crate) enum Op {
     DeclareTemporary(Arc<str>),
     /// Fails unless the user may see this binding.
     CheckBinding(Binding),
-    /// Reads the counts of a queue that the user may see, even if it is exclusive to another connection.
+    /// Reads the counts of a queue that the user may see, even another connection's exclusive one.
     Count(String),
     /// Fails unless the user may publish to this exchange.
     CheckWrite(String),

@@ -62,6 +62,6 @@ pub enum Transport {
     Tcp,
     /// WebSocket, with or without TLS.
     WebSocket,
-    /// WebSocket, whose upgrade request has these credentials or none. Those of CONNECT are ignored.
+    /// WebSocket, with the credentials of its upgrade request, if any. CONNECT's are ignored.
     WebSocketWithHttpAuth(Option<LoginCredentials>),
 }

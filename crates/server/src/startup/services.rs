@@ -113,7 +113,7 @@ struct Service {
 /// The way in which a service handles its connections.
 #[derive(Clone, Copy)]
 pub(crate) enum Role {
-    /// They are AMQP 0-9-1 clients, unless their first bytes select another protocol, such as AMQP 1.0.
+    /// They are AMQP 0-9-1 clients, unless their first bytes select a secondary protocol.
     Amqp,
     /// They are clients of another protocol. The function is called once per service.
     Protocol(fn(&Additions) -> ProtocolListener),
