@@ -88,7 +88,8 @@ pub struct Node {
 impl Node {
     /// Builds the parts in their import order and creates the queues of the topology.
     #[rustfmt::skip]
-    pub fn new(config: NodeConfig, now: Timestamp) -> Arc<Self> {
+    pub fn new(mut config: NodeConfig, now: Timestamp) -> Arc<Self> {
+        config.topology.set_rule_reader(&leveret_amqp10_records::Amqp10Reader);
         let state = NodeState::new(StateConfig {
             name: config.name,
             topology: config.topology,
@@ -672,6 +673,13 @@ impl Node {
     pub fn set_disk_free(&self, bytes: Option<u64>, room: Option<u64>) {
         self.state.letter_throttle().ledger().disk_free = bytes;
         self.replicas.room().set_room(room);
+    }
+
+    /// Returns whether a copy of a replica lacks disk space below feature level 3.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unreported_shortage(&self) -> bool {
+        self.replicas.room().has_unreported_shortage()
     }
 
     /// Returns whether this node itself has a resource alarm.

@@ -32,12 +32,15 @@ impl ReadError {
     #[must_use]
     pub fn fault(&self) -> ReadFault {
         match self {
-            Self::Damaged { detail, .. } | Self::Store(StoreError::Io { detail, .. })
+            Self::Damaged { detail, .. }
+            | Self::Store(StoreError::Io { detail, .. } | StoreError::Damaged { detail, .. })
                 if is_medium_error(detail) =>
             {
                 ReadFault::Unreadable
             }
-            Self::Damaged { .. } | Self::Missing { .. } => ReadFault::Corrupt,
+            Self::Damaged { .. }
+            | Self::Missing { .. }
+            | Self::Store(StoreError::Damaged { .. }) => ReadFault::Corrupt,
             Self::Store(_) => ReadFault::Transient,
         }
     }

@@ -47,11 +47,12 @@ impl User {
     pub const NAMELESS: &str = "unknown";
 
     /// Returns whether the connections, jobs and records of the user `name` are this user's own.
-    /// Unrelated applications share [`Self::NAMELESS`], so nothing is owned under that name.
+    /// The tokens of unrelated applications share [`Self::NAMELESS`], so they own nothing.
     #[doc(hidden)]
     #[must_use]
     pub fn owns(&self, name: &str) -> bool {
-        *self.name == *name && name != Self::NAMELESS
+        let is_token = self.grant.is_some() && self.decisions().is_none();
+        *self.name == *name && !(is_token && name == Self::NAMELESS)
     }
 
     /// Returns the user that stands for the OS account running the broker.

@@ -107,6 +107,11 @@ impl CopyAdmission {
         self.copies.lock().ledger.set_room(bytes, waiting_bytes);
     }
 
+    /// Returns whether a copy lacks room, and the feature level keeps Raft from learning of it.
+    pub(crate) fn has_unreported_shortage(&self) -> bool {
+        !self.can_ask() && self.copies.lock().followers.values().any(|copy| copy.is_stopped)
+    }
+
     /// Returns whether the replica of `cell` may process a message. The caller must not hold the
     /// queue's lock.
     pub(super) fn admits(

@@ -118,7 +118,7 @@ impl SasKeys {
     }
 
     /// Verifies a client's token as a login. `screen` applies the limit on failed logins to the
-    /// name of its key, and is told whether the token is valid.
+    /// name of its key, and is told whether the signature is correct.
     ///
     /// # Errors
     /// See [`TokenError`].
@@ -130,7 +130,9 @@ impl SasKeys {
     ) -> Result<Grant, TokenError> {
         let verified = self.verify(token, now);
         let key_name = Self::claimed_key(token).unwrap_or_default();
-        screen(&key_name, verified.is_ok()).map_err(|_| TokenError::LockedOut)?;
+        // An expired token has a correct signature, so it is no guess.
+        let is_authentic = matches!(verified, Ok(_) | Err(TokenError::Expired));
+        screen(&key_name, is_authentic).map_err(|_| TokenError::LockedOut)?;
         verified
     }
 

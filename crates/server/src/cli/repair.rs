@@ -19,6 +19,9 @@ const MEMBER_OUTCOME: &str = "this node is a cluster member: when it starts, it 
     a queue with no complete replica elsewhere stays down until `leveret ctl promote_queue QUEUE \
     NODE` accepts the data that was kept";
 
+const ONLY_CHUNKS: &str = "only chunks are corrupt: the running node fetches their messages from \
+    the other replicas, and counts those that none has as dropped";
+
 const METADATA_FROM_PEERS: &str = "the metadata is incomplete: when this node starts, it gets it \
     from the other nodes, and keeps its identity and its queues. It waits until they have a \
     leader, or until all of them run";
@@ -61,6 +64,8 @@ fn repair_messages(data_dir: &Path) -> anyhow::Result<()> {
     };
     let outcome = if report.id != new_id && report.kept.is_intact() {
         "nothing is lost"
+    } else if report.id != new_id && is_member(data_dir) {
+        ONLY_CHUNKS
     } else if is_member(data_dir) {
         MEMBER_OUTCOME
     } else {

@@ -2,11 +2,12 @@
 //! forwards nor back after a stop of all nodes.
 
 use crate::clock::Clock;
-use crate::config::data_files::CLUSTER_TIME;
+use crate::config::data_files::{CLUSTER_TIME, META};
 use crate::storage::data_dir::write_atomically;
 use leveret_cluster::admission::time::{AGREEMENT_MS, TimeRecord};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 use tracing::warn;
 
 /// The longest time between two records, in milliseconds. It bounds how far the cluster time can
@@ -25,17 +26,24 @@ impl TimeFile {
         Self { path: data_dir.join(CLUSTER_TIME), written: None }
     }
 
-    /// Sets a new clock to the time that this member proposes. Without a readable record it
-    /// proposes its wall clock, which the other members can outvote.
+    /// Sets a new clock to the time that this member proposes, which the others can outvote.
     pub(super) fn resume(&self, clock: &Clock) {
-        match self.read() {
-            Ok(Some(record)) => {
-                let wall_ms = clock.now().0;
-                clock.step(record.resume_ms(wall_ms).cast_signed() - wall_ms.cast_signed());
-            }
-            Ok(None) => {}
-            Err(error) => warn!(file = %self.path.display(), %error, "ignoring the time record"),
+        let stored = self.read().unwrap_or_else(|error| {
+            warn!(file = %self.path.display(), %error, "ignoring the time record");
+            None
+        });
+        if let Some(record) = stored.or_else(|| self.estimate()) {
+            let wall_ms = clock.now().0;
+            clock.step(record.resume_ms(wall_ms).cast_signed() - wall_ms.cast_signed());
         }
+    }
+
+    /// Returns a record for the time at which the metadata store last changed its files. It keeps
+    /// a clock that was never set from taking the cluster back by decades.
+    fn estimate(&self) -> Option<TimeRecord> {
+        let modified = std::fs::metadata(self.path.with_file_name(META)).ok()?.modified().ok()?;
+        let wall_ms = u64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+        Some(TimeRecord { cluster_ms: wall_ms, wall_ms })
     }
 
     /// Writes a record if the last one is old, or one of the clocks has been set since.

@@ -304,7 +304,8 @@ impl Cluster for ClusterView {
         let is_filling = !self.has_first_replicas.load(Ordering::Relaxed)
             && self.node.with_metadata(|metadata| metadata.is_filling(me.node));
         self.has_first_replicas.fetch_or(!is_filling, Ordering::Relaxed);
-        is_filling
+        // Such a copy can move only at a higher level, which the rollout must be able to reach.
+        is_filling && !self.node.has_unreported_shortage()
     }
 
     fn redundancy(&self, queue: QueueId) -> Option<Redundancy> {

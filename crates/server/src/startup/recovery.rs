@@ -106,7 +106,6 @@ fn new_node(
 ) -> Arc<Node> {
     let memory_bytes = Thresholds::new(config, resources::memory_total()).memory;
     state.topology.set_capacity(Capacity { memory_bytes, stopwatch: thread_time });
-    state.topology.set_rule_reader(&leveret_amqp10_records::Amqp10Reader);
     let config = NodeConfig {
         name: config.node_name.as_str().into(),
         connection: connection_config(config),

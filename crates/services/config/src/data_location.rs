@@ -97,7 +97,12 @@ impl Container {
 
     fn choose(&self, warnings: &mut Vec<String>) -> Result<PathBuf, ConfigError> {
         let beside = self.choose_beside_nodes(warnings)?;
-        let Some(inside) = self.choose_inside_node()? else { return Ok(beside) };
+        let inside = match self.choose_inside_node() {
+            // A choice between empty volumes must not keep existing data from opening.
+            Err(_) if has_data(&beside)? && self.are_mounted_nodes_empty() => None,
+            inside => inside?,
+        };
+        let Some(inside) = inside else { return Ok(beside) };
         match (has_data(&beside)?, has_data(&inside)?) {
             (true, true) => Err(both_hold_data(&beside, &inside)),
             (true, false) => {
@@ -144,6 +149,10 @@ impl Container {
                 second.display()
             ))),
         }
+    }
+
+    fn are_mounted_nodes_empty(&self) -> bool {
+        self.inside_mounted_nodes().iter().all(|directory| matches!(has_data(directory), Ok(false)))
     }
 
     /// Returns the data directory in each volume that is mounted on a node's directory.

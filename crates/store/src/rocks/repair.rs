@@ -56,8 +56,9 @@ pub fn repair(directory: &Path, new_id: StoreId) -> Result<RepairReport, StoreEr
     run(directory, new_id, None)
 }
 
-/// Like [`repair`], and has `rescue` replace lost checkpoints. A store that has provably lost
-/// nothing keeps its id, and a missing store becomes an empty one.
+/// Like [`repair`], and has `rescue` replace lost checkpoints. A damaged chunk stays, as an
+/// empty one. A store that has provably lost nothing else keeps its id, and a missing store becomes
+/// an empty one.
 ///
 /// # Errors
 /// `Locked`, `OtherFormat` and disk errors.
@@ -167,6 +168,8 @@ struct Repairer<'a> {
     slots: u64,
     /// The number of lost chunks and bodies whose index entry or reference is intact.
     unreadable: u64,
+    /// The number of those chunks that are kept without their data.
+    n_emptied: u64,
 }
 
 impl<'a> Repairer<'a> {
@@ -187,6 +190,7 @@ impl<'a> Repairer<'a> {
             contents: BTreeMap::new(),
             slots: 0,
             unreadable: 0,
+            n_emptied: 0,
         }
     }
 
@@ -210,7 +214,8 @@ impl<'a> Repairer<'a> {
             if may_lack_batches || !source.findings.damaged.is_empty() {
                 self.replace_checkpoints(rescue)?;
             }
-            let is_complete = self.report.is_intact() && source.findings.has_manifest;
+            let is_complete =
+                self.report.n_damaged == self.n_emptied && source.findings.has_manifest;
             if let Some(id) = stored_id(self.source)?.filter(|_| is_complete) {
                 self.put(Column::Default, mark::ID, &id.0.to_be_bytes())?;
             }
@@ -358,12 +363,18 @@ impl<'a> Repairer<'a> {
 
     fn indexed_chunk(&mut self, name: &[u8], index: &[u8]) -> Result<(), StoreError> {
         let found = self.report.record_result(walk::chunk_index(name, index))?;
-        let Some((key, ..)) = found else { return Ok(()) };
+        let Some((key, stored_index, _)) = found else { return Ok(()) };
         match self.report.record_result(chunk_data::read(self.source, self.directory, &key))? {
             Some((data, index)) => self.chunk(&key, &index, &data),
             None => {
                 self.unreadable += 1;
-                Ok(())
+                if self.rescue.is_none() {
+                    return Ok(());
+                }
+                // The running node fetches its messages from another replica, or counts their loss.
+                // Without the chunk it would discard its replica, and with it other intact chunks.
+                self.n_emptied += 1;
+                self.put_chunk(&key, &stored_index, &[])
             }
         }
     }
@@ -387,6 +398,15 @@ impl<'a> Repairer<'a> {
         self.report.chunks += 1;
         self.report.chunk_messages += u64::from(index.n);
         self.report.chunk_bytes += data.len() as u64;
+        self.put_chunk(key, index, data)
+    }
+
+    fn put_chunk(
+        &mut self,
+        key: &ChunkKey,
+        index: &ChunkIndex,
+        data: &[u8],
+    ) -> Result<(), StoreError> {
         self.reserve_slot(key.slot);
         self.contents.entry(key.slot).or_default().push((*key, *index));
         let (name, mut value) = (keys::chunk(key), data.to_vec());

@@ -198,8 +198,8 @@ impl Lookout {
         let leads_ms: Vec<_> = readings.iter().map(|reading| reading.lead_ms).collect();
         warn!(
             peer_leads_ms = ?leads_ms,
-            "no majority of the nodes agrees on the time; using the earliest clock, so that \
-             nothing expires early"
+            "no majority of the nodes agrees on the time; using the earliest clock of the nodes \
+             that run"
         );
         // The wait stays over when the clock moves back.
         *disputed_since = Some(Timestamp(0));

@@ -123,6 +123,7 @@ fn volume_on_a_node_directory_gets_the_data_unless_older_data_lies_beside_it() {
     let used = "mnesia/rabbit@mq/leveret/meta";
     assert_eq!(choose(&[used], &[other, node]), "mnesia/rabbit@mq/leveret;");
     assert!(choose(&[], &[other, node]).contains("choose one with LEVERET_DATA_DIR"));
+    assert_eq!(choose(&["mnesia/leveret/meta"], &[other, node]), "mnesia/leveret;");
     for earlier in ["mnesia/leveret", "data"] {
         let meta = format!("{earlier}/meta");
         let chosen = choose(&[&meta], &[node]);

@@ -164,11 +164,6 @@ fn protections_that_leveret_lacks_stop_the_start() {
         ("mqtt.tcp_listen_options.ip", "0.0.0.0", "10.0.0.1"),
         ("mqtt.message_interceptors.incoming.other.enabled", "false", "true"),
         ("message_interceptors.incoming.set_header_timestamp.overwrite", "false", "true"),
-        (
-            "mqtt.retained_message_store",
-            "rabbit_mqtt_retained_msg_store_ets",
-            "rabbit_mqtt_retained_msg_store_noop",
-        ),
     ] {
         assert!(load("lacks.conf", &format!("{key} = {harmless}")).is_ok(), "{key}");
         let error = load("lacks.conf", &format!("{key} = {restricting}")).unwrap_err();

@@ -89,8 +89,9 @@ pub(super) fn add(
             };
             put(table, EXPIRY, seconds.into());
         }
-        // The key of RabbitMQ 3.x sorts before the one that replaces it.
-        ["amqp1_0", "default_user"] => {
+        // The key of RabbitMQ 3.x sorts before the one that replaces it. It has no password, so
+        // only the value that forbids anonymous logins applies.
+        ["amqp1_0", "default_user"] if anonymous_user(value).is_empty() => {
             put(table, "amqp10.anonymous_user", anonymous_user(value).into());
         }
         ["mqtt", "message_interceptors", "incoming", "set_client_id_annotation", "enabled"]

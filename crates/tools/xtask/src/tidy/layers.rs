@@ -104,7 +104,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: NODE,
-        may_use: &[FRONTEND, ENGINE, PROTOCOL, CLUSTER, STORE],
+        may_use: &[FRONTEND, ENGINE, AMQP10_RECORDS, PROTOCOL, CLUSTER, STORE],
         reason: "the node combines the pure crates; the wire format belongs to a protocol crate",
     },
     Layer {
@@ -194,8 +194,7 @@ const LAYERS: &[Layer] = &[
 
 /// Further dependencies that a package may have only for its tests, so that a change in them does
 /// not rebuild it in the product. The tests of every package may also use [`FEATURES`].
-const FOR_TESTS: &[(&str, &str)] =
-    &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE), (NODE, AMQP10_RECORDS)];
+const FOR_TESTS: &[(&str, &str)] = &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE)];
 
 /// Checks the workspace dependencies of one member's manifest.
 pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
