@@ -108,10 +108,10 @@ fn commands_that_a_refused_forget_names_keep_a_mirrored_queue() {
         Some(nodes[1].cluster_err(&["forget", &lost])).filter(|text| text.contains("in-sync"))
     });
     let commands: Vec<_> = refusal.split('`').skip(1).step_by(2).collect();
-    assert_eq!(commands.len(), 2, "{refusal}");
+    assert_eq!(commands.len(), 3, "{refusal}");
     assert!(commands[0].starts_with("leveret ctl promote_queue mirrored "), "{refusal}");
-    assert_eq!(commands[1], "leveret ctl delete_queue before");
-    for command in commands {
+    assert_eq!(commands[2], "leveret ctl delete_queue before");
+    for command in [commands[0], commands[2]] {
         let words: Vec<_> = command.split(' ').skip(2).collect();
         let done = nodes[1].ctl(&words);
         assert!(done.status.success(), "{command}: {done:?}");

@@ -14,6 +14,7 @@ mod repair;
 mod room;
 mod scrub;
 mod snapshots;
+mod suspects;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -31,6 +32,7 @@ use self::assignment::AssignmentApplier;
 use self::repair::ChunkRepair;
 use self::room::CopyAdmission;
 use self::snapshots::SnapshotSender;
+use self::suspects::SuspectReplicas;
 use self::validate::SuspendedFollowers;
 use crate::executor::QueueExecutor;
 use crate::proposals::MetadataProposer;
@@ -57,6 +59,7 @@ pub(crate) struct ReplicaManager {
     snapshots: Arc<SnapshotSender>,
     /// Followers that received data which they cannot decode.
     suspended: SuspendedFollowers,
+    suspects: SuspectReplicas,
     room: CopyAdmission,
     lease_timer: Armed,
     /// Whether leaders may have stopped delivering in a gap between two leases.
@@ -81,6 +84,7 @@ impl ReplicaManager {
             repair,
             snapshots,
             suspended: SuspendedFollowers::default(),
+            suspects: SuspectReplicas::new(state.peers(), proposer),
             room: CopyAdmission::new(state, proposer, executor),
             lease_timer: Armed::default(),
             has_lapsed: AtomicBool::default(),
@@ -119,9 +123,10 @@ impl ReplicaManager {
     pub(crate) fn receive_messages(
         &self,
         from: NodeId,
-        messages: Vec<ReplicaMessage>,
+        mut messages: Vec<ReplicaMessage>,
         now: Timestamp,
     ) {
+        self.suspects.intercept(from, &mut messages, now);
         let (mut turn, mut backlog) = (Turn::new(now), Backlog::default());
         for message in messages {
             // A message for an unknown queue is dropped; the leader resends if necessary.

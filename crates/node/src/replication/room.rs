@@ -241,7 +241,8 @@ impl CopyAdmission {
             let queue = cell.queue.lock();
             tracing::warn!(
                 vhost = %queue.vhost(), queue = %queue.name(), needed_bytes,
-                "too little disk space above the limit to copy a replica; it stays out of sync                  until there is room"
+                "too little disk space above the limit to copy a replica; it stays out of sync \
+                 until there is room"
             );
         }
         match steps.report {

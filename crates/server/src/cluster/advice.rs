@@ -70,12 +70,18 @@ fn describe(remedy: &Remedy, queue: &QueueMeta) -> String {
     let subject = format!("queue '{}' in vhost '{}'", queue.name, queue.vhost);
     let command = |verb: &str, node: Option<&str>| command(verb, &queue.vhost, &queue.name, node);
     match remedy {
-        Remedy::Promote(nodes) => format!(
-            "{subject} has out-of-sync replicas on {}: promote the one that was in sync last, which \
-             gives up only the messages that it lacks, as in `{}`",
-            nodes.join(" and "),
-            command("promote_queue", nodes.first().map(|node| &**node))
-        ),
+        Remedy::Promote(nodes) => {
+            // The metadata does not record the order in which the replicas fell out of sync.
+            let promote = |node: &Arc<str>| format!("`{}`", command("promote_queue", Some(node)));
+            let commands: Vec<_> = nodes.iter().map(promote).collect();
+            format!(
+                "{subject} has out-of-sync replicas on {}: promote the one whose node went down \
+                 last according to the timeline, which gives up only the messages that it lacks, \
+                 with {}",
+                nodes.join(" and "),
+                commands.join(" or ")
+            )
+        }
         Remedy::Start(nodes) => {
             format!("{subject} has another replica: start {}", nodes.join(" or "))
         }

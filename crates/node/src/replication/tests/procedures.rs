@@ -1,7 +1,7 @@
 //! Tests that an operator's procedures on nodes and disks lose no confirmed message.
 
 use leveret_cluster::bugs::Regression;
-use leveret_cluster::metadata::NodeRole;
+use leveret_cluster::metadata::{ClusterCommand, NodeRole};
 
 use super::*;
 
@@ -43,6 +43,25 @@ fn repaired_replica_is_copied_again_before_it_counts_as_in_sync() {
     (0..2).for_each(|of| world.crash(of, 0));
     assert_eq!(wait_for_leader(&mut world, queue), 2);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
+}
+
+#[test]
+fn any_replica_can_be_promoted_with_its_data_after_all_stores_were_repaired() {
+    for promoted in 0..3 {
+        let mut world = World::new(3, 1);
+        let queue = quorum_queue(&mut world);
+        assert_eq!(publish(&mut world, queue, 0..50).len(), 50);
+        world.run_for(1_000);
+        (0..3).for_each(|of| world.crash(of, 0));
+        for of in 0..3 {
+            world.restart_repaired(of);
+            world.run_for(300);
+        }
+        world.run_for(1_000);
+        world.command(ClusterCommand::PromoteStale { queue, node: world.id(promoted) });
+        wait_in_sync(&mut world, queue);
+        assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
+    }
 }
 
 #[test]
