@@ -251,6 +251,10 @@ impl Broker {
                 let taken = log.contains("cannot listen");
                 return if taken { Ok(false) } else { Err((status, log)) };
             }
+            // Such a broker keeps its client ports closed.
+            if log.contains("has left its cluster") && management.as_ref().is_some_and(open) {
+                break;
+            }
             assert!(!deadline.is_over(), "leveret does not listen on {}:\n{log}", self.amqp);
             pause(Duration::from_millis(5));
         }

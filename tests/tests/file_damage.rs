@@ -2,6 +2,7 @@
 //! name. The node must run in the end, with every message that the damage has not touched.
 //!
 //! `LEVERET_DAMAGE` limits the long runs to the cases whose name contains its value.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod fault;
 mod ledger;

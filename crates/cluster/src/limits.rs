@@ -88,8 +88,8 @@ pub struct Limits {
     /// enough: a 128 MiB message for 100 queues arrives at once, and one record for it would need
     /// 12 GiB of memory.
     pub group_bytes: usize,
-    /// The number of replicas at which a group commit is full. A follower acknowledges an fsync only
-    /// once its whole group is written, and a leader takes a long silence for a stalled disk.
+    /// The number of replicas at which a group commit is full. A follower acknowledges an fsync
+    /// only once its whole group is written, and a leader takes a long silence for a stalled disk.
     #[doc(hidden)]
     pub group_replicas: usize,
     /// The size from which the open group is written during the previous group's fsync. A smaller

@@ -31,6 +31,7 @@ use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
 pub use self::config::NodeConfig;
 use self::delegate::delegate;
+pub use self::liveness::Liveness;
 use crate::alarms::Alarms;
 use crate::auth::{Authenticator, BlockingRunner};
 use crate::client::{ClientServices, ClientSession};
@@ -579,6 +580,18 @@ impl Node {
         &self.health
     }
 
+    /// Extends the lease after an answered heartbeat. Until `until`, this node may serve clients
+    /// and deliver from replicated queues. Also runs the cluster's periodic work.
+    pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
+        self.liveness().extend_lease(until, now);
+        self.liveness().run_lease_work(now);
+    }
+
+    #[doc(hidden)]
+    pub fn liveness(&self) -> Liveness<'_> {
+        Liveness { node: self }
+    }
+
     /// Takes the frames to send, in order per peer, and leaves those of peers without room as
     /// backpressure. `waker` is woken when there are more. Call [`Node::resume_senders`] next.
     #[doc(hidden)]
@@ -677,7 +690,6 @@ impl Node {
 
     /// Returns whether a copy of a replica lacks disk space below feature level 3.
     #[doc(hidden)]
-    #[must_use]
     pub fn has_unreported_shortage(&self) -> bool {
         self.replicas.room().has_unreported_shortage()
     }

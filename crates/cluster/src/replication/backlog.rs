@@ -2,8 +2,8 @@
 //!
 //! All queues share one connection to a peer, and one writer on it. A burst on many queues delays
 //! the last of them by seconds, while the peer answers the others. Resending then adds to the
-//! backlog, and so does a removal from the ISR. A follower's timeouts therefore do not run while its
-//! node is seen to work through a delay that explains the wait.
+//! backlog, and so does a removal from the ISR. A follower's timeouts therefore do not run while
+//! its node is seen to work through a delay that explains the wait.
 //!
 //! Only the timing of resends and ISR changes depends on this module; rules R8 to R11 keep them
 //! safe.

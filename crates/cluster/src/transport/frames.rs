@@ -83,8 +83,8 @@ pub(super) async fn send(
 }
 
 /// Passes incoming frames to the handler until the connection closes. While the next keepalive is
-/// behind other frames, it repeats the last acknowledgement. A task on `call_runtime` responds while
-/// this one is busy. `on_heard` is called with each acknowledgement.
+/// behind other frames, it repeats the last acknowledgement. A task on `call_runtime` responds
+/// while this one is busy. `on_heard` is called with each acknowledgement.
 pub(super) async fn receive(
     connection: Connection,
     frames: Arc<dyn PeerFrameHandler>,

@@ -1,7 +1,7 @@
 //! Measures how far the receiver of a frame connection is behind its sender.
 //!
-//! The receiver's task handles frames itself, on a runtime that it shares with other work. It cannot
-//! report that it is busy, so another task reads this measurement.
+//! The receiver's task handles frames itself, on a runtime that it shares with other work. It
+//! cannot report that it is busy, so another task reads this measurement.
 
 use std::time::Duration;
 

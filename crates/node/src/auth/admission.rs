@@ -272,8 +272,9 @@ impl Counts {
 fn has_limit(topology: &Topology, account: &Account) -> bool {
     match account {
         Account::Vhost(vhost) => topology.vhost_connection_limit(vhost).is_some(),
-        Account::User(user) => {
-            topology.user_connection_limit(user).or(topology.user_channel_limit(user)).is_some()
-        }
+        Account::User(user) => topology
+            .user_connection_limit(user)
+            .or_else(|| topology.user_channel_limit(user))
+            .is_some(),
     }
 }

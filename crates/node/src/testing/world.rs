@@ -320,13 +320,6 @@ impl World {
         self.machines[of].id
     }
 
-    /// Sets the commit log window of current and future nodes. A small window forces frequent
-    /// checkpoints and snapshots.
-    pub(crate) fn set_window(&mut self, bytes: u64) {
-        self.window = Some(bytes);
-        (0..self.len()).filter_map(|of| self.node(of)).for_each(|node| node.set_window(bytes));
-    }
-
     /// Bytes that the store of a machine has written so far.
     pub(crate) fn written_bytes(&self, of: usize) -> u64 {
         self.machines[of].store.figures().written_bytes

@@ -175,10 +175,9 @@ impl StompSession {
     /// Returns whether the next operation, or else the next frame, can be executed.
     pub(crate) fn is_ready(&self) -> bool {
         let awaits_confirms = matches!(self.ops.front(), Some(Op::AwaitConfirms));
-        self.wait.is_none()
-            && !self.operations.is_waiting()
-            && !self.responses.is_full()
-            && !(awaits_confirms && self.publisher.unconfirmed() > 0)
+        let is_held = awaits_confirms && self.publisher.unconfirmed() > 0;
+        let is_waiting = self.wait.is_some() || self.operations.is_waiting();
+        !(is_waiting || is_held || self.responses.is_full())
     }
 
     /// Returns whether the last frame is not completely executed.

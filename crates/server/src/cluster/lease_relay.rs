@@ -79,7 +79,7 @@ fn relay(
         }
         if until != last_until {
             last_until = until;
-            node.extend_lease(until, now);
+            node.liveness().extend_lease(until, now);
             renewed_at.send_replace(now);
         }
         thread::park_timeout(LEASE_POLL_INTERVAL);

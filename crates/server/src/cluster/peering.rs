@@ -26,7 +26,7 @@ pub(crate) async fn watch_lease(node: Arc<Node>, consensus: Arc<RaftConsensus>, 
     let mut last_valid_at = clock.now();
     loop {
         if let Some(renewed_at) = relay.next_renewal().await {
-            node.run_lease_work(renewed_at);
+            node.liveness().run_lease_work(renewed_at);
         }
         let (until, now) = (consensus.lease_until(), clock.now());
         let pause = node.health().pause_reason(now);
@@ -80,10 +80,10 @@ impl PeerFrameHandler for PeerHandler {
     }
 
     fn reads_late(&self, from: NodeId, lag_ms: u64) {
-        self.node.note_own_read_lag(from, lag_ms, self.clock.now());
+        self.node.liveness().note_own_read_lag(from, lag_ms, self.clock.now());
     }
 
     fn is_read_late(&self, by: NodeId, lag_ms: u64) {
-        self.node.note_peer_read_lag(by, lag_ms, self.clock.now());
+        self.node.liveness().note_peer_read_lag(by, lag_ms, self.clock.now());
     }
 }

@@ -373,9 +373,9 @@ impl ClusterControl {
 
     /// Waits for the replicas that are being restored from those of a node that is about to leave.
     pub(super) async fn await_restoration_from(&self, node: NodeId) -> Result<(), String> {
-        let deadline = tokio::time::Instant::now() + RESTORATION_TIMEOUT;
+        let deadline = self.clock.now().plus(RESTORATION_TIMEOUT.as_millis() as u64);
         while let Some(reason) = advice::restoration_from(&self.node, node) {
-            if tokio::time::Instant::now() >= deadline {
+            if self.clock.now() >= deadline {
                 return Err(format!("{reason}. Try again when they are in sync"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -134,7 +134,8 @@ impl RoomLedger {
     /// Returns whether a copy needs the leader's estimate.
     pub(super) fn needs_size(&self, queue: QueueId) -> bool {
         self.copies.get(&queue).is_some_and(|copy| match copy.stage {
-            Stage::Unmeasured => copy.received >= MEASURED_FROM_BYTES,
+            // During a disk alarm the leader sends no chunks, so none would prompt the query.
+            Stage::Unmeasured => copy.received >= MEASURED_FROM_BYTES || self.room == Some(0),
             Stage::Running => false,
             Stage::Waiting => true,
         })

@@ -41,6 +41,8 @@ fn deleted_queue_releases_its_share_of_the_snapshot_limit() {
     let (mut world, queue) = mirrored(3);
     world.crash(2, 0);
     world.run_until("the follower is out of sync", |world| world.in_sync(queue).len() == 2);
+    // Until the leader knows that, it commits nothing, and so cannot compact its log.
+    world.run_for(3_000);
     world.set_window(2_048);
     publish(&mut world, queue, 0..400);
     // The commit log window holds on to the cell in the same way.

@@ -59,6 +59,7 @@ fn any_replica_can_be_promoted_with_its_data_after_all_stores_were_repaired() {
         }
         world.run_for(1_000);
         world.command(ClusterCommand::PromoteStale { queue, node: world.id(promoted) });
+        assert_eq!(wait_for_leader(&mut world, queue), promoted);
         wait_in_sync(&mut world, queue);
         assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
     }

@@ -33,6 +33,13 @@ pub(super) enum DiskStep {
 }
 
 impl World {
+    /// Sets the commit log window of current and future nodes. A small window forces frequent
+    /// checkpoints and snapshots.
+    pub(crate) fn set_window(&mut self, bytes: u64) {
+        self.window = Some(bytes);
+        (0..self.len()).filter_map(|of| self.node(of)).for_each(|node| node.set_window(bytes));
+    }
+
     /// Returns whether a machine's process has no group between sealing and syncing.
     pub(crate) fn is_disk_idle(&self, of: usize) -> bool {
         let writer = self.machines[of].process.as_ref().map(|process| &process.writer);

@@ -78,7 +78,11 @@ fn acks_that_wait_at_the_leader_excuse_a_follower_for_a_bounded_time() {
     burst(&mut many);
     let (began_at, follower) = (many.world.now, many.world.id(2));
     many.world.run_until("the follower leaves", |world| {
-        world.node(0).unwrap().note_own_read_lag(follower, world.now - began_at, world.time());
+        world.node(0).unwrap().liveness().note_own_read_lag(
+            follower,
+            world.now - began_at,
+            world.time(),
+        );
         n_removals(world) > 0
     });
     let waited_ms = many.world.now - began_at;
@@ -94,7 +98,11 @@ fn follower_that_reports_a_read_lag_stays_in_sync() {
     while many.world.now < began_at + 8_000 {
         let world = &mut many.world;
         world.run_for(250);
-        world.node(0).unwrap().note_peer_read_lag(follower, world.now - began_at, world.time());
+        world.node(0).unwrap().liveness().note_peer_read_lag(
+            follower,
+            world.now - began_at,
+            world.time(),
+        );
     }
     many.world.run_for(SETTLE_MS);
     assert_eq!(n_removals(&many.world), 0);
@@ -141,11 +149,11 @@ fn lease_is_extended_after_a_lapse_without_visiting_a_queue() {
     many.world.run_for(LEASE_MS + 10);
     let (node, now) = (many.world.node(0).unwrap(), many.world.time());
     take_visits();
-    node.extend_lease(now.plus(LEASE_MS), now);
-    node.extend_lease(now.plus(LEASE_MS + 1), now);
+    node.liveness().extend_lease(now.plus(LEASE_MS), now);
+    node.liveness().extend_lease(now.plus(LEASE_MS + 1), now);
     assert!(node.state().is_current(now));
     assert_eq!(take_visits(), 0);
-    node.run_lease_work(now);
+    node.liveness().run_lease_work(now);
     assert!(node.state().queues().all().iter().all(|it| it.queue.lock().is_delivery_enabled()));
 }
 
