@@ -96,7 +96,7 @@ def test_what_a_leader_cannot_read_any_more_comes_from_a_mirror(nodes):
                 file.seek(at)
                 file.write(bytes(32))
     assert set(take(nodes[1], 20)) == set(bodies)
-    assert seen(leader)["node"] != leader.name
+    assert seen(leader)["node"] == leader.name, "the chunk is repaired in place"
     in_sync(leader)
 
 

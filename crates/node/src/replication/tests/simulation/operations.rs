@@ -4,12 +4,13 @@ use leveret_cluster::bugs::Regression;
 use leveret_cluster::metadata::FeatureLevel;
 
 use super::faults::Fault;
+use super::mirroring::check_seeds;
 use super::plan::{Feature, Kind, LevelRise, Plan};
-use super::{env_number, simulate_with};
+use super::simulate_with;
 
 #[test]
 fn invariants_hold_with_wrong_clocks_in_any_start_order() {
-    check_seeds(|plan, _| add_wrong_clocks(plan));
+    check_seeds(60, |plan, _| add_wrong_clocks(plan));
 }
 
 #[test]
@@ -22,7 +23,7 @@ fn simulator_finds_the_early_expiry_if_the_later_clock_wins() {
 
 #[test]
 fn invariants_hold_while_the_feature_level_rises() {
-    check_seeds(|plan, seed| {
+    check_seeds(60, |plan, seed| {
         let from = if seed % 2 == 0 { FeatureLevel::V1 } else { FeatureLevel::V2 };
         plan.level_rise = Some(LevelRise { from, at_step: (seed % 37) as usize });
     });
@@ -37,17 +38,4 @@ fn add_wrong_clocks(plan: &mut Plan) {
             queue.features = vec![Feature::Expiry];
         }
     }
-}
-
-fn check_seeds(adjust: impl Fn(&mut Plan, u64)) {
-    let first = env_number("LEVERET_SEED", 0);
-    let n_seeds = env_number("LEVERET_SEEDS", 60);
-    let mut failures = Vec::new();
-    for seed in first..first + n_seeds {
-        let report = simulate_with(seed, n_seeds == 1, |plan| adjust(plan, seed));
-        if let Some(violation) = report.violation {
-            failures.push(format!("{}seed {seed}: {violation}", report.trace));
-        }
-    }
-    assert!(failures.is_empty(), "run a single seed to see its trace\n{}", failures.join("\n"));
 }
