@@ -91,7 +91,9 @@ impl Run {
                 let damaged = world.damaged_chunks(of, queue);
                 let intact = world.chunks(of, queue).into_iter().filter(|at| !damaged.contains(at));
                 let Some(chunk) = intact.choose(&mut world.random) else { continue };
-                if leaves_intact_copies(world, queue, of, chunk) {
+                // A crash would pass an unsynced chunk's read error on to the next with its key.
+                let is_synced = world.store(of).unsynced() == 0;
+                if is_synced && leaves_intact_copies(world, queue, of, chunk) {
                     let harm = [Harm::FlippedBit, Harm::BadSector].choose(&mut world.random);
                     world.harm(of, chunk.0, *harm.unwrap());
                 }
