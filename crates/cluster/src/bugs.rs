@@ -101,15 +101,15 @@ pub enum Regression {
     /// A node keeps its machine's wall clock instead of the cluster time.
     #[doc(hidden)]
     KeepsWallClock,
-    /// Of two starting nodes, the one with the later clock sets the cluster time.
-    #[doc(hidden)]
-    LaterClockWins,
     /// A replica from an older copy of its disk leads without comparing logs.
     #[doc(hidden)]
     TrustsRestoredLog,
     /// A new leader delivers messages again that clients hold from `basic.get`.
     #[doc(hidden)]
     ForgetsHeldMessages,
+    /// Of two starting nodes, the one with the later clock sets the cluster time.
+    #[doc(hidden)]
+    LaterClockWins,
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]

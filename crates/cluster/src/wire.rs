@@ -23,8 +23,8 @@ pub mod repair;
 pub mod routing;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
-#[doc(hidden)]
 mod sizing;
+#[doc(hidden)]
 pub mod transfer;
 mod versions;
 

@@ -5,9 +5,10 @@ use super::{RuleCopy, RuleInput};
 use leveret_codec::{Properties, ValueView};
 use leveret_expression::{Change, Fault, Field, Message, Value as Operand};
 use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
 
 /// Decodes a stored message for rules.
-pub trait RuleReader: Debug + Sync {
+pub trait RuleReader: Debug + Sync + RefUnwindSafe {
     /// Calls `evaluate` once, with the fields of the message.
     fn read(&self, input: &RuleInput<'_>, evaluate: &mut dyn FnMut(&dyn RuleMessage));
 }
