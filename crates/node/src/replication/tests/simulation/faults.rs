@@ -1,7 +1,7 @@
 //! Fault injection and healing. A disk is never lost if it has a queue's last in-sync replica.
 
 use leveret_cluster::admission::joining::{Replacement, replacement};
-use leveret_cluster::metadata::{ClusterCommand, NodeRole};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeRole};
 use leveret_engine::QueueId;
 use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -343,6 +343,10 @@ impl Run {
         if let Some(&queue) = queues.choose(&mut world.random) {
             world.corrupt_chunks(at, queue);
             world.scrub(at);
+            if world.metadata().feature_level() < FeatureLevel::V3 {
+                // A follower's repair waits for the rise.
+                world.raise_feature_level();
+            }
             // Later faults may take the other replicas.
             self.wait_until(RECOVERY_MS, |run| {
                 let damaged = run.scene.world.damaged_live_chunks(at, queue);
