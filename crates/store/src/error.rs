@@ -72,8 +72,7 @@ pub enum StoreError {
 /// file system that does not match.
 #[cfg(feature = "rocksdb")]
 pub(crate) fn is_unreadable(error: &std::io::Error) -> bool {
-    use rustix::io::Errno;
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
+    error.raw_os_error().is_some() && crate::read_fault::is_medium_error(&error.to_string())
 }
 
 fn pid_suffix(pid: Option<u32>) -> String {

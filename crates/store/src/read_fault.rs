@@ -55,6 +55,16 @@ pub(crate) fn is_medium_error(text: &str) -> bool {
 mod tests {
     use super::*;
 
+    #[cfg(feature = "rocksdb")]
+    #[test]
+    fn repair_skips_every_error_that_the_broker_reports_as_unreadable() {
+        let (eio, enodata, ebadmsg, eilseq, euclean) = (5, 61, 74, 84, 117);
+        for code in [eio, enodata, ebadmsg, eilseq, euclean] {
+            let error = std::io::Error::from_raw_os_error(code);
+            assert!(crate::error::is_unreadable(&error), "{error}");
+        }
+    }
+
     #[test]
     fn lack_of_descriptors_or_memory_is_no_damage() {
         let fault = |code| {
