@@ -4,28 +4,17 @@
 //! passes the leadership on instead, and each replica in turn delivers the messages that it has.
 
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::metadata::{
-    ClusterCommand, Metadata, ReplicaAssignment, ReplicaRole, SyncMode,
-};
+use leveret_cluster::metadata::{ClusterCommand, Metadata, ReplicaAssignment};
 use leveret_engine::QueueId;
 
 /// How long a leader waits for a damaged chunk before it hands over, in milliseconds. It exceeds a
 /// new leader's wait for the old one's lease, so that each delivers the messages before the chunk.
 const HANDOVER_AFTER_MS: u64 = 4_000;
 
-/// Returns whether another replica may yet deliver the messages of the leader's damaged chunk.
-/// `lacking` lists the followers whose snapshots wait for that chunk.
-pub(crate) fn may_have_chunk(
-    replica: &ReplicaAssignment,
-    is_reachable: bool,
-    lacking: &[NodeId],
-) -> bool {
-    match replica.role {
-        ReplicaRole::InSync | ReplicaRole::Electable => true,
-        // It cannot get in sync before these messages have left the queue.
-        ReplicaRole::Learner(SyncMode::Natural) if is_reachable => false,
-        ReplicaRole::Learner(_) => replica.member && !lacking.contains(&replica.node),
-    }
+/// Returns whether another replica may have the messages of the leader's damaged chunk. `lacking`
+/// lists the followers whose snapshots wait for that chunk; a former member has its old copy too.
+pub(crate) fn may_have_chunk(replica: &ReplicaAssignment, lacking: &[NodeId]) -> bool {
+    replica.member || !lacking.contains(&replica.node)
 }
 
 /// Returns the transfer to the next live in-sync replica, if the leader has waited long enough.

@@ -277,10 +277,7 @@ impl ChunkRepair {
         if peers.is_cluster_at(FeatureLevel::V3) {
             others.retain(|replica| !attempt.has_exhausted(replica.node));
         } else {
-            others.retain(|replica| {
-                let is_reachable = peers.is_reachable(replica.node);
-                legacy::chunk_repair::may_have_chunk(replica, is_reachable, &damage.lacking)
-            });
+            others.retain(|replica| legacy::chunk_repair::may_have_chunk(replica, &damage.lacking));
         }
         others.iter().map(|replica| replica.node).collect()
     }

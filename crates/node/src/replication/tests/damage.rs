@@ -108,7 +108,7 @@ fn leader_waits_for_the_only_intact_replica_while_it_is_down() {
     world.crash(2, 0);
     let mut numbers = drain_for(&mut world, queue, 120_000);
     assert!(numbers.len() <= 20 && n_counted(&world) == 0, "{numbers:?}");
-    // The replica is out of sync by now.
+    // The replica has left the in-sync set.
     publish(&mut world, queue, N..2 * N);
     world.start(2);
     numbers.extend(drain_for(&mut world, queue, 10_000));
@@ -274,4 +274,26 @@ fn damage_below_level_3_is_repaired_when_the_level_rises() {
     world.raise_feature_level();
     wait_until_repaired(&mut world, queue);
     assert_eq!(n_counted(&world), 0);
+}
+
+#[test]
+fn below_level_3_the_leader_waits_for_a_mirror_that_is_out_of_sync() {
+    let mut world = World::at_v1(2, 13);
+    world.raise_feature_level_to(FeatureLevel::V2);
+    let queue = world.declare(0, "main");
+    // The mirror lacks only this message, which keeps it out of sync.
+    publish(&mut world, queue, 0..1);
+    world.set_policy("main", &[("ha-mode", text("all")), ("ha-sync-mode", text("manual"))]);
+    world.run_for(5_000);
+    world.set_window(512);
+    publish(&mut world, queue, 1..N);
+    world.run_for(1_000);
+    restart_all(&mut world, queue);
+    assert_eq!(world.in_sync(queue), [0]);
+    harm(&mut world, 0, queue, 40, Harm::FlippedBit);
+    world.scrub(0);
+    world.run_for(120_000);
+    assert_eq!(n_counted(&world), 0);
+    world.raise_feature_level();
+    assert_eq!(drain_for(&mut world, queue, 60_000), all_but(&[]));
 }
