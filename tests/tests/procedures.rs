@@ -121,6 +121,12 @@ impl Fixture {
     fn replace_disk(&mut self, at: usize) {
         self.lose_disk(at);
         self.nodes[at].start().unwrap();
+        // It has no seeds, so only the members can tell it that it is expected.
+        eventually("the empty node is out of service", TIMEOUT, || {
+            let http = self.nodes[at].http();
+            let (status, reason) = http.request("GET", "/api/health/checks/is-in-service", "");
+            (status == 503 && reason.to_string().contains("join_cluster")).then_some(())
+        });
         ctl(&self.nodes[at], &["join_cluster", &format!("rabbit@{}", self.other(at).address)]);
         self.admit_clients(at);
         self.wait_until_dispensable((at + 1) % N_NODES);

@@ -4,7 +4,9 @@
 use super::advice;
 use super::joining::Joiner;
 use super::routes::{ClusterControl, Rejection};
-use super::standing::{FOUND, Member, REMOVE, REPLACE, Removal, Role, STANDING, Standing};
+use super::standing::{
+    EXPECTED, FOUND, Member, REMOVE, REPLACE, Removal, Role, STANDING, Standing,
+};
 use axum::Router;
 use axum::extract::{Json, State};
 use axum::routing::post;
@@ -19,6 +21,7 @@ use tracing::{info, warn};
 pub(super) fn routes() -> Router<ClusterControl> {
     Router::new()
         .route(STANDING, post(standing))
+        .route(EXPECTED, post(expected))
         .route(FOUND, post(found))
         .route(REMOVE, post(remove))
         .route(REPLACE, post(replace))
@@ -36,6 +39,12 @@ async fn standing(State(control): State<ClusterControl>) -> Result<Json<Standing
         }),
     };
     Ok(Json(Standing { rank: control.require_settings()?.rank(), role }))
+}
+
+/// Has a standalone broker ask the caller's cluster whether it runs in the place of a member.
+async fn expected(State(control): State<ClusterControl>, Json(caller): Json<String>) -> Json<()> {
+    control.displacement.note_caller(caller);
+    Json(())
 }
 
 async fn found(

@@ -1,7 +1,7 @@
 //! Access to another node's control routes through its peer port, for any program that has the
 //! cluster secret. Nodes use it to form a cluster, and `leveret ctl --node` to reach another host.
 
-use super::standing::{Rank, STANDING, Standing};
+use super::standing::{EXPECTED, Rank, STANDING, Standing};
 use super::start::ClusterSettings;
 use crate::clock::Clock;
 use crate::config::Config;
@@ -82,6 +82,12 @@ pub(super) async fn standing(
     rank: Option<Rank>,
 ) -> Result<Standing, CallError> {
     request(settings, address, STANDING, Some(json!(rank)), STANDING_TIMEOUT).await
+}
+
+/// Tells the node at `address` that this member misses a peer there.
+pub(super) async fn expect(settings: &ClusterSettings, address: &str) -> Result<(), CallError> {
+    let own_address = json!(&*settings.address);
+    request(settings, address, EXPECTED, Some(own_address), STANDING_TIMEOUT).await
 }
 
 /// Reads a control route of the node at `address`.

@@ -2,8 +2,10 @@
 //!
 //! While a peer is not connected, the node introduces itself at every address that it knows: the
 //! seeds, the last addresses of its peers, and its own previous one, which a peer may have now.
+//! A standalone broker at a missing peer's address learns that way that it is expected as a member.
 
 use super::membership::{self, MemberRecord};
+use super::remote;
 use super::start::ClusterSettings;
 use leveret_cluster::transport::Transport;
 use std::collections::BTreeSet;
@@ -51,7 +53,12 @@ async fn search(transport: &Arc<Transport>, settings: &ClusterSettings, known: V
         let mut introductions = JoinSet::new();
         for address in addresses {
             let transport = Arc::clone(transport);
-            introductions.spawn(async move { transport.introduce(&address).await });
+            introductions.spawn(async move { _ = transport.introduce(&address).await });
+        }
+        for (_, address) in peers.into_iter().filter(|(node, _)| !connected.contains(node)) {
+            let settings = settings.clone();
+            // The usual result is that no node listens there.
+            introductions.spawn(async move { _ = remote::expect(&settings, &address).await });
         }
         introductions.join_all().await;
         pause = (pause + SEARCH_PAUSES.0).min(SEARCH_PAUSES.1);

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
@@ -31,26 +32,36 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The reply text for the connections that are closed when the broker leaves service.
 const CLOSE_TEXT: &str = "this broker is not part of its cluster";
 
-/// The reason why another cluster keeps this broker out of service, while one does.
+/// Whether another cluster keeps this broker out of service.
 #[derive(Default)]
-pub(crate) struct Displacement(Mutex<Option<String>>);
+pub(crate) struct Displacement {
+    reason: Mutex<Option<String>>,
+    /// The address of the last member that has missed a peer at this broker's address.
+    caller: Mutex<Option<String>>,
+    called: Notify,
+}
 
 impl Displacement {
     pub(super) fn reason(&self) -> Option<String> {
-        self.0.lock().clone()
+        self.reason.lock().clone()
+    }
+
+    pub(super) fn note_caller(&self, address: String) {
+        *self.caller.lock() = Some(address);
+        self.called.notify_one();
     }
 
     /// Fails the load balancer's check, and sends the clients back to it once. The listeners stay
     /// open, so that the operator can move the messages.
     pub(super) fn begin(&self, node: &Node, reason: String) {
-        if self.0.lock().replace(reason.clone()).is_none() {
+        if self.reason.lock().replace(reason.clone()).is_none() {
             error!("{reason}");
             node.close_all(CLOSE_TEXT);
         }
     }
 
     fn end(&self) {
-        if self.0.lock().take().is_some() {
+        if self.reason.lock().take().is_some() {
             info!("the cluster has forgotten the member in this broker's place; back in service");
         }
     }
@@ -95,30 +106,40 @@ pub(crate) async fn check_former_member(
     membership::store_former_peers(data_dir, &peers).map_err(FormerMemberError::File)
 }
 
-/// Asks the seeds and the former peers for as long as the broker is standalone or the only member.
+/// Asks the seeds, the former peers and a member that expects this broker, for as long as the
+/// broker is standalone or the only member.
 pub(super) async fn watch(control: &ClusterControl, settings: &ClusterSettings) {
     let former = membership::former_peers(&control.data_dir).unwrap_or_else(|error| {
         warn!(%error, "cannot read the addresses of this broker's former cluster");
         Vec::new()
     });
-    if former.is_empty() && !settings.sources.is_configured() {
-        return;
+    let displacement = &control.displacement;
+    let has_seeds = settings.sources.is_configured();
+    if former.is_empty() && !has_seeds {
+        displacement.called.notified().await;
     }
     let cluster = control.record.as_ref().map(|record| record.cluster());
     while control.node.with_metadata(|metadata| metadata.nodes().count() < 2) {
-        match ask(settings, &former, cluster).await {
+        let mut addresses = former.clone();
+        addresses.extend(displacement.caller.lock().clone());
+        match ask(settings, &addresses, cluster).await {
             // The broker has just joined that cluster.
             Claim::Claimed { .. } if control.is_restarting.load(Ordering::Acquire) => {}
-            Claim::Claimed { by, member } => control.displacement.begin(
-                &control.node,
-                format!(
+            Claim::Claimed { by, member } => {
+                let remedy = if has_seeds || !former.is_empty() {
+                    "move its messages with `leveret migrate` and restart it with an empty data \
+                     directory"
+                } else {
+                    "run `leveret ctl join_cluster ADDRESS` here, with the address of any member"
+                };
+                let reason = format!(
                     "this broker runs alone in the place of {member}, a member of the cluster of \
-                     {by}, so it is out of service. To rejoin, move its messages with `leveret \
-                     migrate` and restart it with an empty data directory. To keep it apart, run \
+                     {by}, so it is out of service. To rejoin, {remedy}. To keep it apart, run \
                      `leveret cluster forget {member}` on {by}"
-                ),
-            ),
-            Claim::Released => control.displacement.end(),
+                );
+                displacement.begin(&control.node, reason);
+            }
+            Claim::Released => displacement.end(),
             Claim::Unknown | Claim::Pending => {}
         }
         sleep(WATCH_INTERVAL).await;

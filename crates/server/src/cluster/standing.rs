@@ -17,6 +17,9 @@ pub(super) const REMOVE: &str = "/control/cluster/remove";
 /// Takes a node name and frees it from a member that is down, for a node that has lost its data.
 pub(super) const REPLACE: &str = "/control/cluster/replace";
 
+/// Takes the address of a member that misses a peer at the receiver's address.
+pub(super) const EXPECTED: &str = "/control/cluster/expected";
+
 /// The response to [`REMOVE`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Removal {
