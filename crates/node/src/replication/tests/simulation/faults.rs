@@ -339,6 +339,12 @@ impl Run {
             cells.iter().filter(|it| it.replica.is_present() && it.journal.slot().is_some());
         let mut queues = Vec::from_iter(stored.map(|cell| cell.id));
         queues.retain(|queue| world.leader(*queue).is_some_and(|leader| leader != at));
+        // A replica that waits for disk space is stale: its messages may have left the queue.
+        let (metadata, id) = (world.metadata(), world.id(at));
+        queues.retain(|queue| {
+            let replica = metadata.queue(*queue).and_then(|assignment| assignment.replica(id));
+            replica.is_none_or(|own| metadata.needed_room(own).is_none())
+        });
         queues.sort_unstable();
         if let Some(&queue) = queues.choose(&mut world.random) {
             world.corrupt_chunks(at, queue);

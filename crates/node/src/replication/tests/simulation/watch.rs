@@ -38,6 +38,9 @@ pub(super) struct Watch {
     log_bytes_max: BTreeMap<usize, u64>,
     /// The same for a window that is within its limit only by retirements that are not synced yet.
     log_bytes_unsynced: BTreeMap<usize, u64>,
+    /// The most groups that have waited in a machine's earlier processes, until its window is
+    /// within its limit again.
+    n_waiting_at_crash: BTreeMap<usize, usize>,
     /// The largest total size that the logs on each machine ever had.
     log_bytes_ever: BTreeMap<usize, u64>,
     /// The last time when each machine had fsynced all its writes.
@@ -244,13 +247,14 @@ impl Watch {
     pub(super) fn check_journal(&mut self, machine: usize, scene: &Scene) {
         let Some(node) = scene.world.running(machine) else { return };
         let sizes = node.commit().checkpoints().record_sizes();
-        // A checkpoint cannot be written before the full groups that have its queue's ops.
-        let n_waiting =
-            scene.world.most_groups_in_flight(machine) + node.state().journal().most_full_groups();
+        // A new process recovers the records that waited in the last one.
+        let inherited = self.n_waiting_at_crash.get(&machine).copied().unwrap_or(0);
+        let n_waiting = n_groups_waiting(machine, node, scene).max(inherited);
         let bytes: u64 = sizes.iter().rev().skip(RECENT_RECORDS + 2 * n_waiting).sum();
         let log_bytes = self.log_bytes_max.get(&machine).copied().unwrap_or(0);
         if sizes.iter().sum::<u64>() <= Limits::get().commit_window_bytes {
             self.log_bytes_max.remove(&machine);
+            self.n_waiting_at_crash.remove(&machine);
             let unsynced = self.log_bytes_unsynced.entry(machine).or_default();
             *unsynced = log_bytes.max(*unsynced);
         }
@@ -301,6 +305,8 @@ impl Watch {
             *peak = bytes.max(*peak);
         }
         let node = Arc::clone(scene.world.node(machine).unwrap());
+        let inherited = self.n_waiting_at_crash.entry(machine).or_default();
+        *inherited = n_groups_waiting(machine, &node, scene).max(*inherited);
         for cell in node.state().queues().all() {
             let Some(queue) = scene.index_of(cell.id) else { continue };
             if scene.home(cell.id) == Some(machine) {
@@ -383,4 +389,10 @@ fn is_in_every_majority(exchange: usize, queue: usize, scene: &Scene) -> bool {
     let nodes = live.iter().filter_map(|at| world.node(*at));
     let n_bound = nodes.filter(|node| node.state().topology().read().is_bound(&spec)).count();
     n_bound > 0 && 2 * n_bound >= live.len()
+}
+
+/// Returns the most groups that have waited for the disk in a machine's process. A checkpoint
+/// cannot be written before the full groups that have its queue's ops.
+fn n_groups_waiting(machine: usize, node: &Node, scene: &Scene) -> usize {
+    scene.world.most_groups_in_flight(machine) + node.state().journal().most_full_groups()
 }
