@@ -10,18 +10,20 @@ pub(crate) mod shovels;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports a released name")]
-pub use leveret_config::Notices;
+pub use leveret_config::renamed::Notices;
+// The product uses `leveret_config::Config`, which has every key, instead of these.
+pub use leveret_config::renamed::{Auth, Config, LdapAuth, Management, OAuth2};
 pub use leveret_config::{
-    Amqp, Auth, AuthCache, BackendTls, ByteSize, CertLoginFrom, Cluster, ClusterRole, ClusterTls,
-    Config, ConfigError, CrlCheck, DefaultQueueType, Definitions, Events, Flags, HttpAuth,
-    LdapAuth, LdapBind, LdapQueries, Limits, ListenerTls, Log, LogFormat, Management,
-    MemoryWatermark, MetricsAuthentication, Network, NewLimits, NewPolicy, NewUser, NewVhosts,
-    OAuth2, OAuthProvider, PasswordHashing, Permissions, Prometheus, ResourceServer, Resources,
-    SanLogin, SanType, Secret, ShovelSettings, Tls, Traces, Verify, Webhook, values,
+    Amqp, AuthCache, BackendTls, ByteSize, CertLoginFrom, Cluster, ClusterRole, ClusterTls,
+    ConfigError, CrlCheck, DefaultQueueType, Definitions, Events, Flags, HttpAuth, LdapBind,
+    LdapQueries, Limits, ListenerTls, Log, LogFormat, MemoryWatermark, MetricsAuthentication,
+    Network, NewLimits, NewPolicy, NewUser, NewVhosts, OAuthProvider, PasswordHashing, Permissions,
+    Prometheus, ResourceServer, Resources, SanLogin, SanType, Secret, ShovelSettings, Tls, Traces,
+    Verify, Webhook, values,
 };
 pub(crate) use leveret_config::{
-    LdapTls, additions, aliases, amqp10, changes, data_files, data_location, definitions, files,
-    formation, mqtt, reference, stomp, tls, topology, vhost_defaults, websocket,
+    aliases, amqp10, changes, data_files, data_location, definitions, files, formation, mqtt,
+    reference, stomp, tls, topology, vhost_defaults, websocket,
 };
 
 // `leveret-config` does not depend on the cluster, so it repeats these limits.

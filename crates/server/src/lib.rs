@@ -22,7 +22,7 @@
 //! | `version` | the version and commit of the build |
 //! | `generated_docs` | test support for the generated reference pages |
 //!
-//! Start reading at [`startup::Server::start`].
+//! Start reading at `Server::start_as` in [`startup`].
 
 #![forbid(unsafe_code)]
 

@@ -1,11 +1,16 @@
-//! The paths of release 0.1.0 for modules and items that have been moved or renamed.
+//! The paths of release 0.1.0 for modules and items that have been moved or renamed, and the
+//! functions that take the released [`Config`].
 
+use crate::cluster::app::App;
+use crate::config::Config;
+use crate::config::data_location::rabbitmq_nodes;
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::resources::Readings;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::startup::signals::Signals;
-use crate::startup::{Server, ServerInfo};
+use crate::startup::{Server, ServerInfo, StartError};
 use crate::storage::data_dir::{DataDir, DataDirError};
+use leveret_ctl::control_api::AppState;
 use std::path::Path;
 
 /// The old top-level modules, re-exported by the crate root.
@@ -71,6 +76,16 @@ impl DataDir {
 }
 
 impl Server {
+    /// Starts a broker. Must be called within a multi-threaded tokio runtime.
+    ///
+    /// # Errors
+    /// Returns the first problem that prevents the start. Nothing is left running then.
+    pub async fn start(config: Config) -> Result<Self, StartError> {
+        let app = App::new(&config.node_name, AppState::Starting);
+        let unread_data = rabbitmq_nodes::near(&config.data_dir);
+        Box::pin(Self::start_as(config.into(), unread_data, app)).await
+    }
+
     /// Renamed to [`Self::info`].
     #[deprecated(note = "renamed to `info`")]
     #[doc(hidden)]
@@ -103,6 +118,12 @@ impl Signals {
 }
 
 impl Thresholds {
+    /// Computes the thresholds from the configuration and the total memory in bytes.
+    #[must_use]
+    pub fn new(config: &Config, memory_total: Option<u64>) -> Self {
+        Self::of(&config.clone().into(), memory_total)
+    }
+
     /// Renamed to [`Self::next_check_ms`].
     #[deprecated(note = "renamed to `next_check_ms`")]
     #[doc(hidden)]

@@ -29,8 +29,6 @@ use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::cluster::mutual_tls::MutualTls;
 use crate::cluster::{Displacement, GracefulStop, Maintenance, MajorityWatch};
-use crate::config::Config;
-use crate::config::additions::Additions;
 use crate::history::HistoryService;
 use crate::links::LinkService;
 use crate::net::listener::accept::ConnectionSlots;
@@ -39,6 +37,7 @@ use crate::storage::Storage;
 use crate::storage::data_dir::DataDir;
 use leveret_auth::oauth2::Keys;
 use leveret_cluster::transport::Transport;
+use leveret_config::Config;
 use leveret_node::Node;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -103,8 +102,6 @@ pub struct Server {
 pub(crate) struct Live {
     /// The most recently loaded configuration, including values that wait for a restart.
     pub(crate) config: watch::Sender<Arc<Config>>,
-    /// The keys that `config` lacks, as they were at the start.
-    pub(crate) additions: Arc<Additions>,
     /// The current acceptors of the TLS listeners.
     pub(crate) acceptors: Acceptors,
     /// The TLS layer between nodes, if `cluster.tls` is set.

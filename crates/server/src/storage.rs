@@ -30,6 +30,7 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::transport::send_frames_after;
+use leveret_config::Config;
 use leveret_node::{Node, SealedGroup};
 use leveret_store::{Gcn, MessageStore, RocksStore, failpoint};
 use parking_lot::{Mutex, MutexGuard};
@@ -38,7 +39,6 @@ use tracing::error;
 
 use self::budget::MemoryBudget;
 use crate::clock::Clock;
-use crate::config::Config;
 use crate::monitor::resources;
 
 /// The exit code after a disk failure: `EX_IOERR` from sysexits.h, which a supervisor can

@@ -1,13 +1,13 @@
 //! The routes of the control socket: the management API without a password, plus the local-only
 //! routes for backup, configuration, cluster membership and shutdown.
 
-use crate::config::additions::Additions;
-use crate::config::{Config, aliases};
+use crate::config::aliases;
 use crate::storage::backup::{BackupError, BackupSources};
 use axum::extract::{Json, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use leveret_config::Config;
 use leveret_ctl::control_api::{BACKUP, BackupDone, BackupRequest, CONFIGURATION, STOP};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -34,7 +34,6 @@ pub(crate) struct ConfigChange {
 pub(crate) struct ControlState {
     pub(crate) sources: BackupSources,
     pub(crate) config: watch::Receiver<Arc<Config>>,
-    pub(crate) additions: Arc<Additions>,
     pub(crate) requests: mpsc::Sender<ControlRequest>,
 }
 
@@ -49,8 +48,8 @@ pub(crate) fn router(api: axum::Router, state: ControlState) -> axum::Router {
 }
 
 async fn configuration(State(state): State<ControlState>) -> Response {
-    let shown = state.additions.shown_with(&state.config.borrow());
-    match shown.and_then(toml::Table::try_from) {
+    let shown = state.config.borrow().without_secrets();
+    match toml::Table::try_from(shown) {
         Ok(mut values) => {
             aliases::add_former_names(&mut values);
             Json(values).into_response()

@@ -2,8 +2,6 @@
 
 use crate::clock::Clock;
 use crate::cluster::mutual_tls::MutualTls;
-use crate::config::Config;
-use crate::config::additions::Additions;
 use crate::config::data_files::MESSAGES;
 use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::disk_usage::DiskUsage;
@@ -11,6 +9,7 @@ use crate::monitor::resources::{self, Readings};
 use crate::net::tls::Acceptors;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::wire::ClusterId;
+use leveret_config::Config;
 use leveret_engine::view::{
     Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, RaftView, Resources, StoreView,
 };
@@ -35,7 +34,6 @@ pub(crate) struct ProcessInfo {
     pub(crate) sockets_total: u64,
     pub(crate) listeners: Vec<ListenerView>,
     pub(crate) default_queue_type: Option<QueueKind>,
-    pub(crate) additions: Arc<Additions>,
 }
 
 /// The fixed properties of the process and its latest resource readings.
@@ -126,8 +124,8 @@ impl NodeView for ProcessView {
     }
 
     fn configuration(&self) -> String {
-        let shown = self.info.additions.shown_with(&self.config.borrow());
-        shown.and_then(|shown| toml::to_string(&shown)).unwrap_or_else(|error| error.to_string())
+        let shown = self.config.borrow().without_secrets();
+        toml::to_string(&shown).unwrap_or_else(|error| error.to_string())
     }
 
     fn default_queue_type(&self) -> Option<QueueKind> {

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Subcommand;
 use leveret_client::escape;
+use leveret_config::Config;
 
 use crate::cli::Serve;
 use crate::cluster::mutual_tls::MutualTls;
-use crate::config::additions::Additions;
-use crate::config::{Config, reference};
+use crate::config::reference;
 use crate::net::tls::Acceptors;
 use crate::startup::services::ListenerKind;
 use crate::startup::{check_definitions, check_integrations};
@@ -48,10 +48,10 @@ fn check(options: &Serve) -> anyhow::Result<String> {
     let loaded = options.load(crate::cli::program::environment())?;
     let config = &loaded.config;
     check_files(config)?;
-    // A listener among the additions may borrow the TLS settings of a service that has none.
-    crate::startup::listeners::load_tls(config, &loaded.additions)?;
-    crate::startup::old_volume::check(config, &loaded.additions, &loaded.unread_data)?;
-    crate::startup::service_bus::Entities::read(config, &loaded.additions)?;
+    // A listener of another protocol may borrow the TLS settings of a service that has none.
+    crate::startup::listeners::load_tls(config)?;
+    crate::startup::old_volume::check(config, &loaded.unread_data)?;
+    crate::startup::service_bus::Entities::read(config)?;
     let definitions = check_definitions(config)?;
     let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];
     lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));
@@ -59,7 +59,7 @@ fn check(options: &Serve) -> anyhow::Result<String> {
         let path = path.display();
         lines.extend(skipped.iter().map(|note| format!("warning: skipping {path}, {note}")));
     }
-    lines.extend(summary(config, &loaded.additions));
+    lines.extend(summary(config));
     lines.extend(definitions.iter().map(|(path, _)| format!("  definitions  {}", path.display())));
     Ok(lines.join("\n") + "\n")
 }
@@ -74,12 +74,12 @@ pub(crate) fn check_files(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Summarises the node name, data directory and listeners.
-fn summary(config: &Config, additions: &Additions) -> Vec<String> {
+fn summary(config: &Config) -> Vec<String> {
     let mut lines = vec![
         format!("  node  {}", config.node_name),
         format!("  data  {}", config.data_dir.display()),
     ];
-    for (kind, addresses) in ListenerKind::configured(config, additions) {
+    for (kind, addresses) in ListenerKind::configured(config) {
         lines.push(format!("  {}  {}", kind.title(), addresses.join(", ")));
     }
     lines
@@ -87,8 +87,6 @@ fn summary(config: &Config, additions: &Additions) -> Vec<String> {
 
 fn show(options: &Serve) -> anyhow::Result<String> {
     let loaded = options.load(crate::cli::program::environment())?;
-    let shown = loaded.additions.shown_with(&loaded.config);
-    shown
-        .and_then(|shown| toml::to_string(&shown))
+    toml::to_string(&loaded.config.without_secrets())
         .context("cannot serialise the configuration as TOML")
 }

@@ -4,13 +4,14 @@
 use crate::cli::program::{environment, local_host};
 use crate::cluster::membership;
 use crate::config::data_files::{MESSAGES, META};
-use crate::config::{Config, data_location};
+use crate::config::data_location;
 use crate::storage::backup::restore_to;
 use crate::storage::data_dir::DataDir;
 use crate::storage::private;
 use anyhow::Context as _;
 use clap::Args;
 use leveret_client::escape;
+use leveret_config::Config;
 use leveret_ctl::control_api::{BACKUP, BackupDone, BackupRequest};
 use leveret_ctl::{Target, progress};
 use leveret_store::{MetaError, RocksMeta, StoreId, check_directory};

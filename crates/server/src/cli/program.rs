@@ -113,7 +113,7 @@ fn format_error_chain(error: &anyhow::Error) -> String {
 fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     private::restrict_umask();
     let loaded = options.load(environment())?;
-    old_volume::check(&loaded.config, &loaded.additions, &loaded.unread_data)?;
+    old_volume::check(&loaded.config, &loaded.unread_data)?;
     let log = logging::start(&loaded.config.log)?;
     let Build { version, commit } = Build::own();
     info!(%version, %commit, "starting leveret");
@@ -214,7 +214,7 @@ fn open_tunnel(node: &str, cookie: Option<&str>) -> Option<leveret_ctl::Tunnel> 
 
 async fn serve_until_shutdown(
     options: &Serve,
-    Validated { config, additions, unread_data, .. }: Validated,
+    Validated { config, unread_data, .. }: Validated,
     log: &LogControl,
 ) -> anyhow::Result<AfterShutdown> {
     // Install the handlers first, so that a signal cannot kill a half-started broker.
@@ -228,7 +228,7 @@ async fn serve_until_shutdown(
     let app = App::new(&config.node_name, AppState::Starting);
     let limit = resources::raise_descriptor_limit();
     let mut server = tokio::select! {
-        started = Server::start_as(config, additions, unread_data, Arc::clone(&app)) => started?,
+        started = Server::start_as(config, unread_data, Arc::clone(&app)) => started?,
         // Startup may wait for other nodes. No client is connected yet, so exiting is safe.
         _ = signals.shutdown_requested() => return Ok(AfterShutdown::Exit(ExitCode::SUCCESS)),
         order = app.next_order() => return Ok(match order {
@@ -249,7 +249,7 @@ async fn serve_until_shutdown(
                 SignalAction::Reload => reload::reload(&mut server, log, || {
                     let loaded = options.load(environment())?;
                     log_warnings(&loaded.warnings);
-                    Ok((loaded.config, loaded.additions))
+                    Ok(loaded.config)
                 }),
             },
             _ = seconds.tick() => {

@@ -4,7 +4,6 @@
 use super::standing::{Rank, STANDING, Standing};
 use super::start::ClusterSettings;
 use crate::clock::Clock;
-use crate::config::Config;
 use crate::config::formation::{DEFAULT_PORT, address_of, host_of, port_of};
 use crate::net::http;
 use crate::random::random;
@@ -16,6 +15,7 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::transport::{HandshakeError, Stream, StreamHandler, open_control_stream};
+use leveret_config::Config;
 use leveret_ctl::SocketPath;
 use leveret_ctl::control_api::{SOCKET, UNREACHABLE};
 use leveret_management::Client;

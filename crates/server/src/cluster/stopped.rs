@@ -11,13 +11,13 @@ use super::routes::{NOT_CONFIGURED, Rejection};
 use super::standing::{Rank, Role, STANDING, Standing};
 use super::start::{self, ClusterSettings, ControlPlane};
 use crate::clock::Clock;
-use crate::config::Config;
 use crate::storage::data_dir::DataDir;
 use axum::Router;
 use axum::extract::{Json, State};
 use axum::routing::post;
 use leveret_api::control::{ResetOutcome, Started};
 use leveret_cluster::metadata::FeatureLevel;
+use leveret_config::Config;
 use leveret_ctl::control_api::{
     APP_STOPPED, AppState, JOIN_CLUSTER, Named, RESET, ResetRequest, START_APP,
 };

@@ -1,6 +1,7 @@
 //! Converts the `[shovels]` section to the static shovels that `leveret-links` runs.
 
-use super::{Config, ConfigError, ShovelSettings};
+use super::{ConfigError, ShovelSettings};
+use leveret_config::Config;
 use leveret_config::shovels::DECLARATIONS;
 use leveret_engine::{ParameterValue, parameter};
 use leveret_links::amqp::{Binding, Request, table_of};

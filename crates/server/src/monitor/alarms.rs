@@ -1,8 +1,9 @@
 //! Computes the memory and disk alarms from resource readings. This module does no IO: a timer
 //! takes the readings and passes the result to the node.
 
-use crate::config::{Config, MemoryWatermark};
+use crate::config::MemoryWatermark;
 use crate::monitor::resources::Readings;
+use leveret_config::Config;
 use std::sync::Arc;
 
 /// The number of bytes that a fast disk can write per millisecond.
@@ -27,8 +28,7 @@ pub struct Thresholds {
 
 impl Thresholds {
     /// Computes the thresholds from the configuration and the total memory in bytes.
-    #[must_use]
-    pub fn new(config: &Config, memory_total: Option<u64>) -> Self {
+    pub(crate) fn of(config: &Config, memory_total: Option<u64>) -> Self {
         let resources = &config.resources;
         let total = match resources.total_memory_available_override_value.0 {
             0 => memory_total,
@@ -97,7 +97,7 @@ mod tests {
 
     fn of(memory_used: u64, disk_free: Option<u64>, config: &Config) -> Alarms {
         let readings = Readings { memory_used, disk_free, descriptors_used: 0 };
-        Alarms::of(&readings, Thresholds::new(config, Some(1000)))
+        Alarms::of(&readings, Thresholds::of(config, Some(1000)))
     }
 
     #[test]
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn unknown_total_memory_disables_the_alarm() {
-        let thresholds = Thresholds::new(&Config::default(), None);
+        let thresholds = Thresholds::of(&Config::default(), None);
         assert_eq!(thresholds.memory, u64::MAX);
     }
 }

@@ -3,11 +3,12 @@
 
 pub mod header;
 
-use crate::config::{Config, Network};
+use crate::config::Network;
 use crate::net::connection_task::Peer;
 use crate::net::tls::TlsInfo;
 use crate::net::workers::Socket;
 use header::{Header, HeaderError, HeaderReader};
+use leveret_config::Config;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;

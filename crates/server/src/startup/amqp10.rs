@@ -1,13 +1,12 @@
 //! Converts the configuration to the listeners of AMQP 1.0.
 
-use crate::config::Config;
-use crate::config::additions::Additions;
 use crate::config::amqp10::ANONYMOUS;
 use crate::net::connection_task::serve_arrival;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::port_sharing::SecondaryProtocol;
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
+use leveret_config::Config;
 use leveret_frontend::Mechanism;
 use leveret_frontend::connection::LoginCredentials;
 use leveret_protocol_amqp10::{Connection, HEADERS, SUBPROTOCOLS, Settings, Transport};
@@ -15,8 +14,8 @@ use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
 /// Returns the protocol as a secondary protocol of the AMQP ports.
-pub(super) fn secondary(additions: &Additions, config: Receiver<Arc<Config>>) -> SecondaryProtocol {
-    let source = SettingsSource::new(additions, config);
+pub(super) fn secondary(config: Receiver<Arc<Config>>) -> SecondaryProtocol {
+    let source = SettingsSource::new(config);
     SecondaryProtocol {
         prefixes: HEADERS,
         serve: Box::new(move |arrival| {
@@ -26,17 +25,15 @@ pub(super) fn secondary(additions: &Additions, config: Receiver<Arc<Config>>) ->
     }
 }
 
-pub(super) fn web_listener(
-    additions: &Additions,
-    config: Receiver<Arc<Config>>,
-) -> ProtocolListener {
-    let source = SettingsSource::new(additions, config);
+pub(super) fn web_listener(config: Receiver<Arc<Config>>) -> ProtocolListener {
+    let section = config.borrow().web_amqp.clone();
+    let source = SettingsSource::new(config);
     let subprotocols =
         Subprotocols { names: SUBPROTOCOLS, is_required: true, framing: Framing::Stream };
     let configure = move |connection: &mut Connection, _| {
         connection.configure(source.current(), Transport::WebSocket);
     };
-    ProtocolListener::new(configure).over_websocket(&additions.web_amqp, subprotocols)
+    ProtocolListener::new(configure).over_websocket(&section, subprotocols)
 }
 
 /// The settings of new connections. Only the mechanisms follow a reload: the reloaded
@@ -48,8 +45,9 @@ struct SettingsSource {
 }
 
 impl SettingsSource {
-    fn new(additions: &Additions, live: Receiver<Arc<Config>>) -> Self {
-        let (section, config) = (&additions.amqp10, Arc::clone(&live.borrow()));
+    fn new(live: Receiver<Arc<Config>>) -> Self {
+        let config = Arc::clone(&live.borrow());
+        let section = &config.amqp10;
         let anonymous =
             LoginCredentials::new(&section.anonymous_user, section.anonymous_pass.0.as_bytes());
         let at_start = Settings {
@@ -60,7 +58,7 @@ impl SettingsSource {
             sessions_max: section.session_max_per_connection,
             links_max: section.link_max_per_session,
             permits_address_v1: section.permit_address_v1,
-            service_bus: super::service_bus::keys(&config, additions),
+            service_bus: super::service_bus::keys(&config),
         };
         Self { at_start, config: live }
     }
@@ -85,7 +83,7 @@ mod tests {
     #[test]
     fn reload_changes_the_mechanisms_but_not_the_vhost() {
         let (sender, receiver) = tokio::sync::watch::channel(Arc::new(Config::default()));
-        let source = SettingsSource::new(&Additions::default(), receiver);
+        let source = SettingsSource::new(receiver);
         let mut reloaded = Config::default();
         reloaded.auth.default_vhost = "other".to_owned();
         reloaded.amqp.auth_mechanisms = vec!["EXTERNAL".to_owned()];

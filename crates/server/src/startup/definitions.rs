@@ -1,11 +1,12 @@
 //! Imports the configured definitions files at startup, before any client can connect.
 
+use crate::config::Definitions;
 use crate::config::data_files::META;
 use crate::config::definitions::{
     DefinitionsError, File, assume_referenced_objects, read_configured,
 };
 use crate::config::topology::dry_run_topology;
-use crate::config::{Config, Definitions};
+use leveret_config::Config;
 use leveret_engine::Command;
 use leveret_management::{DefinitionNote, State, examine_definitions};
 use sha2::{Digest as _, Sha256};

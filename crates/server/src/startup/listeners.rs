@@ -4,8 +4,6 @@
 use super::service_bus::{self, Port};
 use super::services::{Listener, ListenerKind, Role};
 use super::{Server, StartError, amqp10};
-use crate::config::Config;
-use crate::config::additions::Additions;
 use crate::config::tls::TlsService;
 use crate::net::connection_task::Context;
 use crate::net::http;
@@ -19,6 +17,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 use leveret_api::sign_on::SignOn;
 use leveret_auth::oauth2::sign_on;
+use leveret_config::Config;
 use leveret_engine::view::BoxFuture;
 use leveret_management::State;
 use leveret_protocol::Connection;
@@ -40,19 +39,16 @@ impl BoundListener {
 }
 
 /// Loads the certificates and keys of all TLS listeners.
-pub(crate) fn load_tls(config: &Config, additions: &Additions) -> Result<Acceptors, TlsError> {
-    let listeners = ListenerKind::configured(config, additions);
+pub(crate) fn load_tls(config: &Config) -> Result<Acceptors, TlsError> {
+    let listeners = ListenerKind::configured(config);
     let needed: Vec<_> = listeners.filter_map(|(kind, _)| kind.tls()).collect();
-    Acceptors::load_sections(config, additions, &needed)
+    Acceptors::load_sections(config, &needed)
 }
 
 /// Binds the addresses of all listeners.
-pub(super) fn bind(
-    config: &Config,
-    additions: &Additions,
-) -> Result<Vec<BoundListener>, StartError> {
+pub(super) fn bind(config: &Config) -> Result<Vec<BoundListener>, StartError> {
     let mut all = Vec::new();
-    for (kind, texts) in ListenerKind::configured(config, additions) {
+    for (kind, texts) in ListenerKind::configured(config) {
         let failed = |source| StartError::Listen { key: kind.key(), source };
         for listen in address::resolve(texts).map_err(failed)? {
             let socket = listener::bind(listen.address, listen.ipv6_only).map_err(failed)?;
@@ -73,8 +69,7 @@ impl Server {
         let context =
             Arc::new(Context { node: Arc::clone(&self.node), clock: Arc::clone(&self.clock) });
         let workers = Workers::for_runtime().map_err(StartError::Threads)?;
-        let sign_on = sign_on::Plan::new(config, &self.live.additions.management.oauth)
-            .start(Arc::clone(&self.clock) as _);
+        let sign_on = sign_on::Plan::new(config).start(Arc::clone(&self.clock) as _);
         let (api, metrics) = (api_router(config, state, sign_on), metrics_router(config, state));
         let mut protocols = BTreeMap::new();
         for BoundListener { kind, socket } in listeners {
@@ -94,7 +89,7 @@ impl Server {
                 }
                 Role::WebAmqp(settings) => {
                     let acceptor = self.acceptor(tls, &context, &workers);
-                    let new = || settings(&self.live.additions, self.live.config.subscribe());
+                    let new = || settings(self.live.config.subscribe());
                     let listener = protocols.entry(kind.service()).or_insert_with(new).clone();
                     let serve = move |socket| listener.run(acceptor.clone(), socket);
                     self.serve_clients(socket, backlog, serve).map_err(failed)?
@@ -102,15 +97,15 @@ impl Server {
                 Role::Protocol(settings) => {
                     let acceptor = self.acceptor(tls, &context, &workers);
                     let shared = protocols.entry(kind.service());
-                    let listener = shared.or_insert_with(|| settings(&self.live.additions)).clone();
+                    let listener = shared.or_insert_with(|| settings(config)).clone();
                     let serve = move |socket| listener.run(acceptor.clone(), socket);
                     self.serve_clients(socket, backlog, serve).map_err(failed)?
                 }
                 Role::Mqtt(settings) => {
-                    let (acceptor, hub) = (self.acceptor(tls, &context, &workers), self.mqtt_hub());
+                    let acceptor = self.acceptor(tls, &context, &workers);
+                    let hub = self.mqtt_hub(config);
                     let shared = protocols.entry(kind.service());
-                    let listener =
-                        shared.or_insert_with(|| settings(&self.live.additions, hub)).clone();
+                    let listener = shared.or_insert_with(|| settings(config, hub)).clone();
                     let serve = move |socket| listener.run(acceptor.clone(), socket);
                     self.serve_clients(socket, backlog, serve).map_err(failed)?
                 }
@@ -131,9 +126,8 @@ impl Server {
 
     /// Returns the further protocols of an AMQP listener.
     fn secondaries(&self, config: &Config, state: &State, has_tls: bool) -> Vec<SecondaryProtocol> {
-        let mut secondaries =
-            vec![amqp10::secondary(&self.live.additions, self.live.config.subscribe())];
-        if let Some(keys) = service_bus::keys(config, &self.live.additions) {
+        let mut secondaries = vec![amqp10::secondary(self.live.config.subscribe())];
+        if let Some(keys) = service_bus::keys(config) {
             let certificates = (!config.amqp.tls_listen.is_empty())
                 .then(|| self.live.acceptors.subscribe(TlsService::Amqp));
             let port = if has_tls { Port::Tls } else { Port::Plain(certificates) };

@@ -3,13 +3,13 @@
 
 use super::StartError;
 use crate::clock::Clock;
-use crate::config::Config;
 use crate::config::data_files::META;
 use crate::config::topology::{initial_commands, topology_config};
 use crate::random::random;
 use leveret_cluster::ids::Incarnation;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::{MemberConfig, OpenError, OpenedRaft, RaftConsensus, RaftOptions, RaftState};
+use leveret_config::Config;
 use leveret_engine::Topology;
 use leveret_engine::time::Timestamp;
 use leveret_store::{MemoryMeta, MetaContent, MetaStore, RocksMeta};

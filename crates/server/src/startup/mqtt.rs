@@ -3,7 +3,6 @@
 use super::Server;
 use crate::clock::Clock;
 use crate::config::ByteSize;
-use crate::config::additions::Additions;
 use crate::config::mqtt::{ClientIdFrom, DurableQueueType, Mqtt};
 use crate::net::deadline::Deadline;
 use crate::net::listener::protocol::ProtocolListener;
@@ -11,6 +10,7 @@ use crate::net::tls::{PeerCertificate, alternative_name};
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
 use crate::random::random;
+use leveret_config::Config;
 use leveret_engine::{QueueKind, User};
 use leveret_node::{ClientSession, Node};
 use leveret_protocol_mqtt::{Connection, Hub, Settings, StoreWorker};
@@ -29,9 +29,9 @@ const FLUSH_POLL: Duration = Duration::from_millis(5);
 
 impl Server {
     /// Returns the state that the MQTT connections share. The first call starts its worker.
-    pub(super) fn mqtt_hub(&mut self) -> Arc<Hub> {
+    pub(super) fn mqtt_hub(&mut self, config: &Config) -> Arc<Hub> {
         let hub = self.mqtt.get_or_insert_with(|| {
-            let hub = Hub::new(settings(&self.live.additions.mqtt), u64::from_le_bytes(random()));
+            let hub = Hub::new(settings(&config.mqtt), u64::from_le_bytes(random()));
             let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
             self.background.spawn(run_worker(node, clock, Arc::clone(&hub)));
             hub
@@ -40,18 +40,18 @@ impl Server {
     }
 }
 
-pub(super) fn listener(additions: &Additions, hub: Arc<Hub>) -> ProtocolListener {
-    let mqtt = &additions.mqtt;
+pub(super) fn listener(config: &Config, hub: Arc<Hub>) -> ProtocolListener {
+    let mqtt = &config.mqtt;
     serving(mqtt, hub, Connection::configure)
         .behind_proxies(mqtt.proxy_protocol, &mqtt.trusted_proxies)
         .with_max_connections(mqtt.max_connections)
 }
 
-pub(super) fn web_listener(additions: &Additions, hub: Arc<Hub>) -> ProtocolListener {
+pub(super) fn web_listener(config: &Config, hub: Arc<Hub>) -> ProtocolListener {
     let subprotocols =
         Subprotocols { names: &["mqtt", "mqttv3.1"], is_required: true, framing: Framing::Stream };
-    serving(&additions.mqtt, hub, Connection::configure_web)
-        .over_websocket(&additions.web_mqtt, subprotocols)
+    serving(&config.mqtt, hub, Connection::configure_web)
+        .over_websocket(&config.web_mqtt, subprotocols)
 }
 
 fn serving(

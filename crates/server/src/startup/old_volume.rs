@@ -2,9 +2,9 @@
 //!
 //! The check runs before anything is written, so a container that restarts is refused again.
 
-use crate::config::additions::Additions;
+use crate::config::ConfigError;
 use crate::config::data_location::{self, rabbitmq_nodes};
-use crate::config::{Config, ConfigError};
+use leveret_config::Config;
 use std::path::{Path, PathBuf};
 
 /// The default users of RabbitMQ's and Bitnami's images, with their passwords.
@@ -14,13 +14,9 @@ const DEFAULT_ACCOUNTS: [(&str, &str); 2] = [("guest", "guest"), ("user", "bitna
 ///
 /// # Errors
 /// Returns the steps that keep the data, and the setting that starts without it.
-pub(crate) fn check(
-    config: &Config,
-    additions: &Additions,
-    unread: &[PathBuf],
-) -> Result<(), ConfigError> {
+pub(crate) fn check(config: &Config, unread: &[PathBuf]) -> Result<(), ConfigError> {
     let Some(node) = unread.first() else { return Ok(()) };
-    if additions.ignore_rabbitmq_data
+    if config.ignore_rabbitmq_data
         || !opens_default_account(config)
         || data_location::has_run_in(&config.data_dir)
     {
@@ -65,7 +61,7 @@ mod tests {
     fn refusal(files: Pairs<'_>, variables: Pairs<'_>) -> Option<String> {
         let tree = Tree::with(files);
         let loaded = tree.validate(None, variables).unwrap();
-        let checked = check(&loaded.config, &loaded.additions, &["/mnesia/rabbit@mq".into()]);
+        let checked = check(&loaded.config, &["/mnesia/rabbit@mq".into()]);
         checked.err().map(|error| error.to_string())
     }
 

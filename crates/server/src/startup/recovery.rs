@@ -7,7 +7,6 @@ use crate::clock::{Clock, thread_time};
 use crate::cluster::membership::backup;
 use crate::cluster::start::{ClusterEndpoint, ClusterError, ControlPlane};
 use crate::cluster::{self, FormerMemberError, PeerHandler};
-use crate::config::Config;
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::resources;
 use crate::random::random;
@@ -16,6 +15,7 @@ use crate::storage::data_dir::DataDir;
 use crate::storage::key_files::KeyFiles;
 use crate::storage::{Storage, reserve};
 use leveret_cluster::{MemberConfig, RaftState};
+use leveret_config::Config;
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
 use leveret_engine::topology::Capacity;
@@ -71,7 +71,7 @@ pub(super) async fn recover(
     let membership = cluster.as_ref().and_then(|cluster| cluster.membership(incarnation));
     let node = new_node(config, state, membership, &raft, clock.now());
     // Recovery dead-letters the messages that have expired, which a disk alarm must hold back.
-    let thresholds = Thresholds::new(config, resources::memory_total());
+    let thresholds = Thresholds::of(config, resources::memory_total());
     timers::set_alarms(&node, data_dir.path(), thresholds);
     node.set_key_store(Box::new(KeyFiles::new(data_dir.path())), clock.now());
     let storage = messages::start(data_dir, &store, &node, clock, &budget)?;
@@ -104,7 +104,7 @@ fn new_node(
     raft: &RaftHandle,
     now: Timestamp,
 ) -> Arc<Node> {
-    let memory_bytes = Thresholds::new(config, resources::memory_total()).memory;
+    let memory_bytes = Thresholds::of(config, resources::memory_total()).memory;
     state.topology.set_capacity(Capacity { memory_bytes, stopwatch: thread_time });
     let config = NodeConfig {
         name: config.node_name.as_str().into(),

@@ -6,15 +6,15 @@ use super::Server;
 use super::settings::{connection_config, login_failures_max};
 use crate::admin::control::ConfigChange;
 use crate::cluster::mutual_tls;
-use crate::config::additions::Additions;
+use crate::config::ConfigError;
 use crate::config::changes::{Changes, changed};
 use crate::config::tls::TlsService;
-use crate::config::{Config, ConfigError};
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::logging::{LogControl, LogError};
 use crate::monitor::resources;
 use crate::net::tls::TlsError;
 use leveret_auth::oauth2::KeysError;
+use leveret_config::Config;
 use std::sync::Arc;
 use tracing::{info, warn};
 
@@ -35,14 +35,9 @@ pub(crate) enum ReloadError {
 pub(crate) fn reload(
     server: &mut Server,
     log: &LogControl,
-    read: impl FnOnce() -> Result<(Config, Additions), ConfigError>,
+    read: impl FnOnce() -> Result<Config, ConfigError>,
 ) {
-    let applied = read().map_err(ReloadError::from).and_then(|(config, additions)| {
-        let mut changes = apply(server, log, || Ok(config))?;
-        changes.add_additions(&server.live.additions, &additions);
-        Ok(changes)
-    });
-    match applied {
+    match apply(server, log, read) {
         Ok(changes) => log_changes(&changes),
         Err(error) => warn!("SIGHUP: {error}; nothing has been changed"),
     }
@@ -110,7 +105,7 @@ fn apply(
     server.node().set_connection_config(connection_config(&new));
     server.node().set_login_failures_max(login_failures_max(&new));
     server.set_feature_level_max(new.cluster.feature_level_max);
-    server.live.view.set_thresholds(Thresholds::new(&new, resources::memory_total()));
+    server.live.view.set_thresholds(Thresholds::of(&new, resources::memory_total()));
     server.live.config.send_replace(Arc::new(new));
     Ok(changes)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::metadata::FeatureLevel;
+use leveret_config::Config;
 use leveret_engine::view::AMQP_0_9_1;
 use leveret_management::State;
 use leveret_management::service_bus::{Keys, import_entities, service_bus_router};
@@ -16,8 +17,6 @@ use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
 use crate::clock::Clock;
-use crate::config::Config;
-use crate::config::additions::Additions;
 use crate::config::definitions::DefinitionsError;
 use crate::net::port_sharing::SecondaryProtocol;
 use crate::net::shared_http;
@@ -27,9 +26,9 @@ use crate::net::tls::Certificates;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns the shared access keys, or `None` if Service Bus is off.
-pub(super) fn keys(config: &Config, additions: &Additions) -> Option<Arc<SasKeys>> {
-    let section = &additions.service_bus;
-    let default_vhost = section.vhost(config);
+pub(super) fn keys(config: &Config) -> Option<Arc<SasKeys>> {
+    let section = &config.service_bus;
+    let default_vhost = section.vhost(&config.auth.default_vhost);
     let own = section.keys.iter().map(|(name, it)| {
         let vhost = if it.vhost.is_empty() { default_vhost } else { &it.vhost };
         SasKey::new(name, &it.key.0, &it.user, vhost)
@@ -86,11 +85,8 @@ pub(crate) struct Entities {
 
 impl Entities {
     /// Reads the file, if one is configured.
-    pub(crate) fn read(
-        config: &Config,
-        additions: &Additions,
-    ) -> Result<Option<Self>, DefinitionsError> {
-        let section = &additions.service_bus;
+    pub(crate) fn read(config: &Config) -> Result<Option<Self>, DefinitionsError> {
+        let section = &config.service_bus;
         if section.entities.is_empty() {
             return Ok(None);
         }
@@ -98,7 +94,11 @@ impl Entities {
         let refused = |reason| DefinitionsError::Refused { path: path.clone(), reason };
         let bytes = std::fs::read(&path).map_err(|error| refused(error.to_string()))?;
         let declared = emulator::read(&leveret_management::decode_text(&bytes)).map_err(refused)?;
-        Ok(Some(Self { path, vhost: section.vhost(config).to_owned(), declared }))
+        Ok(Some(Self {
+            path,
+            vhost: section.vhost(&config.auth.default_vhost).to_owned(),
+            declared,
+        }))
     }
 
     /// Creates or updates the entities. A cluster node does so in the background, since the cluster

@@ -5,12 +5,11 @@
 //! shares the connection slots, the maintenance mode and the backlog of `[amqp]`.
 
 use super::{amqp10, mqtt};
-use crate::config::Config;
-use crate::config::additions::Additions;
 use crate::config::tls::TlsService;
 use crate::config::websocket::WebService;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::tls::TlsSection;
+use leveret_config::Config;
 use leveret_engine::view::ListenerView;
 use leveret_protocol_mqtt::Hub;
 use std::net::SocketAddr;
@@ -22,7 +21,7 @@ static SERVICES: &[Service] = &[
     Service {
         title: "AMQP",
         role: Role::Amqp,
-        addresses: |config, _| [&config.amqp.listen, &config.amqp.tls_listen],
+        addresses: |config| [&config.amqp.listen, &config.amqp.tls_listen],
         keys: ["amqp.listen", "amqp.tls_listen"],
         names: ["amqp", "amqp/ssl"],
         schemes: ["amqp", "amqps"],
@@ -31,7 +30,7 @@ static SERVICES: &[Service] = &[
     Service {
         title: "Web AMQP",
         role: Role::WebAmqp(amqp10::web_listener),
-        addresses: |_, additions| [&additions.web_amqp.listen, &additions.web_amqp.tls_listen],
+        addresses: |config| [&config.web_amqp.listen, &config.web_amqp.tls_listen],
         keys: ["web_amqp.listen", "web_amqp.tls_listen"],
         names: ["http/web-amqp", "https/web-amqp"],
         schemes: ["ws", "wss"],
@@ -40,7 +39,7 @@ static SERVICES: &[Service] = &[
     Service {
         title: "MQTT",
         role: Role::Mqtt(mqtt::listener),
-        addresses: |_, additions| [&additions.mqtt.listen, &additions.mqtt.tls_listen],
+        addresses: |config| [&config.mqtt.listen, &config.mqtt.tls_listen],
         keys: ["mqtt.listen", "mqtt.tls_listen"],
         names: ["mqtt", "mqtt/ssl"],
         schemes: ["mqtt", "mqtts"],
@@ -49,7 +48,7 @@ static SERVICES: &[Service] = &[
     Service {
         title: "Web MQTT",
         role: Role::Mqtt(mqtt::web_listener),
-        addresses: |_, additions| [&additions.web_mqtt.listen, &additions.web_mqtt.tls_listen],
+        addresses: |config| [&config.web_mqtt.listen, &config.web_mqtt.tls_listen],
         keys: ["web_mqtt.listen", "web_mqtt.tls_listen"],
         names: ["http/web-mqtt", "https/web-mqtt"],
         schemes: ["ws", "wss"],
@@ -58,7 +57,7 @@ static SERVICES: &[Service] = &[
     Service {
         title: "STOMP",
         role: Role::Protocol(super::stomp::listener),
-        addresses: |_, added| [&added.stomp.listen, &added.stomp.tls_listen],
+        addresses: |config| [&config.stomp.listen, &config.stomp.tls_listen],
         keys: ["stomp.listen", "stomp.tls_listen"],
         names: ["stomp", "stomp/ssl"],
         schemes: ["stomp", "stomp+ssl"],
@@ -67,8 +66,8 @@ static SERVICES: &[Service] = &[
     Service {
         title: "Web STOMP",
         role: Role::Protocol(super::stomp::web_listener),
-        addresses: |_, added| {
-            [&added.web_stomp.listener.listen, &added.web_stomp.listener.tls_listen]
+        addresses: |config| {
+            [&config.web_stomp.listener.listen, &config.web_stomp.listener.tls_listen]
         },
         keys: ["web_stomp.listen", "web_stomp.tls_listen"],
         names: ["http/web-stomp", "https/web-stomp"],
@@ -78,7 +77,7 @@ static SERVICES: &[Service] = &[
     Service {
         title: "management",
         role: Role::Management,
-        addresses: |config, _| [&config.management.listen, &config.management.tls_listen],
+        addresses: |config| [&config.management.listen, &config.management.tls_listen],
         keys: ["management.listen", "management.tls_listen"],
         names: ["http", "https"],
         schemes: ["http", "https"],
@@ -87,7 +86,7 @@ static SERVICES: &[Service] = &[
     Service {
         title: "metrics",
         role: Role::Metrics,
-        addresses: |config, _| [&config.prometheus.listen, &config.prometheus.tls_listen],
+        addresses: |config| [&config.prometheus.listen, &config.prometheus.tls_listen],
         keys: ["prometheus.listen", "prometheus.tls_listen"],
         names: ["http/prometheus", "https/prometheus"],
         schemes: ["http", "https"],
@@ -100,7 +99,7 @@ struct Service {
     title: &'static str,
     role: Role,
     /// Returns the configured addresses.
-    addresses: for<'c> fn(&'c Config, &'c Additions) -> [&'c [String]; 2],
+    addresses: fn(&Config) -> [&[String]; 2],
     /// The configuration keys of those addresses.
     keys: [&'static str; 2],
     /// RabbitMQ's names of the listeners.
@@ -116,11 +115,11 @@ pub(crate) enum Role {
     /// They are AMQP 0-9-1 clients, unless their first bytes select a secondary protocol.
     Amqp,
     /// They are clients of another protocol. The function is called once per service.
-    Protocol(fn(&Additions) -> ProtocolListener),
+    Protocol(fn(&Config) -> ProtocolListener),
     /// Like `Protocol`, with the state that all MQTT services share.
-    Mqtt(fn(&Additions, Arc<Hub>) -> ProtocolListener),
+    Mqtt(fn(&Config, Arc<Hub>) -> ProtocolListener),
     /// Like `Protocol`, with the settings of `[amqp]` as they are reloaded.
-    WebAmqp(fn(&Additions, Receiver<Arc<Config>>) -> ProtocolListener),
+    WebAmqp(fn(Receiver<Arc<Config>>) -> ProtocolListener),
     Management,
     Metrics,
 }
@@ -138,11 +137,8 @@ impl ListenerKind {
     }
 
     /// Returns the kinds that have addresses, each with those.
-    pub(crate) fn configured<'c>(
-        config: &'c Config,
-        additions: &'c Additions,
-    ) -> impl Iterator<Item = (Self, &'c [String])> {
-        let all = Self::all().map(|it| (it, it.pick((it.service.addresses)(config, additions))));
+    pub(crate) fn configured(config: &Config) -> impl Iterator<Item = (Self, &[String])> {
+        let all = Self::all().map(|kind| (kind, kind.pick((kind.service.addresses)(config))));
         all.filter(|(_, addresses)| !addresses.is_empty())
     }
 
@@ -210,9 +206,8 @@ mod tests {
         for kind in ListenerKind::all() {
             let (section, key) = kind.key().split_once('.').unwrap();
             let text = format!("[{section}]\n{key} = ['probe:1']");
-            let config: Config = toml::from_str(&text).unwrap_or_default();
-            let additions: Additions = toml::from_str(&text).unwrap_or_default();
-            let found = ListenerKind::configured(&config, &additions)
+            let config: Config = toml::from_str(&text).unwrap();
+            let found = ListenerKind::configured(&config)
                 .filter(|(_, addresses)| *addresses == ["probe:1"])
                 .map(|(kind, _)| kind.name());
             assert_eq!(found.collect::<Vec<_>>(), [kind.name()]);

@@ -1,7 +1,7 @@
 //! Converts the configuration to the settings of the node, at startup and on reload.
 
-use crate::config::Config;
 use crate::config::tls::TlsService;
+use leveret_config::Config;
 use leveret_frontend::{ConnectionConfig, Mechanism};
 
 /// Converts a limit of the configuration, where 0 means unlimited.

@@ -1,5 +1,5 @@
-//! [`Server::start`] and its phases. Every configuration error is reported before the first client
-//! can connect.
+//! [`Server::start_as`] and its phases. Every configuration error is reported before the first
+//! client can connect.
 
 use super::listeners::{self, BoundListener};
 use super::recovery::{self, RecoveredNode};
@@ -17,10 +17,7 @@ use crate::cluster::start::{ClusterEndpoint, ControlPlane};
 use crate::cluster::{
     self, ClusterView, GracefulStop, Maintenance, MajorityWatch, PeerHttpService,
 };
-use crate::config::additions::{Additions, NamelessTokens};
-use crate::config::data_location::rabbitmq_nodes;
 use crate::config::formation::Formation;
-use crate::config::{Config, LdapTls};
 use crate::history::HistoryService;
 use crate::links::LinkService;
 use crate::monitor::alarm_events::AlarmEvents;
@@ -37,6 +34,7 @@ use crate::storage::paging;
 use axum::Router;
 use leveret_auth::Chain;
 use leveret_auth::oauth2::Keys;
+use leveret_config::Config;
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
 use leveret_engine::view::Registry as _;
@@ -54,16 +52,11 @@ struct Integrations {
 }
 
 impl Integrations {
-    fn new(
-        config: &Config,
-        nameless: NamelessTokens,
-        clock: &Arc<Clock>,
-    ) -> Result<Self, StartError> {
+    fn new(config: &Config, clock: &Arc<Clock>) -> Result<Self, StartError> {
         Ok(Self {
             webhook: WebhookClient::new(&config.notices.webhook)?,
             traces: Exporter::new(&config.traces)?,
-            tokens: Keys::new(&config.auth.oauth2, Arc::<Clock>::clone(clock))?
-                .map(|keys| Arc::new(keys.with_nameless_tokens(nameless))),
+            tokens: Keys::new(&config.auth.oauth2, Arc::<Clock>::clone(clock))?.map(Arc::new),
         })
     }
 }
@@ -71,15 +64,13 @@ impl Integrations {
 /// Checks the URLs, CA files and signing keys of the external services, without contacting them.
 pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
     let clock = Arc::new(Clock::start());
-    let integrations = Integrations::new(config, NamelessTokens::default(), &clock)?;
-    // The server names have been checked with the configuration.
-    let backends = Chain::new(&config.auth, &LdapTls::default(), integrations.tokens, clock);
+    let integrations = Integrations::new(config, &clock)?;
+    let backends = Chain::new(&config.auth, integrations.tokens, clock);
     backends.map(drop).map_err(StartError::AuthBackends)
 }
 
 /// The parts of a [`Server`] that exist before recovery.
 struct Process {
-    additions: Arc<Additions>,
     unread_data: Vec<PathBuf>,
     info: ServerInfo,
     listeners: Vec<Listener>,
@@ -91,21 +82,10 @@ struct Process {
 }
 
 impl Server {
-    /// Starts a broker. Must be called within a multi-threaded tokio runtime.
-    ///
-    /// # Errors
-    /// Returns the first problem that prevents the start. Nothing is left running then.
-    pub async fn start(config: Config) -> Result<Self, StartError> {
-        let app = App::new(&config.node_name, AppState::Starting);
-        let unread_data = rabbitmq_nodes::near(&config.data_dir);
-        Box::pin(Self::start_as(config, Additions::default(), unread_data, app)).await
-    }
-
-    /// Like [`Server::start`], and reports its progress to `app`. The management API shows
+    /// Starts a broker, and reports its progress to `app`. The management API shows
     /// `unread_data`, the directories with RabbitMQ's data.
     pub(crate) async fn start_as(
         config: Config,
-        additions: Additions,
         unread_data: Vec<PathBuf>,
         app: Arc<App>,
     ) -> Result<Self, StartError> {
@@ -113,25 +93,19 @@ impl Server {
 
         // Lock the data directory and load the files that the configuration names.
         let data_dir = DataDir::lock(&config.data_dir)?;
-        let tls = listeners::load_tls(&config, &additions)?;
+        let tls = listeners::load_tls(&config)?;
         let clock = Arc::new(Clock::start());
-        let integrations =
-            Integrations::new(&config, additions.auth.oauth2.nameless_tokens, &clock)?;
-        let ldap_tls = &additions.auth.ldap.ssl_options;
-        let backends = Chain::new(
-            &config.auth,
-            ldap_tls,
-            integrations.tokens.clone(),
-            Arc::<Clock>::clone(&clock),
-        )
-        .map_err(StartError::AuthBackends)?;
+        let integrations = Integrations::new(&config, &clock)?;
+        let backends =
+            Chain::new(&config.auth, integrations.tokens.clone(), Arc::<Clock>::clone(&clock))
+                .map_err(StartError::AuthBackends)?;
 
-        let entities = Entities::read(&config, &additions)?;
+        let entities = Entities::read(&config)?;
 
         // Open the control socket before any port, so that a reachable broker always has one.
         let starting = app.starting_router();
         let mut plane = ControlPlane::open(app, data_dir.path(), starting);
-        let bound = listeners::bind(&config, &additions)?;
+        let bound = listeners::bind(&config)?;
         let listeners: Vec<_> = bound.iter().map(BoundListener::endpoint).collect();
         let info = server_info(&config, &data_dir, &listeners);
 
@@ -143,18 +117,8 @@ impl Server {
             messages: Arc::clone(&recovered.store),
             meta: Arc::clone(&recovered.raft.store),
         };
-        let additions = Arc::new(additions);
-        let process = Process {
-            additions,
-            unread_data,
-            info,
-            listeners,
-            tls,
-            clock,
-            background,
-            closing,
-            data_dir,
-        };
+        let process =
+            Process { unread_data, info, listeners, tls, clock, background, closing, data_dir };
         let mut server = Self::assemble(&config, process, recovered, cluster.as_ref());
 
         // Start the background tasks and import the definitions.
@@ -196,7 +160,6 @@ impl Server {
     fn assemble(
         config: &Arc<Config>,
         Process {
-            additions,
             unread_data,
             info,
             listeners,
@@ -212,13 +175,13 @@ impl Server {
         let sockets = resources::sockets_max(resources::descriptor_limit());
         let peer_tls = cluster.and_then(|cluster| cluster.settings.tls.clone());
         let live_config = watch::Sender::new(Arc::clone(config));
-        let thresholds = Thresholds::new(config, resources::memory_total());
+        let thresholds = Thresholds::of(config, resources::memory_total());
         let view = Arc::new(ProcessView::new(
             Arc::clone(&node),
             store,
             Arc::clone(&raft.consensus),
             Arc::clone(&clock),
-            process_info(config, &additions, unread_data, (&info, &listeners), sockets, cluster),
+            process_info(config, unread_data, (&info, &listeners), sockets, cluster),
             (thresholds, tls.clone(), peer_tls.clone()),
             live_config.subscribe(),
         ));
@@ -242,14 +205,7 @@ impl Server {
             info,
             listeners,
             slots,
-            live: Live {
-                config: live_config,
-                additions,
-                acceptors: tls,
-                peer_tls,
-                tokens: None,
-                view,
-            },
+            live: Live { config: live_config, acceptors: tls, peer_tls, tokens: None, view },
             accepting: JoinSet::new(),
             background,
             closing,
@@ -393,8 +349,8 @@ impl Server {
         let cluster_routes = cluster::routes::router(cluster_control);
         let (requests, receiver) = mpsc::channel(1);
         self.requests = Some(receiver);
-        let (config, additions) = (self.live.config.subscribe(), Arc::clone(&self.live.additions));
-        let local = ControlState { sources, config, additions, requests };
+        let config = self.live.config.subscribe();
+        let local = ControlState { sources, config, requests };
         control::router(leveret_management::router(state).merge(cluster_routes), local)
     }
 }
@@ -420,7 +376,6 @@ fn server_info(config: &Config, data_dir: &DataDir, listeners: &[Listener]) -> S
 
 fn process_info(
     config: &Config,
-    additions: &Arc<Additions>,
     unread_data: Vec<PathBuf>,
     (info, listeners): (&ServerInfo, &[Listener]),
     sockets_total: u64,
@@ -436,6 +391,5 @@ fn process_info(
         sockets_total,
         listeners: listeners.iter().map(Listener::view).collect(),
         default_queue_type: config.default_queue_type.vhost_default(),
-        additions: Arc::clone(additions),
     }
 }

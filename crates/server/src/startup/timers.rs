@@ -2,12 +2,12 @@
 
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
-use crate::config::Config;
 use crate::monitor::alarm_events::AlarmEvents;
 use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::resources::Readings;
 use crate::monitor::{allocator, resources};
 use crate::storage::reserve;
+use leveret_config::Config;
 use leveret_node::Node;
 use std::path::Path;
 use std::pin::pin;

@@ -1,9 +1,10 @@
 //! The memory budget: derives the sizes of the broker's large buffers from the memory watermark and
 //! the memory of the container or machine. This module does no IO.
 
+use leveret_config::Config;
 use std::time::Duration;
 
-use crate::config::{Config, Resources};
+use crate::config::Resources;
 use crate::monitor::alarms::Thresholds;
 
 const MIB: u64 = 1 << 20;
@@ -74,7 +75,7 @@ fn usable_memory(config: &Config, memory_total: Option<u64>) -> u64 {
         0 => memory_total.unwrap_or(u64::MAX),
         set => set.min(memory_total.unwrap_or(u64::MAX)),
     };
-    match Thresholds::new(config, memory_total).memory {
+    match Thresholds::of(config, memory_total).memory {
         // 0 only blocks publishers, and a watermark beyond the total is never reached.
         watermark if watermark == 0 || watermark > total => {
             Resources::default().vm_memory_high_watermark.bytes(total)

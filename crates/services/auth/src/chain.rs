@@ -12,7 +12,7 @@ use crate::cache::Cache;
 use crate::oauth2::Keys;
 use crate::remote::RemoteBackend;
 use crate::{http, ldap, unusable};
-use leveret_config::{Auth, BackendKind, ConfigError, LdapTls};
+use leveret_config::{Auth, BackendKind, ConfigError};
 use leveret_model::AuthError;
 use leveret_model::auth::{
     AuthBackends, Authorizer, Credentials, InternalUsers, LoginClient, LoginRequest, LoginResult,
@@ -23,13 +23,13 @@ use std::sync::Arc;
 use tracing::warn;
 
 /// Checks the settings of the backends in use, without reading files.
-pub(crate) fn validate(config: &Auth, ldap_tls: &LdapTls) -> Result<(), ConfigError> {
+pub(crate) fn validate(config: &Auth) -> Result<(), ConfigError> {
     let plan = plan(config)?;
     if uses(&plan, BackendKind::Http) {
         http::Endpoints::new(&config.http)?;
     }
     if uses(&plan, BackendKind::Ldap) {
-        ldap::Settings::new(&config.ldap, ldap_tls)?;
+        ldap::Settings::new(&config.ldap)?;
     }
     Ok(())
 }
@@ -89,7 +89,6 @@ impl Chain {
     /// Builds the chain. It opens no connection, so a backend may be down at startup.
     pub fn new(
         config: &Auth,
-        ldap_tls: &LdapTls,
         keys: Option<Arc<Keys>>,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, ConfigError> {
@@ -106,7 +105,7 @@ impl Chain {
             remotes.push((BackendKind::Http, Arc::new(http::HttpBackend::new(&config.http)?)));
         }
         if uses(&plan, BackendKind::Ldap) {
-            let backend = ldap::LdapBackend::new(&config.ldap, ldap_tls)?;
+            let backend = ldap::LdapBackend::new(&config.ldap)?;
             remotes.push((BackendKind::Ldap, Arc::new(backend)));
         }
         let with_cache = |(kind, direct): (BackendKind, Arc<dyn RemoteBackend>)| {

@@ -20,7 +20,7 @@ use self::variables::Variables;
 use super::remote::{Account, RemoteBackend};
 use super::unusable;
 use ldap3::Scope;
-use leveret_config::{ConfigError, LdapAuth, LdapBind, LdapTls};
+use leveret_config::{ConfigError, LdapAuth, LdapBind};
 use leveret_model::auth::{AccessCheck, Authorizer, LoginClient, Subject, Unavailable};
 use leveret_model::view::BoxFuture;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn new(config: &LdapAuth, tls: &LdapTls) -> Result<Self, ConfigError> {
-        server::validate(config, tls)?;
+    pub(super) fn new(config: &LdapAuth) -> Result<Self, ConfigError> {
+        server::validate(config)?;
         if config.timeout == 0 || config.connection_pool_size == 0 {
             return Err(unusable(
                 "auth.ldap",
@@ -106,8 +106,8 @@ struct LdapUser {
 }
 
 impl LdapBackend {
-    pub(super) fn new(config: &LdapAuth, tls: &LdapTls) -> Result<Self, ConfigError> {
-        let (settings, directory) = (Settings::new(config, tls)?, Directory::new(config, tls)?);
+    pub(super) fn new(config: &LdapAuth) -> Result<Self, ConfigError> {
+        let (settings, directory) = (Settings::new(config)?, Directory::new(config)?);
         Ok(Self(Arc::new(Shared { settings, directory })))
     }
 

@@ -21,7 +21,6 @@ mod testing;
 
 pub use chain::{Chain, accepts_internal_users};
 
-use leveret_config::additions::Additions;
 use leveret_config::{Config, ConfigError};
 use leveret_model::Timestamp;
 use leveret_model::auth::WallClockOffset;
@@ -40,9 +39,9 @@ pub trait Clock: Send + Sync {
 ///
 /// # Errors
 /// Returns the first invalid setting.
-pub fn check_settings(config: &Config, additions: &Additions) -> Result<Vec<String>, ConfigError> {
-    chain::validate(&config.auth, &additions.auth.ldap.ssl_options)?;
-    Ok(oauth2::sign_on::Plan::new(config, &additions.management.oauth).warnings)
+pub fn check_settings(config: &Config) -> Result<Vec<String>, ConfigError> {
+    chain::validate(&config.auth)?;
+    Ok(oauth2::sign_on::Plan::new(config).warnings)
 }
 
 fn unusable(key: &'static str, reason: impl ToString) -> ConfigError {

@@ -18,8 +18,7 @@ use jsonwebtoken::TokenData;
 use jsonwebtoken::dangerous::insecure_decode;
 use key::Key;
 use leveret_client::http::address::AddressError;
-use leveret_config::OAuth2;
-use leveret_config::additions::NamelessTokens;
+use leveret_config::{NamelessTokens, OAuth2};
 use leveret_model::Timestamp;
 use leveret_model::auth::{TokenError, TokenValidator, User};
 use provider::Provider;
@@ -107,16 +106,10 @@ impl Keys {
             providers,
             verify_issuer: config.verify_issuer,
             leeway_seconds: config.leeway.into(),
-            nameless: NamelessTokens::Admit,
+            nameless: config.nameless_tokens,
             nameless_warning: Once::new(),
             clock,
         }))
-    }
-
-    /// Sets the treatment of tokens without a user claim, which are admitted by default.
-    #[must_use]
-    pub fn with_nameless_tokens(self, nameless: NamelessTokens) -> Self {
-        Self { nameless, ..self }
     }
 
     /// Rereads the key files. [`Self::trust`] applies the result.

@@ -101,7 +101,7 @@ pub struct LdapAuth {
     /// Authorisation queries, as Erlang terms in RabbitMQ's query language.
     pub queries: LdapQueries,
     /// TLS settings for `use_ssl` and `use_starttls`.
-    pub ssl_options: BackendTls,
+    pub ssl_options: LdapTls,
 }
 
 /// An identity to bind with. The default is the user who logs in.
@@ -158,10 +158,20 @@ pub struct BackendTls {
     pub keyfile: PathBuf,
 }
 
-/// The keys of `[auth.ldap.ssl_options]` that concern the server's name.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+/// The `[auth.ldap.ssl_options]` section: the keys of [`BackendTls`], and the server's name.
+// `serde(flatten)` would hide the key and the position of an invalid value.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LdapTls {
+    /// `verify_peer` checks the server's certificate and host name. With `verify_none`, an
+    /// impostor can read passwords and grant access.
+    pub verify: Verify,
+    /// PEM file with the CA certificates to trust. Defaults to those of the system.
+    pub cacertfile: PathBuf,
+    /// PEM file with a client certificate.
+    pub certfile: PathBuf,
+    /// PEM file with its unencrypted private key. Defaults to `certfile`.
+    pub keyfile: PathBuf,
     /// Name to send to the servers and to verify their certificates against. Defaults to each
     /// server's host. `none` sends no name and verifies the host.
     pub sni: String,
@@ -186,6 +196,14 @@ impl HttpAuth {
         for url in [user_path, vhost_path, resource_path, topic_path] {
             *url = leveret_text::redact(url);
         }
+    }
+}
+
+impl LdapTls {
+    /// Returns the keys that every backend has.
+    pub fn common(&self) -> BackendTls {
+        let Self { verify, cacertfile, certfile, keyfile, .. } = self.clone();
+        BackendTls { verify, cacertfile, certfile, keyfile }
     }
 }
 
@@ -223,7 +241,7 @@ impl Default for LdapAuth {
             dn_lookup_bind: LdapBind::default(),
             other_bind: LdapBind::default(),
             queries: LdapQueries::default(),
-            ssl_options: BackendTls::default(),
+            ssl_options: LdapTls::default(),
         }
     }
 }
@@ -250,5 +268,19 @@ impl Default for BackendTls {
     fn default() -> Self {
         let (cacertfile, certfile, keyfile) = Default::default();
         Self { verify: Verify::VerifyPeer, cacertfile, certfile, keyfile }
+    }
+}
+
+impl Default for LdapTls {
+    fn default() -> Self {
+        let BackendTls { verify, cacertfile, certfile, keyfile } = BackendTls::default();
+        Self {
+            verify,
+            cacertfile,
+            certfile,
+            keyfile,
+            sni: String::new(),
+            accept_common_name: false,
+        }
     }
 }

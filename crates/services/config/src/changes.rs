@@ -1,7 +1,6 @@
 //! Compares two configurations, and tells the keys that a reload applies from those that need a
 //! restart.
 
-use crate::additions::Additions;
 use crate::model::Config;
 use crate::table::merge;
 use crate::{aliases, toml_error};
@@ -72,12 +71,6 @@ impl Changes {
         changes
     }
 
-    /// Adds the keys that [`Config`] lacks.
-    pub fn add_additions(&mut self, old: &Additions, new: &Additions) {
-        let [old, new] = [old, new].map(|added| Table::try_from(added).unwrap_or_default());
-        self.compare(&old, &new, "");
-    }
-
     fn compare(&mut self, old: &Table, new: &Table, prefix: &str) {
         let added = new.keys().filter(|key| !old.contains_key(*key));
         for key in old.keys().chain(added) {
@@ -109,7 +102,7 @@ pub(crate) fn is_reloadable(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::additions::known_keys;
+    use crate::schema::known_keys;
 
     #[test]
     fn runtime_change_accepts_only_reloadable_keys() {
@@ -120,6 +113,17 @@ mod tests {
         assert_eq!(new.amqp, current.amqp, "other values are unchanged");
         assert!(change("amqp.listen = ['[::]:1']").unwrap_err().contains("amqp.listen"));
         assert!(change("log.loudness = 3").unwrap_err().contains("loudness"));
+    }
+
+    #[test]
+    fn runtime_change_keeps_the_sections_of_the_protocols() {
+        let text = "mqtt.trusted_proxies = '10.0.0.0/8'\nweb_stomp.tls.certfile = 'a'\n\
+            service_bus.keys.app.key = 'k'\nmanagement.oauth.resource_servers.a.label = 'A'";
+        let current: Config = toml::from_str(text).unwrap();
+        let change = |text: &str| changed(&current, text.parse().unwrap());
+        assert_eq!(change("log.level = 'info'"), Ok(current.clone()));
+        let error = change("mqtt.prefetch = 1\nweb_stomp.tls.certfile = 'b'").unwrap_err();
+        assert!(error.ends_with("restart: mqtt.prefetch, web_stomp.tls.certfile"), "{error}");
     }
 
     #[test]

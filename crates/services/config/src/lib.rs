@@ -13,22 +13,21 @@
 //! | [`definitions`] | lists the definitions files to import |
 //! | `rabbitmq` | translates RabbitMQ's files |
 //! | `unsupported` | finds the restrictions that would have no effect |
-//! | `protocols` | the listeners of the client protocols that are plugins in RabbitMQ |
+//! | `protocols` | the default listeners and the checks of the further client protocols |
 //! | [`plugins`] | RabbitMQ's plugins and their support |
 //! | [`formation`] | translates RabbitMQ's peer discovery |
 //! | [`data_location`] | finds the data directory |
 //! | [`layout`] | finds RabbitMQ's files |
 //! | [`environment`] | reads RabbitMQ's variables |
 //! | `toml_error` | describes errors without their values |
-//! | `schema` | generates the JSON Schema |
+//! | `schema` | derives the JSON Schema and the known keys |
 //! | [`websocket`] | finds and validates the sections of WebSocket listeners |
-//! | [`additions`] | the keys that are newer than `Config` |
+//! | [`tls`] | the effective TLS settings of each listener |
+//! | `model` | `Config`, its smaller sections and their defaults |
 //! | [`amqp10`] | the section of AMQP 1.0 |
 //! | [`mqtt`] | the section of MQTT |
 //! | [`service_bus`] | the section of Service Bus |
 //! | [`stomp`] | the section of STOMP |
-//! | [`tls`] | the effective TLS settings of each listener |
-//! | `model` | `Config`, its smaller sections and their defaults |
 //! | `auth_backends` | the sections of the authentication backends |
 //! | `oauth2` | the section of OAuth 2 |
 //! | [`sign_on`] | the section of single sign-on |
@@ -54,12 +53,12 @@
 //! Start reading at [`load::merge_layers`].
 //!
 //! This crate is internal. `leveret_server::config` re-exports its released items, so a new public
-//! member of one of those is `#[doc(hidden)]`.
+//! member of one of those is `#[doc(hidden)]`. [`renamed`] has the released forms of the sections
+//! that have grown.
 
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
-pub mod additions;
 pub mod aliases;
 pub mod amqp10;
 mod auth_backends;
@@ -87,7 +86,7 @@ mod process;
 mod protocols;
 mod rabbitmq;
 pub mod reference;
-mod renamed;
+pub mod renamed;
 mod schema;
 pub mod service_bus;
 pub mod shovels;
@@ -120,11 +119,9 @@ pub use load::{ConfigError, Flags};
 pub use model::*;
 pub use network::Network;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
-pub use oauth2::{OAuth2, OAuthProvider, ResourceServer};
+pub use oauth2::{NamelessTokens, OAuth2, OAuthProvider, ResourceServer};
 pub use password_hashing::PasswordHashing;
 pub use permissions::Permissions;
-#[expect(deprecated, reason = "re-exports a released name")]
-pub use renamed::Notices;
 pub use shovels::ShovelSettings;
 pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};
 pub use tls_section::Verify;

@@ -4,7 +4,6 @@
 //! An unknown key in a file is an error that suggests the nearest known key, because a silently
 //! ignored setting is noticed too late.
 
-use super::additions::{self, Additions, known_keys};
 use super::data_location::{self, Container};
 use super::environment::Environment;
 use super::error::did_you_mean;
@@ -12,6 +11,7 @@ use super::files::Files;
 use super::layout::is_rabbitmq_file;
 use super::model::{Config, NODE_TIMEOUT_MS_MIN};
 use super::process::{VOLUME, host_name, variable_name};
+use super::schema::{check_value, known_keys};
 use super::spelling::nearest;
 use super::table::{leaf, merge, parse_variable, paths, put};
 use super::toml_error;
@@ -48,43 +48,26 @@ pub struct Flags {
     pub log_level: Option<String>,
 }
 
+/// Checks the settings that only the crates above this one can judge: cipher suites, static shovels
+/// and authentication backends. Returns their warnings, or the first invalid setting.
+pub type CheckParts = fn(&Config) -> Result<Vec<String>, ConfigError>;
+
 /// The configuration and the warnings from loading it.
 ///
 /// An unknown `LEVERET_*` variable is only a warning, because Kubernetes sets several for every
 /// service named `leveret`. One that looks like a misspelt restriction is an error.
 #[derive(Debug)]
-pub struct Loaded {
-    /// The effective configuration.
-    pub config: Config,
-    /// A message for each ignored or suspicious setting.
-    pub warnings: Vec<String>,
-}
-
-/// Checks the settings that only the crates above this one can judge: cipher suites, static shovels
-/// and authentication backends. Returns their warnings, or the first invalid setting.
-pub type CheckParts = fn(&Config, &Additions) -> Result<Vec<String>, ConfigError>;
-
-/// The whole configuration and the warnings from loading it.
-#[derive(Debug)]
 pub struct Validated {
     pub config: Config,
-    pub additions: Additions,
     pub warnings: Vec<String>,
     /// The directories with RabbitMQ's data.
     pub unread_data: Vec<PathBuf>,
-}
-
-impl Validated {
-    pub fn into_loaded(self) -> Loaded {
-        Loaded { config: self.config, warnings: self.warnings }
-    }
 }
 
 /// The merged layers before validation, with the facts that `leveret doctor` reports.
 #[derive(Debug)]
 pub struct Merged {
     pub config: Config,
-    additions: Additions,
     pub warnings: Vec<String>,
     /// RabbitMQ's keys and flags that have no effect.
     pub without_effect: Vec<String>,
@@ -107,8 +90,7 @@ impl Merged {
     /// # Errors
     /// Returns the first invalid setting.
     pub fn validate(self, check_parts: CheckParts) -> Result<Validated, ConfigError> {
-        let Self { config, additions, mut warnings, without_effect, plugins, unsupported, .. } =
-            self;
+        let Self { config, mut warnings, without_effect, plugins, unsupported, .. } = self;
         if !without_effect.is_empty() {
             let keys = without_effect.join(", ");
             warnings.push(format!("these RabbitMQ keys have no effect in leveret: {keys}"));
@@ -116,13 +98,9 @@ impl Merged {
         warnings.extend(plugins::warning(&plugins));
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
-        super::mqtt::validate(&config, &additions.mqtt)?;
-        additions.amqp10.validate()?;
-        warnings.extend(additions.service_bus.validate(&config)?);
-        additions.stomp.validate(&config, &additions.web_stomp.listener)?;
-        super::websocket::validate(&config, &additions)?;
-        warnings.extend(check_parts(&config, &additions)?);
-        Ok(Validated { config, additions, warnings, unread_data: self.unread_data })
+        warnings.extend(protocols::validate(&config)?);
+        warnings.extend(check_parts(&config)?);
+        Ok(Validated { config, warnings, unread_data: self.unread_data })
     }
 }
 
@@ -186,8 +164,9 @@ pub fn merge_layers(
     protocols::open_default_listeners(&mut table, &plugins);
     unsupported.retain(|key| !protocols::is_of_closed_protocol(key, &table));
     let names_data_dir = table.contains_key("data_dir");
-    let (mut config, additions) = additions::split(table).map_err(|source| {
-        ConfigError::Unusable { key: "configuration", reason: toml_error::describe(&source) }
+    let mut config: Config = table.try_into().map_err(|source| ConfigError::Unusable {
+        key: "configuration",
+        reason: toml_error::describe(&source),
     })?;
     if config.node_name.is_empty() {
         config.node_name = format!("rabbit@{host}");
@@ -212,7 +191,6 @@ pub fn merge_layers(
     let without_effect = read.without_effect;
     Ok(Merged {
         config,
-        additions,
         warnings,
         without_effect,
         plugins,
@@ -243,11 +221,6 @@ fn read_file(
     if let Some(key) = unknown_key(&table, known, "") {
         let nearest = nearest(&key, &paths(known, ""));
         return Err(ConfigError::UnknownKey { path: path.to_owned(), key, nearest });
-    }
-    if !additions::take(&mut table.clone()).is_empty() {
-        // `Config` alone would reject the text.
-        additions::split(table.clone()).map_err(bad)?;
-        return Ok(table);
     }
     // Parse the text, not the table, so that a type error shows its line.
     let parsed = match toml::from_str::<Config>(&text) {
@@ -283,11 +256,7 @@ fn fold_keys(table: &mut Table, known: &Table) -> bool {
 
 /// Replaces the values that are valid only in lower case. Returns whether there were any.
 fn fold_keywords(table: &mut Table, known: &Table) -> bool {
-    let is_valid = |path: &str, text: &str| {
-        let mut single = Table::new();
-        put(&mut single, path, text.into());
-        additions::split(single).is_ok()
-    };
+    let is_valid = |path: &str, text: &str| check_value(path, text.into()).is_ok();
     let mut is_folded = false;
     for path in paths(known, "") {
         let Some(text) = leaf(table, &path).and_then(Value::as_str) else { continue };
@@ -335,9 +304,7 @@ fn overlay_environment(
         let kind = leaf(known, &paths[at]);
         let value = parse_variable(&text, kind)
             .map_err(|reason| ConfigError::BadVariable { name: name.clone(), reason })?;
-        let mut single = Table::new();
-        put(&mut single, &paths[at], value.clone());
-        if let Err(error) = additions::split(single) {
+        if let Err(error) = check_value(&paths[at], value.clone()) {
             let reason = toml_error::reason(&error, Some(&paths[at]));
             return Err(ConfigError::BadVariable { name, reason });
         }

@@ -4,17 +4,23 @@
 //! each default from the `Default` implementation, so a comment states the meaning, the unit and
 //! the behaviour at the limit, and explains only defaults that are special.
 
+use crate::amqp10::Amqp10;
 use crate::auth_backends::{AuthCache, HttpAuth, LdapAuth, MetricsAuthentication};
 use crate::default_queue_type::DefaultQueueType;
+use crate::mqtt::Mqtt;
 use crate::network::Network;
 use crate::new_vhosts::NewVhosts;
 use crate::oauth2::OAuth2;
 use crate::password_hashing::PasswordHashing;
 use crate::permissions::Permissions;
+use crate::service_bus::ServiceBus;
 use crate::shovels::ShovelSettings;
+use crate::sign_on::WebOAuth;
+use crate::stomp::Stomp;
 use crate::tls_section::{ListenerTls, SanLogin, Verify};
 use crate::traces::Traces;
 use crate::values::{ByteSize, MemoryWatermark, Secret};
+use crate::web_section::{WebListener, WebStomp};
 use crate::{network, values};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -95,6 +101,24 @@ pub struct Config {
     /// They set `cluster.seeds`, unless that is set already. The backends `classic_config`, `dns`
     /// and `k8s` are supported.
     pub cluster_formation: BTreeMap<String, String>,
+    /// Whether a new broker starts empty beside RabbitMQ's data although its default user has the
+    /// default password and may log in from any address. It deletes nothing.
+    pub ignore_rabbitmq_data: bool,
+    /// AMQP 1.0, which shares the listeners and the other settings of `[amqp]`.
+    pub amqp10: Amqp10,
+    /// AMQP 1.0 over WebSocket, which is VMware's plugin `rabbitmq_web_amqp`.
+    pub web_amqp: WebListener,
+    /// Azure Service Bus clients, on the listeners of `[amqp]`. It is off without a key.
+    pub service_bus: ServiceBus,
+    /// STOMP, which is RabbitMQ's plugin `rabbitmq_stomp`. Except for the listeners, its keys also
+    /// apply over WebSocket.
+    pub stomp: Stomp,
+    /// STOMP over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_stomp`.
+    pub web_stomp: WebStomp,
+    /// MQTT, which is RabbitMQ's plugin `rabbitmq_mqtt`.
+    pub mqtt: Mqtt,
+    /// MQTT over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_mqtt`.
+    pub web_mqtt: WebListener,
 }
 
 impl Config {
@@ -104,6 +128,7 @@ impl Config {
     pub fn without_secrets(&self) -> Self {
         let mut masked = self.clone();
         masked.auth.http.redact();
+        masked.management.oauth.redact();
         masked.shovels.values_mut().for_each(ShovelSettings::redact);
         mask_secrets(&mut masked.cluster_formation);
         let secrets = [
@@ -116,10 +141,17 @@ impl Config {
             &mut masked.cluster.secret,
             &mut masked.notices.webhook.secret,
             &mut masked.traces.header,
+            &mut masked.amqp10.anonymous_pass,
+            &mut masked.web_amqp.tls.password,
+            &mut masked.stomp.default_pass,
+            &mut masked.web_stomp.listener.tls.password,
+            &mut masked.mqtt.anonymous_pass,
+            &mut masked.web_mqtt.tls.password,
         ];
         let passwords = masked.new_vhosts.users.values_mut().map(|user| &mut user.password);
-        let keys = masked.auth.oauth2.inline_keys_mut();
-        for secret in secrets.into_iter().chain(passwords).chain(keys) {
+        let signing_keys = masked.auth.oauth2.inline_keys_mut();
+        let access_keys = masked.service_bus.keys.values_mut().map(|entry| &mut entry.key);
+        for secret in secrets.into_iter().chain(passwords).chain(signing_keys).chain(access_keys) {
             if !secret.0.is_empty() {
                 *secret = Secret("***".to_owned());
             }
@@ -267,6 +299,8 @@ pub struct Management {
     /// Whether to refuse passwords, so that the API needs a bearer token and the web UI single
     /// sign-on. `leveret ctl` on this machine is not affected.
     pub disable_basic_auth: bool,
+    /// Single sign-on for the web UI. It requires `[auth.oauth2]`, which verifies the tokens.
+    pub oauth: WebOAuth,
 }
 
 /// The `[prometheus]` section: the metrics endpoint.
@@ -546,17 +580,15 @@ impl Default for Config {
             notices: Events::default(),
             traces: Traces::default(),
             cluster_formation: BTreeMap::new(),
+            ignore_rabbitmq_data: false,
+            amqp10: Amqp10::default(),
+            web_amqp: WebListener::default(),
+            service_bus: ServiceBus::default(),
+            stomp: Stomp::default(),
+            web_stomp: WebStomp::default(),
+            mqtt: Mqtt::default(),
+            web_mqtt: WebListener::default(),
         }
-    }
-}
-
-impl Config {
-    /// Returns whether any listener uses TLS.
-    #[must_use]
-    pub fn wants_tls(&self) -> bool {
-        let listeners =
-            [&self.amqp.tls_listen, &self.management.tls_listen, &self.prometheus.tls_listen];
-        listeners.iter().any(|listen| !listen.is_empty())
     }
 }
 
@@ -598,6 +630,7 @@ impl Default for Management {
             max_body_size: ByteSize(20_000_000),
             path_prefix: String::new(),
             disable_basic_auth: false,
+            oauth: WebOAuth::default(),
         }
     }
 }

@@ -1,9 +1,7 @@
 //! The `[mqtt]` section.
 
 use super::error::ConfigError;
-use super::model::Config;
 use super::network::Network;
-use super::tls::TlsService;
 use super::tls_section::SanType;
 use super::values::{ByteSize, Secret};
 use super::{network, values};
@@ -149,8 +147,8 @@ impl Default for Mqtt {
     }
 }
 
-/// Validates the section.
-pub(super) fn validate(config: &Config, mqtt: &Mqtt) -> Result<(), ConfigError> {
+/// Validates the section, apart from the TLS settings that it shares with AMQP.
+pub(super) fn validate(mqtt: &Mqtt) -> Result<(), ConfigError> {
     let is_size = |size: ByteSize| (1..=PACKET_BYTES_MAX).contains(&size.0);
     let (sizes, proxies) = ("expected 1 to 268435460 bytes", "requires mqtt.proxy_protocol = true");
     for (is_valid, key, reason) in [
@@ -169,5 +167,5 @@ pub(super) fn validate(config: &Config, mqtt: &Mqtt) -> Result<(), ConfigError> 
             return Err(ConfigError::Unusable { key, reason: reason.to_owned() });
         }
     }
-    if mqtt.tls_listen.is_empty() { Ok(()) } else { TlsService::Amqp.settings(config).validate() }
+    Ok(())
 }

@@ -84,6 +84,18 @@ pub struct OAuth2 {
     /// The entry of `oauth_providers` for audiences that name none. Empty uses the keys of this
     /// section.
     pub default_oauth_provider: String,
+    /// Treatment of a token without a user claim: `admit` logs it in as `unknown`, a name that owns
+    /// no connections or jobs, and `refuse` rejects it.
+    pub nameless_tokens: NamelessTokens,
+}
+
+/// The treatment of a token without a user claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NamelessTokens {
+    #[default]
+    Admit,
+    Refuse,
 }
 
 impl Default for OAuth2 {
@@ -113,19 +125,18 @@ impl Default for OAuth2 {
             resource_servers: BTreeMap::new(),
             oauth_providers: BTreeMap::new(),
             default_oauth_provider: String::new(),
+            nameless_tokens: NamelessTokens::default(),
         }
     }
 }
 
 impl OAuth2 {
     /// Returns whether token logins are configured.
-    #[doc(hidden)]
     pub fn is_enabled(&self) -> bool {
         !self.resource_server_id.is_empty() || !self.resource_servers.is_empty()
     }
 
     /// Returns the provider that this section's own keys describe.
-    #[doc(hidden)]
     pub fn root_provider(&self) -> OAuthProvider {
         OAuthProvider {
             issuer: self.issuer.clone(),

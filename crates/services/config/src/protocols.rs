@@ -1,8 +1,12 @@
 //! The client protocols that are plugins in RabbitMQ. One listens only if its plugin is enabled or
 //! a key names an address.
 
+use super::error::ConfigError;
+use super::model::Config;
 use super::plugins::{self, SECTIONS};
 use super::table::{leaf, put};
+use super::tls::TlsService;
+use super::{mqtt, websocket};
 use std::collections::BTreeSet;
 use toml::{Table, Value};
 
@@ -32,6 +36,28 @@ pub(super) fn is_of_closed_protocol(key: &str, table: &Table) -> bool {
     SECTIONS.iter().any(|(known, _)| *known == section)
         && !listens(section)
         && !listens(&format!("web_{section}"))
+}
+
+/// Validates the sections of the protocols other than AMQP 0-9-1, and returns their warnings.
+pub(super) fn validate(config: &Config) -> Result<Vec<String>, ConfigError> {
+    let amqp_tls = TlsService::Amqp.settings(config);
+    mqtt::validate(&config.mqtt)?;
+    if !config.mqtt.tls_listen.is_empty() {
+        amqp_tls.validate()?;
+    }
+    config.amqp10.validate()?;
+    let auth = &config.auth;
+    let warnings = config.service_bus.validate(&auth.default_user, &auth.loopback_users)?;
+    config.stomp.validate(&config.web_stomp.listener)?;
+    if !config.stomp.tls_listen.is_empty() {
+        if amqp_tls.certfile().is_none() {
+            let reason = "a TLS listener needs tls.certfile".to_owned();
+            return Err(ConfigError::Unusable { key: "stomp.tls_listen", reason });
+        }
+        amqp_tls.validate()?;
+    }
+    websocket::validate(config)?;
+    Ok(warnings)
 }
 
 #[cfg(test)]

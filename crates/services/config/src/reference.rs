@@ -1,6 +1,5 @@
 //! Generates the configuration reference page from the JSON Schema and the defaults.
 
-use super::additions;
 use super::aliases::ALIASES;
 use super::model::Config;
 use super::schema::{current_schema, description};
@@ -59,9 +58,8 @@ Between sources, the usual precedence applies whichever name is used.
 
 /// Returns the reference page as Markdown.
 pub fn page() -> String {
-    let (schema, mut defaults) =
-        (current_schema(), toml::Table::try_from(Config::default()).unwrap_or_default());
-    table::merge(&mut defaults, additions::defaults());
+    let schema = current_schema();
+    let defaults = toml::Table::try_from(Config::default()).unwrap_or_default();
     let mut page = format!("{HEAD}\n## Top-level keys\n");
     write_keys(&mut page, "", &schema, &defaults);
     page.push_str(FORMER_NAMES);
@@ -110,7 +108,7 @@ fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::{pointer, unit};
+    use crate::schema::{known_keys, pointer, unit};
 
     #[test]
     fn every_key_has_a_description() {
@@ -123,7 +121,7 @@ mod tests {
 
     #[test]
     fn every_duration_has_a_unit() {
-        let keys = table::paths(&additions::known_keys(), "");
+        let keys = table::paths(&known_keys(), "");
         let is_duration =
             |key: &&String| ["timeout", "interval", "ttl"].iter().any(|end| key.ends_with(end));
         for key in keys.iter().filter(is_duration) {

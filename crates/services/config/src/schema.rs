@@ -1,10 +1,12 @@
-//! Generates the JSON Schema from the doc comments and defaults of the configuration structs.
+//! Derives the JSON Schema and the known keys from the configuration structs.
 
-use super::additions::{self, Additions};
 use super::aliases::ALIASES;
-use super::model::Config;
+use super::model::{ClusterTls, Config};
+use super::table::put;
+use super::tls_section::{SanType, set_example};
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
+use std::path::PathBuf;
 
 /// Returns the JSON Schema of the configuration file. Former key names are marked as deprecated.
 pub fn schema() -> Value {
@@ -25,10 +27,33 @@ pub fn schema() -> Value {
 pub(super) fn current_schema() -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
-    let added = settings.clone().into_generator().into_root_schema_for::<Additions>().to_value();
-    let mut schema = settings.into_generator().into_root_schema_for::<Config>().to_value();
-    additions::extend_schema(&mut schema, &added);
-    schema
+    settings.into_generator().into_root_schema_for::<Config>().to_value()
+}
+
+/// Returns every key with an example value of its type. An optional key needs a line here, because
+/// TOML has no value for an unset one.
+pub(super) fn known_keys() -> toml::Table {
+    let path = || Some(PathBuf::new());
+    let mut example = Config::default();
+    example.tls.certfile = path();
+    example.tls.keyfile = path();
+    example.tls.cacertfile = path();
+    example.cluster.tls = ClusterTls { certfile: path(), keyfile: path(), cacertfile: path() };
+    example.amqp.cert_login_san.kind = Some(SanType::Dns);
+    set_example(&mut example.amqp.tls);
+    set_example(&mut example.management.tls);
+    set_example(&mut example.prometheus.tls);
+    set_example(&mut example.web_amqp.tls);
+    set_example(&mut example.web_stomp.listener.tls);
+    set_example(&mut example.web_mqtt.tls);
+    toml::Table::try_from(example).unwrap_or_default()
+}
+
+/// Checks that the key at `path` accepts `value`.
+pub(super) fn check_value(path: &str, value: toml::Value) -> Result<(), toml::de::Error> {
+    let mut single = toml::Table::new();
+    put(&mut single, path, value);
+    single.try_into::<Config>().map(drop)
 }
 
 /// Returns the unit of a key, which the first sentence of its description names.

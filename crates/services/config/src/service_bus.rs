@@ -1,7 +1,6 @@
 //! The `[service_bus]` section.
 
 use super::error::ConfigError;
-use super::model::Config;
 use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,12 +43,16 @@ pub struct SharedAccessKey {
 impl ServiceBus {
     /// Returns the vhost of the entities file, and of the keys that name none.
     #[must_use]
-    pub fn vhost<'a>(&'a self, config: &'a Config) -> &'a str {
-        if self.vhost.is_empty() { &config.auth.default_vhost } else { &self.vhost }
+    pub fn vhost<'a>(&'a self, default_vhost: &'a str) -> &'a str {
+        if self.vhost.is_empty() { default_vhost } else { &self.vhost }
     }
 
-    /// Returns the warnings about a valid section.
-    pub(super) fn validate(&self, config: &Config) -> Result<Vec<String>, ConfigError> {
+    /// Returns the warnings about a valid section. The arguments are the keys of `[auth]`.
+    pub(super) fn validate(
+        &self,
+        default_user: &str,
+        loopback_users: &[String],
+    ) -> Result<Vec<String>, ConfigError> {
         for (name, SharedAccessKey { key, user, .. }) in &self.keys {
             let reason = if key.0.len() < KEY_BYTES_MIN {
                 format!(
@@ -65,11 +68,11 @@ impl ServiceBus {
             };
             return Err(ConfigError::Unusable { key: "service_bus.keys", reason });
         }
-        let (mut warnings, user) = (Vec::new(), &config.auth.default_user);
-        if self.emulator_key && !config.auth.loopback_users.contains(user) {
+        let mut warnings = Vec::new();
+        if self.emulator_key && !loopback_users.iter().any(|user| user == default_user) {
             warnings.push(format!(
                 "service_bus.emulator_key is public: anyone who can reach an AMQP port can log in \
-                 as user '{user}'"
+                 as user '{default_user}'"
             ));
         }
         if !self.entities.is_empty() && !self.emulator_key && self.keys.is_empty() {
@@ -86,7 +89,7 @@ impl ServiceBus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::additions::Additions;
+    use crate::Config;
 
     const KEY: &str = "0123456789abcdef";
 
@@ -96,31 +99,26 @@ mod tests {
 
     #[test]
     fn a_key_needs_a_length_and_a_user() {
-        let config = Config::default();
-        assert_eq!(section(KEY, "app").validate(&config).unwrap(), [""; 0]);
+        assert_eq!(section(KEY, "app").validate("guest", &[]).unwrap(), [""; 0]);
         for (key, user, expected) in
             [(&KEY[1..], "app", "at least 16 bytes"), (KEY, "", "needs a `user`")]
         {
-            let error = section(key, user).validate(&config).unwrap_err().to_string();
+            let error = section(key, user).validate("guest", &[]).unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains(key), "{error}");
         }
     }
 
     #[test]
     fn the_public_key_is_a_warning_unless_its_user_is_local() {
-        let (section, mut config) =
-            (ServiceBus { emulator_key: true, ..ServiceBus::default() }, Config::default());
-        config.auth.loopback_users = vec![config.auth.default_user.clone()];
-        assert_eq!(section.validate(&config).unwrap(), [""; 0]);
-        config.auth.loopback_users.clear();
-        assert!(section.validate(&config).unwrap()[0].contains("is public"));
+        let section = ServiceBus { emulator_key: true, ..ServiceBus::default() };
+        assert_eq!(section.validate("guest", &["guest".to_owned()]).unwrap(), [""; 0]);
+        assert!(section.validate("guest", &[]).unwrap()[0].contains("is public"));
     }
 
     #[test]
     fn keys_are_never_shown() {
-        let additions = Additions { service_bus: section(KEY, "app"), ..Additions::default() };
-        let shown = additions.shown_with(&Config::default()).unwrap();
-        assert_eq!(shown["service_bus"]["keys"]["app"]["key"], "***");
-        assert!(!format!("{additions:?}").contains(KEY));
+        let config = Config { service_bus: section(KEY, "app"), ..Config::default() };
+        assert_eq!(config.without_secrets().service_bus.keys["app"].key.0, "***");
+        assert!(!format!("{config:?}").contains(KEY));
     }
 }

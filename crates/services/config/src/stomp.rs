@@ -1,9 +1,7 @@
 //! The `[stomp]` section.
 
 use super::error::ConfigError;
-use super::model::Config;
 use super::network::Network;
-use super::tls::TlsService;
 use super::values::{ByteSize, Secret};
 use super::web_section::WebListener;
 use super::{network, values};
@@ -88,7 +86,7 @@ impl Default for Stomp {
 
 impl Stomp {
     /// Validates the section, unless STOMP listens neither here nor in `web`.
-    pub(super) fn validate(&self, config: &Config, web: &WebListener) -> Result<(), ConfigError> {
+    pub(super) fn validate(&self, web: &WebListener) -> Result<(), ConfigError> {
         if self.listen.is_empty() && self.tls_listen.is_empty() && !web.is_open() {
             return Ok(());
         }
@@ -111,11 +109,6 @@ impl Stomp {
                 return unusable(key, "must be 64 bytes to 513MiB");
             }
         }
-        let tls = TlsService::Amqp.settings(config);
-        match (self.tls_listen.is_empty(), tls.certfile()) {
-            (true, _) => Ok(()),
-            (false, Some(_)) => tls.validate(),
-            (false, None) => unusable("stomp.tls_listen", "a TLS listener needs tls.certfile"),
-        }
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@
 
 use super::environment::complete::IMAGE_DEFAULTS;
 use super::files::{Files, Mount};
-use super::load::{CheckParts, Loaded, Validated, merge_layers};
+use super::load::{CheckParts, Validated, merge_layers};
 use super::process::VOLUME;
 use super::{ConfigError, Flags};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub type Pairs<'a> = &'a [(&'a str, &'a str)];
 
 /// Accepts the settings that this crate cannot judge.
-pub const NO_PARTS: CheckParts = |_, _| Ok(Vec::new());
+pub const NO_PARTS: CheckParts = |_| Ok(Vec::new());
 
 /// Loads a configuration on this machine, with the checks of this crate alone.
 pub fn load(
@@ -22,10 +22,10 @@ pub fn load(
     environment: impl IntoIterator<Item = (String, String)>,
     flags: &Flags,
     memory_total: Option<u64>,
-) -> Result<Loaded, ConfigError> {
+) -> Result<Validated, ConfigError> {
     let environment = environment.into_iter().collect();
     let merged = merge_layers(file, environment, flags, memory_total, &Files::default())?;
-    merged.validate(NO_PARTS).map(Validated::into_loaded)
+    merged.validate(NO_PARTS)
 }
 
 /// A temporary directory that is removed on drop.
@@ -51,11 +51,11 @@ impl Tree {
 
     /// Loads the configuration as the container image does with this tree as its root. An error has
     /// the container's paths.
-    pub fn load(&self, variables: Pairs<'_>) -> Result<Loaded, String> {
-        self.validate(None, variables).map(Validated::into_loaded)
+    pub fn load(&self, variables: Pairs<'_>) -> Result<Validated, String> {
+        self.validate(None, variables)
     }
 
-    /// Like [`Self::load`], with a configuration file, and returns the whole configuration.
+    /// Like [`Self::load`], with a configuration file.
     pub fn validate(&self, file: Option<&str>, variables: Pairs<'_>) -> Result<Validated, String> {
         self.validate_with(NO_PARTS, file, variables)
     }

@@ -1,6 +1,6 @@
 //! Tests the precedence of the configuration layers and the error messages.
 
-use super::load::Loaded;
+use super::load::Validated;
 use super::testing::load;
 use super::*;
 use std::io::Write as _;
@@ -31,7 +31,7 @@ pub(super) fn with(
     file: Option<&Path>,
     environment: &[(&str, &str)],
     flags: &Flags,
-) -> Result<Loaded, String> {
+) -> Result<Validated, String> {
     load(file, variables(environment), flags, None).map_err(|error| error.to_string())
 }
 

@@ -2,7 +2,7 @@
 
 use super::error::ConfigError;
 use super::model::{Config, Tls};
-use super::tls_section::{Verify, set_example};
+use super::tls_section::Verify;
 use std::path::{Path, PathBuf};
 
 pub use super::tls_section::{CRL_SOURCE_HTTP, CrlCheck, ListenerTls, SanLogin, SanType};
@@ -183,12 +183,4 @@ pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
     }
     let mut enabled = TlsService::ALL.into_iter().filter(|service| service.is_enabled(config));
     enabled.try_for_each(|service| service.settings(config).validate())
-}
-
-/// Gives each optional key of the listeners an example value of its type.
-pub(super) fn set_examples(config: &mut Config) {
-    for tls in [&mut config.amqp.tls, &mut config.management.tls, &mut config.prometheus.tls] {
-        set_example(tls);
-    }
-    config.amqp.cert_login_san.kind = Some(SanType::Dns);
 }

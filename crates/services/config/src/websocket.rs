@@ -1,6 +1,5 @@
 //! Finds and validates the section of each protocol that is served over WebSocket.
 
-use super::additions::Additions;
 use super::error::ConfigError;
 use super::model::Config;
 use super::tls::{KeyNames, TlsSettings, key_names};
@@ -18,11 +17,11 @@ pub enum WebService {
 impl WebService {
     pub const ALL: [Self; 3] = [Self::Stomp, Self::Mqtt, Self::Amqp];
 
-    pub fn section(self, additions: &Additions) -> &WebListener {
+    pub fn section(self, config: &Config) -> &WebListener {
         match self {
-            Self::Stomp => &additions.web_stomp.listener,
-            Self::Mqtt => &additions.web_mqtt,
-            Self::Amqp => &additions.web_amqp,
+            Self::Stomp => &config.web_stomp.listener,
+            Self::Mqtt => &config.web_mqtt,
+            Self::Amqp => &config.web_amqp,
         }
     }
 
@@ -36,19 +35,16 @@ impl WebService {
 }
 
 /// Returns the TLS settings of the services that have a TLS listener.
-pub fn tls_settings<'a>(
-    config: &'a Config,
-    additions: &'a Additions,
-) -> impl Iterator<Item = TlsSettings<'a>> {
+pub fn tls_settings(config: &Config) -> impl Iterator<Item = TlsSettings<'_>> {
     WebService::ALL.into_iter().filter_map(|service| {
-        let WebListener { tls: own, tls_listen, .. } = service.section(additions);
+        let WebListener { tls: own, tls_listen, .. } = service.section(config);
         let settings = TlsSettings { own, shared: &config.tls, names: service.names() };
         (!tls_listen.is_empty()).then_some(settings)
     })
 }
 
 /// Validates the sections that have an address.
-pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), ConfigError> {
+pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
     let unusable =
         |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
     for (service, path_key, proxies_key) in [
@@ -56,7 +52,7 @@ pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), Con
         (WebService::Mqtt, "web_mqtt.ws_path", "web_mqtt.trusted_proxies"),
         (WebService::Amqp, "web_amqp.ws_path", "web_amqp.trusted_proxies"),
     ] {
-        let section = service.section(additions);
+        let section = service.section(config);
         if !section.is_open() {
             continue;
         }
@@ -67,5 +63,5 @@ pub(super) fn validate(config: &Config, additions: &Additions) -> Result<(), Con
             return unusable(proxies_key, "requires this section's proxy_protocol = true");
         }
     }
-    tls_settings(config, additions).try_for_each(TlsSettings::validate)
+    tls_settings(config).try_for_each(TlsSettings::validate)
 }

@@ -74,8 +74,7 @@ impl Deployment {
                 }
                 self.certificates(&loaded.config, &files, host, report);
                 capabilities(&loaded.config, report);
-                let web = &loaded.additions.management.oauth;
-                for id in sign_on::Plan::new(&loaded.config, web).audiences() {
+                for id in sign_on::Plan::new(&loaded.config).audiences() {
                     let summary = "single sign-on, if the broker can reach the provider";
                     report.works("authentication", summary).at(id);
                 }

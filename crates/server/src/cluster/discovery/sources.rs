@@ -1,12 +1,12 @@
 //! The addresses at which a node looks for its peers, for each discovery backend.
 
 use super::kubernetes::Api;
-use crate::config::Config;
 use crate::config::formation::{
     Backend, DEFAULT_PORT, Formation, Pod, host_of, join_address, port_of,
 };
 use leveret_cluster::admission::discovery::{List, Presence, Rule};
 use leveret_cluster::metadata::NODES_MAX;
+use leveret_config::Config;
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -5,10 +5,10 @@ use super::{
     Acceptor, Certificates, TlsError, TlsInfo, certificate, check_renewal, listener_acceptor,
     session_info,
 };
-use crate::config::additions::Additions;
 use crate::config::tls::{TlsService, TlsSettings};
 use crate::config::websocket::WebService;
-use crate::config::{Config, ListenerTls, SanLogin};
+use crate::config::{ListenerTls, SanLogin};
+use leveret_config::Config;
 use leveret_engine::view::CertificateView;
 use leveret_tls::FileWatch;
 use parking_lot::Mutex;
@@ -80,17 +80,12 @@ impl Acceptors {
     /// # Errors
     /// Fails if a file is missing or invalid.
     pub(crate) fn load(config: &Config) -> Result<Self, TlsError> {
-        Self::load_sections(config, &Additions::default(), &[])
+        Self::load_sections(config, &[])
     }
 
     /// Like [`Self::load`], and also loads those in `needed`, whose settings other listeners use.
-    pub(crate) fn load_sections(
-        config: &Config,
-        additions: &Additions,
-        needed: &[TlsSection],
-    ) -> Result<Self, TlsError> {
-        let web =
-            WebService::ALL.map(|it| Source::Web(it, it.section(additions).tls.clone().into()));
+    pub(crate) fn load_sections(config: &Config, needed: &[TlsSection]) -> Result<Self, TlsError> {
+        let web = WebService::ALL.map(|it| Source::Web(it, it.section(config).tls.clone().into()));
         let mut acceptors = Vec::new();
         for source in TlsService::ALL.map(Source::Config).into_iter().chain(web) {
             let is_lent = !source.is_enabled(config);

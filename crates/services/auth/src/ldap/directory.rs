@@ -9,7 +9,7 @@ use super::message::{Entry, Search};
 use super::pool::{Pool, Pooled, Seat, now};
 use super::server::Server;
 use crate::limiter::Limiter;
-use leveret_config::{ConfigError, LdapAuth, LdapTls};
+use leveret_config::{ConfigError, LdapAuth};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -73,10 +73,10 @@ pub(super) fn equals(attribute: &str, value: &str) -> String {
 }
 
 impl Directory {
-    pub(super) fn new(config: &LdapAuth, tls: &LdapTls) -> Result<Self, ConfigError> {
+    pub(super) fn new(config: &LdapAuth) -> Result<Self, ConfigError> {
         let size = config.connection_pool_size.into();
         Ok(Self {
-            servers: Server::all(config, tls)?,
+            servers: Server::all(config)?,
             preferred: AtomicUsize::new(0),
             timeout: Duration::from_millis(config.timeout),
             limiter: Limiter::new(size),

@@ -25,21 +25,25 @@ pub(super) struct Server {
 }
 
 /// Checks the settings of the servers, without reading files.
-pub(super) fn validate(config: &LdapAuth, names: &LdapTls) -> Result<(), ConfigError> {
+pub(super) fn validate(config: &LdapAuth) -> Result<(), ConfigError> {
     let addresses = addresses(config)?;
     if config.use_ssl || config.use_starttls {
-        addresses.iter().try_for_each(|(host, _)| server_name(host, names).map(drop))?;
+        addresses
+            .iter()
+            .try_for_each(|(host, _)| server_name(host, &config.ssl_options).map(drop))?;
     }
     Ok(())
 }
 
 impl Server {
     /// Returns the configured servers.
-    pub(super) fn all(config: &LdapAuth, names: &LdapTls) -> Result<Vec<Self>, ConfigError> {
+    pub(super) fn all(config: &LdapAuth) -> Result<Vec<Self>, ConfigError> {
         let uses_tls = config.use_ssl || config.use_starttls;
-        let connector = uses_tls.then(|| connector(config, names)).transpose()?;
+        let options = &config.ssl_options;
+        let connector = uses_tls.then(|| connector(options)).transpose()?;
         let server = |(host, port): (String, u16)| {
-            let tls = connector.clone().map(|it| server_name(&host, names).map(|name| (it, name)));
+            let tls =
+                connector.clone().map(|it| server_name(&host, options).map(|name| (it, name)));
             Ok(Self { tls: tls.transpose()?, host, port, starttls: config.use_starttls })
         };
         addresses(config)?.into_iter().map(server).collect()
@@ -91,8 +95,8 @@ fn addresses(config: &LdapAuth) -> Result<Vec<(String, u16)>, ConfigError> {
     addresses.ok_or_else(|| unusable(key, "expected HOST or HOST:PORT"))
 }
 
-fn server_name(host: &str, names: &LdapTls) -> Result<ServerName<'static>, ConfigError> {
-    let (key, name) = match &*names.sni {
+fn server_name(host: &str, options: &LdapTls) -> Result<ServerName<'static>, ConfigError> {
+    let (key, name) = match &*options.sni {
         sni if sni.is_empty() || NO_SNI.contains(&sni) => ("auth.ldap.servers", host),
         sni => ("auth.ldap.ssl_options.sni", sni),
     };
@@ -100,10 +104,10 @@ fn server_name(host: &str, names: &LdapTls) -> Result<ServerName<'static>, Confi
         .map_err(|_| unusable(key, format!("`{name}` is not a host name or an IP address")))
 }
 
-fn connector(config: &LdapAuth, names: &LdapTls) -> Result<TlsConnector, ConfigError> {
+fn connector(options: &LdapTls) -> Result<TlsConnector, ConfigError> {
     let key = "auth.ldap.ssl_options";
-    let (trust, identity) = read_tls(&config.ssl_options, key)?;
-    let common_name = if names.accept_common_name {
+    let (trust, identity) = read_tls(&options.common(), key)?;
+    let common_name = if options.accept_common_name {
         CommonName::Accepted
     } else {
         CommonName::Refused("auth.ldap.ssl_options.accept_common_name")
@@ -114,6 +118,6 @@ fn connector(config: &LdapAuth, names: &LdapTls) -> Result<TlsConnector, ConfigE
     if let Some(identity) = identity {
         identity.present(&mut tls);
     }
-    tls.enable_sni = !NO_SNI.contains(&&*names.sni);
+    tls.enable_sni = !NO_SNI.contains(&&*options.sni);
     Ok(Arc::new(tls).into())
 }

@@ -53,7 +53,8 @@ enum Way {
 
 impl Plan {
     /// Reads no file and contacts no server.
-    pub fn new(config: &Config, web: &WebOAuth) -> Self {
+    pub fn new(config: &Config) -> Self {
+        let web = &config.management.oauth;
         let mut plan = Self::default();
         if web.enabled {
             plan.add_audiences(config, web);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Flags;
-use crate::load::Loaded;
+use crate::load::Validated;
 use crate::testing::load;
 
 /// A temporary directory that stands in for the image's volume.
@@ -28,7 +28,7 @@ impl Volume {
         all
     }
 
-    fn load(&self, paths: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
+    fn load(&self, paths: &[(&str, &str)]) -> Result<Validated, ConfigError> {
         let environment = self.environment(paths);
         let file = variable(&environment, "LEVERET_CONFIG").map(PathBuf::from);
         load(file.as_deref(), environment, &Flags::default(), None)

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Flags;
-use crate::load::Loaded;
+use crate::load::Validated;
 use crate::testing::load;
 use std::path::PathBuf;
 
@@ -20,7 +20,12 @@ impl Home {
     }
 
     /// Loads the lines, in which `_.` stands for `cluster_formation.`, as the node `name`.
-    fn load(&self, name: &str, lines: &str, variables: &[(&str, &str)]) -> Result<Loaded, String> {
+    fn load(
+        &self,
+        name: &str,
+        lines: &str,
+        variables: &[(&str, &str)],
+    ) -> Result<Validated, String> {
         let file = self.0.join("rabbitmq.conf");
         std::fs::write(&file, lines.replace("_.", "cluster_formation.") + "\n").unwrap();
         let home = self.0.to_str().unwrap();
@@ -88,7 +93,7 @@ fn cluster_that_cannot_form_stops_only_a_new_node() {
     }
     std::fs::create_dir_all(home.0.join("own/meta")).unwrap();
     for (lines, reason) in problems {
-        let Loaded { config, warnings } = home.load("rabbit@a", lines, &[]).unwrap();
+        let Validated { config, warnings, .. } = home.load("rabbit@a", lines, &[]).unwrap();
         assert!(config.cluster.listen.is_empty() && config.cluster.seeds.is_empty());
         assert!(warnings.iter().any(|warning| warning.contains(reason)), "{warnings:?}");
     }
@@ -110,7 +115,8 @@ fn cookie_is_the_secret_wherever_it_comes_from() {
     assert_eq!(secret("", &[("RABBITMQ_ERL_COOKIE", "from Bitnami")]), "from Bitnami");
     assert_eq!(secret("distributed_cookie = from a key", &[COOKIE]), "from a key");
     assert_eq!(secret("", &[COOKIE, ("LEVERET_CLUSTER_SECRET", "leveret's own")]), "leveret's own");
-    let Loaded { config, warnings } = home.load("a@b", "distributed_cookie = tiny", &[]).unwrap();
+    let Validated { config, warnings, .. } =
+        home.load("a@b", "distributed_cookie = tiny", &[]).unwrap();
     assert!(warnings.iter().any(|warning| warning.contains("easy to guess")), "{warnings:?}");
     assert!(config.cluster.secret.0.len() >= SECRET_MIN);
     assert!(!format!("{:?}", config.without_secrets()).contains("tiny"));
@@ -165,7 +171,7 @@ fn standalone_broker_keeps_starting_if_its_cluster_would_lack_tls() {
     let load = || home.load("rabbit@a", "_.classic_config.nodes.1 = rabbit@b", &variables);
     assert!(load().unwrap_err().contains("proto_dist"));
     std::fs::create_dir_all(home.0.join("own/meta")).unwrap();
-    let Loaded { config, warnings } = load().unwrap();
+    let Validated { config, warnings, .. } = load().unwrap();
     assert_eq!(config.cluster.listen, "");
     assert!(warnings.concat().contains("set cluster.tls"), "{warnings:?}");
 }

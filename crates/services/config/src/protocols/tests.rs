@@ -1,11 +1,12 @@
 //! Tests of the sources that open a protocol's listeners, and of its keys in RabbitMQ's files.
 
-use crate::additions::Additions;
+use crate::Config;
 use crate::files::Files;
 use crate::load::{Flags, merge_layers};
+use crate::testing::NO_PARTS;
 
 /// Loads one file of RabbitMQ, with `plugins` enabled.
-fn load(name: &str, text: &str, plugins: &str) -> Result<Additions, String> {
+fn load(name: &str, text: &str, plugins: &str) -> Result<Config, String> {
     let directory = std::env::temp_dir().join(format!("leveret-{}-{name}", std::process::id()));
     std::fs::create_dir_all(&directory).unwrap();
     let path = directory.join(name);
@@ -13,8 +14,8 @@ fn load(name: &str, text: &str, plugins: &str) -> Result<Additions, String> {
     let variables = vec![("RABBITMQ_ENABLED_PLUGINS".to_owned(), plugins.to_owned())];
     let merged = merge_layers(Some(&path), variables, &Flags::default(), None, &Files::default());
     std::fs::remove_dir_all(directory).unwrap();
-    let validated = merged.and_then(|merged| merged.validate(|_, _| Ok(Vec::new())));
-    validated.map(|it| it.additions).map_err(|error| error.to_string())
+    let validated = merged.and_then(|merged| merged.validate(NO_PARTS));
+    validated.map(|validated| validated.config).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -119,7 +120,7 @@ fn keys_of_amqp_1_0_are_read() {
     let text =
         "session_max_per_connection = 9\nlink_max_per_session = 8\nanonymous_login_user = none
         deprecated_features.permit.amqp_address_v1 = true\nmqtt.default_pass = other";
-    let Additions { amqp10, web_amqp, .. } = load("amqp10.conf", text, "rabbitmq_amqp1_0").unwrap();
+    let Config { amqp10, web_amqp, .. } = load("amqp10.conf", text, "rabbitmq_amqp1_0").unwrap();
     assert_eq!((amqp10.session_max_per_connection, amqp10.link_max_per_session), (9, 8));
     assert_eq!((&*amqp10.anonymous_user, &*amqp10.anonymous_pass.0), ("", "guest"));
     assert!(amqp10.permit_address_v1 && web_amqp.listen.is_empty());

@@ -9,7 +9,7 @@ use super::{Translated, mqtt, new_vhosts, sign_on, stomp};
 use crate::spelling::matches_pattern;
 use crate::table::{leaf, parse_variable, put};
 use crate::values::level;
-use crate::{additions, toml_error};
+use crate::{schema, toml_error};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
@@ -197,7 +197,7 @@ impl Translator {
     pub(super) fn new(memory_total: Option<u64>) -> Self {
         Self {
             memory_total,
-            known: additions::known_keys(),
+            known: schema::known_keys(),
             translated: Translated::default(),
             management: ListenerParts::default(),
             management_tls: ListenerParts::default(),
@@ -462,9 +462,8 @@ pub(super) fn assign(
         ("amqp.channel_max", Value::Integer(0)) => Value::Integer(65_535),
         (_, value) => value,
     };
-    let mut single = Table::new();
-    put(&mut single, path, value.clone());
-    additions::split(single).map_err(|error| toml_error::in_plain_words(&error, Some(path)))?;
+    schema::check_value(path, value.clone())
+        .map_err(|error| toml_error::in_plain_words(&error, Some(path)))?;
     put(table, path, value);
     Ok(())
 }

@@ -245,10 +245,10 @@ fn plain(term: &Term) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::load::Loaded;
+    use crate::load::Validated;
     use crate::testing::Tree;
 
-    fn load(shovel: &str) -> Result<Loaded, String> {
+    fn load(shovel: &str) -> Result<Validated, String> {
         let text = format!("[{{rabbitmq_shovel, [\n{{shovels, [{{first, [{shovel}]}}]}}]}}].");
         Tree::with(&[("etc/rabbitmq/advanced.config", &text)]).load(&[])
     }

@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn rabbitmq_keys_equal_the_native_ones() {
         let (conf, native) = (load("rabbitmq.conf", CONF).unwrap(), load_toml(TOML, &[]).unwrap());
-        assert_eq!(conf.additions, native.additions);
-        assert_eq!(native.additions.management.oauth.client_id, "ui");
+        assert_eq!(conf.config.management.oauth, native.config.management.oauth);
+        assert_eq!(native.config.management.oauth.client_id, "ui");
         assert_eq!(native.config.management.path_prefix, "/mq");
         assert!(!conf.warnings.concat().contains("no effect"), "{:?}", conf.warnings);
     }
@@ -147,20 +147,21 @@ mod tests {
     fn advanced_config_and_variables_set_the_keys() {
         let terms = r#"[{rabbitmq_management, [{oauth_enabled, true}, {oauth_client_id, "ui"},
             {oauth_resource_servers, #{<<"dev">> => [{oauth_scopes, <<"a b">>}]}}]}]."#;
-        let oauth = load("advanced.config", terms).unwrap().additions.management.oauth;
+        let oauth = load("advanced.config", terms).unwrap().config.management.oauth;
         assert!(oauth.enabled && oauth.client_id == "ui");
         assert_eq!(oauth.resource_servers["dev"].scopes.as_deref(), Some("a b"));
         let loaded = load_toml(TOML, &[("LEVERET_MANAGEMENT_OAUTH_CLIENT_SECRET", "7")]).unwrap();
-        assert_eq!(loaded.additions.management.oauth.client_secret.0, "7");
+        assert_eq!(loaded.config.management.oauth.client_secret.0, "7");
     }
 
     #[test]
     fn shown_configuration_has_the_keys_without_their_secrets() {
-        let Validated { config, additions, .. } = load("rabbitmq.conf", CONF).unwrap();
-        let shown = toml::to_string(&additions.shown_with(&config).unwrap()).unwrap();
+        let config = load("rabbitmq.conf", CONF).unwrap().config;
+        let shown = toml::to_string(&config.without_secrets()).unwrap();
         assert!(shown.contains("client_id = \"ui\"") && !shown.contains("s3cret"), "{shown}");
         assert!(shown.starts_with("data_dir = "), "{shown}");
-        assert_eq!(load_toml(&shown, &[]).unwrap().config.management, config.management);
+        let reloaded = load_toml(&shown, &[]).unwrap().config;
+        assert_eq!(reloaded.management, config.without_secrets().management);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Tests the translation of realistic `rabbitmq.conf` files and the error texts.
 
 use super::*;
-use crate::load::Loaded;
+use crate::load::Validated;
 use crate::testing::load;
 use crate::{Config, DefaultQueueType, Flags, LogFormat, MemoryWatermark};
 
@@ -19,7 +19,7 @@ impl TempDir {
         Self(folder)
     }
 
-    fn load(&self, file: &str, environment: &[(&str, &str)]) -> Result<Loaded, String> {
+    fn load(&self, file: &str, environment: &[(&str, &str)]) -> Result<Validated, String> {
         let environment = environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
         load(Some(&self.0.join(file)), environment, &Flags::default(), Some(8_000_000_000))
             .map_err(|error| error.to_string())
@@ -32,7 +32,7 @@ impl Drop for TempDir {
     }
 }
 
-fn loaded(name: &str, text: &str) -> Result<Loaded, String> {
+fn loaded(name: &str, text: &str) -> Result<Validated, String> {
     TempDir::new(name, &[("rabbitmq.conf", text)]).load("rabbitmq.conf", &[])
 }
 

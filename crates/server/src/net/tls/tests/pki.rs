@@ -1,7 +1,7 @@
 //! Connects the holders of certificates to an AMQP TLS listener.
 
 use super::*;
-use crate::config::Config;
+use leveret_config::Config;
 pub(super) use leveret_tls::testing::{Holder, ca, expired, leaf, list_of, pem_of};
 use tokio_rustls::rustls::SupportedProtocolVersion;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};

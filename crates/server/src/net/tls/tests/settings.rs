@@ -105,9 +105,8 @@ async fn each_listener_has_its_own_files_and_verification() {
 async fn settings_that_only_another_section_uses_are_loaded_and_renewed() {
     let mut listener = Listener::new("lent");
     listener.config.amqp.tls_listen.clear();
-    let (additions, needed) =
-        (crate::config::additions::Additions::default(), [TlsService::Amqp.into()]);
-    let acceptors = Acceptors::load_sections(&listener.config, &additions, &needed).unwrap();
+    let needed = [TlsService::Amqp.into()];
+    let acceptors = Acceptors::load_sections(&listener.config, &needed).unwrap();
     let current = || acceptors.subscribe(TlsService::Amqp).borrow().clone();
     assert_ne!(listener.verdict_of(&current(), &[]).await, "ok");
     listener.config.tls.fail_if_no_peer_cert = false;

@@ -15,7 +15,8 @@ use std::task::{Context, Waker};
 fn plan(tokens: &str, web: &str) -> Plan {
     let mut config = Config::default();
     config.auth.oauth2 = toml::from_str(tokens).unwrap();
-    Plan::new(&config, &toml::from_str(&format!("enabled = true\n{web}")).unwrap())
+    config.management.oauth = toml::from_str(&format!("enabled = true\n{web}")).unwrap();
+    Plan::new(&config)
 }
 
 fn registration(choice: Choice) -> Registration {

@@ -1,9 +1,9 @@
 //! Tests that Erlang terms configure a broker as the equivalent `rabbitmq.conf` does.
 
-use crate::load::Loaded;
+use crate::load::Validated;
 use crate::testing::Tree;
 
-fn load(name: &str, text: &str) -> Result<Loaded, String> {
+fn load(name: &str, text: &str) -> Result<Validated, String> {
     let tree = Tree::with(&[(&format!("etc/rabbitmq/{name}"), text)]);
     let mut loaded = tree.load(&[("RABBITMQ_ERLANG_COOKIE", "a-cookie-for-tests")])?;
     loaded.config.data_dir.clear();
