@@ -47,7 +47,9 @@ macro_rules! released_section {
 
         impl From<$name> for $whole {
             fn from(released: $name) -> Self {
-                Self { $($field: released.$field.into(),)* ..Self::default() }
+                let mut whole = Self::default();
+                $(whole.$field = released.$field.into();)*
+                whole
             }
         }
     };
