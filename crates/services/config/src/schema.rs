@@ -1,14 +1,36 @@
-//! Generates the JSON Schema from the doc comments and defaults of the configuration structs.
+//! Derives the JSON Schema and the known keys from the configuration structs.
 
-use super::additions::{self, Additions};
 use super::aliases::ALIASES;
-use super::model::Config;
+use super::model::{ClusterTls, Config};
+use super::table::put;
+use super::tls_section::{SanType, set_example};
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
+use std::path::PathBuf;
+
+/// Keys with released peculiarities: the schema omits them from the defaults of their sections, and
+/// a type error in a file that sets one has no position. The list does not grow.
+pub(super) const LATE_KEYS: [&str; 12] = [
+    "ignore_rabbitmq_data",
+    "management.oauth",
+    "auth.ldap.ssl_options.sni",
+    "auth.ldap.ssl_options.accept_common_name",
+    "auth.oauth2.nameless_tokens",
+    "amqp10",
+    "web_amqp",
+    "service_bus",
+    "stomp",
+    "web_stomp",
+    "mqtt",
+    "web_mqtt",
+];
 
 /// Returns the JSON Schema of the configuration file. Former key names are marked as deprecated.
 pub fn schema() -> Value {
     let mut schema = current_schema();
+    for path in LATE_KEYS {
+        omit_from_defaults(&mut schema, path);
+    }
     for (former, current) in ALIASES {
         let (former, current) = (pointer(former), pointer(current));
         if let Some(mut property) = schema.pointer(&current).cloned()
@@ -22,13 +44,48 @@ pub fn schema() -> Value {
     schema
 }
 
+/// Removes a key from the default of each section around it.
+fn omit_from_defaults(schema: &mut Value, path: &str) {
+    let Some((parent, key)) = path.rsplit_once('.') else { return };
+    for (end, _) in path.match_indices('.') {
+        let (section, below) = parent.split_at(end);
+        let default = format!("{}/default{}", pointer(section), below.replace('.', "/"));
+        if let Some(Value::Object(keys)) = schema.pointer_mut(&default) {
+            keys.shift_remove(key);
+        }
+    }
+}
+
 pub(super) fn current_schema() -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
-    let added = settings.clone().into_generator().into_root_schema_for::<Additions>().to_value();
-    let mut schema = settings.into_generator().into_root_schema_for::<Config>().to_value();
-    additions::extend_schema(&mut schema, &added);
-    schema
+    settings.into_generator().into_root_schema_for::<Config>().to_value()
+}
+
+/// Returns every key with an example value of its type. An optional key needs a line here, because
+/// TOML has no value for an unset one.
+pub(super) fn known_keys() -> toml::Table {
+    let path = || Some(PathBuf::new());
+    let mut example = Config::default();
+    example.tls.certfile = path();
+    example.tls.keyfile = path();
+    example.tls.cacertfile = path();
+    example.cluster.tls = ClusterTls { certfile: path(), keyfile: path(), cacertfile: path() };
+    example.amqp.cert_login_san.kind = Some(SanType::Dns);
+    set_example(&mut example.amqp.tls);
+    set_example(&mut example.management.tls);
+    set_example(&mut example.prometheus.tls);
+    set_example(&mut example.web_amqp.tls);
+    set_example(&mut example.web_stomp.listener.tls);
+    set_example(&mut example.web_mqtt.tls);
+    toml::Table::try_from(example).unwrap_or_default()
+}
+
+/// Checks that the key at `path` accepts `value`.
+pub(super) fn check_value(path: &str, value: toml::Value) -> Result<(), toml::de::Error> {
+    let mut single = toml::Table::new();
+    put(&mut single, path, value);
+    single.try_into::<Config>().map(drop)
 }
 
 /// Returns the unit of a key, which the first sentence of its description names.

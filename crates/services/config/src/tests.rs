@@ -1,6 +1,6 @@
 //! Tests the precedence of the configuration layers and the error messages.
 
-use super::load::Loaded;
+use super::load::Validated;
 use super::testing::load;
 use super::*;
 use std::io::Write as _;
@@ -31,7 +31,7 @@ pub(super) fn with(
     file: Option<&Path>,
     environment: &[(&str, &str)],
     flags: &Flags,
-) -> Result<Loaded, String> {
+) -> Result<Validated, String> {
     load(file, variables(environment), flags, None).map_err(|error| error.to_string())
 }
 
@@ -276,4 +276,15 @@ fn secrets_in_urls_are_masked() {
     let count = |url| shown.matches(url).count();
     assert_eq!((count("https://***@host/***"), count("https://***@host/x?***")), (2, 3), "{shown}");
     assert!(!shown.contains("s3cret"), "{shown}");
+}
+
+#[test]
+fn late_keys_keep_their_released_errors_and_schema() {
+    let error = of_file("late", "mqtt.prefetch = 'many'").unwrap_err();
+    assert!(error.contains("in `mqtt.prefetch`") && !error.contains("line"), "{error}");
+    let auth = &reference::schema()["properties"]["auth"];
+    for ldap in [&auth["default"]["ldap"], &auth["properties"]["ldap"]["default"]] {
+        assert_eq!(ldap["ssl_options"]["verify"], "verify_peer");
+        assert!(ldap["ssl_options"].get("sni").is_none());
+    }
 }
