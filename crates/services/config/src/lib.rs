@@ -122,7 +122,6 @@ pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::{NamelessTokens, OAuth2, OAuthProvider, ResourceServer};
 pub use password_hashing::PasswordHashing;
 pub use permissions::Permissions;
-pub use renamed::additions;
 pub use shovels::ShovelSettings;
 pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};
 pub use tls_section::Verify;

@@ -11,7 +11,7 @@ use super::files::Files;
 use super::layout::is_rabbitmq_file;
 use super::model::{Config, NODE_TIMEOUT_MS_MIN};
 use super::process::{VOLUME, host_name, variable_name};
-use super::schema::{LATE_KEYS, check_value, known_keys};
+use super::schema::{check_value, known_keys};
 use super::spelling::nearest;
 use super::table::{leaf, merge, parse_variable, paths, put};
 use super::toml_error;
@@ -221,10 +221,6 @@ fn read_file(
     if let Some(key) = unknown_key(&table, known, "") {
         let nearest = nearest(&key, &paths(known, ""));
         return Err(ConfigError::UnknownKey { path: path.to_owned(), key, nearest });
-    }
-    if LATE_KEYS.iter().any(|key| leaf(&table, key).is_some()) {
-        table.clone().try_into::<Config>().map_err(bad)?;
-        return Ok(table);
     }
     // Parse the text, not the table, so that a type error shows its line.
     let parsed = match toml::from_str::<Config>(&text) {

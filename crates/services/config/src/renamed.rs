@@ -55,8 +55,6 @@ macro_rules! released_section {
     };
 }
 
-pub mod additions;
-
 released_section! {
     /// The configuration, with the keys that were released as fields.
     Config from crate::Config {

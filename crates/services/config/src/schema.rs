@@ -8,29 +8,9 @@ use schemars::generate::SchemaSettings;
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// Keys with released peculiarities: the schema omits them from the defaults of their sections, and
-/// a type error in a file that sets one has no position. The list does not grow.
-pub(super) const LATE_KEYS: [&str; 12] = [
-    "ignore_rabbitmq_data",
-    "management.oauth",
-    "auth.ldap.ssl_options.sni",
-    "auth.ldap.ssl_options.accept_common_name",
-    "auth.oauth2.nameless_tokens",
-    "amqp10",
-    "web_amqp",
-    "service_bus",
-    "stomp",
-    "web_stomp",
-    "mqtt",
-    "web_mqtt",
-];
-
 /// Returns the JSON Schema of the configuration file. Former key names are marked as deprecated.
 pub fn schema() -> Value {
     let mut schema = current_schema();
-    for path in LATE_KEYS {
-        omit_from_defaults(&mut schema, path);
-    }
     for (former, current) in ALIASES {
         let (former, current) = (pointer(former), pointer(current));
         if let Some(mut property) = schema.pointer(&current).cloned()
@@ -42,18 +22,6 @@ pub fn schema() -> Value {
         }
     }
     schema
-}
-
-/// Removes a key from the default of each section around it.
-fn omit_from_defaults(schema: &mut Value, path: &str) {
-    let Some((parent, key)) = path.rsplit_once('.') else { return };
-    for (end, _) in path.match_indices('.') {
-        let (section, below) = parent.split_at(end);
-        let default = format!("{}/default{}", pointer(section), below.replace('.', "/"));
-        if let Some(Value::Object(keys)) = schema.pointer_mut(&default) {
-            keys.shift_remove(key);
-        }
-    }
 }
 
 pub(super) fn current_schema() -> Value {

@@ -277,14 +277,3 @@ fn secrets_in_urls_are_masked() {
     assert_eq!((count("https://***@host/***"), count("https://***@host/x?***")), (2, 3), "{shown}");
     assert!(!shown.contains("s3cret"), "{shown}");
 }
-
-#[test]
-fn late_keys_keep_their_released_errors_and_schema() {
-    let error = of_file("late", "mqtt.prefetch = 'many'").unwrap_err();
-    assert!(error.contains("in `mqtt.prefetch`") && !error.contains("line"), "{error}");
-    let auth = &reference::schema()["properties"]["auth"];
-    for ldap in [&auth["default"]["ldap"], &auth["properties"]["ldap"]["default"]] {
-        assert_eq!(ldap["ssl_options"]["verify"], "verify_peer");
-        assert!(ldap["ssl_options"].get("sni").is_none());
-    }
-}

@@ -53,13 +53,3 @@ fn released_schema_describes_its_keys() {
     let key = &schema["$defs"]["Auth"]["properties"]["default_user"];
     assert_eq!(key["description"], "Name of the user created on a new broker.");
 }
-
-#[test]
-fn additions_are_shown_with_the_released_keys() {
-    let added = "auth.ldap.ssl_options.sni = 'none'\nstomp.default_pass = 's3cret'";
-    let added: additions::Additions = toml::from_str(added).unwrap();
-    let shown = added.shown_with(&toml::from_str(RELEASED_KEYS).unwrap()).unwrap();
-    assert_eq!(shown["auth"]["ldap"]["ssl_options"]["sni"], "none");
-    assert_eq!(shown["auth"]["ldap"]["ssl_options"]["certfile"], "b");
-    assert_eq!(shown["stomp"]["default_pass"], "***");
-}
