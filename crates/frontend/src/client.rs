@@ -144,11 +144,11 @@ impl ClientState {
     pub fn call<B: Broker>(
         &mut self,
         channel: ChannelKey,
-        call: Call,
+        call: impl Into<Call>,
         broker: &mut B,
     ) -> Option<Answer> {
         self.flush_settles(broker);
-        broker.call(channel, call)
+        broker.call(channel, call.into())
     }
 
     /// Settles a range of deliveries. Adjacent ranges are merged before they reach the node, so

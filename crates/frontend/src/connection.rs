@@ -98,14 +98,14 @@ impl ConnectionCore {
         self.idle.note_input(now);
     }
 
-    /// Implements [`Protocol::set_input_paused`](crate::Protocol::set_input_paused).
+    /// Implements [`Protocol::set_input_paused`](crate::contract::Protocol::set_input_paused).
     pub fn set_input_paused(&mut self, is_paused: bool) {
         self.is_input_paused = is_paused;
     }
 
     /// Stops the idle timeout while the broker applies backpressure, and returns whether timeouts
     /// of deliveries must wait too. Call it before [`Self::tick`], and after any call that may have
-    /// changed [`Protocol::wants_read`](crate::Protocol::wants_read).
+    /// changed [`Protocol::wants_read`](crate::contract::Protocol::wants_read).
     #[inline]
     pub fn track_backpressure(&mut self, wants_read: bool, out: &Output, now: Timestamp) -> Input {
         let is_held_back = self.is_input_paused || !wants_read;
@@ -162,7 +162,7 @@ impl ConnectionCore {
         self.set_end(end);
     }
 
-    /// Implements [`Protocol::end`](crate::Protocol::end).
+    /// Implements [`Protocol::end`](crate::contract::Protocol::end).
     #[must_use]
     pub fn end(&self) -> ConnectionEnd {
         self.end.as_deref().cloned().unwrap_or_default()

@@ -21,6 +21,8 @@ use leveret_codec::{ReplyCode, Table, Value};
 use leveret_model::link::{IGNORE_CC, is_client_with};
 use leveret_model::{ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology};
 
+#[cfg(doc)]
+use crate::Protocol;
 use crate::broker::{Answer, Broker, Call, Event, Watchers};
 use crate::client::ClientState;
 use crate::config::{ConnectionConfig, Mechanism, Peer};
@@ -29,12 +31,11 @@ use crate::connection::{
     self, ConnectionCore, LoginCredentials, LoginFailure, LoginProgress, Operations,
 };
 use crate::error::ErrorReply;
-use crate::extension::Notice;
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
 use crate::output::Output;
-use crate::protocol::{OwnHolders, Protocol, Put};
+use crate::protocol::Put;
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use channel::{Channel, Context, Publishing};
 use lane::Lane;
@@ -432,12 +433,14 @@ impl InternalClient {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Protocol for InternalClient {
-    /// Messages, reply codes and error texts are those of AMQP 0-9-1.
-    const NAME: &'static str = "AMQP 0-9-1";
-
-    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self {
+/// The methods of [`Protocol`], which `renamed.rs` implements with them.
+impl InternalClient {
+    pub(crate) fn new(
+        id: ConnectionId,
+        config: Arc<ConnectionConfig>,
+        peer: Peer,
+        now: Timestamp,
+    ) -> Self {
         let user = peer.known.clone();
         let mut client = ClientState::new(id, peer);
         if let Some(user) = user {
@@ -464,7 +467,7 @@ impl Protocol for InternalClient {
 
     /// Processes queued requests. Each change of phase ends the turn: the node takes its snapshot
     /// of the connection between turns, and needs the current one for the events that it emits.
-    fn receive<B: Broker>(
+    pub(crate) fn receive<B: Broker>(
         &mut self,
         _input: &[u8],
         now: Timestamp,
@@ -488,7 +491,13 @@ impl Protocol for InternalClient {
         0
     }
 
-    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, _: &mut Output) {
+    pub(crate) fn event<B: Broker>(
+        &mut self,
+        event: Event,
+        now: Timestamp,
+        broker: &mut B,
+        _: &mut Output,
+    ) {
         let mut result = Ok(());
         match event {
             Event::Answer { answer: Answer::Noted, .. } => {
@@ -516,14 +525,15 @@ impl Protocol for InternalClient {
                 });
             }
             Event::Alarm(reason) => {
-                if self.core.on_alarm(reason) {
+                let is_unblocked = self.core.on_alarm(reason);
+                if is_unblocked {
                     self.blocked_reason = None;
                 }
             }
             Event::Close { .. } if matches!(self.phase, Phase::Closing | Phase::Closed) => {}
             Event::Close { code, text } => result = Err(ErrorReply::new(code, &text)),
-            // An internal client opens no direct reply-to address.
-            Event::Reply { .. } => {}
+            // An internal client opens no direct reply-to address, and asks for no other event.
+            _ => {}
         }
         if let Err(error) = result {
             self.abort(error, now, broker);
@@ -531,7 +541,7 @@ impl Protocol for InternalClient {
         self.client.flush_settles(broker);
     }
 
-    fn put<B: Broker>(
+    pub(crate) fn put<B: Broker>(
         &mut self,
         channel: u16,
         put: &Put<'_>,
@@ -546,7 +556,7 @@ impl Protocol for InternalClient {
         }
     }
 
-    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+    pub(crate) fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         if self.phase != Phase::Running {
             return;
         }
@@ -561,7 +571,7 @@ impl Protocol for InternalClient {
         }
     }
 
-    fn batch_end(&mut self, out: &mut Output) {
+    pub(crate) fn batch_end(&mut self, out: &mut Output) {
         for Lane { channel, responses, .. } in &mut self.lanes {
             if let Some(channel) = channel {
                 channel.flush_confirms(&mut self.client, responses);
@@ -570,15 +580,15 @@ impl Protocol for InternalClient {
         self.count_sent(out);
     }
 
-    fn set_delivery_time(&mut self, now: Timestamp) {
+    pub(crate) fn set_delivery_time(&mut self, now: Timestamp) {
         self.delivery_time = now;
     }
 
-    fn refresh_settings(&mut self, topology: &Topology) {
+    pub(crate) fn refresh_settings(&mut self, topology: &Topology) {
         self.consumers.refresh_settings(topology);
     }
 
-    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
+    pub(crate) fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
         let Some(recipient) = self.consumers.recipient(delivery, self.delivery_time) else {
             return false;
         };
@@ -591,22 +601,22 @@ impl Protocol for InternalClient {
         true
     }
 
-    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
+    pub(crate) fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
         self.consumers.tap(&self.client, delivery, watchers, broker);
     }
 
-    fn is_traced(&self, topology: &Topology) -> bool {
+    pub(crate) fn is_traced(&self, topology: &Topology) -> bool {
         self.client.is_traced(topology)
     }
 
-    fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
+    pub(crate) fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
         self.core.set_end(ConnectionEnd::SocketLost);
         self.release(now, broker);
         self.client.flush_settles(broker);
         self.phase = Phase::Closed;
     }
 
-    fn wants_read(&self) -> bool {
+    pub(crate) fn wants_read(&self) -> bool {
         match self.phase {
             Phase::Starting | Phase::Opening => true,
             Phase::Running => {
@@ -620,27 +630,27 @@ impl Protocol for InternalClient {
     }
 
     /// Requests stay in their queue until they are processed, so none is consumed early.
-    fn has_deferred_input(&self) -> bool {
+    pub(crate) fn has_deferred_input(&self) -> bool {
         false
     }
 
     /// As for [`Self::has_deferred_input`].
-    fn has_buffered_input(&self) -> bool {
+    pub(crate) fn has_buffered_input(&self) -> bool {
         false
     }
 
     /// The client's silence never counts against it: it has no heartbeats and no timeouts.
-    fn set_input_paused(&mut self, _paused: bool) {}
+    pub(crate) fn set_input_paused(&mut self, _paused: bool) {}
 
-    fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
-    fn next_deadline(&self) -> Option<Timestamp> {
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         self.core.next_deadline(&self.client).filter(|_| self.phase == Phase::Running)
     }
 
-    fn state(&self) -> ConnectionState {
+    pub(crate) fn state(&self) -> ConnectionState {
         match self.phase {
             Phase::Starting | Phase::LoggingIn => ConnectionState::Starting,
             Phase::Opening | Phase::Admitting => ConnectionState::Opening,
@@ -650,19 +660,15 @@ impl Protocol for InternalClient {
         }
     }
 
-    fn end(&self) -> ConnectionEnd {
+    pub(crate) fn end(&self) -> ConnectionEnd {
         self.core.end()
     }
 
-    fn counters(&self) -> ConnectionCounters {
+    pub(crate) fn counters(&self) -> ConnectionCounters {
         self.client.counters()
     }
 
-    fn container(&self) -> Option<&dyn crate::Container> {
-        None
-    }
-
-    fn info(&self) -> ConnectionInfo {
+    pub(crate) fn info(&self) -> ConnectionInfo {
         let link = self.link.as_deref();
         let has_login = link.is_some_and(|link| link.login.is_some());
         let properties = link.map_or_else(client_properties, |link| link.client_properties.clone());
@@ -675,18 +681,12 @@ impl Protocol for InternalClient {
         }
     }
 
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
-    }
-
-    fn channel_infos(&mut self) -> Vec<ChannelInfo> {
+    pub(crate) fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         let channels = self.lanes.iter_mut().filter_map(|lane| lane.channel.as_mut());
         channels.map(|channel| channel.info(&self.consumers)).collect()
     }
 
-    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
-
-    fn visit_subscribers<B: Broker>(
+    pub(crate) fn visit_subscribers<B: Broker>(
         &mut self,
         now: Timestamp,
         broker: &mut B,

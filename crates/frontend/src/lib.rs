@@ -2,7 +2,7 @@
 //!
 //! The node drives a connection through the [`Protocol`] trait. The connection calls back through
 //! the [`Broker`] trait, and receives asynchronous results as [`Event`]s. Neither side does IO or
-//! reads a clock.
+//! reads a clock. The workspace imports these three and [`Call`] from the hidden module `contract`.
 //!
 //! ```text
 //!         receive, event, deliver, tick            publish, settle, call
@@ -42,10 +42,11 @@ mod confirms;
 #[doc(hidden)]
 pub mod connection;
 #[doc(hidden)]
+pub mod contract;
+#[doc(hidden)]
 pub mod declarer;
 mod deferred;
 mod error;
-mod extension;
 mod firehose;
 mod info;
 pub mod internal;
@@ -53,6 +54,7 @@ pub mod limits;
 mod output;
 mod protocol;
 mod publisher;
+mod renamed;
 mod route_cache;
 mod stats;
 #[doc(hidden)]
@@ -65,11 +67,9 @@ mod unacked;
 
 pub use access::Access;
 pub use alarm::AlarmState;
+pub use broker::{Answer, Counts, Declared, Screening, Tap, TapEvent, Watchers};
 #[doc(hidden)]
-pub use broker::NodeProcess;
-pub use broker::{
-    Answer, Broker, Call, CloseReason, Counts, Declared, Event, Screening, Tap, TapEvent, Watchers,
-};
+pub use broker::{NodeProcess, Unstored, UnstoredCause};
 pub use client::ClientState;
 pub use config::{ConnectionConfig, Mechanism, Peer};
 pub use confirms::{ConfirmTracker, Confirmation};
@@ -77,8 +77,6 @@ pub use confirms::{ConfirmTracker, Confirmation};
 pub use declarer::Declarer;
 pub use deferred::Deferred;
 pub use error::{ChannelException, ErrorReply, PublishError, format_octets};
-#[doc(hidden)]
-pub use extension::{Notice, Request, Unstored, UnstoredCause};
 pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,
     FlowsInfo, MessageCounters,
@@ -86,9 +84,9 @@ pub use info::{
 pub use internal::InternalClient;
 pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
+pub use protocol::Put;
 #[doc(hidden)]
 pub use protocol::{Container, OwnHolders};
-pub use protocol::{Protocol, Put};
 #[doc(hidden)]
 pub use publisher::TopicKeys;
 pub use publisher::message::{
@@ -96,10 +94,10 @@ pub use publisher::message::{
 };
 #[doc(hidden)]
 pub use publisher::outcomes::{PublishOutcome, RefusalReason};
-pub use publisher::route::route_deferred;
 #[doc(hidden)]
 pub use publisher::route::{publish_copies, route_deferred_at};
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
+pub use renamed::{Broker, Call, CloseReason, Event, Protocol, route_deferred};
 pub use stats::{ChannelStats, ExchangeIndex};
 #[doc(hidden)]
 pub use subscriber::Subscriber;

@@ -8,7 +8,6 @@ use leveret_model::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
 use crate::config::{ConnectionConfig, Peer};
-use crate::extension::Notice;
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
@@ -23,9 +22,7 @@ use crate::subscriber::{SubscribeContext, Subscriber};
 /// argument. No method blocks, reads a clock or touches a socket.
 ///
 /// The methods are generic over the broker, so the per-message path has no dynamic dispatch.
-///
-/// The defaults are released, and suit only a protocol without consumers and without buffered
-/// input. Each implementation in this workspace has `#[deny(clippy::missing_trait_methods)]`.
+#[doc(hidden)]
 pub trait Protocol: Sized {
     /// The protocol's name in the management API, such as `AMQP 0-9-1`. Its letters and digits, in
     /// lower case, are the `protocol` label of metrics.
@@ -49,10 +46,6 @@ pub trait Protocol: Sized {
     /// Handles an event from the node. Events for closed channels are dropped.
     fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output);
 
-    /// Handles a notice from the node. Only a protocol that makes requests gets any.
-    #[doc(hidden)]
-    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
-
     /// Publishes a message directly to a queue, bypassing exchanges and permission checks. It is
     /// confirmed like any other publish on `channel`. Does nothing if the channel is not open.
     fn put<B: Broker>(
@@ -72,11 +65,11 @@ pub trait Protocol: Sized {
     fn batch_end(&mut self, out: &mut Output);
 
     /// Sets the time of the deliveries that follow, for a protocol that times them.
-    fn set_delivery_time(&mut self, _now: Timestamp) {}
+    fn set_delivery_time(&mut self, now: Timestamp);
 
     /// Reads the consumers' queue settings again, before the first delivery after a policy may have
     /// changed.
-    fn refresh_settings(&mut self, _topology: &Topology) {}
+    fn refresh_settings(&mut self, topology: &Topology);
 
     /// Sends messages to a consumer. Returns `false` if the consumer is unknown; the caller must
     /// then requeue the messages.
@@ -100,19 +93,15 @@ pub trait Protocol: Sized {
     /// Returns whether input that was already consumed waits for room in the output. It is
     /// processed by the next [`tick`](Self::tick) or [`receive`](Self::receive) after
     /// [`Output::has_too_many_responses`] has become false.
-    fn has_deferred_input(&self) -> bool {
-        false
-    }
+    fn has_deferred_input(&self) -> bool;
 
     /// Returns whether input that was already consumed waits behind a pending call. When the
     /// transport is lost, the call gets time to complete before [`closed`](Self::closed).
-    fn has_buffered_input(&self) -> bool {
-        false
-    }
+    fn has_buffered_input(&self) -> bool;
 
     /// Tells the connection, before a [`tick`](Self::tick), whether the node has stopped reading
     /// it. The client's silence must not count against it meanwhile.
-    fn set_input_paused(&mut self, _paused: bool) {}
+    fn set_input_paused(&mut self, paused: bool);
 
     /// Returns whether the transport should be closed once the output is written.
     fn is_closed(&self) -> bool;
@@ -132,10 +121,7 @@ pub trait Protocol: Sized {
 
     /// Returns the connection as an AMQP 1.0 container, if it is one. Its channels then stand for
     /// sessions or links, and are not listed.
-    #[doc(hidden)]
-    fn container(&self) -> Option<&dyn Container> {
-        None
-    }
+    fn container(&self) -> Option<&dyn Container>;
 
     /// Returns a snapshot of the connection for the management API.
     fn info(&self) -> ConnectionInfo;
@@ -147,21 +133,16 @@ pub trait Protocol: Sized {
 
     /// Passes the subscriber of each channel to `visit`, for an operator who examines or releases
     /// deliveries. Then sends on the settlements that `visit` has made.
-    #[doc(hidden)]
     fn visit_subscribers<B: Broker>(
         &mut self,
-        _now: Timestamp,
-        _broker: &mut B,
-        _out: &mut Output,
-        _visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
-    ) {
-    }
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+        visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    );
 
     /// Returns the deliveries that the protocol tracks without a [`Subscriber`], if it does.
-    #[doc(hidden)]
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
-    }
+    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders>;
 }
 
 /// An operator's view of an AMQP 1.0 connection; see [`Protocol::container`].

@@ -203,7 +203,7 @@ mod tests {
     use leveret_model::{Command, ExchangeDeclare, Table, Timestamp};
 
     use super::*;
-    use crate::Broker;
+    use crate::contract::Broker;
     use crate::testing::FakeNode;
 
     #[test]

@@ -1,35 +1,31 @@
 //! A fake node for tests: a real topology and real queues, without threads, disk or peers. It can
 //! defer its answers to exercise asynchronous paths.
 
+mod renamed;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use leveret_engine::{Effects, Queue};
 use leveret_model::QueueFormat;
-use leveret_model::auth::{
-    Credentials, HashAlgorithm, LoginRequest, PasswordHash, PeerAddress, User,
-};
+use leveret_model::auth::{HashAlgorithm, PasswordHash};
 use leveret_model::command::{Change, Outcome, PermissionSpec};
-use leveret_model::exchange::{ExchangeCounters, RetainedMessage};
+use leveret_model::exchange::RetainedMessage;
 use leveret_model::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
-use leveret_model::record::sections::{Sections, SectionsBuf};
+use leveret_model::record::sections::SectionsBuf;
 use leveret_model::settings::DeliveryLimitRules;
-use leveret_model::topology::RouteVersions;
 use leveret_model::topology::default_commands;
 use leveret_model::{
-    Annotation, AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm,
-    ConfirmOutcome, ConfirmRun, ConnectionId, ConnectionLimit, ConsumerId, ConsumerNotice,
-    DeadLetter, Delivery, Destination, Exchange, ExchangeState, HandOver, NewRecord, PublishBatch,
-    QueueId, ResourceName, Routable, RouteDecision, Routed, Seq, SeqRange, Settle, Settlement,
-    Timestamp, Topology, TopologyConfig, TraceContext, TraceSampler,
+    BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm, ConfirmOutcome,
+    ConnectionId, ConnectionLimit, ConsumerId, ConsumerNotice, DeadLetter, Delivery, Destination,
+    Exchange, ExchangeState, HandOver, PublishBatch, QueueId, ResourceName, Routable,
+    RouteDecision, Routed, SeqRange, Settle, Settlement, Timestamp, Topology, TopologyConfig,
 };
 
-use crate::{
-    Answer, Broker, Call, Counts, Declared, Event, Notice, Request, Tap, Unstored, UnstoredCause,
-};
+use crate::broker::{Answer, Broker, Call, Counts, Declared, Event, Unstored, UnstoredCause};
 
 /// The size of one delivery batch; small, so that tests see several batches.
 const TAKE_BUDGET: Budget = Budget { records: 100, bytes: 256 * 1024 };
@@ -61,7 +57,7 @@ pub struct FakeNode {
     settles: BTreeMap<QueueId, Vec<Settle>>,
     replies: BTreeMap<Arc<str>, ChannelKey>,
     events: VecDeque<(ConnectionId, Event)>,
-    notices: VecDeque<(ConnectionId, Notice)>,
+    notices: VecDeque<(ConnectionId, Event)>,
     /// The connections that have sent a flow.
     with_credit: BTreeSet<ConnectionId>,
     /// The connections that hear of unstored messages.
@@ -207,11 +203,11 @@ impl FakeNode {
         let queue = self.queues.get_mut(&id)?;
         let result = work(queue, &mut fx);
         queue.take_notices(|channel, consumer, notice| {
-            let notice = Notice::Consumer { channel, consumer, notice };
+            let notice = Event::Consumer { channel, consumer, notice };
             self.notices.push_back((channel.connection, notice));
         });
         for (channel, _, notice) in queue.take_session_notices() {
-            self.notices.push_back((channel.connection, Notice::Session { channel, notice }));
+            self.notices.push_back((channel.connection, Event::Session { channel, notice }));
         }
         self.apply_effects(id, fx);
         Some(result)
@@ -250,7 +246,7 @@ impl FakeNode {
         let to = confirm.channel.connection;
         match cause.filter(|_| self.with_outcomes.contains(&to)) {
             Some(cause) => {
-                self.notify(to, Notice::Unstored { confirm, why: Unstored { queue, cause } });
+                self.notify(to, Event::Unstored { confirm, why: Unstored { queue, cause } });
             }
             None => self.post(to, Event::Settled(confirm)),
         }
@@ -271,7 +267,7 @@ impl FakeNode {
 
     fn end_watches(&mut self, deleted: QueueId) {
         for (queue, channel) in self.watches.extract_if(.., |(queue, _)| *queue == deleted) {
-            self.notices.push_back((channel.connection, Notice::QueueDeleted { channel, queue }));
+            self.notices.push_back((channel.connection, Event::QueueDeleted { channel, queue }));
         }
     }
 
@@ -343,30 +339,27 @@ impl FakeNode {
     }
 
     /// Queues an event for a connection.
-    pub fn post(&mut self, to: ConnectionId, event: Event) {
-        self.events.push_back((to, event));
+    pub fn post(&mut self, to: ConnectionId, event: impl Into<Event>) {
+        self.events.push_back((to, event.into()));
     }
 
-    /// Takes the oldest queued event.
-    pub fn next_event(&mut self) -> Option<(ConnectionId, Event)> {
+    /// Takes the oldest queued event, other than those of [`Self::next_notice`].
+    #[doc(hidden)]
+    pub fn take_event(&mut self) -> Option<(ConnectionId, Event)> {
         self.events.pop_front()
     }
 
-    /// Queues a notice for a connection.
+    /// Queues an event for [`Self::next_notice`].
     #[doc(hidden)]
-    pub fn notify(&mut self, to: ConnectionId, notice: Notice) {
+    pub fn notify(&mut self, to: ConnectionId, notice: Event) {
         self.notices.push_back((to, notice));
     }
 
-    /// Takes the next notice. Call it after the events, and after each batch of deliveries.
+    /// Takes the oldest of the events that a connection must ask for. They are kept apart so that a
+    /// test can hold back the others. Call it after those, and after each batch of deliveries.
     #[doc(hidden)]
-    pub fn next_notice(&mut self) -> Option<(ConnectionId, Notice)> {
+    pub fn next_notice(&mut self) -> Option<(ConnectionId, Event)> {
         self.notices.pop_front()
-    }
-
-    /// Discards an event whose connection is gone.
-    pub fn undeliverable(&mut self, event: &Event) {
-        debug_assert!(!matches!(event, Event::Reply { .. }), "reply sent to a closed address");
     }
 
     /// Takes a batch of deliveries for the next ready consumer.
@@ -379,7 +372,7 @@ impl FakeNode {
             self.ready.push_back((connection, queue, consumer));
         }
         if self.with_credit.contains(&connection) {
-            self.notices.push_front((connection, Notice::Delivered));
+            self.notices.push_front((connection, Event::Delivered));
         }
         Some((connection, queue, taken))
     }
@@ -500,6 +493,56 @@ impl FakeNode {
         Ok(counts.ready)
     }
 
+    /// Serves the calls that never wait at once, and answers or defers the others.
+    fn serve_call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
+        let (now, to) = (self.now, channel.connection);
+        match call {
+            Call::Flow { queue, consumer, flow } => {
+                self.flush();
+                self.with_credit.insert(to);
+                self.with_queue(queue, |queue, fx| queue.set_flow(consumer, flow, None, now, fx));
+            }
+            Call::PutBack { queue, consumer, ranges } => {
+                self.flush();
+                self.with_queue(queue, |it, fx| it.return_undelivered(consumer, &ranges, now, fx));
+            }
+            Call::Amend { queue, position, amendment } => {
+                let result =
+                    self.with_queue(queue, |it, fx| it.amend(position, &amendment, now, fx));
+                if let (Some(Err(error)), Some((_, consumer))) = (result, amendment.author) {
+                    let notice = ConsumerNotice::AmendRefused(error);
+                    self.notify(to, Event::Consumer { channel, consumer, notice });
+                }
+            }
+            Call::ReportUnstored => _ = self.with_outcomes.insert(to),
+            Call::WatchQueue(queue) => {
+                self.watches.insert((queue, channel));
+                if !self.queues.contains_key(&queue) {
+                    self.end_watches(queue);
+                }
+            }
+            Call::UnwatchQueue(queue) => _ = self.watches.remove(&(queue, channel)),
+            Call::Lookup { queue, ticket, lookup } => {
+                let result = self.look_up(queue, lookup);
+                self.notify(to, Event::Found { channel, ticket, result });
+            }
+            Call::CheckReply(token) => {
+                let is_alive = self.reply_alive(&token);
+                self.notify(to, Event::ReplyChecked { channel, is_alive });
+            }
+            call => {
+                self.flush();
+                // The calls of one channel are answered in order.
+                if self.defer || self.deferred.iter().any(|(key, _)| *key == channel) {
+                    self.deferred.push_back((channel, call));
+                    return None;
+                }
+                return Some(self.answer(channel, call));
+            }
+        }
+        Some(Answer::Noted)
+    }
+
     fn answer(&mut self, channel: ChannelKey, call: Call) -> Answer {
         let now = self.now;
         match call {
@@ -551,6 +594,7 @@ impl FakeNode {
                 self.with_queue(queue, |queue, fx| queue.credit_changed(consumer, now, fx));
                 Answer::Noted
             }
+            call => unreachable!("{call:?} is never deferred"),
         }
     }
 }
@@ -564,199 +608,5 @@ impl Deref for Guard<'_> {
 
     fn deref(&self) -> &Topology {
         self.0
-    }
-}
-
-impl Broker for FakeNode {
-    type Guard<'a> = Guard<'a>;
-
-    fn topology(&self) -> Guard<'_> {
-        Guard(&self.topology)
-    }
-
-    fn exchange_counters(&self, _vhost: &Arc<str>, _exchange: &Exchange) -> Arc<ExchangeCounters> {
-        Arc::default()
-    }
-
-    fn log_in(&self, login: &LoginRequest<'_>, _now: Timestamp) -> Result<Arc<User>, AuthError> {
-        let peer = PeerAddress { loopback: login.loopback };
-        match login.proof {
-            Credentials::Password(password) => {
-                self.topology().authenticate(login.user, password, peer)
-            }
-            Credentials::Certificate => self.topology().authenticate_external(login.user, peer),
-        }
-    }
-
-    fn screen_signature(
-        &self,
-        _: &LoginRequest<'_>,
-        is_valid: bool,
-        _: Timestamp,
-    ) -> Result<(), AuthError> {
-        self.n_invalid_signatures.update(|n| n + u32::from(!is_valid));
-        if self.is_locked_out { Err(AuthError::TooManyFailures) } else { Ok(()) }
-    }
-
-    fn route_versions(&self) -> Option<&RouteVersions> {
-        Some(self.topology.route_versions())
-    }
-
-    fn routing_version(&self) -> u64 {
-        self.version.load(Ordering::Relaxed)
-    }
-
-    fn publish(
-        &mut self,
-        queue: QueueId,
-        record: &NewRecord<'_>,
-        confirm: Option<(ChannelKey, u64)>,
-    ) {
-        if !self.queues.contains_key(&queue) {
-            if let Some((channel, first_tag)) = confirm {
-                let outcome = ConfirmOutcome::Accepted;
-                let settled = Confirm { channel, first_tag, n: 1, outcome };
-                self.confirm(settled, queue, Some(UnstoredCause::Deleted));
-            }
-            return;
-        }
-        let incoming = self.incoming.entry(queue).or_default();
-        if let Some((channel, first_tag)) = confirm {
-            let first_record = incoming.block.len();
-            incoming.confirms.push(ConfirmRun { first_record, n: 1, channel, first_tag });
-        }
-        incoming.block.push_with(record, self.sections.view());
-    }
-
-    fn sections(&self) -> Sections<'_> {
-        self.sections.view()
-    }
-
-    fn set_sections(&mut self, sections: Sections<'_>) {
-        self.sections.set(sections);
-    }
-
-    fn supports_sections(&self) -> bool {
-        true
-    }
-
-    fn tap(&mut self, _tap: &Tap<'_>) {
-        self.n_tapped += 1;
-    }
-
-    fn followed(&self) -> TraceSampler {
-        TraceSampler::default()
-    }
-
-    fn follow(&mut self, _: TraceContext, _: &Tap<'_>) {}
-
-    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
-        let Some(state) = self.exchange_state(exchange) else { return RouteDecision::Route };
-        state.borrow_mut().admit(record.properties, self.now, || {
-            let mut block = Block::new();
-            block.push(record);
-            block
-        })
-    }
-
-    fn settle(&mut self, queue: QueueId, settle: Settle) {
-        self.settles.entry(queue).or_default().push(settle);
-    }
-
-    fn supports_annotations(&self) -> bool {
-        true
-    }
-
-    fn annotate(&mut self, queue: QueueId, position: Seq, annotation: Annotation) {
-        let now = self.now;
-        self.with_queue(queue, |queue, fx| queue.annotate(position, &annotation, now, fx));
-    }
-
-    fn rest(&mut self, queue: QueueId, consumer: ConsumerId, ms: u64) {
-        let now = self.now;
-        self.with_queue(queue, |queue, fx| queue.rest_consumer(consumer, ms, now, fx));
-    }
-
-    fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
-        let Some(channel) = self.replies.get(token).copied() else { return false };
-        let mut block = Block::new();
-        block.push_with(record, self.sections.view());
-        self.post(channel.connection, Event::Reply { channel, block });
-        true
-    }
-
-    fn reply_alive(&self, token: &str) -> bool {
-        self.replies.contains_key(token)
-    }
-
-    fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
-        let token = format!("t{}-{}-{}", channel.connection, channel.number, channel.incarnation);
-        // Pad to the length of a real token.
-        let token: Arc<str> = format!("{token:A<22}").into();
-        self.replies.insert(token.clone(), channel);
-        token
-    }
-
-    fn close_reply(&mut self, channel: ChannelKey) {
-        self.replies.retain(|_, other| *other != channel);
-    }
-
-    fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
-        self.flush();
-        // The calls of one channel are answered in order.
-        if self.defer || self.deferred.iter().any(|(key, _)| *key == channel) {
-            self.deferred.push_back((channel, call));
-            return None;
-        }
-        Some(self.answer(channel, call))
-    }
-
-    fn request(&mut self, channel: ChannelKey, request: Request) {
-        let (now, to) = (self.now, channel.connection);
-        match request {
-            Request::Flow { queue, consumer, flow } => {
-                self.flush();
-                self.with_credit.insert(to);
-                self.with_queue(queue, |queue, fx| queue.set_flow(consumer, flow, None, now, fx));
-            }
-            Request::PutBack { queue, consumer, ranges } => {
-                self.flush();
-                self.with_queue(queue, |it, fx| it.return_undelivered(consumer, &ranges, now, fx));
-            }
-            Request::Amend { queue, position, amendment } => {
-                let result =
-                    self.with_queue(queue, |it, fx| it.amend(position, &amendment, now, fx));
-                if let (Some(Err(error)), Some((_, consumer))) = (result, amendment.author) {
-                    let notice = ConsumerNotice::AmendRefused(error);
-                    self.notify(to, Notice::Consumer { channel, consumer, notice });
-                }
-            }
-            Request::ReportUnstored => _ = self.with_outcomes.insert(to),
-            Request::WatchQueue(queue) => {
-                self.watches.insert((queue, channel));
-                if !self.queues.contains_key(&queue) {
-                    self.end_watches(queue);
-                }
-            }
-            Request::UnwatchQueue(queue) => _ = self.watches.remove(&(queue, channel)),
-            Request::Lookup { queue, ticket, lookup } => {
-                let result = self.look_up(queue, lookup);
-                self.notify(to, Notice::Found { channel, ticket, result });
-            }
-            Request::CheckReply(token) => {
-                let is_alive = self.reply_alive(&token);
-                self.notify(to, Notice::ReplyChecked { channel, is_alive });
-            }
-        }
-    }
-
-    fn random(&mut self) -> [u8; 16] {
-        self.randoms = self.randoms.wrapping_add(1);
-        [self.randoms; 16]
-    }
-
-    fn next_consumer_id(&mut self) -> ConsumerId {
-        self.consumers += 1;
-        ConsumerId(self.consumers)
     }
 }

@@ -16,7 +16,7 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::Frame;
 use leveret_engine::Timestamp;
 use leveret_engine::view::{Alarm, PeerAlarm};
-use leveret_frontend::Event;
+use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
 use crate::state::{Armed, ConnectionHandle, NodeState, Peers, Timer};

@@ -9,14 +9,14 @@ mod commands;
 mod confirm_sampler;
 mod flush;
 mod leased;
-mod requests;
 mod session;
 
 use std::sync::Arc;
 
 use leveret_engine::auth::User;
 use leveret_engine::{Command, Timestamp};
-use leveret_frontend::{ConnectionConfig, Mechanism, Peer, Protocol};
+use leveret_frontend::contract::Protocol;
+use leveret_frontend::{ConnectionConfig, Mechanism, Peer};
 
 use self::commands::ClientCommands;
 use crate::alarms::Alarms;

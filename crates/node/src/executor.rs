@@ -13,7 +13,8 @@ use leveret_cluster::replication;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::drops::DropDetail;
 use leveret_engine::{Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, Timestamp};
-use leveret_frontend::{Event, Unstored, UnstoredCause};
+use leveret_frontend::contract::Event;
+use leveret_frontend::{Unstored, UnstoredCause};
 
 use self::replica_log::ReplicaLog;
 use self::store_tasks::StoreTasks;

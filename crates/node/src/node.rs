@@ -26,7 +26,8 @@ use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
     Seq, Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
 };
-use leveret_frontend::{ConnectionConfig, Counts, Peer, Protocol};
+use leveret_frontend::contract::Protocol;
+use leveret_frontend::{ConnectionConfig, Counts, Peer};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
 pub use self::config::NodeConfig;

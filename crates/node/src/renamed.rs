@@ -9,12 +9,15 @@ use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{ClusterCallback, ProposalCallback, ProposalResult};
 use leveret_engine::event::cluster::ClusterEvent;
+use leveret_engine::record::sections::Sections;
 use leveret_engine::{Command, QueueMeta, Timestamp, TopologyCommand};
+use leveret_frontend::Put;
+use leveret_frontend::contract::Protocol;
 use leveret_store::MessageStore;
 
 use crate::{
-    BlockingRunner, ChunkLoad, ClusterEventBatch, Node, PendingClusterEvent, QuarantinedReplica,
-    RecoveryError, ReplicaError, SealedGroup,
+    BlockingRunner, ChunkLoad, ClientSession, ClusterEventBatch, Node, PendingClusterEvent,
+    QuarantinedReplica, RecoveryError, ReplicaError, SealedGroup,
 };
 
 #[cfg(feature = "amqp")]
@@ -194,6 +197,14 @@ impl Node {
     #[deprecated(note = "renamed to `take_cluster_events`")]
     pub fn take_notices(&self, waker: &Waker) -> ClusterEventBatch {
         self.take_cluster_events(waker)
+    }
+}
+
+impl<P: Protocol> ClientSession<P> {
+    /// Publishes a message directly to a queue, bypassing exchanges. It is for clients within the
+    /// process.
+    pub fn put(&mut self, channel: u16, put: &Put<'_>, now: Timestamp) {
+        self.put_with(channel, put, Sections::NONE, now);
     }
 }
 

@@ -43,7 +43,8 @@ use leveret_engine::{
     ChannelKey, Confirm, ConfirmOutcome, ConsumerId, ConsumerNotice, Queue, QueueId, QueueMeta,
     Timestamp, Topology,
 };
-use leveret_frontend::{ConnectionConfig, Event, Notice, Unstored, UnstoredCause};
+use leveret_frontend::contract::Event;
+use leveret_frontend::{ConnectionConfig, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -292,7 +293,7 @@ impl NodeState {
     /// Notifies the watchers of a deleted queue.
     pub(crate) fn notify_watchers(&self, queue: QueueId) {
         for channel in self.queue_watchers.take(queue) {
-            self.connections.notify(channel, Notice::QueueDeleted { channel, queue });
+            self.connections.notify(channel, Event::QueueDeleted { channel, queue });
         }
     }
 
@@ -307,7 +308,7 @@ impl NodeState {
             let notice = ProxyNotice::Consumer { queue, channel, consumer, notice };
             self.peers.send_frame(node_of_id(channel.connection.0), notice);
         } else {
-            self.connections.notify(channel, Notice::Consumer { channel, consumer, notice });
+            self.connections.notify(channel, Event::Consumer { channel, consumer, notice });
         }
     }
 
@@ -319,7 +320,7 @@ impl NodeState {
                 let notice = ProxyNotice::Session { queue: queue.id(), consumer, notice };
                 self.peers.send_frame(node_of_id(channel.connection.0), notice);
             } else {
-                self.connections.notify(channel, Notice::Session { channel, notice });
+                self.connections.notify(channel, Event::Session { channel, notice });
             }
         }
     }

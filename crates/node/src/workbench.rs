@@ -11,6 +11,6 @@ mod selector;
 mod slots;
 
 pub use checks::{accepted, check_access, check_login};
-pub use job::{Job, Plan};
+pub use job::{Job, JobPlan};
 pub use jobs::Jobs;
 pub use selector::{Batch, MessageCopy, Selector};

@@ -142,10 +142,10 @@ impl Login {
             (Some(known), _) if password.is_none() => {
                 Box::pin(std::future::ready(Ok(Arc::clone(known))))
             }
-            (_, Some((id, vhost))) => {
-                broker.authenticate_client(&request, LoginClient { id, vhost }, now)
+            (_, id_and_vhost) => {
+                let identified = id_and_vhost.map(|(id, vhost)| LoginClient { id, vhost });
+                broker.authenticate(&request, identified, now)
             }
-            (_, None) => broker.authenticate(&request, now),
         };
         let result = Deferred::new(result, broker.waker(client.key()));
         Self { stage: Stage::Authenticating { user, result }, vhost, checks_access_first: false }
@@ -262,7 +262,7 @@ impl TokenRenewal {
         now: Timestamp,
     ) -> Option<Self> {
         client.user.as_deref().filter(|user| has_token(user))?;
-        let result = broker.authenticate(&client.peer.log_in(&client.user_name, token), now);
+        let result = broker.authenticate(&client.peer.log_in(&client.user_name, token), None, now);
         Some(Self(Deferred::new(result, broker.waker(channel))))
     }
 

@@ -8,9 +8,10 @@ use leveret_model::auth::{AccessCheck, Authorizer, Subject, Unavailable, User};
 use leveret_model::view::BoxFuture;
 
 use super::*;
+use crate::contract::Event;
 use crate::limits::DECISIONS_CACHED_MS;
 use crate::testing::FakeNode;
-use crate::{Access, Event, Mechanism, Peer};
+use crate::{Access, Mechanism, Peer};
 
 const NOW: Timestamp = Timestamp(0);
 
@@ -78,7 +79,7 @@ fn login_waits_for_the_node_and_then_for_the_backend() {
     let mut login = Login::open("/".into());
     assert_eq!(login.advance(None, &mut client, &mut node, NOW).unwrap(), LoginProgress::Pending);
     node.answer_calls(1);
-    let Some((_, Event::Answer { answer, .. })) = node.next_event() else { panic!("no answer") };
+    let Some((_, Event::Answer { answer, .. })) = node.take_event() else { panic!("no answer") };
     let admitted = login.advance(Some(answer), &mut client, &mut node, NOW);
     assert_eq!(admitted.unwrap(), LoginProgress::Pending);
     backend.is_stalled.store(false, Ordering::Relaxed);
@@ -104,7 +105,8 @@ fn granted_operation_is_not_asked_for_again_until_the_decision_expires() {
     let run = |client: &mut ClientState| {
         let mut operations = Operations::default();
         while operations.poll() {
-            let result = Access::new(client, &crate::Broker::topology(&node)).check_vhost();
+            let result =
+                Access::new(client, &crate::contract::Broker::topology(&node)).check_vhost();
             if !operations.must_repeat(&result, client.key(), client, &node, NOW) {
                 return result.is_ok();
             }

@@ -136,7 +136,7 @@ impl Fixture {
     fn run(&mut self) {
         loop {
             self.node.flush();
-            if let Some((_, event)) = self.node.next_event() {
+            if let Some((_, event)) = self.node.take_event() {
                 self.client.event(event, NOW, &mut self.node, &mut self.out);
             } else if self.client.has_work() {
                 self.client.receive(&[], NOW, &mut self.node, &mut self.out);

@@ -9,9 +9,8 @@ use leveret_model::seq::RangeSet;
 use leveret_model::{Confirm, ConfirmOutcome, session};
 
 use super::Publisher;
-use crate::broker::Broker;
+use crate::broker::{Broker, Call, Unstored, UnstoredCause};
 use crate::client::ClientState;
-use crate::extension::{Request, Unstored, UnstoredCause};
 use crate::stats::ChannelStats;
 
 /// The fate of a published message.
@@ -65,14 +64,14 @@ pub(super) struct Exceptions {
 #[doc(hidden)]
 impl Publisher {
     /// Turns on confirms, to be sent with [`Self::flush_outcomes`]. Every publisher of the
-    /// connection must then do so, and be given its [`Notice::Unstored`](crate::Notice::Unstored).
+    /// connection must then do so, and be given its `Event::Unstored`.
     pub fn enable_outcomes<B: Broker>(&mut self, broker: &mut B) {
         self.enable_confirms();
         self.exceptions.get_or_insert_default();
-        broker.request(self.key, Request::ReportUnstored);
+        broker.call(self.key, Call::ReportUnstored);
     }
 
-    /// Like [`Self::on_confirm`], for a [`Notice::Unstored`](crate::Notice::Unstored).
+    /// Like [`Self::on_confirm`], for an [`Event::Unstored`](crate::contract::Event::Unstored).
     pub fn on_unstored<B: Broker>(
         &mut self,
         confirm: &Confirm,

@@ -348,21 +348,12 @@ fn route_levels<B: Broker, H>(
 /// Routes a staged message again at commit, because a stateful exchange deferred its decision
 /// ([`Screening::is_deferred`]). `stored` is the staged message and `record` the form in which it
 /// is published. Calls `on_routed` with the result, unless the exchange has been deleted.
-pub fn route_deferred<B: Broker>(
-    stored: &Record<'_>,
-    record: &NewRecord<'_>,
-    client: &mut ClientState,
-    broker: &mut B,
-    on_routed: impl FnOnce(&Routed),
-) -> Screening {
-    route_deferred_at((stored, record), Timestamp(0), client, broker, on_routed)
-}
-
-/// Like [`route_deferred`], with the time that rules see. The caller must also pass the
-/// [`Routed::copies`] to [`publish_copies`].
+///
+/// The caller must also pass the [`Routed::copies`] to [`publish_copies`].
 #[doc(hidden)]
 pub fn route_deferred_at<B: Broker>(
-    (stored, record): (&Record<'_>, &NewRecord<'_>),
+    stored: &Record<'_>,
+    record: &NewRecord<'_>,
     now: Timestamp,
     client: &mut ClientState,
     broker: &mut B,

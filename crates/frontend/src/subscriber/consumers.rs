@@ -127,7 +127,7 @@ impl Consumers {
         Some(Recipient { consumer, delivery, deadline: &mut self.deadline, now })
     }
 
-    /// Implements [`Protocol::tap`](crate::Protocol::tap).
+    /// Implements [`Protocol::tap`](crate::contract::Protocol::tap).
     pub fn tap<B: Broker>(
         &self,
         client: &ClientState,
@@ -140,7 +140,7 @@ impl Consumers {
         }
     }
 
-    /// Implements [`Protocol::refresh_settings`](crate::Protocol::refresh_settings).
+    /// Implements [`Protocol::refresh_settings`](crate::contract::Protocol::refresh_settings).
     pub fn refresh_settings(&mut self, topology: &Topology) {
         self.by_id.values_mut().for_each(|it| it.refresh_settings(self.role, topology));
     }

@@ -13,7 +13,6 @@ use super::subscription::Pacing;
 use super::{Input, Pending, SubscribeContext, Subscriber, Subscription, Tags};
 use crate::broker::{Broker, Call};
 use crate::error::ErrorReply;
-use crate::extension::Request;
 
 /// A consumer that receives only as many messages as its client grants. It needs a channel key of
 /// its own.
@@ -186,11 +185,11 @@ impl CreditSubscriber {
         self.n_flows += 1;
         let flow = Flow { number: self.n_flows, credit: self.credit(), probe };
         cx.client.flush_settles(cx.broker);
-        let request = Request::Flow { queue: self.queue, consumer: self.id, flow };
-        cx.broker.request(self.subscriber.key, request);
+        let call = Call::Flow { queue: self.queue, consumer: self.id, flow };
+        cx.broker.call(self.subscriber.key, call);
     }
 
-    /// Applies a [`Notice::Consumer`](crate::Notice::Consumer). Returns `None` if it is outdated.
+    /// Applies an `Event::Consumer`. Returns `None` if it is outdated.
     pub fn on_notice(&mut self, notice: ConsumerNotice) -> Option<CreditEvent> {
         match notice {
             ConsumerNotice::Report(report) => self.on_report(report),
@@ -241,7 +240,7 @@ impl CreditSubscriber {
             };
             amendment.check()?;
             let (queue, position) = (self.queue, delivered.seq);
-            cx.broker.request(key, Request::Amend { queue, position, amendment });
+            cx.broker.call(key, Call::Amend { queue, position, amendment });
         }
         self.subscriber.settle(Tags::One(tag), how, cx).map_err(|_| ModifyError::UnknownTag)
     }
@@ -265,8 +264,8 @@ impl CreditSubscriber {
         }
         if !ranges.is_empty() {
             cx.client.flush_settles(cx.broker);
-            let request = Request::PutBack { queue: self.queue, consumer: self.id, ranges };
-            cx.broker.request(self.subscriber.key, request);
+            let call = Call::PutBack { queue: self.queue, consumer: self.id, ranges };
+            cx.broker.call(self.subscriber.key, call);
         }
     }
 
@@ -315,10 +314,11 @@ mod tests {
 
     use super::super::{Consumer, Consumers, DeliverySink, Outgoing, Role};
     use super::*;
+    use crate::contract::Event;
     use crate::testing::FakeNode;
     use crate::{
-        Answer, ChannelStats, ClientState, Event, Message, Notice, Peer, PublishContext,
-        PublishHooks, PublishOutcome, Publisher, RefusalReason,
+        Answer, ChannelStats, ClientState, Message, Peer, PublishContext, PublishHooks,
+        PublishOutcome, Publisher, RefusalReason,
     };
 
     const KEY: ChannelKey = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
@@ -386,10 +386,10 @@ mod tests {
                 publisher.publish(&message, &mut context).unwrap();
             }
             node.flush();
-            while let Some((_, Event::Settled(confirm))) = node.next_event() {
+            while let Some((_, Event::Settled(confirm))) = node.take_event() {
                 publisher.on_confirm(&confirm, client, stats);
             }
-            while let Some((_, Notice::Unstored { confirm, why })) = node.next_notice() {
+            while let Some((_, Event::Unstored { confirm, why })) = node.next_notice() {
                 publisher.on_unstored(&confirm, why, client, stats, node);
             }
             let mut all = Vec::new();
@@ -420,7 +420,7 @@ mod tests {
 
         fn events(&mut self, link: &mut CreditSubscriber) -> Vec<CreditEvent> {
             let event = |(_, notice)| match notice {
-                Notice::Consumer { notice, .. } => link.on_notice(notice),
+                Event::Consumer { notice, .. } => link.on_notice(notice),
                 _ => None,
             };
             std::iter::from_fn(|| self.node.next_notice()).filter_map(event).collect()

@@ -46,7 +46,7 @@ impl SessionLock {
         Ok(Self(State::Waiting))
     }
 
-    /// Applies a [`Notice::Session`](crate::Notice::Session). Returns `None` for a repeat.
+    /// Applies an `Event::Session`. Returns `None` for a repeat.
     pub fn on_notice<B: Broker>(
         &mut self,
         notice: SessionNotice,

@@ -5,8 +5,9 @@ use leveret_model::queue::lookup::{DEFER_MS, Found, Lookup, State};
 use leveret_model::{Body, Command, ConnectionId, NewRecord, QueueDeclare};
 
 use super::*;
+use crate::contract::{Call, Event};
 use crate::testing::FakeNode;
-use crate::{ConnectionConfig, Notice, Peer, Request};
+use crate::{ConnectionConfig, Peer};
 
 const LOCK_MS: u64 = 5000;
 const KEY: ChannelKey = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
@@ -96,9 +97,9 @@ impl Connection {
     fn peek(&mut self, queue: QueueId) -> Vec<(u64, State, u32)> {
         self.client.flush_settles(&mut self.node);
         let lookup = Lookup::Peek { from: 1, n: 9, session: None };
-        self.node.request(KEY, Request::Lookup { queue, ticket: 0, lookup });
+        self.node.call(KEY, Call::Lookup { queue, ticket: 0, lookup });
         let last = std::iter::from_fn(|| self.node.next_notice()).last();
-        let Some((_, Notice::Found { result: Ok(Found::Messages(all)), .. })) = last else {
+        let Some((_, Event::Found { result: Ok(Found::Messages(all)), .. })) = last else {
             panic!("{last:?}")
         };
         all.iter().map(|it| (it.number, it.state, it.n_failures)).collect()

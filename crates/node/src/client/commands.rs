@@ -12,7 +12,8 @@ use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, Timestamp,
 };
-use leveret_frontend::{Answer, Counts, Declared, Event};
+use leveret_frontend::contract::Event;
+use leveret_frontend::{Answer, Counts, Declared};
 
 use crate::executor::QueueExecutor;
 use crate::metadata::MetadataApplier;

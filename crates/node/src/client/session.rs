@@ -12,9 +12,9 @@ use std::task::Waker;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{Budget, Delivery, Timestamp};
+use leveret_frontend::contract::{Broker as _, Event, Protocol};
 use leveret_frontend::{
-    Answer, Broker as _, ConnectionEnd, ConnectionInfo, ConnectionState, Container, Event, Notice,
-    Output, Protocol, Put, Watchers,
+    Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Container, Output, Put, Watchers,
 };
 
 use super::ClientServices;
@@ -165,10 +165,6 @@ impl<P: Protocol> ClientSession<P> {
             }
             self.handle_events(events, now);
         }
-        if !self.mail.notices.is_empty() {
-            let notices = std::mem::take(&mut self.mail.notices);
-            self.handle_notices(notices, now);
-        }
         if !self.mail.errands.is_empty() {
             self.run_errands(now);
         }
@@ -226,11 +222,6 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Publishes a message directly to a queue, bypassing exchanges. It is for clients within the
     /// process.
-    pub fn put(&mut self, channel: u16, put: &Put<'_>, now: Timestamp) {
-        self.put_with(channel, put, Sections::NONE, now);
-    }
-
-    /// Like [`Self::put`], for a message with extension sections.
     #[doc(hidden)]
     pub fn put_with(
         &mut self,
@@ -448,9 +439,9 @@ impl<P: Protocol> ClientSession<P> {
     }
 
     #[inline(never)]
-    fn handle_notices(&mut self, notices: impl IntoIterator<Item = Notice>, now: Timestamp) {
+    fn report_delivered(&mut self, now: Timestamp) {
         self.turn(now, |connection, broker, out| {
-            notices.into_iter().for_each(|notice| connection.notice(notice, now, broker, out));
+            connection.event(Event::Delivered, now, broker, out);
         });
     }
 
@@ -560,7 +551,7 @@ impl<P: Protocol> ClientSession<P> {
             });
         }
         if self.handle.uses_credit() {
-            self.handle_notices([Notice::Delivered], now);
+            self.report_delivered(now);
         }
         append_ready(&mut self.ready, &mut self.local.ready);
         self.refresh_report(now);

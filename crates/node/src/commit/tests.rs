@@ -27,7 +27,8 @@ use leveret_engine::{
     Block, Body, ChannelKey, Command, ConfirmRun, ConsumerId, ConsumerSpec, Effects, NewRecord,
     Outcome, PublishBatch, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
 };
-use leveret_frontend::{Event, Peer};
+use leveret_frontend::Peer;
+use leveret_frontend::contract::Event;
 use leveret_protocol::Connection;
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 

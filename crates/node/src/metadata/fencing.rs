@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::rare::Rare;
 use leveret_engine::ConnectionId;
-use leveret_frontend::Event;
+use leveret_frontend::contract::Event;
 
 use super::MetadataApplier;
 use crate::state::is_created_by;

@@ -20,7 +20,8 @@ use leveret_engine::{
     BindingSpec, Command, ConsumerId, Destination, ExchangeDeclare, QueueDeclare, QueueId,
     Routable, RouteDecision, Routed, Table,
 };
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use crate::testing::{Client, World};
 

@@ -13,7 +13,8 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_cluster::{ProposalCallback, ProposalResult};
 use leveret_engine::{ChannelKey, QueueDeclare, QueueMeta, Timestamp, TopologyCommand};
-use leveret_frontend::{Answer, Declared, Event};
+use leveret_frontend::contract::Event;
+use leveret_frontend::{Answer, Declared};
 use parking_lot::Mutex;
 
 use super::MetadataProposer;

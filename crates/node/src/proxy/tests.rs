@@ -20,7 +20,8 @@ use leveret_cluster::liveness::LEASE_MS;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::{ApplyResult as Applied, MetadataEntry, StateMachine as _};
 use leveret_engine::{BrokerError, Command, Outcome, Settlement};
-use leveret_frontend::{Answer, Call, Counts};
+use leveret_frontend::contract::Call;
+use leveret_frontend::{Answer, Counts};
 
 use crate::state::Leads;
 use support::{Client, Cluster, bodies, durable};

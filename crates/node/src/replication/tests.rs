@@ -33,7 +33,8 @@ use leveret_cluster::replication::stored::LogWrite;
 use leveret_cluster::replication::{ReplicaMessage, SnapshotPart};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Effects, QueueId, Settlement, Table, Value};
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use crate::executor::frames_of;
 use crate::node::Node;

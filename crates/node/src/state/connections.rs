@@ -8,9 +8,9 @@ use leveret_cluster::limits::Limits;
 use leveret_engine::queue::Attempt;
 use leveret_engine::view::{AMQP_0_9_1, TlsView, without_transport};
 use leveret_engine::{ChannelKey, Confirm, ConnectionId, QueueId, Timestamp, link};
+use leveret_frontend::contract::{Event, Protocol};
 use leveret_frontend::{
-    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, Event, Notice,
-    Protocol, Unstored,
+    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, Unstored,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -44,7 +44,7 @@ pub(crate) struct ConnectionHandle {
     retries: AtomicBool,
     /// Whether it has granted credit to a consumer.
     uses_credit: AtomicBool,
-    /// Whether it has asked for [`Notice::Unstored`].
+    /// Whether it has asked for [`Event::Unstored`].
     hears_unstored: AtomicBool,
     /// Whether it works for the broker itself. It is then found only by id.
     is_hidden: AtomicBool,
@@ -331,18 +331,18 @@ impl ConnectionTable {
         self.handles.read().get(&id).map(|handle| work(handle))
     }
 
-    /// Posts a notice to the connection of a channel, if it still exists.
-    pub(crate) fn notify(&self, channel: ChannelKey, notice: Notice) {
-        self.with(channel.connection, |handle| handle.mailbox.notify(notice));
+    /// Posts an event to the connection of a channel, if it still exists.
+    pub(crate) fn notify(&self, channel: ChannelKey, event: Event) {
+        self.with(channel.connection, |handle| handle.mailbox.post(event));
     }
 
-    /// Posts a confirm as [`Notice::Unstored`] if its connection has asked for that, and returns
+    /// Posts a confirm as [`Event::Unstored`] if its connection has asked for that, and returns
     /// whether it has.
     #[cold]
     pub(crate) fn notify_unstored(&self, confirm: Confirm, why: Unstored) -> bool {
         let handle = self.get(confirm.channel.connection);
         let handle = handle.filter(|handle| handle.hears_unstored.load(Ordering::Relaxed));
-        handle.inspect(|to| to.mailbox.notify(Notice::Unstored { confirm, why })).is_some()
+        handle.inspect(|to| to.mailbox.post(Event::Unstored { confirm, why })).is_some()
     }
 
     pub(crate) fn get(&self, id: ConnectionId) -> Option<Arc<ConnectionHandle>> {

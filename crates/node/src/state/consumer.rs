@@ -23,7 +23,7 @@ use leveret_engine::{
     Block, Budget, CREDIT_ARGUMENT, ChannelCredit, ConsumerNotice, ConsumerSpec, Delivery, Flow,
     QueueId, ReturnCounts, SeqRange, StreamOffset, Table,
 };
-use leveret_frontend::Notice;
+use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
 use self::credit::CreditShare;
@@ -384,7 +384,7 @@ impl ProxyConsumer {
             if let SessionNotice::Granted(id) = &notice {
                 inbox.session = Some(Arc::clone(id));
             }
-            self.handle.mailbox.notify(Notice::Session { channel: self.spec.channel, notice });
+            self.handle.mailbox.post(Event::Session { channel: self.spec.channel, notice });
         }
     }
 
@@ -396,7 +396,7 @@ impl ProxyConsumer {
 
     fn notify(&self, notice: ConsumerNotice) {
         let (channel, consumer) = (self.spec.channel, self.spec.id);
-        self.handle.mailbox.notify(Notice::Consumer { channel, consumer, notice });
+        self.handle.mailbox.post(Event::Consumer { channel, consumer, notice });
     }
 
     /// Returns the channel's prefetch limit if the consumer shares it; 0 means unlimited. The

@@ -11,7 +11,7 @@ use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
 use leveret_engine::view::sessions::SessionView;
 use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare, QueueId};
-use leveret_frontend::{Event, Notice};
+use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
 use super::consumer::ProxyConsumer;
@@ -80,7 +80,6 @@ pub(crate) struct Inner {
     ready: Vec<Ready>,
     retries: Vec<Retry>,
     errands: Vec<Errand>,
-    notices: Vec<Notice>,
     resumed: bool,
     waker: Option<Waker>,
     closed: bool,
@@ -93,7 +92,6 @@ pub(crate) struct Mail {
     pub(crate) ready: Vec<Ready>,
     pub(crate) retries: Vec<Retry>,
     pub(crate) errands: Vec<Errand>,
-    pub(crate) notices: Vec<Notice>,
     /// Whether backpressure has ended, so that the connection may read again.
     pub(crate) resumed: bool,
 }
@@ -107,11 +105,6 @@ impl Mailbox {
     /// Posts an event, and returns false if the connection has closed.
     pub(crate) fn try_post(&self, event: Event) -> bool {
         self.push(|inner| inner.events.push(event))
-    }
-
-    /// Posts a notice, which the connection handles after the events and deliveries before it.
-    pub(crate) fn notify(&self, notice: Notice) {
-        self.push(|inner| inner.notices.push(notice));
     }
 
     /// Notifies the connection that one of its consumers has deliveries.
@@ -177,9 +170,6 @@ impl Mailbox {
         mail.retries.append(&mut inner.retries);
         if !inner.errands.is_empty() {
             mail.errands.append(&mut inner.errands);
-        }
-        if !inner.notices.is_empty() {
-            mail.notices.append(&mut inner.notices);
         }
         mail.resumed |= std::mem::take(&mut inner.resumed);
     }

@@ -13,7 +13,8 @@ use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::{
     Block, ChannelKey, Confirm, ConnectionId, ConsumerId, DeadLetter, Effects, QueueId, Timestamp,
 };
-use leveret_frontend::{Event, Unstored};
+use leveret_frontend::Unstored;
+use leveret_frontend::contract::Event;
 use smallvec::SmallVec;
 
 use super::connections::{ConnectionHandle, ConnectionTable};

@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn sweep_forgets_old_rows_and_deleted_objects() {
         let node = leveret_frontend::testing::FakeNode::new(NOW);
-        let topology = leveret_frontend::Broker::topology(&node);
+        let topology = leveret_frontend::contract::Broker::topology(&node);
         let table = PublisherTable::default();
         for (vhost, exchange) in [("/", "amq.topic"), ("/", "gone"), ("gone", "amq.topic")] {
             let growths = [None, Some(QueueId(9))].map(Growth::one);

@@ -9,7 +9,8 @@ use leveret_engine::{
     Annotation, Body, Budget, ChannelCredit, ChannelKey, ConfirmOutcome, ConsumerId, ConsumerSpec,
     Delivery, HandOver, NewRecord, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
 };
-use leveret_frontend::{Answer, Broker, Call, Event, Notice, Request};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::{Broker, Call, Event};
 
 use crate::client::{Batches, NodeBroker};
 use crate::node::Node;
@@ -41,6 +42,8 @@ pub(crate) struct Client {
     pub(crate) closed: Option<String>,
     answers: Vec<Answer>,
     replies: Vec<String>,
+    /// The received events that the client has asked for.
+    notices: Vec<Event>,
 }
 
 impl Client {
@@ -75,6 +78,7 @@ impl Client {
             closed: None,
             answers: Vec::new(),
             replies: Vec::new(),
+            notices: Vec::new(),
         }
     }
 
@@ -154,14 +158,14 @@ impl Client {
     /// Starts a lookup; [`Client::found`] returns its answer.
     pub(crate) fn look_up(&mut self, queue: QueueId, lookup: Lookup) {
         let channel = self.channel;
-        self.turn(|broker| broker.request(channel, Request::Lookup { queue, ticket: 0, lookup }));
+        self.turn(|broker| broker.call(channel, Call::Lookup { queue, ticket: 0, lookup }));
     }
 
     /// Takes the oldest answer to a lookup.
     pub(crate) fn found(&mut self) -> Option<Result<Found, LookupError>> {
-        self.handle.mailbox.drain(&mut self.mail, Waker::noop());
-        let mut answers = self.mail.notices.extract_if(.., |it| matches!(it, Notice::Found { .. }));
-        let Notice::Found { result, .. } = answers.next()? else { unreachable!() };
+        self.take_events();
+        let mut answers = self.notices.extract_if(.., |event| matches!(event, Event::Found { .. }));
+        let Event::Found { result, .. } = answers.next()? else { unreachable!() };
         Some(result)
     }
 
@@ -171,15 +175,16 @@ impl Client {
         self.answers.extend(answer);
     }
 
-    pub(crate) fn request(&mut self, request: Request) {
+    /// Makes a call that has no answer.
+    pub(crate) fn request(&mut self, call: Call) {
         let channel = self.channel;
-        self.turn(|broker| broker.request(channel, request));
+        self.turn(|broker| broker.call(channel, call));
     }
 
     /// Takes the received notices.
-    pub(crate) fn notices(&mut self) -> Vec<Notice> {
+    pub(crate) fn notices(&mut self) -> Vec<Event> {
         self.look();
-        std::mem::take(&mut self.mail.notices)
+        std::mem::take(&mut self.notices)
     }
 
     /// Takes the response to the last call.
@@ -195,6 +200,14 @@ impl Client {
 
     /// Drains the mailbox and retries the calls that are due.
     pub(crate) fn look(&mut self) {
+        self.take_events();
+        for retry in std::mem::take(&mut self.mail.retries) {
+            let answer = self.turn(|broker| broker.retry(retry));
+            self.answers.extend(answer);
+        }
+    }
+
+    fn take_events(&mut self) {
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let mut events = std::mem::take(&mut self.mail.events);
         events.append(&mut self.own.events);
@@ -210,12 +223,9 @@ impl Client {
                 })),
                 Event::Cancelled { consumer, .. } => self.cancelled.push(consumer),
                 Event::Close { text, .. } => self.closed = Some(text),
-                other => panic!("{other:?}"),
+                Event::Alarm(reason) => panic!("an alarm: {reason:?}"),
+                notice => self.notices.push(notice),
             }
-        }
-        for retry in std::mem::take(&mut self.mail.retries) {
-            let answer = self.turn(|broker| broker.retry(retry));
-            self.answers.extend(answer);
         }
     }
 

@@ -9,7 +9,8 @@ use leveret_engine::{
     Block, Body, ChannelKey, ConfirmOutcome, ConfirmRun, NewRecord, PublishBatch, QueueId,
     SeqRange, Settle, Settlement,
 };
-use leveret_frontend::{Event, Peer};
+use leveret_frontend::Peer;
+use leveret_frontend::contract::Event;
 use leveret_protocol::Connection;
 
 use super::World;

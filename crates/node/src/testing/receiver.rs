@@ -4,7 +4,8 @@ use leveret_engine::session::{QUEUE_ARGUMENT, SessionClaim, SessionId, SessionNo
 use leveret_engine::{
     CREDIT_ARGUMENT, ConsumerId, Delivery, Flow, HandOver, Probe, QueueId, Settlement, Table,
 };
-use leveret_frontend::{Answer, Broker, Call, Notice, Request};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::{Broker, Call, Event};
 
 use super::{Client, World, bodies};
 
@@ -67,10 +68,10 @@ impl Receiver {
         }
         for notice in self.client.notices() {
             match notice {
-                Notice::Session { notice: SessionNotice::Granted(id), .. } => {
+                Event::Session { notice: SessionNotice::Granted(id), .. } => {
                     assert_eq!(*self.session.get_or_insert_with(|| id.clone()), id);
                 }
-                Notice::Session { notice: SessionNotice::Refused, .. } => self.is_out = true,
+                Event::Session { notice: SessionNotice::Refused, .. } => self.is_out = true,
                 _ => {}
             }
         }
@@ -117,8 +118,8 @@ impl Receiver {
         self.n_flows += 1;
         let credit = (WINDOW - self.held.len()) as u64;
         let flow = Flow { number: self.n_flows, credit, probe: Probe::None };
-        let request = Request::Flow { queue: self.queue, consumer: self.id, flow };
+        let request = Call::Flow { queue: self.queue, consumer: self.id, flow };
         let channel = self.client.channel;
-        self.client.broker(|broker| broker.request(channel, request));
+        self.client.broker(|broker| broker.call(channel, request));
     }
 }

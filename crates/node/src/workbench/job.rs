@@ -16,7 +16,7 @@ use tracing::info;
 const AUDIT: &str = "audit";
 
 /// The fixed part of a job.
-pub struct Plan {
+pub struct JobPlan {
     pub request: Redrive,
     pub scope: JobScope,
     /// The edit, if the job is a replay.
@@ -33,7 +33,7 @@ pub struct Plan {
 pub struct Job {
     id: u64,
     /// Its user has no password and no permissions, because the plan stays in the history.
-    plan: Plan,
+    plan: JobPlan,
     /// The user who started the job, until the worker takes it. It may hold a password.
     caller: Mutex<Option<Arc<User>>>,
     progress: Mutex<Progress>,
@@ -50,7 +50,7 @@ struct Progress {
 }
 
 impl Job {
-    pub(super) fn new(id: u64, mut plan: Plan, now: Timestamp) -> Self {
+    pub(super) fn new(id: u64, mut plan: JobPlan, now: Timestamp) -> Self {
         let grant = Some(Arc::new(Grant::default()));
         let shown = User { password: None, grant, ..User::clone(&plan.request.user) };
         let caller = Mutex::new(Some(std::mem::replace(&mut plan.request.user, Arc::new(shown))));
@@ -73,7 +73,7 @@ impl Job {
         self.id
     }
 
-    pub fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &JobPlan {
         &self.plan
     }
 
@@ -198,7 +198,7 @@ impl Job {
 
     /// Logs the request and its effect so far, unless it is a dry run. Bodies are never logged.
     pub fn audit(&self, state: &RedriveState) {
-        let Plan { request, scope, replay, .. } = &self.plan;
+        let JobPlan { request, scope, replay, .. } = &self.plan;
         if request.dry_run {
             return;
         }
@@ -263,7 +263,8 @@ mod tests {
         let request =
             Redrive { user, vhost, queue, to, died_in, reason, before, rate, limit, dry_run: true };
         let (scope, era, scan, total, n_examined_max) = Default::default();
-        let plan = Plan { request, scope, replay: None, source, era, scan, total, n_examined_max };
+        let plan =
+            JobPlan { request, scope, replay: None, source, era, scan, total, n_examined_max };
         let job = Job::new(1, plan, Timestamp(0));
         let caller = job.take_caller();
         assert_eq!((&job.view().wanted.user.name, kept.strong_count()), (&caller.name, 1));

@@ -1,6 +1,6 @@
 //! [`Jobs`]: plans and admits the jobs of one node, and retains the recent ones.
 
-use super::job::{Job, Plan};
+use super::job::{Job, JobPlan};
 use super::slots::{self, Slot};
 use crate::node::Node;
 use leveret_engine::Timestamp;
@@ -97,12 +97,12 @@ impl Jobs {
             dry_run: false,
         };
         let scope = JobScope { ids: Some([replay.id].into()), ..JobScope::default() };
-        let plan = Plan { replay: Some(replay), ..self.plan(request, scope)? };
+        let plan = JobPlan { replay: Some(replay), ..self.plan(request, scope)? };
         Ok(Arc::new(Job::new(0, plan, now)))
     }
 
     /// Fixes the messages that a job may touch. Those that arrive later are never among them.
-    fn plan(&self, request: Redrive, scope: JobScope) -> Result<Plan, WorkbenchError> {
+    fn plan(&self, request: Redrive, scope: JobScope) -> Result<JobPlan, WorkbenchError> {
         let node = &self.node;
         let source = node.find_queue(&request.vhost, &request.queue);
         let source = source.map_err(|_| WorkbenchError::QueueGone)?;
@@ -118,7 +118,7 @@ impl Jobs {
         let n_retries = if source.is_backing_queue() { 0 } else { outline.counts.delayed };
         let total = only.as_ref().map_or(outline.counts.ready + n_retries, |only| only.len());
         let from = Some(Cursor { era: outline.era, seq: START });
-        Ok(Plan {
+        Ok(JobPlan {
             scan: Scan { queue: source.id, from, skip: 0, until: Some(outline.ends), only },
             era: outline.era,
             total: total.min(n_examined_max),

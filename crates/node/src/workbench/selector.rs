@@ -1,6 +1,6 @@
 //! [`Selector`]: scans a job's queue, and decides which messages go where.
 
-use super::job::{Job, Plan};
+use super::job::{Job, JobPlan};
 use crate::node::Node;
 use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key_in};
 use leveret_engine::dead_letter::{Death, may_come_from};
@@ -113,7 +113,7 @@ impl Selector {
         last_target: &mut LastTarget,
         batch: &mut Batch,
     ) {
-        let Plan { request, scope, replay, .. } = self.job.plan();
+        let JobPlan { request, scope, replay, .. } = self.job.plan();
         let (seq, record) = (message.cursor.seq, message.record);
         if scope.deletes && request.dry_run {
             return self.job.note_counted(seq, None);
@@ -235,7 +235,7 @@ impl Selector {
     }
 }
 
-fn is_selected(plan: &Plan, message: &BrowsedMessage<'_>, now: Timestamp) -> bool {
+fn is_selected(plan: &JobPlan, message: &BrowsedMessage<'_>, now: Timestamp) -> bool {
     // A copy would give an expired message a new life. A replay asks for exactly that.
     if message.is_expired(now) && !plan.scope.deletes && plan.replay.is_none() {
         return false;

@@ -25,8 +25,9 @@ use leveret_codec::{
     DecodeError, FRAME_END, Frame, FrameKind, Method, Splitter, decode_method, method_id,
     put_method,
 };
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::subscriber::{Consumers, SubscriberInfo};
-use leveret_frontend::{Broker, Call, ChannelInfo, ChannelStats, Declarer, Publisher, Subscriber};
+use leveret_frontend::{ChannelInfo, ChannelStats, Declarer, Publisher, Subscriber};
 use leveret_model::{ChannelKey, ConsumerId, Settlement};
 
 use crate::connection::shared::{Context, Shared};

@@ -13,7 +13,6 @@ mod closing;
 mod events;
 mod frames;
 mod methods;
-mod protocol;
 pub(crate) mod shared;
 mod timers;
 mod token;
@@ -22,8 +21,10 @@ use std::sync::Arc;
 
 use leveret_codec::{Splitter, Table};
 use leveret_frontend::connection::{ConnectionCore, Login};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
-    Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
     ConnectionState, Output, Peer, Watchers,
 };
 use leveret_model::{ChannelKey, ConnectionId, Delivery, Timestamp, Topology};
@@ -165,6 +166,44 @@ impl Connection {
         let mut encoder = DeliveryEncoder::new(shared.frame_max, out);
         channel.deliver(recipient, &mut shared.client, &mut encoder);
         true
+    }
+
+    #[inline]
+    pub(crate) fn set_delivery_time(&mut self, now: Timestamp) {
+        self.shared.now = now;
+    }
+
+    pub(crate) fn refresh_settings(&mut self, topology: &Topology) {
+        self.shared.consumers.refresh_settings(topology);
+    }
+
+    #[inline]
+    pub(crate) fn has_deferred_input(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    pub(crate) fn has_buffered_input(&self) -> bool {
+        self.shared.buffered_bytes > 0
+    }
+
+    pub(crate) fn set_input_paused(&mut self, paused: bool) {
+        self.core.set_input_paused(paused);
+    }
+
+    pub(crate) fn visit_subscribers<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+        mut visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
+        self.shared.now = now;
+        let mut context = Context { shared: &mut self.shared, broker, out, now };
+        for channel in self.channels.iter_mut() {
+            let (subscriber, mut cx, _) = channel.subscriber(&mut context);
+            visit(subscriber, &mut cx);
+        }
+        self.finish_turn(now, broker, out);
     }
 
     /// Returns whether the firehose is enabled for the connection's vhost. The result is valid

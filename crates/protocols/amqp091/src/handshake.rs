@@ -13,8 +13,9 @@ use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
 use leveret_frontend::connection::{
     IdleTimeouts, IdleTimer, Login, LoginFailure, LoginProgress, sasl,
 };
+use leveret_frontend::contract::Broker;
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
-use leveret_frontend::{Answer, Broker, ConnectionEnd, ErrorReply, Mechanism, Output};
+use leveret_frontend::{Answer, ConnectionEnd, ErrorReply, Mechanism, Output};
 use leveret_model::Timestamp;
 
 use crate::connection::shared::Capabilities;

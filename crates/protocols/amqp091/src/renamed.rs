@@ -1,4 +1,5 @@
-//! Released paths whose items have moved to `leveret_frontend` or `leveret_model`.
+//! Released paths whose items have moved to `leveret_frontend` or `leveret_model`, and the released
+//! `Protocol` of [`Connection`](crate::Connection).
 
 pub use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
@@ -6,6 +7,8 @@ pub use leveret_frontend::{
     MessageCounters, Output, PRODUCT_VERSION, Peer, Put, Tap, TapEvent, Watchers,
 };
 pub use leveret_model::with_returns;
+
+leveret_frontend::released_protocol!(crate::Connection, "AMQP 0-9-1");
 
 /// The old paths in [`crate::limits`].
 pub(crate) mod limits {

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Close, Frame, FrameKind, Transfer, descriptor_code, put_heartbeat};
 use leveret_frontend::connection::{Expiry, IdleTimeouts, IdleTimer};
+use leveret_frontend::contract::{Broker, Call, Event, Protocol};
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
-    Answer, Broker, Call, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
-    ConnectionEnd, ConnectionInfo, ConnectionState, Container, ErrorReply, Event, Notice, Output,
-    OwnHolders, Peer, Protocol, Put, Unstored, Watchers,
+    Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
+    ConnectionInfo, ConnectionState, Container, ErrorReply, Output, OwnHolders, Peer, Put,
+    Unstored, Watchers,
 };
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
@@ -162,17 +163,6 @@ impl Control {
             Some(responder) => responder.on_confirm(confirm, unstored, client, cx.broker),
             None => self.sessions.on_confirm(confirm, unstored, client, cx.broker),
         }
-    }
-
-    fn on_notice<B: Broker>(&mut self, notice: Notice, cx: &mut Context<'_, B>) -> Handled {
-        match (notice, &mut self.responder) {
-            (Notice::Unstored { confirm, why }, _) => self.on_confirm(&confirm, Some(why), cx),
-            (Notice::Found { channel, ticket, result }, Some(responder)) => {
-                responder.wake(channel, Wake::Found { ticket, result }, &mut self.sessions, cx);
-            }
-            (notice, _) => return self.sessions.on_notice(notice, cx),
-        }
-        Ok(())
     }
 
     fn wants_read(&self, shared: &Shared) -> bool {
@@ -336,9 +326,20 @@ impl Control {
                 self.on_confirm(confirm, None, cx);
                 return Ok(());
             }
+            Event::Unstored { confirm, why } => {
+                self.on_confirm(confirm, Some(*why), cx);
+                return Ok(());
+            }
+            // The deliveries have marked their links, which the end of this turn flushes.
+            Event::Delivered => return Ok(()),
             Event::Answer { channel, .. }
             | Event::Cancelled { channel, .. }
-            | Event::Reply { channel, .. } => *channel,
+            | Event::Reply { channel, .. }
+            | Event::Consumer { channel, .. }
+            | Event::Session { channel, .. }
+            | Event::QueueDeleted { channel, .. }
+            | Event::Found { channel, .. }
+            | Event::ReplyChecked { channel, .. } => *channel,
             Event::Close { code, text } => return Err(ErrorReply::new(*code, text).into()),
             Event::Alarm(reason) => {
                 cx.shared.core.on_alarm(reason.clone());
@@ -361,6 +362,12 @@ impl Control {
                     self.responder.as_mut().filter(|responder| responder.owns(key)) =>
             {
                 responder.wake(key, Wake::Answer(answer), &mut self.sessions, cx);
+            }
+            // Without a responder, the request has ended.
+            Event::Found { ticket, result, .. } => {
+                if let Some(responder) = &mut self.responder {
+                    responder.wake(key, Wake::Found { ticket, result }, &mut self.sessions, cx);
+                }
             }
             event if matches!(self.phase, Phase::Running) => {
                 self.sessions.poll_undecided(cx)?;
@@ -481,7 +488,6 @@ impl Container for Connection {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Protocol for Connection {
     const NAME: &'static str = "AMQP 1-0";
 
@@ -518,16 +524,6 @@ impl Protocol for Connection {
 
     fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output) {
         self.turn(now, broker, out, |control, cx| control.on_event(event, cx));
-    }
-
-    fn notice<B: Broker>(
-        &mut self,
-        notice: Notice,
-        now: Timestamp,
-        broker: &mut B,
-        out: &mut Output,
-    ) {
-        self.turn(now, broker, out, |control, cx| control.on_notice(notice, cx));
     }
 
     /// Only links publish, so no channel is open for this.

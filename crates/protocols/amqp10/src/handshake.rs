@@ -10,7 +10,8 @@ use leveret_amqp10::{
     SaslMechanisms, SaslOutcome, Symbols, to_table,
 };
 use leveret_frontend::connection::{Login, LoginCredentials, LoginFailure, LoginProgress, sasl};
-use leveret_frontend::{Answer, Broker, ConnectionEnd, ConnectionState, Mechanism, Output};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{Answer, ConnectionEnd, ConnectionState, Mechanism, Output};
 
 use crate::fault::{Fault, Handled};
 use crate::limits::{IDLE_TIMEOUT_MS_MIN, INITIAL_FRAME_MAX};

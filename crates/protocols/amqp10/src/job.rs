@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
 use leveret_frontend::connection::{Operations, TokenRenewal};
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::declarer::{Binding, Step, TopologyReply, TopologyRequest};
 use leveret_frontend::subscriber::{CreditSubscriber, Subscription};
-use leveret_frontend::{
-    Access, Answer, Broker, Call, ChannelStats, Declarer, ErrorReply, REPLY_PREFIX, Request,
-};
+use leveret_frontend::{Access, Answer, ChannelStats, Declarer, ErrorReply, REPLY_PREFIX};
 use leveret_model::{
     BrokerError, ChannelKey, Permission, QueueDeclare, QueueKind, QueueMeta, ResourceName,
 };
@@ -169,7 +168,7 @@ impl Job {
             Op::CheckWrite(name) => check_write(name, Access::new(client, &cx.broker.topology()))?,
             Op::CheckReply(token) => {
                 self.wait = Some(Wait::Node);
-                cx.broker.request(self.key, Request::CheckReply(Arc::clone(token)));
+                cx.broker.call(self.key, Call::CheckReply(Arc::clone(token)));
             }
             Op::Subscribe(new) => {
                 let queue =

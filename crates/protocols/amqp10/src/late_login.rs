@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Attach, Frame, descriptor_code};
+use leveret_frontend::Answer;
 use leveret_frontend::connection::{Login, LoginCredentials, LoginFailure, LoginProgress};
-use leveret_frontend::{Answer, Broker};
+use leveret_frontend::contract::Broker;
 use leveret_model::Timestamp;
 
 use crate::dialect::service_bus::{ServiceBus, is_token_link};

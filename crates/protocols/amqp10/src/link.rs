@@ -22,7 +22,8 @@ use std::sync::Arc;
 
 use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
 use leveret_amqp10::{AnyTarget, Attach, Detach, Flow, Role};
-use leveret_frontend::{Broker, Call, Output};
+use leveret_frontend::Output;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_model::session::SessionNotice;
 use leveret_model::{ChannelKey, QueueId, QueueMeta};
 

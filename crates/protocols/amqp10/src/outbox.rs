@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Converted, Inbound, InboundOptions, Message};
 use leveret_codec::ReplyCode;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::{
-    Broker, ChannelStats, ClientState, ErrorReply, PublishOutcome, Publisher, encode_address,
+    ChannelStats, ClientState, ErrorReply, PublishOutcome, Publisher, encode_address,
 };
 use leveret_model::queue::lookup::Schedule;
 use leveret_model::record::sections::{Sections, SectionsBuf};

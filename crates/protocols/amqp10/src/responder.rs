@@ -19,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_amqp10::condition::UNAUTHORIZED_ACCESS;
 use leveret_frontend::connection::Operations;
-use leveret_frontend::{Answer, Broker, ChannelStats, ClientState, Unstored};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{Answer, ChannelStats, ClientState, Unstored};
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::{ChannelKey, Confirm};
 

@@ -10,10 +10,11 @@ use leveret_amqp10::condition::{
 use leveret_amqp10::{
     Attach, DeliveryState, Detach, Disposition, Flow, Modified, Outbound, Role, Transfer,
 };
+use leveret_frontend::contract::{Broker, Call, Event};
 use leveret_frontend::subscriber::{Consumers, Input, Recipient, SubscribeContext, Subscriber};
 use leveret_frontend::{
-    Access, Answer, Broker, Call, ChannelInfo, ChannelStats, ClientState, Event, Notice, Output,
-    Publisher, Run, RunValue as _, Unstored,
+    Access, Answer, ChannelInfo, ChannelStats, ClientState, Output, Publisher, Run, RunValue as _,
+    Unstored,
 };
 use leveret_model::session::SessionError;
 use leveret_model::view::sessions::SessionView;
@@ -254,40 +255,36 @@ impl Amqp10Session {
             on_orphan(key, event, cx);
             return Ok(());
         };
-        if let Event::Answer { answer, .. } = event {
-            return self.wake(handle, Some(Wake::Answer(answer)), cx);
-        }
-        self.with_link(handle, cx, |link, channel, cx| {
-            match (event, &mut link.state) {
-                (Event::Reply { block, .. }, State::Outgoing(it)) => it.reply(&block, channel, cx),
-                (Event::Cancelled { .. }, State::Outgoing(it)) => it.on_cancelled(cx.now),
-                (Event::Cancelled { .. }, _) => return Err(Fault::queue_deleted()),
-                (event, state) => unreachable!("{event:?} does not fit {state:?}"),
+        match event {
+            Event::Answer { answer, .. } => self.wake(handle, Some(Wake::Answer(answer)), cx),
+            Event::ReplyChecked { is_alive, .. } => {
+                self.wake(handle, Some(Wake::ReplyChecked { is_alive }), cx)
             }
-            Ok(())
-        })
-    }
-
-    /// Handles a notice for the link with this key, unless that has ended.
-    pub(crate) fn on_notice<B: Broker>(
-        &mut self,
-        key: ChannelKey,
-        notice: Notice,
-        cx: &mut Context<'_, B>,
-    ) -> Handled {
-        let Some(handle) = self.handle_of(key) else { return Ok(()) };
-        if let Notice::ReplyChecked { is_alive, .. } = notice {
-            return self.wake(handle, Some(Wake::ReplyChecked { is_alive }), cx);
+            Event::Session { notice, .. } => {
+                self.with_link(handle, cx, |link, _, cx| link.on_session_notice(notice, cx))?;
+                self.wake(handle, None, cx)
+            }
+            event => self.with_link(handle, cx, |link, channel, cx| {
+                match (event, &mut link.state) {
+                    (Event::Reply { block, .. }, State::Outgoing(outgoing)) => {
+                        outgoing.reply(&block, channel, cx);
+                    }
+                    (Event::Consumer { notice, .. }, State::Outgoing(outgoing)) => {
+                        outgoing.on_notice(notice)?;
+                    }
+                    (Event::Cancelled { .. }, State::Outgoing(outgoing)) => {
+                        outgoing.on_cancelled(cx.now);
+                    }
+                    (Event::Cancelled { .. }, _)
+                    | (Event::QueueDeleted { .. }, State::Incoming(_)) => {
+                        return Err(Fault::queue_deleted());
+                    }
+                    (Event::Consumer { .. } | Event::QueueDeleted { .. }, _) => {}
+                    (event, state) => unreachable!("{event:?} does not fit {state:?}"),
+                }
+                Ok(())
+            }),
         }
-        if let Notice::Session { notice, .. } = notice {
-            self.with_link(handle, cx, |link, _, cx| link.on_session_notice(notice, cx))?;
-            return self.wake(handle, None, cx);
-        }
-        self.with_link(handle, cx, |link, _, _| match (notice, &mut link.state) {
-            (Notice::Consumer { notice, .. }, State::Outgoing(it)) => it.on_notice(notice),
-            (Notice::QueueDeleted { .. }, State::Incoming(_)) => Err(Fault::queue_deleted()),
-            _ => Ok(()),
-        })
     }
 
     /// Applies a queue's response to the publishes of a link, unless that has ended.

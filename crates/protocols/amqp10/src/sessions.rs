@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
 use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
+use leveret_frontend::contract::{Broker, Call, Event};
 use leveret_frontend::subscriber::Input;
-use leveret_frontend::{
-    Answer, Broker, Call, ChannelStats, ClientState, Event, Notice, Output, Unstored,
-};
+use leveret_frontend::{Answer, ChannelStats, ClientState, Output, Unstored};
 use leveret_model::{ChannelKey, Confirm, Delivery, Timestamp};
 
 use crate::channel::Channel;
@@ -31,8 +30,8 @@ pub(crate) struct Sessions {
     marked: BTreeSet<u16>,
     /// The sessions whose queues have responded to publishes in this turn.
     confirmed: BTreeSet<u16>,
-    /// The notices of deleted queues that are put off, each with its time, the earliest first.
-    postponed: VecDeque<(Timestamp, ChannelKey, Notice)>,
+    /// The events of deleted queues that are put off, each with its time, the earliest first.
+    postponed: VecDeque<(Timestamp, ChannelKey, Event)>,
 }
 
 impl Sessions {
@@ -188,36 +187,17 @@ impl Sessions {
                 unreachable!("the node answers before the session ends");
             };
             session.is_counted = true;
-        } else if let Some(channel) = self.open_channel(key) {
-            self.with_session(channel, cx, |it, cx| it.on_event(key, event, cx))?;
+        } else if matches!(event, Event::QueueDeleted { .. }) && self.has_management_link(key) {
+            self.postponed.push_back((cx.now.plus(DELETED_DETACH_MS), key, event));
         } else {
-            on_orphan(key, event, cx);
+            self.pass_event(key, event, cx)?;
         }
         Ok(())
     }
 
-    pub(crate) fn on_notice<B: Broker>(
-        &mut self,
-        notice: Notice,
-        cx: &mut Context<'_, B>,
-    ) -> Handled {
-        let key = match &notice {
-            Notice::Consumer { channel, .. }
-            | Notice::QueueDeleted { channel, .. }
-            | Notice::Session { channel, .. }
-            | Notice::ReplyChecked { channel, .. } => *channel,
-            Notice::Unstored { .. } => unreachable!("it is a confirm"),
-            // The deliveries have marked their links, and the request of a result has ended.
-            Notice::Delivered | Notice::Found { .. } => return Ok(()),
-        };
+    fn has_management_link(&mut self, key: ChannelKey) -> bool {
         let session = channel_of(key).and_then(|channel| self.by_channel.get_mut(&channel));
-        if matches!(notice, Notice::QueueDeleted { .. })
-            && session.is_some_and(|it| it.has_management_link())
-        {
-            self.postponed.push_back((cx.now.plus(DELETED_DETACH_MS), key, notice));
-            return Ok(());
-        }
-        self.pass_notice(key, notice, cx)
+        session.is_some_and(|session| session.has_management_link())
     }
 
     /// Returns when [`Self::tick`] is due.
@@ -235,20 +215,23 @@ impl Sessions {
     }
 
     pub(crate) fn tick<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        while let Some((_, key, notice)) = self.postponed.pop_front_if(|(at, ..)| *at <= cx.now) {
-            self.pass_notice(key, notice, cx)?;
+        while let Some((_, key, event)) = self.postponed.pop_front_if(|(at, ..)| *at <= cx.now) {
+            self.pass_event(key, event, cx)?;
         }
         Ok(())
     }
 
-    fn pass_notice<B: Broker>(
+    fn pass_event<B: Broker>(
         &mut self,
         key: ChannelKey,
-        notice: Notice,
+        event: Event,
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        let Some(channel) = self.open_channel(key) else { return Ok(()) };
-        self.with_session(channel, cx, |it, cx| it.on_notice(key, notice, cx))
+        let Some(channel) = self.open_channel(key) else {
+            on_orphan(key, event, cx);
+            return Ok(());
+        };
+        self.with_session(channel, cx, |session, cx| session.on_event(key, event, cx))
     }
 
     /// Applies a queue's response to publishes. [`Self::flush_confirmed`] must end the turn.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use leveret_amqp10::{Inbound, Outbound};
 use leveret_codec::Table;
 use leveret_frontend::connection::{ConnectionCore, Operations};
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
 use leveret_frontend::{
-    Access, Broker, ChannelException, ChannelStats, ClientState, ConnectionConfig, Output,
+    Access, ChannelException, ChannelStats, ClientState, ConnectionConfig, Output,
 };
 use leveret_model::{ChannelKey, Timestamp};
 

@@ -7,8 +7,9 @@ use leveret_amqp10::{
     Attach, Begin, Flow, Frame, FrameKind, Open, Performative, ProtocolHeader, Role, Sasl,
     SaslInit, Source, Target,
 };
+use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::FakeNode;
-use leveret_frontend::{ConnectionConfig, Output, Peer, Protocol};
+use leveret_frontend::{ConnectionConfig, Output, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, Settings, Transport};
@@ -150,7 +151,7 @@ impl World {
         }
         node.flush();
         while !self.holds_events
-            && let Some((_, event)) = node.next_event()
+            && let Some((_, event)) = node.take_event()
         {
             connection.event(event, node.now, node, out);
             node.flush();
@@ -167,7 +168,7 @@ impl World {
             is_active = true;
         }
         while let Some((_, notice)) = node.next_notice() {
-            connection.notice(notice, node.now, node, out);
+            connection.event(notice, node.now, node, out);
             node.flush();
             is_active = true;
         }

@@ -21,11 +21,11 @@ mod turn;
 use std::sync::{Arc, LazyLock};
 
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimeouts, IdleTimer, Operations};
+use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
-    Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put,
-    Subscriber, Watchers,
+    Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
+    ConnectionInfo, ConnectionState, Output, OwnHolders, Peer, Put, Subscriber, Watchers,
 };
 use leveret_model::view::holders::{HolderId, HolderView, Survey};
 use leveret_model::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology};
@@ -236,7 +236,6 @@ impl Connection {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Protocol for Connection {
     const NAME: &'static str = "MQTT";
 
@@ -308,7 +307,7 @@ impl Protocol for Connection {
                 Err(Fault::new(Reason::SHUTTING_DOWN, text))
             }
             Event::Close { text, .. } => Err(Fault::new(Reason::ADMINISTRATIVE_ACTION, text)),
-            Event::Cancelled { .. } | Event::Reply { .. } => return,
+            _ => return,
         };
         self.finish(result, broker, out);
     }
@@ -434,8 +433,6 @@ impl Protocol for Connection {
             ..self.core.info(&self.client, self.state(), properties)
         }
     }
-
-    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     /// Deliveries are tracked by packet id instead; see [`Self::own_holders`].
     fn visit_subscribers<B: Broker>(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_model::Topology;
 use leveret_model::names::MQTT_STORE;
 use parking_lot::Mutex;

@@ -7,10 +7,11 @@ mod wills;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
-    Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put, Subscriber, Watchers,
+    ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionState, Output, OwnHolders, Peer, Put, Subscriber, Watchers,
 };
 use leveret_model::names::MQTT_STORE;
 use leveret_model::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
@@ -153,7 +154,6 @@ impl Shard {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Protocol for StoreWorker {
     const NAME: &'static str = "MQTT store";
 
@@ -199,7 +199,7 @@ impl Protocol for StoreWorker {
                 self.shard(channel).into_iter().for_each(|shard| shard.log.on_cancelled(consumer));
             }
             // The stores are kept through alarms, maintenance and the first part of a shutdown.
-            Event::Reply { .. } | Event::Alarm(_) | Event::Close { .. } => {}
+            _ => {}
         }
     }
 
@@ -315,8 +315,6 @@ impl Protocol for StoreWorker {
             counters: self.counters(),
         }
     }
-
-    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     /// A worker settles every delivery at once.
     fn visit_subscribers<B: Broker>(

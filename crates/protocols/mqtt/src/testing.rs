@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use leveret_frontend::contract::{Event, Protocol};
 use leveret_frontend::testing::FakeNode;
-use leveret_frontend::{Answer, Event, Output, Peer, Protocol};
+use leveret_frontend::{Answer, Output, Peer};
 use leveret_model::{ChannelKey, ConnectionId, Timestamp};
 
 use crate::codec::{self, encode};
@@ -95,7 +96,7 @@ impl World {
     /// Cancels the worker's consumer, as the loss of its peer connection does.
     #[cfg(test)]
     fn cancel_worker(&mut self) {
-        use leveret_frontend::{Broker, Call};
+        use leveret_frontend::contract::{Broker, Call};
         let (channel, queue, consumer) = self.worker.reader();
         let hand_over = leveret_model::HandOver::AtOnce;
         self.node.call(channel, Call::Cancel { queue, consumer, hand_over });
@@ -201,7 +202,7 @@ impl World {
         }
         worker.tick(now, node, &mut unused);
         node.flush();
-        while let Some((id, event)) = node.next_event() {
+        while let Some((id, event)) = node.take_event() {
             is_active = true;
             match clients.get_mut(&id) {
                 Some(client) => client.connection.event(event, now, node, &mut client.out),

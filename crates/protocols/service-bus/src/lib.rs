@@ -41,5 +41,5 @@ pub use leveret_model::exchange::rules::{
     CORRELATED, Correlation, DEFAULT_RULE, Filter, Rule, Sql,
 };
 pub use names::{check_property_name, dead_letter_queue, subscription_queue};
-pub use plan::{Need, Plan, Planner};
+pub use plan::{EntityPlan, Need, Planner};
 pub use token::{EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, Grant, SasKey, SasKeys, TokenError};

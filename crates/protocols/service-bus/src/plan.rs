@@ -30,7 +30,7 @@ pub struct Planner<'a> {
 
 /// The steps of a change.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
+pub struct EntityPlan {
     /// To be proposed one after the other, up to the first error.
     pub commands: Vec<TopologyCommand>,
     /// The permissions that the same commands would need over AMQP.
@@ -48,7 +48,7 @@ pub struct Need {
     pub name: Arc<str>,
 }
 
-impl Plan {
+impl EntityPlan {
     /// Checks that a user has the permissions.
     ///
     /// # Errors
@@ -76,32 +76,32 @@ impl Plan {
 /// Every method fails with the [`Error`] that the client is to get.
 impl Planner<'_> {
     /// Creates a queue and its dead-letter queue.
-    pub fn create_queue(&self, name: &str, description: &Description) -> Result<Plan, Error> {
+    pub fn create_queue(&self, name: &str, description: &Description) -> Result<EntityPlan, Error> {
         self.check_unused(name)?;
-        let mut plan = Plan::default();
+        let mut plan = EntityPlan::default();
         self.put_queue(&mut plan, name, description, &Parent::None)?;
         Ok(plan)
     }
 
     /// Replaces the properties of a queue.
-    pub fn update_queue(&self, name: &str, description: &Description) -> Result<Plan, Error> {
-        let (queue, mut plan) = (read::queue(self.vhost, name)?, Plan::default());
+    pub fn update_queue(&self, name: &str, description: &Description) -> Result<EntityPlan, Error> {
+        let (queue, mut plan) = (read::queue(self.vhost, name)?, EntityPlan::default());
         self.put_queue(&mut plan, &queue.name, description, &Parent::None)?;
         Ok(plan)
     }
 
     /// Deletes a queue and its dead-letter queue.
-    pub fn delete_queue(&self, name: &str) -> Result<Plan, Error> {
-        let mut plan = Plan::default();
+    pub fn delete_queue(&self, name: &str) -> Result<EntityPlan, Error> {
+        let mut plan = EntityPlan::default();
         self.remove_queue(&mut plan, read::queue(self.vhost, name)?);
         Ok(plan)
     }
 
     /// Creates a topic.
-    pub fn create_topic(&self, name: &str, description: &Description) -> Result<Plan, Error> {
+    pub fn create_topic(&self, name: &str, description: &Description) -> Result<EntityPlan, Error> {
         self.check_unused(name)?;
         description.check()?;
-        let mut plan = Plan::default();
+        let mut plan = EntityPlan::default();
         plan.need(Permission::Configure, ResourceKind::Exchange, name);
         let declare = ExchangeDeclare {
             vhost: Arc::clone(self.vhost.name()),
@@ -118,8 +118,8 @@ impl Planner<'_> {
     }
 
     /// Replaces the properties of a topic, and passes its TTL on to its subscriptions.
-    pub fn update_topic(&self, name: &str, description: &Description) -> Result<Plan, Error> {
-        let (topic, mut plan) = (read::topic(self.vhost, name)?, Plan::default());
+    pub fn update_topic(&self, name: &str, description: &Description) -> Result<EntityPlan, Error> {
+        let (topic, mut plan) = (read::topic(self.vhost, name)?, EntityPlan::default());
         let old = Description::of_topic(topic);
         description.check()?;
         check_unchanged(&old, description)?;
@@ -143,8 +143,8 @@ impl Planner<'_> {
     }
 
     /// Deletes a topic and its subscriptions.
-    pub fn delete_topic(&self, name: &str) -> Result<Plan, Error> {
-        let (topic, mut plan) = (read::topic(self.vhost, name)?, Plan::default());
+    pub fn delete_topic(&self, name: &str) -> Result<EntityPlan, Error> {
+        let (topic, mut plan) = (read::topic(self.vhost, name)?, EntityPlan::default());
         plan.need(Permission::Configure, ResourceKind::Exchange, &topic.name);
         for (_, queue) in read::subscription_queues(self.vhost, topic) {
             self.remove_queue(&mut plan, queue);
@@ -162,7 +162,7 @@ impl Planner<'_> {
         name: &str,
         description: &Description,
         rules: &[Rule],
-    ) -> Result<Plan, Error> {
+    ) -> Result<EntityPlan, Error> {
         let topic = read::topic(self.vhost, topic)?;
         names::check_subscription(&topic.name, name)?;
         let path = subscription_queue(&topic.name, name);
@@ -183,7 +183,7 @@ impl Planner<'_> {
             }
         }
 
-        let mut plan = Plan::default();
+        let mut plan = EntityPlan::default();
         let arguments = self.put_queue(&mut plan, &path, description, &Parent::Begun(topic))?;
         self.replace_rules(&mut plan, (topic, &path), rules, |_| true)?;
         let (vhost, name, kind) = (Arc::clone(&topic.vhost), path.into(), ResourceKind::Queue);
@@ -197,15 +197,15 @@ impl Planner<'_> {
         topic: &str,
         name: &str,
         description: &Description,
-    ) -> Result<Plan, Error> {
-        let ((topic, queue), mut plan) = (self.subscription(topic, name)?, Plan::default());
+    ) -> Result<EntityPlan, Error> {
+        let ((topic, queue), mut plan) = (self.subscription(topic, name)?, EntityPlan::default());
         self.put_queue(&mut plan, &queue.name, description, &Parent::Topic(topic))?;
         Ok(plan)
     }
 
     /// Deletes a subscription, also one whose creation was interrupted.
-    pub fn delete_subscription(&self, topic: &str, name: &str) -> Result<Plan, Error> {
-        let (topic, mut plan) = (read::topic(self.vhost, topic)?, Plan::default());
+    pub fn delete_subscription(&self, topic: &str, name: &str) -> Result<EntityPlan, Error> {
+        let (topic, mut plan) = (read::topic(self.vhost, topic)?, EntityPlan::default());
         let path = subscription_queue(&topic.name, name);
         let queue = read::any_queue(self.vhost, &path).filter(|_| !name.contains('/'));
         self.remove_queue(&mut plan, queue.ok_or(Error::NotFound(path))?);
@@ -213,8 +213,14 @@ impl Planner<'_> {
     }
 
     /// Adds a rule.
-    pub fn create_rule(&self, topic: &str, subscription: &str, rule: &Rule) -> Result<Plan, Error> {
-        let ((topic, queue), mut plan) = (self.subscription(topic, subscription)?, Plan::default());
+    pub fn create_rule(
+        &self,
+        topic: &str,
+        subscription: &str,
+        rule: &Rule,
+    ) -> Result<EntityPlan, Error> {
+        let ((topic, queue), mut plan) =
+            (self.subscription(topic, subscription)?, EntityPlan::default());
         if read::bindings(self.vhost, topic, &queue.name).any(|it| is_named(&it, &rule.name)) {
             return Err(Error::Exists(read::rule_path(&queue.name, &rule.name)));
         }
@@ -223,12 +229,22 @@ impl Planner<'_> {
     }
 
     /// Replaces a rule. Both versions apply for a moment, so that no message is missed.
-    pub fn update_rule(&self, topic: &str, subscription: &str, rule: &Rule) -> Result<Plan, Error> {
+    pub fn update_rule(
+        &self,
+        topic: &str,
+        subscription: &str,
+        rule: &Rule,
+    ) -> Result<EntityPlan, Error> {
         self.replace_rule((topic, subscription, &rule.name), std::slice::from_ref(rule))
     }
 
     /// Deletes a rule.
-    pub fn delete_rule(&self, topic: &str, subscription: &str, name: &str) -> Result<Plan, Error> {
+    pub fn delete_rule(
+        &self,
+        topic: &str,
+        subscription: &str,
+        name: &str,
+    ) -> Result<EntityPlan, Error> {
         self.replace_rule((topic, subscription, name), &[])
     }
 
@@ -245,7 +261,7 @@ impl Planner<'_> {
     /// Creates or updates a queue, after its dead-letter queue. Returns its final arguments.
     fn put_queue(
         &self,
-        plan: &mut Plan,
+        plan: &mut EntityPlan,
         name: &str,
         description: &Description,
         parent: &Parent<'_>,
@@ -287,7 +303,7 @@ impl Planner<'_> {
     }
 
     /// Declares a queue, or updates the arguments of an existing one.
-    fn put(&self, plan: &mut Plan, name: &str, arguments: Table) -> Result<(), Error> {
+    fn put(&self, plan: &mut EntityPlan, name: &str, arguments: Table) -> Result<(), Error> {
         plan.need(Permission::Configure, ResourceKind::Queue, name);
         let Some(queue) = self.vhost.queue(name) else {
             let declare = QueueDeclare {
@@ -316,7 +332,7 @@ impl Planner<'_> {
     }
 
     /// The dead-letter queue goes first, so that the entity exists until nothing is left of it.
-    fn remove_queue(&self, plan: &mut Plan, queue: &QueueMeta) {
+    fn remove_queue(&self, plan: &mut EntityPlan, queue: &QueueMeta) {
         let letters = self.vhost.queue(&dead_letter_queue(&queue.name)).map(|it| &**it);
         for queue in letters.filter(|it| is_service_bus(it)).into_iter().chain([queue]) {
             plan.need(Permission::Configure, ResourceKind::Queue, &queue.name);
@@ -329,9 +345,10 @@ impl Planner<'_> {
         &self,
         (topic, subscription, name): (&str, &str, &str),
         new: &[Rule],
-    ) -> Result<Plan, Error> {
+    ) -> Result<EntityPlan, Error> {
         read::rule(self.vhost, topic, subscription, name)?;
-        let ((topic, queue), mut plan) = (self.subscription(topic, subscription)?, Plan::default());
+        let ((topic, queue), mut plan) =
+            (self.subscription(topic, subscription)?, EntityPlan::default());
         self.replace_rules(&mut plan, (topic, &queue.name), new, |old| is_named(old, name))?;
         Ok(plan)
     }
@@ -339,7 +356,7 @@ impl Planner<'_> {
     /// Binds the `new` rules, and then unbinds the other ones that are `is_replaced`.
     fn replace_rules(
         &self,
-        plan: &mut Plan,
+        plan: &mut EntityPlan,
         (topic, queue): (&Exchange, &str),
         new: &[Rule],
         is_replaced: impl Fn(&Binding) -> bool,
@@ -388,7 +405,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn push(&self, plan: &mut Plan, command: impl Into<TopologyCommand>) {
+    fn push(&self, plan: &mut EntityPlan, command: impl Into<TopologyCommand>) {
         plan.commands.push(command.into().by(self.user));
     }
 }

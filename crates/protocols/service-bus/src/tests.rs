@@ -5,7 +5,7 @@ use leveret_model::command::VhostSpec;
 use leveret_model::exchange::rules::SUBSCRIPTIONS_PER_TOPIC_MAX;
 use leveret_model::{Command, Permission, Timestamp, Topology, TopologyConfig, Vhost};
 
-type Change<'a> = &'a dyn Fn(Planner<'_>) -> Result<Plan, Error>;
+type Change<'a> = &'a dyn Fn(Planner<'_>) -> Result<EntityPlan, Error>;
 
 struct Bus(Topology);
 
@@ -30,7 +30,7 @@ impl Bus {
         self.0.vhost("/").unwrap()
     }
 
-    fn plan(&self, change: Change<'_>) -> Result<Plan, Error> {
+    fn plan(&self, change: Change<'_>) -> Result<EntityPlan, Error> {
         change(Planner { vhost: self.vhost(), user: &"u".into() })
     }
 

@@ -10,11 +10,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf as _, BytesMut};
 use leveret_codec::Table;
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimer, Login, LoginProgress};
+use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
-    Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, ErrorReply, Event, Notice, Output, OwnHolders, Peer, Protocol,
-    Put, Watchers,
+    Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
+    ConnectionInfo, ConnectionState, ErrorReply, Output, OwnHolders, Peer, Put, Watchers,
 };
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
@@ -350,7 +350,6 @@ impl Connection {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Protocol for Connection {
     const NAME: &'static str = "STOMP";
 
@@ -415,8 +414,8 @@ impl Protocol for Connection {
             Event::Close { code, text } => {
                 self.abort(ErrorReply::new(code, &text).into(), now, broker, out)
             }
-            // The connection opens no direct reply-to address.
-            Event::Reply { .. } => {}
+            // The connection opens no direct reply-to address, and asks for no other event.
+            _ => {}
         }
         self.check(result, now, broker);
         self.finish_turn(now, broker, out);
@@ -566,8 +565,6 @@ impl Protocol for Connection {
             ..self.core.info(&self.client, self.state(), client_properties)
         }
     }
-
-    fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
     fn visit_subscribers<B: Broker>(
         &mut self,

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_codec::Table;
 use leveret_frontend::connection::Operations;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
 use leveret_frontend::subscriber::{self, Consumers, Input, SubscribeContext, Tags};
 use leveret_frontend::{
-    Access, Answer, Broker, Call, ChannelInfo, ChannelStats, ClientState, Confirmation,
-    ConnectionConfig, Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put,
-    Subscriber, check_body_size,
+    Access, Answer, ChannelInfo, ChannelStats, ClientState, Confirmation, ConnectionConfig,
+    Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put, Subscriber,
+    check_body_size,
 };
 use leveret_model::view::DeleteConditions;
 use leveret_model::{

@@ -3,8 +3,9 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::FakeNode;
-use leveret_frontend::{ConnectionConfig, Output, Peer, Protocol};
+use leveret_frontend::{ConnectionConfig, Output, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, Settings, Transport, frame_len};
@@ -101,7 +102,7 @@ impl World {
         }
         node.flush();
         while !self.holds_events
-            && let Some((_, event)) = node.next_event()
+            && let Some((_, event)) = node.take_event()
         {
             connection.event(event, node.now, node, out);
             node.flush();

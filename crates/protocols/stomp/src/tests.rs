@@ -2,8 +2,9 @@
 
 use leveret_codec::{PropertiesWriter, Table, TableWriter, Value};
 use leveret_frontend::connection::LoginCredentials;
+use leveret_frontend::contract::{Broker as _, Event, Protocol as _};
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
-use leveret_frontend::{Broker as _, ConnectionEnd, Event, Peer, Protocol as _};
+use leveret_frontend::{ConnectionEnd, Peer};
 use leveret_model::{Body, Command, NewRecord, QueueDeclare};
 
 use crate::limits::{

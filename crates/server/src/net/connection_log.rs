@@ -14,7 +14,8 @@
 
 use super::connection_task::{End, Peer};
 use leveret_engine::view::AMQP_0_9_1;
-use leveret_frontend::{ConnectionEnd, ConnectionState, Protocol};
+use leveret_frontend::contract::Protocol;
+use leveret_frontend::{ConnectionEnd, ConnectionState};
 use tracing::field::Empty;
 use tracing::{Span, debug, error, info, info_span, warn};
 

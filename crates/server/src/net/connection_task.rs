@@ -22,8 +22,9 @@ use std::time::Duration;
 
 use leveret_engine::Timestamp;
 use leveret_engine::view::{BoxFuture, TlsView};
+use leveret_frontend::ConnectionEnd;
+use leveret_frontend::contract::Protocol;
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
-use leveret_frontend::{ConnectionEnd, Protocol};
 use leveret_node::{ClientSession, Endpoints, Node, OutputState};
 use leveret_protocol::Connection;
 use socket2::SockRef;

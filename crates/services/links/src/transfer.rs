@@ -36,7 +36,7 @@ use crate::amqp::{Connection, Request};
 use crate::{Ending, LinkContext, LinkError};
 use consumer::Consumer;
 pub(crate) use progress::{STREAM_OFFSET, store_of};
-use session::Session;
+use session::TransferSession;
 
 /// The moment at which a message is acknowledged at the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -178,7 +178,7 @@ impl Transfer {
         match outcome {
             Ok(consumer) => {
                 let ends = (source, destination);
-                Box::pin(Session::new(self, cx, consumer, ends, hook, extras).run()).await
+                Box::pin(TransferSession::new(self, cx, consumer, ends, hook, extras).run()).await
             }
             Err(ending) => {
                 tokio::join!(source.close(), destination.close());

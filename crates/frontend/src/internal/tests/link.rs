@@ -41,7 +41,7 @@ fn exchange(f: &mut Fixture, channel: u16, request: Request) -> String {
 fn read(f: &mut Fixture, channel: u16) -> String {
     loop {
         f.node.flush();
-        if let Some((_, event)) = f.node.next_event() {
+        if let Some((_, event)) = f.node.take_event() {
             f.client.event(event, NOW, &mut f.node, &mut f.out);
         } else if f.client.has_work() {
             f.client.receive(&[], NOW, &mut f.node, &mut f.out);

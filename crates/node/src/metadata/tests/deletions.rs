@@ -2,7 +2,7 @@
 //! deletion is committed.
 
 use leveret_engine::{BrokerError, HandOver};
-use leveret_frontend::Broker as _;
+use leveret_frontend::contract::Broker as _;
 
 use super::*;
 

@@ -14,7 +14,7 @@ use leveret_engine::{
     BrokerError, Budget, ChannelKey, ConsumerId, ConsumerNotice, Delivery, Effects, HandOver,
     Queue, QueueId, Resumed, SeqRange, Timestamp,
 };
-use leveret_frontend::{Event, Notice};
+use leveret_frontend::contract::Event;
 
 use crate::events::Events;
 use crate::executor::QueueExecutor;
@@ -218,9 +218,7 @@ impl ProxyConsumers {
     ) {
         if matches!(notice, ConsumerNotice::AmendRefused(_)) {
             // It concerns a settlement, which any leader may have applied.
-            self.state
-                .connections()
-                .notify(channel, Notice::Consumer { channel, consumer, notice });
+            self.state.connections().notify(channel, Event::Consumer { channel, consumer, notice });
         } else if let Some(consumer) = self.proxies.consumer(queue, consumer) {
             consumer.receive_notice(from, notice, &self.peers);
         }

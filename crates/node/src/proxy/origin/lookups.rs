@@ -12,7 +12,7 @@ use leveret_cluster::wire::calls::ProxyCall;
 use leveret_engine::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp};
-use leveret_frontend::Notice;
+use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
 use crate::proxy::leader::LeaderProxy;
@@ -180,7 +180,7 @@ impl Lookups {
                 weights.remove(&channel.connection);
             }
         }
-        self.state.connections().notify(channel, Notice::Found { channel, ticket, result });
+        self.state.connections().notify(channel, Event::Found { channel, ticket, result });
     }
 
     fn incarnation(&self) -> Incarnation {

@@ -8,7 +8,7 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::{Block, ChannelKey};
-use leveret_frontend::{Event, Notice};
+use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
 use crate::state::{ConnectionHandle, NodeState, Peers, ReplyTarget};
@@ -72,7 +72,7 @@ impl ReplyForwarder {
         let target = self.target(&token, handle);
         let Some(ReplyTarget::Node(node)) = target else {
             let is_alive = target.is_some();
-            return handle.mailbox.notify(Notice::ReplyChecked { channel, is_alive });
+            return handle.mailbox.post(Event::ReplyChecked { channel, is_alive });
         };
         self.checks.lock().insert((node, channel));
         if self.peers.is_reachable(node) {
@@ -85,7 +85,7 @@ impl ReplyForwarder {
     /// Passes on the answer of a node.
     pub(super) fn end_check(&self, node: NodeId, channel: ChannelKey, is_alive: bool) {
         if self.checks.lock().remove(&(node, channel)) {
-            self.state.connections().notify(channel, Notice::ReplyChecked { channel, is_alive });
+            self.state.connections().notify(channel, Event::ReplyChecked { channel, is_alive });
         }
     }
 

@@ -16,7 +16,8 @@ use leveret_engine::{
     BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, HandOver, Outcome, QueueId,
     ResourceName, Seq, SeqRange, Timestamp,
 };
-use leveret_frontend::{Answer, Counts, Declared, Event, Unstored, UnstoredCause};
+use leveret_frontend::contract::Event;
+use leveret_frontend::{Answer, Counts, Declared, Unstored, UnstoredCause};
 
 use self::table::ConsumerChange;
 use super::consumers::ProxyConsumers;

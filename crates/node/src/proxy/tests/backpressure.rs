@@ -9,7 +9,8 @@ use leveret_engine::limits::{DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_BYTES_MAX};
 use leveret_engine::{
     Block, Body, Command, NewRecord, Outcome, ParameterValue, QueueId, Settlement,
 };
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use super::support::{Client, Cluster, NOW, bodies, durable};
 use crate::routing::{BROKER, InternalMessage};
@@ -219,7 +220,8 @@ fn direct_replies_on_a_full_connection_block_their_publisher() {
     let (mut server, mut caller) = (cluster.client(1), cluster.client(2));
     cluster.flow();
     let channel = caller.channel;
-    let token = caller.broker(|broker| leveret_frontend::Broker::open_reply(broker, channel));
+    let token =
+        caller.broker(|broker| leveret_frontend::contract::Broker::open_reply(broker, channel));
     let block = block_of(MIB);
     let handle = cluster.node(1).state().connections().get(server.channel.connection).unwrap();
     let node = cluster.node(1);

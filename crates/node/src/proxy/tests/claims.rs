@@ -2,7 +2,8 @@
 //! never affects another delivery of its message.
 
 use leveret_engine::{Delivery, Settlement};
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use super::failover::Fixture;
 use crate::testing::{Client, bodies};

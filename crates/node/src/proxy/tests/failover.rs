@@ -7,7 +7,8 @@ use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, Command, ConsumerId, ConsumerSpec, Delivery, QueueId, Settlement, Table,
 };
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use super::support::{Cluster, NOW, durable};
 use crate::testing::{Client, World, bodies, get};

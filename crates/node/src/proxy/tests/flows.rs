@@ -4,7 +4,8 @@ use leveret_engine::{
     AmendError, Amendment, CREDIT_ARGUMENT, Command, ConsumerId, ConsumerNotice, ConsumerSpec,
     Flow, ParameterValue, Probe, QueueId, Report, SeqRange, Settlement, Table,
 };
-use leveret_frontend::{Broker as _, Notice, Request, Unstored, UnstoredCause};
+use leveret_frontend::contract::{Broker as _, Call, Event};
+use leveret_frontend::{Unstored, UnstoredCause};
 
 use crate::testing::{Client, World, bodies};
 
@@ -42,7 +43,7 @@ impl Scene {
     fn flow(&mut self, credit: u64, probe: Probe) {
         self.n_flows += 1;
         let flow = Flow { number: self.n_flows, credit, probe };
-        self.client.request(Request::Flow { queue: self.queue, consumer: self.consumer, flow });
+        self.client.request(Call::Flow { queue: self.queue, consumer: self.consumer, flow });
     }
 
     /// Takes and acknowledges the deliveries of the next `ms` milliseconds.
@@ -56,7 +57,7 @@ impl Scene {
 
     fn notices(&mut self) -> Vec<ConsumerNotice> {
         let of_consumer = |notice| match notice {
-            Notice::Consumer { notice, .. } => notice,
+            Event::Consumer { notice, .. } => notice,
             other => panic!("{other:?}"),
         };
         self.client.notices().into_iter().map(of_consumer).collect()
@@ -117,7 +118,7 @@ fn deliveries_that_are_put_back_keep_their_order_and_are_new() {
         scene.flow(1, Probe::None);
         scene.run(200);
         let (queue, consumer) = (scene.queue, scene.consumer);
-        scene.client.request(Request::PutBack { queue, consumer, ranges });
+        scene.client.request(Call::PutBack { queue, consumer, ranges });
         scene.flow(3, Probe::None);
         scene.run(200);
         let again = scene.client.take();
@@ -182,7 +183,7 @@ fn amended_headers_are_replicated_and_a_refusal_reaches_the_consumer() {
         headers.insert(key, value.as_str());
         let amendment = Amendment { author, headers: headers.to_bytes(), ..Amendment::default() };
         let (queue, position) = (scene.queue, delivery.first_seq);
-        scene.client.request(Request::Amend { queue, position, amendment });
+        scene.client.request(Call::Amend { queue, position, amendment });
         scene.client.settle(queue, &delivery, Settlement::RequeueFailed);
     }
     scene.run(500);
@@ -205,8 +206,8 @@ fn publisher_hears_of_a_full_and_of_a_deleted_queue() {
         let queue = world.declare_as(0, "q", arguments);
         world.run_for(1_000);
         let mut client = Client::new(world.node(on).unwrap(), world.time());
-        client.request(Request::ReportUnstored);
-        client.request(Request::WatchQueue(queue));
+        client.request(Call::ReportUnstored);
+        client.request(Call::WatchQueue(queue));
         client.publish(queue, &["a", "b"]);
         world.pump();
         world.run_for(200);
@@ -216,9 +217,12 @@ fn publisher_hears_of_a_full_and_of_a_deleted_queue() {
         world.pump();
         world.run_for(200);
         let heard = client.notices().into_iter().map(|notice| match notice {
-            Notice::Unstored { confirm, why } => Some((confirm.first_tag, why)),
+            Event::Unstored { confirm, why } => Some((confirm.first_tag, why)),
             other => {
-                assert_eq!(other, Notice::QueueDeleted { channel: client.channel, queue });
+                let Event::QueueDeleted { channel, queue: deleted } = other else {
+                    panic!("{other:?}")
+                };
+                assert_eq!((channel, deleted), (client.channel, queue));
                 None
             }
         });
@@ -239,10 +243,14 @@ fn reply_address_is_checked_on_its_node() {
     let (own, channel) = (owner.channel, asker.channel);
     let token = owner.broker(|broker| broker.open_reply(own));
     for is_alive in [true, false] {
-        asker.request(Request::CheckReply(token.clone()));
+        asker.request(Call::CheckReply(token.clone()));
         world.pump();
         world.run_for(200);
-        assert_eq!(asker.notices(), [Notice::ReplyChecked { channel, is_alive }]);
+        let notices = asker.notices();
+        let [Event::ReplyChecked { channel: to, is_alive: answer }] = notices[..] else {
+            panic!("{notices:?}")
+        };
+        assert_eq!((to, answer), (channel, is_alive));
         owner.broker(|broker| broker.close_reply(own));
     }
 }

@@ -2,7 +2,8 @@
 
 use leveret_cluster::metadata::NodeRole;
 use leveret_engine::{BrokerError, QueueId, Table};
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use crate::proxy::table::WAIT_MS;
 use crate::testing::{Client, Publisher, World, bodies, drain};

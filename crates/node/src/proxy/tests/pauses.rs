@@ -1,7 +1,8 @@
 //! Tests that a node which wakes from a pause hands out no message that has gone elsewhere.
 
 use leveret_engine::{ParameterValue, QueueId, Settlement};
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use crate::client::OutputState;
 use crate::testing::amqp::Amqp;

@@ -5,7 +5,8 @@ use leveret_cluster::metadata::{ClusterCommand, FeatureLevel};
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::{Delivery, QueueId};
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use super::support::{Client, Cluster, NOW, bodies};
 

@@ -9,7 +9,8 @@ use leveret_engine::command::QueueDeclare;
 use leveret_engine::{
     BindingSpec, Body, Command, Destination, NewRecord, Outcome, QueueId, Settlement, Table,
 };
-use leveret_frontend::{Answer, Broker as _, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::{Broker as _, Call};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

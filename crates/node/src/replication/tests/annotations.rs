@@ -3,7 +3,8 @@
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::Registry;
 use leveret_engine::{Annotation, BrokerError, Delivery, QueueId, Reason, Settlement};
-use leveret_frontend::{Answer, Broker, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::{Broker, Call};
 
 use super::{text, wait_for_leader, wait_in_sync};
 use crate::testing::amqp::Amqp;

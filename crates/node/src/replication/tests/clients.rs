@@ -2,7 +2,8 @@
 
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{ConsumerSpec, Delivery, QueueId, Settlement, Table};
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 
 use super::{mirrored, text, wait_for_leader, wait_in_sync};
 use crate::testing::{Client, World, bodies};

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use leveret_cluster::bugs::Bug;
 use leveret_engine::parameter::ParameterValue;
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 use rand::Rng;
 
 use super::{mirrored, publish, wait_for_leader, wait_in_sync};

@@ -3,7 +3,7 @@
 use leveret_engine::Settlement;
 use leveret_engine::record::sections::{Section, SectionKind, SectionsBuf};
 use leveret_engine::{Body, NewRecord};
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 
 use super::annotations::{consumer, next, queues};
 use super::wait_for_leader;

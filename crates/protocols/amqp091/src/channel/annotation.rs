@@ -1,7 +1,8 @@
 //! Annotations, which a consumer publishes to [`ANNOTATION_ADDRESS`] like messages.
 
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::ANNOTATION_ADDRESS;
-use leveret_frontend::{Broker, Message, Screening, Staged};
+use leveret_frontend::{Message, Screening, Staged};
 use leveret_model::NewRecord;
 
 use crate::channel::Channel;

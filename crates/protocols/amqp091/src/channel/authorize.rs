@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use leveret_codec::{Method, decode_method};
+use leveret_frontend::Message;
 use leveret_frontend::connection::Operations;
-use leveret_frontend::{Broker, Message};
+use leveret_frontend::contract::Broker;
 use leveret_model::{BODY_BY_REFERENCE, Body};
 
 use crate::channel::{Channel, PendingCall};

@@ -2,7 +2,8 @@
 //! asynchronously.
 
 use leveret_codec::amqp::{AMQPClass, channel};
-use leveret_frontend::{Answer, Broker, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_model::BrokerError;
 
 use crate::channel::{Channel, PendingCall, State};

@@ -2,7 +2,8 @@
 
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_codec::short_string;
-use leveret_frontend::{Broker, Call, ChannelException};
+use leveret_frontend::ChannelException;
+use leveret_frontend::contract::{Broker, Call};
 
 use crate::channel::content::Content;
 use crate::channel::method_names::method_name;

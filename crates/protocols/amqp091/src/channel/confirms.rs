@@ -3,7 +3,8 @@
 
 use leveret_codec::amqp::{AMQPClass, confirm};
 use leveret_codec::{put_ack, put_nack};
-use leveret_frontend::{Broker, Confirmation, Output};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{Confirmation, Output};
 use leveret_model::Confirm;
 
 use crate::channel::Channel;

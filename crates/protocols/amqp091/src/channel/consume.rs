@@ -3,8 +3,9 @@
 
 use leveret_codec::amqp::{AMQPClass, basic};
 use leveret_codec::{Table, put_method, short_string};
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{Input, SubscribeContext, Subscription, Tags, tag_in_use};
-use leveret_frontend::{Broker, Output, Subscriber};
+use leveret_frontend::{Output, Subscriber};
 use leveret_model::{BrokerError, ConsumerId, Delivery, Settlement};
 
 use crate::channel::deliver::{DeliveryEncoder, put_fetched};

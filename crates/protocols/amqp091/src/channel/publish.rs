@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 use leveret_codec::{FRAME_END, Frame, FrameKind, Publish, Splitter, decode_content_header};
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::ANNOTATION_ADDRESS;
 use leveret_frontend::{
-    Broker, Message, Output, PlainMessage, PublishContext, PublishHooks, Publisher, Put, Staged,
+    Message, Output, PlainMessage, PublishContext, PublishHooks, Publisher, Put, Staged,
 };
 use leveret_model::{BODY_BY_REFERENCE, Body, NewRecord};
 

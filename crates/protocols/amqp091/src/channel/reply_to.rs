@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use leveret_codec::amqp::basic;
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{tag_in_use, tag_or_generated};
 use leveret_model::names;
 

@@ -6,7 +6,7 @@ use leveret_codec::amqp_types::{FieldTable, ShortString};
 use leveret_codec::{
     Table, Value, binding_arguments, declare_arguments, put_description, short_string,
 };
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::declarer::{Binding, Step, TopologyReply, TopologyRequest};
 use leveret_model::Destination;
 use leveret_model::view::DeleteConditions;

@@ -5,8 +5,9 @@
 //! rolled-back transaction must not change the exchange's state.
 
 use leveret_codec::amqp::{AMQPClass, tx};
+use leveret_frontend::contract::Broker;
 use leveret_frontend::{
-    Broker, ConfirmTracker, Screening, Staged, message_ttl, publish_copies, route_deferred_at,
+    ConfirmTracker, Screening, Staged, message_ttl, publish_copies, route_deferred_at,
 };
 use leveret_model::exchange::rules::RuleCopy;
 use leveret_model::{Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
@@ -55,12 +56,11 @@ impl StagedMessage {
         context: &mut Context<'_, B>,
     ) -> (Screening, Vec<RuleCopy>) {
         let (client, now, mut copies) = (&mut context.shared.client, context.now, Vec::new());
-        let screening =
-            route_deferred_at((stored, record), now, client, context.broker, |routed| {
-                self.targets = SmallVec::from_slice(routed.queues());
-                self.only_delayed = routed.is_only_delayed();
-                copies = routed.copies().to_vec();
-            });
+        let screening = route_deferred_at(stored, record, now, client, context.broker, |routed| {
+            self.targets = SmallVec::from_slice(routed.queues());
+            self.only_delayed = routed.is_only_delayed();
+            copies = routed.copies().to_vec();
+        });
         (screening, copies)
     }
 

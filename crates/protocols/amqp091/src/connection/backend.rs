@@ -2,8 +2,9 @@
 //! The socket is not read meanwhile.
 
 use leveret_codec::amqp::connection;
+use leveret_frontend::Output;
 use leveret_frontend::connection::TokenRenewal;
-use leveret_frontend::{Broker, Output};
+use leveret_frontend::contract::Broker;
 use leveret_model::Timestamp;
 
 use crate::connection::{Connection, Phase};

@@ -2,7 +2,8 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{put_method, short_string};
-use leveret_frontend::{Broker, ConnectionEnd, Output};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{ConnectionEnd, Output};
 use leveret_model::Timestamp;
 
 use crate::connection::shared::Context;

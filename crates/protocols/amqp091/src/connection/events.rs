@@ -3,7 +3,8 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ReplyCode, put_method, short_string};
-use leveret_frontend::{Answer, Broker, ConnectionEnd, Event, Output, Put};
+use leveret_frontend::contract::{Broker, Event};
+use leveret_frontend::{Answer, ConnectionEnd, Output, Put};
 use leveret_model::{ChannelKey, Timestamp};
 
 use crate::channel::Channel;
@@ -17,13 +18,13 @@ impl Connection {
     /// Handles an event from the node. Events for closed channels are dropped.
     pub fn event<B: Broker>(
         &mut self,
-        event: Event,
+        event: impl Into<Event>,
         now: Timestamp,
         broker: &mut B,
         out: &mut Output,
     ) {
         self.shared.now = now;
-        match event {
+        match event.into() {
             Event::Settled(confirm) => {
                 self.on_channel(confirm.channel, now, broker, out, |channel, context| {
                     channel.on_confirm(&confirm, context)
@@ -40,7 +41,8 @@ impl Connection {
                 self.on_connection_answer(answer, now, broker, out);
             }
             Event::Answer { channel, answer } => {
-                if !self.shared.client.requeue_abandoned(channel, &answer, broker) {
+                let is_abandoned = self.shared.client.requeue_abandoned(channel, &answer, broker);
+                if !is_abandoned {
                     self.on_channel(channel, now, broker, out, |channel, context| {
                         channel.on_answer(answer, context)
                     });
@@ -66,11 +68,14 @@ impl Connection {
                 });
             }
             Event::Alarm(reason) => {
-                if self.core.on_alarm(reason) {
+                let is_unblocked = self.core.on_alarm(reason);
+                if is_unblocked {
                     self.unblock(now, out);
                 }
             }
             Event::Close { code, text } => self.force_close(code, text, now, broker, out),
+            // The connection asks for no other event.
+            _ => {}
         }
         if matches!(self.backend_wait.as_deref(), Some(BackendWait::Close(..))) {
             self.poll_backend(now, broker, out);

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::subscriber::{Consumers, Role};
-use leveret_frontend::{Answer, Broker, Call, ClientState, ConnectionConfig, Output, Peer};
+use leveret_frontend::{Answer, ClientState, ConnectionConfig, Output, Peer};
 use leveret_model::{ChannelKey, ConnectionId, Timestamp};
 
 /// The capabilities that the client declared.

@@ -3,8 +3,9 @@
 
 use leveret_codec::put_heartbeat;
 use leveret_frontend::connection::Expiry;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::Input;
-use leveret_frontend::{Broker, ConnectionEnd, ErrorReply, Output};
+use leveret_frontend::{ConnectionEnd, ErrorReply, Output};
 use leveret_model::Timestamp;
 
 use crate::connection::shared::Context;

@@ -3,8 +3,9 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ReplyCode, put_method};
+use leveret_frontend::Output;
 use leveret_frontend::connection::TokenRenewal;
-use leveret_frontend::{Broker, Output};
+use leveret_frontend::contract::Broker;
 use leveret_model::auth::{LoginError, TokenError};
 use leveret_model::{AuthError, Timestamp};
 

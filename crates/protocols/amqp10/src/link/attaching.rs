@@ -6,7 +6,8 @@ use leveret_amqp10::condition::NOT_IMPLEMENTED;
 use leveret_amqp10::{
     AnyTarget, Attach, DeliveryState, MapBuf, Role, SenderSettleMode, Source, Symbols, Target,
 };
-use leveret_frontend::{Access, Broker, REPLY_PREFIX};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{Access, REPLY_PREFIX};
 use leveret_model::{ChannelKey, QueueId};
 
 use super::feed::QueueFeed;

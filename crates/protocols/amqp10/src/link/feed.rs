@@ -9,11 +9,12 @@ use std::ops::Range;
 
 use leveret_amqp10::Outbound;
 use leveret_amqp10::condition::{ILLEGAL_STATE, INVALID_FIELD};
+use leveret_frontend::ChannelStats;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{
     Consumer, Consumers, CreditSubscriber, DeliverySink, Input, LinkFlow, Modification,
     ModifyError, Outgoing, SubscribeContext, Tags, failed_deliveries,
 };
-use leveret_frontend::{Broker, ChannelStats};
 use leveret_model::{Delivery, Seq, Settlement, Timestamp};
 
 use super::sender::{Parts, Sender, Wire, stored};

@@ -7,7 +7,8 @@ use leveret_amqp10::condition::{
     TRANSFER_LIMIT_EXCEEDED,
 };
 use leveret_amqp10::{Attach, BATCH_FORMAT, Flow, SenderSettleMode, Transfer};
-use leveret_frontend::{Broker, Publisher};
+use leveret_frontend::Publisher;
+use leveret_frontend::contract::Broker;
 use leveret_model::view::sessions::{IncomingLinkView, LinkState};
 
 use super::publishing::Publishing;

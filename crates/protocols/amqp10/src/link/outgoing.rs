@@ -5,8 +5,9 @@
 
 use leveret_amqp10::condition::{MESSAGE_SIZE_EXCEEDED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Flow, MapBuf, Outbound, Writer};
+use leveret_frontend::ClientState;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{CreditEvent, Recipient};
-use leveret_frontend::{Broker, ClientState};
 use leveret_model::view::sessions::{LinkState, OutgoingLinkView};
 use leveret_model::{Block, ChannelKey, ConsumerNotice, Delivery, Timestamp};
 

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Converted, DeliveryState, Disposition, Error, InboundOptions, Message, Role};
 use leveret_codec::SHORT_STRING_MAX;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::{
-    Broker, ChannelStats, ClientState, ErrorReply, Output, PublishContext, PublishError,
-    PublishHooks, PublishOutcome, Publisher, Request, Run, RunValue, TagRuns,
+    ChannelStats, ClientState, ErrorReply, Output, PublishContext, PublishError, PublishHooks,
+    PublishOutcome, Publisher, Run, RunValue, TagRuns,
 };
 use leveret_model::record::sections::Sections;
 use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Timestamp};
@@ -63,7 +64,7 @@ impl Publishing {
         // The outcomes of pre-settled messages are not sent, but they restore the credit.
         publisher.enable_outcomes(broker);
         if let Some(queue) = watched {
-            broker.request(key, Request::WatchQueue(queue));
+            broker.call(key, Call::WatchQueue(queue));
         }
         Self { key, publisher, route, watched, last_tag: 0, unsettled: TagRuns::default() }
     }
@@ -150,7 +151,7 @@ impl Publishing {
         self.flush(channel, cx);
         self.publisher.close(&mut cx.shared.client);
         if let Some(queue) = self.watched {
-            cx.broker.request(self.key, Request::UnwatchQueue(queue));
+            cx.broker.call(self.key, Call::UnwatchQueue(queue));
         }
     }
 }

@@ -6,8 +6,9 @@ use std::fmt;
 
 use leveret_amqp10::DeliveryState;
 use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
+use leveret_frontend::Access;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::declarer::TopologyReply;
-use leveret_frontend::{Access, Broker};
 use leveret_model::ChannelKey;
 
 use super::publishing::put_outcome;

@@ -2,7 +2,7 @@
 
 use leveret_amqp10::condition::NOT_FOUND;
 use leveret_amqp10::{DeliveryState, split_batch};
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_model::ChannelKey;
 
 use super::publishing::{put_outcome, reject};

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_frontend::ChannelStats;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::subscriber::{CreditSubscriber, Input, SubscribeContext, Subscriber};
-use leveret_frontend::{Broker, ChannelStats, Request};
 use leveret_model::queue::lookup::{self, Lookup};
 use leveret_model::{ConsumerId, QueueId, Timestamp};
 
@@ -151,6 +152,6 @@ fn unlock<B: Broker>(
     for ((queue, holder), numbers) in by_holder {
         let (how, headers) = (lookup::Verdict::Release, Vec::new());
         let lookup = Lookup::Settle { numbers, holder, how, headers };
-        cx.broker.request(key, Request::Lookup { queue, ticket: 0, lookup });
+        cx.broker.call(key, Call::Lookup { queue, ticket: 0, lookup });
     }
 }

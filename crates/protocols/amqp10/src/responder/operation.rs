@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 
 use leveret_amqp10::condition::{INTERNAL_ERROR, NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{Map, MapBuf, Message, Value};
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::subscriber::{SessionLock, failed_deliveries};
-use leveret_frontend::{Answer, Broker, Call, ChannelStats, Request as NodeRequest};
+use leveret_frontend::{Answer, ChannelStats};
 use leveret_model::limits::LOOKUP_NUMBERS_MAX;
 use leveret_model::queue::lookup::{self, Found, FoundMessage, Lookup};
 use leveret_model::session::{SessionAnswer, SessionCall, SessionError, SessionId};
@@ -167,7 +168,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         let mut n_open = 0;
         for (ticket, lookup) in (0..).zip(lookups) {
             let Some((queue, lookup)) = lookup else { continue };
-            self.cx.broker.request(self.key, NodeRequest::Lookup { queue, ticket, lookup });
+            self.cx.broker.call(self.key, Call::Lookup { queue, ticket, lookup });
             n_open += 1;
         }
         wait_for(n_open, then)
@@ -413,7 +414,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         for (token, lock) in self.locks.of_session(owner, self.cx.now) {
             self.locks.keep(token, DeferredLock { until, ..lock }, self.cx.now);
             let lookup = Lookup::Renew { numbers: vec![token.tag], holder: lock.holder };
-            self.cx.broker.request(self.key, NodeRequest::Lookup { queue, ticket: 0, lookup });
+            self.cx.broker.call(self.key, Call::Lookup { queue, ticket: 0, lookup });
         }
         Ok(Step::Done(Reply::with("expiration", |out| out.value(timestamp(until)))))
     }

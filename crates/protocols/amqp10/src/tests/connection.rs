@@ -2,7 +2,8 @@
 
 use leveret_amqp10::{Begin, Close, Detach, End, ProtocolHeader, SaslInit, SaslResponse};
 use leveret_frontend::connection::LoginCredentials;
-use leveret_frontend::{ConnectionConfig, ConnectionEnd, Event, Mechanism, Peer, Protocol as _};
+use leveret_frontend::contract::{Event, Protocol as _};
+use leveret_frontend::{ConnectionConfig, ConnectionEnd, Mechanism, Peer};
 
 use super::*;
 use crate::limits::{ATTACH_BYTES_MAX, CLOSE_WAIT_MS, INITIAL_FRAME_MAX};

@@ -1,7 +1,7 @@
 //! Tests of links on which the client sends.
 
 use leveret_amqp10::{Detach, SenderSettleMode, Symbols, Target};
-use leveret_frontend::{Event, Protocol as _};
+use leveret_frontend::contract::{Event, Protocol as _};
 
 use super::*;
 use crate::limits::{ALARM_GRACE_BYTES, INCOMING_WINDOW, PARTIAL_BYTES_MAX, PUBLISHER_CREDIT};

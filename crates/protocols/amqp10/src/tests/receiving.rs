@@ -1,7 +1,7 @@
 //! Tests of links on which the client receives.
 
 use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols};
-use leveret_frontend::{Event, Protocol as _};
+use leveret_frontend::contract::{Event, Protocol as _};
 
 use super::*;
 use crate::limits::{

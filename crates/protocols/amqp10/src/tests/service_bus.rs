@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use leveret_amqp10::{BATCH_FORMAT, Begin, Detach, MapBuf, Source, put_value};
 use leveret_frontend::connection::LoginCredentials;
-use leveret_frontend::{Broker as _, ConnectionConfig, Event, Peer};
+use leveret_frontend::contract::{Broker as _, Event};
+use leveret_frontend::{ConnectionConfig, Peer};
 use leveret_model::limits::LOOKUP_NUMBERS_MAX;
-use leveret_service_bus::{Description, Plan, Planner, SasKey, SasKeys};
+use leveret_service_bus::{Description, EntityPlan, Planner, SasKey, SasKeys};
 
 use super::*;
 use crate::limits::{
@@ -42,7 +43,7 @@ fn with_keys() -> Settings {
     Settings { service_bus: Some(Arc::new(keys)), ..Settings::default() }
 }
 
-fn create(world: &mut World, plan: impl FnOnce(Planner<'_>) -> Plan) {
+fn create(world: &mut World, plan: impl FnOnce(Planner<'_>) -> EntityPlan) {
     let user: Arc<str> = "guest".into();
     let plan = plan(Planner { vhost: world.node.topology().vhost("/").unwrap(), user: &user });
     for command in &plan.commands {

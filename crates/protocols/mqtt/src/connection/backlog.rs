@@ -1,7 +1,8 @@
 //! Applies `mqtt.max_qos0_backlog` to the queue of a clean session. The queue itself has no limit,
 //! because that could not tell QoS 0 from the messages that must not be dropped.
 
-use leveret_frontend::{Answer, Broker, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_model::{QueueId, Timestamp};
 use tracing::warn;
 

@@ -1,9 +1,8 @@
 //! The state of a connection between its CONNECT and its end, and the handling of each packet.
 
 use leveret_codec::ReplyCode;
-use leveret_frontend::{
-    Answer, Broker, ChannelInfo, ClientState, ConnectionEnd, MessageCounters, Output,
-};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{Answer, ChannelInfo, ClientState, ConnectionEnd, MessageCounters, Output};
 use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
 
 use super::backlog::Reader;

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::limits::VISIBILITY_GRACE_MS;
 use leveret_frontend::subscriber::{Input, visibility_timeout_ms};
-use leveret_frontend::{Broker, Call, ClientState, ConsumerInfo, MessageCounters, Output};
+use leveret_frontend::{ClientState, ConsumerInfo, MessageCounters, Output};
 use leveret_model::view::holders::{
     HeldDelivery, HolderId, HolderView, REST_UNTIL_SETTLED, Survey,
 };

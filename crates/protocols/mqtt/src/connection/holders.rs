@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_model::view::holders::{HolderView, Progress, REST_UNTIL_SETTLED};
 use leveret_model::{ConsumerId, QueueId, Timestamp};
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use leveret_frontend::Broker;
 use leveret_frontend::connection::{Login, LoginCredentials};
+use leveret_frontend::contract::Broker;
 use leveret_model::Topology;
 
 use super::turn::Turn;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::BufMut;
 use leveret_frontend::connection::{Login, LoginProgress};
-use leveret_frontend::{Access, Answer, Broker, Call};
+use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::{Access, Answer};
 use leveret_model::names::server_named;
 use leveret_model::{Command, Permission, QueueMeta, Timestamp};
 use tracing::warn;

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_frontend::{Answer, Broker, Call, Output};
+use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::{Answer, Output};
 use leveret_model::{BrokerError, QueueMeta, ResourceName, Timestamp};
 use tracing::warn;
 

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use leveret_frontend::{Broker, ClientState, Confirmation, Output, check_body_size};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{ClientState, Confirmation, Output, check_body_size};
 use leveret_model::{ChannelKey, Confirm};
 use tracing::warn;
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_model::Timestamp;
 
 use super::session::MqttSession;

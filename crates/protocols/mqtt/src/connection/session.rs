@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_frontend::{Access, Broker, ClientState};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{Access, ClientState};
 use leveret_model::{BrokerError, ConnectionId, Permission, QueueId, Timestamp, Topology};
 use tracing::warn;
 

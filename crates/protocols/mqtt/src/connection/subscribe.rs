@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use leveret_frontend::{Access, Broker, Call, ClientState};
+use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::{Access, ClientState};
 use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::{
     BindingSpec, BrokerError, Command, Destination, Permission, QueueDeclare, QueueKind, QueueMeta,

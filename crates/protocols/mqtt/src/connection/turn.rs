@@ -1,7 +1,8 @@
 //! The environment of one call into a connection.
 
 use leveret_frontend::connection::{ConnectionCore, Operations};
-use leveret_frontend::{Answer, Broker, Call, ClientState, Output};
+use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::{Answer, ClientState, Output};
 use leveret_model::Timestamp;
 
 use crate::codec::Version;

@@ -6,9 +6,10 @@ use std::io::Write as _;
 use bytes::Bytes;
 use leveret_amqp10::mqtt::{DEFAULT_EXCHANGE, REPLY_TO_EXCHANGE, REPLY_TO_TOPIC};
 use leveret_codec::{PropertiesWriter, SHORT_STRING_MAX, TableWriter, ValueView};
+use leveret_frontend::contract::Broker;
 use leveret_frontend::{
-    Broker, ChannelStats, ClientState, Confirmation, FlowsInfo, PublishContext, PublishHooks,
-    Publisher, TopicKeys,
+    ChannelStats, ClientState, Confirmation, FlowsInfo, PublishContext, PublishHooks, Publisher,
+    TopicKeys,
 };
 use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::record::sections::Sections;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_frontend::{Broker, Call};
+use leveret_frontend::contract::{Broker, Call};
 use leveret_model::{ChannelKey, QueueMeta, Timestamp};
 
 use crate::hub::{Hub, SharedStore};

@@ -10,7 +10,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_frontend::{Answer, Broker, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::{Broker, Call};
 use leveret_model::names::MQTT_STORE;
 use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};
 use leveret_model::{

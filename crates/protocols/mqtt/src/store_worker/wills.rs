@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_frontend::{Broker, ClientState, Confirmation, Peer};
+use leveret_frontend::contract::Broker;
+use leveret_frontend::{ClientState, Confirmation, Peer};
 use leveret_model::{ChannelKey, Confirm, Timestamp, User};
 use tracing::warn;
 

@@ -1,6 +1,6 @@
 //! Refusals, lost messages and damage, which must cost no acknowledged state.
 
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_model::command::{PermissionSpec, VhostLimit};
 use leveret_model::names::MQTT_STORE;
 use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};

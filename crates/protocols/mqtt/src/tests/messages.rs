@@ -1,6 +1,6 @@
 //! Routing, retained messages and shared subscriptions.
 
-use leveret_frontend::Event;
+use leveret_frontend::contract::Event;
 use leveret_model::command::TopicPermissionSpec;
 use leveret_model::{BindingSpec, Command, Destination, Table};
 

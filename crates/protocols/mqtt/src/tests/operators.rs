@@ -1,6 +1,7 @@
 //! An operator's view of a client's deliveries, and their release.
 
-use leveret_frontend::{OwnHolders, Protocol};
+use leveret_frontend::OwnHolders;
+use leveret_frontend::contract::Protocol;
 use leveret_model::view::holders::{HolderView, Survey};
 
 use super::*;

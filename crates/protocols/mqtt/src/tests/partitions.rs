@@ -1,6 +1,6 @@
 //! Writes that arrive when the deletions that beat them are forgotten.
 
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_model::names::MQTT_STORE;
 use leveret_model::record::sections::{Section, SectionKind, SectionsBuf};
 use leveret_model::{Body, NewRecord};

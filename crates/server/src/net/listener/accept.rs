@@ -9,7 +9,7 @@ use crate::net::proxy::Proxies;
 use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
 use crate::net::workers::{Socket, Workers};
 use leveret_client::socket;
-use leveret_frontend::Protocol;
+use leveret_frontend::contract::Protocol;
 use leveret_protocol::Connection;
 use mio::net::TcpStream;
 use std::io;

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use leveret_engine::view::BoxFuture;
-use leveret_frontend::Protocol;
+use leveret_frontend::contract::Protocol;
 use mio::net::TcpStream;
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -11,11 +11,12 @@ use std::task::{Context, Poll};
 use leveret_client::handshake::{Agreed, negotiate};
 use leveret_codec::amqp::AMQPClass;
 use leveret_codec::{Table, short_string};
+use leveret_frontend::contract::Protocol as _;
 use leveret_frontend::declarer::TopologyReply;
 use leveret_frontend::internal::{
     DeliveredRun, Introduction, Login, PackedMessage, Request, Response,
 };
-use leveret_frontend::{Confirmation, ConnectionEnd, ErrorReply, InternalClient, Protocol as _};
+use leveret_frontend::{Confirmation, ConnectionEnd, ErrorReply, InternalClient};
 use leveret_model::Settlement;
 
 use super::control::{Control, Outlet, closed};

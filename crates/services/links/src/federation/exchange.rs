@@ -24,7 +24,7 @@ use self::bindings::Hop;
 use self::names::{Address, Names};
 use self::remote::Remote;
 use self::route::InternalType;
-use self::session::Session;
+use self::session::ExchangeSession;
 use super::{Selected, Upstream};
 use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request};
 use crate::endpoint::Endpoint;
@@ -79,7 +79,7 @@ impl ExchangeLink {
             let session = tokio::select! {
                 biased;
                 () = cx.stop.requested() => return Ok(Ending::Stopped),
-                session = Session::open(self, cx, internal_type) => session,
+                session = ExchangeSession::open(self, cx, internal_type) => session,
             };
             let ended = match session {
                 Ok(Some(session)) => session.run().await,

@@ -68,7 +68,7 @@ enum Demand {
     Paused,
 }
 
-pub(super) struct Session<'a> {
+pub(super) struct TransferSession<'a> {
     link: &'a LinkContext,
     settings: Transfer,
     source: Connection,
@@ -102,7 +102,7 @@ pub(super) struct Session<'a> {
     n_pending_reported: u64,
 }
 
-impl<'a> Session<'a> {
+impl<'a> TransferSession<'a> {
     pub(super) fn new(
         mut settings: Transfer,
         link: &'a LinkContext,

@@ -7,7 +7,8 @@ use leveret_engine::browse::Cursor;
 use leveret_engine::queue::lookup::{self, Found, Lookup, LookupError, State};
 use leveret_engine::view::Scan;
 use leveret_engine::{Command, ConfirmOutcome, Delivery, QueueId, Seq, Settlement, Value};
-use leveret_frontend::{Answer, Call};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

@@ -11,7 +11,8 @@ use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, QueueDeclare, QueueId, QueueMeta,
     Timestamp,
 };
-use leveret_frontend::{Answer, Counts, Event};
+use leveret_frontend::contract::Event;
+use leveret_frontend::{Answer, Counts};
 use parking_lot::Mutex;
 
 use crate::state::{ConnectionHandle, Peers, ProxyConsumer, Removal};

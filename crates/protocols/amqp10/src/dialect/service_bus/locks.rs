@@ -1,7 +1,7 @@
 //! Lock tokens, and the locks of a receiving link: those of its messages, or that of its session.
 
 use leveret_amqp10::{MapBuf, Value};
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{SessionEvent, SessionLock};
 use leveret_model::session::{SessionError, SessionNotice};
 use leveret_model::{QueueId, Timestamp};

@@ -3,7 +3,7 @@
 use leveret_amqp10::condition::{NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{DeliveryState, Map, Value, to_table};
 use leveret_codec::SHORT_STRING_MAX;
-use leveret_frontend::Broker;
+use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{CreditSubscriber, Modification, ModifyError, SubscribeContext};
 use leveret_model::queue::lookup::{self, DEFER_MS, LookupError};
 use leveret_model::{Amendment, Reason, Settlement};

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
-use leveret_frontend::{Broker, Peer};
+use leveret_frontend::Peer;
+use leveret_frontend::contract::Broker;
 use leveret_model::Timestamp;
 use leveret_service_bus::{Grant, SasKeys, path_of};
 

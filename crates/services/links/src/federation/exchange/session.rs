@@ -36,17 +36,17 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const BLOCKING_PATTERNS_MAX: usize = 1000;
 
 /// The connections of a session, and its plan.
-pub(super) struct Session<'a> {
+pub(super) struct ExchangeSession<'a> {
     link: &'a ExchangeLink,
     cx: &'a LinkContext,
     upstream: Connection,
     downstream: Connection,
     hop: Hop,
-    plan: Plan,
+    plan: ForwardingPlan,
 }
 
 /// The work of a session after its declares.
-struct Plan {
+struct ForwardingPlan {
     route: Route,
     is_established: bool,
     /// The queue to consume from.
@@ -64,7 +64,7 @@ struct Queues {
     retired: Option<Names>,
 }
 
-impl<'a> Session<'a> {
+impl<'a> ExchangeSession<'a> {
     /// Connects and declares. Returns `None` if it has deleted a retired queue, after which a new
     /// session takes the next step.
     pub(super) async fn open(
@@ -137,7 +137,7 @@ impl<'a> Session<'a> {
     }
 }
 
-impl Plan {
+impl ForwardingPlan {
     /// Keeps the route up to date. Returns when the retired queue is empty or the cluster is
     /// renamed.
     async fn follow(
@@ -184,7 +184,7 @@ async fn prepare(
     hop: &Hop,
     internal_type: InternalType,
     remote: &mut Remote<'_>,
-) -> Result<Option<Plan>, LinkError> {
+) -> Result<Option<ForwardingPlan>, LinkError> {
     let Some(watch) = cx.host.watch_bindings(&link.exchange.name) else {
         // The link of a deleted exchange is about to be stopped, which is no failure.
         sleep(Duration::from_secs(1)).await;
@@ -211,13 +211,25 @@ async fn prepare(
     let locked = cluster_id.map(|_| shared);
     let Some(retired) = retired else {
         link.memory.lock().queue = Some(names);
-        return Ok(Some(Plan { route, is_established, queue: current, is_retired: false, locked }));
+        return Ok(Some(ForwardingPlan {
+            route,
+            is_established,
+            queue: current,
+            is_retired: false,
+            locked,
+        }));
     };
     remote.disconnect(&retired).await?;
     // A message that was routed just before may not have reached the queue yet.
     sleep(DRAIN_INTERVAL).await;
     if remote.find_queue(&retired).await?.is_some_and(|queue| queue.n_messages > 0) {
-        return Ok(Some(Plan { route, is_established, queue: retired, is_retired: true, locked }));
+        return Ok(Some(ForwardingPlan {
+            route,
+            is_established,
+            queue: retired,
+            is_retired: true,
+            locked,
+        }));
     }
     remote.delete(&retired).await?;
     Ok(None)

@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use leveret_model::AuthError;
 use leveret_model::auth::{Credentials, LoginError, LoginProtocol, LoginRequest};
 use leveret_service_bus::atom::Content;
-use leveret_service_bus::{Error, Grant, Plan, Planner, SasKeys};
+use leveret_service_bus::{EntityPlan, Error, Grant, Planner, SasKeys};
 
 use super::changes;
 use super::failure::Failure;
@@ -96,7 +96,7 @@ impl<'a> KeyHolder<'a> {
     /// Plans a change, checks the user's permissions for it and makes it.
     pub(super) async fn carry_out(
         &self,
-        plan: impl FnOnce(&Planner<'_>) -> Result<Plan, Error>,
+        plan: impl FnOnce(&Planner<'_>) -> Result<EntityPlan, Error>,
     ) -> Result<(), Failure> {
         let Self { app, caller, .. } = self;
         let _turn = changes::wait_for_turn(self.vhost()).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_model::BrokerError;
 use leveret_service_bus::atom::Content;
-use leveret_service_bus::{Error, Kind, Plan, Planner, Rule, read};
+use leveret_service_bus::{EntityPlan, Error, Kind, Planner, Rule, read};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::failure::Failure;
@@ -16,7 +16,7 @@ pub(super) fn put(
     resource: &Resource<'_>,
     content: &Content,
     is_update: bool,
-) -> Result<Plan, Error> {
+) -> Result<EntityPlan, Error> {
     let mismatch = || Error::Invalid("The description does not suit the path.".to_owned());
     let (kind, description, first_rule) = match (content, *resource) {
         (Content::Entity { kind, description, first_rule }, _) => (kind, description, first_rule),
@@ -42,7 +42,7 @@ pub(super) fn put(
     }
 }
 
-pub(super) fn delete(planner: &Planner<'_>, resource: &Resource<'_>) -> Result<Plan, Error> {
+pub(super) fn delete(planner: &Planner<'_>, resource: &Resource<'_>) -> Result<EntityPlan, Error> {
     match *resource {
         Resource::Entity(name) if read::queue(planner.vhost, name).is_ok() => {
             planner.delete_queue(name)
@@ -78,7 +78,7 @@ pub(super) fn plan<T>(
 }
 
 /// Proposes a plan's commands in order, and stops at the first that fails.
-pub(super) async fn execute(state: &State, plan: Plan) -> Result<(), Failure> {
+pub(super) async fn execute(state: &State, plan: EntityPlan) -> Result<(), Failure> {
     for command in plan.commands {
         state.propose.propose_command(command).await?;
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use leveret_service_bus::emulator::Declaration;
 use leveret_service_bus::{
-    DEFAULT_RULE, Description, Error, Kind, Plan, Planner, Rule, path_of, read,
+    DEFAULT_RULE, Description, EntityPlan, Error, Kind, Planner, Rule, path_of, read,
 };
 
 use super::changes;
@@ -61,7 +61,7 @@ impl Import<'_> {
     async fn step(
         &self,
         entity: &Declaration,
-        plan: impl FnOnce(&Planner<'_>) -> Result<Option<Plan>, Error>,
+        plan: impl FnOnce(&Planner<'_>) -> Result<Option<EntityPlan>, Error>,
     ) -> Result<(), ImportError> {
         let failed = |Failure { status, detail }| {
             let topic = Some(&entity.topic).filter(|topic| !topic.is_empty());
@@ -86,7 +86,7 @@ fn current(planner: &Planner<'_>, entity: &Declaration) -> Result<Description, E
     })
 }
 
-fn create(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<Plan>, Error> {
+fn create(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<EntityPlan>, Error> {
     if current(planner, entity).is_ok() {
         return Ok(None);
     }
@@ -102,7 +102,10 @@ fn create(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<Plan>, E
 }
 
 /// Ends the forwarding of an entity to a target that the file no longer names for it.
-fn stop_old_forwarding(planner: &Planner<'_>, entity: &Declaration) -> Result<Option<Plan>, Error> {
+fn stop_old_forwarding(
+    planner: &Planner<'_>,
+    entity: &Declaration,
+) -> Result<Option<EntityPlan>, Error> {
     let (mut now, wanted) = (current(planner, entity)?, &entity.description);
     for (target, wanted) in [
         (&mut now.forward_to, &wanted.forward_to),
@@ -118,7 +121,7 @@ fn update(
     planner: &Planner<'_>,
     entity: &Declaration,
     description: &Description,
-) -> Result<Option<Plan>, Error> {
+) -> Result<Option<EntityPlan>, Error> {
     let Declaration { kind, topic, name, .. } = entity;
     if current(planner, entity)?.properties(*kind) == description.properties(*kind) {
         return Ok(None);
@@ -135,7 +138,7 @@ fn put_rule(
     planner: &Planner<'_>,
     owner: &Declaration,
     rule: &Rule,
-) -> Result<Option<Plan>, Error> {
+) -> Result<Option<EntityPlan>, Error> {
     let Declaration { topic, name, .. } = owner;
     match read::rule(planner.vhost, topic, name, &rule.name) {
         Ok(current) if current == *rule => Ok(None),
@@ -145,7 +148,10 @@ fn put_rule(
 }
 
 /// Removes the rule that matches everything from a subscription that the file has given rules.
-fn remove_default_rule(planner: &Planner<'_>, owner: &Declaration) -> Result<Option<Plan>, Error> {
+fn remove_default_rule(
+    planner: &Planner<'_>,
+    owner: &Declaration,
+) -> Result<Option<EntityPlan>, Error> {
     let Declaration { topic, name, rules, .. } = owner;
     let is_named = rules.iter().any(|rule| rule.name.eq_ignore_ascii_case(DEFAULT_RULE));
     let is_default = |rule: Rule| rule == Rule::default_rule();

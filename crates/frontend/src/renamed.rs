@@ -1,0 +1,35 @@
+//! Released items that the product no longer uses, each with its adapter.
+//!
+//! The product's [`contract`] has the same four names. A released `Broker` or `Protocol` implements
+//! its namesake there, so every function with such a bound accepts both.
+
+mod broker;
+mod forward;
+mod messages;
+mod protocol;
+#[cfg(test)]
+mod tests;
+
+use leveret_model::{NewRecord, Record, Routed, Timestamp};
+
+use crate::{ClientState, InternalClient, Screening, contract, route_deferred_at};
+
+pub use broker::{Broker, ReleasedMethods};
+pub use messages::{Call, CloseReason, Event};
+pub use protocol::Protocol;
+
+// An internal client has the messages, reply codes and error texts of AMQP 0-9-1.
+crate::released_protocol!(InternalClient, "AMQP 0-9-1");
+
+/// Routes a staged message again at commit, because a stateful exchange deferred its decision
+/// ([`Screening::is_deferred`]). `stored` is the staged message and `record` the form in which it
+/// is published. Calls `on_routed` with the result, unless the exchange has been deleted.
+pub fn route_deferred<B: contract::Broker>(
+    stored: &Record<'_>,
+    record: &NewRecord<'_>,
+    client: &mut ClientState,
+    broker: &mut B,
+    on_routed: impl FnOnce(&Routed),
+) -> Screening {
+    route_deferred_at(stored, record, Timestamp(0), client, broker, on_routed)
+}
