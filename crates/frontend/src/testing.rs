@@ -1,6 +1,8 @@
 //! A fake node for tests: a real topology and real queues, without threads, disk or peers. It can
 //! defer its answers to exercise asynchronous paths.
 
+mod driver;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Deref;
@@ -30,6 +32,9 @@ use leveret_model::{
 use crate::{
     Answer, Broker, Call, Counts, Declared, Event, Notice, Request, Tap, Unstored, UnstoredCause,
 };
+
+#[doc(hidden)]
+pub use driver::{Driver, Socket, loopback_peer};
 
 /// The size of one delivery batch; small, so that tests see several batches.
 const TAKE_BUDGET: Budget = Budget { records: 100, bytes: 256 * 1024 };

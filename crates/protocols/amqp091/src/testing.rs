@@ -6,9 +6,10 @@ mod fuzz;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_frontend::testing::{Driver, Socket, loopback_peer};
 use leveret_model::{ConnectionId, Timestamp};
 
-use crate::{Connection, ConnectionConfig, Event, Output, Peer};
+use crate::{Connection, ConnectionConfig, Event, Peer};
 
 pub use crate::renamed::testing::*;
 pub use fuzz::fuzz_connection;
@@ -32,17 +33,12 @@ pub fn login(vhost: &str) -> [Vec<u8>; 4] {
     ]
 }
 
-/// The maximum size of one write to a fake socket.
-const SOCKET_BYTES: usize = 64 * 1024;
-
 /// A connection with the buffers of its fake socket.
 #[derive(Debug)]
 pub struct Client {
     /// The connection under test.
     pub connection: Connection,
-    out: Output,
-    /// Input that the connection has not consumed yet.
-    unread: Vec<u8>,
+    socket: Socket,
     /// Output that the client has received and the test has not taken yet.
     pub received: Vec<u8>,
     /// Whether the server has closed the socket.
@@ -84,7 +80,7 @@ impl World {
 
     /// Accepts a connection over loopback.
     pub fn connect(&mut self) -> ConnectionId {
-        self.connect_from(Peer { address: "127.0.0.1:1".into(), loopback: true, ..Peer::default() })
+        self.connect_from(loopback_peer())
     }
 
     /// Accepts a connection from `peer`.
@@ -92,13 +88,8 @@ impl World {
         self.next += 1;
         let id = ConnectionId(self.next);
         let connection = Connection::new(id, self.config.clone(), peer, self.now);
-        let client = Client {
-            connection,
-            out: Output::new(),
-            unread: Vec::new(),
-            received: Vec::new(),
-            closed: false,
-        };
+        let client =
+            Client { connection, socket: Socket::default(), received: Vec::new(), closed: false };
         self.clients.insert(id, client);
         id
     }
@@ -111,27 +102,14 @@ impl World {
     /// Sends bytes to a connection and runs until idle.
     pub fn send(&mut self, id: ConnectionId, bytes: &[u8]) {
         if let Some(client) = self.clients.get_mut(&id) {
-            client.unread.extend_from_slice(bytes);
+            client.socket.unread.extend_from_slice(bytes);
         }
         self.settle();
     }
 
     /// Advances the clock by `ms` milliseconds, stopping at every deadline.
     pub fn pass(&mut self, ms: u64) {
-        let end = self.now.plus(ms);
-        loop {
-            let connections = self.clients.values().filter(|client| !client.closed);
-            let deadlines = connections.filter_map(|client| client.connection.next_deadline());
-            let next = deadlines.chain(self.node.next_deadline()).min();
-            self.now = next.unwrap_or(end).max(self.now).min(end);
-            let before = self.now;
-            self.tick();
-            if before == end {
-                return;
-            }
-            // Always advance, so that a deadline that does not move cannot stall the clock.
-            self.now = self.now.plus(1).min(end);
-        }
+        self.run(|driver| driver.pass(ms));
     }
 
     /// Closes the client's end of a socket.
@@ -153,88 +131,21 @@ impl World {
 
     /// Runs the connections and the node until idle, without advancing the clock.
     pub fn settle(&mut self) {
+        self.run(|driver| driver.settle());
+    }
+
+    fn run(&mut self, work: impl FnOnce(&mut Driver<'_>)) {
         self.node.now = self.now;
-        while self.step() {}
-    }
-
-    fn tick(&mut self) {
-        self.node.now = self.now;
-        self.node.tick();
-        for client in self.clients.values_mut().filter(|client| !client.closed) {
-            client.connection.tick(self.now, &mut self.node, &mut client.out);
-            client.connection.batch_end(&mut client.out);
+        let mut driver = Driver::new(&mut self.node);
+        for (id, client) in &mut self.clients {
+            driver.add(*id, &mut client.connection, &mut client.socket);
         }
-        self.settle();
-    }
-
-    /// Runs one turn of every connection. Returns whether anything happened.
-    fn step(&mut self) -> bool {
-        let mut active = false;
-        for client in self.clients.values_mut().filter(|client| !client.closed) {
-            active |= client.read(self.now, &mut self.node);
-            self.node.flush();
-        }
-        while let Some((id, event)) = self.node.next_event() {
-            active = true;
-            if let Some(client) = self.clients.get_mut(&id) {
-                client.connection.event(event, self.now, &mut self.node, &mut client.out);
-            } else {
-                self.node.undeliverable(&event);
-            }
-            self.node.flush();
-        }
+        work(&mut driver);
+        drop(driver);
+        self.now = self.node.now;
         for client in self.clients.values_mut() {
-            client.connection.batch_end(&mut client.out);
+            client.received.append(&mut client.socket.received);
+            client.closed |= client.connection.is_closed();
         }
-        active |= self.deliver();
-        for client in self.clients.values_mut() {
-            client.write();
-        }
-        active
-    }
-
-    fn deliver(&mut self) -> bool {
-        let mut active = false;
-        while let Some((id, queue, deliveries)) = self.node.next_deliveries() {
-            active = true;
-            for delivery in deliveries {
-                let client = self.clients.get_mut(&id);
-                let taken = client
-                    .is_some_and(|client| client.connection.deliver(&delivery, &mut client.out));
-                if !taken {
-                    self.node.give_back(queue, &delivery);
-                }
-            }
-        }
-        active
-    }
-}
-
-impl Client {
-    fn read(&mut self, now: Timestamp, node: &mut FakeNode) -> bool {
-        if self.unread.is_empty() || !self.connection.wants_read() {
-            return false;
-        }
-        let used = self.connection.receive(&self.unread, now, node, &mut self.out);
-        self.unread.drain(..used);
-        used > 0
-    }
-
-    fn write(&mut self) {
-        while !self.out.is_empty() {
-            let mut slices = [std::io::IoSlice::new(&[]); 8];
-            let n = self.out.chunks(&mut slices);
-            let mut written = 0;
-            for slice in slices.iter().take(n) {
-                let part = slice.get(..slice.len().min(SOCKET_BYTES - written)).unwrap_or(slice);
-                self.received.extend_from_slice(part);
-                written += part.len();
-                if part.len() < slice.len() {
-                    break;
-                }
-            }
-            self.out.advance(written);
-        }
-        self.closed |= self.connection.is_closed();
     }
 }

@@ -1,21 +1,16 @@
 //! A fake node with a worker and clients in virtual time, for tests and fuzzing.
 
 use std::collections::BTreeMap;
-use std::io::IoSlice;
 use std::sync::Arc;
 
-use leveret_frontend::testing::FakeNode;
-use leveret_frontend::{Answer, Event, Output, Peer, Protocol};
-use leveret_model::{ChannelKey, ConnectionId, Timestamp};
+use leveret_frontend::testing::{Driver, FakeNode, Socket};
+use leveret_frontend::{Peer, Protocol};
+use leveret_model::{ConnectionId, Timestamp};
 
 use crate::codec::{self, encode};
 use crate::{Connection, Hub, Settings, StoreWorker};
 
 const WORKER: ConnectionId = ConnectionId(u64::MAX);
-
-/// The rounds without any activity after which the world is at rest. The fake node has no wakers,
-/// so each round wakes everything.
-const QUIET_ROUNDS: u32 = 3;
 
 /// A standalone broker and its clients.
 pub struct World {
@@ -23,14 +18,14 @@ pub struct World {
     pub node: FakeNode,
     pub(crate) hub: Arc<Hub>,
     worker: StoreWorker,
+    worker_socket: Socket,
     clients: BTreeMap<ConnectionId, Client>,
     n_clients: u64,
 }
 
 struct Client {
     connection: Connection,
-    unread: Vec<u8>,
-    out: Output,
+    socket: Socket,
 }
 
 /// Returns settings like the defaults.
@@ -63,7 +58,14 @@ impl World {
     pub fn new(settings: Settings) -> Self {
         let node = FakeNode::new(Timestamp(1_000_000));
         let hub = Hub::new(settings, 1);
-        Self { worker: worker(&hub, node.now), node, hub, clients: BTreeMap::new(), n_clients: 0 }
+        Self {
+            worker: worker(&hub, node.now),
+            worker_socket: Socket::default(),
+            node,
+            hub,
+            clients: BTreeMap::new(),
+            n_clients: 0,
+        }
     }
 
     /// Replaces the process with another one. The clients' messages return to their queues, and
@@ -95,7 +97,7 @@ impl World {
     /// Cancels the worker's consumer, as the loss of its peer connection does.
     #[cfg(test)]
     fn cancel_worker(&mut self) {
-        use leveret_frontend::{Broker, Call};
+        use leveret_frontend::{Broker, Call, Event, Output};
         let (channel, queue, consumer) = self.worker.reader();
         let hand_over = leveret_model::HandOver::AtOnce;
         self.node.call(channel, Call::Cancel { queue, consumer, hand_over });
@@ -115,7 +117,7 @@ impl World {
         let (id, peer) = (ConnectionId(self.n_clients), Peer { loopback: true, ..Peer::default() });
         let mut connection = Connection::new(id, Arc::default(), peer, self.node.now);
         connection.configure(Arc::clone(&self.hub));
-        self.clients.insert(id, Client { connection, unread: Vec::new(), out: Output::new() });
+        self.clients.insert(id, Client { connection, socket: Socket::default() });
         id
     }
 
@@ -127,7 +129,7 @@ impl World {
 
     /// Sends bytes that the broker reads when it next runs.
     pub(crate) fn write(&mut self, id: ConnectionId, bytes: &[u8]) {
-        self.clients.entry(id).and_modify(|client| client.unread.extend_from_slice(bytes));
+        self.clients.entry(id).and_modify(|client| client.socket.unread.extend_from_slice(bytes));
     }
 
     /// Takes the packets that a client has been sent.
@@ -135,16 +137,8 @@ impl World {
     /// # Panics
     /// If the output does not consist of whole packets.
     pub fn packets(&mut self, id: ConnectionId) -> Vec<Vec<u8>> {
-        let mut bytes = Vec::new();
-        while let Some(Client { out, .. }) =
-            self.clients.get_mut(&id).filter(|it| !it.out.is_empty())
-        {
-            let mut slices = [IoSlice::new(&[])];
-            out.chunks(&mut slices);
-            let n = slices[0].len();
-            bytes.extend_from_slice(&slices[0]);
-            out.advance(n);
-        }
+        let Some(client) = self.clients.get_mut(&id) else { return Vec::new() };
+        let mut bytes = std::mem::take(&mut client.socket.received);
         let mut packets = Vec::new();
         while let Ok(Some(frame)) = codec::frame(&bytes) {
             packets.push(bytes.drain(..frame.len).collect());
@@ -170,60 +164,21 @@ impl World {
 
     /// Lets time pass, in steps of at most a second.
     pub fn pass(&mut self, ms: u64) {
-        let end = self.node.now.plus(ms);
-        while self.node.now < end {
-            self.node.now = end.min(self.node.now.plus(1000));
-            self.node.tick();
-            self.settle();
-        }
+        self.driver().pass(ms);
     }
 
     fn settle(&mut self) {
-        let mut n_quiet = 0;
-        while n_quiet < QUIET_ROUNDS {
-            n_quiet = if self.round() { 0 } else { n_quiet + 1 };
-        }
+        self.driver().settle();
     }
 
-    /// Returns whether anything has happened.
-    fn round(&mut self) -> bool {
-        let Self { node, worker, clients, .. } = self;
-        let (now, mut unused, mut is_active) = (node.now, Output::new(), false);
-        for Client { connection, unread, out } in clients.values_mut() {
-            if connection.wants_read() && !unread.is_empty() {
-                let used = connection.receive(unread, now, node, out);
-                is_active |= unread.drain(..used).count() > 0;
-            }
-            let woken = Event::Answer { channel: ChannelKey::default(), answer: Answer::Noted };
-            connection.event(woken, now, node, out);
-            connection.tick(now, node, out);
-            node.flush();
+    fn driver(&mut self) -> Driver<'_> {
+        let mut driver = Driver::new(&mut self.node);
+        driver.poll_connections();
+        driver.add(WORKER, &mut self.worker, &mut self.worker_socket);
+        for (id, client) in &mut self.clients {
+            driver.add(*id, &mut client.connection, &mut client.socket);
         }
-        worker.tick(now, node, &mut unused);
-        node.flush();
-        while let Some((id, event)) = node.next_event() {
-            is_active = true;
-            match clients.get_mut(&id) {
-                Some(client) => client.connection.event(event, now, node, &mut client.out),
-                None if id == WORKER => worker.event(event, now, node, &mut unused),
-                None => {}
-            }
-        }
-        while let Some((id, queue, deliveries)) = node.next_deliveries() {
-            is_active = true;
-            for delivery in deliveries {
-                match clients.get_mut(&id) {
-                    Some(client) => {
-                        let is_taken = client.connection.deliver(&delivery, &mut client.out);
-                        if !is_taken {
-                            node.give_back(queue, &delivery);
-                        }
-                    }
-                    None => _ = worker.deliver(&delivery, &mut unused),
-                }
-            }
-        }
-        is_active
+        driver
     }
 }
 

@@ -1,10 +1,9 @@
 //! A test harness and the fuzzing entry point: one connection on a [`FakeNode`], in virtual time.
 
-use std::io::IoSlice;
 use std::sync::Arc;
 
-use leveret_frontend::testing::FakeNode;
-use leveret_frontend::{ConnectionConfig, Output, Peer, Protocol};
+use leveret_frontend::testing::{Driver, FakeNode, Socket, loopback_peer};
+use leveret_frontend::{ConnectionConfig, Peer, Protocol};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::{Connection, Settings, Transport, frame_len};
@@ -24,19 +23,14 @@ pub struct World {
     pub connection: Connection,
     /// Whether the node's events, such as confirms, are held back.
     pub holds_events: bool,
-    out: Output,
-    unread: Vec<u8>,
-    received: Vec<u8>,
+    socket: Socket,
 }
 
 impl World {
     /// Accepts a connection over loopback.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        Self::with_peer(
-            settings,
-            Peer { address: "127.0.0.1:1".into(), loopback: true, ..Peer::default() },
-        )
+        Self::with_peer(settings, loopback_peer())
     }
 
     /// Accepts a connection from `peer`.
@@ -46,26 +40,22 @@ impl World {
         let mut connection =
             Connection::new(ID, Arc::new(ConnectionConfig::default()), peer, node.now);
         connection.configure(Arc::new(settings), Transport::Tcp);
-        let (out, unread, received) = Default::default();
-        Self { node, connection, holds_events: false, out, unread, received }
+        Self { node, connection, holds_events: false, socket: Socket::default() }
     }
 
     /// Sends bytes, and runs until idle.
+    ///
+    /// # Panics
+    /// The connection accepts input, and yet has left some unread.
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.unread.extend_from_slice(bytes.as_ref());
-        while self.step() {}
+        self.socket.unread.extend_from_slice(bytes.as_ref());
+        self.driver().settle();
+        assert!(self.socket.unread.is_empty() || !self.connection.wants_read());
     }
 
     /// Advances the clock, stopping at every deadline.
     pub fn pass(&mut self, ms: u64) {
-        let end = self.node.now.plus(ms);
-        while self.node.now < end {
-            let next = self.connection.next_deadline().into_iter().chain(self.node.next_deadline());
-            self.node.now = next.min().unwrap_or(end).clamp(self.node.now.plus(1), end);
-            self.node.tick();
-            self.connection.tick(self.node.now, &mut self.node, &mut self.out);
-            self.send([]);
-        }
+        self.driver().pass(ms);
     }
 
     /// Takes the frames and heart-beats that the client has received.
@@ -73,7 +63,7 @@ impl World {
     /// # Panics
     /// The output is not a sequence of frames.
     pub fn take_frames(&mut self) -> Vec<String> {
-        let (received, mut frames) = (std::mem::take(&mut self.received), Vec::new());
+        let (received, mut frames) = (std::mem::take(&mut self.socket.received), Vec::new());
         let mut rest = &received[..];
         while !rest.is_empty() {
             let (frame, after) = rest.split_at(frame_len(rest));
@@ -88,42 +78,13 @@ impl World {
         frames
     }
 
-    /// Runs one turn. Returns whether anything happened.
-    fn step(&mut self) -> bool {
-        let Self { node, connection, out, .. } = self;
-        let mut is_active = connection.has_deferred_input();
-        if is_active {
-            connection.tick(node.now, node, out);
-        } else if !self.unread.is_empty() && connection.wants_read() {
-            let n_used = connection.receive(&self.unread, node.now, node, out);
-            assert_eq!(n_used, std::mem::take(&mut self.unread).len());
-            is_active = true;
+    fn driver(&mut self) -> Driver<'_> {
+        let mut driver = Driver::new(&mut self.node);
+        driver.add(ID, &mut self.connection, &mut self.socket);
+        if self.holds_events {
+            driver.hold_events();
         }
-        node.flush();
-        while !self.holds_events
-            && let Some((_, event)) = node.next_event()
-        {
-            connection.event(event, node.now, node, out);
-            node.flush();
-            is_active = true;
-        }
-        connection.set_delivery_time(node.now);
-        if let Some((_, queue, deliveries)) = node.next_deliveries() {
-            for delivery in deliveries.iter().filter(|it| !connection.deliver(it, out)) {
-                // The queue would offer them again and again while a cancellation is deferred.
-                node.answer_calls(node.n_deferred());
-                node.give_back(queue, delivery);
-            }
-            is_active = true;
-        }
-        while !out.is_empty() {
-            let mut slices = [IoSlice::new(&[])];
-            out.chunks(&mut slices);
-            self.received.extend_from_slice(&slices[0]);
-            let n_written = slices[0].len();
-            out.advance(n_written);
-        }
-        is_active
+        driver
     }
 }
 
