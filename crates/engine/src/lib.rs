@@ -11,8 +11,15 @@
 //! - [`Queue`] stores messages as a log of [`Block`]s and assigns them to consumers. Its messages
 //!   change only through ops, which the node stores and replicates.
 //!
-//! This crate defines the [`queue`] module. It re-exports the others from the internal crate
-//! `leveret-model`.
+//! This crate defines the modules of this table, and re-exports the others from the internal crate
+//! `leveret-model`. A module imports only from those below it; `cargo xtask tidy` checks that.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`browse`] | reads the messages of a queue without changing it |
+//! | [`queue`] | the queue state machine |
+//! | [`limits`] | the limits of the model, which unit tests lower |
+//! | `renamed` | old names and paths, which their modules re-export |
 
 #![forbid(unsafe_code)]
 
@@ -108,9 +115,6 @@ pub use leveret_model::timeline;
 pub use leveret_model::{event, view};
 
 pub use leveret_model::{TraceContext, TraceSampler};
-
-// The stored forms of earlier releases.
-mod legacy;
 
 // Old names of renamed items.
 mod renamed;

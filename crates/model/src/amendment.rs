@@ -4,11 +4,10 @@
 //! The stored record never changes. The queue keeps the headers beside it, and builds a merged copy
 //! for each redelivery and for the dead letter.
 
-use crate::annotation::Annotation;
+use crate::annotation::{Annotation, DEFER_MS};
 use crate::block::Block;
 use crate::ids::{ChannelKey, ConsumerId};
 use crate::limits::{AMENDED_HEADER_BYTES_MAX, DELAY_MS_MAX, QUEUE_REASON_BYTES_MAX};
-use crate::queue::lookup::DEFER_MS;
 use crate::record::{NewRecord, Record};
 use leveret_codec::{Change, Properties, PropertyChanges, TableView, TableWriter, rewrite};
 use serde::{Deserialize, Serialize};

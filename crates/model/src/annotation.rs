@@ -1,7 +1,6 @@
 //! Annotations: the reason and the requeue delay that a consumer attaches to a delivery before it
 //! settles it, and the headers that carry them.
 
-use crate::exchange::delay::number;
 use crate::limits::{
     DELAY_MS_MAX, DESCRIPTION_BYTES_MAX, REASON_BYTES_MAX, WHOLE_REASON_BYTES_MAX,
 };
@@ -9,6 +8,11 @@ use leveret_codec::{
     Change, Properties, PropertyChanges, TableView, TableWriter, ValueView, rewrite,
 };
 use serde::{Deserialize, Serialize};
+use std::num::IntErrorKind;
+
+/// The delay with which a requeue defers its message.
+#[doc(hidden)]
+pub const DEFER_MS: u64 = u64::MAX;
 
 /// The header that identifies a delivery, both on the delivery and on its annotation.
 pub const RECEIPT_HEADER: &str = "x-receipt";
@@ -189,6 +193,27 @@ fn clip(bytes: &[u8], max: usize) -> Box<str> {
     // The margin keeps the last character whole, so that it is cut off instead of replaced.
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(max + 4)]);
     text[..text.floor_char_boundary(max)].into()
+}
+
+/// Reads a delay as the delayed message plugin does: fractions are truncated, and a string must
+/// hold an integer.
+pub(crate) fn number(value: ValueView<'_>) -> Option<i64> {
+    match value {
+        ValueView::Float(value) => whole(f64::from(value)),
+        ValueView::Double(value) => whole(value),
+        ValueView::Decimal { scale, value } => {
+            Some(i64::from(value.checked_div(10_u32.checked_pow(scale.into())?)?))
+        }
+        ValueView::LongString(text) => match str::from_utf8(text).ok()?.parse::<i64>() {
+            Err(error) if *error.kind() == IntErrorKind::PosOverflow => Some(i64::MAX),
+            parsed => parsed.ok(),
+        },
+        other => other.as_i64(),
+    }
+}
+
+fn whole(value: f64) -> Option<i64> {
+    value.is_finite().then(|| value.trunc() as i64)
 }
 
 #[cfg(test)]

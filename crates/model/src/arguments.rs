@@ -16,11 +16,14 @@ use std::sync::Arc;
 pub(crate) use equivalence::{
     compare_flag, compare_name, compare_queue_arguments, compare_table_value,
 };
-pub(crate) use row::{Merge, PolicyKey, Row};
+pub(crate) use row::{ALL_KINDS, Allowed, Merge, PolicyKey, Row, kind_bit};
 pub(crate) use validate::{check_stream_sizes, validate};
 
 /// The argument that names the type of a queue.
 pub(crate) const QUEUE_TYPE: &str = table::QUEUE_TYPE.name();
+
+/// The property by which a queue or an exchange can deduplicate.
+pub(crate) const MESSAGE_ID: &str = "message_id";
 
 /// Returns the queue type that a declare asks for, or `default`.
 ///

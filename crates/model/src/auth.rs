@@ -7,9 +7,11 @@ mod login;
 mod password;
 pub(crate) mod pattern;
 mod permission;
+pub(crate) mod spec;
 mod token;
 mod user;
 
+pub use crate::error::token::TokenError;
 pub use crate::renamed::auth::*;
 pub use backend::{AuthBackends, InternalUsers, LoginClient, LoginError, LoginResult, Unavailable};
 pub use decisions::{AccessCheck, Authorizer, Decisions, Subject};
@@ -17,11 +19,11 @@ pub use grant::Grant;
 pub use login::{Credentials, LoginCounts, LoginProtocol, LoginRequest};
 pub use password::{HashAlgorithm, PasswordError, PasswordHash, SALT_BYTES};
 pub use pattern::Pattern;
-pub(crate) use pattern::PatternText;
 #[doc(hidden)]
 pub use pattern::{Dialect, Dialects};
-pub(crate) use permission::fill_topic_pattern;
+pub(crate) use pattern::{PatternText, Weight};
 pub use permission::{Permissions, Resource, TopicPermissions};
-pub use token::{TokenError, TokenValidator, WallClockOffset};
+pub(crate) use permission::{fill_topic_pattern, fill_unescaped, is_valid_unescaped};
+pub use token::{TokenValidator, WallClockOffset};
 pub(crate) use user::OPERATOR;
 pub use user::{PeerAddress, User};

@@ -1,69 +1,29 @@
 //! Translates the released names and arguments that belong to a client protocol into behaviours.
 //! The rest of the model, the queue and the publisher ask only for a [`Behaviour`].
 
+pub(crate) mod forward;
+
 use crate::arguments::table::{DEAD_LETTER_EXPIRED, SERVICE_BUS};
 use crate::names::{MQTT_QUEUE_PREFIX, MQTT_STORE};
 use crate::settings::QueueKind;
 use leveret_codec::{Table, Value};
 
-/// Something that a queue does only on request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behaviour {
-    /// Clients name messages by sequence numbers, to peek at, defer and lock them. The queue has no
-    /// priorities, and delivers only durable messages, so that a crash never reuses a number.
-    NumbersMessages,
-    /// A record gets its arrival time, and one with a schedule waits for its due time, at which its
-    /// TTL starts. Requires [`Self::NumbersMessages`].
-    SchedulesMessages,
-    /// A visibility timeout is a lock, whose expiry is routine and does not rest the consumer.
-    LocksDeliveries,
-    /// Expired messages are dropped although the queue has a dead-letter exchange.
-    DropsExpired,
-    /// Every message that becomes ready is passed on to another queue or a topic.
-    Forwards,
-    /// A record of this stream may declare all records before an offset obsolete.
-    Compacts,
-}
+pub use crate::settings::behaviours::{Behaviour, Behaviours};
 
-/// A set of behaviours.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Behaviours(u8);
-
-impl Behaviours {
-    /// Returns the behaviours that a queue's declaration asks for.
-    pub(crate) fn of_queue(name: &str, kind: QueueKind, arguments: &Table) -> Self {
-        let mut all = Self::default();
-        if kind == QueueKind::Stream {
-            return if is_state_stream(name) { all.with(Behaviour::Compacts) } else { all };
-        }
-        if kind == QueueKind::Quorum && asks_for_numbers(arguments) {
-            all = all.with(Behaviour::NumbersMessages);
-            all = all.with(Behaviour::SchedulesMessages).with(Behaviour::LocksDeliveries);
-        }
-        if arguments.get(DEAD_LETTER_EXPIRED.name()) == Some(&Value::Bool(false)) {
-            all = all.with(Behaviour::DropsExpired);
-        }
-        all
+/// Returns the behaviours that a queue's declaration asks for.
+pub(crate) fn of_queue(name: &str, kind: QueueKind, arguments: &Table) -> Behaviours {
+    let mut all = Behaviours::default();
+    if kind == QueueKind::Stream {
+        return if is_state_stream(name) { all.with(Behaviour::Compacts) } else { all };
     }
-
-    /// Returns this set and `behaviour`.
-    #[must_use]
-    pub const fn with(self, behaviour: Behaviour) -> Self {
-        Self(self.0 | 1 << behaviour as u8)
+    if kind == QueueKind::Quorum && asks_for_numbers(arguments) {
+        all = all.with(Behaviour::NumbersMessages);
+        all = all.with(Behaviour::SchedulesMessages).with(Behaviour::LocksDeliveries);
     }
-
-    /// Returns whether the set contains `behaviour`.
-    #[inline]
-    #[must_use]
-    pub const fn has(self, behaviour: Behaviour) -> bool {
-        self.0 & 1 << behaviour as u8 != 0
+    if arguments.get(DEAD_LETTER_EXPIRED.name()) == Some(&Value::Bool(false)) {
+        all = all.with(Behaviour::DropsExpired);
     }
-}
-
-impl From<Behaviour> for Behaviours {
-    fn from(behaviour: Behaviour) -> Self {
-        Self::default().with(behaviour)
-    }
+    all
 }
 
 /// The internal stream in which the broker keeps a vhost's sessions, wills and retained messages.
@@ -102,7 +62,7 @@ mod tests {
             ("amq.mqtt.store2", QueueKind::Stream, Table::new(), &[]),
         ] {
             let wanted = wanted.iter().copied().fold(Behaviours::default(), Behaviours::with);
-            assert_eq!(Behaviours::of_queue(name, kind, &arguments), wanted, "{arguments:?}");
+            assert_eq!(of_queue(name, kind, &arguments), wanted, "{arguments:?}");
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::dead_letter::{Death, first_death};
 use crate::exchange::deduplication::KeySource;
 use crate::ids::{QueueId, Seq};
 use crate::queue::{ReturnCounts, with_returns};
+use crate::queue_meta::QueueMeta;
 use crate::record::Record;
 use crate::settings::DeliveryLimitRules;
 use crate::time::Timestamp;
@@ -170,7 +171,7 @@ pub fn has_deduplication_key(properties: &[u8]) -> bool {
 /// Like [`has_deduplication_key`], for a queue that may take its keys from a property.
 #[doc(hidden)]
 #[must_use]
-pub fn has_deduplication_key_in(queue: &crate::QueueMeta, properties: &[u8]) -> bool {
+pub fn has_deduplication_key_in(queue: &QueueMeta, properties: &[u8]) -> bool {
     let settings = queue.effective_settings(DeliveryLimitRules::default());
     let source = KeySource::new(settings.deduplicates_message_id);
     source.key_of(Properties::new(properties)).is_some()

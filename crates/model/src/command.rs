@@ -5,7 +5,7 @@ mod open;
 mod outcome;
 
 use crate::auth::PasswordHash;
-use crate::dead_letter::forward;
+use crate::behaviour::forward;
 use crate::exchange::rules;
 use crate::ids::{ConnectionId, QueueId};
 use crate::parameter::ParameterValue;
@@ -14,6 +14,9 @@ use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+pub use crate::auth::spec::{PermissionSpec, TopicPermissionSpec};
+pub use crate::exchange::binding::{BindingSpec, Destination};
+pub use crate::policy::spec::{ApplyTo, PolicySpec};
 #[doc(hidden)]
 pub use open::{ArgumentsSpec, LinkSpec, Pause, PauseSpec, TopologyCommand};
 pub use outcome::{Applied, Change, Outcome};
@@ -333,71 +336,6 @@ pub enum UserLimit {
     Connections,
 }
 
-/// A user's permission patterns in a vhost.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PermissionSpec {
-    /// The user.
-    pub user: Arc<str>,
-    /// The vhost.
-    pub vhost: Arc<str>,
-    /// The names that the user may declare and delete.
-    pub configure: Arc<str>,
-    /// The names that the user may publish to and bind to.
-    pub write: Arc<str>,
-    /// The names that the user may consume from and bind from.
-    pub read: Arc<str>,
-}
-
-/// The topic patterns of a user for one exchange.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicPermissionSpec {
-    /// The user.
-    pub user: Arc<str>,
-    /// The vhost.
-    pub vhost: Arc<str>,
-    /// The exchange.
-    pub exchange: Arc<str>,
-    /// The routing keys with which the user may publish.
-    pub write: Arc<str>,
-    /// The binding keys with which the user may bind.
-    pub read: Arc<str>,
-}
-
-/// The definition of a policy or operator policy.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PolicySpec {
-    /// The vhost.
-    pub vhost: Arc<str>,
-    /// The name.
-    pub name: Arc<str>,
-    /// The pattern of the names to which the policy applies.
-    pub pattern: Arc<str>,
-    /// The kinds of resource to which the policy applies.
-    pub apply_to: ApplyTo,
-    /// The priority. Of the matching policies, the one with the highest priority applies.
-    pub priority: i64,
-    /// The settings, in the order they were given.
-    pub definition: Vec<(Arc<str>, ParameterValue)>,
-}
-
-/// The kinds of resource to which a policy applies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ApplyTo {
-    /// Queues and exchanges.
-    #[default]
-    All,
-    /// Classic queues.
-    ClassicQueues,
-    /// Exchanges.
-    Exchanges,
-    /// Queues of every type.
-    Queues,
-    /// Quorum queues.
-    QuorumQueues,
-    /// Streams.
-    Streams,
-}
-
 /// The parameters of an exchange declaration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExchangeDeclare {
@@ -441,38 +379,4 @@ pub struct QueueDeclare {
     pub user: Arc<str>,
     /// The id of an existing queue. Set only in snapshots.
     pub id: Option<QueueId>,
-}
-
-/// The destination of a binding.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Destination {
-    /// An exchange.
-    Exchange(Arc<str>),
-    /// A queue.
-    Queue(Arc<str>),
-}
-
-/// A binding. Its identity consists of all five fields, with the arguments sorted by key.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct BindingSpec {
-    /// The vhost.
-    pub vhost: Arc<str>,
-    /// The source exchange.
-    pub source: Arc<str>,
-    /// The destination queue or exchange.
-    pub destination: Destination,
-    /// The binding key, as bytes.
-    pub key: Arc<[u8]>,
-    /// The arguments, which a headers exchange matches.
-    pub arguments: Table,
-}
-
-impl Destination {
-    /// Returns the name of the queue or exchange.
-    #[must_use]
-    pub fn name(&self) -> &Arc<str> {
-        match self {
-            Self::Exchange(name) | Self::Queue(name) => name,
-        }
-    }
 }

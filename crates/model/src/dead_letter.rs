@@ -15,9 +15,10 @@ use crate::ids::{QueueId, Seq};
 use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind};
 use std::sync::Arc;
 
-pub use crate::renamed::dead_letter::*;
+pub use crate::death::DeathReason;
 #[doc(hidden)]
-pub use origin::count_deaths;
+pub use crate::death::count_deaths;
+pub use crate::renamed::dead_letter::*;
 pub use origin::{Death, first_death, may_come_from};
 pub use republish::Republished;
 
@@ -81,35 +82,4 @@ pub struct DeathCount {
     pub strategy: Option<DeadLetterStrategy>,
     /// The number of messages.
     pub n: u64,
-}
-
-/// Why a message was dead-lettered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum DeathReason {
-    /// It exceeded the delivery limit.
-    DeliveryLimit,
-    /// Its TTL ran out.
-    Expired,
-    /// The queue exceeded a length limit.
-    MaxLength,
-    /// A consumer rejected it without requeue.
-    Rejected,
-}
-
-impl DeathReason {
-    /// Every reason.
-    pub const ALL: [Self; 4] =
-        [Self::DeliveryLimit, Self::Expired, Self::MaxLength, Self::Rejected];
-
-    /// Returns the `reason` value for the `x-death` header.
-    // rabbitmq: dead lettering
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::DeliveryLimit => "delivery_limit",
-            Self::Expired => "expired",
-            Self::MaxLength => "maxlen",
-            Self::Rejected => "rejected",
-        }
-    }
 }

@@ -5,6 +5,7 @@
 mod arguments;
 mod explain;
 pub(crate) mod term;
+pub(crate) mod token;
 
 use crate::settings::QueueKind;
 use serde::{Deserialize, Serialize};
@@ -289,7 +290,7 @@ pub enum AuthError {
     TooManyFailures,
     /// The bearer token was rejected.
     #[error("token rejected: {0}")]
-    Token(#[from] crate::auth::TokenError),
+    Token(#[from] token::TokenError),
 }
 
 impl fmt::Display for Permission {

@@ -1,6 +1,7 @@
 //! Exchanges, and the routing of each exchange type. A type consists of a variant of
 //! `ExchangeType`, a variant of `Index` and a module.
 
+pub(crate) mod binding;
 pub(crate) mod check;
 pub(crate) mod consistent_hash;
 pub(crate) mod counters;
@@ -16,6 +17,7 @@ pub mod history;
 pub(crate) mod modulus_hash;
 pub(crate) mod random;
 pub(crate) mod retained;
+pub(crate) mod routed;
 #[doc(hidden)]
 pub mod rules;
 pub(crate) mod state;

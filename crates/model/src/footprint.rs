@@ -1,10 +1,8 @@
 //! Estimates the memory of definitions and objects from their commands, before it is spent.
 
-use crate::auth::{Dialect, Pattern, PatternText};
-use crate::command::PolicySpec;
 use crate::parameter::ParameterValue;
 use leveret_codec::{Table, Value};
-use std::ops::{AddAssign, SubAssign};
+use std::sync::Arc;
 
 /// The fixed cost of a policy or a parameter, with the state of its link.
 const DEFINITION_BYTES: u64 = 2048;
@@ -18,36 +16,10 @@ const BINDING_BYTES: u64 = 160;
 /// The cost of a key or a value, without its text.
 const FIELD_BYTES: u64 = 32;
 
-/// The cost of one or more patterns.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Weight {
-    /// The estimated memory.
-    pub(crate) bytes: u64,
-    /// The most automaton states that a search visits per character, or [`Self::BACKTRACKS`].
-    pub(crate) states: u64,
-}
-
-impl Weight {
-    /// The `states` of a pattern whose search is not known to take linear time.
-    pub(crate) const BACKTRACKS: u64 = 1 << 32;
-}
-
-impl AddAssign for Weight {
-    fn add_assign(&mut self, other: Self) {
-        (self.bytes, self.states) = (self.bytes + other.bytes, self.states + other.states);
-    }
-}
-
-impl SubAssign for Weight {
-    fn sub_assign(&mut self, other: Self) {
-        (self.bytes, self.states) = (self.bytes - other.bytes, self.states - other.states);
-    }
-}
-
-pub(crate) fn policy(spec: &PolicySpec, dialect: Dialect) -> Weight {
-    let pattern = Pattern::weigh(&PatternText::new(&spec.pattern, dialect));
-    let fields = spec.definition.iter().map(|(key, it)| text(key) + json(it)).sum::<u64>();
-    Weight { bytes: DEFINITION_BYTES + text(&spec.name) + fields + pattern.bytes, ..pattern }
+/// Returns the cost of a policy without its pattern.
+pub(crate) fn policy(name: &str, definition: &[(Arc<str>, ParameterValue)]) -> u64 {
+    let fields = definition.iter().map(|(key, value)| text(key) + json(value)).sum::<u64>();
+    DEFINITION_BYTES + text(name) + fields
 }
 
 pub(crate) fn parameter(name: &str, value: &ParameterValue) -> u64 {

@@ -12,13 +12,60 @@
 //! one of those is `#[doc(hidden)]`. A small function that a queue calls for each message or batch
 //! is `#[inline]`, because not every profile optimises across crates.
 //!
-//! The modules below are listed in reading order.
+//! A module imports only from the modules below it in this table; `cargo xtask tidy` checks that.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `legacy` | the stored forms of earlier releases |
+//! | [`event`] | the events of the event exchange |
+//! | [`view`] | the views and traits for management |
+//! | [`timeline`] | the notes of the timeline |
+//! | [`json`] | JSON forms of values and properties |
+//! | [`browse`] | names messages, and selects them |
+//! | [`dead_letter`] | builds dead letters and forwarded messages |
+//! | [`topology`] | all metadata; applies commands and routes messages |
+//! | [`command`] | the changes to the topology, and their results |
+//! | [`router`] | the public types of routing |
+//! | [`exchange`] | bindings, and the index of each exchange type |
+//! | [`link`] | the support for shovels and federation |
+//! | [`queue_meta`] | the metadata of a queue |
+//! | [`policy`] | policies, and their merge with arguments |
+//! | [`auth`] | users, passwords, tokens and permissions |
+//! | [`footprint`] | estimates the memory of definitions |
+//! | [`parameter`] | the values of parameters and policies |
+//! | [`behaviour`] | translates a protocol's names and arguments into behaviours |
+//! | `arguments` | the table of queue arguments and policy keys |
+//! | [`drops`] | accounts for dropped messages |
+//! | [`firehose`] | builds the messages of the firehose |
+//! | [`queue`] | the values that a queue exchanges with its callers |
+//! | [`amendment`] | changes to the headers of a stored message |
+//! | [`session`] | the sessions of a queue |
+//! | [`annotation`] | the reason and the delay of a settlement |
+//! | [`seq`] | sets of message positions |
+//! | [`block`] | a run of records in one buffer |
+//! | [`record`] | one stored message |
+//! | [`names`] | reserved and generated names |
+//! | [`error`] | the broker's errors, with RabbitMQ's texts |
+//! | [`settings`] | the effective settings of a queue |
+//! | `death` | the reasons for dropping a message, and `x-death` |
+//! | `trace_context` | W3C trace context and sampling |
+//! | [`format`] | the versions of a queue's stored form |
+//! | [`wire`] | reads and writes the integers of stored formats |
+//! | `slab` | values in reusable slots |
+//! | `future` | the boxed future of the traits |
+//! | [`limits`] | the limits and their defaults |
+//! | [`ids`] | identifiers and message positions |
+//! | [`time`] | timestamps |
+//! | [`version`] | the version of the product |
+//! | `renamed` | old names and paths, which their modules re-export |
 
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
 // Shared by all parts.
+mod death;
 pub mod error;
+mod future;
 pub mod ids;
 pub mod limits;
 pub mod settings;

@@ -23,6 +23,12 @@ pub const MQTT_STORE: &str = "amq.mqtt.store";
 #[doc(hidden)]
 pub const MQTT_QUEUE_PREFIX: &str = "mqtt-subscription-";
 
+/// The prefix of the backing queue of a delayed message exchange. The exchange name follows it.
+pub(crate) const DELAYED_QUEUE_PREFIX: &str = "amq.delayed.";
+
+/// The same for a recent history exchange.
+pub(crate) const HISTORY_QUEUE_PREFIX: &str = "amq.history.";
+
 const RESERVED_PREFIX: &str = "amq.";
 
 /// Removes carriage returns and line feeds from a name that a client sent.
@@ -34,6 +40,16 @@ pub fn strip(name: &str) -> Cow<'_, str> {
     } else {
         Cow::Borrowed(name)
     }
+}
+
+/// Returns the delayed message exchange that this queue backs, if any.
+pub(crate) fn delayed_exchange_of(queue: &str) -> Option<&str> {
+    queue.strip_prefix(DELAYED_QUEUE_PREFIX)
+}
+
+/// Returns the recent history exchange that this queue backs, if any.
+pub(crate) fn history_exchange_of(queue: &str) -> Option<&str> {
+    queue.strip_prefix(HISTORY_QUEUE_PREFIX)
 }
 
 /// Generates the name of a server-named queue: `amq.gen-` and 22 characters.

@@ -4,9 +4,10 @@
 pub(crate) mod links;
 pub mod owner;
 mod serial;
+pub(crate) mod term;
 pub mod uris;
 
-pub use crate::legacy::topology::owner::check_link;
+pub use crate::renamed::parameter::*;
 #[doc(hidden)]
 pub use links::check as check_link_value;
 use std::sync::Arc;

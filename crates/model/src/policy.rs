@@ -5,17 +5,19 @@ pub mod federation;
 mod keys;
 pub(crate) mod merge;
 mod set;
+pub(crate) mod spec;
 
+use crate::arguments::kind_bit;
 use crate::auth::{Dialect, Pattern, PatternText};
-use crate::command::{ApplyTo, PolicySpec};
 use crate::error::BrokerError;
 use crate::parameter::ParameterValue;
 use crate::settings::QueueKind;
 use serde::{Deserialize, Serialize};
+use spec::{ApplyTo, PolicySpec};
 use std::sync::Arc;
 
-pub use keys::term;
-pub(crate) use keys::{Allowed, level_1_key, term_pairs};
+pub use crate::parameter::term::term;
+pub(crate) use keys::level_1_key;
 pub use merge::effective_definition;
 #[cfg(test)]
 pub(crate) use set::N_MATCHES;
@@ -108,52 +110,6 @@ impl Policy {
     #[must_use]
     pub fn applies_to_exchange(&self, name: &str) -> bool {
         matches!(self.apply_to, ApplyTo::All | ApplyTo::Exchanges) && self.pattern.matches(name)
-    }
-}
-
-pub(crate) const fn kind_bit(kind: QueueKind) -> u8 {
-    1 << kind as u8
-}
-
-pub(crate) const ALL_KINDS: u8 =
-    kind_bit(QueueKind::Classic) | kind_bit(QueueKind::Quorum) | kind_bit(QueueKind::Stream);
-
-impl ApplyTo {
-    /// Returns RabbitMQ's name for the value.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::All => "all",
-            Self::ClassicQueues => "classic_queues",
-            Self::Exchanges => "exchanges",
-            Self::Queues => "queues",
-            Self::QuorumQueues => "quorum_queues",
-            Self::Streams => "streams",
-        }
-    }
-
-    /// Parses RabbitMQ's name for a value.
-    #[must_use]
-    pub fn parse(name: &str) -> Option<Self> {
-        let all = [
-            Self::All,
-            Self::ClassicQueues,
-            Self::Exchanges,
-            Self::Queues,
-            Self::QuorumQueues,
-            Self::Streams,
-        ];
-        all.into_iter().find(|value| value.name() == name)
-    }
-
-    fn queue_kinds(self) -> u8 {
-        match self {
-            Self::All | Self::Queues => ALL_KINDS,
-            Self::ClassicQueues => kind_bit(QueueKind::Classic),
-            Self::Exchanges => 0,
-            Self::QuorumQueues => kind_bit(QueueKind::Quorum),
-            Self::Streams => kind_bit(QueueKind::Stream),
-        }
     }
 }
 

@@ -11,13 +11,14 @@ mod spec;
 mod stats;
 mod stream;
 
+pub use crate::death::DropReason;
 pub use batch::{
     Budget, Confirm, ConfirmOutcome, ConfirmRun, Delivery, PublishBatch, confirms_for,
     n_unconfirmed,
 };
 pub use credit::ChannelCredit;
 pub use flow::{CREDIT_ARGUMENT, ConsumerNotice, Flow, Probe, Report};
-pub use ops::{DropReason, OpIndex, ReturnCause, ReturnCounts};
+pub use ops::{OpIndex, ReturnCause, ReturnCounts};
 pub use return_headers::with_returns;
 pub use settle::{Settle, Settlement};
 pub use spec::{ConsumerSpec, HandOver};

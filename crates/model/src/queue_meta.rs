@@ -1,12 +1,16 @@
 //! Queue metadata in the topology. It is immutable: a policy change replaces it.
 
-use crate::behaviour::{self, Behaviour, Behaviours};
+pub(crate) mod conditions;
+
+use crate::behaviour::{self, Behaviour, Behaviours, forward};
 use crate::error::{BrokerError, ResourceName};
-use crate::exchange::{delay, history};
 use crate::ids::{ConnectionId, QueueId};
+use crate::names;
 use crate::policy::{Policy, merge};
-use crate::settings::{DeliveryLimitRules, EffectiveSettings, QueueKind, QueueSettings};
-use crate::view::DeleteConditions;
+use crate::settings::{
+    DeadLetterTarget, DeliveryLimitRules, EffectiveSettings, QueueKind, QueueSettings,
+};
+use conditions::DeleteConditions;
 use leveret_codec::{Table, Value};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -90,8 +94,15 @@ impl QueueMeta {
         behaviour::matches_topic_levels(&self.name)
     }
 
+    /// Returns the exchange and routing key to which the queue forwards its messages, if it does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forward_target(&self) -> Option<DeadLetterTarget> {
+        forward::target_of(&self.arguments)
+    }
+
     fn declared_behaviours(&self) -> Behaviours {
-        Behaviours::of_queue(&self.name, self.kind, &self.arguments)
+        behaviour::of_queue(&self.name, self.kind, &self.arguments)
     }
 
     /// Returns whether the queue delivers only to the owners of sessions.
@@ -110,7 +121,8 @@ impl QueueMeta {
     /// Returns whether the queue backs an exchange, and is created and deleted with it.
     #[must_use]
     pub fn is_backing_queue(&self) -> bool {
-        delay::exchange_of(&self.name).is_some() || history::is_queue(&self.name)
+        names::delayed_exchange_of(&self.name).is_some()
+            || names::history_exchange_of(&self.name).is_some()
     }
 
     /// Returns whether the queue is the internal stream with the vhost's sessions and retained

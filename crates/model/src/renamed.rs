@@ -395,3 +395,21 @@ impl RedriveView {
         Self::new(id, wanted, started)
     }
 }
+
+/// The released paths in [`crate::parameter`].
+pub(crate) mod parameter {
+    pub use crate::legacy::topology::owner::check_link;
+}
+
+/// The released paths in [`crate::parameter::owner`].
+pub(crate) mod owner {
+    pub use crate::legacy::topology::owner::{
+        is_same_definition, set_downstream_name, since, without,
+    };
+    pub use crate::topology::link_owners::downstream_name;
+}
+
+/// The released paths in [`crate::parameter::uris`].
+pub(crate) mod uris {
+    pub use crate::legacy::topology::owner::redacted;
+}

@@ -1,8 +1,10 @@
 //! The effective settings of a queue. [`crate::policy`] computes them from its arguments and
 //! policies.
 
-use crate::behaviour::Behaviours;
-use crate::queue::DropReason;
+pub(crate) mod behaviours;
+
+use crate::death::DropReason;
+use behaviours::Behaviours;
 use serde::{Deserialize, Serialize};
 use std::ops::Deref;
 use std::sync::Arc;

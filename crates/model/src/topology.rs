@@ -17,6 +17,7 @@ mod clone;
 mod consensus;
 mod deleting;
 mod exchanges;
+pub(crate) mod link_owners;
 mod link_progress;
 mod mirrored;
 pub(crate) mod parameters;

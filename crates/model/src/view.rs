@@ -23,8 +23,11 @@ use crate::command::{Command, Outcome, TopologyCommand};
 use crate::dead_letter::DeathCount;
 use crate::drops::DropTotal;
 use crate::error::{AuthError, BrokerError};
+pub use crate::future::BoxFuture;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId};
+use crate::parameter::ParameterValue;
 use crate::queue::{QueueCounts, QueueResidence, QueueStats, Stage};
+pub use crate::queue_meta::conditions::DeleteConditions;
 use crate::record::sections::SectionsBuf;
 pub use crate::renamed::view::*;
 use crate::settings::QueueKind;
@@ -57,7 +60,6 @@ pub use redrive::{
 };
 pub use resources::{Alarm, CertificateView, ListenerView, PeerAlarm, Resources};
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::Arc;
 #[doc(hidden)]
 pub use whereabouts::{DropGroup, DropPublisher, DropQuery, DropSample, MessageState, Whereabouts};
@@ -65,9 +67,6 @@ pub use workbench::{
     JobDetails, JobScope, MessageFilter, QueueOutline, Replay, Replayed, Scan, Scanned, Visitor,
     Workbench, WorkbenchError,
 };
-
-/// A boxed future.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Read access to the broker's state.
 pub trait Registry: Send + Sync {
@@ -394,7 +393,7 @@ pub trait Proposer: Send + Sync {
         None
     }
     /// Returns the reason why a valid parameter defines a shovel or upstream that can never run.
-    fn link_defect(&self, _component: &str, _value: &crate::ParameterValue) -> Option<String> {
+    fn link_defect(&self, _component: &str, _value: &ParameterValue) -> Option<String> {
         None
     }
     /// Returns the current time of the process clock.
@@ -405,15 +404,6 @@ pub trait Proposer: Send + Sync {
     fn cancel_redrive(&self, id: u64) -> bool;
     /// Closes a connection with reply code 320 and `reason`. Returns false if it is already closed.
     fn close_connection(&self, id: ConnectionId, reason: &str) -> bool;
-}
-
-/// The conditions of a queue deletion.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DeleteConditions {
-    /// Deletes only if the queue has no consumers.
-    pub if_unused: bool,
-    /// Deletes only if the queue has no ready messages.
-    pub if_empty: bool,
 }
 
 /// The metrics of a queue.

@@ -13,6 +13,7 @@ pub(super) mod chunk;
 pub(super) mod disk;
 #[doc(hidden)]
 pub mod excerpt;
+pub(crate) mod legacy;
 pub(super) mod level;
 pub(super) mod log;
 pub(super) mod marks;

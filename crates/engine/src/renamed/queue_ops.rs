@@ -5,9 +5,9 @@
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{QueueId, Seq, SeqRange};
-use crate::legacy;
 use crate::queue::Queue;
 use crate::queue::features::deduplication::SeenKey;
+use crate::queue::storage::legacy;
 use crate::queue::storage::ops::encode::{
     CommitRecordReader, LoggedChunk, WrittenBodies, read_ops, read_ops_from, write_group,
     write_group_to, write_op,
@@ -95,9 +95,7 @@ impl Op {
             QueueOp::Purge(ranges) => Self::Purge(ranges),
             // No released method amends a message.
             QueueOp::Amend { .. } => Self::Remember(Box::default()),
-            QueueOp::Reason { at, reason } => {
-                Self::Remember(legacy::queue::keys_of(at, &reason).into())
-            }
+            QueueOp::Reason { at, reason } => Self::Remember(legacy::keys_of(at, &reason).into()),
             // The released API has no sessions, so this is an op without effect.
             QueueOp::SessionState(_) => Self::Remember(Box::default()),
         }
@@ -113,7 +111,7 @@ impl Op {
             Self::Delay { range, until } => QueueOp::Delay { range, until },
             // An incomplete reason has no effect.
             Self::Remember(keys) => {
-                legacy::queue::op_of(keys).unwrap_or_else(|| QueueOp::Remember(Box::default()))
+                legacy::op_of(keys).unwrap_or_else(|| QueueOp::Remember(Box::default()))
             }
             Self::Purge(ranges) => QueueOp::Purge(ranges),
         }

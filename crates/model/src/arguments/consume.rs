@@ -1,10 +1,10 @@
 //! Parses the `basic.consume` arguments that control how a stream is read.
 // rabbitmq: streams, x-stream-offset and x-stream-filter
 
+use super::row::kind_bit;
 use super::{invalid, max_age_ms};
 use crate::error::{ArgumentError, BrokerError, ResourceName, term};
 use crate::limits::STREAM_FILTER_VALUES_MAX;
-use crate::policy::kind_bit;
 use crate::queue::{StreamFilter, StreamOffset, StreamRead};
 use crate::settings::QueueKind;
 use crate::time::Timestamp;

@@ -2,11 +2,10 @@
 //!
 //! With `LEVERET_UPDATE_DOCS=1`, the test rewrites them instead.
 
-use super::row::{Merge, Row};
+use super::row::{Allowed, Merge, Row, kind_bit};
 use super::table::{DESCRIPTIONS, ROWS};
 use super::validate::{Check, LOCATORS};
 use crate::limits::{PRIORITY_MAX, TTL_MS_MAX};
-use crate::policy::{Allowed, kind_bit};
 use crate::settings::QueueKind;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/arguments.md");

@@ -1,7 +1,6 @@
 //! The columns of the argument table, and the `const` builder with which its rows are written.
 
 use super::validate::Check;
-use crate::policy::{ALL_KINDS, Allowed, kind_bit};
 use crate::settings::QueueKind;
 
 /// One setting: a queue argument, a policy key, or both.
@@ -152,3 +151,27 @@ impl Argument {
         entry.map(|(_, position)| *position)
     }
 }
+
+/// The values that a policy key accepts.
+#[derive(Clone, Copy)]
+pub(crate) enum Allowed {
+    /// An integer with this minimum.
+    AtLeast(i64),
+    Between(u64, u64),
+    OneOf(&'static [&'static str]),
+    /// A string of 1 to 255 bytes.
+    HeaderName,
+    MaxAge,
+    Text,
+    /// `always` or `when-synced`, or the equivalent boolean.
+    Promote,
+    /// Any value at this stage; `validate_ha` checks the key together with related keys.
+    Any,
+}
+
+pub(crate) const fn kind_bit(kind: QueueKind) -> u8 {
+    1 << kind as u8
+}
+
+pub(crate) const ALL_KINDS: u8 =
+    kind_bit(QueueKind::Classic) | kind_bit(QueueKind::Quorum) | kind_bit(QueueKind::Stream);

@@ -29,11 +29,10 @@
 //! crate reads those arguments and keys itself.
 // rabbitmq: queue.declare arguments, policy validators
 
-use super::row::{Argument, Merge, PolicyKey, Row};
+use super::row::Allowed::{Any, AtLeast, Between, HeaderName, MaxAge, OneOf, Promote, Text};
+use super::row::{Argument, Merge, PolicyKey, Row, kind_bit};
 use super::validate::{Check, LOCATORS};
 use crate::limits::{STREAM_FILTER_BYTES as FILTER, STREAM_SEGMENT_BYTES_MAX};
-use crate::policy::Allowed::{Any, AtLeast, Between, HeaderName, MaxAge, OneOf, Promote, Text};
-use crate::policy::kind_bit;
 use crate::settings::QueueKind;
 
 const C: u8 = kind_bit(QueueKind::Classic);

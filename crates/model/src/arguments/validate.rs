@@ -1,12 +1,10 @@
 //! Validates the arguments of `queue.declare` against the argument table.
 // rabbitmq: queue.declare arguments
 
-use super::row::Row;
-use super::{QUEUE_TYPE, hundredths, invalid, is_header_name, max_age_ms, table};
+use super::row::{Row, kind_bit};
+use super::{MESSAGE_ID, QUEUE_TYPE, hundredths, invalid, is_header_name, max_age_ms, table};
 use crate::error::{ArgumentError, BrokerError, ResourceName, term};
-use crate::exchange::deduplication::MESSAGE_ID;
 use crate::limits::{PRIORITY_MAX, STREAM_FILTER_BYTES, STREAM_SEGMENT_BYTES_MAX, TTL_MS_MAX};
-use crate::policy::kind_bit;
 use crate::settings::{DeadLetterStrategy, Overflow, QueueKind};
 use leveret_codec::{Table, Value};
 

@@ -3,7 +3,7 @@
 
 use super::{Credentials, LoginRequest, User};
 use crate::error::AuthError;
-use crate::view::BoxFuture;
+use crate::future::BoxFuture;
 use std::sync::Arc;
 
 /// The chain of backends that authenticates logins.

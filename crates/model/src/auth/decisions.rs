@@ -12,7 +12,7 @@ mod history;
 use self::history::GrantHistory;
 use super::{Grant, Unavailable, User};
 use crate::error::{Permission, ResourceKind};
-use crate::view::BoxFuture;
+use crate::future::BoxFuture;
 use foldhash::{HashMap, HashSet};
 use std::fmt;
 use std::mem::take;

@@ -6,13 +6,14 @@ mod cost;
 mod dialect;
 mod grammar;
 mod syntax_error;
+mod weight;
 
 use crate::error::BrokerError;
-use crate::footprint::Weight;
 use crate::limits::{FILTER_STEPS_MAX, PATTERN_BYTES_MAX, REGEX_BACKTRACK_MAX, REGEX_BYTES_MAX};
 use cost::Cost;
 use fancy_regex::{Expr, Regex, RegexBuilder};
 use std::sync::Arc;
+pub(crate) use weight::Weight;
 
 pub(crate) use dialect::PatternText;
 pub use dialect::{Dialect, Dialects};

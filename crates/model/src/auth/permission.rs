@@ -1,11 +1,9 @@
 //! A user's permissions in a vhost: three patterns for resource names, and patterns for topics.
 
+use super::spec::{PermissionSpec, TopicPermissionSpec};
 use super::{Dialect, Dialects, Pattern, PatternText};
-use crate::command::{PermissionSpec, TopicPermissionSpec};
 use crate::error::{BrokerError, Permission, ResourceKind};
-use crate::exchange::{delay, history};
-use crate::legacy::topology::variables;
-use crate::names::DEFAULT_EXCHANGE_ALIAS;
+use crate::names::{self, DEFAULT_EXCHANGE_ALIAS};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -32,7 +30,7 @@ impl<'a> Resource<'a> {
     #[must_use]
     pub fn owning_exchange(self) -> Option<&'a str> {
         let Self::Queue(name) = self else { return None };
-        delay::exchange_of(name).or_else(|| history::exchange_of(name))
+        names::delayed_exchange_of(name).or_else(|| names::history_exchange_of(name))
     }
 
     /// Returns the name that permission patterns are matched against.
@@ -159,6 +157,16 @@ pub(crate) fn fill_topic_pattern(text: &PatternText, spec: &TopicPermissionSpec)
     text.fill("{username}", &spec.user).fill("{vhost}", &spec.vhost)
 }
 
+/// The same as releases 0.1.0 and 0.2.0 do it, without escaping the names.
+pub(crate) fn fill_unescaped(text: &PatternText, spec: &TopicPermissionSpec) -> PatternText {
+    text.replace("{username}", &spec.user).replace("{vhost}", &spec.vhost)
+}
+
+/// Returns whether those releases accept a pattern of `spec`.
+pub(crate) fn is_valid_unescaped(text: &PatternText, spec: &TopicPermissionSpec) -> bool {
+    Pattern::from_committed_permission(&fill_unescaped(text, spec)).is_ok()
+}
+
 impl TopicPattern {
     fn new(
         source: &str,
@@ -169,7 +177,7 @@ impl TopicPattern {
         let filled = fill_topic_pattern(&text, spec);
         let pattern = match Pattern::from_committed_permission(&filled) {
             Ok(pattern) => pattern,
-            Err(_) if variables::is_accepted(&text, spec) => return Ok(Self::Nothing),
+            Err(_) if is_valid_unescaped(&text, spec) => return Ok(Self::Nothing),
             Err(error) => return Err(error),
         };
         if filled.has_variable(CLIENT_ID) {

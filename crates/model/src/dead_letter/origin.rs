@@ -1,7 +1,7 @@
 //! Reads a message's first death from its `x-death` header, so that a redrive can send it back, and
 //! checks that header against the topology, because publishers can write it too.
 
-use super::republish::{X_DEATH, tables, text};
+use crate::death::{X_DEATH, tables, text};
 use crate::exchange::RouteDecision;
 use crate::record::Record;
 use crate::router::{Routable, Routed};
@@ -53,18 +53,6 @@ pub fn first_death(properties: &[u8]) -> Option<Death<'_>> {
     };
     let all = tables(deaths).filter_map(read);
     all.reduce(|before, next| if before.at < next.at { before } else { next })
-}
-
-/// Returns how often a message has died according to `x-death`: in `queue`, or else in all queues.
-#[doc(hidden)]
-pub fn count_deaths(properties: Properties<'_>, queue: Option<&str>) -> i64 {
-    let Some(ValueView::Array(deaths)) = properties.headers().and_then(|it| it.get(X_DEATH)) else {
-        return 0;
-    };
-    tables(deaths)
-        .filter(|death| queue.is_none_or(|name| text(*death, "queue") == Some(name.as_bytes())))
-        .filter_map(|death| death.get("count")?.as_i64())
-        .fold(0, i64::wrapping_add)
 }
 
 /// Returns whether the dead-letter routes of `vhost` could have brought a message here from the

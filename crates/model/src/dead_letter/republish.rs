@@ -3,6 +3,7 @@
 use super::forward::FORWARD_COUNT;
 use super::{DeadLetter, DeathReason};
 use crate::block::Block;
+use crate::death::{X_DEATH, tables, text};
 use crate::record::{NewRecord, Record};
 use crate::time::Timestamp;
 use leveret_codec::{
@@ -12,7 +13,6 @@ use leveret_codec::{
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-pub(super) const X_DEATH: &[u8] = b"x-death";
 const REJECTED: &[u8] = b"rejected";
 
 /// The prefixes of the headers that describe the first and the last death.
@@ -282,17 +282,6 @@ fn increment_count(table: &mut TableWriter<'_>, death: TableView<'_>) {
             _ => table.copy(&field),
         }
     }
-}
-
-pub(super) fn tables(array: ArrayView<'_>) -> impl Iterator<Item = TableView<'_>> {
-    array.iter().map_while(Result::ok).filter_map(|value| match value {
-        ValueView::Table(table) => Some(table),
-        _ => None,
-    })
-}
-
-pub(super) fn text<'a>(table: TableView<'a>, key: &str) -> Option<&'a [u8]> {
-    table.get(key).and_then(ValueView::as_bytes)
 }
 
 /// Appends a short string; names and keys are never longer than 255 bytes.

@@ -3,6 +3,7 @@
 use super::consistent_hash::{HASH_HEADER, HASH_PROPERTY, HashOn};
 use super::rules::{self, Rule};
 use super::{Exchange, ExchangeKind, ExchangeType, deduplication, federation, headers, history};
+use crate::arguments::MESSAGE_ID;
 use crate::error::{ArgumentError, BrokerError, term};
 use crate::settings::QueueKind;
 use leveret_codec::{Table, Value};
@@ -141,7 +142,7 @@ fn cache_arguments(arguments: &Table) -> Result<(), BrokerError> {
     if !arguments.get(deduplication::TTL).is_none_or(is_positive) {
         return Err(invalid("Invalid argument, 'x-cache-ttl' must be an integer greater than 0"));
     }
-    let is_message_id = |value: &Value| value.as_str() == Some(deduplication::MESSAGE_ID);
+    let is_message_id = |value: &Value| value.as_str() == Some(MESSAGE_ID);
     if !arguments.get(deduplication::PROPERTY).is_none_or(is_message_id) {
         return Err(invalid("Invalid argument, 'x-deduplication-property' must be 'message_id'"));
     }

@@ -7,10 +7,10 @@
 //! binding order.
 // rabbitmq: x-consistent-hash
 
+use super::binding::Destination;
 use super::hash;
+use super::routed::Routable;
 use super::targets::Target;
-use crate::command::Destination;
-use crate::router::Routable;
 use leveret_codec::{Properties, Table, TableView, Value, ValueView};
 use smallvec::SmallVec;
 use std::sync::Arc;

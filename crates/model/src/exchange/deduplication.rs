@@ -5,7 +5,8 @@
 //! accepted that publish, and is released if one refuses it. Only safe keys are shared with peers.
 // rabbitmq: x-message-deduplication (community plugin)
 
-use crate::dead_letter::count_deaths;
+use crate::arguments::MESSAGE_ID;
+use crate::death::count_deaths;
 use crate::limits::SEEN_KEYS_MAX;
 use crate::time::Timestamp;
 use foldhash::HashMap;
@@ -18,7 +19,6 @@ pub(super) const SIZE: &str = "x-cache-size";
 pub(super) const TTL: &str = "x-cache-ttl";
 pub(super) const PERSISTENCE: &str = "x-cache-persistence";
 pub(super) const PROPERTY: &str = "x-deduplication-property";
-pub(crate) const MESSAGE_ID: &str = "message_id";
 const HEADER: &str = "x-deduplication-header";
 /// The header with an AMQP 1.0 `message-id` that is binary or too long for the property.
 const MESSAGE_ID_HEADER: &str = "x-message-id";

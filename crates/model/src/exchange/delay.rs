@@ -20,20 +20,14 @@ pub use crate::renamed::delay::*;
 
 #[doc(hidden)]
 pub use header::delay_of;
-pub(crate) use header::number;
 
 /// The prefix of a backing queue's name. The exchange name follows it.
-pub const PREFIX: &str = "amq.delayed.";
+pub const PREFIX: &str = crate::names::DELAYED_QUEUE_PREFIX;
 
 /// Returns the name of an exchange's backing queue.
 #[must_use]
 pub fn queue_name(exchange: &str) -> String {
     format!("{PREFIX}{exchange}")
-}
-
-/// Returns the delayed message exchange that this queue backs, if any.
-pub(crate) fn exchange_of(queue: &str) -> Option<&str> {
-    queue.strip_prefix(PREFIX)
 }
 
 /// A delayed message that is due. The backing queue keeps it until

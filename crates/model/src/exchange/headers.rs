@@ -5,8 +5,7 @@
 //! headers and fully checks the bindings found there.
 // rabbitmq: headers exchange
 
-mod criteria;
-pub(crate) mod explain;
+pub(crate) mod criteria;
 mod value;
 
 use super::targets::{Target, TargetSet};
@@ -59,7 +58,7 @@ struct Registered {
 }
 
 /// A message's headers, sorted by name. If a name is repeated, the first occurrence applies.
-type Fields<'a> = SmallVec<[(&'a [u8], u32, ValueView<'a>); 16]>;
+pub(crate) type Fields<'a> = SmallVec<[(&'a [u8], u32, ValueView<'a>); 16]>;
 
 impl HeadersIndex {
     /// Adds a binding and returns the number with which to remove it.
@@ -194,7 +193,7 @@ impl Criterion {
     }
 
     #[inline]
-    fn is_met_by(&self, fields: &Fields<'_>) -> bool {
+    pub(crate) fn is_met_by(&self, fields: &Fields<'_>) -> bool {
         let found = if fields.len() <= 8 {
             fields.iter().find(|(name, ..)| *name == &*self.name)
         } else {
@@ -213,7 +212,7 @@ impl Criterion {
 
 /// Collects the headers sorted by name, so that a hostile table with many headers costs no more
 /// than a sort. Fields after a malformed one are ignored.
-fn fields(headers: TableView<'_>) -> Fields<'_> {
+pub(crate) fn fields(headers: TableView<'_>) -> Fields<'_> {
     let mut fields: Fields<'_> = headers
         .iter()
         .map_while(Result::ok)

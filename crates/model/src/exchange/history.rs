@@ -18,16 +18,11 @@ const NO_STORE: &str = "x-recent-history-no-store";
 const LENGTH_DEFAULT: usize = 20;
 
 /// The prefix of a backing queue's name. The exchange name follows it.
-pub(crate) const PREFIX: &str = "amq.history.";
+pub(crate) const PREFIX: &str = crate::names::HISTORY_QUEUE_PREFIX;
 
 /// Returns the name of a durable exchange's backing queue.
 pub(super) fn queue_name(exchange: &str) -> String {
     format!("{PREFIX}{exchange}")
-}
-
-/// Returns the recent history exchange that this queue backs, if any.
-pub(crate) fn exchange_of(queue: &str) -> Option<&str> {
-    queue.strip_prefix(PREFIX)
 }
 
 /// Returns whether this queue backs a recent history exchange.

@@ -1,5 +1,6 @@
 //! The routing index of one exchange, specialised for its type. Hot path.
 
+use super::binding::BindingSpec;
 use super::consistent_hash::ConsistentHashIndex;
 use super::direct::DirectIndex;
 use super::fanout::FanoutIndex;
@@ -7,12 +8,11 @@ use super::federation::FederationIndex;
 use super::headers::HeadersIndex;
 use super::modulus_hash::ModulusHashIndex;
 use super::random::RandomIndex;
+use super::routed::{Routable, Routed};
 use super::rules::RuleIndex;
 use super::targets::Target;
 use super::topic::TopicIndex;
 use super::{ExchangeKind, ExchangeType, check};
-use crate::command::BindingSpec;
-use crate::router::{Routable, Routed};
 use leveret_codec::Table;
 
 /// The bindings of an exchange.

@@ -2,9 +2,9 @@
 //! selects one destination. Destinations are sorted by name, so the binding order does not matter.
 // rabbitmq: x-modulus-hash
 
+use super::binding::Destination;
 use super::hash;
 use super::targets::Target;
-use crate::command::Destination;
 
 /// The distinct destinations, sorted by name.
 #[derive(Clone, Debug, Default)]

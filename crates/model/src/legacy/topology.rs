@@ -18,7 +18,7 @@ pub(crate) mod owner;
 mod pattern;
 #[cfg(test)]
 mod tests;
-pub(crate) mod variables;
+mod variables;
 
 use crate::auth::{Dialect, Dialects};
 use crate::command::{Applied, Command, LinkSpec, TopologyCommand};

@@ -3,8 +3,8 @@
 // rabbitmq: rabbit_shovel_parameters, rabbit_federation_parameters
 
 use super::ParameterValue;
+use super::term::{term, term_pairs};
 use crate::error::BrokerError;
-use crate::policy::{term, term_pairs};
 use std::sync::Arc;
 
 /// The parameter component of shovels.

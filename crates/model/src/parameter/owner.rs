@@ -5,13 +5,11 @@
 
 use super::ParameterValue::{self, List, Object};
 use super::links::{SHOVEL, UPSTREAM, UPSTREAM_SET};
-use crate::auth::User;
 use crate::time::Timestamp;
-use crate::topology::{Topology, Vhost};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-pub use crate::legacy::topology::owner::{is_same_definition, set_downstream_name, since, without};
+pub use crate::renamed::owner::*;
 
 /// The owner of a link, and the circumstances in which it was defined.
 #[doc(hidden)]
@@ -38,18 +36,6 @@ pub enum Owner {
 }
 
 impl Owner {
-    /// Returns the owner of the parameters that `user` sets.
-    #[must_use]
-    pub fn of(user: &User, topology: &Topology) -> Self {
-        if user.operator {
-            Self::Operator
-        } else if user.grant.is_none() && topology.user(&user.name).is_some() {
-            Self::User(Arc::clone(&user.name))
-        } else {
-            Self::External(Arc::clone(&user.name))
-        }
-    }
-
     /// Returns the owner whose permissions are within those of both, if one of the two is.
     #[must_use]
     pub fn lesser<'a>(&'a self, other: &'a Self) -> Option<&'a Self> {
@@ -58,18 +44,6 @@ impl Owner {
             _ => (self == other).then_some(self),
         }
     }
-}
-
-/// Returns the cluster name from the time when the first of a vhost's upstreams was defined. A
-/// default cluster name changes with the nodes, and the queues at the upstreams must not change
-/// with it.
-#[must_use]
-pub fn downstream_name(vhost: &Vhost) -> Option<&str> {
-    let mut upstreams = vhost.parameters().filter(|(component, ..)| &***component == UPSTREAM);
-    upstreams.find_map(|(_, name, _)| match vhost.ownership(UPSTREAM, name) {
-        Some(ownership) => ownership.downstream_name.as_deref(),
-        None => vhost.kept_downstream_name(UPSTREAM, name),
-    })
 }
 
 /// Returns whether the parameters of a component have owners.
@@ -94,26 +68,5 @@ pub fn is_equal(a: &ParameterValue, b: &ParameterValue) -> bool {
             left.len() == right.len() && left.iter().zip(right).all(|(a, b)| is_equal(a, b))
         }
         _ => a == b,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::auth::Grant;
-    use crate::command::{Command, UserSpec};
-    use crate::topology::TopologyConfig;
-
-    #[test]
-    fn token_user_is_external_despite_an_internal_namesake() {
-        let mut topology = Topology::new(TopologyConfig::default());
-        let spec = UserSpec { name: "u".into(), password: None, tags: Vec::new() };
-        topology.apply(&Command::PutUser(spec), Timestamp(0)).unwrap();
-        let stored = User::clone(topology.user("u").unwrap());
-        assert_eq!(Owner::of(&stored, &topology), Owner::User("u".into()));
-        let token = User::from_token("u".into(), Vec::new(), Grant::default());
-        assert_eq!(Owner::of(&token, &topology), Owner::External("u".into()));
-        let unknown = User { name: "v".into(), ..stored };
-        assert_eq!(Owner::of(&unknown, &topology), Owner::External("v".into()));
     }
 }

@@ -6,7 +6,7 @@ use super::links::{SHOVEL, UPSTREAM};
 use percent_encoding::percent_decode_str;
 use std::net::Ipv6Addr;
 
-pub use crate::legacy::topology::owner::redacted;
+pub use crate::renamed::uris::*;
 
 /// Returns a value for events and error texts, without the credentials and query of any URI. A
 /// malformed URI may lose more than that.

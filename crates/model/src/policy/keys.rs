@@ -1,28 +1,12 @@
 //! Validates policy definitions against the argument table. The error texts are RabbitMQ's.
 // rabbitmq: policy validators
 
-use super::{ALL_KINDS, PolicyOwner};
-use crate::arguments::{Merge, PolicyKey, is_header_name, max_age_ms, table};
+use super::PolicyOwner;
+use crate::arguments::{ALL_KINDS, Allowed, Merge, PolicyKey, is_header_name, max_age_ms, table};
 use crate::error::BrokerError;
 use crate::parameter::ParameterValue;
+use crate::parameter::term::{term, term_pairs};
 use std::sync::Arc;
-
-/// The values that a policy key accepts.
-#[derive(Clone, Copy)]
-pub(crate) enum Allowed {
-    /// An integer with this minimum.
-    AtLeast(i64),
-    Between(u64, u64),
-    OneOf(&'static [&'static str]),
-    /// A string of 1 to 255 bytes.
-    HeaderName,
-    MaxAge,
-    Text,
-    /// `always` or `when-synced`, or the equivalent boolean.
-    Promote,
-    /// Any value at this stage; `validate_ha` checks the key together with related keys.
-    Any,
-}
 
 type Definition = [(Arc<str>, ParameterValue)];
 
@@ -173,39 +157,4 @@ fn validate_ha_params(
 
 fn invalid(text: String) -> BrokerError {
     BrokerError::Validation(text.into())
-}
-
-fn term_text(text: &str) -> String {
-    crate::error::term::binary(text.as_bytes())
-}
-
-/// Formats fields as an Erlang list of pairs.
-pub(crate) fn term_pairs(fields: &[&(Arc<str>, ParameterValue)]) -> String {
-    let pair = |(name, value): &&(Arc<str>, ParameterValue)| {
-        format!("{{{},{}}}", term_text(name), term(value))
-    };
-    format!("[{}]", fields.iter().map(pair).collect::<Vec<_>>().join(","))
-}
-
-/// Formats a value as an Erlang term.
-#[must_use]
-pub fn term(value: &ParameterValue) -> String {
-    match value {
-        ParameterValue::Null => "null".into(),
-        ParameterValue::Bool(value) => value.to_string(),
-        ParameterValue::Integer(value) => value.to_string(),
-        ParameterValue::Float(value) => format!("{value:?}"),
-        ParameterValue::String(text) => term_text(text),
-        ParameterValue::List(values) => {
-            let values: Vec<_> = values.iter().map(term).collect();
-            format!("[{}]", values.join(","))
-        }
-        ParameterValue::Object(fields) => {
-            let field = |(key, value): &(Arc<str>, ParameterValue)| {
-                format!("{} => {}", term_text(key), term(value))
-            };
-            let fields: Vec<_> = fields.iter().map(field).collect();
-            format!("#{{{}}}", fields.join(","))
-        }
-    }
 }

@@ -3,9 +3,8 @@
 // rabbitmq: policy merge strategies
 
 use super::Policy;
-use crate::arguments::{Merge, Row, hundredths, is_header_name, max_age_ms, table};
+use crate::arguments::{MESSAGE_ID, Merge, Row, hundredths, is_header_name, max_age_ms, table};
 use crate::behaviour::{Behaviour, Behaviours};
-use crate::exchange::deduplication::MESSAGE_ID;
 use crate::limits::{
     DELAYED_RETRY_MIN_DEFAULT_MS, DELIVERY_LIMIT_DEFAULT, STREAM_SEGMENT_BYTES_DEFAULT, TTL_MS_MAX,
 };

@@ -3,10 +3,10 @@
 //! A set remembers the choices that were [rehearsed](crate::topology::Rehearsal) without the
 //! topology's lock. A remembered choice equals the computed one, so the memo affects only speed.
 
-use super::{Policy, kind_bit};
-use crate::auth::Dialect;
-use crate::command::{ApplyTo, PolicySpec};
-use crate::footprint::{self, Weight};
+use super::Policy;
+use super::spec::{ApplyTo, PolicySpec};
+use crate::arguments::kind_bit;
+use crate::auth::{Dialect, Weight};
 use crate::limits::{POLICY_STATES_INLINE_MAX, REHEARSED_EDITS_MAX, REHEARSED_NAMES_MAX};
 use crate::settings::QueueKind;
 use std::cmp::Reverse;
@@ -67,7 +67,7 @@ pub(crate) struct Edit {
 impl PolicySet {
     /// Applies an edit. Returns the choices that were rehearsed for it, and the ranking before it.
     pub(crate) fn apply(&mut self, edit: &Edit) -> (HashMap<Subject, Choice>, Arc<Ranking>) {
-        let weigh = |it: &Policy| footprint::policy(&it.as_written(), it.pattern.dialect());
+        let weigh = |it: &Policy| it.as_written().weigh(it.pattern.dialect());
         let mut ranked = self.ranking.ranked.clone();
         if let Some(old) = self.by_name.remove(&edit.name) {
             self.weight -= weigh(&old);

@@ -20,8 +20,7 @@ use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The delay with which a requeue defers its message.
-pub const DEFER_MS: u64 = u64::MAX;
+pub use crate::annotation::DEFER_MS;
 
 /// The due time of a deferred message, which never comes: the last second of the year 9999.
 pub const DEFERRED: Timestamp = Timestamp(253_402_300_799_000);

@@ -177,9 +177,8 @@ impl Topology {
         let old = vhost.policy_set(owner).get(&spec.name);
         Some(Claim {
             used: vhost.definition_bytes(),
-            added: footprint::policy(spec, Dialect::Ascii).bytes,
-            freed: old
-                .map_or(0, |it| footprint::policy(&it.as_written(), it.pattern.dialect()).bytes),
+            added: spec.weigh(Dialect::Ascii).bytes,
+            freed: old.map_or(0, |it| it.as_written().weigh(it.pattern.dialect()).bytes),
         })
     }
 

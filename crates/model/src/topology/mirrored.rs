@@ -5,6 +5,7 @@
 //! or commits an existing transient queue under its id. A non-durable delayed exchange is committed
 //! together with its backing queue. Bindings of either stay transient.
 
+use crate::names;
 use std::sync::Arc;
 
 use super::exchanges::backing_declare;
@@ -38,7 +39,7 @@ impl QueueMeta {
     #[must_use]
     pub fn removal(&self) -> Command {
         let vhost = Arc::clone(&self.vhost);
-        match delay::exchange_of(&self.name) {
+        match names::delayed_exchange_of(&self.name) {
             Some(name) => Command::DeleteExchange { vhost, name: name.into(), if_unused: false },
             None => Command::DeleteQueue { vhost, name: Arc::clone(&self.name), id: Some(self.id) },
         }

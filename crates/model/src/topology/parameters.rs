@@ -9,8 +9,9 @@ use crate::error::BrokerError;
 use crate::footprint;
 use crate::link::LinkProgress;
 use crate::parameter::owner::{Ownership, is_owned};
+use crate::parameter::term::{term, term_pairs};
 use crate::parameter::{ParameterValue, links};
-use crate::policy::{PolicyOwner, term, term_pairs};
+use crate::policy::PolicyOwner;
 use std::sync::Arc;
 
 pub(super) const POLICY: &str = "policy";

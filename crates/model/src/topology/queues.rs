@@ -9,7 +9,6 @@ use crate::arguments::{self, QUEUE_TYPE, compare_flag, compare_queue_arguments, 
 use crate::behaviour::is_state_stream;
 use crate::command::{Applied, Change, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
-use crate::exchange::delay;
 use crate::footprint;
 use crate::ids::{ConnectionId, QueueId};
 use crate::limits::OWNED_QUEUES_PER_STEP;
@@ -88,7 +87,7 @@ impl Vhost {
 
     /// Returns the metadata with the settings that follow from its arguments and policies.
     pub(super) fn with_settings(&mut self, queue: QueueMeta) -> QueueMeta {
-        if let Some(exchange) = delay::exchange_of(&queue.name) {
+        if let Some(exchange) = names::delayed_exchange_of(&queue.name) {
             let delays_for = Some(exchange.into());
             let settings =
                 QueueSettings { durable: queue.durable, delays_for, ..QueueSettings::default() };
@@ -255,7 +254,7 @@ impl Topology {
         let kind = self.require_vhost(&declare.vhost)?.queue_kind(declare)?;
         arguments::validate(&declare.arguments, kind, &declare.resource())?;
         check_properties(declare, kind)?;
-        crate::dead_letter::forward::check_arguments(&declare.arguments)?;
+        crate::behaviour::forward::check_arguments(&declare.arguments)?;
         if kind == QueueKind::Stream {
             arguments::check_stream_sizes(&declare.arguments)?;
         }

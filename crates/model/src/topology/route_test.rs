@@ -5,20 +5,19 @@
 //! bindings on its way. Only that needs the topology's lock. [`RouteTest::explain`] then compares
 //! the message with each of those bindings.
 
+mod headers;
 mod keys;
 
 use super::vhost::{ExchangeEntry, Vhost, is_backing_queue_name};
 use crate::command::Destination;
-use crate::exchange::headers::explain::HeaderComparer;
 use crate::exchange::rules::RuleInput;
 use crate::exchange::targets::Target;
 use crate::exchange::{Exchange, ExchangeKind, Index, RouteDecision, delay};
 use crate::router::{Routable, Routed};
+use headers::HeaderComparer;
 use leveret_codec::{Table, TableView};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-pub(crate) use keys::is_typo;
 
 /// The most exchanges that a report describes.
 pub const HOPS_MAX: usize = 100;
@@ -128,7 +127,7 @@ pub enum MissCause {
 
 /// The outcome of comparing the message with one binding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+enum Verdict {
     Match,
     Near(NearMiss),
     Far,
@@ -225,14 +224,14 @@ impl MissCause {
         }
     }
 
-    pub(crate) fn verdict(self, text: impl Into<String>) -> Verdict {
+    fn verdict(self, text: impl Into<String>) -> Verdict {
         Verdict::Near(NearMiss { cause: self, text: text.into() })
     }
 }
 
 impl Verdict {
     /// Returns the verdict that is closer to a match.
-    pub(crate) fn closer(self, other: Self) -> Self {
+    fn closer(self, other: Self) -> Self {
         match (&self, &other) {
             (Self::Match, _) | (_, Self::Far) => self,
             (Self::Near(own), Self::Near(more)) if own.cause <= more.cause => self,

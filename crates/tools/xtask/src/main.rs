@@ -68,7 +68,7 @@ enum Command {
     Fmt(fmt::Options),
     /// Run clippy, ruff, mypy and ESLint; warnings are errors.
     Lint,
-    /// Check crate layering, the node's import order, file headers and sizes, and links in docs.
+    /// Check crate layering, import order, file headers and sizes, and links in docs.
     Tidy,
     /// Check that `cargo build` and the tests of each package share their compiled code.
     Features,

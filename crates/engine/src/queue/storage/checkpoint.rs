@@ -30,14 +30,14 @@ use super::ops::{DropReason, OpIndex, ReturnCounts};
 use super::slot::{Durability, Slot};
 use crate::format::QueueFormat;
 use crate::ids::Seq;
-use crate::legacy;
-use crate::legacy::queue::FoldedParts;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
 use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::stream;
 use crate::queue::features::stream::Segments;
+use crate::queue::storage::legacy;
+use crate::queue::storage::legacy::FoldedParts;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
@@ -238,7 +238,7 @@ impl StateSources<'_> {
             segments: self.segments.map(|segments| segments.stored(stream::offsets(messages).1)),
         };
         let (version, mut folded) = match self.format {
-            QueueFormat::Legacy => (legacy::queue::CHECKPOINT_VERSION, legacy::queue::fold(&parts)),
+            QueueFormat::Legacy => (legacy::CHECKPOINT_VERSION, legacy::fold(&parts)),
             QueueFormat::V2 => (VERSION, FoldedParts::default()),
         };
         out.push(version);
@@ -416,7 +416,7 @@ pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Corrupt> {
     let mut seen = if version >= VERSION_PARKED { read_seen(&mut reader)? } else { Vec::new() };
     let parts = match version {
         VERSION_PARTS.. => Parts::read(&mut reader)?,
-        _ => legacy::queue::unfold(&mut seen),
+        _ => legacy::unfold(&mut seen),
     };
     let state = State { last, levels, seen, parts };
     if reader.is_at_end() { Ok(state) } else { Err(reader.corrupt("trailing bytes")) }

@@ -8,7 +8,6 @@ use super::chunk::read_chunk;
 use super::level::Level;
 use super::ops::ReturnCounts;
 use crate::block::Block;
-use crate::browse::{BrowsedMessage, Cursor, Era};
 use crate::ids::Seq;
 #[cfg(doc)]
 use crate::queue::Queue;
@@ -17,6 +16,7 @@ use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};
 use bytes::Bytes;
+use leveret_model::browse::{BrowsedMessage, Cursor, Era};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 //! with an automaton for each regular part. The library limits each automaton by itself and counts
 //! only backtracks, so their sum and the work between two backtracks are bounded here.
 
-use crate::footprint::Weight;
+use super::Weight;
 use crate::limits::{NAME_BYTES_MAX, REGEX_AUTOMATA_MAX, REGEX_STEPS_MAX, REGEX_TOTAL_BYTES_MAX};
 use fancy_regex::Expr;
 use std::num::Saturating;

@@ -1,11 +1,11 @@
 //! Reads the `x-delay` header, and negates it when the message is due.
 // rabbitmq: x-delayed-message, x-delay
 
+use crate::annotation::number;
 use crate::limits::DELAY_MS_MAX;
 use leveret_codec::{
     Change, Properties, PropertyChanges, TableView, TableWriter, ValueView, rewrite,
 };
-use std::num::IntErrorKind;
 
 const DELAY: &[u8] = b"x-delay";
 
@@ -15,26 +15,6 @@ const DELAY: &[u8] = b"x-delay";
 pub fn delay_of(headers: Option<TableView<'_>>) -> Option<u64> {
     let delay = u64::try_from(number(headers?.get(DELAY)?)?).ok()?;
     (delay > 0).then_some(delay.min(DELAY_MS_MAX))
-}
-
-/// Reads a number as the plugin does: fractions are truncated, and a string must hold an integer.
-pub(crate) fn number(value: ValueView<'_>) -> Option<i64> {
-    match value {
-        ValueView::Float(value) => whole(f64::from(value)),
-        ValueView::Double(value) => whole(value),
-        ValueView::Decimal { scale, value } => {
-            Some(i64::from(value.checked_div(10_u32.checked_pow(scale.into())?)?))
-        }
-        ValueView::LongString(text) => match str::from_utf8(text).ok()?.parse::<i64>() {
-            Err(error) if *error.kind() == IntErrorKind::PosOverflow => Some(i64::MAX),
-            parsed => parsed.ok(),
-        },
-        other => other.as_i64(),
-    }
-}
-
-fn whole(value: f64) -> Option<i64> {
-    value.is_finite().then(|| value.trunc() as i64)
 }
 
 /// Returns the properties with `x-delay` negated.

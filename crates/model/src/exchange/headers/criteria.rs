@@ -8,15 +8,15 @@ const X_MATCH: &str = "x-match";
 
 /// Whether a message must meet all criteria or any one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     All,
     Any,
 }
 
 /// A header that a message must have.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Criterion {
-    pub(super) name: Box<[u8]>,
+pub(crate) struct Criterion {
+    pub(crate) name: Box<[u8]>,
     /// The required value. `None` matches any value.
     pub(super) value: Option<MatchValue>,
 }
@@ -29,15 +29,15 @@ impl Criterion {
 
 /// The criteria of a binding.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Criteria {
-    pub(super) mode: Mode,
-    pub(super) criteria: Vec<Criterion>,
+pub(crate) struct Criteria {
+    pub(crate) mode: Mode,
+    pub(crate) criteria: Vec<Criterion>,
 }
 
 impl Criteria {
     /// Reads validated arguments. Names that start with `x-` count only in the `-with-x` modes. If
     /// a name is repeated, the first occurrence applies.
-    pub(super) fn read(arguments: &Table) -> Self {
+    pub(crate) fn read(arguments: &Table) -> Self {
         let (mode, with_x) = match arguments.get(X_MATCH).and_then(Value::as_bytes) {
             Some(b"any") => (Mode::Any, false),
             Some(b"any-with-x") => (Mode::Any, true),

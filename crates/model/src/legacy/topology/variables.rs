@@ -4,14 +4,11 @@
 //! the result does not compile. That is a rule of Raft apply, so it still decides which commands of
 //! those levels are accepted. Matching is not replicated, and always takes the names literally.
 
-use crate::auth::{Dialect, Dialects, Pattern, PatternText, fill_topic_pattern};
+use crate::auth::{
+    Dialect, Dialects, Pattern, PatternText, fill_topic_pattern, fill_unescaped, is_valid_unescaped,
+};
 use crate::command::TopicPermissionSpec;
 use crate::error::BrokerError;
-
-/// Returns whether the older rule accepts a pattern of `spec`.
-pub(crate) fn is_accepted(text: &PatternText, spec: &TopicPermissionSpec) -> bool {
-    Pattern::from_committed_permission(&fill_unescaped(text, spec)).is_ok()
-}
 
 /// Fails if only the present rule accepts the command.
 pub(super) fn check(spec: &TopicPermissionSpec, dialects: Dialects) -> Result<(), BrokerError> {
@@ -32,7 +29,8 @@ pub(super) fn keep_refused(spec: &mut TopicPermissionSpec, dialects: Dialects) {
         if needs_escaping(source, dialect, &names) {
             let filled = fill_unescaped(&PatternText::new(source, dialect), &names);
             // A name may itself contain a variable, and make the text valid when filled again.
-            let is_valid = |text: &PatternText| is_accepted(text, &names) || compiles(text, &names);
+            let is_valid =
+                |text: &PatternText| is_valid_unescaped(text, &names) || compiles(text, &names);
             let is_valid = is_valid(&PatternText::new(filled.source(), dialect));
             *source = if is_valid { "(" } else { filled.source() }.into();
         }
@@ -42,16 +40,12 @@ pub(super) fn keep_refused(spec: &mut TopicPermissionSpec, dialects: Dialects) {
 fn needs_escaping(source: &str, dialect: Dialect, spec: &TopicPermissionSpec) -> bool {
     let text = PatternText::new(source, dialect);
     fill_unescaped(&text, spec) != fill_topic_pattern(&text, spec)
-        && !is_accepted(&text, spec)
+        && !is_valid_unescaped(&text, spec)
         && compiles(&text, spec)
 }
 
 fn compiles(text: &PatternText, spec: &TopicPermissionSpec) -> bool {
     Pattern::from_committed_permission(&fill_topic_pattern(text, spec)).is_ok()
-}
-
-fn fill_unescaped(text: &PatternText, spec: &TopicPermissionSpec) -> PatternText {
-    text.replace("{username}", &spec.user).replace("{vhost}", &spec.vhost)
 }
 
 #[cfg(test)]

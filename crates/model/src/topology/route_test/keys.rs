@@ -62,7 +62,7 @@ pub(super) fn compare_topic(binding: &[u8], key: &[u8]) -> Verdict {
 }
 
 /// Whether two texts differ by one letter, a swap, or two adjacent letters of a long text.
-pub(crate) fn is_typo(one: &[u8], other: &[u8]) -> bool {
+pub(super) fn is_typo(one: &[u8], other: &[u8]) -> bool {
     let n_equal = one.iter().zip(other).take_while(|(a, b)| a == b).count();
     let (a, b) = (&one[n_equal..], &other[n_equal..]);
     let n_equal = a.iter().rev().zip(b.iter().rev()).take_while(|(a, b)| a == b).count();

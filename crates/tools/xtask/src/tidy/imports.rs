@@ -9,14 +9,21 @@ use super::Finding;
 
 /// The source directories whose `lib.rs` lists the modules, highest first, in the first column of a
 /// table.
-pub(super) const ORDERED_CRATES: [&str; 3] =
-    ["crates/node/src/", "crates/server/src/", "crates/services/config/src/"];
+pub(super) const ORDERED_CRATES: [&str; 5] = [
+    "crates/engine/src/",
+    "crates/model/src/",
+    "crates/node/src/",
+    "crates/server/src/",
+    "crates/services/config/src/",
+];
 
 /// The import order of one crate's modules.
 pub(super) struct ImportOrder {
     sources: &'static str,
     /// Module paths such as `proxy::origin`, highest first.
     order: Vec<String>,
+    /// The names that the crate's root imports from other crates, which any module may use.
+    foreign: Vec<String>,
 }
 
 impl ImportOrder {
@@ -31,7 +38,7 @@ impl ImportOrder {
             order.len() > 1,
             "{sources}lib.rs: the header must have a table of modules in import order"
         );
-        Ok(Self { sources, order })
+        Ok(Self { sources, order, foreign: foreign_names(lib) })
     }
 
     pub(super) fn check(&self, path: &str, text: &str) -> Vec<Finding> {
@@ -46,6 +53,7 @@ impl ImportOrder {
             let problem = match self.rank(&import) {
                 Some(target) if target >= rank => continue,
                 Some(_) => "is higher in the import order",
+                None if self.is_foreign(&import) => continue,
                 None => "must be imported from its own module, which needs a row",
             };
             let what = format!("`crate::{}` {problem}; see {lib}", import.join("::"));
@@ -54,12 +62,26 @@ impl ImportOrder {
         findings
     }
 
+    fn is_foreign(&self, import: &[&str]) -> bool {
+        self.foreign.iter().any(|name| import.first() == Some(&name.as_str()))
+    }
+
     /// Returns the row with the longest module path that contains `module`.
     fn rank(&self, module: &[&str]) -> Option<usize> {
         let rows = self.order.iter().map(|row| row.split("::").collect::<Vec<_>>()).enumerate();
         let containing = rows.filter(|(_, row)| module.starts_with(row));
         containing.max_by_key(|(_, row)| row.len()).map(|(rank, _)| rank)
     }
+}
+
+/// Returns the names that a `lib.rs` imports from the other crates of the workspace.
+fn foreign_names(lib: &str) -> Vec<String> {
+    let code = without_comments_and_tests(lib);
+    let mut paths = Vec::new();
+    for (start, _) in code.match_indices("use leveret_") {
+        expand(&code[start + "use ".len()..], Vec::new(), &mut paths);
+    }
+    paths.iter().filter_map(|path| path.last()).map(|name| (*name).to_owned()).collect()
 }
 
 /// Returns the module of a Rust file below `sources`, unless it is exempt.
@@ -160,6 +182,16 @@ mod tests {
         assert_eq!(n_findings("server/net/http.rs", "use crate::cli::Serve;"), 1);
         assert_eq!(n_findings("server/main.rs", "use crate::cli::Serve;"), 0);
         assert_eq!(n_findings("node/net.rs", "use crate::cli::Serve;"), 0);
+    }
+
+    #[test]
+    fn modules_of_other_crates_need_no_row() {
+        let lib = "//! | `browse` | a |\n//! | `queue` | b |\n\
+            pub use leveret_model::{ids, time};\npub use browse::Slice;";
+        let order = ImportOrder::parse("src/", lib).unwrap();
+        let n_findings = |text| order.check("src/queue.rs", text).len();
+        assert_eq!(n_findings("use crate::{ids::Seq, time};"), 0);
+        assert_eq!(n_findings("use crate::Slice;"), 1);
     }
 
     #[test]

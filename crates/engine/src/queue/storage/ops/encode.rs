@@ -41,9 +41,9 @@ use crate::annotation::Reason;
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
-use crate::legacy;
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::chunk::{write_chunk, write_chunk_head};
+use crate::queue::storage::legacy;
 use crate::time::Timestamp;
 use crate::wire::put_varint;
 use elision::{Elision, push_part};
@@ -202,7 +202,7 @@ impl Writer<'_> {
             }
             QueueOp::Remember(keys) => self.remember(logged.index, keys),
             QueueOp::Reason { at, reason } if logged.format == QueueFormat::Legacy => {
-                self.remember(logged.index, &legacy::queue::keys_of(*at, reason));
+                self.remember(logged.index, &legacy::keys_of(*at, reason));
             }
             QueueOp::Reason { at, reason } => {
                 self.head(REASON, logged.index);

@@ -10,11 +10,12 @@ use crate::limits::STREAM_SEGMENTS_STORED_MAX;
 use crate::queue::features::stream;
 use crate::queue::features::stream::{LEVEL, Segments};
 use crate::queue::storage::checkpoint::parts::{StoredSegment, StoredSegments};
+use crate::queue::storage::legacy;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::Messages;
+use crate::record;
 use crate::settings::StreamSettings;
 use crate::time::Timestamp;
-use crate::{legacy, record};
 use std::ops::Range;
 
 /// A publish to a stream that recovery has replayed.
@@ -65,7 +66,7 @@ impl Segments {
         let Some(level) = messages.level_mut(LEVEL) else { return segments };
         let marks = level.marks.take();
         let counts = marks.iter().flat_map(|marks| marks.all_returns());
-        let stored = stored.unwrap_or_else(|| legacy::queue::segments_in(counts));
+        let stored = stored.unwrap_or_else(|| legacy::segments_in(counts));
         let mut end = segments.restore(first, stored);
         for Batch { positions, bytes, at } in replayed {
             if positions.start >= end && positions.end <= next {

@@ -8,10 +8,10 @@ use super::{
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
-use crate::legacy;
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::features::groups::sessions::states::StateChange;
 use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
+use crate::queue::storage::legacy;
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause};
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};
@@ -129,7 +129,7 @@ fn read_op(
             QueueOp::Drop { range, reason: read_reason(reader)? }
         }
         DIE => QueueOp::Die { range: read_range(reader)?, reason: read_death(reader)? },
-        REMEMBER => legacy::queue::op_of(read_seen(reader)?.into_boxed_slice())
+        REMEMBER => legacy::op_of(read_seen(reader)?.into_boxed_slice())
             .ok_or_else(|| reader.corrupt("incomplete reason"))?,
         REASON => {
             let (at, reason) = read_message_reason(reader)?;

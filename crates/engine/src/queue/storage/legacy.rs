@@ -1,5 +1,8 @@
 //! Reasons and stream segments below feature level 2, in ops and in checkpoints up to version 4.
 //!
+//! Decoders convert these forms as they read them. Encoders write them only below that level, so
+//! that earlier releases can read the result.
+//!
 //! A reason is a run of deduplication keys that expired at time 0, as no real key does:
 //!
 //! ```text

@@ -1,28 +1,29 @@
 //! Compares a message's headers with one binding for the route test, and names the mistake if they
 //! nearly match.
 
-use super::criteria::{Criteria, Criterion, Mode};
-use super::{Fields, fields};
-use crate::topology::route_test::{MissCause, Verdict, is_typo};
+use super::keys::is_typo;
+use super::{MissCause, Verdict};
+use crate::exchange::headers::criteria::{Criteria, Criterion, Mode};
+use crate::exchange::headers::{Fields, fields};
 use leveret_codec::{Table, TableView, Value, key_bytes};
 
 /// The most characters of a value that a sentence quotes.
 const QUOTED_MAX: usize = 100;
 
 /// The headers of the tested message.
-pub(crate) struct HeaderComparer<'a> {
+pub(super) struct HeaderComparer<'a> {
     fields: Fields<'a>,
     table: Table,
 }
 
 impl<'a> HeaderComparer<'a> {
-    pub(crate) fn new(headers: Option<TableView<'a>>) -> Self {
+    pub(super) fn new(headers: Option<TableView<'a>>) -> Self {
         let headers = headers.unwrap_or_default();
         Self { fields: fields(headers), table: Table::try_from(headers).unwrap_or_default() }
     }
 
     /// Compares the headers with the arguments of a binding.
-    pub(crate) fn compare(&self, arguments: &Table) -> Verdict {
+    pub(super) fn compare(&self, arguments: &Table) -> Verdict {
         let Criteria { mode, criteria } = Criteria::read(arguments);
         let (met, unmet): (Vec<_>, Vec<_>) =
             criteria.iter().partition(|criterion| criterion.is_met_by(&self.fields));
