@@ -1,7 +1,7 @@
 //! Tests of `queue.declare` arguments against the responses of RabbitMQ 4.3.
 
-use super::row::merge;
 use super::*;
+use crate::policy::merge;
 use crate::settings::QueueKind::{Classic, Quorum, Stream};
 use crate::settings::QueueSettings;
 use leveret_codec::Table;
