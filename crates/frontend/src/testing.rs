@@ -1,6 +1,7 @@
 //! A fake node for tests: a real topology and real queues, without threads, disk or peers. It can
 //! defer its answers to exercise asynchronous paths.
 
+mod driver;
 mod renamed;
 
 use std::cell::RefCell;
@@ -26,6 +27,9 @@ use leveret_model::{
 };
 
 use crate::broker::{Answer, Broker, Call, Counts, Declared, Event, Unstored, UnstoredCause};
+
+#[doc(hidden)]
+pub use driver::{Driver, Socket, loopback_peer};
 
 /// The size of one delivery batch; small, so that tests see several batches.
 const TAKE_BUDGET: Budget = Budget { records: 100, bytes: 256 * 1024 };
