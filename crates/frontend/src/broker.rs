@@ -228,6 +228,13 @@ pub trait Broker {
         false
     }
 
+    /// Returns the header in which the broker names a message's sender, if it is configured to.
+    /// Clients cannot set it.
+    #[doc(hidden)]
+    fn reserved_header(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Returns whether messages may have extension sections, which is from feature level 2 on.
     #[doc(hidden)]
     fn supports_sections(&self) -> bool {

@@ -34,7 +34,7 @@ use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
 use crate::output::Output;
-use crate::protocol::{OwnHolders, Protocol, Put};
+use crate::protocol::{Protocol, Put};
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use channel::{Channel, Context, Publishing};
 use lane::Lane;
@@ -673,10 +673,6 @@ impl Protocol for InternalClient {
             channels: self.lanes.iter().filter(|lane| lane.channel.is_some()).count(),
             ..self.core.info(&self.client, self.state(), properties)
         }
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

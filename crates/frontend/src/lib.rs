@@ -54,6 +54,7 @@ mod output;
 mod protocol;
 mod publisher;
 mod route_cache;
+mod small_map;
 mod stats;
 #[doc(hidden)]
 pub mod subscriber;
@@ -87,7 +88,7 @@ pub use internal::InternalClient;
 pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
 #[doc(hidden)]
-pub use protocol::{Container, OwnHolders};
+pub use protocol::Container;
 pub use protocol::{Protocol, Put};
 #[doc(hidden)]
 pub use publisher::TopicKeys;

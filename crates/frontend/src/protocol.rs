@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_model::view::holders::{HolderId, HolderView, Survey};
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
 
@@ -156,12 +155,6 @@ pub trait Protocol: Sized {
         _visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
     }
-
-    /// Returns the deliveries that the protocol tracks without a [`Subscriber`], if it does.
-    #[doc(hidden)]
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
-    }
 }
 
 /// An operator's view of an AMQP 1.0 connection; see [`Protocol::container`].
@@ -172,16 +165,6 @@ pub trait Container {
 
     /// Returns a snapshot of each session, ordered by channel.
     fn sessions(&self) -> Vec<SessionView>;
-}
-
-/// An operator's access to the deliveries of a protocol; see [`Protocol::own_holders`].
-#[doc(hidden)]
-pub trait OwnHolders {
-    /// Like [`Subscriber::holders`].
-    fn survey(&self, survey: Survey, now: Timestamp) -> Vec<HolderView>;
-
-    /// Like [`Subscriber::release`]. The settlements are [deferred](Protocol::has_deferred_input).
-    fn release(&mut self, queue: QueueId, holder: HolderId) -> u64;
 }
 
 /// A message that the broker itself publishes directly to a queue; see [`Protocol::put`].

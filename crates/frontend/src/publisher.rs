@@ -7,6 +7,7 @@
 
 pub(crate) mod message;
 pub(crate) mod outcomes;
+pub(crate) mod reserved;
 pub(crate) mod route;
 
 use bytes::Bytes;
@@ -43,6 +44,13 @@ pub trait PublishHooks {
     /// exchange then does not route by their `CC` and `BCC` headers.
     #[doc(hidden)]
     fn ignores_cc(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the publisher may set the [reserved header](Broker::reserved_header),
+    /// because it is the broker that has chosen the value or its origin.
+    #[doc(hidden)]
+    fn is_trusted(&self) -> bool {
         false
     }
 
@@ -138,6 +146,8 @@ struct CheckedProperties<'a> {
     needs_rewrite: bool,
     /// Whether `CC` or `BCC` adds routing keys.
     has_extra_keys: bool,
+    /// Whether it has the reserved header, which its publisher may not set.
+    has_claim: bool,
     /// Whether the message belongs to a sampled distributed trace.
     is_sampled: bool,
 }
@@ -174,6 +184,9 @@ impl Publisher {
         let mut checked = CheckedProperties::default();
         if message.properties != NO_PROPERTIES {
             checked.check(message.properties, context)?;
+            if checked.has_claim {
+                return self.publish_without_claim(message, context);
+            }
             if checked.has_extra_keys && context.hooks.ignores_cc() {
                 // Any other exchange may route the stored keys later, so they need a permission.
                 checked.has_extra_keys = !message.names().0.is_empty();
@@ -486,6 +499,10 @@ impl<'a> CheckedProperties<'a> {
             message::cc_and_bcc(summary.headers)?;
         }
         self.needs_rewrite = direct_reply || self.has_extra_keys;
+        self.has_claim = summary.headers.is_some_and(|headers| {
+            reserved::is_claimed(headers, context.client, context.broker)
+                && !context.hooks.is_trusted()
+        });
         self.is_sampled = context.broker.followed().context(summary.headers).is_some();
         check_user_id(summary, context.client)
     }

@@ -2,8 +2,6 @@
 //!
 //! This is on the hot path, so a run of messages is counted with one update.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use leveret_model::exchange::ExchangeCounters;
@@ -14,6 +12,7 @@ use crate::broker::Broker;
 use crate::client::ClientState;
 use crate::info::{FlowsInfo, MessageCounters};
 use crate::limits::{EXCHANGES_COUNTED, QUEUES_COUNTED};
+use crate::small_map::SmallMap;
 
 /// The calls of [`ChannelStats::evict_deleted_queues`] over which the cost of one scan is spread.
 const CALLS_PER_SCAN: u16 = (QUEUES_COUNTED / 4) as u16;
@@ -33,7 +32,7 @@ pub struct ChannelStats {
     /// The current exchange, which is that of the last publish.
     last: ExchangeIndex,
     /// Boxed, because the map has room for eleven values from the first one on.
-    queues: BTreeMap<QueueId, Box<MessageStats>>,
+    queues: SmallMap<QueueId, Box<MessageStats>>,
     /// The routing version at the last scan for deleted queues.
     scanned_at: u64,
     /// The calls that must still pay for earlier scans.
@@ -48,7 +47,7 @@ struct ExchangeStats {
     flushed: MessageStats,
     /// Messages routed since the last flush, counted once per target queue.
     routed: u64,
-    queues: BTreeMap<QueueId, RoutedCount>,
+    queues: SmallMap<QueueId, RoutedCount>,
 }
 
 /// The messages routed from one exchange to one queue.
@@ -167,9 +166,7 @@ impl ChannelStats {
         self.update_exchange(|last| {
             last.routed += n * queues.len() as u64;
             for queue in queues {
-                if let Some(count) = entry(&mut last.queues, *queue) {
-                    count.n += n;
-                }
+                update(&mut last.queues, *queue, |count| count.n += n);
             }
         });
     }
@@ -193,9 +190,7 @@ impl ChannelStats {
     /// Updates the delivery and acknowledgement counters of a queue.
     #[inline]
     pub fn record_queue(&mut self, queue: QueueId, count: impl FnOnce(&mut MessageStats)) {
-        if let Some(stats) = entry(&mut self.queues, queue) {
-            count(stats);
-        }
+        update(&mut self.queues, queue, |stats| count(stats));
     }
 
     /// Drops the counters of deleted queues if a table is full. The tables are scanned only after a
@@ -215,9 +210,9 @@ impl ChannelStats {
         self.flush();
         let topology = broker.topology();
         let exists = |queue: &QueueId| topology.queue_by_id(*queue).is_some();
-        self.queues.retain(|queue, _| exists(queue));
+        self.queues.retain(exists);
         for exchange in &mut self.exchanges {
-            exchange.queues.retain(|queue, _| exists(queue));
+            exchange.queues.retain(exists);
         }
     }
 
@@ -284,13 +279,17 @@ pub(crate) fn collect_exactly<T>(n: usize, items: impl Iterator<Item = T>) -> Ve
     all
 }
 
-/// Returns the counters of a queue, or `None` if the queue is new and the table is full.
+/// Updates the counters of a queue, unless the queue is new and the table is full.
 #[inline]
-fn entry<T: Default>(queues: &mut BTreeMap<QueueId, T>, queue: QueueId) -> Option<&mut T> {
-    let has_room = queues.len() < QUEUES_COUNTED;
-    match queues.entry(queue) {
-        Entry::Occupied(found) => Some(found.into_mut()),
-        Entry::Vacant(new) => has_room.then(|| new.insert(T::default())),
+fn update<T: Default>(
+    queues: &mut SmallMap<QueueId, T>,
+    queue: QueueId,
+    count: impl FnOnce(&mut T),
+) {
+    if let Some(known) = queues.get_mut(&queue) {
+        count(known);
+    } else if queues.len() < QUEUES_COUNTED {
+        count(queues.insert(queue, T::default()));
     }
 }
 

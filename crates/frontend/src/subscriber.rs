@@ -32,8 +32,8 @@ mod subscription;
 #[cfg(test)]
 mod tests;
 mod visibility;
+mod window;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_codec::ReplyCode;
@@ -50,9 +50,10 @@ use crate::error::ErrorReply;
 use crate::info::ConsumerInfo;
 use crate::limits::CANCELS_PER_STEP;
 use crate::publisher::message::Message;
+use crate::small_map::SmallMap;
 use crate::stats::ChannelStats;
 use crate::unacked::Delivered;
-use outstanding::Outstanding;
+use outstanding::LazyOutstanding;
 use prefetch::Prefetch;
 use subscription::Pacing;
 
@@ -66,7 +67,7 @@ pub use receipts::ANNOTATION_ADDRESS;
 pub use session::{SessionEvent, SessionLock};
 pub use sink::{DeliverySink, FetchedMessage, Outgoing};
 pub use subscription::{Subscription, tag_in_use, tag_or_generated};
-pub use visibility::{Progress as AckProgress, timeout_ms as visibility_timeout_ms};
+pub use window::{WindowSlot, WindowSlots};
 
 /// The environment of a subscriber's operation.
 #[derive(Debug)]
@@ -88,9 +89,9 @@ pub struct SubscribeContext<'a, B> {
 pub struct Subscriber {
     key: ChannelKey,
     /// The channel's consumers by tag, without one that the client is cancelling.
-    by_tag: BTreeMap<Arc<str>, ConsumerId>,
+    by_tag: SmallMap<Arc<str>, ConsumerId>,
     prefetch: Prefetch,
-    outstanding: Outstanding,
+    outstanding: LazyOutstanding,
     pending: Option<Pending>,
     /// The number of unanswered cancellations after a timeout or [`Self::close`].
     n_cancelling: u32,
@@ -119,9 +120,9 @@ impl Subscriber {
     pub fn new(key: ChannelKey, prefetch: u16) -> Self {
         Self {
             key,
-            by_tag: BTreeMap::new(),
+            by_tag: SmallMap::default(),
             prefetch: Prefetch::new(prefetch),
-            outstanding: Outstanding::default(),
+            outstanding: LazyOutstanding::default(),
             pending: None,
             n_cancelling: 0,
         }
@@ -161,7 +162,7 @@ impl Subscriber {
     /// Returns whether a consumer of the channel has this tag.
     #[must_use]
     pub fn has_consumer(&self, tag: &str) -> bool {
-        self.by_tag.contains_key(tag)
+        self.by_tag.get(tag).is_some()
     }
 
     /// Validates a new consumer, and returns the call that starts it.
@@ -202,7 +203,7 @@ impl Subscriber {
         };
         result?;
         let tag = consumer.tag.clone();
-        self.by_tag.insert(tag.clone(), consumer.id);
+        self.by_tag.insert(consumer.key().clone(), consumer.id);
         cx.consumers.insert(*consumer, &cx.broker.topology());
         Ok(tag)
     }
@@ -226,24 +227,21 @@ impl Subscriber {
         cx: &mut SubscribeContext<'_, B>,
         sink: &mut impl DeliverySink<'b>,
     ) -> Option<Arc<str>> {
-        let Some(Pending::Unsubscribe(id)) = self.pending.take() else {
-            unreachable!("no cancellation is pending");
-        };
         for delivery in last {
             let Some(recipient) = cx.consumers.recipient(delivery, cx.now) else { continue };
             let queue = recipient.consumer.queue;
             self.deliver(recipient, cx.client, cx.stats, sink);
             cx.client.tap_if_watched(self.key.number, queue, delivery, cx.broker);
         }
-        cx.consumers.remove(id).map(|consumer| consumer.tag)
+        self.finish_unsubscribe(cx.consumers)
     }
 
     /// Removes the consumer of an [`Event::Cancelled`](crate::Event::Cancelled), and returns its
     /// tag unless it was gone already.
     pub fn on_cancelled(&mut self, id: ConsumerId, consumers: &mut Consumers) -> Option<Arc<str>> {
-        let tag = consumers.remove(id)?.tag;
-        self.by_tag.remove(&tag);
-        Some(tag)
+        let consumer = consumers.remove(id)?;
+        self.by_tag.remove(consumer.key());
+        Some(consumer.tag)
     }
 
     /// Returns the call that fetches one message without a consumer.
@@ -307,24 +305,17 @@ impl Subscriber {
         stats: &mut ChannelStats,
         sink: &mut impl DeliverySink<'b>,
     ) {
-        let Recipient { consumer, delivery, deadline, now } = recipient;
+        let Recipient { consumer, delivery, .. } = recipient;
         debug_assert_eq!(consumer.channel, self.key.number);
-        let first_tag = self.outstanding.take_tags(delivery.n);
-        let receipts = self.outstanding.receipts().filter(|_| consumer.has_receipts);
+        let outstanding = &mut *self.outstanding;
+        let first_tag = outstanding.take_tags(delivery.n);
+        let receipts = outstanding.receipts().filter(|_| consumer.has_receipts);
         let mut counted = sink::send_run(consumer, delivery, first_tag, receipts, sink);
         if consumer.no_ack {
             counted.deliver_no_ack = u64::from(delivery.n);
         } else {
             counted.deliver = u64::from(delivery.n);
-            let timeout_ms = consumer.ack_timeout_ms();
-            let value = Delivered {
-                queue: consumer.queue,
-                consumer: Some(consumer.id),
-                seq: delivery.first_seq,
-                deadline: ack_timeout::start(timeout_ms, deadline, now),
-                timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
-            };
-            self.outstanding.push(delivery.n, value, consumer.visibility_ms, deadline, now);
+            outstanding.record(recipient);
         }
         stats.count(client, |counters| counters.add(&counted));
         stats.record_queue(consumer.queue, |stats| {
@@ -495,7 +486,8 @@ impl Subscriber {
     /// its channels.
     fn cancel_all<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
         let n_steps = self.by_tag.len().div_ceil(CANCELS_PER_STEP);
-        let mut ids = std::mem::take(&mut self.by_tag).into_values();
+        let all = std::mem::take(&mut self.by_tag);
+        let mut ids = all.values().copied();
         let mut cancel_some = |cx: &mut SubscribeContext<'_, B>| {
             ids.by_ref().take(CANCELS_PER_STEP).for_each(|id| self.remove_and_cancel(id, cx));
         };

@@ -52,6 +52,9 @@ pub struct FakeNode {
     /// The number of invalid signatures.
     #[doc(hidden)]
     pub n_invalid_signatures: std::cell::Cell<u32>,
+    /// The result of [`Broker::reserved_header`].
+    #[doc(hidden)]
+    pub reserved_header: Option<&'static str>,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
@@ -90,6 +93,7 @@ impl FakeNode {
             n_tapped: 0,
             is_locked_out: false,
             n_invalid_signatures: 0.into(),
+            reserved_header: None,
             topology,
             version,
             queues: BTreeMap::new(),
@@ -634,6 +638,10 @@ impl Broker for FakeNode {
 
     fn set_sections(&mut self, sections: Sections<'_>) {
         self.sections.set(sections);
+    }
+
+    fn reserved_header(&self) -> Option<&'static str> {
+        self.reserved_header
     }
 
     fn supports_sections(&self) -> bool {

@@ -85,6 +85,11 @@ impl PublishHooks for Hooks<'_> {
         self.1.is_link
     }
 
+    /// Unlike a client with a socket, it cannot merely claim to be a link.
+    fn is_trusted(&self) -> bool {
+        self.1.is_link
+    }
+
     fn ignores_cc(&self) -> bool {
         self.1.ignores_cc
     }

@@ -259,6 +259,49 @@ fn user_id_may_be_the_own_name_or_any_name_for_an_impersonator() {
     assert_eq!(f.publish(with_user_id("other")), "ack1");
 }
 
+/// Returns properties with the header `other`, between two claims of the header `sender`.
+fn with_claims() -> Vec<u8> {
+    headers(|table| ["sender", "other", "sender"].iter().for_each(|name| table.string(name, "v")))
+}
+
+#[test]
+fn reserved_header_is_removed_unless_an_impersonator_sets_it() {
+    for (reserved, tag, n_headers) in
+        [(None, "", 3), (Some("sender"), "administrator", 1), (Some("sender"), "impersonator", 3)]
+    {
+        let tag = |user: &mut User| user.tags.push(tag.into());
+        let mut f = Fixture::unopened(ConnectionConfig::default(), tag).opened();
+        f.node.reserved_header = reserved;
+        // The second message has a cached route.
+        for confirm in ["ack1", "ack2"] {
+            assert_eq!(
+                f.publish(Publish { properties: with_claims(), ..message("", "q") }),
+                confirm
+            );
+            let message = f.get("q", true);
+            let headers = Properties::new(message.record().properties()).headers().unwrap();
+            assert_eq!(
+                (headers.fields().count(), headers.get("other").is_some()),
+                (n_headers, true)
+            );
+        }
+    }
+}
+
+#[test]
+fn reserved_header_is_removed_from_a_direct_reply() {
+    let mut f = Fixture::new();
+    f.node.reserved_header = Some("sender");
+    let token = f.node.open_reply(ChannelKey::default());
+    let address = format!("{}{token}", crate::REPLY_PREFIX);
+    f.client
+        .submit(Request::Publish(Publish { properties: with_claims(), ..message("", &address) }));
+    f.client.receive(&[], NOW, &mut f.node, &mut f.out);
+    let Some((_, Event::Reply { block, .. })) = f.node.next_event() else { panic!("no reply") };
+    let headers = Properties::new(block.record(0).properties()).headers().unwrap();
+    assert_eq!(headers.fields().count(), 1);
+}
+
 #[test]
 fn exchange_must_exist_be_writable_and_not_be_internal() {
     assert_eq!(

@@ -148,7 +148,7 @@ pub(crate) fn summary<'a>(properties: &'a [u8]) -> Result<Summary<'a>, Box<Publi
 }
 
 #[cold]
-fn malformed(error: DecodeError, properties: &[u8]) -> Box<PublishError> {
+pub(super) fn malformed(error: DecodeError, properties: &[u8]) -> Box<PublishError> {
     PublishError::MalformedProperties(ErrorReply::undecodable(error, properties)).into()
 }
 

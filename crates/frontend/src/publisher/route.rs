@@ -236,6 +236,9 @@ impl Publisher {
         self.check_exchange(message, context)?;
         let mut checked = CheckedProperties::default();
         checked.check(message.properties, context)?;
+        if checked.has_claim {
+            return self.publish_without_claim(message, context);
+        }
         context.count_publish(message);
         let record = checked.record(message);
         if context.hooks.is_transactional() {

@@ -3,13 +3,12 @@
 //! Hot path, with nothing to do per ack: the channel counts its acks anyway, and they belong to the
 //! *open* holder until a run of acks for another one begins, or a second has passed.
 
-use std::collections::BTreeMap;
-
 use leveret_model::view::holders::Progress;
 use leveret_model::{ConsumerId, QueueId, Settlement, Timestamp};
 
 use super::consumers::Consumers;
 use super::delivery_times::DeliveryTimes;
+use crate::small_map::SmallMap;
 use crate::tag_runs::Run;
 use crate::unacked::Delivered;
 
@@ -29,7 +28,7 @@ pub(super) type Source = (QueueId, Option<ConsumerId>);
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// Boxed, because the map has room for eleven values from the first one on.
-    records: BTreeMap<Source, Box<Record>>,
+    records: SmallMap<Source, Box<Record>>,
     open: Option<Source>,
     open_until: Timestamp,
     /// The channel's acks that are in the records.
@@ -102,7 +101,7 @@ impl Activity {
 
     /// Returns the holders that have settled something.
     pub(super) fn sources(&self) -> impl Iterator<Item = Source> {
-        self.records.keys().copied()
+        self.records.iter().map(|(source, _)| *source)
     }
 
     /// Returns a holder's settlements, and about the highest tag that it has acknowledged.
@@ -129,10 +128,14 @@ impl Activity {
     fn record(&mut self, run: &Run<Delivered>, moment: Moment<'_>) -> &mut Record {
         let Moment { times, consumers, now, .. } = moment;
         if self.records.len() > 2 * consumers.len() + SPARE_RECORDS {
-            self.records.retain(|(_, id), _| id.is_some_and(|id| consumers.get(id).is_some()));
+            self.records.retain(|(_, id)| id.is_some_and(|id| consumers.get(id).is_some()));
         }
-        let new = || Box::new(Record { since: times.of(run.first), ..Record::default() });
-        let record = self.records.entry(source_of(run)).or_insert_with(new);
+        let source = source_of(run);
+        if self.records.get(&source).is_none() {
+            let new = Record { since: times.of(run.first), ..Record::default() };
+            self.records.insert(source, Box::new(new));
+        }
+        let Some(record) = self.records.get_mut(&source) else { unreachable!("it was just added") };
         record.advance(now);
         record
     }

@@ -1,6 +1,5 @@
 //! The consumers of a connection, and the deadline of their deliveries.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_codec::Table;
@@ -13,6 +12,7 @@ use crate::broker::{Broker, Watchers};
 use crate::client::ClientState;
 use crate::config::ConnectionConfig;
 use crate::info::ConsumerInfo;
+use crate::small_map::SmallMap;
 
 /// The purpose for which a client holds messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +33,10 @@ pub struct Consumers {
     config: Arc<ConnectionConfig>,
     role: Role,
     hears_cancels: bool,
-    /// Whether it has had a consumer in credit mode, whose client says which requeues have failed.
-    uses_credit: bool,
-    by_id: BTreeMap<ConsumerId, Consumer>,
+    /// Whether it has had a consumer with credit or a window, whose protocol says which requeues
+    /// have failed.
+    names_failures: bool,
+    by_id: SmallMap<ConsumerId, Consumer>,
     deadline: DeliveryDeadline,
 }
 
@@ -65,6 +66,8 @@ pub struct Consumer {
     pub(super) gets_bcc: bool,
     /// Whether it is in credit mode.
     pub(super) has_credit: bool,
+    /// Whether its protocol has a window.
+    pub(super) has_window: bool,
     /// Whether its deliveries lack the headers of their return counts, as in a classic queue.
     pub(super) hides_returns: bool,
 }
@@ -92,7 +95,7 @@ impl Consumers {
     #[must_use]
     pub fn new(config: Arc<ConnectionConfig>, role: Role) -> Self {
         let (by_id, deadline) = Default::default();
-        Self { config, role, hears_cancels: false, uses_credit: false, by_id, deadline }
+        Self { config, role, hears_cancels: false, names_failures: false, by_id, deadline }
     }
 
     /// Changes the role, once the client has introduced itself.
@@ -142,7 +145,9 @@ impl Consumers {
 
     /// Implements [`Protocol::refresh_settings`](crate::Protocol::refresh_settings).
     pub fn refresh_settings(&mut self, topology: &Topology) {
-        self.by_id.values_mut().for_each(|it| it.refresh_settings(self.role, topology));
+        for (_, consumer) in self.by_id.iter_mut() {
+            consumer.refresh_settings(self.role, topology);
+        }
     }
 
     /// Returns when a delivery may time out next.
@@ -165,9 +170,8 @@ impl Consumers {
 
     pub(super) fn insert(&mut self, mut consumer: Consumer, topology: &Topology) {
         consumer.refresh_settings(self.role, topology);
-        self.uses_credit |= consumer.has_credit;
-        let earlier = self.by_id.insert(consumer.id, consumer);
-        assert!(earlier.is_none(), "a consumer id is used twice");
+        self.names_failures |= consumer.has_credit || consumer.has_window;
+        self.by_id.insert(consumer.id, consumer);
     }
 
     pub(super) fn remove(&mut self, id: ConsumerId) -> Option<Consumer> {
@@ -196,7 +200,7 @@ impl Consumers {
     ) -> Settlement {
         match (how, self.role) {
             (Settlement::RequeueFailed, Role::Link) => Settlement::Requeue,
-            (Settlement::Requeue, Role::Application) if !self.uses_credit => {
+            (Settlement::Requeue, Role::Application) if !self.names_failures => {
                 self.requeue_settlement(queue, broker)
             }
             _ => how,
@@ -220,6 +224,11 @@ impl Consumers {
 }
 
 impl Consumer {
+    /// Returns the name by which its channel finds it.
+    pub(super) fn key(&self) -> &Arc<str> {
+        if self.has_window { &self.queue_name } else { &self.tag }
+    }
+
     /// Returns the acknowledgement timeout in milliseconds; 0 means none. A visibility timeout
     /// replaces it.
     #[inline]

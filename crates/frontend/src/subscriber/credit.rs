@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use leveret_codec::TableView;
 use leveret_model::{
     AmendError, Amendment, Annotation, BrokerError, ChannelKey, ConsumerId, ConsumerNotice,
     Delivery, Flow, Probe, QueueId, QueueKind, Reason, Record, Report, SeqRange, Settlement,
@@ -14,6 +15,7 @@ use super::{Input, Pending, SubscribeContext, Subscriber, Subscription, Tags};
 use crate::broker::{Broker, Call};
 use crate::error::ErrorReply;
 use crate::extension::Request;
+use crate::publisher::reserved;
 
 /// A consumer that receives only as many messages as its client grants. It needs a channel key of
 /// its own.
@@ -234,12 +236,15 @@ impl CreditSubscriber {
             }
             let (key, Modification { reason, delay_ms, headers }) =
                 (self.subscriber.key, modification);
-            let amendment = Amendment {
+            let mut amendment = Amendment {
                 annotation: Annotation { reason, delay_ms },
                 headers: headers.to_vec(),
                 author: Some((key, self.id)),
             };
             amendment.check()?;
+            if reserved::is_claimed(TableView::new(headers), cx.client, cx.broker) {
+                amendment.headers = reserved::without(TableView::new(headers), cx.broker);
+            }
             let (queue, position) = (self.queue, delivered.seq);
             cx.broker.request(key, Request::Amend { queue, position, amendment });
         }
@@ -450,6 +455,27 @@ mod tests {
         bench.deliver(&mut link);
         assert_eq!(bench.events(&mut link), [CreditEvent::Drained { available: 0 }]);
         assert_eq!((link.delivery_count(), bench.node.contents()), (9, vec![("q".into(), 0, 3)]));
+    }
+
+    #[test]
+    fn modification_cannot_set_the_reserved_header() {
+        let mut bench = Bench::new();
+        bench.node.reserved_header = Some("sender");
+        bench.publish("q");
+        let mut link = bench.subscribe();
+        link.flow(LinkFlow { limit: 2, ..LinkFlow::default() }, &mut bench.cx());
+        bench.deliver(&mut link);
+        let mut headers = Vec::new();
+        let mut writer = leveret_codec::TableWriter::new(&mut headers);
+        ["sender", "other"].iter().for_each(|name| writer.string(name, "v"));
+        let change = Modification { headers: &headers, ..Modification::default() };
+        link.settle_modified(1, Settlement::Requeue, change, &mut bench.cx()).unwrap();
+        bench.client.flush_settles(&mut bench.node);
+        bench.node.flush();
+        let again = bench.node.next_deliveries().unwrap().2.remove(0);
+        let properties = again.block.record(again.first).properties();
+        let headers = leveret_codec::Properties::new(properties).headers().unwrap();
+        assert!(headers.get("other").is_some() && headers.get("sender").is_none());
     }
 
     #[test]

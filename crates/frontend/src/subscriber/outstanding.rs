@@ -4,6 +4,8 @@
 //! [`Outstanding::forget`], which tells the parts that keep state about it.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+use std::sync::LazyLock;
 
 use leveret_codec::{Properties, ValueView};
 use leveret_model::annotation::RECEIPT_HEADER;
@@ -13,13 +15,13 @@ use leveret_model::{ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp
 
 use super::ack_timeout::{self, TimedOut};
 use super::activity::{Activity, Moment, Source, source_of};
-use super::consumers::Consumers;
+use super::consumers::{Consumers, Recipient};
 use super::deadline::DeliveryDeadline;
 use super::delivery_times::DeliveryTimes;
 use super::receipts::{self, Receipts};
 use super::released::Released;
 use super::visibility::Visibility;
-use super::{Input, SubscribeContext, precondition_failed};
+use super::{Input, SubscribeContext, WindowSlots, precondition_failed};
 use crate::broker::Broker;
 use crate::error::ErrorReply;
 use crate::limits::TRANSACTION_ACKS_MAX;
@@ -43,6 +45,28 @@ pub(super) trait FreeCredit: FnMut(QueueId, &Consumers) {}
 
 impl<F: FnMut(QueueId, &Consumers)> FreeCredit for F {}
 
+/// An [`Outstanding`] that is allocated at its first change, so that a channel without deliveries
+/// stays small.
+#[derive(Debug, Default)]
+pub(super) struct LazyOutstanding(Option<Box<Outstanding>>);
+
+impl Deref for LazyOutstanding {
+    type Target = Outstanding;
+
+    #[inline]
+    fn deref(&self) -> &Outstanding {
+        static EMPTY: LazyLock<Outstanding> = LazyLock::new(Outstanding::default);
+        self.0.as_deref().unwrap_or_else(|| &EMPTY)
+    }
+}
+
+impl DerefMut for LazyOutstanding {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Outstanding {
+        self.0.get_or_insert_with(Outstanding::allocate)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Outstanding {
     last_tag: u64,
@@ -55,7 +79,7 @@ pub(super) struct Outstanding {
     visibility: Option<Box<Visibility>>,
     /// `Some` once a consumer has asked for receipts.
     receipts: Option<Box<Receipts>>,
-    /// `Some` once an operator has released deliveries.
+    /// `Some` once an operator has released deliveries, or a window is described.
     released: Option<Box<Released>>,
     times: DeliveryTimes,
     activity: Activity,
@@ -63,12 +87,32 @@ pub(super) struct Outstanding {
 }
 
 impl Outstanding {
+    #[cold]
+    fn allocate() -> Box<Self> {
+        Box::default()
+    }
+
     /// Reserves the tags of the next `n` deliveries, and returns the first.
     #[inline]
     pub(super) fn take_tags(&mut self, n: u32) -> u64 {
         let first = self.last_tag + 1;
         self.last_tag += u64::from(n);
         first
+    }
+
+    /// Records that a consumer's run, which has the last tags, waits for an acknowledgement.
+    #[inline]
+    pub(super) fn record(&mut self, recipient: Recipient<'_, '_>) {
+        let Recipient { consumer, delivery, deadline, now } = recipient;
+        let timeout_ms = consumer.ack_timeout_ms();
+        let value = Delivered {
+            queue: consumer.queue,
+            consumer: Some(consumer.id),
+            seq: delivery.first_seq,
+            deadline: ack_timeout::start(timeout_ms, deadline, now),
+            timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
+        };
+        self.push(delivery.n, value, consumer.visibility_ms, deadline, now);
     }
 
     /// Records that the last `n` tags wait for an acknowledgement. Starts their visibility timeout,
@@ -109,6 +153,11 @@ impl Outstanding {
     /// Returns an unacknowledged delivery.
     pub(super) fn get(&self, tag: u64) -> Option<Delivered> {
         self.unacked.get(tag)
+    }
+
+    #[inline]
+    pub(super) fn oldest_tag(&self) -> Option<u64> {
+        self.unacked.lowest()
     }
 
     pub(super) fn n_unacked(&self) -> u64 {
@@ -271,25 +320,74 @@ impl Outstanding {
         Some(run.range())
     }
 
+    #[inline]
+    pub(super) fn settle_unanswered<B: Broker>(
+        &mut self,
+        first_tag: u64,
+        n: u32,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        self.unacked.take_range(first_tag, n, |run| {
+            self.visibility.iter_mut().for_each(|visibility| visibility.on_settle(&run));
+            cx.client.settle(run.value.queue, run.value.consumer, run.range(), how, cx.broker);
+        });
+    }
+
+    pub(super) fn describe_window(&mut self, slots: WindowSlots) {
+        for (&first, _) in slots.iter().filter(|(_, slot)| slot.is_pinned) {
+            if let (Some(visibility), Some(value)) = (&mut self.visibility, self.unacked.get(first))
+            {
+                visibility.on_settle(&Run { first, n: 1, value });
+            }
+        }
+        self.released().window = Some(slots);
+    }
+
+    fn window(&self) -> Option<&WindowSlots> {
+        self.released.as_ref()?.window.as_ref()
+    }
+
+    /// Returns the number by which operators know a delivery.
+    fn shown_tag(&self, tag: u64) -> u64 {
+        self.window().map_or(tag, |slots| slots.get(&tag).map_or(0, |slot| slot.id.into()))
+    }
+
+    pub(super) fn released(&mut self) -> &mut Released {
+        self.released.get_or_insert_default()
+    }
+
+    /// Serves the consumers again that wait for a late settlement.
+    #[inline]
+    pub(super) fn resume(&mut self, broker: &mut impl Broker) {
+        if let Some(released) = self.released.as_mut().filter(|released| released.has_resting()) {
+            released.on_late_settle(0..=u64::MAX, broker);
+        }
+    }
+
     /// Requeues the deliveries of a holder for an operator, and returns their number. That is no
     /// failed delivery, whatever the queue's limits count.
     ///
     /// Releases nothing if an open transaction has settled one of them: the client may still commit
-    /// it, and a queue that keeps the order would wait for it.
+    /// it, and a queue that keeps the order would wait for it. The same holds if one is pinned.
     pub(super) fn release<B: Broker>(
         &mut self,
         source: Source,
         cx: &mut SubscribeContext<'_, B>,
         mut free: impl FreeCredit,
     ) -> u64 {
-        if self.staged.iter().flatten().any(|(run, _)| source_of(run) == source) {
+        let is_staged = self.staged.iter().flatten().any(|(run, _)| source_of(run) == source);
+        let is_pinned = self.window().into_iter().flatten().any(|(tag, slot)| {
+            slot.is_pinned && self.get(*tag).is_some_and(|held| held.consumer == source.1)
+        });
+        if is_staged || is_pinned {
             return 0;
         }
         let runs =
             Vec::from_iter(self.unacked.iter().filter(|it| source_of(it) == source).copied());
         let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return 0 };
         let tags = first.first..=last.first + u64::from(last.n) - 1;
-        self.released.get_or_insert_default().record(source, tags, cx.consumers, cx.broker);
+        self.released().record(source, tags, cx.consumers, cx.broker);
         let (queue, consumer) = source;
         free(queue, cx.consumers);
         for run in &runs {
@@ -322,7 +420,7 @@ impl Outstanding {
             view.n_unacked += u64::from(run.n);
             let listed = (0..run.n.into()).take(survey.n_deliveries - view.deliveries.len());
             view.deliveries.extend(listed.map(|n: u64| HeldDelivery {
-                tag: run.first + n,
+                tag: self.shown_tag(run.first + n),
                 position: run.value.seq.plus(n),
                 at: self.times.of(run.first + n),
             }));
@@ -347,9 +445,7 @@ impl Outstanding {
         if let Some(visibility) = &mut self.visibility {
             visibility.on_client_settle(Tags::All, cx.now, cx.broker);
         }
-        if let Some(released) = &mut self.released {
-            released.on_late_settle(0..=u64::MAX, cx.broker);
-        }
+        self.resume(cx.broker);
         self.requeue_all(Settlement::Requeue, cx);
     }
 
@@ -500,6 +596,23 @@ impl Outstanding {
         ack_timeout::overdue(&self.unacked, timer, now)
     }
 
+    /// Lets the consumer timeouts of the result of [`Self::overdue`] count from `since`.
+    pub(super) fn restart_overdue(
+        &mut self,
+        since: Timestamp,
+        timer: &mut DeliveryDeadline,
+        now: Timestamp,
+    ) {
+        for mut run in self.overdue(timer, now) {
+            let timeout_ms = run.value.timeout_ms.into();
+            if since.plus(timeout_ms) > now {
+                self.unacked.take_range(run.first, run.n, |_| ());
+                ack_timeout::restart(&mut run.value, timeout_ms, timer, since);
+                self.unacked.restore(run);
+            }
+        }
+    }
+
     /// Requeues the result of [`Self::overdue`].
     pub(super) fn time_out<B: Broker>(
         &mut self,
@@ -529,8 +642,7 @@ impl Outstanding {
             return false;
         };
         let tags = first.first..=last.first + u64::from(last.n) - 1;
-        let released = self.released.get_or_insert_default();
-        released.record(source_of(first), tags, cx.consumers, cx.broker);
+        self.released().record(source_of(first), tags, cx.consumers, cx.broker);
         true
     }
 

@@ -1,12 +1,12 @@
 //! A channel's prefetch: the count of each new consumer, and the credit that all of them share.
 // rabbitmq: basic.qos
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_model::{ChannelCredit, ConsumerId, QueueId};
 
 use super::consumers::Consumers;
+use crate::small_map::SmallMap;
 
 #[derive(Debug)]
 pub(super) struct Prefetch {
@@ -68,7 +68,7 @@ impl Prefetch {
     pub(super) fn free(
         &mut self,
         queue: QueueId,
-        by_tag: &BTreeMap<Arc<str>, ConsumerId>,
+        by_tag: &SmallMap<Arc<str>, ConsumerId>,
         consumers: &Consumers,
     ) {
         let Some(credit) = &self.shared else { return };

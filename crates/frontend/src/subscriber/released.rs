@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use leveret_model::view::holders::REST_UNTIL_SETTLED;
 use leveret_model::{ConsumerId, QueueId};
 
-use super::Consumers;
+use super::{Consumers, WindowSlots};
 use crate::broker::Broker;
 
 #[derive(Debug, Default)]
@@ -20,6 +20,8 @@ pub(super) struct Released {
     last_tag: u64,
     /// The consumers that get no messages, each with its queue and the span of its released tags.
     resting: BTreeMap<ConsumerId, (QueueId, RangeInclusive<u64>)>,
+    /// The last description of the protocol's window, if it has one.
+    pub(super) window: Option<WindowSlots>,
 }
 
 impl Released {
@@ -55,6 +57,11 @@ impl Released {
         for (id, (queue, _)) in self.resting.extract_if(.., |_, (_, span)| overlaps(span)) {
             broker.rest(queue, id, 0);
         }
+    }
+
+    #[inline]
+    pub(super) fn has_resting(&self) -> bool {
+        !self.resting.is_empty()
     }
 
     pub(super) fn is_resting(&self, consumer: ConsumerId) -> bool {

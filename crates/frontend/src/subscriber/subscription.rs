@@ -37,6 +37,8 @@ pub(super) enum Pacing<'a> {
     Prefetch(&'a Prefetch),
     /// The credit that its client grants.
     Credit,
+    /// The prefetch of a protocol with a window.
+    Window(u16),
 }
 
 /// Returns the error for a consumer tag that its channel already has.
@@ -60,17 +62,32 @@ impl Subscription<'_> {
         pacing: Pacing<'_>,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Result<(Consumer, ConsumerSpec), ErrorReply> {
-        let Self { queue, tag, no_ack, exclusive, mut arguments } = self;
-        let queue = Access::new(cx.client, &cx.broker.topology()).readable_queue(queue)?;
+        let queue = Access::new(cx.client, &cx.broker.topology()).readable_queue(self.queue)?;
         check_count(n_consumers, cx.consumers)?;
+        self.validate_for(&queue, channel, pacing, cx)
+    }
+
+    /// Like [`Self::validate`], without the checks of permissions and limits.
+    pub(super) fn validate_for<B: Broker>(
+        self,
+        queue: &QueueMeta,
+        channel: ChannelKey,
+        pacing: Pacing<'_>,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<(Consumer, ConsumerSpec), ErrorReply> {
+        let Self { tag, no_ack, exclusive, mut arguments, .. } = self;
         let read = StreamRead::from_arguments(&arguments, queue.kind, &queue.resource())?;
-        let prefetch = match pacing {
-            Pacing::Prefetch(prefetch) => Some(prefetch),
-            Pacing::Credit => None,
+        let (prefetch, channel_credit) = match pacing {
+            Pacing::Prefetch(prefetch) => {
+                check_queue_kind(queue, no_ack, prefetch)?;
+                (prefetch.per_consumer(), prefetch.shared().cloned())
+            }
+            Pacing::Credit => (0, None),
+            Pacing::Window(prefetch) => (prefetch, None),
         };
-        prefetch.map_or(Ok(()), |prefetch| check_queue_kind(&queue, no_ack, prefetch))?;
-        session::check_claim(&queue, &arguments, prefetch.is_none())?;
-        let has_receipts = receipts::are_requested(&arguments, &queue, cx.broker)?;
+        let has_credit = matches!(pacing, Pacing::Credit);
+        session::check_claim(queue, &arguments, has_credit)?;
+        let has_receipts = receipts::are_requested(&arguments, queue, cx.broker)?;
         arguments.remove(link::CONSUMER_ARGUMENT);
         if cx.consumers.role() == Role::Link {
             arguments.insert(link::CONSUMER_ARGUMENT, true);
@@ -82,14 +99,13 @@ impl Subscription<'_> {
             tag: tag_or_generated(tag, cx.broker),
             no_ack,
             exclusive,
-            prefetch: prefetch.map_or(0, Prefetch::per_consumer),
-            priority: priority(&arguments, &queue)?,
-            channel_credit: prefetch.and_then(Prefetch::shared).cloned(),
+            prefetch,
+            priority: priority(&arguments, queue)?,
+            channel_credit,
             read,
             arguments: arguments.clone(),
             user: cx.client.user_name.clone(),
         };
-        let has_credit = prefetch.is_none();
         if has_credit {
             spec.arguments.insert(CREDIT_ARGUMENT, true);
         }
@@ -102,12 +118,13 @@ impl Subscription<'_> {
             no_ack,
             exclusive,
             prefetch: spec.prefetch,
-            consumer_timeout_ms: timeout_ms(&arguments, &queue, pacing, cx.consumers).unwrap_or(0),
+            consumer_timeout_ms: timeout_ms(&arguments, queue, pacing, cx.consumers).unwrap_or(0),
             visibility_ms: 0,
             has_receipts,
             has_credit,
+            has_window: matches!(pacing, Pacing::Window(_)),
             hides_returns: false,
-            gets_bcc: link::reveals_bcc(&queue, &arguments),
+            gets_bcc: link::reveals_bcc(queue, &arguments),
             arguments,
         };
         Ok((consumer, spec))

@@ -138,3 +138,9 @@ fn only_a_lost_connection_fails_its_locks_and_a_deferred_message_has_none() {
         assert_eq!(it.node.contents(), [("q".to_owned(), 2, 0)]);
     }
 }
+
+#[test]
+fn subscriber_without_deliveries_is_small() {
+    let bytes = size_of::<Subscriber>() + size_of::<Consumers>();
+    assert!(bytes <= 304, "a subscriber and its consumers have {bytes} bytes");
+}

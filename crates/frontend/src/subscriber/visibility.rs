@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::{ConsumerId, QueueId, QueueMeta, Timestamp};
 
-pub use self::progress::Progress;
+use self::progress::Progress;
 use super::deadline::{DeliveryDeadline, round_up};
 use super::{Input, SubscribeContext, Tags};
 use crate::broker::Broker;
@@ -59,8 +59,7 @@ impl RunValue for Deadline {
 }
 
 /// Returns the visibility timeout of a queue's deliveries in milliseconds; 0 means none.
-#[must_use]
-pub fn timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
+pub(super) fn timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
     // A queue with a visibility timeout counts deliveries, which is cheaper to check.
     let may_have_one = !no_ack && queue.settings.counts_deliveries;
     let timeout = || queue.effective_settings(DeliveryLimitRules::default()).visibility_timeout_ms;

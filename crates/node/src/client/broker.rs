@@ -521,6 +521,11 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.state.connections().is_shutting_down()
     }
 
+    #[inline]
+    fn reserved_header(&self) -> Option<&'static str> {
+        self.services.state.reserved_header.get().copied()
+    }
+
     fn supports_sections(&self) -> bool {
         self.services.peers.feature_level() >= FeatureLevel::V2
     }

@@ -185,11 +185,6 @@ impl<P: Protocol> ClientSession<P> {
     fn run_errands(&mut self, now: Timestamp) {
         for errand in std::mem::take(&mut self.mail.errands) {
             let (mut holders, mut n_released) = (Vec::new(), 0);
-            match (self.connection.own_holders(), &errand) {
-                (None, _) | (_, Errand::Sessions(_)) => {}
-                (Some(own), Errand::Survey(survey, _)) => holders = own.survey(*survey, now),
-                (Some(own), Errand::Release(queue, id, _)) => n_released = own.release(*queue, *id),
-            }
             self.turn(now, |connection, broker, out| {
                 connection.visit_subscribers(now, broker, out, |subscriber, cx| match errand {
                     Errand::Survey(survey, _) => holders.extend(subscriber.holders(survey, cx)),

@@ -13,7 +13,7 @@ use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters,
     ConnectionEnd, ConnectionInfo, ConnectionState, Container, ErrorReply, Event, Notice, Output,
-    OwnHolders, Peer, Protocol, Put, Unstored, Watchers,
+    Peer, Protocol, Put, Unstored, Watchers,
 };
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
@@ -644,10 +644,6 @@ impl Protocol for Connection {
 
     fn container(&self) -> Option<&dyn Container> {
         Some(self)
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn visit_subscribers<B: Broker>(

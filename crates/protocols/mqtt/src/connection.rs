@@ -1,10 +1,10 @@
 //! One MQTT client: its input, timers and events, which it passes to its `Conversation`.
 
 mod backlog;
+mod consuming;
 mod conversation;
 mod deliveries;
 mod framer;
-mod holders;
 mod in_flight;
 mod login;
 mod opening;
@@ -15,7 +15,6 @@ mod saves;
 mod session;
 mod subscribe;
 mod subscriptions;
-mod timeouts;
 mod turn;
 
 use std::sync::{Arc, LazyLock};
@@ -24,12 +23,12 @@ use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimeouts, IdleTim
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put,
-    Subscriber, Watchers,
+    ConnectionInfo, ConnectionState, Event, Notice, Output, Peer, Protocol, Put, Subscriber,
+    Watchers,
 };
-use leveret_model::view::holders::{HolderId, HolderView, Survey};
-use leveret_model::{ConnectionId, Delivery, QueueId, Table, Timestamp, Topology};
+use leveret_model::{ConnectionId, Delivery, Table, Timestamp, Topology};
 
+use self::consuming::Consuming;
 use self::conversation::{Conversation, Phase};
 use self::framer::{Cut, Framer};
 use self::session::WillFate;
@@ -187,6 +186,7 @@ impl Connection {
         if let Err(fault) = result.and_then(|answer| conversation.advance(answer, &mut cx)) {
             conversation.fail(fault, &mut cx);
         }
+        self.client.flush_settles(broker);
         self.core.track_backpressure(self.wants_read(), out, self.now);
     }
 
@@ -221,8 +221,12 @@ impl Connection {
                 return Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, "credential expired"));
             }
         }
-        self.conversation.deliveries_mut().check_timeouts(input, broker, now);
-        Ok(())
+        let (conversation, mut cx) = self.split(broker, out);
+        conversation.deliveries_mut().check_timeouts(input, &mut cx)
+    }
+
+    fn consuming(&self) -> Option<&Consuming> {
+        self.conversation.deliveries().consuming.as_deref()
     }
 
     // rabbitmq: the protocol of a connection in the HTTP API
@@ -246,7 +250,7 @@ impl Protocol for Connection {
         Self {
             client: ClientState::new(id, peer),
             hub: Arc::clone(&UNCONFIGURED),
-            conversation: Conversation::new(config.max_message_size),
+            conversation: Conversation::new(config),
             framer: Framer::default(),
             core: ConnectionCore::new(now),
             operations: Operations::default(),
@@ -293,7 +297,7 @@ impl Protocol for Connection {
                 Ok(None)
             }
             Event::Cancelled { consumer, .. }
-                if self.conversation.deliveries().queue_of(consumer).is_some() =>
+                if self.consuming().is_some_and(|all| all.source(consumer).is_some()) =>
             {
                 let text = "a queue of the session was deleted or is unavailable";
                 self.conversation
@@ -337,7 +341,9 @@ impl Protocol for Connection {
     }
 
     fn refresh_settings(&mut self, topology: &Topology) {
-        self.conversation.deliveries_mut().refresh_settings(topology);
+        if let Some(consuming) = &mut self.conversation.deliveries_mut().consuming {
+            consuming.consumers.refresh_settings(topology);
+        }
     }
 
     #[inline]
@@ -349,8 +355,8 @@ impl Protocol for Connection {
     }
 
     fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
-        if let Some(queue) = self.conversation.deliveries().queue_of(delivery.consumer) {
-            self.client.tap_delivered(0, queue, delivery, watchers, broker);
+        if let Some(consuming) = self.consuming() {
+            consuming.consumers.tap(&self.client, delivery, watchers, broker);
         }
     }
 
@@ -437,18 +443,17 @@ impl Protocol for Connection {
 
     fn notice<B: Broker>(&mut self, _: Notice, _: Timestamp, _: &mut B, _: &mut Output) {}
 
-    /// Deliveries are tracked by packet id instead; see [`Self::own_holders`].
     fn visit_subscribers<B: Broker>(
         &mut self,
-        _: Timestamp,
-        _: &mut B,
-        _: &mut Output,
-        _: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+        visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        Some(self)
+        self.now = now;
+        let (conversation, mut cx) = self.split(broker, out);
+        conversation.deliveries_mut().visit(&mut cx, visit);
+        self.client.flush_settles(broker);
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {
@@ -456,13 +461,15 @@ impl Protocol for Connection {
     }
 }
 
-impl OwnHolders for Connection {
-    fn survey(&self, survey: Survey, now: Timestamp) -> Vec<HolderView> {
-        self.conversation.deliveries().survey(survey, &self.client, now)
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    fn release(&mut self, queue: QueueId, holder: HolderId) -> u64 {
-        let consumer = holder.consumer.filter(|_| self.conversation.phase() == Phase::Running);
-        consumer.map_or(0, |consumer| self.conversation.deliveries_mut().release(queue, consumer))
+    /// An idle subscriber costs about 9 KiB in all, of which these are the parts of this crate.
+    #[test]
+    fn idle_connection_does_not_grow() {
+        let (unsubscribed, consuming) = (size_of::<Connection>(), size_of::<Consuming>());
+        assert!(unsubscribed <= 1160, "a connection has {unsubscribed} bytes");
+        assert!(consuming <= 384, "subscribing adds {consuming} bytes");
     }
 }

@@ -42,5 +42,6 @@ mod topic;
 
 pub use connection::Connection;
 pub use hub::Hub;
+pub use message::CLIENT_ID as CLIENT_ID_HEADER;
 pub use settings::Settings;
 pub use store_worker::StoreWorker;

@@ -51,6 +51,10 @@ pub(crate) const DRAIN_MS: u64 = 3_000;
 /// The unwritten output from which a clean session watches the length of its queue.
 pub(crate) const BACKED_UP_BYTES: usize = 64 * 1024;
 
+/// The delay after which a shared subscription offers a message again that was too large for one of
+/// its members, in milliseconds. It bounds the work for a message that is too large for all.
+pub(crate) const OVERSIZED_RETRY_MS: u64 = 5_000;
+
 /// The retained messages that one step copies to a subscriber's queue.
 pub(crate) const COPIES_PER_STEP: usize = 256;
 

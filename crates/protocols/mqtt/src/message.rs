@@ -28,7 +28,7 @@ const PUBLISHER: u8 = 0x20;
 const TOPIC: u8 = 0x40;
 
 /// The header for the publisher's client id, with `mqtt.set_client_id_annotation`.
-const CLIENT_ID: &str = "x-opt-mqtt-client-id";
+pub const CLIENT_ID: &str = "x-opt-mqtt-client-id";
 /// The header for Correlation Data that is not a short string.
 const CORRELATION_ID: &str = "x-correlation-id";
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put, Subscriber, Watchers,
+    ConnectionState, Event, Notice, Output, Peer, Protocol, Put, Subscriber, Watchers,
 };
 use leveret_model::names::MQTT_STORE;
 use leveret_model::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
@@ -326,10 +326,6 @@ impl Protocol for StoreWorker {
         _: &mut Output,
         _: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

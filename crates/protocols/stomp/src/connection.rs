@@ -13,8 +13,8 @@ use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimer, Login, Log
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, ErrorReply, Event, Notice, Output, OwnHolders, Peer, Protocol,
-    Put, Watchers,
+    ConnectionInfo, ConnectionState, ErrorReply, Event, Notice, Output, Peer, Protocol, Put,
+    Watchers,
 };
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
@@ -579,10 +579,6 @@ impl Protocol for Connection {
         let (session, mut cx) = self.split(broker, now);
         session.visit_subscriber(&mut cx, visit);
         self.finish_turn(now, broker, out);
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

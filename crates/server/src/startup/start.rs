@@ -209,6 +209,9 @@ impl Server {
         RecoveredNode { storage, node, raft, store, .. }: RecoveredNode,
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
+        if additions.mqtt.set_client_id_annotation {
+            node.reserve_header(leveret_protocol_mqtt::CLIENT_ID_HEADER);
+        }
         let sockets = resources::sockets_max(resources::descriptor_limit());
         let peer_tls = cluster.and_then(|cluster| cluster.settings.tls.clone());
         let live_config = watch::Sender::new(Arc::clone(config));

@@ -129,3 +129,15 @@ fn requests_and_deliveries_count_as_traffic() {
     exchange(&mut f, 1, subscribe());
     assert!(f.out.total() > sent + 10 * 4);
 }
+
+#[test]
+fn link_keeps_the_reserved_header() {
+    let mut f = link(0);
+    f.node.reserved_header = Some("sender");
+    let publish = Publish { properties: with_claims(), ..message("", "q") };
+    exchange(&mut f, 1, Request::Publish(publish));
+    f.client.submit(Request::Get { queue: "q".into(), no_ack: true });
+    f.client.receive(&[], NOW, &mut f.node, &mut f.out);
+    let Some(Response::Message(message)) = f.client.next_response() else { panic!("no message") };
+    assert_eq!(message.record().properties(), with_claims());
+}

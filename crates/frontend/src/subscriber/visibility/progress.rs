@@ -9,14 +9,14 @@ use leveret_model::Timestamp;
 /// *Invariant:* tags and times both ascend. A step for a lower tag replaces those above it, because
 /// it concerns all deliveries that they concern.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub(super) struct Progress {
     steps: VecDeque<(u64, Timestamp)>,
 }
 
 impl Progress {
     /// Records progress with the delivery `tag`, and forgets the steps before `since`. Steps of
     /// the same time merge, so the caller bounds their number by rounding `at`.
-    pub fn note(&mut self, tag: u64, at: Timestamp, since: Timestamp) {
+    pub(super) fn note(&mut self, tag: u64, at: Timestamp, since: Timestamp) {
         while self.steps.pop_back_if(|(last, _)| *last >= tag).is_some() {}
         while self.steps.pop_front_if(|(_, first)| *first < since).is_some() {}
         if self.steps.back().is_none_or(|(_, last)| *last < at) {
@@ -25,8 +25,7 @@ impl Progress {
     }
 
     /// Returns the time of the last progress with a delivery before `tag`.
-    #[must_use]
-    pub fn before(&self, tag: u64) -> Option<Timestamp> {
+    pub(super) fn before(&self, tag: u64) -> Option<Timestamp> {
         let n = self.steps.partition_point(|(earlier, _)| *earlier < tag);
         Some(self.steps[n.checked_sub(1)?].1)
     }

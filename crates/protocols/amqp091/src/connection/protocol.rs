@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Event, Notice, Output, OwnHolders, Peer, Protocol, Put, Watchers,
+    ConnectionState, Event, Notice, Output, Peer, Protocol, Put, Watchers,
 };
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
@@ -133,10 +133,6 @@ impl Protocol for Connection {
 
     fn info(&self) -> ConnectionInfo {
         Self::info(self)
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

@@ -1,8 +1,11 @@
 //! The state of a connection between its CONNECT and its end, and the handling of each packet.
 
+use std::sync::Arc;
+
 use leveret_codec::ReplyCode;
 use leveret_frontend::{
-    Answer, Broker, ChannelInfo, ClientState, ConnectionEnd, MessageCounters, Output,
+    Answer, Broker, ChannelInfo, ClientState, ConnectionConfig, ConnectionEnd, MessageCounters,
+    Output,
 };
 use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
 
@@ -56,18 +59,17 @@ struct Exchanges {
 }
 
 impl Conversation {
-    pub(super) fn new(body_bytes_max: u64) -> Self {
-        let (opening, plan, session, subscriptions, deliveries, scans, exchanges) =
-            Default::default();
+    pub(super) fn new(config: Arc<ConnectionConfig>) -> Self {
+        let (opening, plan, session, subscriptions, scans, exchanges) = Default::default();
         let phase = Phase::New;
         Self {
             phase,
-            body_bytes_max,
+            body_bytes_max: config.max_message_size,
             opening,
             plan,
             session,
             subscriptions,
-            deliveries,
+            deliveries: Deliveries::new(config),
             scans,
             exchanges,
         }
@@ -190,13 +192,11 @@ impl Conversation {
             let is_known = self.exchanges.as_mut().is_some_and(|it| it.publishes.release(id));
             (Some(AckKind::Complete), is_known)
         } else {
-            self.deliveries.note_answer(id, cx.now);
+            self.deliveries.note_answer(cx.broker);
             match self.deliveries.in_flight.on_ack(kind, id, why)? {
                 Progress::None => return Ok(()),
-                Progress::Settled(place, how) => {
-                    cx.client.counters.messages.ack += u64::from(how == Settlement::Ack);
-                    self.deliveries.holders.note_ack(place, cx.now);
-                    self.deliveries.settle(place, how);
+                Progress::Settled(tag, how) => {
+                    self.deliveries.settle(tag, how, cx);
                     return Ok(());
                 }
                 Progress::Received => (Some(AckKind::Release), true),
@@ -245,7 +245,8 @@ impl Conversation {
         if self.phase != Phase::Running {
             return Ok(());
         }
-        if counts.is_some() || self.deliveries.backlog.deadline().is_some_and(|at| at <= cx.now) {
+        let check_at = self.deliveries.backlog().and_then(|backlog| backlog.deadline());
+        if counts.is_some() || check_at.is_some_and(|at| at <= cx.now) {
             self.limit_backlog(counts, cx);
         }
         self.collect(cx);
@@ -265,7 +266,7 @@ impl Conversation {
             }
             self.acknowledge(cx)?;
         }
-        self.deliveries.flush_settles(cx.broker);
+        self.deliveries.flush_settles(cx);
         if let (Some(scans), Some(session)) = (&mut self.scans, &self.session) {
             scans.advance(session, self.deliveries.is_drained() && cx.out.is_empty(), cx)?;
             self.scans.take_if(|scans| scans.is_finished() && self.plan.is_none());
@@ -280,7 +281,9 @@ impl Conversation {
         let queue =
             self.session.as_ref().filter(|it| !it.is_durable()).and_then(MqttSession::queue);
         let reader = queue.map(|queue| Reader { queue, is_qos0_only, is_blocked });
-        self.deliveries.backlog.advance(counts, reader, cx);
+        if let Some(backlog) = self.deliveries.backlog() {
+            backlog.advance(counts, reader, cx);
+        }
     }
 
     /// Returns the deliveries with their recipient, while there is a session.
@@ -352,7 +355,7 @@ impl Conversation {
 
     /// Sends the acknowledgements whose state is durable.
     #[inline]
-    fn acknowledge<B>(&mut self, cx: &mut Turn<'_, B>) -> Result<(), Fault> {
+    fn acknowledge<B: Broker>(&mut self, cx: &mut Turn<'_, B>) -> Result<(), Fault> {
         let (Some(it), Some(session)) = (self.exchanges.as_deref_mut(), &mut self.session) else {
             return Ok(());
         };
@@ -362,11 +365,9 @@ impl Conversation {
         publishes.answer(saves, cx.version, cx.out)?;
         while let Some((kind, id)) = saves.pop_reply() {
             if kind == AckKind::Release
-                && let Some(place) = self.deliveries.in_flight.release(id)
+                && let Some(tag) = self.deliveries.in_flight.release(id)
             {
-                cx.client.counters.messages.ack += 1;
-                self.deliveries.holders.note_ack(place, cx.now);
-                self.deliveries.settle(place, Settlement::Ack);
+                self.deliveries.settle(tag, Settlement::Ack, cx);
             }
             put_ack(cx.out.buf(), cx.version, kind, id, Reason::SUCCESS);
         }
@@ -410,7 +411,7 @@ impl Conversation {
         (self.opening, self.plan, self.scans) = (None, None, None);
         self.collect(cx);
         if self.must_drain() {
-            self.deliveries.pause();
+            self.deliveries.pause(cx);
             self.phase = Phase::Draining(cx.now.plus(DRAIN_MS), fate);
         } else {
             self.release(fate, cx);
@@ -435,7 +436,7 @@ impl Conversation {
         self.phase = Phase::Closed;
         let publishes = self.exchanges.as_ref().map(|it| &it.publishes);
         let qos2 = was_running.then(|| qos2_state(publishes, &self.deliveries));
-        self.deliveries.close(cx.client, cx.broker);
+        self.deliveries.close(cx);
         self.exchanges.iter_mut().for_each(|it| it.publishes.producer.close(cx.client, cx.broker));
         if let Some(session) = self.session.take() {
             session.leave(fate, qos2, cx);
@@ -448,7 +449,7 @@ impl Conversation {
 
     /// Returns the client's activity as the channel 0, if it has any. Flushes its counters.
     pub(super) fn info(&mut self, client: &ClientState) -> Option<ChannelInfo> {
-        let consumers = self.deliveries.consumers();
+        let (consumers, unacked) = self.deliveries.snapshot();
         if consumers.is_empty() && self.exchanges.is_none() && self.deliveries.is_drained() {
             return None;
         }
@@ -457,7 +458,7 @@ impl Conversation {
         Some(ChannelInfo {
             key: client.key(),
             consumers,
-            unacked: self.deliveries.n_unacked(),
+            unacked,
             unconfirmed,
             uncommitted: 0,
             uncommitted_acks: 0,

@@ -1,66 +1,63 @@
-//! The consumers of a connection, and the messages on their way to its client. Hot path.
+//! The messages on their way to a client, and their settlement. Hot path.
 //!
 //! A consumer's prefetch is the client's window. The window covers all consumers and lasts until
 //! PUBCOMP, so messages can still have to wait here.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_frontend::limits::VISIBILITY_GRACE_MS;
-use leveret_frontend::subscriber::{Input, visibility_timeout_ms};
-use leveret_frontend::{Broker, Call, ClientState, ConsumerInfo, MessageCounters, Output};
-use leveret_model::view::holders::{
-    HeldDelivery, HolderId, HolderView, REST_UNTIL_SETTLED, Survey,
+use leveret_frontend::subscriber::{Input, SubscribeContext, Tags};
+use leveret_frontend::{
+    Broker, ConnectionConfig, ConsumerInfo, MessageCounters, Output, Subscriber,
 };
-use leveret_model::{
-    ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Settle, Settlement,
-    StreamRead, Table, Timestamp, Topology,
-};
-use smallvec::SmallVec;
+use leveret_model::{Annotation, Delivery, QueueId, Settlement, Timestamp};
+use tracing::warn;
 
 use super::backlog::Backlog;
-use super::holders::Holders;
+use super::consuming::{Consuming, Source, TaggedRun};
 use super::in_flight::{InFlight, Place};
 use super::retained::Scans;
 use super::subscriptions::{Grant, Subscriptions};
-use super::timeouts::{TimedConsumer, Timeouts};
+use super::turn::Turn;
 use crate::codec::Version;
-use crate::limits::BACKED_UP_BYTES;
+use crate::fault::{Fault, Reason};
+use crate::limits::{BACKED_UP_BYTES, OVERSIZED_RETRY_MS};
 use crate::message::digest;
 use crate::message::outbound::{Header, Stored};
-use crate::store::entry::{Released, Share};
+use crate::store::entry::Released;
 
-// rabbitmq: the tag of an MQTT client's consumers
-const TAG: &str = "mqtt";
-
-#[derive(Default)]
 pub(super) struct Deliveries {
-    sources: SmallVec<[Source; 1]>,
-    waiting: VecDeque<(Source, Delivery)>,
+    config: Arc<ConnectionConfig>,
+    /// Absent until the client subscribes, and after its end.
+    pub(super) consuming: Option<Box<Consuming>>,
+    pub(super) waiting: VecDeque<TaggedRun>,
     pub(super) in_flight: InFlight,
-    pub(super) holders: Holders,
-    pub(super) backlog: Backlog,
-    /// Absent until a consumer has a visibility timeout.
-    timeouts: Option<Box<Timeouts>>,
-    /// The settlements that the node has not been given yet.
-    settles: Vec<(QueueId, Settle)>,
+    /// The deliveries that need no answer of the client, and that are not settled yet.
+    finished: Vec<Finished>,
     /// The most messages in flight. It is 0 before the CONNACK and after the end.
     window: usize,
     prefetch: u16,
     /// Whether the session outlasts the connection.
     is_durable: bool,
+    /// The number of messages that have exceeded `packet_bytes_max`.
+    n_oversized: u32,
     packet_bytes_max: usize,
     properties: Vec<u8>,
 }
 
-#[derive(Clone)]
-struct Source {
-    queue: QueueId,
-    consumer: ConsumerId,
-    /// `None` for the session's queue.
-    share: Option<Arc<Share>>,
-    /// Whether its messages leave the queue when they are delivered, which limits them to QoS 0.
-    no_ack: bool,
+struct Finished {
+    first_tag: u64,
+    n: u32,
+    fate: Fate,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// It is sent with QoS 0, or is not meant for the client.
+    Done,
+    /// It exceeds the client's Maximum Packet Size.
+    Oversized { shared_queue: Option<QueueId> },
 }
 
 /// The client as deliveries see it.
@@ -75,15 +72,31 @@ pub(super) struct Recipient<'a> {
     pub(super) now: Timestamp,
 }
 
-/// The fate of one message.
+/// The result of sending one message.
 enum Sent {
     InFlight,
-    Done(Settlement),
+    Finished(Fate),
     /// It needs room in the window, or its packet id.
     Later,
 }
 
 impl Deliveries {
+    pub(super) fn new(config: Arc<ConnectionConfig>) -> Self {
+        Self {
+            config,
+            consuming: None,
+            waiting: VecDeque::new(),
+            in_flight: InFlight::default(),
+            finished: Vec::new(),
+            window: 0,
+            prefetch: 0,
+            is_durable: false,
+            n_oversized: 0,
+            packet_bytes_max: 0,
+            properties: Vec::new(),
+        }
+    }
+
     pub(super) fn set_limits(&mut self, prefetch: u16, packet_bytes_max: usize) {
         (self.prefetch, self.packet_bytes_max) = (prefetch, packet_bytes_max);
     }
@@ -93,8 +106,12 @@ impl Deliveries {
     }
 
     /// Sends nothing more. Only a persistent session does this, and all its consumers acknowledge.
-    pub(super) fn pause(&mut self) {
+    pub(super) fn pause<B: Broker>(&mut self, cx: &mut Turn<'_, B>) {
         self.window = 0;
+        if let Some(consuming) = &mut self.consuming {
+            let (subscriber, mut cx) = consuming.split(cx);
+            subscriber.stop_consuming(&mut cx);
+        }
     }
 
     /// Returns whether the client has completed every message that it was given.
@@ -107,80 +124,37 @@ impl Deliveries {
     }
 
     pub(super) fn is_own_no_ack(&self) -> bool {
-        self.find(None).is_some_and(|at| self.sources[at].no_ack)
+        let own = self.consuming.as_ref().and_then(|consuming| consuming.source_of(None));
+        own.is_some_and(|source| source.no_ack)
     }
 
-    pub(super) fn queue_of(&self, consumer: ConsumerId) -> Option<QueueId> {
-        self.sources.iter().find(|it| it.consumer == consumer).map(|it| it.queue)
+    #[inline]
+    pub(super) fn backlog(&mut self) -> Option<&mut Backlog> {
+        self.consuming.as_mut().map(|consuming| &mut consuming.backlog)
     }
 
-    /// Adds a consumer, and returns the call that starts it.
-    pub(super) fn consume(
-        &mut self,
-        (queue, queue_name): (QueueId, Arc<str>),
-        share: Option<Arc<Share>>,
-        no_ack: bool,
-        client: &ClientState,
-        broker: &mut impl Broker,
-    ) -> Call {
-        let consumer = broker.next_consumer_id();
-        self.sources.push(Source { queue, consumer, share, no_ack });
-        self.holders.add(consumer, queue_name);
-        self.refresh_settings(&broker.topology());
-        let spec = ConsumerSpec {
-            id: consumer,
-            channel: client.key(),
-            tag: TAG.into(),
-            no_ack,
-            exclusive: false,
-            prefetch: if no_ack { 0 } else { self.prefetch },
-            priority: 0,
-            channel_credit: None,
-            read: StreamRead::default(),
-            arguments: Table::new(),
-            user: client.user_name.clone(),
-        };
-        Call::Consume { queue, spec }
-    }
-
-    /// Returns the call that cancels the consumer of a shared filter, or of the session's queue.
-    pub(super) fn cancel(&self, share: Option<&str>) -> Option<Call> {
-        let Source { queue, consumer, .. } = self.sources[self.find(share)?];
-        Some(Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce })
-    }
-
-    /// Removes that consumer. Its `last` deliveries, and any for other consumers, are still sent.
-    pub(super) fn on_cancelled(&mut self, share: Option<&str>, last: Vec<Delivery>) {
-        for delivery in last {
-            let source = self.sources.iter().find(|it| it.consumer == delivery.consumer);
-            self.waiting.extend(source.map(|source| (source.clone(), delivery)));
-        }
-        let Some(at) = self.find(share) else { unreachable!("it was there when it was cancelled") };
-        self.holders.remove(self.sources.remove(at).consumer);
-    }
-
-    fn find(&self, share: Option<&str>) -> Option<usize> {
-        self.sources.iter().position(|it| it.share.as_ref().map(|it| &*it.filter) == share)
+    /// Returns the consumers, and allocates them for the first.
+    pub(super) fn consuming<B>(&mut self, cx: &Turn<'_, B>) -> &mut Consuming {
+        self.consuming.get_or_insert_with(|| {
+            Box::new(Consuming::new(cx.client.key(), self.prefetch, Arc::clone(&self.config)))
+        })
     }
 
     /// Sends messages, or keeps them until the window has room. `false` means an unknown consumer.
     #[inline]
     pub(super) fn deliver(&mut self, delivery: &Delivery, to: &mut Recipient<'_>) -> bool {
-        let source = self.sources.iter().find(|it| it.consumer == delivery.consumer);
-        let Some(source) = source.cloned() else { return false };
-        if let Some(timeouts) = &mut self.timeouts {
-            timeouts.on_delivery(source.consumer, to.now);
-        }
+        let Some(consuming) = &mut self.consuming else { return false };
+        let Some((source, first_tag)) = consuming.accept(delivery, to.now) else { return false };
         // Without a prefetch nothing bounds the messages that would wait.
         let is_next = source.no_ack || self.waiting.is_empty() && self.window > 0;
-        let n_sent = if is_next { self.send_run(&source, delivery, to) } else { 0 };
+        let n_sent = if is_next { self.send_run(&source, delivery, first_tag, to) } else { 0 };
         if (to.out.len() >= BACKED_UP_BYTES || self.is_window_full()) && !self.is_durable {
-            self.backlog.watch(to.now);
+            self.backlog().into_iter().for_each(|backlog| backlog.watch(to.now));
         }
         if n_sent < delivery.n {
-            let mut rest = delivery.clone();
+            let mut rest = TaggedRun { source, delivery: delivery.clone(), first_tag };
             rest.skip(n_sent);
-            self.waiting.push_back((source, rest));
+            self.waiting.push_back(rest);
         }
         true
     }
@@ -190,12 +164,12 @@ impl Deliveries {
     pub(super) fn send_waiting(&mut self, to: &mut Recipient<'_>) {
         let start = to.out.total();
         while self.window > 0
-            && let Some((source, mut delivery)) = self.waiting.pop_front()
+            && let Some(mut run) = self.waiting.pop_front()
         {
-            let n_sent = self.send_run(&source, &delivery, to);
-            if n_sent < delivery.n {
-                delivery.skip(n_sent);
-                self.waiting.push_front((source, delivery));
+            let n_sent = self.send_run(&run.source, &run.delivery, run.first_tag, to);
+            if n_sent < run.delivery.n {
+                run.skip(n_sent);
+                self.waiting.push_front(run);
                 break;
             }
         }
@@ -209,7 +183,8 @@ impl Deliveries {
     #[cold]
     fn reserve_ahead(&mut self, to: &Recipient<'_>) {
         let mut buffer = [0; _];
-        for (_, delivery) in self.waiting.iter().filter(|(source, _)| source.share.is_none()) {
+        let own = self.waiting.iter().filter(|run| run.source.share.is_none());
+        for TaggedRun { delivery, .. } in own {
             for n in 0..delivery.n {
                 let record = delivery.block.record(delivery.first + n);
                 let message = Stored::new(record, to.exchange, &mut buffer);
@@ -224,23 +199,28 @@ impl Deliveries {
 
     /// Returns the number of messages that were dealt with.
     #[inline]
-    fn send_run(&mut self, source: &Source, delivery: &Delivery, to: &mut Recipient<'_>) -> u32 {
+    fn send_run(
+        &mut self,
+        source: &Source,
+        delivery: &Delivery,
+        first_tag: u64,
+        to: &mut Recipient<'_>,
+    ) -> u32 {
         let mut buffer = [0; _];
         for n in 0..delivery.n {
             let record = delivery.block.record(delivery.first + n);
             let message = Stored::new(record, to.exchange, &mut buffer);
             let position = delivery.first_seq.plus(n.into());
-            let place =
-                Place { queue: source.queue, consumer: source.consumer, position, sent_at: to.now };
+            let place = Place { tag: first_tag + u64::from(n), position };
             match self.send(&message, source, place, delivery.redelivered, to) {
                 Sent::Later => return n,
-                Sent::Done(how) if !source.no_ack => {
+                Sent::Finished(fate) if !source.no_ack => {
                     if source.share.is_none() {
                         self.in_flight.unreserve(position);
                     }
-                    self.settle(place, how);
+                    self.finish(place.tag, fate);
                 }
-                Sent::Done(_) | Sent::InFlight => {}
+                Sent::Finished(_) | Sent::InFlight => {}
             }
         }
         delivery.n
@@ -258,7 +238,7 @@ impl Deliveries {
         let is_own = source.share.is_none();
         let digest = || digest(message.topic, message.record.body().bytes());
         if is_redelivered && is_own && self.in_flight.take_received(place.position, digest) {
-            return Sent::Done(Settlement::Ack);
+            return Sent::Finished(Fate::Done);
         }
         let grant = match &source.share {
             Some(share) => Grant::shared(&share.filter, share.options, message),
@@ -268,7 +248,9 @@ impl Deliveries {
         let id = match qos {
             0 => Some(0),
             _ if self.is_window_full() => None,
-            1 if is_own => self.in_flight.own_or_spare_id(place.position),
+            1 if is_own => self.in_flight.own_or_spare_id(place.position, |tag| {
+                self.consuming.as_ref().is_some_and(|all| !all.subscriber.is_unacked(tag))
+            }),
             _ if is_own => self.in_flight.own_id(place.position),
             _ => self.in_flight.shared_id(),
         };
@@ -278,11 +260,15 @@ impl Deliveries {
         if qos == 2 && self.is_durable && !self.in_flight.reserve(reservation, is_redelivered) {
             return Sent::Later;
         }
-        if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
-            return Sent::Done(Settlement::Ack);
+        if is_own
+            && self.backlog().is_some_and(Backlog::take_excess)
+            && qos == 0
+            && !message.marks.is_copy
+        {
+            return Sent::Finished(Fate::Done);
         }
         let is_current = !is_own || to.scans.as_mut().is_none_or(|scans| scans.admits(message));
-        let Some(grant) = grant.filter(|_| is_current) else { return Sent::Done(Settlement::Ack) };
+        let Some(grant) = grant.filter(|_| is_current) else { return Sent::Finished(Fate::Done) };
         let marks = message.marks;
         let header = Header {
             qos,
@@ -292,241 +278,217 @@ impl Deliveries {
             properties: (to.version == Version::V5)
                 .then(|| message.properties(&grant.ids, to.now, &mut self.properties)),
         };
-        // spec: 3.1.2.11.4, a message above the client's maximum size is discarded
         if !message.put(&header, self.packet_bytes_max, to.out) {
-            return Sent::Done(Settlement::Reject);
+            self.log_oversized(message, to);
+            return Sent::Finished(Fate::Oversized {
+                shared_queue: (!is_own).then_some(source.queue),
+            });
         }
         to.counters.deliver_bytes += message.record.body_len() as u64;
         to.counters.redeliver += u64::from(is_redelivered);
         if qos == 0 {
             to.counters.deliver_no_ack += 1;
-            return Sent::Done(Settlement::Ack);
+            return Sent::Finished(Fate::Done);
         }
         to.counters.deliver += 1;
         self.in_flight.insert(id, qos, place, digest);
         Sent::InFlight
     }
 
-    /// Notes a settlement. Adjacent ones are merged.
-    #[inline]
-    pub(super) fn settle(&mut self, place: Place, how: Settlement) {
-        let consumer = Some(place.consumer);
-        if let Some((_, last)) = self.settles.last_mut()
-            && (last.consumer, last.how, last.range.end()) == (consumer, how, place.position)
-        {
-            last.range.n += 1;
-            return;
+    /// Logs the first such message, and then ever fewer.
+    #[cold]
+    fn log_oversized(&mut self, message: &Stored<'_>, to: &Recipient<'_>) {
+        self.n_oversized = self.n_oversized.saturating_add(1);
+        if self.n_oversized.is_power_of_two() {
+            warn!(
+                client_id = to.client_id,
+                topic = &*String::from_utf8_lossy(message.topic),
+                payload_bytes = message.record.body_len(),
+                n_so_far = self.n_oversized,
+                "a message exceeds the client's Maximum Packet Size, and is not sent to it"
+            );
         }
-        let range = SeqRange { first: place.position, n: 1 };
-        self.settles.push((place.queue, Settle { consumer, range, how }));
+    }
+
+    /// Notes a delivery for [`Self::flush_settles`]. Adjacent ones are merged.
+    #[inline]
+    fn finish(&mut self, tag: u64, fate: Fate) {
+        match self.finished.last_mut() {
+            Some(last) if last.fate == fate && last.first_tag + u64::from(last.n) == tag => {
+                last.n += 1;
+            }
+            _ => self.finished.push(Finished { first_tag: tag, n: 1, fate }),
+        }
     }
 
     pub(super) fn has_settles(&self) -> bool {
-        !self.settles.is_empty()
+        !self.finished.is_empty()
     }
 
     #[inline]
-    pub(super) fn flush_settles(&mut self, broker: &mut impl Broker) {
-        self.holders.flush_rests(broker);
-        self.settles.drain(..).for_each(|(queue, settle)| broker.settle(queue, settle));
-    }
-
-    /// Returns the number of messages that the queues count as unacknowledged.
-    pub(super) fn n_unacked(&self) -> u64 {
-        let waiting = self.waiting.iter().filter(|(source, _)| !source.no_ack);
-        self.in_flight.unsettled().count() as u64
-            + waiting.map(|(_, it)| u64::from(it.n)).sum::<u64>()
-    }
-
-    pub(super) fn consumers(&self) -> Vec<ConsumerInfo> {
-        let info = |&Source { queue, consumer, no_ack, .. }: &Source| ConsumerInfo {
-            id: consumer,
-            tag: TAG.into(),
-            queue,
-            queue_name: self.holders.queue_name(consumer),
-            no_ack,
-            exclusive: false,
-            prefetch: if no_ack { 0 } else { self.prefetch },
-            arguments: Table::new(),
+    pub(super) fn flush_settles<B: Broker>(&mut self, cx: &mut Turn<'_, B>) {
+        let (Some(consuming), false) = (&mut self.consuming, self.finished.is_empty()) else {
+            return;
         };
-        self.sources.iter().map(info).collect()
+        let (subscriber, mut cx) = consuming.split(cx);
+        for Finished { first_tag, n, fate } in self.finished.drain(..) {
+            let how = match fate {
+                Fate::Done => Settlement::Ack,
+                Fate::Oversized { shared_queue } => {
+                    let (how, annotation) = oversized_outcome(shared_queue, cx.broker);
+                    for tag in first_tag..first_tag + u64::from(n) {
+                        subscriber.annotate_tag(tag, annotation.clone(), cx.broker);
+                    }
+                    how
+                }
+            };
+            subscriber.settle_unanswered(first_tag, n, how, &mut cx);
+        }
     }
 
-    /// Returns the consumers, and the cancelled ones that hold messages. A delivery's tag is its
-    /// packet id. One that waits for the window has the tag 0, and the time of the last one sent.
-    pub(super) fn survey(
-        &self,
-        survey: Survey,
-        client: &ClientState,
-        now: Timestamp,
-    ) -> Vec<HolderView> {
-        let mut all = BTreeMap::new();
-        for ConsumerInfo { id, tag, queue, no_ack, prefetch, .. } in self.consumers() {
-            all.insert(
-                (queue, id),
-                HolderView { tag: Some(tag), no_ack, prefetch, ..HolderView::default() },
-            );
-        }
-        let mut held: Vec<_> = self.in_flight.unsettled().collect();
-        held.sort_unstable_by_key(|(_, place)| (place.sent_at, place.position));
-        let sent_at = held.last().map_or(now, |(_, place)| place.sent_at);
-        for (Source { queue, consumer, .. }, delivery) in
-            self.waiting.iter().filter(|(it, _)| !it.no_ack)
-        {
-            let positions = (0..delivery.n).map(|n| delivery.first_seq.plus(n.into()));
-            held.extend(positions.map(|position| {
-                (0, Place { queue: *queue, consumer: *consumer, position, sent_at })
-            }));
-        }
-        for (id, Place { queue, consumer, position, sent_at: at }) in held {
-            let view = all.entry((queue, consumer)).or_default();
-            view.n_unacked += 1;
-            view.oldest.get_or_insert(at);
-            if view.deliveries.len() < survey.n_deliveries {
-                view.deliveries.push(HeldDelivery { tag: id.into(), position, at });
-            }
-        }
-        all.retain(|(queue, _), _| survey.queue.is_none_or(|wanted| wanted == *queue));
-        let complete = |((queue, consumer), view)| {
-            let id = HolderId { connection: client.id, channel: 0, consumer: Some(consumer) };
-            let mut view = HolderView { id, queue, user: Arc::clone(&client.user_name), ..view };
-            self.holders.add_progress(&mut view, consumer, now);
-            view
-        };
-        all.into_iter().map(complete).collect()
+    /// Notes an answer of the client, which shows that it can take messages again.
+    #[inline]
+    pub(super) fn note_answer(&mut self, broker: &mut impl Broker) {
+        self.consuming.iter_mut().for_each(|consuming| consuming.subscriber.resume(broker));
     }
 
-    /// Requeues the messages of a consumer for an operator, and returns their number.
-    pub(super) fn release(&mut self, queue: QueueId, consumer: ConsumerId) -> u64 {
-        let Some(places) = self.in_flight.requeue(queue, consumer) else { return 0 };
-        let n_before = self.n_unacked() + places.len() as u64;
-        places.into_iter().for_each(|place| self.settle(place, Settlement::Requeue));
-        self.requeue_waiting(|source| (source.queue, source.consumer) == (queue, consumer));
-        let n = n_before - self.n_unacked();
-        // Without a message in flight no answer would end the rest.
-        if n > 0 && self.in_flight.len() > 0 {
-            self.holders.rest(queue, consumer, REST_UNTIL_SETTLED);
+    /// Applies the client's settlement of a delivery.
+    #[inline]
+    pub(super) fn settle<B: Broker>(&mut self, tag: u64, how: Settlement, cx: &mut Turn<'_, B>) {
+        let Some(consuming) = &mut self.consuming else { unreachable!("there was a delivery") };
+        if consuming.subscriber.is_oldest(tag) {
+            consuming.progress_at = cx.now;
         }
-        n
+        let (subscriber, mut cx) = consuming.split(cx);
+        let settled = subscriber.settle(Tags::One(tag), how, &mut cx);
+        debug_assert!(settled.is_ok(), "a tag in the window is outstanding or late");
     }
 
-    /// Reads the visibility timeouts of the consumers' queues.
-    pub(super) fn refresh_settings(&mut self, topology: &Topology) {
-        for &Source { queue, consumer: id, no_ack, .. } in &self.sources {
-            let meta = topology.queue_by_id(queue);
-            let timeout_ms = meta.map_or(0, |meta| visibility_timeout_ms(meta, no_ack));
-            if timeout_ms > 0 || self.timeouts.is_some() {
-                self.timeouts.get_or_insert_default().set(TimedConsumer { queue, id, timeout_ms });
-            }
+    /// Returns the consumers, and the number of messages that their queues count as unacknowledged.
+    /// The node asks for this after any activity, so it also frees the memory of an idle client.
+    pub(super) fn snapshot(&mut self) -> (Vec<ConsumerInfo>, u64) {
+        let is_idle = self.is_drained() && self.finished.is_empty();
+        let Some(consuming) = &mut self.consuming else { return (Vec::new(), 0) };
+        if is_idle {
+            consuming.stats = None;
+            self.waiting.shrink_to_fit();
+            self.finished.shrink_to_fit();
+            self.in_flight.clear();
         }
+        let info = consuming.subscriber.info(&consuming.consumers);
+        let n_finished: u64 = self.finished.iter().map(|run| u64::from(run.n)).sum();
+        (info.consumers, info.unacked - n_finished)
+    }
+
+    /// Passes the subscriber to an operator, who examines or releases its deliveries.
+    pub(super) fn visit<B: Broker>(
+        &mut self,
+        cx: &mut Turn<'_, B>,
+        visit: impl FnOnce(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
+        self.flush_settles(cx);
+        let Some(consuming) = &mut self.consuming else { return };
+        let (subscriber, mut cx) = consuming.split(cx);
+        let n_held = subscriber.n_locks();
+        subscriber.describe_window(self.in_flight.slots());
+        visit(subscriber, &mut cx);
+        self.waiting.retain(|run| run.source.no_ack || subscriber.is_unacked(run.first_tag));
+        // Without a message in flight no answer would end the rest of a released consumer.
+        if subscriber.n_locks() < n_held && self.in_flight.len() == 0 {
+            subscriber.resume(cx.broker);
+        }
+        consuming.stats = None;
     }
 
     /// Returns when a delivery may time out, or the backlog is checked.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        let timeout = self.timeouts.as_ref().and_then(|timeouts| timeouts.deadline.due());
-        timeout.into_iter().chain(self.backlog.deadline()).min()
+        let Consuming { consumers, backlog, .. } = self.consuming.as_deref()?;
+        consumers.next_deadline().into_iter().chain(backlog.deadline()).min()
     }
 
-    /// Notes that the client answers the delivery with this packet id.
-    #[inline]
-    pub(super) fn note_answer(&mut self, id: u16, now: Timestamp) {
-        self.holders.wake();
-        if let Some(timeouts) = &mut self.timeouts
-            && let Some(sent_at) = self.in_flight.sent_at(id)
-        {
-            timeouts.on_answer(sent_at, now);
-        }
-    }
-
-    /// Requeues the deliveries that have exceeded their visibility timeout.
-    pub(super) fn check_timeouts(
+    /// Requeues the deliveries that have exceeded their visibility timeout, and fails if one has
+    /// exceeded its consumer timeout.
+    ///
+    /// A client before MQTT 5 cannot limit its window, and the end of a connection publishes its
+    /// will. So a consumer timeout, too, restarts while the client works through earlier messages,
+    /// and waits while the broker does not read.
+    pub(super) fn check_timeouts<B: Broker>(
         &mut self,
         input: Input,
-        broker: &mut impl Broker,
-        now: Timestamp,
-    ) {
-        let Some(mut timeouts) = self.timeouts.take() else { return };
-        match timeouts.deadline.take_if_due(input, now) {
+        cx: &mut Turn<'_, B>,
+    ) -> Result<(), Fault> {
+        let Some(consuming) = &mut self.consuming else { return Ok(()) };
+        let deadline = consuming.consumers.deadline();
+        match deadline.take_if_due(input, cx.now) {
             None => {}
-            Some(Input::HeldBack) => timeouts.deadline.watch(now.plus(VISIBILITY_GRACE_MS)),
-            Some(Input::Processed) => {
-                for consumer in timeouts.consumers.clone() {
-                    self.time_out(consumer, &mut timeouts, broker, now);
-                }
-                timeouts.consumers.retain(|consumer| {
-                    self.queue_of(consumer.id).is_some()
-                        || self.has_waiting(consumer.id)
-                        || self
-                            .in_flight
-                            .unsettled()
-                            .any(|(_, place)| place.consumer == consumer.id)
-                });
-            }
+            Some(Input::HeldBack) => deadline.watch(cx.now.plus(VISIBILITY_GRACE_MS)),
+            Some(Input::Processed) => return self.time_out(cx),
         }
-        self.timeouts = Some(timeouts);
+        Ok(())
     }
 
-    fn time_out(
-        &mut self,
-        TimedConsumer { queue, id, timeout_ms }: TimedConsumer,
-        timeouts: &mut Timeouts,
-        broker: &mut impl Broker,
-        now: Timestamp,
-    ) {
-        let late = self.in_flight.requeue_if(|place| {
-            place.consumer == id && timeouts.is_late(place.sent_at, timeout_ms, now)
-        });
-        if !late.is_empty() {
-            broker.count_visibility_timeouts(late.len() as u64);
-        }
+    fn time_out<B: Broker>(&mut self, cx: &mut Turn<'_, B>) -> Result<(), Fault> {
+        self.flush_settles(cx);
         // A packet id stays in the window until it is answered, even if its message is requeued.
-        let is_stalled = self.is_window_full()
-            && self
-                .in_flight
-                .last_sent_at()
-                .is_some_and(|at| timeouts.is_late(at, timeout_ms, now));
-        if is_stalled && (!late.is_empty() || self.has_waiting(id)) {
-            self.holders.rest(queue, id, REST_UNTIL_SETTLED);
-        } else if !late.is_empty() {
-            self.holders.rest(queue, id, timeout_ms);
-        }
-        late.into_iter().for_each(|place| self.settle(place, Settlement::RequeueFailed));
-        if is_stalled {
-            self.requeue_waiting(|source| source.consumer == id);
-        } else if self.has_waiting(id) {
-            timeouts.on_delivery(id, now);
-        }
-    }
-
-    fn has_waiting(&self, consumer: ConsumerId) -> bool {
-        self.waiting.iter().any(|(source, _)| source.consumer == consumer)
-    }
-
-    fn requeue_waiting(&mut self, is_chosen: impl Fn(&Source) -> bool) {
-        self.waiting.retain(|(source, delivery)| {
-            if source.no_ack || !is_chosen(source) {
-                return true;
+        let is_full = self.is_window_full();
+        let Some(consuming) = &mut self.consuming else { unreachable!("it has the deadline") };
+        let progress_at = consuming.progress_at;
+        let (subscriber, mut cx) = consuming.split(cx);
+        let n_held = subscriber.n_locks();
+        subscriber.describe_window(self.in_flight.slots());
+        let mut unsent = self.waiting.iter().filter(|run| !run.source.no_ack);
+        // The client has not seen these, so they have not failed.
+        if unsent.any(|run| !subscriber.is_locked(run.first_tag, cx.now)) {
+            if is_full {
+                subscriber.suspend(&mut cx);
             }
-            let range = SeqRange { first: delivery.first_seq, n: delivery.n };
-            let (consumer, how) = (Some(source.consumer), Settlement::Requeue);
-            self.settles.push((source.queue, Settle { consumer, range, how }));
-            false
-        });
+            for run in self.waiting.iter().filter(|run| !run.source.no_ack) {
+                let how = Settlement::Requeue;
+                subscriber.settle_unanswered(run.first_tag, run.delivery.n, how, &mut cx);
+            }
+            self.waiting.retain(|run| run.source.no_ack);
+        }
+        subscriber.restart_consumer_timeouts(progress_at, &mut cx);
+        let checked = subscriber.check_timeouts(Input::Processed, &mut cx, |_| ());
+        if is_full && subscriber.n_locks() < n_held {
+            subscriber.suspend(&mut cx);
+        }
+        consuming.stats = None;
+        checked.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error.text))
     }
 
     /// Cancels the consumers, and returns their messages to the queues. MQTT clients lose their
     /// connections routinely, so that does not count as a failed delivery.
-    pub(super) fn close(&mut self, client: &mut ClientState, broker: &mut impl Broker) {
-        self.flush_settles(broker);
-        for Source { queue, consumer, .. } in std::mem::take(&mut self.sources) {
-            let call = Call::Cancel { queue, consumer, hand_over: HandOver::WhenSettled };
-            client.call(client.key(), call, broker);
+    pub(super) fn close<B: Broker>(&mut self, cx: &mut Turn<'_, B>) {
+        self.flush_settles(cx);
+        if let Some(mut consuming) = self.consuming.take() {
+            let (subscriber, mut cx) = consuming.split(cx);
+            subscriber.close_in_order(&mut cx);
         }
-        for place in self.in_flight.take_unsettled() {
-            self.settle(place, Settlement::Requeue);
-        }
-        self.requeue_waiting(|_| true);
+        self.in_flight.clear();
         self.waiting.clear();
-        self.flush_settles(broker);
+        cx.client.flush_settles(cx.broker);
     }
+}
+
+/// Returns the settlement of a message that exceeds a client's Maximum Packet Size. A shared
+/// subscription that cannot dead-letter it keeps it for another member.
+// spec: 3.1.2.11.4, it is discarded, or sent to a member that can receive it
+#[cold]
+fn oversized_outcome(
+    shared_queue: Option<QueueId>,
+    broker: &impl Broker,
+) -> (Settlement, Annotation) {
+    let topology = broker.topology();
+    let shared_queue = shared_queue.and_then(|id| topology.queue_by_id(id));
+    let has_no_other_place = shared_queue.is_some_and(|queue| queue.settings.dead_letter.is_none());
+    if has_no_other_place && broker.supports_annotations() {
+        return (
+            Settlement::Requeue,
+            Annotation { reason: None, delay_ms: Some(OVERSIZED_RETRY_MS) },
+        );
+    }
+    let description = b"The message exceeds the Maximum Packet Size of its MQTT subscriber.";
+    let reason = leveret_model::Reason::new(b"packet-too-large", description);
+    (Settlement::Reject, Annotation { reason: Some(reason), delay_ms: None })
 }

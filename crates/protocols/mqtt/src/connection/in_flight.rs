@@ -8,7 +8,8 @@
 //! before another message gets it.
 
 use foldhash::HashMap;
-use leveret_model::{ConsumerId, QueueId, Seq, Settlement, Timestamp};
+use leveret_frontend::subscriber::{WindowSlot, WindowSlots};
+use leveret_model::{Seq, Settlement};
 
 use super::saves::SaveNumber;
 use crate::codec::AckKind;
@@ -21,13 +22,11 @@ const OWN_IDS: u16 = 32_768;
 /// The distance between the ids of equal positions in successive priorities.
 const IDS_PER_PRIORITY: u64 = 1_021;
 
-/// A delivered message in its queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A delivered message in the subscriber and in its queue.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
-    pub(super) queue: QueueId,
-    pub(super) consumer: ConsumerId,
+    pub(super) tag: u64,
     pub(super) position: Seq,
-    pub(super) sent_at: Timestamp,
 }
 
 #[derive(Default)]
@@ -87,22 +86,16 @@ struct InFlightMessage {
 }
 
 impl InFlightMessage {
-    fn is_unsettled(&self) -> bool {
-        !matches!(self.stage, Stage::Requeued | Stage::AwaitsComplete)
-    }
-
     fn completing(position: u64, digest: u32) -> Self {
-        let (queue, consumer, sent_at) = Default::default();
-        let place = Place { queue, consumer, position: Seq(position), sent_at };
+        let place = Place { tag: 0, position: Seq(position) };
         Self { stage: Stage::AwaitsComplete, place, digest }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
+    /// If an operator or a timeout has requeued the message, its PUBACK only frees the id.
     AwaitsAck,
-    /// An operator or a timeout has requeued the message. Its PUBACK only frees the id.
-    Requeued,
     AwaitsReceived,
     /// The PUBREC is being saved. The message is still in its queue.
     Saving,
@@ -112,7 +105,8 @@ enum Stage {
 /// The consequence of a PUBACK, PUBREC or PUBCOMP.
 pub(super) enum Progress {
     None,
-    Settled(Place, Settlement),
+    /// The delivery with this tag is settled.
+    Settled(u64, Settlement),
     /// The client has the message. Save that, and then call [`InFlight::release`].
     Received,
     /// The PUBREL can be sent at once, because it was sent before or concerns no message.
@@ -134,36 +128,19 @@ impl InFlight {
     /// Like [`Self::own_id`], for QoS 1. The client may never free the id of a requeued message, so
     /// another one stands in for it.
     #[inline]
-    pub(super) fn own_or_spare_id(&mut self, position: Seq) -> Option<u16> {
+    pub(super) fn own_or_spare_id(
+        &mut self,
+        position: Seq,
+        is_requeued: impl FnOnce(u64) -> bool,
+    ) -> Option<u16> {
         let id = id_of(position);
-        match self.by_id.get(&id).map(|sent| sent.stage) {
+        match self.by_id.get(&id) {
             None => Some(id),
-            Some(Stage::Requeued) => self.shared_id(),
+            Some(sent) if sent.stage == Stage::AwaitsAck && is_requeued(sent.place.tag) => {
+                self.shared_id()
+            }
             Some(_) => None,
         }
-    }
-
-    /// Returns when the message with this id was sent.
-    pub(super) fn sent_at(&self, id: u16) -> Option<Timestamp> {
-        self.by_id.get(&id).map(|sent| sent.place.sent_at)
-    }
-
-    /// Returns when the newest message was sent.
-    pub(super) fn last_sent_at(&self) -> Option<Timestamp> {
-        self.by_id.values().map(|sent| sent.place.sent_at).max()
-    }
-
-    /// Gives up the chosen QoS 1 messages, and returns them in order.
-    pub(super) fn requeue_if(&mut self, mut is_chosen: impl FnMut(&Place) -> bool) -> Vec<Place> {
-        let mut places = Vec::new();
-        for sent in self.by_id.values_mut() {
-            if sent.stage == Stage::AwaitsAck && is_chosen(&sent.place) {
-                sent.stage = Stage::Requeued;
-                places.push(sent.place);
-            }
-        }
-        places.sort_unstable();
-        places
     }
 
     /// Reserves the id of the next QoS 2 message, and returns whether it can be sent.
@@ -260,10 +237,9 @@ impl InFlight {
             (AckKind::Ack, Stage::AwaitsAck) | (AckKind::Received, Stage::AwaitsReceived)
                 if why.is_error() =>
             {
-                Progress::Settled(sent.place, Settlement::Reject)
+                Progress::Settled(sent.place.tag, Settlement::Reject)
             }
-            (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(sent.place, Settlement::Ack),
-            (AckKind::Ack, Stage::Requeued) => Progress::None,
+            (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(sent.place.tag, Settlement::Ack),
             (AckKind::Complete, Stage::AwaitsComplete) => Progress::Completed,
             (AckKind::Received, Stage::AwaitsReceived) => {
                 sent.stage = Stage::Saving;
@@ -277,11 +253,11 @@ impl InFlight {
         Ok(progress)
     }
 
-    /// Notes that a PUBREL is sent, and returns the message that can now leave its queue.
-    pub(super) fn release(&mut self, id: u16) -> Option<Place> {
+    /// Notes that a PUBREL is sent, and returns the tag of the delivery that is now settled.
+    pub(super) fn release(&mut self, id: u16) -> Option<u64> {
         let sent = self.by_id.get_mut(&id).filter(|it| it.stage == Stage::Saving)?;
         sent.stage = Stage::AwaitsComplete;
-        Some(sent.place)
+        Some(sent.place.tag)
     }
 
     /// Returns the QoS 2 deliveries that must not be sent again, oldest first.
@@ -324,27 +300,17 @@ impl InFlight {
         at.map(|at| all.received_earlier.swap_remove(at)).is_some()
     }
 
-    /// Empties the window, and returns the messages that are still in their queues, in order.
-    pub(super) fn take_unsettled(&mut self) -> Vec<Place> {
-        let mut places: Vec<_> = self.unsettled().map(|(_, place)| place).collect();
-        self.by_id.clear();
-        places.sort_unstable();
-        places
+    /// Describes the window to the subscriber. A requeued QoS 2 message would arrive twice.
+    pub(super) fn slots(&self) -> WindowSlots {
+        let slot = |(&id, sent): (&u16, &InFlightMessage)| {
+            (sent.place.tag, WindowSlot { id, is_pinned: sent.stage != Stage::AwaitsAck })
+        };
+        self.by_id.iter().map(slot).collect()
     }
 
-    /// Returns the packet ids and places of the messages that are still in their queues.
-    pub(super) fn unsettled(&self) -> impl Iterator<Item = (u16, Place)> {
-        self.by_id.iter().filter(|(_, it)| it.is_unsettled()).map(|(id, it)| (*id, it.place))
-    }
-
-    /// Gives up the messages of a consumer, and returns them in order. Returns `None` if one has
-    /// QoS 2, which the client would then get twice.
-    pub(super) fn requeue(&mut self, queue: QueueId, consumer: ConsumerId) -> Option<Vec<Place>> {
-        let is_held = |place: &Place| (place.queue, place.consumer) == (queue, consumer);
-        let has_qos2 = self.by_id.values().any(|sent| {
-            sent.is_unsettled() && sent.stage != Stage::AwaitsAck && is_held(&sent.place)
-        });
-        (!has_qos2).then(|| self.requeue_if(is_held))
+    /// Empties the window, and frees its memory.
+    pub(super) fn clear(&mut self) {
+        self.by_id = HashMap::default();
     }
 }
 

@@ -8,6 +8,7 @@ use leveret_frontend::{Answer, Broker, Call, Output};
 use leveret_model::{BrokerError, QueueMeta, ResourceName, Timestamp};
 use tracing::warn;
 
+use super::consuming::Consuming;
 use super::deliveries::Deliveries;
 use super::retained::Scans;
 use super::session::MqttSession;
@@ -122,7 +123,9 @@ impl RequestPlan {
                 (None, _) => {}
                 (Some(Awaited::Store(ticket)), _) if parts.session.is_done(*ticket) => {}
                 (Some(Awaited::Cancellation(share)), Some(Answer::Cancelled(last))) => {
-                    parts.deliveries.on_cancelled(share.as_deref(), last);
+                    let consuming = parts.deliveries.consuming(cx);
+                    let last = consuming.on_unsubscribed(share.as_deref(), last, cx);
+                    parts.deliveries.waiting.extend(last);
                 }
                 (
                     Some(Awaited::Answer),
@@ -135,7 +138,9 @@ impl RequestPlan {
                     Some(Awaited::Answer),
                     Some(Answer::Applied(_) | Answer::Declared(_) | Answer::Deleted(_)),
                 ) => {}
-                (Some(Awaited::Answer), Some(Answer::Consuming(result))) => result?,
+                (Some(Awaited::Answer), Some(Answer::Consuming(result))) => {
+                    parts.deliveries.consuming(cx).on_subscribed(result, cx)?;
+                }
                 _ if cx.now >= self.timeout_at => {
                     let text = "timeout while waiting for the session's queue or the MQTT store";
                     return Err(Fault::new(Reason::UNAVAILABLE, text));
@@ -191,15 +196,15 @@ impl RequestPlan {
             }
             Step::Consume { queue: name, share, no_ack } => {
                 self.joining = None;
-                let queue = cx.broker.topology().queue(&cx.client.vhost, &name).map(|it| it.id);
+                let queue = cx.broker.topology().queue(&cx.client.vhost, &name).cloned();
                 let missing = || {
                     BrokerError::NotFound(ResourceName::queue(&cx.client.vhost, Arc::clone(&name)))
                 };
                 let queue = queue.ok_or_else(missing)?;
                 if share.is_none() {
-                    session.set_queue(queue);
+                    session.set_queue(queue.id);
                 }
-                let call = deliveries.consume((queue, name), share, no_ack, cx.client, cx.broker);
+                let call = deliveries.consuming(cx).subscribe(&queue, share, no_ack, cx)?;
                 (Some(Awaited::Answer), cx.call(call))
             }
             Step::Clear { filter, queue } => {
@@ -209,10 +214,15 @@ impl RequestPlan {
                 let call = Call::DeleteQueue { queue, if_unused: true, if_empty: false };
                 (Some(Awaited::Answer), cx.call(call))
             }
-            Step::Cancel { share } => match deliveries.cancel(share.as_deref()) {
-                Some(call) => (Some(Awaited::Cancellation(share)), cx.call(call)),
-                None => (None, None),
-            },
+            Step::Cancel { share } => {
+                let own_queue = || topic::session_queue(session.client_id());
+                let queue = share.as_deref().map_or_else(own_queue, topic::shared_queue);
+                let Consuming { subscriber, consumers, .. } = deliveries.consuming(cx);
+                match subscriber.unsubscribe(&queue, consumers) {
+                    Some(call) => (Some(Awaited::Cancellation(share)), cx.call(call)),
+                    None => (None, None),
+                }
+            }
             Step::Save => {
                 session.save();
                 (Some(Awaited::Store(session.sync())), None)

@@ -132,6 +132,11 @@ impl PublishHooks for Hooks<'_> {
         unreachable!("no MQTT message is mandatory");
     }
 
+    /// The conversion replaces the header that a client claims.
+    fn is_trusted(&self) -> bool {
+        true
+    }
+
     #[inline]
     fn topic_keys(&self) -> Option<TopicKeys<'_>> {
         self.0

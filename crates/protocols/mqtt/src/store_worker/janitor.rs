@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use leveret_frontend::{Broker, Call};
 use leveret_model::{ChannelKey, QueueMeta, Timestamp};
+use tracing::warn;
 
 use crate::hub::{Hub, SharedStore};
 use crate::limits::{DUTIES_PER_TURN, POLL_MS};
@@ -48,7 +49,7 @@ impl Janitor {
         }
         for _ in 0..DUTIES_PER_TURN {
             let Some((kind, key)) = self.store.lock().index.expiries.pop_due(now) else { break };
-            self.expire(kind, &key, now, broker);
+            self.expire(kind, &key, hub, now, broker);
         }
         self.delete_vacated(now, broker);
     }
@@ -81,7 +82,14 @@ impl Janitor {
         }
     }
 
-    fn expire(&self, kind: Kind, key: &Arc<str>, now: Timestamp, broker: &mut impl Broker) {
+    fn expire(
+        &self,
+        kind: Kind,
+        key: &Arc<str>,
+        hub: &Hub,
+        now: Timestamp,
+        broker: &mut impl Broker,
+    ) {
         let Some((stamp, value)) = self.expired(kind, key, now) else { return };
         if let Value::Session(session) = &*value {
             let queue = session.queue.and_then(|id| broker.topology().queue_by_id(id).cloned());
@@ -90,6 +98,14 @@ impl Janitor {
                 self.delete_if_unused(queue, broker);
                 let retry_at = now.plus(POLL_MS);
                 return self.store.lock().index.expiries.add(retry_at, kind, Arc::clone(key));
+            }
+            if session.queue.is_some() && session.expiry_s == hub.settings.max_session_expiry_s {
+                warn!(
+                    vhost = &*self.vhost,
+                    client_id = &**key,
+                    "an MQTT session has ended with its messages: \
+                     mqtt.max_session_expiry_interval_seconds is reached"
+                );
             }
         }
         let mut store = self.store.lock();

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Settings;
-use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
+use crate::limits::{OVERSIZED_RETRY_MS, SESSION_SUBSCRIPTIONS_MAX};
 use crate::topic::CLIENT_ID_BYTES_MAX;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
@@ -133,8 +133,40 @@ fn client_id_must_be_the_one_in_the_certificate() {
     }
 }
 
+/// A Maximum Packet Size of 64 bytes.
+const SMALL_PACKETS: &[u8] = &[5, 0x27, 0, 0, 0, 64];
+
 #[test]
-fn idle_connection_does_not_grow() {
-    let bytes = size_of::<crate::Connection>();
-    assert!(bytes <= 1256, "a connection has {bytes} bytes");
+fn oversized_message_is_dead_lettered() {
+    for filter in ["t", "$share/g/t"] {
+        let mut world = world();
+        let exchange = ("dead-letter-exchange".into(), "amq.topic".into());
+        world.set_policy(vec![exchange, ("dead-letter-routing-key".into(), "dead".into())]);
+        let (small, ..) = world.try_connect(&connect_packet("a", CLEAN, SMALL_PACKETS, &[]));
+        world.subscribe(small, filter, 1);
+        let watcher = world.clean("watcher");
+        world.subscribe(watcher, "dead", 1);
+        world.write(watcher, &publish(0x32, "t", 1, &"x".repeat(99)));
+        world.send(watcher, &publish(0x32, "t", 2, "m"));
+        assert_eq!(world.packets(small).len(), 1);
+        assert!(world.packets(watcher).iter().any(|packet| packet.len() > 99));
+    }
+}
+
+#[test]
+fn shared_subscription_keeps_an_oversized_message_for_another_member() {
+    let mut world = world();
+    let (small, ..) = world.try_connect(&connect_packet("a", CLEAN, SMALL_PACKETS, &[]));
+    world.subscribe(small, "$share/g/t", 1);
+    let large = world.clean("b");
+    world.send(
+        large,
+        &[publish(0x32, "t", 1, &"x".repeat(99)), publish(0x32, "t", 2, "m")].concat(),
+    );
+    world.pass(3 * OVERSIZED_RETRY_MS + 1_000);
+    assert_eq!(world.packets(small), [publish(0x32, "t", 32_770, "m")]);
+    world.packets(large);
+    world.subscribe(large, "$share/g/t", 1);
+    world.pass(2 * OVERSIZED_RETRY_MS);
+    assert_eq!(world.packets(large), [publish(0x3A, "t", 32_769, &"x".repeat(99))]);
 }

@@ -1,0 +1,52 @@
+//! The [reserved header](Broker::reserved_header), in which the broker names a message's sender.
+//!
+//! Like `user-id`, only an impersonator may choose its value. It is removed rather than refused, so
+//! that a consumer can still publish a message with the headers that it has received.
+
+use leveret_codec::{Change, Properties, PropertyChanges, TableView, TableWriter, rewrite};
+
+use super::message::{Message, malformed};
+use super::{PublishContext, PublishHooks, Publisher};
+use crate::broker::Broker;
+use crate::client::ClientState;
+use crate::error::PublishError;
+
+/// Returns whether `headers` have the reserved one, and the user may not set it.
+#[inline]
+pub(crate) fn is_claimed(
+    headers: TableView<'_>,
+    client: &ClientState,
+    broker: &impl Broker,
+) -> bool {
+    let Some(name) = broker.reserved_header() else { return false };
+    headers.fields().map_while(Result::ok).any(|field| field.key == name.as_bytes())
+        && !client.user.as_ref().is_some_and(|user| user.may_impersonate())
+}
+
+/// Returns the other fields of `headers`.
+pub(crate) fn without(headers: TableView<'_>, broker: &impl Broker) -> Vec<u8> {
+    let name = broker.reserved_header().map(str::as_bytes);
+    let mut others = Vec::new();
+    let mut writer = TableWriter::new(&mut others);
+    for field in headers.fields().map_while(Result::ok).filter(|field| Some(field.key) != name) {
+        writer.copy(&field);
+    }
+    others
+}
+
+impl Publisher {
+    #[cold]
+    pub(super) fn publish_without_claim<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        context: &mut PublishContext<'_, B, H>,
+    ) -> Result<(), Box<PublishError>> {
+        let claimed = Properties::new(message.properties).headers().unwrap_or_default();
+        let headers = without(claimed, context.broker);
+        let changes = PropertyChanges { headers: Change::Set(&headers), ..Default::default() };
+        let mut properties = Vec::new();
+        rewrite(message.properties, &changes, &mut properties)
+            .map_err(|error| malformed(error, message.properties))?;
+        self.publish(&Message { properties: &properties, ..*message }, context)
+    }
+}
