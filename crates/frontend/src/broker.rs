@@ -173,6 +173,10 @@ pub trait Broker: ReleasedMethods {
     /// clients do not count as failed.
     fn is_shutting_down(&self) -> bool;
 
+    /// Returns the header in which the broker names a message's sender, if it is configured to.
+    /// Clients cannot set it.
+    fn reserved_header(&self) -> Option<&'static str>;
+
     /// Returns whether messages may have extension sections, which is from feature level 2 on.
     fn supports_sections(&self) -> bool;
 

@@ -56,6 +56,7 @@ mod protocol;
 mod publisher;
 mod renamed;
 mod route_cache;
+mod small_map;
 mod stats;
 #[doc(hidden)]
 pub mod subscriber;
@@ -84,9 +85,9 @@ pub use info::{
 pub use internal::InternalClient;
 pub use leveret_model::version::PRODUCT_VERSION;
 pub use output::Output;
-pub use protocol::Put;
 #[doc(hidden)]
-pub use protocol::{Container, OwnHolders};
+pub use protocol::Container;
+pub use protocol::Put;
 #[doc(hidden)]
 pub use publisher::TopicKeys;
 pub use publisher::message::{

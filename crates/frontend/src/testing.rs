@@ -52,6 +52,9 @@ pub struct FakeNode {
     /// The number of invalid signatures.
     #[doc(hidden)]
     pub n_invalid_signatures: std::cell::Cell<u32>,
+    /// The result of [`Broker::reserved_header`].
+    #[doc(hidden)]
+    pub reserved_header: Option<&'static str>,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
@@ -90,6 +93,7 @@ impl FakeNode {
             n_tapped: 0,
             is_locked_out: false,
             n_invalid_signatures: 0.into(),
+            reserved_header: None,
             topology,
             version,
             queues: BTreeMap::new(),

@@ -226,6 +226,11 @@ pub trait Broker {
         false
     }
 
+    #[doc(hidden)]
+    fn reserved_header(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Returns whether messages may have extension sections, which is from feature level 2 on.
     #[doc(hidden)]
     fn supports_sections(&self) -> bool {
@@ -365,6 +370,7 @@ macro_rules! forward_shared_methods {
             fn rest(&mut Self, queue: QueueId, consumer: ConsumerId, ms: u64);
             fn is_shutting_down(&Self) -> bool;
             fn supports_sections(&Self) -> bool;
+            fn reserved_header(&Self) -> Option<&'static str>;
             fn process(&Self) -> Option<NodeProcess>;
             fn is_running(&Self, process: NodeProcess) -> bool;
             fn queue_nodes(&Self, queue: QueueId) -> Vec<Arc<str>>;

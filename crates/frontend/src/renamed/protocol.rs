@@ -9,7 +9,7 @@ use super::{Broker, Event};
 use crate::subscriber::{SubscribeContext, Subscriber};
 use crate::{
     ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Container, Output, OwnHolders, Peer, Put, Watchers, contract,
+    ConnectionState, Container, Output, Peer, Put, Watchers, contract,
 };
 
 /// The server side of one client connection, as a state machine without IO.
@@ -275,10 +275,6 @@ impl<P: Protocol> contract::Protocol for P {
     }
 
     fn container(&self) -> Option<&dyn Container> {
-        None
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
         None
     }
 }

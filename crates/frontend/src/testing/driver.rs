@@ -134,9 +134,8 @@ impl<'a> Driver<'a> {
     fn dispatch_events(&mut self) -> bool {
         let mut is_active = false;
         while let Some((id, event)) = self.node.take_event() {
-            match self.tasks.get_mut(&id) {
-                Some(task) => task.event(event, self.node),
-                None => self.node.undeliverable(&event),
+            if let Some(task) = self.tasks.get_mut(&id) {
+                task.event(event, self.node);
             }
             self.node.flush();
             is_active = true;
@@ -148,7 +147,7 @@ impl<'a> Driver<'a> {
         let mut is_active = false;
         while let Some((id, notice)) = self.node.next_notice() {
             if let Some(task) = self.tasks.get_mut(&id) {
-                task.notice(notice, self.node);
+                task.event(notice, self.node);
             }
             self.node.flush();
             is_active = true;
@@ -183,7 +182,6 @@ trait Task {
     fn wake(&mut self, node: &mut FakeNode);
     fn tick(&mut self, node: &mut FakeNode);
     fn event(&mut self, event: Event, node: &mut FakeNode);
-    fn notice(&mut self, notice: Event, node: &mut FakeNode);
     fn deliver(&mut self, delivery: &Delivery, now: Timestamp) -> bool;
     fn end_batch(&mut self);
     fn write(&mut self);
@@ -227,10 +225,6 @@ impl<P: Protocol> Task for ProtocolTask<'_, P> {
 
     fn event(&mut self, event: Event, node: &mut FakeNode) {
         self.protocol.event(event, node.now, node, &mut self.socket.out);
-    }
-
-    fn notice(&mut self, notice: Event, node: &mut FakeNode) {
-        self.protocol.notice(notice, node.now, node, &mut self.socket.out);
     }
 
     fn deliver(&mut self, delivery: &Delivery, now: Timestamp) -> bool {

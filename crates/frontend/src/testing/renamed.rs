@@ -98,6 +98,10 @@ impl Broker for FakeNode {
         self.sections.set(sections);
     }
 
+    fn reserved_header(&self) -> Option<&'static str> {
+        self.reserved_header
+    }
+
     fn supports_sections(&self) -> bool {
         true
     }

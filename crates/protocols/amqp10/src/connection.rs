@@ -13,8 +13,7 @@ use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, Container, ErrorReply, Output, OwnHolders, Peer, Put,
-    Unstored, Watchers,
+    ConnectionInfo, ConnectionState, Container, ErrorReply, Output, Peer, Put, Unstored, Watchers,
 };
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topology};
@@ -640,10 +639,6 @@ impl Protocol for Connection {
 
     fn container(&self) -> Option<&dyn Container> {
         Some(self)
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn visit_subscribers<B: Broker>(

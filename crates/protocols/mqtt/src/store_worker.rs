@@ -11,7 +11,7 @@ use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Output, OwnHolders, Peer, Put, Subscriber, Watchers,
+    ConnectionState, Output, Peer, Put, Subscriber, Watchers,
 };
 use leveret_model::names::MQTT_STORE;
 use leveret_model::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topology, User};
@@ -324,10 +324,6 @@ impl Protocol for StoreWorker {
         _: &mut Output,
         _: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
     ) {
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {

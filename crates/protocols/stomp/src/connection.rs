@@ -14,7 +14,7 @@ use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
-    ConnectionInfo, ConnectionState, ErrorReply, Output, OwnHolders, Peer, Put, Watchers,
+    ConnectionInfo, ConnectionState, ErrorReply, Output, Peer, Put, Watchers,
 };
 use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
@@ -576,10 +576,6 @@ impl Protocol for Connection {
         let (session, mut cx) = self.split(broker, now);
         session.visit_subscriber(&mut cx, visit);
         self.finish_turn(now, broker, out);
-    }
-
-    fn own_holders(&mut self) -> Option<&mut dyn OwnHolders> {
-        None
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {
