@@ -21,7 +21,6 @@ use leveret_codec::{ReplyCode, Table, Value};
 use leveret_model::link::{IGNORE_CC, is_client_with};
 use leveret_model::{ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology};
 
-#[cfg(doc)]
 use crate::Protocol;
 use crate::broker::{Answer, Broker, Call, Event, Watchers};
 use crate::client::ClientState;
@@ -34,6 +33,8 @@ use crate::error::ErrorReply;
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
+#[cfg(doc)]
+use crate::memory::IncompleteInput;
 use crate::output::Output;
 use crate::protocol::Put;
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
@@ -637,6 +638,10 @@ impl InternalClient {
     /// As for [`Self::has_deferred_input`].
     pub(crate) fn has_buffered_input(&self) -> bool {
         false
+    }
+
+    pub(crate) fn incomplete_input(&self) -> IncompleteInput {
+        IncompleteInput::default()
     }
 
     /// The client's silence never counts against it: it has no heartbeats and no timeouts.

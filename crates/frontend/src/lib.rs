@@ -51,6 +51,8 @@ mod firehose;
 mod info;
 pub mod internal;
 pub mod limits;
+#[doc(hidden)]
+pub mod memory;
 mod output;
 mod protocol;
 mod publisher;

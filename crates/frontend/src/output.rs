@@ -110,6 +110,22 @@ impl Output {
         self.tail.len() + self.shared_bytes
     }
 
+    /// Returns the memory of the buffer and of the messages that no queue holds, in bytes.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.tail.capacity().max(self.returns.len + self.direct_replies.len)
+    }
+
+    /// Frees the buffer if it is empty.
+    #[doc(hidden)]
+    pub fn free_buffer(&mut self) {
+        if self.tail.is_empty() {
+            self.tail = BytesMut::new();
+        }
+    }
+
     /// Returns whether everything has been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {

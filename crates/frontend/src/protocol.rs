@@ -10,6 +10,7 @@ use crate::config::{ConnectionConfig, Peer};
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
+use crate::memory::IncompleteInput;
 use crate::output::Output;
 use crate::subscriber::{SubscribeContext, Subscriber};
 
@@ -97,6 +98,10 @@ pub trait Protocol: Sized {
     /// Returns whether input that was already consumed waits behind a pending call. When the
     /// transport is lost, the call gets time to complete before [`closed`](Self::closed).
     fn has_buffered_input(&self) -> bool;
+
+    /// Returns the incomplete messages that it holds. The node reserves their memory before it
+    /// reads on. Called after every read, so it must be cheap.
+    fn incomplete_input(&self) -> IncompleteInput;
 
     /// Tells the connection, before a [`tick`](Self::tick), whether the node has stopped reading
     /// it. The client's silence must not count against it meanwhile.

@@ -9,6 +9,7 @@ mod commands;
 mod confirm_sampler;
 mod flush;
 mod leased;
+mod memory;
 mod session;
 
 use std::sync::Arc;

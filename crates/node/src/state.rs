@@ -44,6 +44,7 @@ use leveret_engine::{
     Timestamp, Topology,
 };
 use leveret_frontend::contract::Event;
+use leveret_frontend::memory::MemoryBudget;
 use leveret_frontend::{ConnectionConfig, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
@@ -120,6 +121,7 @@ pub(crate) struct NodeState {
     peers: Arc<Peers>,
     queues: QueueTable,
     exchanges: ExchangeTable,
+    memory: Arc<MemoryBudget>,
     journal: Arc<Journal>,
     letters: LetterTracker,
     letter_throttle: LetterThrottle,
@@ -167,6 +169,7 @@ impl NodeState {
             peers: Arc::new(peers),
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
+            memory: Arc::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
             letter_throttle: LetterThrottle::default(),
@@ -205,6 +208,12 @@ impl NodeState {
     #[inline]
     pub(crate) fn peers(&self) -> &Arc<Peers> {
         &self.peers
+    }
+
+    /// Returns the memory budget of large messages.
+    #[inline]
+    pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
+        &self.memory
     }
 
     /// Returns the live queues.

@@ -35,9 +35,9 @@ use leveret_node::{Node, SealedGroup};
 use leveret_store::{Gcn, MessageStore, RocksStore, failpoint};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use tracing::error;
+use tracing::{error, warn};
 
-use self::budget::MemoryBudget;
+use self::budget::BufferSizes;
 use crate::clock::Clock;
 use crate::monitor::resources;
 
@@ -398,6 +398,15 @@ impl Shared {
     }
 }
 
+/// Gives the node the limits of its memory budget, and warns if they refuse a configured size.
+pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Option<u64>) {
+    let limits = budget::memory_limits(config, memory_total, node.membership().is_some());
+    node.memory().set_limits(limits);
+    if let Some(warning) = budget::message_size_warning(config, limits) {
+        warn!("{warning}");
+    }
+}
+
 /// Keeps queued messages within their memory budget. Runs until it is dropped.
 #[expect(
     clippy::disallowed_methods,
@@ -408,8 +417,9 @@ pub(crate) async fn paging(node: Arc<Node>, mut config: watch::Receiver<Arc<Conf
     loop {
         if config.has_changed().unwrap_or(false) {
             memory_total = resources::memory_total();
+            set_memory_limits(&node, &config.borrow(), memory_total);
         }
-        let budget = MemoryBudget::new(&config.borrow_and_update(), memory_total);
+        let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);

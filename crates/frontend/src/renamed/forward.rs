@@ -44,6 +44,7 @@ macro_rules! forward_protocol_methods {
             fn wants_read(&Self) -> bool;
             fn has_deferred_input(&Self) -> bool;
             fn has_buffered_input(&Self) -> bool;
+            fn incomplete_input(&Self) -> $crate::memory::IncompleteInput;
             fn set_input_paused(&mut Self, paused: bool);
             fn is_closed(&Self) -> bool;
             fn next_deadline(&Self) -> Option<Timestamp>;

@@ -6,6 +6,7 @@ use leveret_model::{ConnectionId, Delivery, Timestamp, Topology};
 
 use super::broker::AsReleased;
 use super::{Broker, Event};
+use crate::memory::IncompleteInput;
 use crate::subscriber::{SubscribeContext, Subscriber};
 use crate::{
     ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
@@ -129,6 +130,11 @@ pub trait Protocol: Sized {
     /// counts to the shared exchange counters. A protocol without channels may report its
     /// activity as channel 0, which is not listed.
     fn channel_infos(&mut self) -> Vec<ChannelInfo>;
+
+    #[doc(hidden)]
+    fn incomplete_input(&self) -> IncompleteInput {
+        IncompleteInput::default()
+    }
 
     // The node calls the methods below, which take the product's types. Their defaults adapt those
     // for the methods above.

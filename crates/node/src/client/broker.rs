@@ -8,6 +8,7 @@ mod renamed;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
+use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::auth::{LoginClient, LoginRequest, LoginResult};
@@ -17,10 +18,11 @@ use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
-    Annotation, AuthError, Block, ChannelKey, ConsumerId, Exchange, NewRecord, QueueId,
+    Annotation, AuthError, Block, Body, ChannelKey, ConsumerId, Exchange, NewRecord, QueueId,
     RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler,
 };
 use leveret_frontend::contract::{Broker, Call, Event};
+use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use leveret_frontend::{
     Answer, ChannelException, ClientState, ConnectionInfo, FlowsInfo, NodeProcess, Screening, Tap,
 };
@@ -40,6 +42,7 @@ pub(crate) struct NodeBroker<'n, 's> {
     turn: &'n mut Turn<'s>,
     /// The extension sections of the message that is being published.
     sections: SectionsBuf,
+    last_large_body: Option<Bytes>,
 }
 
 impl<'n, 's> NodeBroker<'n, 's> {
@@ -49,7 +52,14 @@ impl<'n, 's> NodeBroker<'n, 's> {
         batches: &'n mut Batches,
         turn: &'n mut Turn<'s>,
     ) -> Self {
-        Self { services, handle, batches, turn, sections: SectionsBuf::default() }
+        Self {
+            services,
+            handle,
+            batches,
+            turn,
+            sections: SectionsBuf::default(),
+            last_large_body: None,
+        }
     }
 
     /// Applies all batches to their queues, with one or two locks per queue.
@@ -64,6 +74,44 @@ impl<'n, 's> NodeBroker<'n, 's> {
         }
         self.batches.flush_settled(|batch| flush_settles(self.services, self.turn, batch));
         self.batches.mark_flushed();
+    }
+
+    /// Publishes a message whose body counts against the memory budget, once for all its queues.
+    #[inline(never)]
+    fn publish_large(
+        &mut self,
+        queue: QueueId,
+        record: &NewRecord<'_>,
+        body: &Bytes,
+        confirm: Option<(ChannelKey, u64)>,
+    ) {
+        let is_same = |last: &Bytes| std::ptr::eq::<[u8]>(&raw const **last, &raw const **body);
+        let last = self.last_large_body.take().filter(is_same);
+        let tracked = last.unwrap_or_else(|| self.services.state.memory().track(body.clone()));
+        self.add_to_batch(queue, &NewRecord { body: Body::Shared(&tracked), ..*record }, confirm);
+        self.last_large_body = Some(tracked);
+    }
+
+    #[inline]
+    fn add_to_batch(
+        &mut self,
+        queue: QueueId,
+        record: &NewRecord<'_>,
+        confirm: Option<(ChannelKey, u64)>,
+    ) {
+        let services = self.services;
+        match self.batches.publish(queue, record, self.sections.view(), confirm, |id| {
+            services.state.queues().get(id)
+        }) {
+            Push::Room => {}
+            Push::Full(batch) => flush_publishes(services, self.handle, self.turn, batch),
+            Push::Gone => {
+                services.state.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
+                if let Some((channel, tag)) = confirm {
+                    services.state.confirm_deleted(queue, (channel, tag), self.turn);
+                }
+            }
+        }
     }
 }
 
@@ -123,18 +171,11 @@ impl Broker for NodeBroker<'_, '_> {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     ) {
-        let services = self.services;
-        match self.batches.publish(queue, record, self.sections.view(), confirm, |id| {
-            services.state.queues().get(id)
-        }) {
-            Push::Room => {}
-            Push::Full(batch) => flush_publishes(services, self.handle, self.turn, batch),
-            Push::Gone => {
-                services.state.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
-                if let Some((channel, tag)) = confirm {
-                    services.state.confirm_deleted(queue, (channel, tag), self.turn);
-                }
+        match record.body {
+            Body::Shared(body) if body.len() > UNCOUNTED_BYTES_MAX => {
+                self.publish_large(queue, record, body, confirm);
             }
+            _ => self.add_to_batch(queue, record, confirm),
         }
     }
 

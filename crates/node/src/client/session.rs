@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
+use leveret_codec::ReplyCode;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{Budget, Delivery, Timestamp};
@@ -21,15 +22,16 @@ use super::ClientServices;
 use super::batch::Batches;
 use super::broker::NodeBroker;
 use super::leased::{LeasedDeliveries, OutputState};
+use super::memory::{ConnectionMemory, MemoryError, Reader, output_high};
 use crate::state::{ConnectionHandle, Errand, LocalMail, Mail, Ready, Retry, Source, Turn};
 use crate::stats::{Growth, Sender};
 
-/// The output size at which a connection stops taking deliveries until the socket drains. It is
-/// about one loopback write; more would only add latency and memory.
-const OUTPUT_HIGH: usize = 256 * 1024;
-
 /// The bytes that one consumer may add to the output before the next ready one is served.
 const SHARE_BYTES: usize = 128 * 1024;
+
+/// The unwritten output from which a connection's send timeout runs although it waits for memory.
+/// Its client may be stuck in a write, while its unread deliveries hold that very memory.
+const PINNING_OUTPUT_BYTES: usize = 1024 * 1024;
 
 /// The most records per take, which bounds how long a queue's lock is held.
 const SHARE_RECORDS: u32 = 8192;
@@ -67,6 +69,7 @@ pub struct ClientSession<P> {
     /// The bytes counted towards [`BACKLOG_BYTES_PER_PAUSE`].
     backlog_bytes: u64,
     out: Output,
+    memory: ConnectionMemory,
     /// When the connection's details in the management API must be captured again.
     refresh_due: Option<Timestamp>,
     /// Whether the client has ever opened its vhost.
@@ -96,6 +99,7 @@ impl<P: Protocol> ClientSession<P> {
             throttled_until: Timestamp(0),
             backlog_bytes: 0,
             out: Output::default(),
+            memory: ConnectionMemory::default(),
             refresh_due: None,
             was_open: false,
             silent_until: None,
@@ -119,6 +123,7 @@ impl<P: Protocol> ClientSession<P> {
                 self.throttled_until = self.throttled_until.max(now.plus(BACKLOG_PAUSE_MS));
             }
         }
+        self.note_input(input.len() - used);
         self.deliver(now);
         used
     }
@@ -128,6 +133,57 @@ impl<P: Protocol> ClientSession<P> {
     pub fn run(&mut self, now: Timestamp, waker: &Waker) {
         self.handle_mail(now, waker);
         self.deliver(now);
+        if let Some(unparsed) = self.memory.unparsed() {
+            self.reserve_memory(unparsed, now, waker);
+        }
+        let budget = self.services.state.memory();
+        if let Err(error) = self.memory.note_output(budget, &mut self.out, now) {
+            self.close_for_memory(error, now);
+        }
+    }
+
+    #[inline]
+    fn note_input(&mut self, unparsed: usize) {
+        let input = self.connection.incomplete_input();
+        self.memory.note_input(self.services.state.memory(), self.handle.id, input, unparsed);
+    }
+
+    #[inline(never)]
+    fn reserve_memory(&mut self, unparsed: usize, now: Timestamp, waker: &Waker) {
+        self.note_input(unparsed);
+        let reader = Reader {
+            // The handshake has limits of its own, and a closing connection discards its input.
+            wants_read: self.is_open() && self.wants_read(now),
+            has_alarm: self.connection.state() == ConnectionState::Blocking,
+            waker,
+            now,
+        };
+        if let Err(error) = self.memory.reserve(self.services.state.memory(), reader) {
+            self.close_for_memory(error, now);
+        }
+    }
+
+    #[cold]
+    fn close_for_memory(&mut self, error: MemoryError, now: Timestamp) {
+        if self.is_open() {
+            let close = Event::Close { code: ReplyCode::RESOURCE_ERROR, text: error.to_string() };
+            self.handle_events(vec![close], now);
+        }
+    }
+
+    /// Returns the most bytes that the next read from the socket may bring. It is 0 while the
+    /// connection waits for memory, and [`Self::run`]'s waker is woken when that may have ended.
+    #[doc(hidden)]
+    #[inline]
+    pub fn read_limit(&self) -> usize {
+        let state = &self.services.state;
+        if self.memory.is_waiting() {
+            0
+        } else if state.memory().is_exhausted() || state.journal().is_congested() {
+            self.memory.short_read_bytes()
+        } else {
+            usize::MAX
+        }
     }
 
     /// Processes input that waits behind pending calls, after the socket is lost. Discards the
@@ -172,7 +228,7 @@ impl<P: Protocol> ClientSession<P> {
             self.extend_silence(now);
         }
         if self.can_resume_input() || self.next_deadline().is_some_and(|at| at <= now) {
-            self.connection.set_input_paused(self.is_held_back(now));
+            self.connection.set_input_paused(self.is_held_back(now) || self.memory.is_waiting());
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
     }
@@ -314,7 +370,8 @@ impl<P: Protocol> ClientSession<P> {
     /// Returns whether the client has to wait for the broker, as during an alarm. A client with
     /// blocking IO may then be stuck in a write, and cannot be expected to read.
     pub fn waits_for_broker(&self, now: Timestamp) -> bool {
-        self.is_held_back(now) && !self.out.has_too_many_responses()
+        let waits_for_memory = self.memory.is_waiting() && self.out.len() < PINNING_OUTPUT_BYTES;
+        (waits_for_memory || self.is_held_back(now)) && !self.out.has_too_many_responses()
     }
 
     /// Returns a count that grows whenever the client acknowledges, requeues or rejects deliveries.
@@ -329,7 +386,8 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns whether [`ClientSession::run`] can encode deliveries or process deferred input now.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() && self.out.len() < OUTPUT_HIGH || self.can_resume_input()
+        !self.ready.is_empty() && self.out.len() < output_high(self.services.state.memory())
+            || self.can_resume_input()
     }
 
     fn can_resume_input(&self) -> bool {
@@ -351,7 +409,7 @@ impl<P: Protocol> ClientSession<P> {
         let throttle_end = (self.throttled_until > self.now).then_some(self.throttled_until);
         let silence_end = self.silent_until.filter(|until| *until > self.now);
         let own = earliest(self.refresh_due, earliest(throttle_end, silence_end));
-        earliest(self.connection.next_deadline(), own)
+        earliest(self.connection.next_deadline(), earliest(own, self.memory.next_deadline()))
     }
 
     /// Returns whether the client has opened its vhost and is not closing.
@@ -484,10 +542,11 @@ impl<P: Protocol> ClientSession<P> {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         // Serve each consumer once, so that the client can process this output while more is
         // encoded.
-        let share = if self.ready.len() == 1 { OUTPUT_HIGH } else { SHARE_BYTES };
+        let high = output_high(self.services.state.memory());
+        let share = if self.ready.len() == 1 { high } else { SHARE_BYTES };
         let is_current = self.services.state.is_current(now) && !self.leased.has_parked();
         for _ in 0..self.ready.len() {
-            let room = OUTPUT_HIGH.saturating_sub(self.out.len());
+            let room = high.saturating_sub(self.out.len());
             if room == 0 {
                 break;
             }

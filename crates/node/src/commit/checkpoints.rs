@@ -101,6 +101,10 @@ impl Checkpointer {
         {
             journal.request_checkpoints();
         }
+        // Replication logs hold their messages until a group retires the window's oldest records.
+        if self.state.memory().is_exhausted() && self.window.lock().is_over_limit() {
+            journal.request_checkpoints();
+        }
         // Waiting for the store's writer counts as progress, however long it takes.
         let is_paging =
             freed > 0 || journal.is_writing_checkpoints() || journal.has_paging_request();

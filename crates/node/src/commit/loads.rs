@@ -1,16 +1,23 @@
 //! Hands chunk reads to the store's reader and the results back to their queues.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
 use leveret_engine::{Effects, Queue, QueueMeta, Timestamp};
+use leveret_frontend::memory::{Admission, MemoryUse, Reservation};
 use leveret_store::{ChunkKey, ReadError, StoredItem};
+use parking_lot::Mutex;
 
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::replication::ReplicaManager;
 use crate::state::{ChunkLoad, IdMap, NodeState, QueueCell, Turn, chunk_id};
+
+/// The size from which a chunk waits for memory before it is read. Chunks of small messages are
+/// below it, so that their consumers never wait.
+const LARGE_CHUNK_BYTES: usize = 320 * 1024;
 
 /// Loads paged-out chunks back into their queues.
 #[doc(hidden)]
@@ -19,6 +26,14 @@ pub struct ChunkLoader {
     executor: Arc<QueueExecutor>,
     replicas: Arc<ReplicaManager>,
     dispatcher: Arc<Dispatcher>,
+    /// The reads of large chunks that wait for memory, oldest first.
+    waiting: Mutex<VecDeque<WaitingLoad>>,
+}
+
+struct WaitingLoad {
+    load: ChunkLoad,
+    bytes: usize,
+    reservation: Reservation,
 }
 
 impl ChunkLoader {
@@ -33,16 +48,45 @@ impl ChunkLoader {
             executor: Arc::clone(executor),
             replicas: Arc::clone(replicas),
             dispatcher: Arc::clone(dispatcher),
+            waiting: Mutex::default(),
         })
     }
 
     /// Takes the next chunk to read. If there is none, `waker` is woken when there is.
     pub(crate) fn next_load(&self, waker: &Waker) -> Option<ChunkLoad> {
-        self.state.journal().loads().next(waker)
+        loop {
+            if let Some(load) = self.take_admitted(waker) {
+                return Some(load);
+            }
+            let load = self.state.journal().loads().next(waker)?;
+            let chunk = load.cell.queue.lock().live_chunk(load.id);
+            let bytes = chunk.map_or(0, |chunk| chunk.bytes as usize);
+            if bytes < LARGE_CHUNK_BYTES {
+                return Some(load);
+            }
+            // A chunk that a smaller limit has found on disk must be read all the same.
+            let bytes = bytes.min(self.state.memory().limits().overdraft);
+            let mut waiting = self.waiting.lock();
+            let reservation = self.state.memory().reservation(MemoryUse::Messages, None);
+            waiting.push_back(WaitingLoad { load, bytes, reservation });
+        }
+    }
+
+    /// Takes the oldest waiting read if its memory can be reserved.
+    fn take_admitted(&self, waker: &Waker) -> Option<ChunkLoad> {
+        let mut waiting = self.waiting.lock();
+        let first = waiting.front_mut()?;
+        if first.reservation.grow_to(first.bytes, waker) != Admission::Granted {
+            return None;
+        }
+        let WaitingLoad { mut load, reservation, .. } = waiting.pop_front()?;
+        load.reservation = Some(reservation);
+        Some(load)
     }
 
     /// Passes a chunk to its queue, or a failure to the repair.
     pub fn finish_load(&self, load: &ChunkLoad, read: Result<Bytes, ReadError>, now: Timestamp) {
+        let read = read.map(|bytes| self.state.memory().track(bytes));
         let is_accepted = self.with_queue(load, now, |queue, fx| {
             queue.offer_chunk(load.id, read.as_ref().ok(), now, fx)
         });

@@ -139,6 +139,10 @@ impl Window {
         self.is_postponing = false;
     }
 
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.bytes > self.limit
+    }
+
     /// Returns the size of one step, in bytes.
     pub(super) fn step(&self) -> u64 {
         self.limit / STEP

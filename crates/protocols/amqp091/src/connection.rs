@@ -22,6 +22,7 @@ use std::sync::Arc;
 use leveret_codec::{Splitter, Table};
 use leveret_frontend::connection::{ConnectionCore, Login};
 use leveret_frontend::contract::Broker;
+use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
@@ -184,6 +185,10 @@ impl Connection {
 
     pub(crate) fn has_buffered_input(&self) -> bool {
         self.shared.buffered_bytes > 0
+    }
+
+    pub(crate) fn incomplete_input(&self) -> IncompleteInput {
+        self.shared.incomplete
     }
 
     pub(crate) fn set_input_paused(&mut self, paused: bool) {

@@ -10,6 +10,7 @@ use leveret_amqp10::{Close, Frame, FrameKind, Transfer, descriptor_code, put_hea
 use leveret_frontend::connection::{Expiry, IdleTimeouts, IdleTimer};
 use leveret_frontend::contract::{Broker, Call, Event, Protocol};
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
+use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
@@ -588,6 +589,15 @@ impl Protocol for Connection {
 
     fn has_buffered_input(&self) -> bool {
         self.shared.undecided.is_some()
+    }
+
+    fn incomplete_input(&self) -> IncompleteInput {
+        let buffered = self.shared.partial_bytes;
+        IncompleteInput {
+            buffered,
+            missing: 0,
+            largest: self.shared.last_partial_bytes.min(buffered),
+        }
     }
 
     fn set_input_paused(&mut self, paused: bool) {

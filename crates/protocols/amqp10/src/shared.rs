@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) operations: Operations,
     /// The bytes of incomplete incoming messages.
     pub(crate) partial_bytes: usize,
+    /// The bytes of the one that has grown last.
+    pub(crate) last_partial_bytes: usize,
     /// The bytes of direct replies and management responses that wait for a window or for credit.
     pub(crate) held_reply_bytes: usize,
     pub(crate) inbound: Inbound,
@@ -110,6 +112,7 @@ impl Shared {
             undecided: None,
             operations: Operations::default(),
             partial_bytes: 0,
+            last_partial_bytes: 0,
             held_reply_bytes: 0,
             inbound: Inbound::default(),
             outbound: Outbound::default(),

@@ -21,6 +21,7 @@ use std::sync::{Arc, LazyLock};
 
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimeouts, IdleTimer, Operations};
 use leveret_frontend::contract::{Broker, Event, Protocol};
+use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
@@ -99,6 +100,11 @@ impl Connection {
             && self.client.budget.remaining() > 0
         {
             let is_new = self.conversation.phase() == Phase::New;
+            let is_alarmed = !is_new && !self.core.alarm.is_clear();
+            if is_alarmed && framer.begins_publish(&input[*used..]) {
+                self.core.alarm.on_publish();
+                break;
+            }
             let Settings {
                 max_packet_size_unauthenticated: before,
                 max_packet_size_authenticated: after,
@@ -167,9 +173,6 @@ impl Connection {
         out: &mut Output,
     ) -> Result<Flow, Fault> {
         let packet = codec::decode(self.version, first, body)?;
-        if matches!(packet, Packet::Publish(_)) && self.core.alarm.on_publish().is_some() {
-            return Ok(Flow::Repeat);
-        }
         let (conversation, mut cx) = self.split(broker, out);
         conversation.handle(packet, &mut cx)
     }
@@ -384,6 +387,10 @@ impl Protocol for Connection {
 
     fn has_buffered_input(&self) -> bool {
         self.conversation.must_drain()
+    }
+
+    fn incomplete_input(&self) -> IncompleteInput {
+        self.framer.incomplete()
     }
 
     fn set_input_paused(&mut self, paused: bool) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_frontend::contract::{Broker, Event, Protocol};
+use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::SubscribeContext;
 use leveret_frontend::{
     ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
@@ -269,6 +270,10 @@ impl Protocol for StoreWorker {
 
     fn has_buffered_input(&self) -> bool {
         false
+    }
+
+    fn incomplete_input(&self) -> IncompleteInput {
+        IncompleteInput::default()
     }
 
     fn set_input_paused(&mut self, _: bool) {}

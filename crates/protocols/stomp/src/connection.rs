@@ -11,6 +11,7 @@ use bytes::{Buf as _, BytesMut};
 use leveret_codec::Table;
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimer, Login, LoginProgress};
 use leveret_frontend::contract::{Broker, Event, Protocol};
+use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
@@ -164,6 +165,12 @@ impl Connection {
         } else {
             (None, settings.initial_frame_bytes_max)
         };
+        let begins_send = is_open
+            && rest.starts_with(b"SEND")
+            && !IncompleteInput::one(rest.len(), 0).is_under_way();
+        if begins_send && self.core.alarm.on_publish().is_some() {
+            return Ok(());
+        }
         let Some((frame, len)) = self.splitter.split(rest, version, bytes_max)? else {
             self.is_stalled = false;
             return Ok(());
@@ -173,9 +180,6 @@ impl Connection {
                 return Err(Fault::fatal("Illegal command", "You must log in using CONNECT first"));
             }
             return self.log_in(None, now, broker, out);
-        }
-        if frame.command == b"SEND" && self.core.alarm.on_publish().is_some() {
-            return Ok(());
         }
         *rest = &rest[len..];
         self.client.counters.frames_received += 1;
@@ -501,6 +505,10 @@ impl Protocol for Connection {
     fn has_buffered_input(&self) -> bool {
         let has_frames = !self.inbox.is_empty() || self.session.is_busy();
         self.is_stalled && has_frames && !self.is_ending() && !self.core.alarm.is_blocked()
+    }
+
+    fn incomplete_input(&self) -> IncompleteInput {
+        IncompleteInput::one(self.inbox.len(), self.splitter.announced_len())
     }
 
     fn set_input_paused(&mut self, paused: bool) {

@@ -190,6 +190,12 @@ impl Splitter {
         Ok(Some((Frame { command, lines, body, version }, end + 1)))
     }
 
+    /// Returns the size that the incomplete frame has announced, or 0.
+    pub(crate) fn announced_len(&self) -> usize {
+        let len = self.head.and_then(|head| head.content_length?.checked_add(head.body_start + 1));
+        len.unwrap_or(0)
+    }
+
     fn find_head(&mut self, input: &[u8], version: Option<Version>) -> Outcome<Option<Head>> {
         if input.first().is_some_and(|first| !first.is_ascii_alphabetic()) {
             return Err(malformed("A frame must start with a command"));

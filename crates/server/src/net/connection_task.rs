@@ -336,7 +336,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     fn poll(&mut self, peer: &Peer, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS {
             let now = self.clock.now();
-            let wanted_read = self.session.wants_read(now);
+            let could_read = self.can_read(now);
             let received = match self.receive(cx, now) {
                 Ok(received) => received,
                 Err(end) => {
@@ -362,13 +362,19 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             }
             // The node or the write may have lifted backpressure.
             let has_input = (received && (self.busy || !self.stream.is_drained()))
-                || ((self.has_pending_frames || !wanted_read) && self.session.wants_read(now));
+                || (self.has_pending_frames && self.session.wants_read(now))
+                || (!could_read && self.can_read(now));
             if !has_input && !self.session.has_work() && !self.poll_deadline(cx) {
                 return Poll::Pending;
             }
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    #[inline]
+    fn can_read(&self, now: Timestamp) -> bool {
+        self.session.wants_read(now) && self.session.read_limit() > 0
     }
 
     /// Adds the user and vhost to the log span as the handshake reveals them.
@@ -414,11 +420,17 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         cx: &mut task::Context<'_>,
         now: Timestamp,
     ) -> Result<bool, End> {
+        let limit = self.session.read_limit();
+        if limit == 0 {
+            return Ok(false);
+        }
         let pending = self.pending.len();
         if buffer.len() < READ_SIZE.max(pending + READ_ROOM) {
             buffer.resize(READ_SIZE.max(2 * pending + READ_ROOM), 0);
         }
         let (head, room) = buffer.split_at_mut(pending);
+        let limit = limit.min(room.len());
+        let room = &mut room[..limit];
         head.copy_from_slice(&self.pending);
         let mut read = ReadBuf::new(room);
         let n = match Pin::new(&mut self.stream).poll_read(cx, &mut read) {

@@ -6,7 +6,7 @@ use crate::clock::Clock;
 use crate::config::data_files::{MESSAGES, META};
 use crate::random::random;
 use crate::storage::Storage;
-use crate::storage::budget::MemoryBudget;
+use crate::storage::budget::BufferSizes;
 use crate::storage::data_dir::DataDir;
 use leveret_node::{Node, Recovered};
 use leveret_store::{
@@ -26,7 +26,7 @@ const SLOW: Duration = Duration::from_secs(1);
 /// Fails if the store is unusable. The message says what to do.
 pub(super) fn open(
     data_dir: &DataDir,
-    budget: &MemoryBudget,
+    budget: &BufferSizes,
 ) -> Result<Arc<RocksStore>, StartError> {
     let id = StoreId(u128::from_le_bytes(random()));
     let store = RocksStore::open(&data_dir.path().join(MESSAGES), &options(id, budget))?;
@@ -74,7 +74,7 @@ pub(super) fn start(
     store: &Arc<RocksStore>,
     node: &Arc<Node>,
     clock: &Arc<Clock>,
-    budget: &MemoryBudget,
+    budget: &BufferSizes,
 ) -> Result<Storage, StartError> {
     let started = clock.now();
     node.set_window(failpoint::setting("window").unwrap_or(budget.window));
@@ -87,7 +87,7 @@ pub(super) fn start(
 
 /// Returns the store options. Tests shrink the buffers with a failpoint, to trigger in a second the
 /// flushes that otherwise take hours.
-fn options(id: StoreId, budget: &MemoryBudget) -> RocksOptions {
+fn options(id: StoreId, budget: &BufferSizes) -> RocksOptions {
     let mut options = RocksOptions {
         log_buffer_bytes: budget.memtable as usize,
         data_buffer_bytes: budget.memtable as usize,

@@ -10,7 +10,7 @@ use crate::cluster::{self, FormerMemberError, PeerHandler};
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::resources;
 use crate::random::random;
-use crate::storage::budget::MemoryBudget;
+use crate::storage::budget::BufferSizes;
 use crate::storage::data_dir::DataDir;
 use crate::storage::key_files::KeyFiles;
 use crate::storage::{Storage, reserve};
@@ -42,7 +42,7 @@ pub(super) async fn recover(
     control: &mut ControlPlane,
 ) -> Result<RecoveredNode, StartError> {
     let cluster = cluster::start::open(config, data_dir.path(), clock, control).await?;
-    let budget = MemoryBudget::new(config, resources::memory_total());
+    let budget = BufferSizes::new(config, resources::memory_total());
     let record = cluster.as_ref().and_then(|cluster| cluster.record.as_ref());
     if record.is_none() {
         messages::require_messages(data_dir)?;
@@ -70,6 +70,7 @@ pub(super) async fn recover(
     control.app.set_state(AppState::Starting);
     let membership = cluster.as_ref().and_then(|cluster| cluster.membership(incarnation));
     let node = new_node(config, state, membership, &raft, clock.now());
+    crate::storage::set_memory_limits(&node, config, resources::memory_total());
     // Recovery dead-letters the messages that have expired, which a disk alarm must hold back.
     let thresholds = Thresholds::of(config, resources::memory_total());
     timers::set_alarms(&node, data_dir.path(), thresholds);

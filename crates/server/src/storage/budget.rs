@@ -1,11 +1,12 @@
-//! The memory budget: derives the sizes of the broker's large buffers from the memory watermark and
-//! the memory of the container or machine. This module does no IO.
+//! Derives the sizes of the broker's large buffers and its memory budget from the watermark and the
+//! memory of the container or machine. This module does no IO.
 
 use leveret_config::Config;
 use std::time::Duration;
 
 use crate::config::Resources;
 use crate::monitor::alarms::Thresholds;
+use leveret_frontend::memory::MemoryLimits;
 
 const MIB: u64 = 1 << 20;
 
@@ -21,6 +22,15 @@ const SHRINK_MAX: u64 = 32;
 /// The smallest write backlog. A smaller one would throttle publishers during every fsync.
 const WRITE_BACKLOG_MIN: u64 = MIB;
 
+/// The divisors of the usable memory that give the budget for messages on their way, on a
+/// standalone broker and in a cluster, and the least such budget.
+const TRANSIT_SHARE: u64 = 5;
+const MEMBER_TRANSIT_SHARE: u64 = 12;
+const TRANSIT_BYTES_MIN: u64 = 8 * MIB;
+
+/// The divisor of the total memory that gives the largest message.
+const LARGEST_MESSAGE_SHARE: u64 = 8;
+
 /// The highest expected publish rate, in bytes per millisecond.
 const PUBLISHED_PER_MS: u64 = 128 * MIB / 100;
 
@@ -29,7 +39,7 @@ const CHECK_INTERVAL_MS: (u64, u64) = (20, 100);
 
 /// The sizes of the broker's large buffers, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemoryBudget {
+pub(crate) struct BufferSizes {
     /// The queued messages above which queues page out.
     pub(crate) messages: u64,
     /// The window of commit records, which recovery and replication logs hold in memory.
@@ -42,7 +52,7 @@ pub(crate) struct MemoryBudget {
     pub(crate) cache: u64,
 }
 
-impl MemoryBudget {
+impl BufferSizes {
     /// Computes the budget. `memory_total` is the memory of the container or machine, if known.
     pub(crate) fn new(config: &Config, memory_total: Option<u64>) -> Self {
         let available = usable_memory(config, memory_total).min(FULL_BYTES);
@@ -68,13 +78,50 @@ impl MemoryBudget {
     }
 }
 
+/// Returns the limits of the memory budget.
+///
+/// Its total is the queues' memory and a share of the watermark for messages on their way. That
+/// share is smaller in a cluster, where a node also receives the messages of its peers. The largest
+/// message depends on the memory itself, so that a low watermark refuses none.
+pub(crate) fn memory_limits(
+    config: &Config,
+    memory_total: Option<u64>,
+    is_member: bool,
+) -> MemoryLimits {
+    let clamp = |bytes: u64| bytes.min(MemoryLimits::NONE.total as u64) as usize;
+    let queued = BufferSizes::new(config, memory_total).messages;
+    let share = if is_member { MEMBER_TRANSIT_SHARE } else { TRANSIT_SHARE };
+    let transit = (usable_memory(config, memory_total) / share).max(TRANSIT_BYTES_MIN);
+    MemoryLimits {
+        total: clamp(queued.saturating_add(transit)),
+        overdraft: clamp(total_memory(config, memory_total) / LARGEST_MESSAGE_SHARE),
+    }
+}
+
+/// Returns a warning if the memory does not suffice for a message of the configured size.
+pub(crate) fn message_size_warning(config: &Config, limits: MemoryLimits) -> Option<String> {
+    let (configured, largest) = (config.amqp.max_message_size.0, limits.overdraft as u64);
+    (configured > largest).then(|| {
+        let needed = configured * LARGEST_MESSAGE_SHARE / MIB;
+        format!(
+            "the memory limit is too small for amqp.max_message_size: messages above {largest} \
+             bytes are refused. Lower that setting, or give the broker {needed} MiB"
+        )
+    })
+}
+
+/// Returns the memory beyond which the process is killed.
+fn total_memory(config: &Config, memory_total: Option<u64>) -> u64 {
+    match config.resources.total_memory_available_override_value.0 {
+        0 => memory_total.unwrap_or(u64::MAX),
+        set => set.min(memory_total.unwrap_or(u64::MAX)),
+    }
+}
+
 /// Returns the memory that the broker should stay below: the watermark, or less if the watermark is
 /// beyond the total memory.
 fn usable_memory(config: &Config, memory_total: Option<u64>) -> u64 {
-    let total = match config.resources.total_memory_available_override_value.0 {
-        0 => memory_total.unwrap_or(u64::MAX),
-        set => set.min(memory_total.unwrap_or(u64::MAX)),
-    };
+    let total = total_memory(config, memory_total);
     match Thresholds::of(config, memory_total).memory {
         // 0 only blocks publishers, and a watermark beyond the total is never reached.
         watermark if watermark == 0 || watermark > total => {
@@ -91,16 +138,16 @@ mod tests {
     use super::*;
     use crate::config::MemoryWatermark;
 
-    fn budget(total: u64, set: impl FnOnce(&mut Resources)) -> MemoryBudget {
+    fn budget(total: u64, set: impl FnOnce(&mut Resources)) -> BufferSizes {
         let mut config = Config::default();
         set(&mut config.resources);
-        MemoryBudget::new(&config, Some(total))
+        BufferSizes::new(&config, Some(total))
     }
 
     #[test]
     fn large_or_unknown_memory_gets_the_full_sizes() {
         let store = RocksOptions::new(StoreId(1));
-        let full = MemoryBudget {
+        let full = BufferSizes {
             messages: 128 * MIB,
             window: 64 * MIB,
             write_backlog: 8 * MIB,
@@ -109,14 +156,14 @@ mod tests {
         };
         assert_eq!(budget(2048 * MIB, |_| {}), full);
         assert_eq!(budget(u64::MAX, |_| {}), full);
-        assert_eq!(MemoryBudget::new(&Config::default(), None), full);
+        assert_eq!(BufferSizes::new(&Config::default(), None), full);
         assert_eq!(full.check_interval(), Duration::from_millis(100));
     }
 
     #[test]
     fn full_buffers_fit_below_the_watermark_from_128_mib() {
         for total in (128..4096).step_by(8).map(|mib| mib * MIB) {
-            let MemoryBudget { messages, window, write_backlog, memtable, cache } =
+            let BufferSizes { messages, window, write_backlog, memtable, cache } =
                 budget(total, |_| {});
             // Publishers are throttled at 1.5 times the messages. The write path holds three copies
             // of the backlog, and RocksDB six memtables of records and three of chunks.
@@ -144,6 +191,16 @@ mod tests {
     }
 
     #[test]
+    fn largest_message_follows_the_memory_and_not_the_watermark() {
+        let mut config = Config::default();
+        config.resources.vm_memory_high_watermark = MemoryWatermark::Bytes(1);
+        let limits = |mib: u64| memory_limits(&config, Some(mib * MIB), false);
+        assert_eq!(message_size_warning(&config, limits(1024)), None);
+        let warning = message_size_warning(&config, limits(512)).unwrap();
+        assert!(warning.contains("above 67108864") && warning.contains("1024 MiB"), "{warning}");
+    }
+
+    #[test]
     fn tiny_watermark_gets_the_minimum_sizes() {
         let tiny = budget(1 << 30, |it| it.vm_memory_high_watermark = MemoryWatermark::Bytes(1));
         assert_eq!((tiny.messages, tiny.window), (4 * MIB, 2 * MIB));
@@ -154,7 +211,7 @@ mod tests {
     fn explicit_message_memory_is_used_as_it_is() {
         for total in [128 * MIB, 64 << 30] {
             let explicit = budget(total, |it| it.message_memory.0 = 500 * MIB);
-            assert_eq!(explicit, MemoryBudget { messages: 500 * MIB, ..budget(total, |_| {}) });
+            assert_eq!(explicit, BufferSizes { messages: 500 * MIB, ..budget(total, |_| {}) });
         }
     }
 }

@@ -376,6 +376,7 @@ impl Queue {
         }
         let Some(mut consumers) = self.consumers.take() else { return };
         while consumers.any_in_turn() {
+            self.disk.set_head_evicted(false);
             let alone = consumers.sole_in_turn().map(|consumer| consumer.room().max(1));
             let Some((at, range)) = self.head(alone.unwrap_or(SCAN), expired_by, fx) else {
                 break;
@@ -390,7 +391,7 @@ impl Queue {
             }
         }
         self.consumers = Some(consumers);
-        if self.disk.is_used() {
+        if self.disk.reads_ahead() {
             paging::read_ahead(&mut self.messages, &self.groups, fx);
         }
     }

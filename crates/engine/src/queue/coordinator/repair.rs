@@ -25,6 +25,8 @@ pub struct LiveChunk {
     pub id: ChunkId,
     /// The range that contains its live messages.
     pub positions: SeqRange,
+    /// The size of their bodies, in bytes.
+    pub bytes: u64,
     /// The arrival time of the first of them.
     pub arrived_at: Timestamp,
     /// Whether they are in memory.
@@ -151,6 +153,7 @@ fn live_chunks(level: &Level, range: std::ops::Range<u64>) -> impl Iterator<Item
         Some(LiveChunk {
             id: ChunkId { first: Seq::new(level.priority, slot.first()), gcn },
             positions: seq_range(level.priority, &slot.positions()),
+            bytes: slot.amount(&slot.positions()).bytes,
             arrived_at: slot.arrived_at(),
             is_resident: !slot.is_paged_out(),
         })

@@ -53,6 +53,8 @@ struct DiskState {
     range_bytes: u64,
     /// The sweeps of obsolete chunks that were skipped since the last checkpoint.
     n_sweeps_skipped: u32,
+    /// Whether the head was paged out, and no consumer has had credit since.
+    is_head_evicted: bool,
     /// Settled messages to dead-letter in this order, once the first is loaded.
     waiting: VecDeque<(SeqRange, DropReason)>,
 }
@@ -62,6 +64,18 @@ impl Disk {
     /// Whether the queue may have chunks.
     pub(in crate::queue) fn is_used(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Whether chunks are read before a consumer needs them. That would undo the head's eviction.
+    pub(in crate::queue) fn reads_ahead(&self) -> bool {
+        self.0.as_ref().is_some_and(|disk| !disk.is_head_evicted)
+    }
+
+    #[inline]
+    pub(in crate::queue) fn set_head_evicted(&mut self, is_evicted: bool) {
+        if is_evicted || self.is_used() {
+            self.0.get_or_insert_default().is_head_evicted = is_evicted;
+        }
     }
 
     pub(in crate::queue) fn note_recovered(&mut self) {

@@ -59,12 +59,15 @@ impl Pager<'_> {
         let mut planned = 0;
         let assigned = self.assigned();
         let ahead: &[usize] =
-            if self.consumers.is_some() { &[READ_AHEAD + 1, 1] } else { &[READ_AHEAD + 1, 1, 0] };
+            if self.needs_head() { &[READ_AHEAD + 1, 1] } else { &[READ_AHEAD + 1, 1, 0] };
         for ahead in ahead {
             let left = bytes.saturating_sub(out.freed + out.leaving + planned);
             for (at, first) in self.eviction_candidates(&assigned, *ahead, left, may_flush) {
                 if to_flush.contains(&(at, first)) {
                     continue;
+                }
+                if *ahead == 0 {
+                    self.checkpointer.disk.set_head_evicted(true);
                 }
                 match self.evict(at, first) {
                     Some((freed, true)) => out.freed += freed,
@@ -228,9 +231,14 @@ impl Pager<'_> {
         })
     }
 
+    /// Whether a consumer could take the head now. One without credit may never ask for it.
+    fn needs_head(&self) -> bool {
+        self.consumers.is_some_and(|consumers| consumers.all().any(|other| other.room() > 0))
+    }
+
     /// Whether the slot must stay in memory.
     fn is_pinned(&self, at: usize, first: u64, assigned: &Assigned) -> bool {
-        let head = usize::from(self.consumers.is_some());
+        let head = usize::from(self.needs_head());
         self.near_head(head).contains(&(at, first)) || self.is_assigned((at, first), assigned)
     }
 

@@ -8,6 +8,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_engine::queue::storage::checkpoint::ChunkId;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{ChannelKey, QueueId, Seq};
+use leveret_frontend::memory::Reservation;
 use leveret_store::{ChunkKey, Gcn, Slot};
 use parking_lot::Mutex;
 
@@ -24,6 +25,8 @@ pub struct ChunkLoad {
     pub(crate) cell: Arc<QueueCell>,
     pub(crate) id: ChunkId,
     generation: Generation,
+    /// The memory for a large chunk, until it has been read.
+    pub(crate) reservation: Option<Reservation>,
 }
 
 impl ChunkLoad {
@@ -34,7 +37,8 @@ impl ChunkLoad {
     ) -> impl Iterator<Item = Self> + 'a {
         let (generation, slot) = (cell.journal.generation(), cell.journal.slot());
         let load = move |id| {
-            Some(Self { key: chunk_key(slot?, id), cell: Arc::clone(cell), id, generation })
+            let key = chunk_key(slot?, id);
+            Some(Self { key, cell: Arc::clone(cell), id, generation, reservation: None })
         };
         ids.drain(..).filter_map(load)
     }

@@ -5,7 +5,6 @@ use leveret_codec::short_string;
 use leveret_frontend::ChannelException;
 use leveret_frontend::contract::{Broker, Call};
 
-use crate::channel::content::Content;
 use crate::channel::method_names::method_name;
 use crate::channel::{Channel, PendingCall, State};
 use crate::connection::shared::Context;
@@ -67,7 +66,7 @@ impl Channel {
         let counted = self.state == State::Open || matches!(self.waiting, Some(PendingCall::Open));
         context.shared.buffered_bytes -= std::mem::take(&mut self.buffered_bytes);
         self.buffered = crate::channel::buffered_frames::BufferedFrames::default();
-        self.content = Content::Method;
+        self.content.take(&mut context.shared.incomplete);
         self.close_replies(context);
         self.waiting = None;
         let (subscriber, mut cx, _) = self.subscriber(context);

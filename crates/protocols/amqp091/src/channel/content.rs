@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use leveret_codec::{BASIC_CLASS, ContentHeader, Frame, FrameKind, Publish, decode_content_header};
 use leveret_frontend::check_body_size;
+use leveret_frontend::memory::IncompleteInput;
 
 use crate::error::{ConnectionError, Fault};
 
@@ -20,6 +21,32 @@ pub(crate) enum Content {
     Header(PartialMessage),
     /// A body frame; the number is the count of missing bytes.
     Body(PartialMessage, u64),
+}
+
+impl Content {
+    /// Expects `missing` further bytes of a message, and adds it to the connection's `incomplete`.
+    pub(crate) fn body(
+        partial: PartialMessage,
+        missing: u64,
+        incomplete: &mut IncompleteInput,
+    ) -> Self {
+        incomplete.buffered += partial.properties.len() + partial.body.len();
+        incomplete.missing += missing as usize;
+        incomplete.largest = incomplete.largest.max(partial.body.len() + missing as usize);
+        Self::Body(partial, missing)
+    }
+
+    /// Takes the state, and removes its message from the connection's `incomplete`.
+    pub(crate) fn take(&mut self, incomplete: &mut IncompleteInput) -> Self {
+        if let Self::Body(partial, missing) = self {
+            incomplete.buffered -= partial.properties.len() + partial.body.len();
+            incomplete.missing -= *missing as usize;
+            if incomplete.missing == 0 {
+                incomplete.largest = 0;
+            }
+        }
+        std::mem::take(self)
+    }
 }
 
 /// The parts of a message received so far.

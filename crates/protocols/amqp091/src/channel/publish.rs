@@ -128,7 +128,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         self.method = BASIC_PUBLISH;
-        let (partial, missing) = match std::mem::take(&mut self.content) {
+        let (partial, missing) = match self.content.take(&mut context.shared.incomplete) {
             Content::Method => return Ok(()),
             Content::Header(mut partial) => {
                 let header = expect_header(frame, context.shared.config.max_message_size)?;
@@ -141,7 +141,7 @@ impl Channel {
             }
         };
         if missing > 0 {
-            self.content = Content::Body(partial, missing);
+            self.content = Content::body(partial, missing, &mut context.shared.incomplete);
             return Ok(());
         }
         self.publish_assembled(partial, context)

@@ -143,7 +143,8 @@ impl Connection {
             self.fault(frame.channel, fault, now, broker, out);
             0
         });
-        if frame.kind != FrameKind::METHOD {
+        let finishes = frame.kind == FrameKind::BODY && self.shared.incomplete.is_under_way();
+        if frame.kind != FrameKind::METHOD && !finishes {
             self.on_content(out);
         }
         self.remove_if_gone(frame.channel);

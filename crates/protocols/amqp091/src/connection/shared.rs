@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{Consumers, Role};
 use leveret_frontend::{Answer, ClientState, ConnectionConfig, Output, Peer};
 use leveret_model::{ChannelKey, ConnectionId, Timestamp};
@@ -36,6 +37,8 @@ pub(crate) struct Shared {
     pub(crate) consumers: Consumers,
     /// The size of the buffered frames of all channels.
     pub(crate) buffered_bytes: usize,
+    /// The messages that its channels are assembling.
+    pub(crate) incomplete: IncompleteInput,
     /// The channels with confirms to send at the end of the batch.
     pub(crate) dirty: Vec<u16>,
     /// The time of the connection's last activity, used as the time of deliveries.
@@ -57,6 +60,7 @@ impl Shared {
             capabilities: Capabilities::default(),
             channel_max: 0,
             buffered_bytes: 0,
+            incomplete: IncompleteInput::default(),
             dirty: Vec::new(),
             now,
         }

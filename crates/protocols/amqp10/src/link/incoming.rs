@@ -96,6 +96,7 @@ impl Incoming {
             return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
         }
         cx.shared.partial_bytes += n_bytes;
+        cx.shared.last_partial_bytes = n_bytes;
         self.partial = Some((receipt, bytes));
         Ok(())
     }

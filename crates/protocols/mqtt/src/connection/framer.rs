@@ -1,8 +1,13 @@
 //! Cuts the input into packets, and collects large ones. Hot path.
 
+use leveret_frontend::memory::IncompleteInput;
+
 use crate::codec::{self, Frame};
 use crate::fault::{Fault, Reason};
 use crate::limits::COLLECTED_BYTES_MIN;
+
+/// The packet type of PUBLISH.
+const PUBLISH: u8 = 3;
 
 /// The start of a large packet. It grows only as the bytes arrive.
 #[derive(Default)]
@@ -42,6 +47,20 @@ impl Framer {
         };
         bytes.extend_from_slice(rest);
         Ok(Cut::Packet(bytes[0], &bytes[frame.header_len..], missing))
+    }
+
+    /// Returns whether the next packet is a PUBLISH of which little has arrived.
+    pub(super) fn begins_publish(&self, input: &[u8]) -> bool {
+        let first = self.0.as_deref().and_then(|(_, bytes)| bytes.first()).or(input.first());
+        first.is_some_and(|byte| byte >> 4 == PUBLISH) && !self.incomplete().is_under_way()
+    }
+
+    #[inline]
+    pub(super) fn incomplete(&self) -> IncompleteInput {
+        let collected = self.0.as_deref();
+        collected
+            .map(|(frame, bytes)| IncompleteInput::one(bytes.len(), frame.len))
+            .unwrap_or_default()
     }
 
     #[inline]

@@ -1,0 +1,340 @@
+//! The node's memory budget for large messages, from their announced size until the last reference
+//! to their body is dropped. Smaller messages are bounded by backpressure and paging.
+//!
+//! A [`Charge`] counts memory that exists. A [`Reservation`] waits in line for memory that is about
+//! to be used, by an upload or by a chunk that is read from disk.
+//!
+//! *Invariant:* reservations take the total beyond the limit for one holder at a time, which has
+//! the *overdraft*. Half-received messages therefore cannot wait for each other for good.
+
+mod line;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Waker;
+
+use bytes::Bytes;
+use leveret_model::ConnectionId;
+use parking_lot::Mutex;
+
+use self::line::{Line, Ticket, Usage, Waiter};
+
+pub use self::line::Admission;
+
+/// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
+pub const UNCOUNTED_BYTES_MAX: usize = 32 * 1024;
+
+/// See [`IncompleteInput::is_under_way`]. It is more than one read brings.
+const UNDER_WAY_BYTES: usize = 512 * 1024;
+
+/// The purpose of charged memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryUse {
+    /// Messages that are being received from clients.
+    Uploads,
+    /// Complete messages, in a queue or on their way to the disk, a peer or a consumer.
+    Messages,
+    /// Output that clients have not read.
+    Output,
+}
+
+/// The sizes of a [`MemoryBudget`], in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryLimits {
+    /// The total from which reservations wait.
+    pub total: usize,
+    /// How far one reservation may exceed that. A larger message is refused.
+    pub overdraft: usize,
+}
+
+impl MemoryLimits {
+    /// The limits of a node whose memory is unknown.
+    pub const NONE: Self = Self { total: usize::MAX / 4, overdraft: usize::MAX / 4 };
+}
+
+/// The incomplete messages that a protocol has taken from its input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IncompleteInput {
+    /// The bytes that it holds.
+    pub buffered: usize,
+    /// The further bytes that the client has announced.
+    pub missing: usize,
+    /// The size of the largest of them, as far as it is known.
+    pub largest: usize,
+}
+
+impl IncompleteInput {
+    /// Describes one message of `size` bytes, of which `buffered` have arrived.
+    #[must_use]
+    pub fn one(buffered: usize, size: usize) -> Self {
+        Self { buffered, missing: size.saturating_sub(buffered), largest: size.max(buffered) }
+    }
+
+    /// Returns whether so much has arrived that an alarm lets the client finish. A blocked upload
+    /// would hold memory that only its completion frees.
+    #[must_use]
+    pub fn is_under_way(self) -> bool {
+        self.buffered > UNDER_WAY_BYTES
+    }
+}
+
+/// One budget for all connections, queues and peers of a node.
+#[derive(Debug)]
+pub struct MemoryBudget {
+    total: AtomicUsize,
+    by_use: [AtomicUsize; 3],
+    limit: AtomicUsize,
+    overdraft: AtomicUsize,
+    /// Whether the line has a waiter. Written under its lock.
+    has_waiters: AtomicBool,
+    /// No other lock is taken under this one.
+    line: Mutex<Line>,
+}
+
+impl Default for MemoryBudget {
+    fn default() -> Self {
+        Self {
+            total: AtomicUsize::new(0),
+            by_use: Default::default(),
+            limit: AtomicUsize::new(MemoryLimits::NONE.total),
+            overdraft: AtomicUsize::new(MemoryLimits::NONE.overdraft),
+            has_waiters: AtomicBool::new(false),
+            line: Mutex::default(),
+        }
+    }
+}
+
+impl MemoryBudget {
+    /// Returns the limits.
+    #[must_use]
+    pub fn limits(&self) -> MemoryLimits {
+        MemoryLimits {
+            total: self.limit.load(Ordering::Relaxed),
+            overdraft: self.overdraft.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Changes the limits.
+    pub fn set_limits(&self, limits: MemoryLimits) {
+        self.limit.store(limits.total, Ordering::SeqCst);
+        self.overdraft.store(limits.overdraft, Ordering::SeqCst);
+        self.wake_admissible();
+    }
+
+    /// Returns the charged and reserved bytes of one use.
+    #[inline]
+    #[must_use]
+    pub fn used_for(&self, purpose: MemoryUse) -> usize {
+        self.by_use[purpose as usize].load(Ordering::Relaxed)
+    }
+
+    /// Returns whether one use takes more than the `n`th part of the limit.
+    #[inline]
+    #[must_use]
+    pub fn exceeds_share(&self, purpose: MemoryUse, n: usize) -> bool {
+        self.used_for(purpose) > self.limit.load(Ordering::Relaxed) / n
+    }
+
+    /// Returns whether a reservation waits, or a new one would.
+    #[inline]
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.has_waiters.load(Ordering::Relaxed)
+            || self.total.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns a count that grows whenever a reservation gets its first bytes.
+    #[must_use]
+    pub fn n_admitted(&self) -> u64 {
+        self.line.lock().n_admitted
+    }
+
+    /// Returns the connections that wait, first in line first.
+    #[must_use]
+    pub fn waiting_connections(&self) -> Vec<ConnectionId> {
+        self.line.lock().waiters().filter_map(|waiter| waiter.connection).collect()
+    }
+
+    /// Counts memory that is in use already, whether there is room or not.
+    #[must_use]
+    pub fn charge(self: &Arc<Self>, purpose: MemoryUse, bytes: usize) -> Charge {
+        let mut charge = Charge { budget: Arc::clone(self), purpose, bytes: 0 };
+        charge.resize(bytes);
+        charge
+    }
+
+    /// Returns the same bytes. If they are large, they count until their last slice is dropped.
+    #[must_use]
+    pub fn track(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        if bytes.len() <= UNCOUNTED_BYTES_MAX {
+            return bytes;
+        }
+        let charge = self.charge(MemoryUse::Messages, bytes.len());
+        Bytes::from_owner(Tracked { bytes, _charge: charge })
+    }
+
+    /// Returns an empty reservation, whose place in line is behind all existing ones.
+    #[must_use]
+    pub fn reservation(
+        self: &Arc<Self>,
+        purpose: MemoryUse,
+        connection: Option<ConnectionId>,
+    ) -> Reservation {
+        let ticket = self.line.lock().next_ticket();
+        let charge = self.charge(purpose, 0);
+        Reservation { charge, ticket, connection, is_admitted: false, is_waiting: false }
+    }
+
+    fn usage(&self) -> Usage {
+        Usage {
+            total: self.total.load(Ordering::SeqCst),
+            uploads: self.used_for(MemoryUse::Uploads),
+            limits: self.limits(),
+        }
+    }
+
+    /// Changes the line, and wakes the waiter whose turn has come.
+    fn change_line<R>(&self, change: impl FnOnce(&mut Line) -> R) -> R {
+        let mut line = self.line.lock();
+        let result = change(&mut line);
+        // A release that misses this flag is seen in the usage that is read after it.
+        self.has_waiters.store(line.waiters().next().is_some(), Ordering::SeqCst);
+        let waker = line.admissible(self.usage());
+        drop(line);
+        waker.into_iter().for_each(Waker::wake);
+        result
+    }
+
+    fn wake_admissible(&self) {
+        if self.has_waiters.load(Ordering::SeqCst) {
+            self.change_line(|_| ());
+        }
+    }
+}
+
+/// Bytes that count against a [`MemoryBudget`] until this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    budget: Arc<MemoryBudget>,
+    purpose: MemoryUse,
+    bytes: usize,
+}
+
+impl Charge {
+    /// Returns the counted bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the counted bytes, whether there is room or not.
+    pub fn resize(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        let (total, own) = (&self.budget.total, &self.budget.by_use[self.purpose as usize]);
+        if bytes > before {
+            own.fetch_add(bytes - before, Ordering::Relaxed);
+            total.fetch_add(bytes - before, Ordering::SeqCst);
+        } else if bytes < before {
+            own.fetch_sub(before - bytes, Ordering::Relaxed);
+            total.fetch_sub(before - bytes, Ordering::SeqCst);
+            self.budget.wake_admissible();
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// A [`Charge`] that grows only when the budget has room and its turn has come.
+#[derive(Debug)]
+pub struct Reservation {
+    charge: Charge,
+    ticket: Ticket,
+    connection: Option<ConnectionId>,
+    /// Whether a request under this ticket has been granted.
+    is_admitted: bool,
+    is_waiting: bool,
+}
+
+impl Reservation {
+    /// Returns the reserved bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.charge.bytes
+    }
+
+    /// Asks for `bytes` in all. While it has to wait, `waker` is woken when to ask again.
+    pub fn grow_to(&mut self, bytes: usize, waker: &Waker) -> Admission {
+        if bytes <= self.bytes() {
+            if self.is_waiting {
+                self.shrink_to(self.bytes());
+            }
+            return Admission::Granted;
+        }
+        let budget = Arc::clone(&self.charge.budget);
+        let more = bytes - self.bytes();
+        let waiter = Waiter { more, connection: self.connection, waker: waker.clone() };
+        budget.change_line(|line| {
+            let admission = line.request(self.ticket, waiter, budget.usage());
+            self.is_waiting = admission == Admission::Waiting;
+            if admission == Admission::Granted {
+                self.charge.resize(bytes);
+                line.n_admitted += u64::from(!self.is_admitted);
+                self.is_admitted = true;
+            }
+            admission
+        })
+    }
+
+    /// Returns whether its last request waits in line.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Counts at least `bytes`, which are in use already.
+    pub fn cover(&mut self, bytes: usize) {
+        self.charge.resize(bytes.max(self.bytes()));
+    }
+
+    /// Counts only `bytes`, and stops waiting. It keeps its place for the next request.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        self.charge.resize(bytes);
+        self.is_waiting = false;
+        let budget = &self.charge.budget;
+        budget.change_line(|line| line.withdraw(self.ticket, budget.usage()));
+    }
+
+    /// Like [`Self::shrink_to`], and takes the last place in line.
+    pub fn restart(&mut self, bytes: usize) {
+        self.charge.resize(bytes);
+        self.is_waiting = false;
+        self.is_admitted = false;
+        let budget = &self.charge.budget;
+        self.ticket = budget.change_line(|line| line.replace(self.ticket, budget.usage()));
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.charge.resize(0);
+        self.charge.budget.change_line(|line| line.remove(self.ticket));
+    }
+}
+
+/// The owner of a tracked body.
+struct Tracked {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Tracked {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

@@ -1,0 +1,143 @@
+//! The order in which reservations are granted: oldest first, and one at a time beyond the limit.
+
+use std::collections::BTreeMap;
+use std::task::Waker;
+
+use leveret_model::ConnectionId;
+
+use super::MemoryLimits;
+
+/// The result of asking for memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Admission {
+    /// The memory is reserved.
+    Granted,
+    /// The reservation waits in line.
+    Waiting,
+    /// The uploads would exceed the limit and the overdraft, so waiting would not help.
+    TooLarge,
+}
+
+/// A place in line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ticket(u64);
+
+#[derive(Debug)]
+pub(super) struct Waiter {
+    /// The bytes by which the reservation wants to grow.
+    pub(super) more: usize,
+    /// `None` for a read from disk, which is never refused.
+    pub(super) connection: Option<ConnectionId>,
+    pub(super) waker: Waker,
+}
+
+/// The counts of a budget at one moment, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) total: usize,
+    pub(super) uploads: usize,
+    pub(super) limits: MemoryLimits,
+}
+
+impl Usage {
+    fn has_room(self, more: usize) -> bool {
+        self.total + more <= self.limits.total
+    }
+
+    /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
+    /// the limit, by the last read of each, because only their completion frees that memory.
+    fn allows_overdraft(self) -> bool {
+        let others = self.total.saturating_sub(self.uploads);
+        self.has_room(0) || others <= self.limits.total / 2
+    }
+
+    /// Returns the bound of the overdraft. Its margin is for the last reads of other uploads, so
+    /// that they do not get a message of the largest size refused.
+    fn ceiling(self) -> usize {
+        self.limits.total + self.limits.overdraft + self.limits.overdraft / 8
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    last_ticket: Ticket,
+    waiting: BTreeMap<Ticket, Waiter>,
+    /// The reservation that has the overdraft.
+    overdrawn: Option<Ticket>,
+    pub(super) n_admitted: u64,
+}
+
+impl Line {
+    pub(super) fn next_ticket(&mut self) -> Ticket {
+        self.last_ticket.0 += 1;
+        self.last_ticket
+    }
+
+    pub(super) fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+        self.waiting.values()
+    }
+
+    /// Decides a request, and adds it to the line if it has to wait.
+    pub(super) fn request(&mut self, ticket: Ticket, waiter: Waiter, usage: Usage) -> Admission {
+        self.waiting.remove(&ticket);
+        let admission = self.decide(ticket, &waiter, usage);
+        match admission {
+            Admission::Waiting => _ = self.waiting.insert(ticket, waiter),
+            Admission::Granted if !usage.has_room(waiter.more) => self.overdrawn = Some(ticket),
+            Admission::Granted | Admission::TooLarge => {}
+        }
+        admission
+    }
+
+    /// Returns the waker of a waiter that would get an answer now.
+    pub(super) fn admissible(&self, usage: Usage) -> Option<Waker> {
+        let overdrawn = self.overdrawn.and_then(|ticket| self.waiting.get_key_value(&ticket));
+        let mut candidates = overdrawn.into_iter().chain(self.waiting.first_key_value());
+        let (_, waiter) = candidates
+            .find(|(ticket, waiter)| self.decide(**ticket, waiter, usage) != Admission::Waiting)?;
+        Some(waiter.waker.clone())
+    }
+
+    /// Takes a reservation out of the line. It keeps the overdraft while that is in use.
+    pub(super) fn withdraw(&mut self, ticket: Ticket, usage: Usage) {
+        self.waiting.remove(&ticket);
+        if usage.uploads <= usage.limits.total {
+            self.overdrawn.take_if(|holder| *holder == ticket);
+        }
+    }
+
+    /// Like [`Self::withdraw`], and returns the ticket that replaces `ticket`.
+    pub(super) fn replace(&mut self, ticket: Ticket, usage: Usage) -> Ticket {
+        self.withdraw(ticket, usage);
+        let next = self.next_ticket();
+        if self.overdrawn == Some(ticket) {
+            self.overdrawn = Some(next);
+        }
+        next
+    }
+
+    pub(super) fn remove(&mut self, ticket: Ticket) {
+        self.waiting.remove(&ticket);
+        self.overdrawn.take_if(|holder| *holder == ticket);
+    }
+
+    fn decide(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> Admission {
+        let more = waiter.more;
+        let is_overdrawn = self.overdrawn == Some(ticket);
+        let is_first = self.waiting.first_key_value().is_none_or(|(first, _)| ticket <= *first);
+        let may_overdraw = is_overdrawn || is_first && self.overdrawn.is_none();
+        if is_first && usage.has_room(more) {
+            Admission::Granted
+        } else if !may_overdraw {
+            Admission::Waiting
+        } else if usage.uploads + more > usage.ceiling() {
+            if waiter.connection.is_some() { Admission::TooLarge } else { Admission::Waiting }
+        } else if usage.allows_overdraft() || is_overdrawn && usage.total + more <= usage.ceiling()
+        {
+            Admission::Granted
+        } else {
+            Admission::Waiting
+        }
+    }
+}

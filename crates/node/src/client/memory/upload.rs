@@ -1,0 +1,167 @@
+//! Reserves memory for a connection's incomplete messages before more of them is read.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use leveret_engine::{ConnectionId, Timestamp};
+use leveret_frontend::memory::{
+    Admission, IncompleteInput, MemoryBudget, MemoryUse, Reservation, UNCOUNTED_BYTES_MAX,
+};
+
+use super::MemoryError;
+
+/// The bytes by which a reservation grows if the size of a message is unknown, or its client slow.
+const STEP_BYTES: usize = 128 * 1024;
+
+/// How long an upload may take before it is slow, in milliseconds. While the budget is exhausted, a
+/// slow one holds only the bytes that have arrived.
+const SLOW_MS: u64 = 1000;
+
+/// How long slow uploads may keep all others from beginning, in milliseconds. Their connections are
+/// then closed.
+const STALLED_MS: u64 = 5000;
+
+/// The state of a connection, as far as it concerns its upload.
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'a> {
+    /// Whether the socket would be read if there were memory.
+    pub(super) wants_read: bool,
+    /// Whether the node has an alarm.
+    pub(super) has_alarm: bool,
+    pub(super) waker: &'a Waker,
+    pub(super) now: Timestamp,
+}
+
+/// A connection's incomplete messages, while they are too large to go uncounted.
+pub(super) struct Upload {
+    reservation: Reservation,
+    /// The bytes that have arrived.
+    received: usize,
+    /// The size of the messages, as far as it is announced.
+    announced: usize,
+    /// The size of the largest of them.
+    largest: usize,
+    /// The part of `received` that the protocol has not taken.
+    unparsed: usize,
+    /// The bytes of the messages that were completed since this took its place in line.
+    completed: usize,
+    /// The time for which the broker has waited for the client since then, in milliseconds.
+    awaited_ms: u64,
+    /// Since when it waits for the client, if it does.
+    awaits_since: Option<Timestamp>,
+    /// Since when no new upload could begin, and the budget's count of them.
+    blockage: Option<(Timestamp, u64)>,
+}
+
+impl Upload {
+    /// Returns whether incomplete messages need room in the budget. `unparsed` is the input that
+    /// the protocol has left to its caller, in bytes.
+    #[inline]
+    pub(super) fn is_needed(input: IncompleteInput, unparsed: usize) -> bool {
+        input.buffered + input.missing.max(unparsed) > UNCOUNTED_BYTES_MAX
+    }
+
+    pub(super) fn new(budget: &Arc<MemoryBudget>, connection: ConnectionId) -> Self {
+        Self {
+            reservation: budget.reservation(MemoryUse::Uploads, Some(connection)),
+            received: 0,
+            announced: 0,
+            largest: 0,
+            unparsed: 0,
+            completed: 0,
+            awaited_ms: 0,
+            awaits_since: None,
+            blockage: None,
+        }
+    }
+
+    pub(super) fn unparsed(&self) -> usize {
+        self.unparsed
+    }
+
+    /// Records the sizes after input.
+    pub(super) fn note_sizes(&mut self, input: IncompleteInput, unparsed: usize) {
+        let received = input.buffered + unparsed;
+        // With interleaved messages something may always be incomplete.
+        self.completed += self.received.saturating_sub(received);
+        if self.completed > received {
+            self.reservation.restart(received);
+            self.completed = 0;
+            self.awaited_ms = 0;
+            self.awaits_since = None;
+        }
+        self.reservation.cover(received);
+        self.received = received;
+        self.announced = input.buffered + input.missing.max(unparsed);
+        self.largest = input.largest;
+        self.unparsed = unparsed;
+    }
+
+    /// Returns when a slow client must be looked at again, although it sends nothing.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.awaits_since.map(|since| since.plus(SLOW_MS))
+    }
+
+    /// Returns whether the socket must not be read for lack of memory.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.reservation.is_waiting()
+    }
+
+    /// Returns the reserved bytes that have not arrived.
+    pub(super) fn room(&self) -> usize {
+        self.reservation.bytes() - self.received
+    }
+
+    /// Reserves the memory for the next read, or gives back what the upload cannot use now.
+    pub(super) fn reserve(
+        &mut self,
+        budget: &MemoryBudget,
+        reader: Reader<'_>,
+    ) -> Result<(), MemoryError> {
+        let (now, max) = (reader.now, budget.limits().overdraft);
+        if self.largest > max {
+            return Err(MemoryError::MessageTooLarge { size: self.largest, max });
+        }
+        self.awaited_ms += self.awaits_since.take().map_or(0, |since| now.since(since));
+        if !reader.wants_read {
+            self.reservation.shrink_to(self.received);
+            return Ok(());
+        }
+        if self.is_stalled(budget, reader) {
+            return Err(MemoryError::UploadStalled);
+        }
+        let is_slow = self.awaited_ms >= SLOW_MS && budget.is_exhausted();
+        if is_slow && self.room() > 0 {
+            self.reservation.shrink_to(self.received + self.room().min(STEP_BYTES));
+        }
+        let step = if self.room() == 0 { self.received + STEP_BYTES } else { 0 };
+        let whole = if is_slow || self.announced == self.received { step } else { self.announced };
+        let mut admission = self.reservation.grow_to(whole, reader.waker);
+        if admission == Admission::TooLarge {
+            // Some of the announced messages may complete before the others have arrived.
+            admission = self.reservation.grow_to(step, reader.waker);
+        }
+        match admission {
+            Admission::Granted => self.awaits_since = Some(now),
+            Admission::Waiting => {}
+            Admission::TooLarge => return Err(MemoryError::UploadsTooLarge(self.received)),
+        }
+        Ok(())
+    }
+
+    /// Returns whether this is one of the slow uploads that have long kept all others waiting.
+    fn is_stalled(&mut self, budget: &MemoryBudget, reader: Reader<'_>) -> bool {
+        let may_block = self.awaited_ms >= SLOW_MS
+            && self.received > STEP_BYTES
+            && budget.exceeds_share(MemoryUse::Uploads, 2)
+            && (reader.has_alarm || budget.is_exhausted());
+        if !may_block {
+            self.blockage = None;
+            return false;
+        }
+        let n_admitted = budget.n_admitted();
+        self.blockage.take_if(|(_, n_before)| *n_before != n_admitted);
+        let (since, _) = *self.blockage.get_or_insert((reader.now, n_admitted));
+        reader.now.since(since) >= STALLED_MS && self.awaited_ms >= STALLED_MS
+    }
+}
