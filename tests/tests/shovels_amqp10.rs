@@ -12,8 +12,8 @@ use leveret_client::ReadBuffer;
 use leveret_client::amqp10::{Credentials, Error, Event, LinkOptions, Session, Settings};
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{
-    AMQPValue, Broker, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT, arguments,
-    eventually, text,
+    AMQPValue, Broker, Client, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT,
+    arguments, eventually, queue, text,
 };
 use serde_json::{Value, json};
 
@@ -231,6 +231,20 @@ fn delete_after_takes_no_message_beyond_its_number() {
     wait_until_deleted(&here);
     expect(&mut client, "to", 0..11);
     expect(&mut client, "from", 11..20);
+}
+
+#[test]
+fn auto_delete_source_outlives_the_shovel() {
+    let Some(broker) = Broker::own(&Options::default()) else { return };
+    let mut client = Client::connect(&broker);
+    client.confirms(1);
+    client.declare_durable(1, "to", FieldTable::default());
+    client.call(1, queue::Declare { queue: "from".into(), auto_delete: true, ..<_>::default() });
+    publish(&mut client, 0..20);
+    define(&broker, &merged([source(&broker), json!({"src-delete-after": 5})]));
+    wait_until_deleted(&broker);
+    expect(&mut client, "to", 0..5);
+    expect(&mut client, "from", 5..20);
 }
 
 #[test]

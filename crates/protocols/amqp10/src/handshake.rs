@@ -10,6 +10,7 @@ use leveret_amqp10::{
     SaslMechanisms, SaslOutcome, Symbols, to_table,
 };
 use leveret_frontend::connection::{Login, LoginCredentials, LoginFailure, LoginProgress, sasl};
+use leveret_frontend::subscriber::Role;
 use leveret_frontend::{Answer, Broker, ConnectionEnd, ConnectionState, Mechanism, Output};
 
 use crate::fault::{Fault, Handled};
@@ -236,10 +237,13 @@ fn on_open<B: Broker>(open: &Open<'_>, cx: &mut Context<'_, B>) -> Handled<Arc<s
         return Err(Fault::connection(NOT_ALLOWED, text));
     }
     let frame_max = open.max_frame_size.min(cx.shared.frame_max());
-    let Shared { terms, settings, .. } = &mut *cx.shared;
+    let Shared { terms, settings, consumers, .. } = &mut *cx.shared;
     (terms.frame_max, terms.idle_ms) = (frame_max, idle_ms);
     open.container_id.clone_into(&mut terms.container_id);
     terms.client_properties = to_table(open.properties);
+    if leveret_model::link::is_client(&terms.client_properties) {
+        consumers.set_role(Role::Link);
+    }
     let named = open.hostname.and_then(|name| name.strip_prefix("vhost:"));
     Ok(named.map_or_else(|| Arc::clone(&settings.default_vhost), Arc::from))
 }

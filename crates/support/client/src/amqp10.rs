@@ -92,8 +92,19 @@ pub struct Session {
 impl Session {
     /// Starts the login. Links can be attached once [`Self::is_open`] holds.
     pub fn start(settings: &Settings<'_>, out: &mut BytesMut) -> Self {
+        Self::start_with(settings, None, out)
+    }
+
+    /// Like [`Self::start`], and names a capability in the properties of `open`, as a client of
+    /// AMQP 0-9-1 does in its client properties.
+    #[doc(hidden)]
+    pub fn start_with(
+        settings: &Settings<'_>,
+        capability: Option<&str>,
+        out: &mut BytesMut,
+    ) -> Self {
         Self {
-            phase: Phase::LoggingIn(Login::start(settings, out)),
+            phase: Phase::LoggingIn(Login::start(settings, capability, out)),
             received_frame_bytes_max: settings.frame_bytes_max,
             sent_frame_bytes_max: 0,
             message_bytes_max: settings.message_bytes_max,

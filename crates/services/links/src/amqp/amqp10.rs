@@ -105,7 +105,8 @@ impl Amqp10 {
             frame_bytes_max: options.frame_bytes_max,
             message_bytes_max: MESSAGE_BYTES_MAX as usize + HEAD_BYTES_MAX,
         };
-        let mut session = Session::start(&settings, &mut wire.output);
+        let mut session =
+            Session::start_with(&settings, Some(leveret_model::link::CAPABILITY), &mut wire.output);
         poll_fn(|cx| {
             let polled = wire.poll_io(cx, Reading::On);
             let has_progressed = polled.map_err(|error| error.context("no AMQP 1.0 session"))?;

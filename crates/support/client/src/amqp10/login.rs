@@ -64,7 +64,11 @@ pub(super) struct Login {
 }
 
 impl Login {
-    pub(super) fn start(settings: &Settings<'_>, out: &mut BytesMut) -> Self {
+    pub(super) fn start(
+        settings: &Settings<'_>,
+        capability: Option<&str>,
+        out: &mut BytesMut,
+    ) -> Self {
         out.extend_from_slice(&ProtocolHeader::Sasl.bytes());
         let (mechanism, response) = match settings.credentials {
             Credentials::Plain(user, password) => ("PLAIN", format!("\0{user}\0{password}")),
@@ -79,6 +83,10 @@ impl Login {
             map.entry("product", "leveret");
             map.entry("version", env!("CARGO_PKG_VERSION"));
             map.entry("connection_name", settings.connection_name);
+            if let Some(capability) = capability {
+                map.symbol("capabilities");
+                map.map(|capabilities| capabilities.entry(capability, true));
+            }
         });
         let open = Open {
             container_id: settings.container_id,
