@@ -27,6 +27,8 @@ pub(crate) struct Channel {
     /// transfers that are on their way.
     incoming_window: u32,
     is_closed: bool,
+    /// `next_incoming_id` at the last call of [`Self::update_window`].
+    last_incoming_id: u32,
     next_outgoing_id: u32,
     remote_incoming_window: u32,
     remote_outgoing_window: u32,
@@ -62,6 +64,7 @@ impl Channel {
             next_incoming_id: begin.next_outgoing_id,
             incoming_window: INCOMING_WINDOW,
             is_closed,
+            last_incoming_id: begin.next_outgoing_id,
             next_outgoing_id: 0,
             remote_incoming_window: begin.incoming_window,
             remote_outgoing_window: begin.outgoing_window,
@@ -111,7 +114,11 @@ impl Channel {
         if is_low {
             self.incoming_window = INCOMING_WINDOW;
         }
-        if std::mem::replace(&mut self.is_closed, is_closed) != is_closed || is_low {
+        // A transfer that crosses the closing flow leaves its client with a negative window, which
+        // Qpid Proton takes for a wide one. A further flow corrects that.
+        let is_overrun = is_closed && self.last_incoming_id != self.next_incoming_id;
+        self.last_incoming_id = self.next_incoming_id;
+        if std::mem::replace(&mut self.is_closed, is_closed) != is_closed || is_low || is_overrun {
             self.flow().put(out.buf(), self.number);
         }
     }

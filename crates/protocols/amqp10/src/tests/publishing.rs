@@ -113,6 +113,9 @@ fn alarm_closes_the_window_and_receivers_go_on() {
         world.transfer(Transfer { more: true, ..transfer(0, 1) }, CHUNK);
     }
     assert!(!world.connection.wants_read());
+    let answers = world.lines();
+    assert!(answers.len() > 1, "each transfer that crosses the flow gets another one");
+    assert!(answers.iter().all(|line| line == "window 0"), "{answers:?}");
     world.node.post(ID, Event::Alarm(None));
     world.send([]);
     assert_eq!(world.lines(), [format!("window {}", INCOMING_WINDOW - 257)]);
