@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_codec::Table;
+use leveret_codec::{ReplyCode, Table};
 use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::{ConsumerId, Delivery, QueueId, Settlement, Timestamp, Topology};
 
@@ -12,6 +12,7 @@ use super::visibility;
 use crate::broker::{Broker, Watchers};
 use crate::client::ClientState;
 use crate::config::ConnectionConfig;
+use crate::error::ErrorReply;
 use crate::info::ConsumerInfo;
 
 /// The purpose for which a client holds messages.
@@ -102,6 +103,22 @@ impl Consumers {
     pub fn set_role(&mut self, role: Role) {
         assert!(self.by_id.is_empty(), "the role decides the timeouts of a consumer");
         self.role = role;
+    }
+
+    /// Checks that a channel with `n_consumers` may have another one. It counts them only if there
+    /// is a limit.
+    ///
+    /// # Errors
+    /// The channel has reached `consumer_max_per_channel`.
+    #[doc(hidden)]
+    pub fn check_count(&self, n_consumers: impl FnOnce() -> usize) -> Result<(), ErrorReply> {
+        match self.config.consumer_max_per_channel {
+            Some(max) if n_consumers() >= max as usize => {
+                let text = format!("reached maximum ({max}) of consumers per channel");
+                Err(ErrorReply::new(ReplyCode::NOT_ALLOWED, &text))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Records that the client can be told of a consumer's cancellation. A consumer timeout on a

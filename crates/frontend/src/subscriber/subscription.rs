@@ -62,7 +62,7 @@ impl Subscription<'_> {
     ) -> Result<(Consumer, ConsumerSpec), ErrorReply> {
         let Self { queue, tag, no_ack, exclusive, mut arguments } = self;
         let queue = Access::new(cx.client, &cx.broker.topology()).readable_queue(queue)?;
-        check_count(n_consumers, cx.consumers)?;
+        cx.consumers.check_count(|| n_consumers)?;
         let read = StreamRead::from_arguments(&arguments, queue.kind, &queue.resource())?;
         let prefetch = match pacing {
             Pacing::Prefetch(prefetch) => Some(prefetch),
@@ -111,16 +111,6 @@ impl Subscription<'_> {
             arguments,
         };
         Ok((consumer, spec))
-    }
-}
-
-fn check_count(n_consumers: usize, consumers: &Consumers) -> Result<(), ErrorReply> {
-    match consumers.config().consumer_max_per_channel {
-        Some(max) if n_consumers >= max as usize => {
-            let text = format!("reached maximum ({max}) of consumers per channel");
-            Err(ErrorReply::new(ReplyCode::NOT_ALLOWED, &text))
-        }
-        _ => Ok(()),
     }
 }
 

@@ -222,6 +222,14 @@ impl Link {
         }
     }
 
+    /// Returns whether the link consumes from a queue, or is about to.
+    pub(crate) fn is_consumer(&self) -> bool {
+        match &self.state {
+            State::Attaching(attaching) => attaching.is_consumer(),
+            _ => self.feed().is_some(),
+        }
+    }
+
     pub(crate) fn incoming(&mut self) -> Option<&mut Incoming> {
         if let State::Incoming(incoming) = &mut self.state { Some(incoming) } else { None }
     }

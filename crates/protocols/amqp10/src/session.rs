@@ -85,7 +85,14 @@ impl Amqp10Session {
         if self.links.contains_key(&handle) {
             return Err(Fault::session(HANDLE_IN_USE, format!("handle {handle} is in use")));
         }
-        let link = Link::new(attach, frame, self.channel.number, cx);
+        let mut link = Link::new(attach, frame, self.channel.number, cx);
+        let n_consumers = || self.links.values().filter(|link| link.is_consumer()).count();
+        if link.is_consumer()
+            && let Err(reply) = cx.shared.consumers.check_count(n_consumers)
+        {
+            let fault: Box<Fault> = reply.into();
+            link.detach(true, Some(&fault), &mut self.channel, cx);
+        }
         self.by_serial.insert(link.identity.key.incarnation, handle);
         self.links.insert(handle, link);
         self.wake(handle, None, cx)

@@ -62,6 +62,10 @@ impl Attaching {
         attach
     }
 
+    pub(super) fn is_consumer(&self) -> bool {
+        matches!(self.purpose, Some(Purpose::Consume(_)))
+    }
+
     pub(super) fn on_flow(&mut self, credit: Credit) {
         let echo = credit.echo || self.credit.is_some_and(|earlier| earlier.echo);
         self.credit = Some(Credit { echo, ..credit });

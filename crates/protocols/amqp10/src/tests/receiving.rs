@@ -1,7 +1,7 @@
 //! Tests of links on which the client receives.
 
 use leveret_amqp10::{Detach, MapBuf, Modified, SenderSettleMode, Source, Symbols};
-use leveret_frontend::{Event, Protocol as _};
+use leveret_frontend::{ConnectionConfig, Event, Peer, Protocol as _};
 
 use super::*;
 use crate::limits::{
@@ -170,6 +170,35 @@ fn single_active_consumer_makes_way_after_its_timeout() {
         let links = &world.connection.sessions()[0].outgoing;
         assert_eq!([0, 1].map(|at| links[at].link.delivery_count), [2, 2], "{kind}");
     }
+}
+
+#[test]
+fn session_has_a_limited_number_of_consumers() {
+    let config = ConnectionConfig { consumer_max_per_channel: Some(1), ..Default::default() };
+    let peer = Peer { address: "127.0.0.1:1".into(), loopback: true, ..Peer::default() };
+    let mut world = World::new(Settings::default(), config, peer);
+    world.open(&Open::default());
+    world.declare("classic", &[]);
+    world.attach(&receiver(1, "/queues/q"));
+    world.put(receiver(2, "/queues/q"));
+    assert_eq!(world.lines(), ["refusal", "detach amqp:not-allowed"]);
+    world.put(Detach { handle: 1, closed: true, error: None });
+    world.put(receiver(3, "/queues/q"));
+    assert_eq!(world.lines()[..2], ["detach", "attach"]);
+}
+
+#[test]
+fn shovel_has_no_consumer_timeout() {
+    let capabilities = MapBuf::new(|map| map.entry(leveret_model::link::CAPABILITY, true));
+    let properties = MapBuf::new(|map| map.entry("capabilities", capabilities.view()));
+    let mut world = World::local(Settings::default());
+    world.open(&Open { properties: properties.view(), ..Open::default() });
+    world.declare("quorum", &[("x-consumer-timeout", 1000.into())]);
+    world.publish(["a"]);
+    world.attach(&receiver(1, "/queues/q"));
+    world.put(credit(1, 1));
+    world.pass(5000);
+    assert_eq!((world.lines(), world.counts()), (vec!["a".to_owned()], (0, 1)));
 }
 
 #[test]
