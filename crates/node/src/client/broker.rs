@@ -366,7 +366,15 @@ impl Broker for NodeBroker<'_, '_> {
         is_valid: bool,
         now: Timestamp,
     ) -> Result<(), AuthError> {
-        self.services.auth.screen_signature(self.handle.protocol(), login, is_valid, now)
+        let screened =
+            self.services.auth.screen_signature(self.handle.protocol(), login, is_valid, now);
+        let invalid = (!is_valid).then_some(&AuthError::InvalidCredentials);
+        // The connection stays open, so its end does not log this as it does other logins.
+        if let Some(error) = screened.as_ref().err().or(invalid) {
+            let reason = error.to_string();
+            tracing::warn!(client = login.address, user = login.user, reason, "login refused");
+        }
+        screened
     }
 
     fn identify(&mut self, protocol: &'static str, info: leveret_frontend::ConnectionInfo) {
