@@ -58,7 +58,7 @@ class Broker:
     def __init__(self, folder: Path, number: int, peer_address: str | None, **environment: str) -> None:
         self.name = f"rabbit@n{number}"
         self.binary, self.peer_address = BINARY, peer_address
-        self.amqp, self.http = free_port(), free_port()
+        self.amqp, self.http, self.metrics = free_port(), free_port(), free_port()
         self.data = folder / f"data-{number}"
         self.log = open(folder / f"log-{number}", "a+")  # noqa: SIM115 - open across restarts
         self.process = None
@@ -66,7 +66,7 @@ class Broker:
             "serve", "--data-dir", self.data, "--node-name", self.name,
             "--amqp-listen", f"127.0.0.1:{self.amqp}",
             "--management-listen", f"127.0.0.1:{self.http}",
-            "--prometheus-listen", f"127.0.0.1:{free_port()}"]
+            "--prometheus-listen", f"127.0.0.1:{self.metrics}"]
         self.environment = dict(os.environ, **environment)
         if peer_address:
             self.arguments += ["--cluster-listen", peer_address]
