@@ -63,7 +63,7 @@ impl Subscription<'_> {
         cx: &mut SubscribeContext<'_, B>,
     ) -> Result<(Consumer, ConsumerSpec), ErrorReply> {
         let queue = Access::new(cx.client, &cx.broker.topology()).readable_queue(self.queue)?;
-        check_count(n_consumers, cx.consumers)?;
+        cx.consumers.check_count(|| n_consumers)?;
         self.validate_for(&queue, channel, pacing, cx)
     }
 
@@ -128,16 +128,6 @@ impl Subscription<'_> {
             arguments,
         };
         Ok((consumer, spec))
-    }
-}
-
-fn check_count(n_consumers: usize, consumers: &Consumers) -> Result<(), ErrorReply> {
-    match consumers.config().consumer_max_per_channel {
-        Some(max) if n_consumers >= max as usize => {
-            let text = format!("reached maximum ({max}) of consumers per channel");
-            Err(ErrorReply::new(ReplyCode::NOT_ALLOWED, &text))
-        }
-        _ => Ok(()),
     }
 }
 
