@@ -126,7 +126,7 @@ pub enum Lookup {
         /// As in the [`Self::Lock`].
         holder: u64,
         /// What becomes of them.
-        how: Verdict,
+        how: DeferredSettlement,
         /// Headers to set on them: the fields of a table, without its length.
         headers: Vec<u8>,
     },
@@ -165,7 +165,7 @@ impl Lookup {
 
 /// The settlement of a deferred message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum DeferredSettlement {
     /// It is done.
     Complete,
     /// It stays deferred, and the delivery counts as failed.

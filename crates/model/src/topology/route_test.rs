@@ -127,7 +127,7 @@ pub enum MissCause {
 
 /// The outcome of comparing the message with one binding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Comparison {
     Match,
     Near(NearMiss),
     Far,
@@ -224,13 +224,13 @@ impl MissCause {
         }
     }
 
-    fn verdict(self, text: impl Into<String>) -> Verdict {
-        Verdict::Near(NearMiss { cause: self, text: text.into() })
+    fn near_miss(self, text: impl Into<String>) -> Comparison {
+        Comparison::Near(NearMiss { cause: self, text: text.into() })
     }
 }
 
-impl Verdict {
-    /// Returns the verdict that is closer to a match.
+impl Comparison {
+    /// Returns the comparison that is closer to a match.
     fn closer(self, other: Self) -> Self {
         match (&self, &other) {
             (Self::Match, _) | (_, Self::Far) => self,
@@ -319,41 +319,41 @@ impl PendingHop {
             };
             let Some(left) = work_left.checked_sub(work) else { continue };
             *work_left = left;
-            let by_keys = |compare: fn(&[u8], &[u8]) -> Verdict| {
-                let verdicts = message.routing_keys.iter().map(|key| compare(&binding.key, key));
-                verdicts.fold(Verdict::Far, Verdict::closer)
+            let by_keys = |compare: fn(&[u8], &[u8]) -> Comparison| {
+                let comparisons = message.routing_keys.iter().map(|key| compare(&binding.key, key));
+                comparisons.fold(Comparison::Far, Comparison::closer)
             };
-            let verdict = match rule {
+            let comparison = match rule {
                 Rule::Exact => by_keys(keys::compare_exact),
                 Rule::Topic => by_keys(keys::compare_topic),
                 Rule::Headers => headers.compare(&binding.arguments()),
-                Rule::Chosen if binding.is_reached => Verdict::Match,
-                Rule::Chosen => Verdict::Far,
+                Rule::Chosen if binding.is_reached => Comparison::Match,
+                Rule::Chosen => Comparison::Far,
             };
-            hop.add(binding, verdict);
+            hop.add(binding, comparison);
         }
         hop
     }
 }
 
 impl Hop {
-    fn add(&mut self, binding: TestedBinding, verdict: Verdict) {
+    fn add(&mut self, binding: TestedBinding, comparison: Comparison) {
         self.n_compared += 1;
-        match verdict {
-            Verdict::Match if binding.is_reached => {
+        match comparison {
+            Comparison::Match if binding.is_reached => {
                 self.n_matches += 1;
                 if self.matches.len() < MATCHES_MAX {
                     self.matches.push(binding);
                 }
             }
-            Verdict::Match => {
+            Comparison::Match => {
                 let text = "The binding matches, but its queue is being deleted.".to_owned();
                 self.add_near_miss(binding, NearMiss { cause: MissCause::QueueDeleted, text });
             }
             // Another binding gets the message there.
-            Verdict::Near(_) if binding.is_reached => {}
-            Verdict::Near(miss) => self.add_near_miss(binding, miss),
-            Verdict::Far => {}
+            Comparison::Near(_) if binding.is_reached => {}
+            Comparison::Near(miss) => self.add_near_miss(binding, miss),
+            Comparison::Far => {}
         }
     }
 

@@ -13,7 +13,7 @@ use leveret_client::amqp10::{Credentials, Error, Event, LinkOptions, Session, Se
 use leveret_client::{ClientError, POLL_INTERVAL, RESPONSE_TIMEOUT, ReadBuffer, is_timeout};
 
 use super::error::PerfError;
-use super::options::Plan;
+use super::options::RunPlan;
 use super::shared::GRACE_PERIOD;
 use super::stream::Stream;
 
@@ -33,7 +33,7 @@ struct Connection {
 
 impl Connection {
     /// Logs in and begins a session.
-    fn open(plan: &Plan, name: &str, buffer: usize) -> Result<Self, PerfError> {
+    fn open(plan: &RunPlan, name: &str, buffer: usize) -> Result<Self, PerfError> {
         let (uri, mut out) = (&plan.endpoint.uri, BytesMut::new());
         let settings = Settings {
             credentials: Credentials::Plain(&uri.user, &uri.password),

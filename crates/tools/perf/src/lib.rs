@@ -44,7 +44,7 @@ use leveret_client::escape;
 
 pub use self::error::PerfError;
 pub use self::options::PerfArgs;
-use self::options::{Plan, Protocol};
+use self::options::{Protocol, RunPlan};
 
 /// Runs the load test, the null relay or the disk test, and prints the results.
 ///
@@ -62,7 +62,7 @@ pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
     if let Some(dir) = &args.raw_log {
         return raw_log::run(dir, args);
     }
-    let plan = Plan::new(args)?;
+    let plan = RunPlan::new(args)?;
     let json = plan.json;
     minimize_timer_slack();
     let interrupt = Arc::new(AtomicBool::new(false));

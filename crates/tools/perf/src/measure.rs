@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::broker_cpu::{self, BrokerCpu, Usage};
 use super::latency::{Latency, Percentiles};
-use super::options::{Pattern, Plan};
+use super::options::{Pattern, RunPlan};
 use super::report::Summary;
 use super::shared::Run;
 
@@ -38,7 +38,7 @@ impl Snapshot {
     }
 
     /// Returns the counter of the last stage that the plan's messages reach.
-    fn headline(&self, plan: &Plan) -> u64 {
+    fn headline(&self, plan: &RunPlan) -> u64 {
         match plan.pattern {
             Pattern::Rpc | Pattern::Get | Pattern::Churn => self.completed,
             Pattern::Pipeline if plan.consumers > 0 => self.received,

@@ -1,5 +1,5 @@
-//! The command line of `leveret perf`. Options are validated into a [`Plan`] before any socket is
-//! opened.
+//! The command line of `leveret perf`. Options are validated into a [`RunPlan`] before any socket
+//! is opened.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -298,7 +298,7 @@ pub struct PerfArgs {
 
 /// The validated options of a run, with defaults applied.
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
+pub(super) struct RunPlan {
     pub(super) endpoint: Endpoint,
     pub(super) protocol: Protocol,
     pub(super) broker_pids: Vec<u32>,
@@ -347,7 +347,7 @@ pub(super) enum ArgValue {
     Text(String),
 }
 
-impl Plan {
+impl RunPlan {
     /// Validates the options and applies the defaults.
     pub(super) fn new(args: &PerfArgs) -> Result<Self, PerfError> {
         let busy = args.idle_connections == 0 || args.pattern != Pattern::Pipeline;

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::broker_cpu::BrokerCpu;
 use super::latency::Percentiles;
 use super::measure::Tick;
-use super::options::{Pattern, Plan, Protocol};
+use super::options::{Pattern, Protocol, RunPlan};
 
 /// The results of one run. The fields are the keys of `--json`.
 #[derive(Debug, Clone, Serialize)]
@@ -55,7 +55,7 @@ pub(super) struct Summary {
 }
 
 /// Formats the progress line for one second of a run.
-pub(super) fn progress_line(plan: &Plan, tick: &Tick) -> String {
+pub(super) fn progress_line(plan: &RunPlan, tick: &Tick) -> String {
     let mut line = format!("{:>5.0} s", tick.elapsed.as_secs_f64());
     // Writing to a String cannot fail.
     if plan.producers > 0 {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::broker_cpu::Usage;
 use super::error::PerfError;
 use super::measure::Meter;
-use super::options::{Pattern, Plan, Protocol};
+use super::options::{Pattern, Protocol, RunPlan};
 use super::report::{Summary, progress_line};
 use super::shared::{Event, GRACE_PERIOD, Run, run_and_report};
 use super::topology::Topology;
@@ -38,7 +38,7 @@ const STOP_TIMEOUT: Duration = GRACE_PERIOD.saturating_mul(4);
 /// Runs a plan. Setting `interrupt` stops it gracefully. Progress lines and notes are written to
 /// `progress_out`.
 pub(super) fn run(
-    plan: Plan,
+    plan: RunPlan,
     interrupt: &AtomicBool,
     progress_out: &mut dyn Write,
 ) -> Result<Summary, PerfError> {
@@ -60,7 +60,7 @@ pub(super) fn run(
 
 /// Publishes the messages of `--prefill` and waits for their confirms.
 fn prefill(
-    plan: &Plan,
+    plan: &RunPlan,
     interrupt: &AtomicBool,
     progress_out: &mut dyn Write,
 ) -> Result<(), PerfError> {
@@ -81,7 +81,7 @@ fn prefill(
 
 /// Runs the clients of a plan whose queues exist.
 fn execute(
-    plan: Plan,
+    plan: RunPlan,
     broker: &str,
     notes: Vec<String>,
     interrupt: &AtomicBool,
@@ -90,7 +90,7 @@ fn execute(
     let run = Run::new(plan);
     // Each thread sends at most two events; the idle connections count as one thread.
     let (sender, events) = sync_channel(2 * (run.producers.len() + run.consumers.len() + 1));
-    let mut session = Session::new(&run, events, interrupt, progress_out);
+    let mut session = RunSession::new(&run, events, interrupt, progress_out);
     notes.into_iter().for_each(|note| session.note(note));
     let result = thread::scope(|scope| {
         let result = session.start(scope, &sender);
@@ -106,7 +106,7 @@ fn execute(
 type Role = fn(&Run, usize, &SyncSender<Event>, usize) -> Result<(), PerfError>;
 
 /// Returns the roles of the producers and of the consumers.
-fn roles(plan: &Plan) -> (Role, Role) {
+fn roles(plan: &RunPlan) -> (Role, Role) {
     match plan.pattern {
         _ if plan.protocol == Protocol::Amqp10 => (amqp10::producer::run, amqp10::consumer::run),
         Pattern::Pipeline => (producer::run, consumer::run),
@@ -117,7 +117,7 @@ fn roles(plan: &Plan) -> (Role, Role) {
 }
 
 /// Returns the buffer size per thread in bytes.
-fn buffer(plan: &Plan) -> usize {
+fn buffer(plan: &RunPlan) -> usize {
     let threads = (plan.producers + plan.consumers).max(1) as usize;
     (BUFFERS_TOTAL / threads).clamp(BUFFER_MIN, BUFFER)
 }
@@ -125,7 +125,7 @@ fn buffer(plan: &Plan) -> usize {
 /// The body of a worker thread.
 type Work<'r> = Box<dyn FnOnce(&SyncSender<Event>) -> Result<(), PerfError> + Send + 'r>;
 
-struct Session<'r> {
+struct RunSession<'r> {
     run: &'r Run,
     events: Receiver<Event>,
     interrupt: &'r AtomicBool,
@@ -142,7 +142,7 @@ struct Session<'r> {
     notes: Vec<String>,
 }
 
-impl<'r> Session<'r> {
+impl<'r> RunSession<'r> {
     fn new(
         run: &'r Run,
         events: Receiver<Event>,

@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::error::PerfError;
 use super::latency::{Clock, Latency};
-use super::options::Plan;
+use super::options::RunPlan;
 use super::window::Window;
 use leveret_client::POLL_INTERVAL;
 
@@ -31,7 +31,7 @@ pub(super) enum Event {
 
 /// The shared state of one run.
 pub(super) struct Run {
-    pub(super) plan: Plan,
+    pub(super) plan: RunPlan,
     pub(super) clock: Clock,
     /// Distinguishes the stamps of this run from those of other runs.
     pub(super) id: u16,
@@ -47,7 +47,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(plan: Plan) -> Self {
+    pub(super) fn new(plan: RunPlan) -> Self {
         let clock = Clock::new();
         let producers = (0..plan.producers).map(|_| ProducerState::new(&plan)).collect();
         let consumers = (0..plan.consumers).map(|_| ConsumerState::new(&plan)).collect();
@@ -150,7 +150,7 @@ pub(super) struct ProducerState {
 }
 
 impl ProducerState {
-    fn new(plan: &Plan) -> Self {
+    fn new(plan: &RunPlan) -> Self {
         let latency = || Mutex::new(Latency::per_thread(plan.producers as usize));
         Self {
             sent: AtomicU64::new(0),
@@ -177,7 +177,7 @@ pub(super) struct ConsumerState {
 }
 
 impl ConsumerState {
-    fn new(plan: &Plan) -> Self {
+    fn new(plan: &RunPlan) -> Self {
         Self {
             received: AtomicU64::new(0),
             out_of_order: AtomicU64::new(0),

@@ -13,7 +13,7 @@ use rand::{RngCore as _, SeedableRng as _};
 
 use super::error::PerfError;
 use super::latency::Stamp;
-use super::options::{GROUP_HEADER, Plan, STAMP_BYTES};
+use super::options::{GROUP_HEADER, RunPlan, STAMP_BYTES};
 
 /// Maximum messages per batch, whatever their size; bounds the offset tables.
 pub(super) const MESSAGES_MAX: usize = 8_192;
@@ -42,7 +42,7 @@ pub(super) struct Publish<'a> {
 impl<'a> Publish<'a> {
     /// Returns the parameters of producer `index`, which publishes on channel 1.
     pub(super) fn new(
-        plan: &'a Plan,
+        plan: &'a RunPlan,
         index: usize,
         routing_keys: &'a [String],
         frame_max: u32,

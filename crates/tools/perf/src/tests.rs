@@ -34,7 +34,7 @@ impl TestRelay {
     fn run(&self, line: &str) -> Result<Summary, PerfError> {
         let line = format!("perf --uri {} --quiet {line}", self.uri);
         let args = Cli::try_parse_from(line.split_whitespace()).unwrap().args;
-        session::run(Plan::new(&args)?, &AtomicBool::new(false), &mut io::sink())
+        session::run(RunPlan::new(&args)?, &AtomicBool::new(false), &mut io::sink())
     }
 
     /// Runs the options in `line` and asserts that every message arrives in order.
@@ -177,7 +177,7 @@ fn ctrl_c_stops_gracefully() {
             thread::sleep(std::time::Duration::from_millis(300));
             interrupt.store(true, Relaxed);
         });
-        session::run(Plan::new(&args).unwrap(), &interrupt, &mut io::sink()).unwrap()
+        session::run(RunPlan::new(&args).unwrap(), &interrupt, &mut io::sink()).unwrap()
     });
     assert!(summary.interrupted && summary.sent == summary.received, "{summary}");
 }
@@ -187,7 +187,7 @@ fn refused_connection_suggests_starting_a_broker() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let line = format!("perf --uri amqp://{free}");
     let args = Cli::try_parse_from(line.split_whitespace()).unwrap().args;
-    let plan = Plan::new(&args).unwrap();
+    let plan = RunPlan::new(&args).unwrap();
     let error = session::run(plan, &AtomicBool::new(false), &mut io::sink()).unwrap_err();
     assert!(error.to_string().contains("`leveret serve`"), "{error}");
 }

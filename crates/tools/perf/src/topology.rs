@@ -5,7 +5,7 @@ use leveret_codec::amqp::{AMQPClass, exchange, queue};
 use leveret_codec::amqp_types::{AMQPValue, FieldTable};
 
 use super::error::PerfError;
-use super::options::{ArgValue, Plan};
+use super::options::{ArgValue, RunPlan};
 use super::stream::{Endpoint, Stream};
 use leveret_client::{Client, ClientError};
 
@@ -28,7 +28,7 @@ pub(super) struct Topology {
 
 impl Topology {
     /// Declares and binds the objects on a dedicated connection.
-    pub(super) fn declare(plan: &Plan) -> Result<Self, PerfError> {
+    pub(super) fn declare(plan: &RunPlan) -> Result<Self, PerfError> {
         let mut control = plan.endpoint.connect(CONTROL, 0, BUFFER)?;
         control.open_channel(CHANNEL)?;
         let endpoint = plan.endpoint.clone();
@@ -50,7 +50,7 @@ impl Topology {
         &self.control.broker
     }
 
-    fn declare_all(&mut self, plan: &Plan) -> Result<(), PerfError> {
+    fn declare_all(&mut self, plan: &RunPlan) -> Result<(), PerfError> {
         if !plan.exchange.is_empty() {
             self.declare_exchange(plan)?;
         }
@@ -63,7 +63,7 @@ impl Topology {
         Ok(())
     }
 
-    fn declare_exchange(&mut self, plan: &Plan) -> Result<(), ClientError> {
+    fn declare_exchange(&mut self, plan: &RunPlan) -> Result<(), ClientError> {
         let declare = |passive, kind: &str| {
             AMQPClass::Exchange(exchange::AMQPMethod::Declare(exchange::Declare {
                 exchange: plan.exchange.as_str().into(),
@@ -95,7 +95,7 @@ impl Topology {
         })
     }
 
-    fn declare_queue(&mut self, plan: &Plan, name: &str) -> Result<(), ClientError> {
+    fn declare_queue(&mut self, plan: &RunPlan, name: &str) -> Result<(), ClientError> {
         let declare = |passive| queue_declare(plan, name, passive);
         match self.queue_call(&declare(true)) {
             Ok(ready) => {
@@ -122,7 +122,7 @@ impl Topology {
         })
     }
 
-    fn bind(&mut self, plan: &Plan, name: &str) -> Result<(), ClientError> {
+    fn bind(&mut self, plan: &RunPlan, name: &str) -> Result<(), ClientError> {
         let bind = AMQPClass::Queue(queue::AMQPMethod::Bind(queue::Bind {
             queue: name.into(),
             exchange: plan.exchange.as_str().into(),
@@ -180,7 +180,7 @@ impl Topology {
 }
 
 /// Returns the `queue.declare` for a queue of the run.
-pub(super) fn queue_declare(plan: &Plan, name: &str, passive: bool) -> AMQPClass {
+pub(super) fn queue_declare(plan: &RunPlan, name: &str, passive: bool) -> AMQPClass {
     AMQPClass::Queue(queue::AMQPMethod::Declare(queue::Declare {
         queue: name.into(),
         passive,

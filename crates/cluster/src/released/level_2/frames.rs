@@ -1,7 +1,7 @@
 //! The frames that peer protocol 5 added, with every variant nested in them.
 
 use leveret_model::queue::lookup::{
-    DEFER_MS, Found, FoundMessage, Lookup, LookupError, Progress, State, Verdict,
+    DEFER_MS, DeferredSettlement, Found, FoundMessage, Lookup, LookupError, Progress, State,
 };
 use leveret_model::session::{
     SessionAnswer, SessionCall, SessionClaim, SessionError, SessionNotice,
@@ -141,11 +141,12 @@ fn calls() -> Vec<ProxyCall> {
 fn lookups() -> Vec<Lookup> {
     use {Lookup as L, SessionCall as S};
     let (numbers, holder, owner) = (|| vec![1, 1 << 40], 7, CONSUMER);
-    let verdicts = samples![
-        Verdict::Complete => [Verdict::Complete],
-        Verdict::Abandon => [Verdict::Abandon],
-        Verdict::Release => [Verdict::Release],
-        Verdict::DeadLetter(_) => [None, Some(reason())].map(Verdict::DeadLetter),
+    let deferred_settlements = samples![
+        DeferredSettlement::Complete => [DeferredSettlement::Complete],
+        DeferredSettlement::Abandon => [DeferredSettlement::Abandon],
+        DeferredSettlement::Release => [DeferredSettlement::Release],
+        DeferredSettlement::DeadLetter(_) =>
+            [None, Some(reason())].map(DeferredSettlement::DeadLetter),
     ];
     let settle = |how| L::Settle { numbers: numbers(), holder, how, headers: HEADERS.into() };
     let of_sessions = samples![
@@ -159,7 +160,7 @@ fn lookups() -> Vec<Lookup> {
         L::Cancel(_) => [L::Cancel(numbers())],
         L::Lock { .. } => [L::Lock { numbers: numbers(), holder, session: Some("s".into()) }],
         L::Renew { .. } => [L::Renew { numbers: numbers(), holder }],
-        L::Settle { .. } => verdicts.into_iter().map(settle),
+        L::Settle { .. } => deferred_settlements.into_iter().map(settle),
         L::Session(_) => of_sessions.into_iter().map(L::Session),
     ]
 }

@@ -13,7 +13,9 @@ use crate::limits::LOCK_BYTES_MAX;
 use crate::queue::delivery::numbered::{self, position};
 use crate::queue::effects::Effects;
 use crate::queue::features::lookups::{self, LEVEL, Lock};
-use crate::queue::lookup::{FIRST_ID, Found, Lookup, LookupError, Progress, State, Verdict};
+use crate::queue::lookup::{
+    DeferredSettlement, FIRST_ID, Found, Lookup, LookupError, Progress, State,
+};
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, QueueOp, ReturnCause};
 use crate::queue::{deaths, n_in};
@@ -240,36 +242,40 @@ impl Queue {
         &mut self,
         held: &BTreeSet<Seq>,
         holder: u64,
-        (how, headers): (&Verdict, &[u8]),
+        (how, headers): (&DeferredSettlement, &[u8]),
         now: Timestamp,
         fx: &mut Effects,
     ) -> Step {
         let reason = match how {
-            Verdict::DeadLetter(_) if self.settings.dead_letter.is_none() => {
+            DeferredSettlement::DeadLetter(_) if self.settings.dead_letter.is_none() => {
                 return Err(LookupError::NoDeadLetterExchange);
             }
-            Verdict::DeadLetter(reason) => reason.clone(),
+            DeferredSettlement::DeadLetter(reason) => reason.clone(),
             _ => None,
         };
         let annotation = Annotation { reason, delay_ms: None };
         let amendment = Amendment { annotation, headers: headers.to_vec(), author: None };
-        for seq in held.iter().filter(|_| *how != Verdict::Complete) {
+        for seq in held.iter().filter(|_| *how != DeferredSettlement::Complete) {
             self.amend(*seq, &amendment, now, fx).map_err(|_| LookupError::AnnotationRefused)?;
         }
         for &seq in held {
             let locks = &mut self.lookups.term().locks;
             let own = locks.extract_if(at_only(seq), |_, lock| lock.holder == holder).count();
             // A repeated lookup finds no lock, and counts no second failure.
-            if own > 0 && matches!(how, Verdict::Abandon | Verdict::DeadLetter(_)) {
+            if own > 0
+                && matches!(how, DeferredSettlement::Abandon | DeferredSettlement::DeadLetter(_))
+            {
                 self.emit(QueueOp::Return { range: one(seq), from: ReturnCause::Failure }, fx);
             }
             match how {
-                Verdict::Complete => {
+                DeferredSettlement::Complete => {
                     self.stats.acked += 1;
                     self.emit(QueueOp::Ack(AckRanges::from([one(seq)])), fx);
                 }
-                Verdict::DeadLetter(_) => self.discard_deferred(seq, DropReason::Rejected, fx),
-                Verdict::Abandon | Verdict::Release => {}
+                DeferredSettlement::DeadLetter(_) => {
+                    self.discard_deferred(seq, DropReason::Rejected, fx)
+                }
+                DeferredSettlement::Abandon | DeferredSettlement::Release => {}
             }
         }
         Ok(self.done_when_durable())

@@ -12,8 +12,8 @@ use crate::limits::{
 };
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
 use crate::queue::lookup::{
-    DEFER_MS, Found, FoundMessage, Lookup, LookupError, OpenLookup, Progress, Schedule, State,
-    Verdict, enqueued_at, sequence_number,
+    DEFER_MS, DeferredSettlement, Found, FoundMessage, Lookup, LookupError, OpenLookup, Progress,
+    Schedule, State, enqueued_at, sequence_number,
 };
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::{Queue, Settlement};
@@ -149,7 +149,12 @@ impl Fixture {
         self.messages(Lookup::Lock { numbers: numbers.to_vec(), holder, session: None })
     }
 
-    fn settle(&mut self, number: u64, holder: u64, how: Verdict) -> Result<Found, LookupError> {
+    fn settle(
+        &mut self,
+        number: u64,
+        holder: u64,
+        how: DeferredSettlement,
+    ) -> Result<Found, LookupError> {
         self.look_up(Lookup::Settle { numbers: vec![number], holder, how, headers: Vec::new() })
     }
 
@@ -389,10 +394,10 @@ fn deferred_message_is_received_only_by_its_number_and_by_one_holder() {
     assert_eq!(Vec::from_iter(bodies), [1, 0]);
     assert_eq!(locked[0].locked_until, Some(it.bench.now.plus(LOCK_MS)));
     assert_eq!(it.lock(&[1], 8), Err(LookupError::Locked(1)));
-    assert_eq!(it.settle(1, 8, Verdict::Complete), Err(LookupError::LockLost(1)));
+    assert_eq!(it.settle(1, 8, DeferredSettlement::Complete), Err(LookupError::LockLost(1)));
     for _ in 0..2 {
-        assert_eq!(it.settle(1, 7, Verdict::Abandon), Ok(Found::Done));
-        assert_eq!(it.settle(2, 7, Verdict::Complete), Ok(Found::Done));
+        assert_eq!(it.settle(1, 7, DeferredSettlement::Abandon), Ok(Found::Done));
+        assert_eq!(it.settle(2, 7, DeferredSettlement::Complete), Ok(Found::Done));
     }
     it.restart();
     assert_eq!(it.peek(1, 9), [(1, State::Deferred, 1)]);
@@ -412,7 +417,7 @@ fn lock_of_a_deferred_message_is_renewed_or_expires_as_a_failure() {
     it.bench.tick(1);
     assert_eq!(it.lock(&[1], 8).unwrap()[0].n_failures, 1);
     assert_eq!(it.look_up(renew(1)), Err(LookupError::LockLost(1)));
-    it.settle(1, 8, Verdict::Release).unwrap();
+    it.settle(1, 8, DeferredSettlement::Release).unwrap();
     assert_eq!(it.lock(&[1], 9).unwrap()[0].n_failures, 1);
 }
 
@@ -420,14 +425,14 @@ fn lock_of_a_deferred_message_is_renewed_or_expires_as_a_failure() {
 fn lock_is_lost_if_its_message_is_active_again() {
     let mut it = Fixture::new(|_| {});
     it.publish(0..1);
-    assert_eq!(it.settle(1, 7, Verdict::Complete), Err(LookupError::LockLost(1)));
+    assert_eq!(it.settle(1, 7, DeferredSettlement::Complete), Err(LookupError::LockLost(1)));
 }
 
 #[test]
 fn deferred_message_is_dead_lettered_with_its_whole_reason() {
     let text = "é".repeat(WHOLE_REASON_BYTES_MAX / 2);
     assert_eq!(Reason::whole("", &format!("{text}a")), None);
-    let how = Verdict::DeadLetter(Reason::whole(&text, &text));
+    let how = DeferredSettlement::DeadLetter(Reason::whole(&text, &text));
     let mut it = Fixture::with_deferred(1, |_| {});
     it.settle(1, 7, how.clone()).unwrap();
     it.restart();

@@ -2,7 +2,7 @@
 //! nearly match.
 
 use super::keys::is_typo;
-use super::{MissCause, Verdict};
+use super::{Comparison, MissCause};
 use crate::exchange::headers::criteria::{Criteria, Criterion, Mode};
 use crate::exchange::headers::{Fields, fields};
 use leveret_codec::{Table, TableView, Value, key_bytes};
@@ -23,16 +23,16 @@ impl<'a> HeaderComparer<'a> {
     }
 
     /// Compares the headers with the arguments of a binding.
-    pub(super) fn compare(&self, arguments: &Table) -> Verdict {
+    pub(super) fn compare(&self, arguments: &Table) -> Comparison {
         let Criteria { mode, criteria } = Criteria::read(arguments);
         let (met, unmet): (Vec<_>, Vec<_>) =
             criteria.iter().partition(|criterion| criterion.is_met_by(&self.fields));
         let is_match = if mode == Mode::All { unmet.is_empty() } else { !met.is_empty() };
         if is_match {
-            return Verdict::Match;
+            return Comparison::Match;
         }
         if criteria.is_empty() {
-            return MissCause::XMatch.verdict(
+            return MissCause::XMatch.near_miss(
                 "x-match is any, but the binding names no header; those that begin with x- count \
                  only with any-with-x.",
             );
@@ -41,21 +41,21 @@ impl<'a> HeaderComparer<'a> {
             arguments.iter().find(|(name, _)| key_bytes(name) == criterion.name)
         };
         let unmet = Vec::from_iter(unmet.into_iter().filter_map(argument_of));
-        let verdicts = unmet.iter().map(|(name, wanted)| self.explain(name, wanted));
-        match verdicts.fold(Verdict::Far, Verdict::closer) {
-            Verdict::Far if !met.is_empty() => {
+        let comparisons = unmet.iter().map(|(name, wanted)| self.explain(name, wanted));
+        match comparisons.fold(Comparison::Far, Comparison::closer) {
+            Comparison::Far if !met.is_empty() => {
                 let names = Vec::from_iter(unmet.iter().map(|(name, _)| *name)).join("', '");
-                MissCause::XMatch.verdict(format!(
+                MissCause::XMatch.near_miss(format!(
                     "The message lacks '{names}', and the binding needs all its headers because \
                      x-match is not any."
                 ))
             }
-            verdict => verdict,
+            comparison => comparison,
         }
     }
 
     /// Explains why the message does not meet one criterion.
-    fn explain(&self, name: &str, wanted: &Value) -> Verdict {
+    fn explain(&self, name: &str, wanted: &Value) -> Comparison {
         let Some(found) = self.table.get(name) else { return self.explain_absence(name) };
         let (found_text, wanted_text) = (plain(found), plain(wanted));
         let cause = match found_text.as_ref().zip(wanted_text.as_ref()) {
@@ -64,21 +64,21 @@ impl<'a> HeaderComparer<'a> {
             _ => MissCause::HeaderValue,
         };
         let (found, wanted) = (describe(found, found_text), describe(wanted, wanted_text));
-        cause.verdict(format!("The header '{name}' is {found}, and the binding needs {wanted}."))
+        cause.near_miss(format!("The header '{name}' is {found}, and the binding needs {wanted}."))
     }
 
-    fn explain_absence(&self, name: &str) -> Verdict {
-        let verdicts = self.table.iter().map(|(given, _)| {
+    fn explain_absence(&self, name: &str) -> Comparison {
+        let comparisons = self.table.iter().map(|(given, _)| {
             let cause = if given.eq_ignore_ascii_case(name) {
                 MissCause::Case
             } else if is_typo(given.as_bytes(), name.as_bytes()) {
                 MissCause::Typo
             } else {
-                return Verdict::Far;
+                return Comparison::Far;
             };
-            cause.verdict(format!("The message has the header '{given}' instead of '{name}'."))
+            cause.near_miss(format!("The message has the header '{given}' instead of '{name}'."))
         });
-        verdicts.fold(Verdict::Far, Verdict::closer)
+        comparisons.fold(Comparison::Far, Comparison::closer)
     }
 }
 

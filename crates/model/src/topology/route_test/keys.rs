@@ -1,6 +1,6 @@
 //! Compares a routing key with a binding key, and names the mistake if they nearly match.
 
-use super::{MissCause, Verdict};
+use super::{Comparison, MissCause};
 use crate::exchange::topic::split;
 
 const STAR: &[u8] = b"*";
@@ -13,9 +13,9 @@ const TYPO_BYTES_MIN: usize = 3;
 const DOUBLE_TYPO_BYTES_MIN: usize = 8;
 
 /// Compares as a direct exchange and the default exchange do.
-pub(super) fn compare_exact(binding: &[u8], key: &[u8]) -> Verdict {
+pub(super) fn compare_exact(binding: &[u8], key: &[u8]) -> Comparison {
     if binding == key {
-        Verdict::Match
+        Comparison::Match
     } else if binding.eq_ignore_ascii_case(key) {
         case()
     } else if binding.trim_ascii() == key.trim_ascii() {
@@ -25,21 +25,21 @@ pub(super) fn compare_exact(binding: &[u8], key: &[u8]) -> Verdict {
     } else if binding.iter().any(|byte| b"*#".contains(byte))
         && matches(&words(binding), &words(key), equal)
     {
-        MissCause::Wildcard.verdict("Only a topic exchange treats * and # as wildcards.")
+        MissCause::Wildcard.near_miss("Only a topic exchange treats * and # as wildcards.")
     } else if is_typo(binding, key) {
         typo(binding, key)
     } else {
-        Verdict::Far
+        Comparison::Far
     }
 }
 
 /// Compares as a topic exchange does.
-pub(super) fn compare_topic(binding: &[u8], key: &[u8]) -> Verdict {
+pub(super) fn compare_topic(binding: &[u8], key: &[u8]) -> Comparison {
     let (pattern, found) = (words(binding), words(key));
     let all_dotted = |text: &[u8]| Vec::from_iter(text.iter().map(dotted));
     let widened = || Vec::from_iter(pattern.iter().map(|it| if *it == STAR { HASH } else { it }));
     if matches(&pattern, &found, equal) {
-        Verdict::Match
+        Comparison::Match
     } else if matches(&pattern, &found, <[u8]>::eq_ignore_ascii_case) {
         case()
     } else if matches(&words(binding.trim_ascii()), &words(key.trim_ascii()), equal) {
@@ -47,17 +47,17 @@ pub(super) fn compare_topic(binding: &[u8], key: &[u8]) -> Verdict {
     } else if matches(&words(&all_dotted(binding)), &words(&all_dotted(key)), equal) {
         separator()
     } else if pattern.contains(&STAR) && matches(&widened(), &found, equal) {
-        MissCause::StarNotHash.verdict("* stands for exactly one word; # would match this key.")
+        MissCause::StarNotHash.near_miss("* stands for exactly one word; # would match this key.")
     } else if let Some((wanted, given)) = misspelt_word(&pattern, &found) {
         typo(wanted, given)
     } else if differs_in_length(&pattern, &found) {
         let (n_found, n_wanted) = (found.len(), pattern.iter().filter(|it| **it != HASH).count());
         let at_least = if n_wanted < pattern.len() { "at least " } else { "" };
-        MissCause::WordCount.verdict(format!(
+        MissCause::WordCount.near_miss(format!(
             "The number of words is {n_found} in the key, and {at_least}{n_wanted} in the binding."
         ))
     } else {
-        Verdict::Far
+        Comparison::Far
     }
 }
 
@@ -134,19 +134,19 @@ fn dotted(byte: &u8) -> u8 {
     if b"_-/:".contains(byte) { b'.' } else { *byte }
 }
 
-fn case() -> Verdict {
-    MissCause::Case.verdict("The keys differ only in upper and lower case.")
+fn case() -> Comparison {
+    MissCause::Case.near_miss("The keys differ only in upper and lower case.")
 }
 
-fn whitespace() -> Verdict {
-    MissCause::Whitespace.verdict("One of the keys begins or ends with white space.")
+fn whitespace() -> Comparison {
+    MissCause::Whitespace.near_miss("One of the keys begins or ends with white space.")
 }
 
-fn separator() -> Verdict {
-    MissCause::Separator.verdict("The keys separate their words with different characters.")
+fn separator() -> Comparison {
+    MissCause::Separator.near_miss("The keys separate their words with different characters.")
 }
 
-fn typo(wanted: &[u8], given: &[u8]) -> Verdict {
+fn typo(wanted: &[u8], given: &[u8]) -> Comparison {
     let (wanted, given) = (String::from_utf8_lossy(wanted), String::from_utf8_lossy(given));
-    MissCause::Typo.verdict(format!("The message has '{given}' instead of '{wanted}'."))
+    MissCause::Typo.near_miss(format!("The message has '{given}' instead of '{wanted}'."))
 }

@@ -15,7 +15,7 @@ fn test(topology: &Topology, exchange: &str, keys: &[&str], headers: &Table) -> 
 }
 
 /// Returns `match`, `far` or the cause of the near miss, for a message and one binding.
-fn verdict(binding: BindingSpec, key: &str, headers: &Table) -> &'static str {
+fn compare(binding: BindingSpec, key: &str, headers: &Table) -> &'static str {
     let mut topology = topology();
     topology.queues(&["q"]);
     let source = Arc::clone(&binding.source);
@@ -51,7 +51,7 @@ fn near_miss_of_a_key_names_the_mistake() {
         ("amq.direct", "eu", "us", "far"),
         ("amq.fanout", "eu", "us", "match"),
     ] {
-        let found = verdict(to_queue(exchange, "q", binding), key, &Table::new());
+        let found = compare(to_queue(exchange, "q", binding), key, &Table::new());
         assert_eq!(found, expected, "{binding} and {key}");
     }
 }
@@ -71,11 +71,11 @@ fn near_miss_of_headers_names_the_mistake() {
         (vec![], "far"),
     ] {
         let binding = BindingSpec { arguments: table(&wanted), ..to_queue("amq.headers", "q", "") };
-        assert_eq!(verdict(binding, "", &table(&headers)), expected, "{headers:?}");
+        assert_eq!(compare(binding, "", &table(&headers)), expected, "{headers:?}");
     }
     let arguments = table(&[("x-match", "any".into()), ("x-kind", "a".into())]);
     let binding = BindingSpec { arguments, ..to_queue("amq.headers", "q", "") };
-    assert_eq!(verdict(binding, "", &table(&[("x-kind", "a".into())])), "x_match");
+    assert_eq!(compare(binding, "", &table(&[("x-kind", "a".into())])), "x_match");
 }
 
 #[test]
@@ -140,7 +140,7 @@ proptest! {
         pattern in proptest::collection::vec("[ab*#]?", 0..5),
         key in proptest::collection::vec("[ab]?", 0..5),
     ) {
-        let found = verdict(to_queue("amq.topic", "q", &pattern.join(".")), &key.join("."), &Table::new());
+        let found = compare(to_queue("amq.topic", "q", &pattern.join(".")), &key.join("."), &Table::new());
         prop_assert_ne!(found, "queue_deleted");
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of Service Bus queues with the client on any node, through restarts and failovers.
 
 use leveret_engine::queue::lookup::{
-    Found, Lookup, LookupError, State, Verdict, enqueued_at, sequence_number,
+    DeferredSettlement, Found, Lookup, LookupError, State, enqueued_at, sequence_number,
 };
 use leveret_engine::view::Registry;
 use leveret_engine::{Command, QueueId, Settlement};
@@ -59,7 +59,12 @@ fn lock(holder: u64) -> Lookup {
 }
 
 fn complete(holder: u64) -> Lookup {
-    Lookup::Settle { numbers: vec![1], holder, how: Verdict::Complete, headers: Vec::new() }
+    Lookup::Settle {
+        numbers: vec![1],
+        holder,
+        how: DeferredSettlement::Complete,
+        headers: Vec::new(),
+    }
 }
 
 /// Defers message 1 and schedules 2 and 3, from a client on `machine`. Returns the id of 2.

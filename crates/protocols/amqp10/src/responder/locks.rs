@@ -149,7 +149,7 @@ fn unlock<B: Broker>(
     }
     let key = cx.shared.next_key(0);
     for ((queue, holder), numbers) in by_holder {
-        let (how, headers) = (lookup::Verdict::Release, Vec::new());
+        let (how, headers) = (lookup::DeferredSettlement::Release, Vec::new());
         let lookup = Lookup::Settle { numbers, holder, how, headers };
         cx.broker.request(key, Request::Lookup { queue, ticket: 0, lookup });
     }

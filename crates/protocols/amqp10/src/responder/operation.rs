@@ -341,7 +341,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         let reply = self.list_messages(found, keeps_locks)?;
         if !keeps_locks {
             let numbers = found.iter().map(|message| message.number).collect();
-            let (how, headers) = (lookup::Verdict::Complete, Vec::new());
+            let (how, headers) = (lookup::DeferredSettlement::Complete, Vec::new());
             let lookup = Lookup::Settle { numbers, holder, how, headers };
             return self.look_up([Some((queue, lookup))], Then::Reply(reply));
         }

@@ -13,7 +13,7 @@ use rand::{RngCore as _, SeedableRng as _};
 use super::{Connection, address};
 use crate::error::PerfError;
 use crate::latency::Stamp;
-use crate::options::{Plan, STAMP_BYTES};
+use crate::options::{RunPlan, STAMP_BYTES};
 use crate::shared::{Event, GRACE_PERIOD, ProducerState, Run};
 use crate::template::{Bodies, MESSAGES_MAX};
 
@@ -142,7 +142,7 @@ impl Producer<'_> {
 }
 
 /// Encodes as many different messages as fit into `target` bytes, and at least one.
-fn encode_messages(plan: &Plan, seed: u64, target: usize) -> Vec<Vec<u8>> {
+fn encode_messages(plan: &RunPlan, seed: u64, target: usize) -> Vec<Vec<u8>> {
     let (mut bodies, mut random) = (Bodies::new(plan.size, seed), StdRng::seed_from_u64(!seed));
     let mut new_id = || format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
     let encode = |_| {

@@ -14,14 +14,14 @@ fn args(line: &str) -> PerfArgs {
     Cli::try_parse_from(std::iter::once("perf").chain(line.split_whitespace())).unwrap().args
 }
 
-fn plan(line: &str) -> Plan {
-    Plan::new(&args(line)).unwrap()
+fn plan(line: &str) -> RunPlan {
+    RunPlan::new(&args(line)).unwrap()
 }
 
 fn error_of(line: &str) -> String {
     match Cli::try_parse_from(std::iter::once("perf").chain(line.split_whitespace())) {
         Err(error) => error.to_string(),
-        Ok(cli) => Plan::new(&cli.args).unwrap_err().to_string(),
+        Ok(cli) => RunPlan::new(&cli.args).unwrap_err().to_string(),
     }
 }
 

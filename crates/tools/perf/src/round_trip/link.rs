@@ -17,7 +17,7 @@ use leveret_codec::{
 
 use crate::consumer::consume;
 use crate::error::PerfError;
-use crate::options::Plan;
+use crate::options::RunPlan;
 use crate::shared::GRACE_PERIOD;
 use crate::stream::Stream;
 
@@ -50,7 +50,7 @@ pub(super) struct Link {
 
 impl Link {
     /// Connects and opens the channel.
-    pub(super) fn open(plan: &Plan, name: &str, buffer: usize) -> Result<Self, PerfError> {
+    pub(super) fn open(plan: &RunPlan, name: &str, buffer: usize) -> Result<Self, PerfError> {
         let mut client = plan.endpoint.connect(name, 0, buffer)?;
         client.open_channel(CHANNEL)?;
         let frame_max = client.frame_max;

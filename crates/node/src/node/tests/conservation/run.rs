@@ -495,15 +495,15 @@ impl Run {
         let number = self.receive(queue, &locked);
         let dead_letters = self.ledger.policies[queue].last().is_some_and(|it| it.1.dead_letters);
         let how = match self.world.random.random_range(0..4) {
-            0 => lookup::Verdict::Abandon,
-            1 if dead_letters => lookup::Verdict::DeadLetter(None),
-            _ => lookup::Verdict::Complete,
+            0 => lookup::DeferredSettlement::Abandon,
+            1 if dead_letters => lookup::DeferredSettlement::DeadLetter(None),
+            _ => lookup::DeferredSettlement::Complete,
         };
         match how {
-            lookup::Verdict::Complete => {
+            lookup::DeferredSettlement::Complete => {
                 self.ledger.end(number, "completed_by_number", self.world.now)
             }
-            lookup::Verdict::DeadLetter(_) => {
+            lookup::DeferredSettlement::DeadLetter(_) => {
                 self.ledger.messages[number].is_rejected[queue] = true
             }
             _ => {}

@@ -119,11 +119,13 @@ pub(crate) fn apply<B: Broker>(
 }
 
 /// Returns the effect on a deferred message, which stays deferred unless it leaves its queue.
-pub(crate) fn for_deferred(settlement: &SettlementPlan) -> lookup::Verdict {
+pub(crate) fn for_deferred(settlement: &SettlementPlan) -> lookup::DeferredSettlement {
     match settlement.how {
-        Settlement::Ack => lookup::Verdict::Complete,
-        Settlement::RequeueFailed => lookup::Verdict::Abandon,
-        Settlement::RejectFailed => lookup::Verdict::DeadLetter(settlement.reason.clone()),
-        _ => lookup::Verdict::Release,
+        Settlement::Ack => lookup::DeferredSettlement::Complete,
+        Settlement::RequeueFailed => lookup::DeferredSettlement::Abandon,
+        Settlement::RejectFailed => {
+            lookup::DeferredSettlement::DeadLetter(settlement.reason.clone())
+        }
+        _ => lookup::DeferredSettlement::Release,
     }
 }

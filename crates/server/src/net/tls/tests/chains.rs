@@ -11,7 +11,7 @@ async fn server_chain_is_completed_from_the_ca_file() {
     let (lower, namesake) = (upper.issue(ca("lower")), upper.issue(ca("lower")));
     listener.present(&lower.issue(leaf("localhost")));
     listener.trust(&[&listener.root, &lower, &namesake, &upper]);
-    assert_eq!(listener.verdict(&[&listener.root.issue(leaf("a"))]).await, "ok");
+    assert_eq!(listener.outcome(&[&listener.root.issue(leaf("a"))]).await, "ok");
     assert_eq!(listener.acceptor().shown.len(), 5, "each certificate is listed once");
 }
 
@@ -21,13 +21,13 @@ async fn depth_counts_intermediates_from_the_client_and_from_the_ca_file() {
     let between = listener.root.issue(ca("between"));
     let (near, far) = (listener.root.issue(leaf("near")), between.issue(leaf("far")));
     listener.config.amqp.tls.depth = 1;
-    assert_eq!(listener.verdict(&[&far, &between]).await, "ok");
-    assert_eq!(listener.verdict(&[&far]).await, "UnknownIssuer");
+    assert_eq!(listener.outcome(&[&far, &between]).await, "ok");
+    assert_eq!(listener.outcome(&[&far]).await, "UnknownIssuer");
     listener.trust(&[&between, &listener.root]);
-    assert_eq!(listener.verdict(&[&far]).await, "ok");
+    assert_eq!(listener.outcome(&[&far]).await, "ok");
     listener.config.amqp.tls.depth = 0;
-    assert_eq!(listener.verdict(&[&near]).await, "ok");
-    assert!(listener.verdict(&[&far]).await.contains("MaximumPathDepthExceeded"));
+    assert_eq!(listener.outcome(&[&near]).await, "ok");
+    assert!(listener.outcome(&[&far]).await.contains("MaximumPathDepthExceeded"));
 }
 
 #[tokio::test]
@@ -35,11 +35,11 @@ async fn intermediate_in_the_ca_file_is_a_root_only_without_its_issuer() {
     let listener = Listener::new("anchors");
     let between = listener.root.issue(ca("between"));
     listener.trust(&[&between]);
-    assert_eq!(listener.verdict(&[&between.issue(leaf("a"))]).await, "ok");
-    assert_eq!(listener.verdict(&[&listener.root.issue(leaf("a"))]).await, "UnknownIssuer");
+    assert_eq!(listener.outcome(&[&between.issue(leaf("a"))]).await, "ok");
+    assert_eq!(listener.outcome(&[&listener.root.issue(leaf("a"))]).await, "UnknownIssuer");
     let old = listener.root.issue(expired(ca("old")));
     listener.trust(&[&old, &listener.root]);
-    assert_eq!(listener.verdict(&[&old.issue(leaf("a"))]).await, "certificate expired");
+    assert_eq!(listener.outcome(&[&old.issue(leaf("a"))]).await, "certificate expired");
 }
 
 #[tokio::test]
@@ -48,19 +48,19 @@ async fn version_1_client_certificate_passes_the_same_checks() {
     let root = &listener.root;
     let between = root.issue(ca("between"));
     let good = root.issue_version_1(leaf("anna"));
-    assert_eq!(listener.verdict(&[&good]).await, "ok");
-    assert_eq!(listener.verdict(&[&between.issue_version_1(leaf("a")), &between]).await, "ok");
+    assert_eq!(listener.outcome(&[&good]).await, "ok");
+    assert_eq!(listener.outcome(&[&between.issue_version_1(leaf("a")), &between]).await, "ok");
     let old = root.issue_version_1(expired(leaf("a")));
-    assert_eq!(listener.verdict(&[&old]).await, "certificate expired");
+    assert_eq!(listener.outcome(&[&old]).await, "certificate expired");
     let forged = Holder::root().issue_version_1(leaf("a"));
-    assert_eq!(listener.verdict(&[&forged]).await, "BadSignature");
+    assert_eq!(listener.outcome(&[&forged]).await, "BadSignature");
     let stolen = Holder { der: good.der.clone(), ..root.issue(leaf("thief")) };
-    assert_eq!(listener.verdict(&[&stolen]).await, "BadSignature");
+    assert_eq!(listener.outcome(&[&stolen]).await, "BadSignature");
     for issued in [good.issue(leaf("admin")), good.issue_version_1(leaf("admin"))] {
-        assert_ne!(listener.verdict(&[&issued, &good]).await, "ok", "version 1 is no CA");
+        assert_ne!(listener.outcome(&[&issued, &good]).await, "ok", "version 1 is no CA");
     }
     let plain = root.issue(leaf("no CA"));
-    assert_ne!(listener.verdict(&[&plain.issue_version_1(leaf("a")), &plain]).await, "ok");
+    assert_ne!(listener.outcome(&[&plain.issue_version_1(leaf("a")), &plain]).await, "ok");
 }
 
 #[test]

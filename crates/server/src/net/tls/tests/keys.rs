@@ -22,5 +22,5 @@ async fn key_may_be_in_the_certificate_file() {
     let server = listener.root.issue(leaf("localhost"));
     let file = listener.write("both.pem", server.key.serialize_pem() + &pem_of(&[&server]));
     listener.config.amqp.tls.certfile = Some(file);
-    assert_eq!(listener.verdict(&[&listener.root.issue(leaf("a"))]).await, "ok");
+    assert_eq!(listener.outcome(&[&listener.root.issue(leaf("a"))]).await, "ok");
 }

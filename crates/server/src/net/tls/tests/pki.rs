@@ -70,19 +70,19 @@ impl Listener {
     }
 
     /// Connects with each protocol version. Returns `ok`, or the server's error.
-    pub(super) async fn verdict_of(&self, acceptor: &Acceptor, chain: &[&Holder]) -> String {
-        let mut verdicts = Vec::new();
+    pub(super) async fn outcome_of(&self, acceptor: &Acceptor, chain: &[&Holder]) -> String {
+        let mut outcomes = Vec::new();
         for version in rustls::ALL_VERSIONS {
             let session = handshake(acceptor.clone(), self.client(chain, version)).await;
             let error = session.err().map_or_else(|| "ok".to_owned(), |error| error.to_string());
             let error = error.trim_start_matches("invalid peer certificate: ");
-            verdicts.push(error.split(':').next().unwrap().to_owned());
+            outcomes.push(error.split(':').next().unwrap().to_owned());
         }
-        assert_eq!(verdicts[0], verdicts[1]);
-        verdicts.remove(0)
+        assert_eq!(outcomes[0], outcomes[1]);
+        outcomes.remove(0)
     }
 
-    pub(super) async fn verdict(&self, chain: &[&Holder]) -> String {
-        self.verdict_of(&self.acceptor(), chain).await
+    pub(super) async fn outcome(&self, chain: &[&Holder]) -> String {
+        self.outcome_of(&self.acceptor(), chain).await
     }
 }

@@ -27,13 +27,13 @@ async fn changed_files_count_from_the_next_handshake() {
     let listener = checking("crl-files", CrlCheck::Peer);
     let (root, acceptor) = (&listener.root, listener.acceptor());
     let (good, bad) = (root.issue(leaf("good")), root.issue_version_1(leaf("bad")));
-    assert_eq!(listener.verdict_of(&acceptor, &[&good]).await, UNKNOWN);
+    assert_eq!(listener.outcome_of(&acceptor, &[&good]).await, UNKNOWN);
     listener.write("lists/0a1b.r0", root.sign_list(&list_of(&[])));
-    assert_eq!(listener.verdict_of(&acceptor, &[&bad]).await, "ok");
+    assert_eq!(listener.outcome_of(&acceptor, &[&bad]).await, "ok");
     let version_1 = root.sign_as_version_1(&root.sign_list(&list_of(&[&bad])));
     listener.write("lists/second.pem", pem::encode(&pem::Pem::new("X509 CRL", version_1)));
-    assert_eq!(listener.verdict_of(&acceptor, &[&bad]).await, "Revoked");
-    assert_eq!(listener.verdict_of(&acceptor, &[&good]).await, "ok");
+    assert_eq!(listener.outcome_of(&acceptor, &[&bad]).await, "Revoked");
+    assert_eq!(listener.outcome_of(&acceptor, &[&good]).await, "ok");
 }
 
 #[tokio::test]
@@ -49,10 +49,10 @@ async fn forged_outdated_or_foreign_list_vouches_for_nobody() {
     partition.issuing_distribution_point =
         Some(CrlIssuingDistributionPoint { distribution_point, scope: None });
     listener.write("lists/partition.crl", listener.root.sign_list(&partition));
-    assert_eq!(listener.verdict(&[&good]).await, UNKNOWN);
+    assert_eq!(listener.outcome(&[&good]).await, UNKNOWN);
     listener.config.amqp.tls.crl_check = CrlCheck::BestEffort;
-    assert_eq!(listener.verdict(&[&good]).await, "ok");
-    assert_eq!(listener.verdict(&[&bad]).await, "Revoked");
+    assert_eq!(listener.outcome(&[&good]).await, "ok");
+    assert_eq!(listener.outcome(&[&bad]).await, "Revoked");
 }
 
 #[tokio::test]
@@ -62,13 +62,13 @@ async fn revoked_intermediate_rejects_its_clients_unless_only_the_peer_is_checke
     let client = between.issue(leaf("a"));
     listener.trust(&[&between, &listener.root]);
     listener.write("lists/between.crl", between.sign_list(&list_of(&[])));
-    assert_eq!(listener.verdict(&[&client]).await, UNKNOWN);
+    assert_eq!(listener.outcome(&[&client]).await, UNKNOWN);
     listener.write("lists/root.crl", listener.root.sign_list(&list_of(&[])));
-    assert_eq!(listener.verdict(&[&client]).await, "ok");
+    assert_eq!(listener.outcome(&[&client]).await, "ok");
     listener.write("lists/root.crl", listener.root.sign_list(&list_of(&[&between])));
-    assert_eq!(listener.verdict(&[&client]).await, "Revoked");
+    assert_eq!(listener.outcome(&[&client]).await, "Revoked");
     listener.config.amqp.tls.crl_check = CrlCheck::Peer;
-    assert_eq!(listener.verdict(&[&client]).await, "ok");
+    assert_eq!(listener.outcome(&[&client]).await, "ok");
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn unusable_file_stops_the_start_and_rejects_clients_even_with_best_effort
     let mut listener = checking("crl-damaged", CrlCheck::BestEffort);
     let (client, acceptor) = (listener.root.issue(leaf("a")), listener.acceptor());
     let path = listener.write("lists/root.crl", "damaged");
-    assert_eq!(listener.verdict_of(&acceptor, &[&client]).await, UNKNOWN);
+    assert_eq!(listener.outcome_of(&acceptor, &[&client]).await, UNKNOWN);
     assert!(listener.load_error().starts_with("amqp.tls.crl_sources: cannot read revocation"));
     std::fs::File::create(&path).unwrap().set_len(LIST_BYTES_MAX as u64 + 1).unwrap();
     assert!(listener.load_error().contains("larger than"));
@@ -105,22 +105,22 @@ async fn distribution_point_is_downloaded_again_after_the_refresh_interval() {
     params.crl_distribution_points = vec![CrlDistributionPoint { uris: vec![url] }];
     let (root, settings) = (&listener.root, TlsService::Amqp.settings(&listener.config));
     let verifier = ClientVerifier::new(verification(settings), vec![root.der.clone()]).unwrap();
-    let verdict = |holder: &Holder, n_intervals: u64| {
+    let outcome = |holder: &Holder, n_intervals: u64| {
         let seconds = 2_000_000_000 + n_intervals * (60 + REFRESH_SECONDS);
         let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let verified = verifier.verify_client_cert(&holder.der, &[], now);
         verified.map_or_else(|error| error.to_string(), |_| "ok".to_owned())
     };
-    assert!(verdict(&Holder::root().issue(params.clone()), 0).ends_with("BadSignature"));
+    assert!(outcome(&Holder::root().issue(params.clone()), 0).ends_with("BadSignature"));
     assert_eq!(served.lock().1, 0, "an untrusted certificate causes no request");
     let client = root.issue(params);
-    assert!(verdict(&client, 0).ends_with(UNKNOWN));
+    assert!(outcome(&client, 0).ends_with(UNKNOWN));
     served.lock().0 = root.sign_list(&list_of(&[]));
-    assert_eq!(verdict(&client, 1), "ok");
+    assert_eq!(outcome(&client, 1), "ok");
     served.lock().0.clear();
-    assert_eq!(verdict(&client, 2), "ok", "a failed download keeps the previous list");
+    assert_eq!(outcome(&client, 2), "ok", "a failed download keeps the previous list");
     served.lock().0 = root.sign_list(&list_of(&[&client]));
-    assert_eq!(verdict(&client, 2), "ok");
-    assert!(verdict(&client, 3).ends_with("Revoked"));
+    assert_eq!(outcome(&client, 2), "ok");
+    assert!(outcome(&client, 3).ends_with("Revoked"));
     assert_eq!(served.lock().1, 4);
 }

@@ -86,10 +86,10 @@ async fn each_listener_has_its_own_files_and_verification() {
     listener.config.prometheus.tls.certfile = Some(file);
     let acceptors = Acceptors::load(&listener.config).unwrap();
     let of = |service| acceptors.subscribe(service).borrow().clone();
-    assert_ne!(listener.verdict_of(&of(TlsService::Amqp), &[]).await, "ok");
-    assert_eq!(listener.verdict_of(&of(TlsService::Management), &[]).await, "ok");
+    assert_ne!(listener.outcome_of(&of(TlsService::Amqp), &[]).await, "ok");
+    assert_eq!(listener.outcome_of(&of(TlsService::Management), &[]).await, "ok");
     let client = listener.root.issue(leaf("a"));
-    assert_ne!(listener.verdict_of(&of(TlsService::Prometheus), &[&client]).await, "ok");
+    assert_ne!(listener.outcome_of(&of(TlsService::Prometheus), &[&client]).await, "ok");
     assert_eq!(acceptors.shown().len(), 3);
 
     listener.write("metrics.pem", "damaged");
@@ -97,8 +97,8 @@ async fn each_listener_has_its_own_files_and_verification() {
     let renewed = listener.root.issue(leaf("localhost"));
     listener.write("metrics.pem", pem_of(&[&renewed]) + &renewed.key.serialize_pem());
     acceptors.renew(&listener.config).unwrap().apply();
-    assert_eq!(listener.verdict_of(&of(TlsService::Prometheus), &[&client]).await, "ok");
-    assert_ne!(listener.verdict_of(&of(TlsService::Prometheus), &[]).await, "ok");
+    assert_eq!(listener.outcome_of(&of(TlsService::Prometheus), &[&client]).await, "ok");
+    assert_ne!(listener.outcome_of(&of(TlsService::Prometheus), &[]).await, "ok");
 }
 
 #[tokio::test]
@@ -109,10 +109,10 @@ async fn settings_that_only_another_section_uses_are_loaded_and_renewed() {
         (crate::config::additions::Additions::default(), [TlsService::Amqp.into()]);
     let acceptors = Acceptors::load_sections(&listener.config, &additions, &needed).unwrap();
     let current = || acceptors.subscribe(TlsService::Amqp).borrow().clone();
-    assert_ne!(listener.verdict_of(&current(), &[]).await, "ok");
+    assert_ne!(listener.outcome_of(&current(), &[]).await, "ok");
     listener.config.tls.fail_if_no_peer_cert = false;
     acceptors.renew(&listener.config).unwrap().apply();
-    assert_eq!(listener.verdict_of(&current(), &[]).await, "ok");
+    assert_eq!(listener.outcome_of(&current(), &[]).await, "ok");
 }
 
 #[tokio::test]
@@ -124,6 +124,6 @@ async fn listener_that_a_reload_removes_keeps_its_verification_until_the_restart
     listener.config.tls.fail_if_no_peer_cert = false;
     acceptors.renew(&listener.config).unwrap().apply();
     let running = acceptors.subscribe(TlsService::Amqp).borrow().clone();
-    assert_ne!(listener.verdict_of(&running, &[]).await, "ok");
-    assert_eq!(listener.verdict_of(&running, &[&listener.root.issue(leaf("a"))]).await, "ok");
+    assert_ne!(listener.outcome_of(&running, &[]).await, "ok");
+    assert_eq!(listener.outcome_of(&running, &[&listener.root.issue(leaf("a"))]).await, "ok");
 }

@@ -32,7 +32,7 @@ pub(in crate::queue) enum Standing {
 }
 
 #[derive(Debug, Default)]
-struct Session {
+struct SessionEntry {
     owner: Option<ConsumerId>,
     n_messages: u64,
     ready: RangeSet,
@@ -43,7 +43,7 @@ struct Session {
 
 #[derive(Debug, Default)]
 pub(super) struct SessionIndex {
-    sessions: BTreeMap<SessionId, Session>,
+    sessions: BTreeMap<SessionId, SessionEntry>,
     /// The end and the session of each run, by its first rank.
     runs: BTreeMap<Rank, (Rank, SessionId)>,
     /// The sessions with ready messages and neither an owner nor unsettled messages, by their first
@@ -210,7 +210,7 @@ impl SessionIndex {
     pub(super) fn forget_messages(&mut self) {
         let mut sessions = std::mem::take(self).sessions;
         sessions.retain(|_, session| {
-            *session = Session { owner: session.owner, ..Session::default() };
+            *session = SessionEntry { owner: session.owner, ..SessionEntry::default() };
             session.owner.is_some()
         });
         self.sessions = sessions;
@@ -226,12 +226,12 @@ impl SessionIndex {
             return known.clone();
         }
         let id = SessionId::from(id);
-        self.sessions.insert(id.clone(), Session::default());
+        self.sessions.insert(id.clone(), SessionEntry::default());
         id
     }
 
     /// Changes a session, and then wakes its owner, lists it as free or removes it.
-    fn update(&mut self, id: &SessionId, change: impl FnOnce(&mut Session)) {
+    fn update(&mut self, id: &SessionId, change: impl FnOnce(&mut SessionEntry)) {
         let Some(session) = self.sessions.get_mut(id) else {
             unreachable!("an indexed message has a session");
         };
@@ -252,7 +252,7 @@ impl SessionIndex {
     }
 }
 
-impl Session {
+impl SessionEntry {
     fn set_standing(&mut self, ranks: Range<Rank>, standing: Standing) {
         self.ready.remove(ranks.clone());
         self.unsettled.remove(ranks.clone());
