@@ -27,6 +27,7 @@ use leveret_engine::{
     Seq, Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
 };
 use leveret_frontend::contract::Protocol;
+use leveret_frontend::memory::MemoryBudget;
 use leveret_frontend::{ConnectionConfig, Counts, Peer};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
@@ -204,9 +205,13 @@ impl Node {
         self.clients.open_internal_session(user, now)
     }
 
-    /// Sets the configuration of the connections that are opened from now on.
-    pub fn set_connection_config(&self, config: ConnectionConfig) {
-        self.state.set_connection_config(config);
+    delegate! { state:
+        /// Sets the configuration of the connections that are opened from now on.
+        pub fn set_connection_config(config: ConnectionConfig);
+        /// Returns the memory budget of large messages. It is unlimited until its limits are set.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn memory() -> &Arc<MemoryBudget>;
     }
 
     /// Restores the keys of deduplication exchanges from `store`, and stores new keys there.
@@ -258,31 +263,22 @@ impl Node {
         &self.auth
     }
 
-    /// Sets the validator for passwords that are bearer tokens. Only the first call has an effect.
-    pub fn set_tokens(&self, tokens: Arc<dyn TokenValidator>) {
-        self.auth.set_tokens(tokens);
-    }
-
     /// Sets the runner of slow password hashes and large cleanups. Only the first call counts.
     pub fn set_blocking_runner(&self, runner: BlockingRunner) {
         self.state.set_blocking_runner(runner);
         self.auth.set_blocking_runner(runner);
     }
 
-    /// Sets the maximum number of failed logins per address and minute; `None` is unlimited.
-    pub fn set_login_failures_max(&self, max: Option<u32>) {
-        self.auth.set_login_failures_max(max);
-    }
-
-    /// Returns the number of logins for each protocol.
-    #[must_use]
-    pub fn login_counts(&self) -> Vec<LoginCounts> {
-        self.auth.login_counts()
-    }
-
-    /// Resets the login counters to zero.
-    pub fn reset_login_counts(&self) {
-        self.auth.reset_login_counts();
+    delegate! { auth:
+        /// Sets the validator for passwords that are bearer tokens. Only the first call counts.
+        pub fn set_tokens(tokens: Arc<dyn TokenValidator>);
+        /// Sets the maximum number of failed logins per address and minute; `None` is unlimited.
+        pub fn set_login_failures_max(max: Option<u32>);
+        /// Returns the number of logins for each protocol.
+        #[must_use]
+        pub fn login_counts() -> Vec<LoginCounts>;
+        /// Resets the login counters to zero.
+        pub fn reset_login_counts();
     }
 }
 

@@ -6,7 +6,6 @@ use leveret_cluster::MetaConsensus;
 use leveret_cluster::metadata::Metadata;
 use leveret_engine::Topology;
 use leveret_frontend::ConnectionConfig;
-use leveret_frontend::memory::MemoryBudget;
 
 use super::Node;
 use crate::state::Membership;
@@ -37,13 +36,6 @@ pub struct NodeConfig {
 }
 
 impl Node {
-    /// Returns the memory budget of large messages, which is unlimited until its limits are set.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn memory(&self) -> &MemoryBudget {
-        self.state.memory()
-    }
-
     /// Removes this header from the messages of clients. Call it once, before any can connect.
     #[doc(hidden)]
     pub fn reserve_header(&self, name: &'static str) {

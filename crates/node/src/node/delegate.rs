@@ -1,9 +1,11 @@
-//! The macro behind the trait implementations of [`Node`](super::Node).
+//! The macro behind the methods of [`Node`](super::Node) that only delegate.
 
-/// Implements trait methods by calling the methods of the same name on a field.
+/// Implements methods by calling the methods of the same name on a field.
 macro_rules! delegate {
-    ($field:ident: $(fn $name:ident($($arg:ident: $ty:ty),*) $(-> $result:ty)?;)*) => {
-        $(fn $name(&self, $($arg: $ty),*) $(-> $result)? {
+    ($field:ident: $(
+        $(#[$meta:meta])* $vis:vis fn $name:ident($($arg:ident: $ty:ty),*) $(-> $result:ty)?;
+    )*) => {
+        $($(#[$meta])* $vis fn $name(&self, $($arg: $ty),*) $(-> $result)? {
             self.$field.$name($($arg),*)
         })*
     };
