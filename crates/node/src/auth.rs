@@ -34,6 +34,7 @@ pub struct Authenticator {
     logins: Mutex<Logins>,
     chain: OnceLock<Chain>,
     tokens: OnceLock<Arc<dyn TokenValidator>>,
+    reserved_header: OnceLock<&'static str>,
     passwords: Passwords,
     admission: Admission,
 }
@@ -150,6 +151,7 @@ impl Authenticator {
             logins: Mutex::new(Logins { failures_max: login_failures_max, ..Logins::default() }),
             chain: OnceLock::default(),
             tokens: OnceLock::default(),
+            reserved_header: OnceLock::default(),
             passwords: Passwords::default(),
             admission: Admission::new(state, connection_max),
         })
@@ -279,6 +281,17 @@ impl Authenticator {
         let mut logins = self.logins.lock();
         (logins.amqp, logins.http) = (Counts::default(), Counts::default());
         logins.others.clear();
+    }
+
+    /// Lets only impersonators set this header, which names a sender. Only the first call counts.
+    #[doc(hidden)]
+    pub fn reserve_header(&self, name: &'static str) {
+        self.reserved_header.get_or_init(|| name);
+    }
+
+    #[inline]
+    pub(crate) fn reserved_header(&self) -> Option<&'static str> {
+        self.reserved_header.get().copied()
     }
 
     /// Sets the maximum number of failed logins per address, user and minute; `None` is unlimited.

@@ -143,8 +143,6 @@ pub(crate) struct NodeState {
     /// Written under the lock of the peer acknowledgements, and read without it.
     is_synced: AtomicBool,
     connection_config: Mutex<Arc<ConnectionConfig>>,
-    /// The header that clients cannot set.
-    pub(crate) reserved_header: OnceLock<&'static str>,
     random: Mutex<StdRng>,
     dispatcher: OnceLock<Weak<dyn DrainTurn>>,
 }
@@ -182,7 +180,6 @@ impl NodeState {
             disk: DiskProgress::default(),
             is_synced: AtomicBool::new(false),
             connection_config: Mutex::new(Arc::new(connection)),
-            reserved_header: OnceLock::new(),
             random: Mutex::new(StdRng::from_seed(seed)),
             dispatcher: OnceLock::new(),
         })

@@ -523,7 +523,7 @@ impl Broker for NodeBroker<'_, '_> {
 
     #[inline]
     fn reserved_header(&self) -> Option<&'static str> {
-        self.services.state.reserved_header.get().copied()
+        self.services.auth.reserved_header()
     }
 
     fn supports_sections(&self) -> bool {

@@ -7,6 +7,7 @@ use leveret_cluster::metadata::Metadata;
 use leveret_engine::Topology;
 use leveret_frontend::ConnectionConfig;
 
+#[cfg(doc)]
 use super::Node;
 use crate::state::Membership;
 
@@ -33,12 +34,4 @@ pub struct NodeConfig {
     pub meta: Arc<dyn MetaConsensus>,
     /// Whether the caller stores the batches of [`Node::seal`]. If not, messages stay in memory.
     pub keeps_messages: bool,
-}
-
-impl Node {
-    /// Removes this header from the messages of clients. Call it once, before any can connect.
-    #[doc(hidden)]
-    pub fn reserve_header(&self, name: &'static str) {
-        self.state.reserved_header.get_or_init(|| name);
-    }
 }

@@ -28,7 +28,6 @@ use leveret_frontend::{
 };
 use leveret_model::{ConnectionId, Delivery, Table, Timestamp, Topology};
 
-use self::consuming::Consuming;
 use self::conversation::{Conversation, Phase};
 use self::framer::{Cut, Framer};
 use self::session::WillFate;
@@ -225,10 +224,6 @@ impl Connection {
         conversation.deliveries_mut().check_timeouts(input, &mut cx)
     }
 
-    fn consuming(&self) -> Option<&Consuming> {
-        self.conversation.deliveries().consuming.as_deref()
-    }
-
     // rabbitmq: the protocol of a connection in the HTTP API
     fn name(&self) -> &'static str {
         let name = match self.version {
@@ -297,7 +292,7 @@ impl Protocol for Connection {
                 Ok(None)
             }
             Event::Cancelled { consumer, .. }
-                if self.consuming().is_some_and(|all| all.source(consumer).is_some()) =>
+                if self.conversation.deliveries().sources.get(consumer).is_some() =>
             {
                 let text = "a queue of the session was deleted or is unavailable";
                 self.conversation
@@ -355,7 +350,7 @@ impl Protocol for Connection {
     }
 
     fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
-        if let Some(consuming) = self.consuming() {
+        if let Some(consuming) = &self.conversation.deliveries().consuming {
             consuming.consumers.tap(&self.client, delivery, watchers, broker);
         }
     }
@@ -463,13 +458,15 @@ impl Protocol for Connection {
 
 #[cfg(test)]
 mod tests {
+    use super::consuming::Consuming;
     use super::*;
 
     /// An idle subscriber costs about 9 KiB in all, of which these are the parts of this crate.
+    /// The allocator would round a `Consuming` of over 320 bytes up to 384.
     #[test]
     fn idle_connection_does_not_grow() {
         let (unsubscribed, consuming) = (size_of::<Connection>(), size_of::<Consuming>());
-        assert!(unsubscribed <= 1160, "a connection has {unsubscribed} bytes");
-        assert!(consuming <= 384, "subscribing adds {consuming} bytes");
+        assert!(unsubscribed <= 1232, "a connection has {unsubscribed} bytes");
+        assert!(consuming <= 320, "subscribing adds {consuming} bytes");
     }
 }

@@ -210,7 +210,7 @@ impl Server {
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
         if additions.mqtt.set_client_id_annotation {
-            node.reserve_header(leveret_protocol_mqtt::CLIENT_ID_HEADER);
+            node.authenticator().reserve_header(leveret_protocol_mqtt::CLIENT_ID_HEADER);
         }
         let sockets = resources::sockets_max(resources::descriptor_limit());
         let peer_tls = cluster.and_then(|cluster| cluster.settings.tls.clone());

@@ -7,7 +7,6 @@ use leveret_frontend::{Broker, Call, ChannelStats, ConnectionConfig, Subscriber}
 use leveret_model::{BrokerError, ChannelKey, ConsumerId, Delivery, QueueId, QueueMeta, Timestamp};
 use smallvec::SmallVec;
 
-use super::backlog::Backlog;
 use super::turn::Turn;
 use crate::fault::{Fault, Reason};
 use crate::store::entry::Share;
@@ -18,12 +17,25 @@ const TAG: &str = "mqtt";
 pub(super) struct Consuming {
     pub(super) subscriber: Subscriber,
     pub(super) consumers: Consumers,
-    sources: SmallVec<[Source; 1]>,
     /// Dropped while the client is idle. Only its number of acks is read, which the connection has.
     pub(super) stats: Option<Box<ChannelStats>>,
     /// When the client last settled its oldest delivery.
     pub(super) progress_at: Timestamp,
-    pub(super) backlog: Backlog,
+}
+
+#[derive(Default)]
+pub(super) struct Sources(SmallVec<[Source; 1]>);
+
+impl Sources {
+    #[inline]
+    pub(super) fn get(&self, consumer: ConsumerId) -> Option<&Source> {
+        self.0.iter().find(|source| source.consumer == consumer)
+    }
+
+    /// Returns the consumer of a shared filter, or of the session's queue.
+    pub(super) fn of_filter(&self, filter: Option<&str>) -> Option<&Source> {
+        self.0.iter().find(|source| source.share.as_ref().map(|it| &*it.filter) == filter)
+    }
 }
 
 /// A consumer, from its request until the answer to its cancellation.
@@ -57,10 +69,8 @@ impl Consuming {
         Self {
             subscriber: Subscriber::new(key, prefetch),
             consumers: Consumers::new(config, Role::Application),
-            sources: SmallVec::new(),
             stats: None,
             progress_at: Timestamp(0),
-            backlog: Backlog::default(),
         }
     }
 
@@ -79,29 +89,20 @@ impl Consuming {
         (&mut self.subscriber, context)
     }
 
-    #[inline]
-    pub(super) fn source(&self, consumer: ConsumerId) -> Option<&Source> {
-        self.sources.iter().find(|source| source.consumer == consumer)
-    }
-
-    /// Returns the consumer of a shared filter, or of the session's queue.
-    pub(super) fn source_of(&self, filter: Option<&str>) -> Option<&Source> {
-        self.sources.iter().find(|source| source.share.as_ref().map(|it| &*it.filter) == filter)
-    }
-
     /// Returns the call that starts a consumer.
     pub(super) fn subscribe<B: Broker>(
         &mut self,
         queue: &QueueMeta,
         share: Option<Arc<Share>>,
         no_ack: bool,
+        sources: &mut Sources,
         cx: &mut Turn<'_, B>,
     ) -> Result<Call, Fault> {
         let (subscriber, mut cx) = self.split(cx);
         let started = subscriber.subscribe_windowed(queue, TAG, no_ack, &mut cx);
         let (consumer, call) =
             started.map_err(|error| Fault::new(Reason::UNSPECIFIED, error.text))?;
-        self.sources.push(Source { queue: queue.id, consumer, share, no_ack });
+        sources.0.push(Source { queue: queue.id, consumer, share, no_ack });
         Ok(call)
     }
 
@@ -122,24 +123,32 @@ impl Consuming {
         &mut self,
         filter: Option<&str>,
         last: Vec<Delivery>,
+        sources: &mut Sources,
         cx: &mut Turn<'_, B>,
     ) -> Vec<TaggedRun> {
         let mut runs = Vec::new();
         for delivery in last {
-            let Some((source, first_tag)) = self.accept(&delivery, cx.now) else { continue };
+            let Some((source, first_tag)) = self.accept(&delivery, sources, cx.now) else {
+                continue;
+            };
             cx.client.tap_if_watched(0, source.queue, &delivery, cx.broker);
             runs.push(TaggedRun { source, delivery, first_tag });
         }
         self.subscriber.finish_unsubscribe(&mut self.consumers);
-        let cancelled = self.source_of(filter).map(|source| source.consumer);
-        self.sources.retain(|source| Some(source.consumer) != cancelled);
+        let cancelled = sources.of_filter(filter).map(|source| source.consumer);
+        sources.0.retain(|source| Some(source.consumer) != cancelled);
         runs
     }
 
     /// Records a delivery, and returns its source and first tag unless its consumer is gone.
     #[inline]
-    pub(super) fn accept(&mut self, delivery: &Delivery, now: Timestamp) -> Option<(Source, u64)> {
-        let source = self.source(delivery.consumer)?.clone();
+    pub(super) fn accept(
+        &mut self,
+        delivery: &Delivery,
+        sources: &Sources,
+        now: Timestamp,
+    ) -> Option<(Source, u64)> {
+        let source = sources.get(delivery.consumer)?.clone();
         Some((source, self.subscriber.accept(delivery, &mut self.consumers, now)?))
     }
 }

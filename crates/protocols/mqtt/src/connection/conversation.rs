@@ -245,8 +245,7 @@ impl Conversation {
         if self.phase != Phase::Running {
             return Ok(());
         }
-        let check_at = self.deliveries.backlog().and_then(|backlog| backlog.deadline());
-        if counts.is_some() || check_at.is_some_and(|at| at <= cx.now) {
+        if counts.is_some() || self.deliveries.backlog.deadline().is_some_and(|at| at <= cx.now) {
             self.limit_backlog(counts, cx);
         }
         self.collect(cx);
@@ -281,9 +280,7 @@ impl Conversation {
         let queue =
             self.session.as_ref().filter(|it| !it.is_durable()).and_then(MqttSession::queue);
         let reader = queue.map(|queue| Reader { queue, is_qos0_only, is_blocked });
-        if let Some(backlog) = self.deliveries.backlog() {
-            backlog.advance(counts, reader, cx);
-        }
+        self.deliveries.backlog.advance(counts, reader, cx);
     }
 
     /// Returns the deliveries with their recipient, while there is a session.

@@ -15,7 +15,7 @@ use leveret_model::{Annotation, Delivery, QueueId, Settlement, Timestamp};
 use tracing::warn;
 
 use super::backlog::Backlog;
-use super::consuming::{Consuming, Source, TaggedRun};
+use super::consuming::{Consuming, Source, Sources, TaggedRun};
 use super::in_flight::{InFlight, Place};
 use super::retained::Scans;
 use super::subscriptions::{Grant, Subscriptions};
@@ -32,7 +32,9 @@ pub(super) struct Deliveries {
     /// Absent until the client subscribes, and after its end.
     pub(super) consuming: Option<Box<Consuming>>,
     pub(super) waiting: VecDeque<TaggedRun>,
+    pub(super) sources: Sources,
     pub(super) in_flight: InFlight,
+    pub(super) backlog: Backlog,
     /// The deliveries that need no answer of the client, and that are not settled yet.
     finished: Vec<Finished>,
     /// The most messages in flight. It is 0 before the CONNACK and after the end.
@@ -86,7 +88,9 @@ impl Deliveries {
             config,
             consuming: None,
             waiting: VecDeque::new(),
+            sources: Sources::default(),
             in_flight: InFlight::default(),
+            backlog: Backlog::default(),
             finished: Vec::new(),
             window: 0,
             prefetch: 0,
@@ -124,32 +128,29 @@ impl Deliveries {
     }
 
     pub(super) fn is_own_no_ack(&self) -> bool {
-        let own = self.consuming.as_ref().and_then(|consuming| consuming.source_of(None));
-        own.is_some_and(|source| source.no_ack)
-    }
-
-    #[inline]
-    pub(super) fn backlog(&mut self) -> Option<&mut Backlog> {
-        self.consuming.as_mut().map(|consuming| &mut consuming.backlog)
+        self.sources.of_filter(None).is_some_and(|source| source.no_ack)
     }
 
     /// Returns the consumers, and allocates them for the first.
-    pub(super) fn consuming<B>(&mut self, cx: &Turn<'_, B>) -> &mut Consuming {
-        self.consuming.get_or_insert_with(|| {
+    pub(super) fn consuming<B>(&mut self, cx: &Turn<'_, B>) -> (&mut Consuming, &mut Sources) {
+        let consuming = self.consuming.get_or_insert_with(|| {
             Box::new(Consuming::new(cx.client.key(), self.prefetch, Arc::clone(&self.config)))
-        })
+        });
+        (consuming, &mut self.sources)
     }
 
     /// Sends messages, or keeps them until the window has room. `false` means an unknown consumer.
     #[inline]
     pub(super) fn deliver(&mut self, delivery: &Delivery, to: &mut Recipient<'_>) -> bool {
         let Some(consuming) = &mut self.consuming else { return false };
-        let Some((source, first_tag)) = consuming.accept(delivery, to.now) else { return false };
+        let Some((source, first_tag)) = consuming.accept(delivery, &self.sources, to.now) else {
+            return false;
+        };
         // Without a prefetch nothing bounds the messages that would wait.
         let is_next = source.no_ack || self.waiting.is_empty() && self.window > 0;
         let n_sent = if is_next { self.send_run(&source, delivery, first_tag, to) } else { 0 };
         if (to.out.len() >= BACKED_UP_BYTES || self.is_window_full()) && !self.is_durable {
-            self.backlog().into_iter().for_each(|backlog| backlog.watch(to.now));
+            self.backlog.watch(to.now);
         }
         if n_sent < delivery.n {
             let mut rest = TaggedRun { source, delivery: delivery.clone(), first_tag };
@@ -260,11 +261,7 @@ impl Deliveries {
         if qos == 2 && self.is_durable && !self.in_flight.reserve(reservation, is_redelivered) {
             return Sent::Later;
         }
-        if is_own
-            && self.backlog().is_some_and(Backlog::take_excess)
-            && qos == 0
-            && !message.marks.is_copy
-        {
+        if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
             return Sent::Finished(Fate::Done);
         }
         let is_current = !is_own || to.scans.as_mut().is_none_or(|scans| scans.admits(message));
@@ -402,8 +399,8 @@ impl Deliveries {
 
     /// Returns when a delivery may time out, or the backlog is checked.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        let Consuming { consumers, backlog, .. } = self.consuming.as_deref()?;
-        consumers.next_deadline().into_iter().chain(backlog.deadline()).min()
+        let timeout = self.consuming.as_ref().and_then(|all| all.consumers.next_deadline());
+        timeout.into_iter().chain(self.backlog.deadline()).min()
     }
 
     /// Requeues the deliveries that have exceeded their visibility timeout, and fails if one has
@@ -467,6 +464,7 @@ impl Deliveries {
         }
         self.in_flight.clear();
         self.waiting.clear();
+        self.sources = Sources::default();
         cx.client.flush_settles(cx.broker);
     }
 }

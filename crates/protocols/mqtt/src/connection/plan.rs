@@ -123,8 +123,8 @@ impl RequestPlan {
                 (None, _) => {}
                 (Some(Awaited::Store(ticket)), _) if parts.session.is_done(*ticket) => {}
                 (Some(Awaited::Cancellation(share)), Some(Answer::Cancelled(last))) => {
-                    let consuming = parts.deliveries.consuming(cx);
-                    let last = consuming.on_unsubscribed(share.as_deref(), last, cx);
+                    let (consuming, sources) = parts.deliveries.consuming(cx);
+                    let last = consuming.on_unsubscribed(share.as_deref(), last, sources, cx);
                     parts.deliveries.waiting.extend(last);
                 }
                 (
@@ -139,7 +139,8 @@ impl RequestPlan {
                     Some(Answer::Applied(_) | Answer::Declared(_) | Answer::Deleted(_)),
                 ) => {}
                 (Some(Awaited::Answer), Some(Answer::Consuming(result))) => {
-                    parts.deliveries.consuming(cx).on_subscribed(result, cx)?;
+                    let (consuming, _) = parts.deliveries.consuming(cx);
+                    consuming.on_subscribed(result, cx)?;
                 }
                 _ if cx.now >= self.timeout_at => {
                     let text = "timeout while waiting for the session's queue or the MQTT store";
@@ -204,7 +205,8 @@ impl RequestPlan {
                 if share.is_none() {
                     session.set_queue(queue.id);
                 }
-                let call = deliveries.consuming(cx).subscribe(&queue, share, no_ack, cx)?;
+                let (consuming, sources) = deliveries.consuming(cx);
+                let call = consuming.subscribe(&queue, share, no_ack, sources, cx)?;
                 (Some(Awaited::Answer), cx.call(call))
             }
             Step::Clear { filter, queue } => {
@@ -217,7 +219,7 @@ impl RequestPlan {
             Step::Cancel { share } => {
                 let own_queue = || topic::session_queue(session.client_id());
                 let queue = share.as_deref().map_or_else(own_queue, topic::shared_queue);
-                let Consuming { subscriber, consumers, .. } = deliveries.consuming(cx);
+                let (Consuming { subscriber, consumers, .. }, _) = deliveries.consuming(cx);
                 match subscriber.unsubscribe(&queue, consumers) {
                     Some(call) => (Some(Awaited::Cancellation(share)), cx.call(call)),
                     None => (None, None),
