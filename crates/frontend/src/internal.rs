@@ -21,6 +21,7 @@ use leveret_codec::{ReplyCode, Table, Value};
 use leveret_model::link::{IGNORE_CC, is_client_with};
 use leveret_model::{ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology};
 
+#[cfg(doc)]
 use crate::Protocol;
 use crate::broker::{Answer, Broker, Call, Event, Watchers};
 use crate::client::ClientState;
@@ -33,7 +34,6 @@ use crate::error::ErrorReply;
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
-#[cfg(doc)]
 use crate::memory::IncompleteInput;
 use crate::output::Output;
 use crate::protocol::Put;

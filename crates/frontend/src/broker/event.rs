@@ -109,6 +109,12 @@ impl Event {
     pub fn forced_close(text: impl Into<String>) -> Self {
         Self::Close { code: ReplyCode::CONNECTION_FORCED, text: text.into() }
     }
+
+    /// Creates the [`Event::Close`] for a client that needs more than the node has.
+    #[must_use]
+    pub fn resource_close(text: String) -> Self {
+        Self::Close { code: ReplyCode::RESOURCE_ERROR, text }
+    }
 }
 
 /// A queue that does not hold a published message.

@@ -297,7 +297,7 @@ fn reserved_header_is_removed_from_a_direct_reply() {
     f.client
         .submit(Request::Publish(Publish { properties: with_claims(), ..message("", &address) }));
     f.client.receive(&[], NOW, &mut f.node, &mut f.out);
-    let Some((_, Event::Reply { block, .. })) = f.node.next_event() else { panic!("no reply") };
+    let Some((_, Event::Reply { block, .. })) = f.node.take_event() else { panic!("no reply") };
     let headers = Properties::new(block.record(0).properties()).headers().unwrap();
     assert_eq!(headers.fields().count(), 1);
 }

@@ -23,7 +23,7 @@ const SHORT_READ_BYTES: usize = 16 * 1024;
 
 /// The output size at which a connection stops taking deliveries until the socket drains. It is
 /// about one loopback write; more would only add latency and memory.
-const OUTPUT_HIGH: usize = 256 * 1024;
+pub(super) const OUTPUT_HIGH: usize = 256 * 1024;
 
 /// The same while the output of all connections takes more than a quarter of the budget.
 const SHORT_OUTPUT_HIGH: usize = 8 * 1024;

@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_codec::ReplyCode;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{Budget, Delivery, Timestamp};
@@ -166,8 +165,7 @@ impl<P: Protocol> ClientSession<P> {
     #[cold]
     fn close_for_memory(&mut self, error: MemoryError, now: Timestamp) {
         if self.is_open() {
-            let close = Event::Close { code: ReplyCode::RESOURCE_ERROR, text: error.to_string() };
-            self.handle_events(vec![close], now);
+            self.handle_events(vec![Event::resource_close(error.to_string())], now);
         }
     }
 

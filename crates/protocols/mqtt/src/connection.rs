@@ -35,7 +35,7 @@ use self::session::WillFate;
 use self::turn::{Flow, Turn};
 use crate::codec::cursor::Cursor;
 use crate::codec::encode::put_disconnect;
-use crate::codec::{self, Packet, Version};
+use crate::codec::{self, Version};
 use crate::fault::{Fault, Reason};
 use crate::hub::Hub;
 use crate::settings::Settings;

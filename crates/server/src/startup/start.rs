@@ -172,7 +172,7 @@ impl Server {
         RecoveredNode { storage, node, raft, store, .. }: RecoveredNode,
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
-        if additions.mqtt.set_client_id_annotation {
+        if config.mqtt.set_client_id_annotation {
             node.authenticator().reserve_header(leveret_protocol_mqtt::CLIENT_ID_HEADER);
         }
         let sockets = resources::sockets_max(resources::descriptor_limit());

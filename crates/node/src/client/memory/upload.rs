@@ -23,13 +23,13 @@ const STALLED_MS: u64 = 5000;
 
 /// The state of a connection, as far as it concerns its upload.
 #[derive(Clone, Copy)]
-pub(super) struct Reader<'a> {
+pub(in crate::client) struct Reader<'a> {
     /// Whether the socket would be read if there were memory.
-    pub(super) wants_read: bool,
+    pub(in crate::client) wants_read: bool,
     /// Whether the node has an alarm.
-    pub(super) has_alarm: bool,
-    pub(super) waker: &'a Waker,
-    pub(super) now: Timestamp,
+    pub(in crate::client) has_alarm: bool,
+    pub(in crate::client) waker: &'a Waker,
+    pub(in crate::client) now: Timestamp,
 }
 
 /// A connection's incomplete messages, while they are too large to go uncounted.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use leveret_engine::{Block, Body, ChannelKey, NewRecord, QueueId};
 
 use super::*;
+use crate::client::memory::OUTPUT_HIGH;
 use crate::testing::amqp::{Amqp, Standalone};
 
 const KIB: usize = 1024;

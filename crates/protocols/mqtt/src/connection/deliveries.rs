@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_frontend::contract::Broker;
-use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::limits::VISIBILITY_GRACE_MS;
 use leveret_frontend::subscriber::{Input, SubscribeContext, Tags};
 use leveret_frontend::{ConnectionConfig, ConsumerInfo, MessageCounters, Output, Subscriber};

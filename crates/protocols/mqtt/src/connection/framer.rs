@@ -51,7 +51,8 @@ impl Framer {
 
     /// Returns whether the next packet is a PUBLISH of which little has arrived.
     pub(super) fn begins_publish(&self, input: &[u8]) -> bool {
-        let first = self.0.as_deref().and_then(|(_, bytes)| bytes.first()).or(input.first());
+        let first =
+            self.0.as_deref().and_then(|(_, bytes)| bytes.first()).or_else(|| input.first());
         first.is_some_and(|byte| byte >> 4 == PUBLISH) && !self.incomplete().is_under_way()
     }
 
