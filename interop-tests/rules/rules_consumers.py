@@ -62,8 +62,17 @@ def visibility_timeout_passes_a_message_on(cell: Cell) -> None:
 
 
 @rule()
-def visibility_timeout_replaces_the_single_active_consumer(cell: Cell) -> None:
-    check_hand_over(cell, "visibility-timeout", SINGLE_ACTIVE)
+def visibility_timeout_keeps_the_single_active_consumer(cell: Cell) -> None:
+    """It may still be working, so another one must not start."""
+    cell.declare(SINGLE_ACTIVE, is_shared=True)
+    cell.set_policy({"visibility-timeout": DELIVERY_TIMEOUT_MS})
+    slow = cell.consumer()
+    cell.await_consumers(1)
+    standby = cell.consumer()
+    cell.await_consumers(2)
+    cell.enqueue(b"held")
+    assert [slow.receive().body for _ in range(2)] == [b"held", b"held"]
+    assert standby.poll() is None
 
 
 @rule()

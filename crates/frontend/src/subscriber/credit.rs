@@ -289,7 +289,8 @@ impl CreditSubscriber {
         let outstanding = &mut self.subscriber.outstanding;
         let late = outstanding.overdue(cx.consumers.deadline(), cx.now);
         let Some(first) = late.first() else { return Vec::new() };
-        let is_single_active = super::visibility::has_single_active_consumer(self.queue, cx.broker);
+        let is_single_active = (cx.broker.topology().queue_by_id(self.queue))
+            .is_some_and(|queue| queue.settings.single_active_consumer);
         if !(is_single_active && outstanding.suspend(&late, cx)) {
             cx.broker.rest(self.queue, self.id, first.value.timeout_ms.into());
         }

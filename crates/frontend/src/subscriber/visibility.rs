@@ -197,11 +197,7 @@ impl Visibility {
         let Some(last) = late.last() else { return late };
         self.last_timed_out = self.last_timed_out.max(last.first + u64::from(last.n) - 1);
         // Rest first, so that the messages do not go back to the same consumer.
-        for (consumer, (queue, ms, last_tag)) in rests {
-            // An expired lock is routine, unless other consumers wait for its holder.
-            if self.are_locks && !has_single_active_consumer(queue, cx.broker) {
-                continue;
-            }
+        for (consumer, (queue, ms, last_tag)) in rests.into_iter().filter(|_| !self.are_locks) {
             let (_, highest) = self.late.entry(consumer).or_insert((queue, 0));
             *highest = last_tag.max(*highest);
             cx.broker.rest(queue, consumer, ms);
@@ -216,9 +212,4 @@ impl Visibility {
     pub(super) fn may_be_late(&self, tag: u64) -> bool {
         (1..=self.last_timed_out).contains(&tag)
     }
-}
-
-/// Returns whether a queue delivers to one consumer at a time.
-pub(super) fn has_single_active_consumer(queue: QueueId, broker: &impl Broker) -> bool {
-    broker.topology().queue_by_id(queue).is_some_and(|queue| queue.settings.single_active_consumer)
 }

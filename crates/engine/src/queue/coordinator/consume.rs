@@ -136,12 +136,11 @@ impl Queue {
     }
 
     /// Assigns nothing to a consumer for `ms` milliseconds, or ends its rest if `ms` is 0. If all
-    /// other consumers rest, it takes their place. A sole consumer never rests, and a single
-    /// active one makes way for the next. Any consumer with a prefetch limit is late from such a
-    /// call until one with an `ms` of 0.
+    /// other consumers rest, it takes their place. A sole or single active consumer never rests.
+    /// Any consumer with a prefetch limit is late from such a call until one with an `ms` of 0.
     ///
     /// After a rest of `u64::MAX` milliseconds has begun, even a sole consumer gets nothing until
-    /// that call.
+    /// that call, and a single active one makes way for the next.
     pub fn rest_consumer(
         &mut self,
         consumer: ConsumerId,
@@ -149,15 +148,13 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        // An expired lock is routine, unless other consumers wait for its holder. An operator's
-        // release is not.
+        // An expired lock is routine, but an operator's release is not.
         let is_lock = self.behaviours.has(Behaviour::LocksDeliveries)
-            && !self.settings.single_active_consumer
             && (1..REST_UNTIL_SETTLED).contains(&ms);
         let may_rest = !self.is_stream() && !is_lock;
         let Some(consumers) = self.consumers.as_mut().filter(|_| may_rest) else { return };
         if let Some(key) = consumers.key(consumer)
-            && resting::rest(consumers, key, ms, now)
+            && resting::rest(consumers, key, ms, &self.settings, now)
         {
             self.unassign(&[key]);
         }

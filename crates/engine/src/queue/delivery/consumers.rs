@@ -515,10 +515,10 @@ impl Consumers {
         true
     }
 
-    /// Selects the next single active consumer. One that is cut off yields to any that comes.
+    /// Selects the next single active consumer. A released one yields to any other that comes.
     fn activate_next(&mut self) {
         let mut keys = self.candidates.iter().map(|(.., key)| *key);
-        let served = resting::first_served(self, keys.clone());
+        let served = keys.clone().find(|key| !self.get(*key).is_some_and(resting::is_released));
         self.active = served.or_else(|| keys.next());
         self.is_yielding = self.active != served;
         served.into_iter().for_each(|key| self.add_to_ring(key));

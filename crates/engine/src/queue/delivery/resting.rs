@@ -12,14 +12,13 @@
 //! A consumer whose deliveries an operator has *released* is cut off in the same way, whether or
 //! not others are served, until its client settles one of them.
 //!
-//! A single active consumer that rests or is cut off makes way for the next one.
-//!
 //! *Invariant:* a consumer rests only while another one is served.
 
 use super::consumers::{Consumer, Consumers};
 use crate::ids::ConsumerId;
 #[cfg(doc)]
 use crate::queue::Queue;
+use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::view::holders::REST_UNTIL_SETTLED;
 
@@ -28,7 +27,13 @@ const RELEASED: Option<u32> = Some(u32::MAX);
 
 /// Rests the consumer with this key for `ms` milliseconds, as [`Queue::rest_consumer`] describes.
 /// Returns whether it rests, in which case the caller must unassign its messages.
-pub(in crate::queue) fn rest(consumers: &mut Consumers, key: u32, ms: u64, now: Timestamp) -> bool {
+pub(in crate::queue) fn rest(
+    consumers: &mut Consumers,
+    key: u32,
+    ms: u64,
+    settings: &QueueSettings,
+    now: Timestamp,
+) -> bool {
     let Some(late) = consumers.get_mut(key) else { unreachable!("a key names a consumer") };
     if ms == REST_UNTIL_SETTLED {
         late.lost_probes = RELEASED;
@@ -44,20 +49,14 @@ pub(in crate::queue) fn rest(consumers: &mut Consumers, key: u32, ms: u64, now: 
     } else {
         late.lost_probes = None
     }
-    let id = Some(late.spec.id);
-    let may_rest = ms > 0;
-    let is_cut_off = late.is_cut_off();
+    let (id, may_rest) = (Some(late.spec.id), ms > 0 && !settings.single_active_consumer);
     consumers.rests.remove(&key);
     if may_rest && !is_any_served(consumers, id) {
         end_rests(consumers, Timestamp(u64::MAX));
     }
     if may_rest && is_any_served(consumers, id) {
         consumers.start_rest(key, now.plus(ms));
-        consumers.make_way(key);
         return true;
-    }
-    if is_cut_off {
-        consumers.make_way(key);
     }
     if consumers.get(key).is_some_and(|it| it.room() == 0) {
         consumers.remove_from_ring(key);
@@ -80,16 +79,6 @@ pub(in crate::queue) fn review(consumers: &mut Consumers, now: Timestamp) -> boo
 /// Whether an operator has released the consumer's deliveries, and it has not settled one since.
 pub(in crate::queue) fn is_released(consumer: &Consumer) -> bool {
     consumer.lost_probes == RELEASED
-}
-
-/// Returns the first of these consumers that is not cut off, and prefers one that does not rest.
-pub(super) fn first_served(
-    consumers: &Consumers,
-    keys: impl Iterator<Item = u32> + Clone,
-) -> Option<u32> {
-    let mut usable = keys.filter(|key| !consumers.get(*key).is_some_and(Consumer::is_cut_off));
-    let awake = usable.clone().find(|key| !consumers.rests.contains_key(key));
-    awake.or_else(|| usable.next())
 }
 
 /// Returns the time at which the next rest ends.

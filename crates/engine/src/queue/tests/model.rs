@@ -466,6 +466,7 @@ impl Model {
         if self.consumer(id).is_some_and(|it| !self.has_room(it)) {
             self.ring.retain(|turn| *turn != id);
         }
+        let ms = if self.settings.single_active_consumer { 0 } else { ms };
         self.rests.retain(|(_, resting)| *resting != id);
         if ms > 0 && !self.is_any_served_but(id) {
             self.end_rests(u64::MAX);

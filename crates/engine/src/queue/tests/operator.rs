@@ -2,9 +2,7 @@
 
 use super::disk::Disk;
 use super::support::{Bench, spec};
-use crate::ConsumerSpec;
 use crate::ids::ConsumerId;
-use crate::limits::LATE_PROBES_MIN;
 use crate::queue::delivery::settle::Settlement;
 use crate::queue::effects::DeleteCause;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
@@ -104,42 +102,6 @@ fn released_consumer_gets_nothing_until_it_settles_and_makes_way_for_another() {
         rest(&mut bench, 1, 0);
         assert_eq!(bench.take_numbers(1), [3]);
     }
-}
-
-#[test]
-fn single_active_consumer_makes_way_once_all_its_deliveries_have_timed_out() {
-    let mut bench = Bench::new(QueueSettings { single_active_consumer: true, ..<_>::default() });
-    bench.consume(spec(1));
-    bench.consume(spec(2));
-    bench.publish(1..3);
-    bench.take(1);
-    rest(&mut bench, 1, 1000);
-    bench.settle(1, 0, 1, Settlement::Requeue);
-    assert_eq!((bench.take_numbers(1), bench.take_numbers(2)), (vec![], vec![]));
-    bench.settle(1, 1, 1, Settlement::Requeue);
-    assert_eq!(bench.take_numbers(2), [-1, -2]);
-
-    bench.tick(1000);
-    bench.publish(3..4);
-    assert_eq!(bench.take_numbers(2), [3], "the end of the rest changes no role");
-    rest(&mut bench, 2, 1000);
-    bench.settle(2, 0, 3, Settlement::Requeue);
-    assert_eq!(bench.take_numbers(1), [-1, -2, -3]);
-}
-
-#[test]
-fn sole_single_active_consumer_stays_active_until_it_is_cut_off() {
-    let mut bench = Bench::new(QueueSettings { single_active_consumer: true, ..<_>::default() });
-    bench.consume(ConsumerSpec { prefetch: 2, ..spec(1) });
-    bench.publish(1..3);
-    for _ in 0..=LATE_PROBES_MIN {
-        assert_eq!(bench.take_numbers(1).len(), 2);
-        rest(&mut bench, 1, 1000);
-        bench.settle(1, 0, 2, Settlement::Requeue);
-    }
-    assert_eq!(bench.ready(), 2);
-    bench.consume(spec(2));
-    assert_eq!(bench.take_numbers(2), [-1, -2]);
 }
 
 #[test]

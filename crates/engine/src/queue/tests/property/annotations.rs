@@ -25,10 +25,6 @@ impl Harness {
     }
 
     pub(super) fn rest(&mut self, id: u64, ms: u64) {
-        // The model has no consumer that yields. The tests in `operator` cover that.
-        if self.model.settings.single_active_consumer {
-            return;
-        }
         self.queue.rest_consumer(ConsumerId(id), ms, self.at(), &mut self.fx);
         self.model.rest(id, ms, self.now);
         self.credit_freed();

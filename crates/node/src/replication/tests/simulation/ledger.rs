@@ -377,9 +377,7 @@ impl Ledger {
 
     /// Checks that a delivery to a running consumer does not depose the single active one.
     pub(super) fn served(&mut self, queue: usize, consumer: Actor) {
-        let plan = &self.plan.queues[queue];
-        // A visibility timeout deposes it.
-        if !plan.has(Feature::SingleActive) || plan.has(Feature::TimesOut) {
+        if !self.plan.queues[queue].has(Feature::SingleActive) {
             return;
         }
         let active = &mut self.queues[queue].active;
