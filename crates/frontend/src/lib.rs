@@ -98,6 +98,8 @@ pub use publisher::message::{
 #[doc(hidden)]
 pub use publisher::outcomes::{PublishOutcome, RefusalReason};
 #[doc(hidden)]
+pub use publisher::reserved::permitted_headers;
+#[doc(hidden)]
 pub use publisher::route::{publish_copies, route_deferred_at};
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
 pub use renamed::{Broker, Call, CloseReason, Event, Protocol, route_deferred};

@@ -23,8 +23,16 @@ pub(crate) fn is_claimed(
         && !client.user.as_ref().is_some_and(|user| user.may_impersonate())
 }
 
+/// Returns the headers that a consumer adds to a message, without the reserved one unless its user
+/// may set that.
+#[must_use]
+pub fn permitted_headers(headers: &[u8], client: &ClientState, broker: &impl Broker) -> Vec<u8> {
+    let table = TableView::new(headers);
+    if is_claimed(table, client, broker) { without(table, broker) } else { headers.to_vec() }
+}
+
 /// Returns the other fields of `headers`.
-pub(crate) fn without(headers: TableView<'_>, broker: &impl Broker) -> Vec<u8> {
+fn without(headers: TableView<'_>, broker: &impl Broker) -> Vec<u8> {
     let name = broker.reserved_header().map(str::as_bytes);
     let mut others = Vec::new();
     let mut writer = TableWriter::new(&mut others);

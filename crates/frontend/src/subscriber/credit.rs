@@ -235,15 +235,12 @@ impl CreditSubscriber {
             }
             let (key, Modification { reason, delay_ms, headers }) =
                 (self.subscriber.key, modification);
-            let mut amendment = Amendment {
+            let amendment = Amendment {
                 annotation: Annotation { reason, delay_ms },
-                headers: headers.to_vec(),
+                headers: reserved::permitted_headers(headers, cx.client, cx.broker),
                 author: Some((key, self.id)),
             };
             amendment.check()?;
-            if reserved::is_claimed(TableView::new(headers), cx.client, cx.broker) {
-                amendment.headers = reserved::without(TableView::new(headers), cx.broker);
-            }
             let (queue, position) = (self.queue, delivered.seq);
             cx.broker.call(key, Call::Amend { queue, position, amendment });
         }

@@ -75,7 +75,7 @@ fn apply(
     log: &LogControl,
     read: impl FnOnce() -> Result<Config, ConfigError>,
 ) -> Result<Changes, ReloadError> {
-    let new = read()?;
+    let mut new = read()?;
     let mut changes = Changes::between(&server.live.config.borrow(), &new);
     // Reread the files even if their paths are unchanged: a renewed certificate keeps its name.
     let acceptors = server.live.acceptors.renew(&new)?;
@@ -106,8 +106,19 @@ fn apply(
     server.node().set_login_failures_max(login_failures_max(&new));
     server.set_feature_level_max(new.cluster.feature_level_max);
     server.live.view.set_thresholds(Thresholds::of(&new, resources::memory_total()));
+    keep_running_sections(&server.live.config.borrow(), &mut new);
     server.live.config.send_replace(Arc::new(new));
     Ok(changes)
+}
+
+/// Keeps the sections that the listeners have copied at the start, so that the shown configuration
+/// has the keys that still log in, and every reload warns until the restart.
+fn keep_running_sections(running: &Config, new: &mut Config) {
+    new.amqp10.clone_from(&running.amqp10);
+    new.service_bus.clone_from(&running.service_bus);
+    new.mqtt.clone_from(&running.mqtt);
+    new.stomp.clone_from(&running.stomp);
+    new.management.oauth.clone_from(&running.management.oauth);
 }
 
 fn log_changes(changes: &Changes) {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use leveret_amqp10::condition::{INTERNAL_ERROR, NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{Map, MapBuf, Message, Value};
 use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::permitted_headers;
 use leveret_frontend::subscriber::{SessionLock, failed_deliveries};
 use leveret_frontend::{Answer, ChannelStats};
 use leveret_model::limits::LOOKUP_NUMBERS_MAX;
@@ -243,8 +244,9 @@ impl<B: Broker> Operation<'_, '_, B> {
                 })?;
             }
             lookups.push(deferred.map(|DeferredLock { holder, .. }| {
-                let (how, headers) =
-                    (settlement::for_deferred(&settlement), settlement.headers.clone());
+                let how = settlement::for_deferred(&settlement);
+                let client = &self.cx.shared.client;
+                let headers = permitted_headers(&settlement.headers, client, self.cx.broker);
                 (queue, Lookup::Settle { numbers: vec![token.tag], holder, how, headers })
             }));
         }

@@ -339,12 +339,6 @@ impl Run {
             cells.iter().filter(|it| it.replica.is_present() && it.journal.slot().is_some());
         let mut queues = Vec::from_iter(stored.map(|cell| cell.id));
         queues.retain(|queue| world.leader(*queue).is_some_and(|leader| leader != at));
-        // A replica that waits for disk space is stale: its messages may have left the queue.
-        let (metadata, id) = (world.metadata(), world.id(at));
-        queues.retain(|queue| {
-            let replica = metadata.queue(*queue).and_then(|assignment| assignment.replica(id));
-            replica.is_none_or(|own| metadata.needed_room(own).is_none())
-        });
         queues.sort_unstable();
         if let Some(&queue) = queues.choose(&mut world.random) {
             world.corrupt_chunks(at, queue);
@@ -355,7 +349,13 @@ impl Run {
             }
             // Later faults may take the other replicas.
             self.wait_until(RECOVERY_MS, |run| {
-                let damaged = run.scene.world.damaged_live_chunks(at, queue);
+                let (world, metadata) = (&run.scene.world, run.scene.world.metadata());
+                let own = metadata.queue(queue).and_then(|record| record.replica(world.id(at)));
+                // It is stale while it waits for disk space: its messages may have left the queue.
+                if own.is_some_and(|own| metadata.needed_room(own).is_some()) {
+                    return Ok(());
+                }
+                let damaged = world.damaged_live_chunks(at, queue);
                 damaged.first().map_or(Ok(()), |key| Err(format!("L1: {key} is not repaired")))
             });
         }
