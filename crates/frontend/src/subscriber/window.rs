@@ -37,15 +37,18 @@ impl Subscriber {
     pub fn subscribe_windowed<B: Broker>(
         &mut self,
         queue: &QueueMeta,
-        tag: &str,
+        tag: &Arc<str>,
         no_ack: bool,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Result<(ConsumerId, Call), ErrorReply> {
         let arguments = Table::new();
         let wanted = Subscription { queue: &queue.name, tag, no_ack, exclusive: false, arguments };
         let prefetch = if no_ack { 0 } else { self.prefetch.per_consumer() };
-        let (consumer, spec) =
+        let (mut consumer, mut spec) =
             wanted.validate_for(queue, self.key, Pacing::Window(prefetch), cx)?;
+        // Idle clients share one allocation.
+        consumer.tag = Arc::clone(tag);
+        spec.tag = Arc::clone(tag);
         self.await_answer(Pending::Subscribe(Box::new(consumer)));
         Ok((spec.id, Call::Consume { queue: queue.id, spec }))
     }

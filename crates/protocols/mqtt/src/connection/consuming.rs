@@ -1,6 +1,6 @@
 //! The [`Subscriber`] of a client that has subscribed, and the subscription of each consumer.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
 use leveret_frontend::{Broker, Call, ChannelStats, ConnectionConfig, Subscriber};
@@ -12,7 +12,7 @@ use crate::fault::{Fault, Reason};
 use crate::store::entry::Share;
 
 // rabbitmq: the tag of an MQTT client's consumers
-const TAG: &str = "mqtt";
+static TAG: LazyLock<Arc<str>> = LazyLock::new(|| "mqtt".into());
 
 pub(super) struct Consuming {
     pub(super) subscriber: Subscriber,
@@ -99,7 +99,7 @@ impl Consuming {
         cx: &mut Turn<'_, B>,
     ) -> Result<Call, Fault> {
         let (subscriber, mut cx) = self.split(cx);
-        let started = subscriber.subscribe_windowed(queue, TAG, no_ack, &mut cx);
+        let started = subscriber.subscribe_windowed(queue, &TAG, no_ack, &mut cx);
         let (consumer, call) =
             started.map_err(|error| Fault::new(Reason::UNSPECIFIED, error.text))?;
         sources.0.push(Source { queue: queue.id, consumer, share, no_ack });
