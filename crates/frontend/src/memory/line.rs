@@ -49,7 +49,7 @@ impl Usage {
     /// the limit, by the last read of each, because only their completion frees that memory.
     fn allows_overdraft(self) -> bool {
         let others = self.total.saturating_sub(self.uploads);
-        self.has_room(0) || others <= self.limits.total / 2
+        self.has_room(0) || others <= self.limits.total / 4 * 3
     }
 
     /// Returns the bound of the overdraft. Its margin is for the last reads of other uploads, so

@@ -4,7 +4,6 @@
 
 use std::ops::Range;
 
-use leveret_codec::TableView;
 use leveret_model::{
     AmendError, Amendment, Annotation, BrokerError, ChannelKey, ConsumerId, ConsumerNotice,
     Delivery, Flow, Probe, QueueId, QueueKind, Reason, Record, Report, SeqRange, Settlement,

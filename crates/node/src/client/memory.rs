@@ -80,11 +80,12 @@ impl ConnectionMemory {
         connection: ConnectionId,
         input: IncompleteInput,
         unparsed: usize,
+        now: Timestamp,
     ) {
         if Upload::is_needed(input, unparsed) {
             let upload =
                 self.upload.get_or_insert_with(|| Box::new(Upload::new(budget, connection)));
-            upload.note_sizes(input, unparsed);
+            upload.note_sizes(input, unparsed, now);
         } else {
             self.upload = None;
         }

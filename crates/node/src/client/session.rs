@@ -144,7 +144,13 @@ impl<P: Protocol> ClientSession<P> {
     #[inline]
     fn note_input(&mut self, unparsed: usize) {
         let input = self.connection.incomplete_input();
-        self.memory.note_input(self.services.state.memory(), self.handle.id, input, unparsed);
+        self.memory.note_input(
+            self.services.state.memory(),
+            self.handle.id,
+            input,
+            unparsed,
+            self.now,
+        );
     }
 
     #[inline(never)]

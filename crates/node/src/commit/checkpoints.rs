@@ -109,6 +109,11 @@ impl Checkpointer {
         let is_paging =
             freed > 0 || journal.is_writing_checkpoints() || journal.has_paging_request();
         journal.set_memory_pressure(is_paging && excess > limit / 2);
+        // Uploads must not wait for memory that idle queues hold.
+        let budget = self.state.memory();
+        let limit =
+            if budget.is_exhausted() { limit.min(budget.limits().total / 4) } else { limit };
+        let excess = used.saturating_sub(limit);
         if excess > 0 {
             // Free a little extra, so that the next message does not trigger paging again.
             journal.request_paging(excess + limit / 8);

@@ -21,7 +21,7 @@ impl Client {
     /// Reports `received` bytes of a message of `size` bytes, and returns whether it may read on.
     fn upload(&mut self, received: usize, size: usize, ms: u64) -> Result<bool, MemoryError> {
         let input = IncompleteInput::one(received, size);
-        self.memory.note_input(&self.budget, ConnectionId(1), input, 0);
+        self.memory.note_input(&self.budget, ConnectionId(1), input, 0, Timestamp(ms));
         let (waker, now) = (Waker::noop(), Timestamp(ms));
         let reader = Reader { wants_read: true, has_alarm: false, waker, now };
         self.memory.reserve(&self.budget, reader).map(|()| !self.memory.is_waiting())
@@ -67,6 +67,16 @@ fn slow_upload_holds_only_what_has_arrived() {
         assert_eq!(waiting.upload(0, 8 * MIB, ms), Ok(ms > 0));
     }
     assert_eq!(first.upload(8 * MIB - 1, 8 * MIB, 600_000), Ok(true));
+}
+
+#[test]
+fn silent_uploads_hold_no_room_however_many_they_are() {
+    let budget = budget();
+    let mut silent: [Client; 200] = clients(&budget);
+    for ms in (0..200_000).step_by(1000) {
+        silent.iter_mut().for_each(|client| _ = client.upload(0, MIB, ms).unwrap());
+    }
+    assert_eq!(Client::new(&budget).upload(0, 8 * MIB, 200_000), Ok(true));
 }
 
 #[test]

@@ -47,6 +47,8 @@ pub(super) struct Upload {
     completed: usize,
     /// The time for which the broker has waited for the client since then, in milliseconds.
     awaited_ms: u64,
+    /// The part of that time since the last input.
+    silent_ms: u64,
     /// Since when it waits for the client, if it does.
     awaits_since: Option<Timestamp>,
     /// Since when no new upload could begin, and the budget's count of them.
@@ -70,6 +72,7 @@ impl Upload {
             unparsed: 0,
             completed: 0,
             awaited_ms: 0,
+            silent_ms: 0,
             awaits_since: None,
             blockage: None,
         }
@@ -80,7 +83,7 @@ impl Upload {
     }
 
     /// Records the sizes after input.
-    pub(super) fn note_sizes(&mut self, input: IncompleteInput, unparsed: usize) {
+    pub(super) fn note_sizes(&mut self, input: IncompleteInput, unparsed: usize, now: Timestamp) {
         let received = input.buffered + unparsed;
         // With interleaved messages something may always be incomplete.
         self.completed += self.received.saturating_sub(received);
@@ -89,6 +92,10 @@ impl Upload {
             self.completed = 0;
             self.awaited_ms = 0;
             self.awaits_since = None;
+        }
+        if received != self.received {
+            self.count_wait(now);
+            self.silent_ms = 0;
         }
         self.reservation.cover(received);
         self.received = received;
@@ -122,7 +129,7 @@ impl Upload {
         if self.largest > max {
             return Err(MemoryError::MessageTooLarge { size: self.largest, max });
         }
-        self.awaited_ms += self.awaits_since.take().map_or(0, |since| now.since(since));
+        self.count_wait(now);
         if !reader.wants_read {
             self.reservation.shrink_to(self.received);
             return Ok(());
@@ -131,6 +138,12 @@ impl Upload {
             return Err(MemoryError::UploadStalled);
         }
         let is_slow = self.awaited_ms >= SLOW_MS && budget.is_exhausted();
+        if is_slow && self.silent_ms >= SLOW_MS {
+            // One short read needs no reservation, and shows that the client is back.
+            self.reservation.shrink_to(self.received);
+            self.awaits_since = Some(now);
+            return Ok(());
+        }
         if is_slow && self.room() > 0 {
             self.reservation.shrink_to(self.received + self.room().min(STEP_BYTES));
         }
@@ -149,10 +162,15 @@ impl Upload {
         Ok(())
     }
 
+    fn count_wait(&mut self, now: Timestamp) {
+        let waited_ms = self.awaits_since.take().map_or(0, |since| now.since(since));
+        self.awaited_ms += waited_ms;
+        self.silent_ms += waited_ms;
+    }
+
     /// Returns whether this is one of the slow uploads that have long kept all others waiting.
     fn is_stalled(&mut self, budget: &MemoryBudget, reader: Reader<'_>) -> bool {
         let may_block = self.awaited_ms >= SLOW_MS
-            && self.received > STEP_BYTES
             && budget.exceeds_share(MemoryUse::Uploads, 2)
             && (reader.has_alarm || budget.is_exhausted());
         if !may_block {
