@@ -7,6 +7,7 @@
 //! *Invariant:* reservations take the total beyond the limit for one holder at a time, which has
 //! the *overdraft*. Half-received messages therefore cannot wait for each other for good.
 
+mod closes;
 mod line;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 
 use self::line::{Line, Ticket, Usage, Waiter};
 
+pub use self::closes::{CloseCounts, CloseReason};
 pub use self::line::Admission;
 
 /// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
@@ -91,6 +93,7 @@ pub struct MemoryBudget {
     has_waiters: AtomicBool,
     /// No other lock is taken under this one.
     line: Mutex<Line>,
+    closes: CloseCounts,
 }
 
 impl Default for MemoryBudget {
@@ -102,6 +105,7 @@ impl Default for MemoryBudget {
             overdraft: AtomicUsize::new(MemoryLimits::NONE.overdraft),
             has_waiters: AtomicBool::new(false),
             line: Mutex::default(),
+            closes: CloseCounts::default(),
         }
     }
 }
@@ -155,6 +159,18 @@ impl MemoryBudget {
     #[must_use]
     pub fn waiting_connections(&self) -> Vec<ConnectionId> {
         self.line.lock().waiters().filter_map(|waiter| waiter.connection).collect()
+    }
+
+    /// Returns the number of reservations that wait, including that of a read from disk.
+    #[must_use]
+    pub fn n_waiting(&self) -> usize {
+        self.line.lock().waiters().count()
+    }
+
+    /// Returns the counts of the connections that were closed for their use of memory.
+    #[must_use]
+    pub fn closes(&self) -> &CloseCounts {
+        &self.closes
     }
 
     /// Counts memory that is in use already, whether there is room or not.

@@ -1,6 +1,7 @@
 //! Administration: the backend of the management API, and the control socket.
 
 pub(crate) mod backend;
+pub(crate) mod budget_view;
 pub(crate) mod control;
 mod holders;
 pub(crate) mod internal_client;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::Output;
 use leveret_frontend::memory::{
-    Charge, IncompleteInput, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX,
+    Charge, CloseReason, IncompleteInput, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX,
 };
 
 use self::upload::Upload;
@@ -48,6 +48,17 @@ pub(super) enum MemoryError {
     UploadStalled,
     #[error("{0} bytes of unread returns and direct replies exceed the node's memory budget")]
     UnreadOutput(usize),
+}
+
+impl MemoryError {
+    pub(super) fn reason(self) -> CloseReason {
+        match self {
+            Self::MessageTooLarge { .. } => CloseReason::MessageTooLarge,
+            Self::UploadsTooLarge(_) => CloseReason::UploadsTooLarge,
+            Self::UploadStalled => CloseReason::UploadStalled,
+            Self::UnreadOutput(_) => CloseReason::UnreadOutput,
+        }
+    }
 }
 
 /// The memory that one connection holds in the budget.

@@ -165,6 +165,7 @@ impl<P: Protocol> ClientSession<P> {
     #[cold]
     fn close_for_memory(&mut self, error: MemoryError, now: Timestamp) {
         if self.is_open() {
+            self.services.state.memory().closes().add(error.reason());
             self.handle_events(vec![Event::resource_close(error.to_string())], now);
         }
     }

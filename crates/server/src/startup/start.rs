@@ -8,6 +8,7 @@ use super::services::Listener;
 use super::settings::limit;
 use super::{Live, Protocol, Server, ServerInfo, StartError, definitions, timers};
 use crate::admin::backend::AdminBackend;
+use crate::admin::budget_view::BudgetView;
 use crate::admin::control::{self, ControlState};
 use crate::admin::process_view::{ProcessInfo, ProcessView};
 use crate::clock::Clock;
@@ -38,7 +39,7 @@ use leveret_config::Config;
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
 use leveret_engine::view::Registry as _;
-use leveret_management::{PasswordHasher, State};
+use leveret_management::{PasswordHasher, State, memory_budget};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -275,7 +276,7 @@ impl Server {
     /// Returns the state behind the management API and the metrics.
     fn management_state(&self, config: &Config) -> State {
         let (node, clock, store) = (&self.node, &self.clock, self.live.view.message_store());
-        State {
+        let state = State {
             registry: Arc::clone(node) as _,
             node: Arc::clone(&self.live.view) as _,
             propose: Arc::new(AdminBackend::new(
@@ -299,7 +300,9 @@ impl Server {
             samples: Arc::default(),
             body_bytes_max: config.management.max_body_size.0 as usize,
             hashing: PasswordHasher::new(config.auth.password_hashing.algorithm(), random),
-        }
+        };
+        memory_budget::attach(&state, Arc::new(BudgetView { node: Arc::clone(node) }));
+        state
     }
 
     /// Starts rate sampling, the node's deadlines, paging, the resource alarms and the upkeep of

@@ -59,6 +59,9 @@ pub struct Connection {
     /// The name that the client gave the connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_provided_name: Option<String>,
+    /// Whether the node does not read it until the [memory budget](sizing.md#the-memory-budget) has
+    /// room for its message.
+    pub leveret_waits_for_memory: bool,
     /// The connection's ID, in responses between nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leveret_number: Option<u64>,

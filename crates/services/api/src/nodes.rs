@@ -1,6 +1,6 @@
 //! Nodes, their memory and their maintenance.
 
-use crate::{Capability, ChurnRates, Details, Object, WebContext};
+use crate::{Capability, ChurnRates, ConnectionDetails, Details, Object, WebContext};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -44,6 +44,9 @@ pub struct Node {
     pub disk_free_alarm: bool,
     /// The alarms on other nodes that block this node's publishers.
     pub leveret_peer_alarms: Vec<NodeAlarm>,
+    /// Absent on a node of 0.3.0 or earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leveret_memory_budget: Option<MemoryBudgetStats>,
     pub rates_mode: String,
     /// Milliseconds.
     pub uptime: u64,
@@ -228,6 +231,43 @@ pub struct PeerConnection {
 pub struct PeerRates {
     pub send_bytes_details: Details,
     pub recv_bytes_details: Details,
+}
+
+/// The [memory budget](sizing.md#the-memory-budget) of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct MemoryBudgetStats {
+    /// The sum of uploads, messages and output from which reservations wait.
+    pub limit_bytes: u64,
+    /// The largest message that the node's memory allows.
+    pub largest_message_bytes: u64,
+    /// Large messages that are being received, at their announced size.
+    pub uploads_bytes: u64,
+    /// Complete large messages in memory.
+    pub messages_bytes: u64,
+    /// Output that clients have not read.
+    pub output_bytes: u64,
+    /// The objects that clients have created, such as channels, links and consumers.
+    pub client_objects_bytes: u64,
+    /// The separate limit of those objects.
+    pub client_objects_limit_bytes: u64,
+    /// The uploads and reads from disk that wait for memory.
+    pub waiting_reservations: u64,
+    /// The connections that are not read until there is memory.
+    pub waiting_connections: u64,
+    /// Up to 100 of them, first in line first.
+    pub first_waiting: Vec<ConnectionDetails>,
+    /// The connections that the budget has closed since the node started, by reason.
+    pub closed_connections: BTreeMap<String, u64>,
+}
+
+impl MemoryBudgetStats {
+    /// Returns the bytes that count against the limit.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        self.uploads_bytes + self.messages_bytes + self.output_bytes
+    }
 }
 
 /// The message store. The fields match the

@@ -35,6 +35,8 @@ pub struct TopPublisher {
     pub open_connections: u64,
     /// The names of up to 10 of them.
     pub connections: Vec<String>,
+    /// Whether one of its connections waits for the [memory budget](sizing.md#the-memory-budget).
+    pub waits_for_memory: bool,
     /// Up to 10 exchanges to which it publishes the messages.
     pub exchanges: Vec<String>,
     /// The IP addresses of up to 10 of its clients.

@@ -67,6 +67,7 @@ type App = Arc<State>;
 /// The return type of handlers.
 type ApiResult = Result<Response, ApiError>;
 
+pub(crate) use connections::details as connection_details;
 pub(crate) use definitions::import_bytes as import_definitions;
 pub use definitions::{dry_run_definitions, examine_definitions};
 pub use messages::{extended_message_json, message_json};

@@ -1,12 +1,14 @@
 //! A fake broker for this crate's tests. The topology is real; queue statistics, connections and
 //! process state are plain values.
 
+use crate::memory_budget::{self, MemoryBudgetView};
 use crate::{Client, PasswordHasher, Samples, State, metrics_router, router};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api::MemoryBudgetStats;
 use leveret_model::auth::{
     Credentials, HashAlgorithm, LoginCounts, LoginProtocol, LoginRequest, PasswordHash,
     PeerAddress, SALT_BYTES, User,
@@ -49,6 +51,7 @@ pub(crate) struct Fake {
     pub(crate) put: Mutex<Vec<PutMessage>>,
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
     pub(crate) links: Arc<FakeLinks>,
+    pub(crate) budget: Arc<FakeBudget>,
     pub(crate) samples: Arc<Samples>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) cluster: Mutex<Arc<dyn Cluster>>,
@@ -77,6 +80,7 @@ impl Fake {
             put: Mutex::default(),
             redrives: Mutex::default(),
             links: Arc::default(),
+            budget: Arc::default(),
             samples: Arc::default(),
             inbox: Arc::default(),
             cluster: Mutex::new(Arc::new(Standalone)),
@@ -96,7 +100,7 @@ impl Fake {
     }
 
     pub(crate) fn state(self: &Arc<Self>) -> State {
-        State {
+        let state = State {
             registry: self.clone(),
             node: self.clone(),
             propose: self.clone(),
@@ -104,7 +108,9 @@ impl Fake {
             samples: Arc::clone(&self.samples),
             body_bytes_max: 10_000,
             hashing: PasswordHasher::new(HashAlgorithm::default(), || [7; SALT_BYTES]),
-        }
+        };
+        memory_budget::attach(&state, self.budget.clone());
+        state
     }
 
     /// Sends a request as `guest` from localhost.
@@ -516,5 +522,34 @@ fn to_received(message: &AdminPublish, keep_bytes: usize) -> AdminMessage {
         body: message.body.iter().take(keep_bytes).copied().collect(),
         body_bytes: message.body.len() as u64,
         ..AdminMessage::default()
+    }
+}
+
+/// A memory budget with constant use.
+#[derive(Default)]
+pub(crate) struct FakeBudget {
+    pub(crate) waiting: Mutex<Vec<ConnectionId>>,
+}
+
+impl MemoryBudgetView for FakeBudget {
+    fn stats(&self) -> MemoryBudgetStats {
+        let n_waiting = self.waiting_connections().len() as u64;
+        MemoryBudgetStats {
+            limit_bytes: 900,
+            largest_message_bytes: 800,
+            uploads_bytes: 10,
+            messages_bytes: 20,
+            output_bytes: 30,
+            client_objects_bytes: 40,
+            client_objects_limit_bytes: 700,
+            waiting_reservations: n_waiting + 1,
+            waiting_connections: n_waiting,
+            first_waiting: Vec::new(),
+            closed_connections: [("upload_stalled".to_owned(), 3)].into(),
+        }
+    }
+
+    fn waiting_connections(&self) -> Vec<ConnectionId> {
+        self.waiting.lock().unwrap().clone()
     }
 }

@@ -33,6 +33,8 @@ mod legacy;
 mod links;
 mod list;
 mod memory;
+#[doc(hidden)]
+pub mod memory_budget;
 mod metrics;
 mod renamed;
 mod samples;

@@ -16,6 +16,7 @@ mod flows;
 mod global;
 mod leveret;
 mod links;
+mod memory_budget;
 mod node;
 mod objects;
 mod replication;
@@ -182,6 +183,7 @@ fn render(state: &State, selection: &Selection) -> String {
         node::process(state, &totals, &mut scrape);
         global::collect(state, &totals, &mut scrape);
         leveret::collect(state, &totals, &mut scrape);
+        memory_budget::collect(state, &mut scrape);
         cluster::collect(state, &mut scrape);
     }
     scrape.finish()

@@ -10,6 +10,7 @@ pub(crate) use history::{History, Range};
 
 use crate::counters::{self, Lengths};
 use crate::history::{Archive, Scope, Timeline};
+use crate::memory_budget::BudgetSlot;
 use crate::sort;
 use leveret_api::Details;
 use leveret_model::view::{LinkId, LinkState};
@@ -75,6 +76,7 @@ pub struct Samples {
     started: OnceLock<u64>,
     /// The links that no node reported in their last listing, with the first time of that state.
     pub(crate) unreported_links: Mutex<HashMap<LinkId, (LinkState, Timestamp)>>,
+    pub(crate) memory_budget: BudgetSlot,
 }
 
 #[derive(Default)]

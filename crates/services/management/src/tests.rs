@@ -7,6 +7,7 @@ mod docs;
 mod guards;
 mod link_owners;
 mod links;
+mod memory_budget;
 mod messages;
 mod redrives;
 mod routes;

@@ -12,6 +12,7 @@ import { describe, heading } from "./route.js";
 import { may, session } from "./session.js";
 
 const state = (name) => tag(name ?? "", name === "running" ? "good" : name === "blocked" || name === "blocking" ? "bad" : "warn");
+const connectionState = (c) => [state(c.state), c.leveret_waits_for_memory && tag("waits for memory", "warn")].filter(Boolean);
 
 export function connections(_names, query) {
   return paged("Connections", "connections", [
@@ -19,7 +20,7 @@ export function connections(_names, query) {
     { title: "User", sort: "user", minor: true, cell: (c) => c.user },
     { title: "Virtual host", sort: "vhost", minor: true, cell: (c) => c.vhost },
     { title: "Node", sort: "node", minor: true, nodes: true, cell: (c) => c.node },
-    { title: "State", sort: "state", cell: (c) => state(c.state) },
+    { title: "State", sort: "state", cell: connectionState },
     { title: "Protocol", sort: "protocol", minor: true, cell: (c) => c.protocol },
     { title: "TLS", sort: "ssl", minor: true, cell: (c) => (c.ssl ? "yes" : "no") },
     { title: "Client library", minor: true, cell: (c) => [c.client_properties?.product, c.client_properties?.version].filter(Boolean).join(" ") },
@@ -58,7 +59,7 @@ export function connection([name]) {
     close.hidden = !may("administrator") && c.user !== session.name;
     traffic.update(c);
     about.replaceChildren(facts([
-      ["Addresses", name], ["User", c.user], ["Node", c.node], ["State", state(c.state)], ["Protocol", c.protocol], ["SASL mechanism", c.auth_mechanism],
+      ["Addresses", name], ["User", c.user], ["Node", c.node], ["State", connectionState(c)], ["Protocol", c.protocol], ["SASL mechanism", c.auth_mechanism],
       ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", dateTime(c.connected_at)], [hasSessions ? "Idle timeout" : "Heartbeat", c.timeout ? `${c.timeout} s` : "disabled"],
       ["Frame max", `${number(c.frame_max)} bytes`], ["Channel limit", number(c.channel_max)], ["From client", bytes(c.recv_oct)], ["To client", bytes(c.send_oct)],
       hasSessions ? ["Container ID", c.container_id] : ["Consumes from", await consumed(channels)],

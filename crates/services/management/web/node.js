@@ -4,6 +4,7 @@ import { get, path } from "./api.js";
 import { resources } from "./chart.js";
 import { box, bytes, duration, facts, h, number, table, tag } from "./dom.js";
 import { pastOf } from "./past.js";
+import { clientLink } from "./queues.js";
 
 function meter(used, limit, over) {
   const bar = h("i", { class: over ? "bad" : null });
@@ -20,6 +21,24 @@ function state(node) {
   const kind = { up: "good", draining: "warn", stopped: "warn" }[state] ?? "bad";
   const shown = node.running ? state ?? "up" : state === "up" ? "not responding" : state ?? "down";
   return [tag(shown, node.running ? (state ? kind : "good") : "bad"), role === "witness" && tag(role), leads ? tag("Raft leader") : voter === false && tag("non-voter", "warn"), alarms, cut].flat().filter(Boolean);
+}
+
+// The memory budget of large messages, and the connections that wait for it.
+function budgetBoxes(budget) {
+  const used = budget.uploads_bytes + budget.messages_bytes + budget.output_bytes;
+  const closed = Object.entries(budget.closed_connections).filter(([, count]) => count > 0);
+  const nUnnamed = budget.waiting_connections - budget.first_waiting.length;
+  return h("div", { class: "row" },
+    box("Memory budget", facts([
+      ["In use", `${bytes(used)} of ${bytes(budget.limit_bytes)}`], ["Uploads", bytes(budget.uploads_bytes)], ["Large messages", bytes(budget.messages_bytes)],
+      ["Unread output", bytes(budget.output_bytes)], ["Largest message", bytes(budget.largest_message_bytes)],
+      ["Client objects", `${bytes(budget.client_objects_bytes)} of ${bytes(budget.client_objects_limit_bytes)}`],
+    ]), meter(used, budget.limit_bytes, budget.waiting_reservations > 0)),
+    box("Waiting for memory", facts([
+      ["Reservations", number(budget.waiting_reservations)], ["Connections", number(budget.waiting_connections)],
+      ...closed.map(([reason, count]) => [`Closed: ${reason.replaceAll("_", " ")}`, number(count)]),
+    ]), budget.first_waiting.map((c) => h("div", {}, clientLink(c.name, c.user_provided_name))),
+    nUnnamed > 0 ? h("div", { class: "soft" }, `and ${number(nUnnamed)} more`) : ""));
 }
 
 export function list() {
@@ -51,8 +70,9 @@ export function one([wanted]) {
   const titles = ["Memory", "Disk", "Process", "Message store"];
   const rows = h("div", {}, h("div", { class: "row" }, areas.slice(0, 2).map((area, n) => box(titles[n], area))), h("div", { class: "row" }, areas.slice(2).map((area, n) => box(titles[n + 2], area))));
   const place = h("div");
+  const budget = h("div");
   const charts = resources();
-  const node = h("div", {}, h("div", { class: "head" }, h("a", { class: "link", href: "#/nodes" }, "Nodes"), name, how), place, rows,
+  const node = h("div", {}, h("div", { class: "head" }, h("a", { class: "link", href: "#/nodes" }, "Nodes"), name, how), place, rows, budget,
     h("div", { class: "row" }, charts.map((chart) => chart.node)));
   async function update() {
     const [one, past] = await Promise.all([get(`nodes/${path(wanted)}`), pastOf({ node: wanted })]);
@@ -63,6 +83,7 @@ export function one([wanted]) {
       ["Node number", number(cluster.number)], ["Cluster address", cluster.address], ["Role", cluster.role], ["Raft voter", (cluster.voter ?? cluster.votes) ? "yes" : "no"],
       ["Queue leaders", number(cluster.queues_led)], ["Queue replicas", number(cluster.replicas ?? cluster.copies)],
     ]), one.running ? "" : h("p", { class: "soft" }, "This node is not responding. Queues with an in-sync follower can fail over; queues whose only replica is on this node are unavailable until it returns.")) : "");
+    budget.replaceChildren(one.leveret_memory_budget ? budgetBoxes(one.leveret_memory_budget) : "");
     rows.hidden = !one.running;
     if (!one.running) return;
     areas[0].replaceChildren(facts([["Used", bytes(one.mem_used)], ["High watermark", bytes(one.mem_limit)]]), meter(one.mem_used, one.mem_limit, one.mem_alarm));

@@ -1,7 +1,7 @@
 // The top publishers of a queue or exchange.
 
 import { get, path } from "./api.js";
-import { duration, h, number, plural, rate, table, tell } from "./dom.js";
+import { duration, h, number, plural, rate, table, tag, tell } from "./dom.js";
 import { clientLink } from "./queues.js";
 import { exchangeLink, linkTo } from "./route.js";
 
@@ -39,13 +39,14 @@ function publisherCell(vhost, publisher) {
  * @param {Record<string, any>} publisher
  * @returns {(string | Node)[]}
  */
-function connectionsCell({ connections, open_connections: nOpen, channels, peer_hosts: hosts }) {
+function connectionsCell({ connections, open_connections: nOpen, channels, peer_hosts: hosts, waits_for_memory: waits }) {
   const soft = (text) => h("div", { class: "soft" }, text);
   const shown = connections.slice(0, CONNECTIONS_SHOWN).map((name) => h("div", {}, clientLink(name)));
   return [
     ...shown, nOpen > shown.length && soft(`and ${number(nOpen - shown.length)} more`),
     nOpen === 0 && channels > 0 && h("div", {}, `none open${hosts.length ? `; was at ${hosts.join(", ")}` : ""}`),
     channels > Math.max(nOpen, 1) && soft(`${plural(channels, "channel")} so far`),
+    waits && tag("waits for memory", "warn"),
   ].filter(Boolean);
 }
 

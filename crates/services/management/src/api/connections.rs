@@ -7,6 +7,7 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, Rows};
+use crate::memory_budget;
 use crate::samples::Subject;
 use crate::sort;
 use axum::body::Bytes;
@@ -17,7 +18,7 @@ use leveret_api::{
 use leveret_model::view::{AMQP_0_9_1, ChannelView, ConnectionView, ConsumerView, TlsView};
 use leveret_model::{CREDIT_ARGUMENT, ConnectionId, QueueId};
 use serde_json::Value;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// The close reason sent to the client if the request gives none.
@@ -44,7 +45,7 @@ pub(super) fn host_and_port(address: &str) -> (String, u16) {
 }
 
 /// Returns the short form of a connection that other objects embed.
-pub(super) fn details(connection: &ConnectionView) -> ConnectionDetails {
+pub(crate) fn details(connection: &ConnectionView) -> ConnectionDetails {
     let (peer_host, peer_port) = host_and_port(&connection.peer);
     ConnectionDetails {
         name: name(connection),
@@ -117,6 +118,7 @@ fn to_api(
         peer_cert_serial_number: tls(|_| None),
         container_id: sessions::container_id(app, connection.id),
         user_provided_name: client_name(connection),
+        leveret_waits_for_memory: false,
         leveret_number: None,
     }
 }
@@ -142,9 +144,11 @@ async fn reply_connections(
     let has_ids = head.local_only && head.path() == CONNECTIONS;
     let rows = move |query: &ListQuery| {
         let (all, query) = (visible(&app, &caller), query.clone());
+        let waiting: HashSet<_> = memory_budget::waiting_ids(&app).into_iter().collect();
         let names =
             |it: &ConnectionView| (Key::new(&it.vhost, name(it)), it.user_provided_name.clone());
         Rows::of_clients(all.into_iter().filter(keep), names, move |connection| Connection {
+            leveret_waits_for_memory: waiting.contains(&connection.id),
             leveret_number: has_ids.then_some(connection.id.0),
             ..to_api(&app, connection, &query, NO_TLS_IN_LISTS)
         })
@@ -189,7 +193,11 @@ fn find(app: &App, caller: &Caller, wanted: &str) -> Result<ConnectionView, ApiE
 
 pub(super) async fn one(request: Request) -> ApiResult {
     let connection = find_in_path(&request)?;
-    request.query.reply_one(&to_api(&request.app, &connection, &request.query, Some("")))
+    let Request { app, query, .. } = &request;
+    query.reply_one(&Connection {
+        leveret_waits_for_memory: memory_budget::waiting_ids(app).contains(&connection.id),
+        ..to_api(app, &connection, query, Some(""))
+    })
 }
 
 pub(super) async fn sessions(request: Request) -> ApiResult {

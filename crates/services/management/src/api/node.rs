@@ -351,6 +351,7 @@ fn node(app: &App, query: &ListQuery) -> Node {
         disk_free_limit: resources.disk_limit,
         disk_free_alarm: alarms.contains(&Alarm::Disk),
         leveret_peer_alarms: super::health::peer_alarms(app),
+        leveret_memory_budget: crate::memory_budget::stats_with_names(app),
         rates_mode: "basic".to_owned(),
         uptime: node.uptime_ms(),
         processors: resources.processors,

@@ -5,7 +5,7 @@ use super::node::{blocking_alarms, format_bytes};
 use super::table::Format;
 use super::{Options, listeners, path_segment};
 use crate::output::{print_json, print_text, printable};
-use leveret_api::{Node, NodeAlarm, Overview, StoreStats, read};
+use leveret_api::{MemoryBudgetStats, Node, NodeAlarm, Overview, StoreStats, read};
 use serde_json::{Value, json};
 use std::fmt::Display;
 
@@ -111,6 +111,9 @@ impl Status {
             section(totals, self.total_lines()),
             section("Resources", resource_lines(node)),
         ];
+        if let Some(budget) = &node.leveret_memory_budget {
+            sections.push(section("Memory budget", budget_lines(budget)));
+        }
         sections
             .extend(node.leveret_store.iter().map(|it| section("Message store", store_lines(it))));
         sections.push(section(
@@ -209,6 +212,30 @@ fn resource_lines(node: &Node) -> Vec<String> {
     ]
 }
 
+fn budget_lines(budget: &MemoryBudgetStats) -> Vec<String> {
+    let part_of = |used, limit| format!("{} of {}", format_bytes(used), format_bytes(limit));
+    let objects = part_of(budget.client_objects_bytes, budget.client_objects_limit_bytes);
+    let mut lines = fields(&[
+        ("Budget used", &part_of(budget.used_bytes(), budget.limit_bytes)),
+        ("Uploads", &format_bytes(budget.uploads_bytes)),
+        ("Large messages", &format_bytes(budget.messages_bytes)),
+        ("Unread output", &format_bytes(budget.output_bytes)),
+        ("Largest message", &format_bytes(budget.largest_message_bytes)),
+        ("Client objects", &objects),
+        ("Waiting reservations", &budget.waiting_reservations),
+        ("Waiting connections", &budget.waiting_connections),
+    ]);
+    for connection in &budget.first_waiting {
+        lines.push(match &connection.user_provided_name {
+            Some(given) => format!(" * {} ({given})", connection.name),
+            None => format!(" * {}", connection.name),
+        });
+    }
+    let closed = budget.closed_connections.iter().filter(|(_, n)| **n > 0);
+    lines.extend(closed.map(|(reason, n)| format!("Connections closed for {reason}: {n}")));
+    lines
+}
+
 fn store_lines(store: &StoreStats) -> Vec<String> {
     vec![
         format!("Group commits: {}", store.groups),
@@ -264,6 +291,25 @@ mod tests {
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }
+    }
+
+    #[test]
+    fn status_shows_the_memory_budget_if_the_node_reports_one() {
+        let node = json!({"leveret_memory_budget": {
+            "limit_bytes": 9_000_000, "uploads_bytes": 1_000_000, "messages_bytes": 2_000_000,
+            "waiting_connections": 2,
+            "first_waiting": [{"name": "a -> b", "user_provided_name": "shop"}, {"name": "c -> b"}],
+            "closed_connections": {"upload_stalled": 3, "unread_output": 0},
+        }});
+        let text = text_of(&json!({}), &node);
+        for part in [
+            "Budget used: 3.0 MB of 9.0 MB\nUploads: 1.0 MB\nLarge messages: 2.0 MB\n",
+            "Waiting connections: 2\n * a -> b (shop)\n * c -> b\n",
+            "c -> b\nConnections closed for upload_stalled: 3\n\n",
+        ] {
+            assert!(text.contains(part), "{part} is not in\n{text}");
+        }
+        assert!(!text_of(&json!({}), &json!({})).contains("Memory budget"));
     }
 
     #[test]

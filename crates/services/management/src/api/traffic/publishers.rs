@@ -6,10 +6,10 @@ use crate::aggregate::RequestHead;
 use crate::api::{ApiResult, App, Request, exchanges, queues, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::sort;
+use crate::{memory_budget, sort};
 use leveret_api::{MessageSource, PublisherParameters, TopPublisher, TopPublishers, read};
 use leveret_model::view::traffic::{PublisherView, Target};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 /// The number of publishers in a response, unless the query has `count`.
 const COUNT_DEFAULT: usize = 20;
@@ -51,6 +51,12 @@ async fn reply_top(
         app.gather(caller, &head.with_query(format!("count={COUNT_MAX}&by={by}"))).await;
     let own = traffic(app)?.publishers(target, app.propose.now());
     let mut all: Vec<_> = own.into_iter().map(|it| to_api(app, caller, it)).collect();
+    let waiting: HashSet<_> =
+        memory_budget::waiting_details(app).into_iter().map(|details| details.name).collect();
+    for publisher in &mut all {
+        publisher.waits_for_memory =
+            publisher.connections.iter().any(|name| waiting.contains(name));
+    }
     for publisher in all.iter_mut().filter(|it| by == "user" && !it.source.user.is_empty()) {
         (publisher.source.kind, publisher.source.name) = ("user".to_owned(), String::new());
     }
@@ -100,6 +106,7 @@ fn rank(rows: Vec<TopPublisher>) -> Vec<TopPublisher> {
         sum.last_seen = sum.last_seen.max(row.last_seen);
         sum.channels += row.channels;
         sum.open_connections += row.open_connections;
+        sum.waits_for_memory |= row.waits_for_memory;
         add_names(&mut sum.connections, row.connections);
         add_names(&mut sum.exchanges, row.exchanges);
         add_names(&mut sum.peer_hosts, row.peer_hosts);

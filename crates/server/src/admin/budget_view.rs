@@ -1,0 +1,75 @@
+//! [`BudgetView`]: the node's memory budget, for the management API and the metrics.
+
+use leveret_api::MemoryBudgetStats;
+use leveret_engine::ConnectionId;
+use leveret_frontend::memory::{MemoryBudget, MemoryUse};
+use leveret_management::memory_budget::MemoryBudgetView;
+use leveret_node::Node;
+use std::sync::Arc;
+
+/// Reads the budget at each request.
+pub(crate) struct BudgetView {
+    pub(crate) node: Arc<Node>,
+}
+
+impl MemoryBudgetView for BudgetView {
+    fn stats(&self) -> MemoryBudgetStats {
+        let (client_objects_bytes, client_objects_limit_bytes) = CLIENT_OBJECT_BYTES;
+        MemoryBudgetStats {
+            client_objects_bytes,
+            client_objects_limit_bytes,
+            ..stats_of(self.node.memory())
+        }
+    }
+
+    fn waiting_connections(&self) -> Vec<ConnectionId> {
+        self.node.memory().waiting_connections()
+    }
+}
+
+/// The use and the limit of client objects, which the node does not count.
+const CLIENT_OBJECT_BYTES: (u64, u64) = (0, 0);
+
+fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
+    let limits = budget.limits();
+    let closes = budget.closes().by_reason();
+    MemoryBudgetStats {
+        limit_bytes: limits.total as u64,
+        largest_message_bytes: limits.overdraft as u64,
+        uploads_bytes: budget.used_for(MemoryUse::Uploads) as u64,
+        messages_bytes: budget.used_for(MemoryUse::Messages) as u64,
+        output_bytes: budget.used_for(MemoryUse::Output) as u64,
+        waiting_reservations: budget.n_waiting() as u64,
+        waiting_connections: budget.waiting_connections().len() as u64,
+        closed_connections: closes.map(|(reason, n)| (reason.name().to_owned(), n)).collect(),
+        ..MemoryBudgetStats::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leveret_frontend::memory::{Admission, CloseReason, MemoryLimits};
+    use std::task::Waker;
+
+    #[test]
+    fn stats_separate_the_uses_the_waiters_and_the_reasons() {
+        let budget = Arc::new(MemoryBudget::default());
+        budget.set_limits(MemoryLimits { total: 100, overdraft: 50 });
+        let _charges =
+            [(MemoryUse::Uploads, 1), (MemoryUse::Messages, 200), (MemoryUse::Output, 3)]
+                .map(|(purpose, bytes)| budget.charge(purpose, bytes));
+        let mut upload = budget.reservation(MemoryUse::Uploads, Some(ConnectionId(7)));
+        let mut read = budget.reservation(MemoryUse::Messages, None);
+        assert_eq!(upload.grow_to(10, Waker::noop()), Admission::Waiting);
+        assert_eq!(read.grow_to(10, Waker::noop()), Admission::Waiting);
+        budget.closes().add(CloseReason::UploadStalled);
+
+        let stats = stats_of(&budget);
+        assert_eq!([stats.limit_bytes, stats.largest_message_bytes], [100, 50]);
+        assert_eq!([stats.uploads_bytes, stats.messages_bytes, stats.output_bytes], [1, 200, 3]);
+        assert_eq!([stats.waiting_reservations, stats.waiting_connections], [2, 1]);
+        assert_eq!(stats.closed_connections["upload_stalled"], 1);
+        assert_eq!(stats.closed_connections["unread_output"], 0);
+    }
+}
