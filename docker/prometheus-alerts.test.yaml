@@ -60,6 +60,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leveret_memory_budget_waiting_connections{instance="a"}', values: 0x19 3x60}
+    alert_rule_test:
+      - {alertname: LeveretWaitingForMemory, eval_time: 24m, exp_alerts: []}
+      - alertname: LeveretWaitingForMemory
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: 'Publishers on a keep waiting for memory'
+              description: 'See leveret ctl status; look for consumers that do not read and for a slow disk, or add memory.'
+
+  - interval: 1m
+    input_series:
       - {series: 'rabbitmq_disk_space_available_bytes{instance="a"}', values: 10000x19 10000-100x60}
       - {series: 'rabbitmq_disk_space_available_limit_bytes{instance="a"}', values: 50x80}
     alert_rule_test:

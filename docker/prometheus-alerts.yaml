@@ -33,6 +33,14 @@ groups:
           summary: '{{ $labels.instance }} is close to its memory limit'
           description: 'Check /metrics/memory-breakdown, and look for unacknowledged messages and connection leaks.'
 
+      - alert: LeveretWaitingForMemory
+        expr: leveret_memory_budget_waiting_connections > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Publishers on {{ $labels.instance }} keep waiting for memory'
+          description: 'See leveret ctl status; look for consumers that do not read and for a slow disk, or add memory.'
+
       - alert: LeveretDiskFilling
         expr: predict_linear(rabbitmq_disk_space_available_bytes[1h], 4 * 3600) < rabbitmq_disk_space_available_limit_bytes
         for: 15m
