@@ -14,7 +14,9 @@ mod fake;
 
 use fake::Fake;
 // `fake` imports these names from the crate root.
-use leveret_management::{Client, PasswordHasher, Samples, State, memory_budget, metrics_router, router};
+use leveret_management::{
+    Client, PasswordHasher, Samples, State, memory_budget, metrics_router, router,
+};
 use std::time::Instant;
 
 const QUEUES: u64 = 10_000;
