@@ -73,7 +73,7 @@ impl ChannelStats {
         self.record_queue(queue, |stats| stats.ack += n);
     }
 
-    /// Counts the result of a [`Call::Get`](crate::contract::Call::Get); `None` means the queue was empty.
+    /// Counts the result of a `Call::Get`; `None` means the queue was empty.
     pub fn record_get(
         &mut self,
         client: &mut ClientState,

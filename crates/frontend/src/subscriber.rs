@@ -236,8 +236,7 @@ impl Subscriber {
         self.finish_unsubscribe(cx.consumers)
     }
 
-    /// Removes the consumer of an [`Event::Cancelled`](crate::contract::Event::Cancelled), and returns its
-    /// tag unless it was gone already.
+    /// Removes the consumer of an `Event::Cancelled`, and returns its tag unless it was gone.
     pub fn on_cancelled(&mut self, id: ConsumerId, consumers: &mut Consumers) -> Option<Arc<str>> {
         let consumer = consumers.remove(id)?;
         self.by_tag.remove(consumer.key());

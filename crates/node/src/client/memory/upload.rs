@@ -13,8 +13,8 @@ use super::MemoryError;
 /// The bytes by which a reservation grows if the size of a message is unknown, or its client slow.
 const STEP_BYTES: usize = 128 * 1024;
 
-/// How long an upload may take before it is slow, in milliseconds. While the budget is exhausted, a
-/// slow one holds only the bytes that have arrived.
+/// How long an upload may take before it is slow, in milliseconds. A slow one reserves one step at
+/// a time, and nothing while it has been silent for as long.
 const SLOW_MS: u64 = 1000;
 
 /// How long slow uploads may keep all others from beginning, in milliseconds. Their connections are
@@ -137,13 +137,13 @@ impl Upload {
         if self.is_stalled(budget, reader) {
             return Err(MemoryError::UploadStalled);
         }
-        let is_slow = self.awaited_ms >= SLOW_MS && budget.is_exhausted();
-        if is_slow && self.silent_ms >= SLOW_MS {
+        if self.silent_ms >= SLOW_MS {
             // One short read needs no reservation, and shows that the client is back.
             self.reservation.shrink_to(self.received);
             self.awaits_since = Some(now);
             return Ok(());
         }
+        let is_slow = self.awaited_ms >= SLOW_MS;
         if is_slow && self.room() > 0 {
             self.reservation.shrink_to(self.received + self.room().min(STEP_BYTES));
         }
