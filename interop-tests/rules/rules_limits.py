@@ -158,6 +158,24 @@ def disk_alarm_blocks_publishers(cell: Cell) -> None:
     check_alarm(cell, "set_disk_free_limit", "1000000GB", "50MB")
 
 
+@rule(Setup.ALARMED)
+def alarm_blocks_new_publishers(cell: Cell) -> None:
+    """A client that connects during the alarm has nothing on its way."""
+    cell.declare()
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            cell.node.ctl("set_disk_free_limit", "1000000GB")
+            until(lambda: cell.api("GET", "nodes")[0]["disk_free_alarm"])
+            publishing = thread.submit(cell.publisher, b"held back")
+            until(cell.connections)
+            assert not wait([publishing], QUIET_S).done
+            cell.await_queue(messages=0)
+        finally:
+            cell.node.ctl("set_disk_free_limit", "50MB")
+        publishing.result(TIMEOUT_S)
+    assert cell.consumer().receive().body == b"held back"
+
+
 @rule(Setup.DRAINED)
 def maintenance_closes_and_refuses_clients(cell: Cell) -> None:
     consumer = cell.busy_consumer()

@@ -21,6 +21,7 @@ use leveret_model::{
 use crate::client::ClientState;
 use crate::error::ChannelException;
 use crate::info::{ConnectionInfo, FlowsInfo};
+use crate::objects::ObjectLedger;
 use crate::renamed::ReleasedMethods;
 
 pub use call::{Answer, Call, Counts, Declared};
@@ -212,6 +213,15 @@ pub trait Broker: ReleasedMethods {
     /// Sends a request, which may involve the disk, another node or Raft. `None` means that the
     /// answer will arrive as an [`Event::Answer`].
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer>;
+
+    /// Returns the totals of what the node's clients have created, if it counts that.
+    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>>;
+
+    /// Returns the body bytes of a queue's ready messages, if this node has the queue.
+    fn ready_bytes(&self, queue: QueueId) -> Option<u64>;
+
+    /// Reports that a connection has discarded `n` deliveries because its client is too slow.
+    fn count_skipped(&mut self, queue: QueueId, n: u64);
 
     /// Returns unguessable bytes for server-generated names.
     fn random(&mut self) -> [u8; 16];

@@ -53,6 +53,8 @@ pub mod internal;
 pub mod limits;
 #[doc(hidden)]
 pub mod memory;
+#[doc(hidden)]
+pub mod objects;
 mod output;
 mod protocol;
 mod publisher;

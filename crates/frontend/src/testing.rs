@@ -46,6 +46,9 @@ pub struct FakeNode {
     pub defer: bool,
     /// The number of messages reported to the firehose.
     pub n_tapped: usize,
+    /// The totals of what clients have created. They are unlimited until a test sets the memory.
+    #[doc(hidden)]
+    pub objects: Arc<crate::objects::ObjectLedger>,
     /// Whether every signature is locked out.
     #[doc(hidden)]
     pub is_locked_out: bool,
@@ -91,6 +94,7 @@ impl FakeNode {
             now,
             defer: false,
             n_tapped: 0,
+            objects: Arc::default(),
             is_locked_out: false,
             n_invalid_signatures: 0.into(),
             reserved_header: None,

@@ -55,7 +55,7 @@ pub use access::Examined;
 pub use binding_watch::{BindingChanges, BindingPattern, BindingWatch};
 pub use bindings::Binding;
 #[doc(hidden)]
-pub use bounds::{Capacity, VHOST_BOUNDS};
+pub use bounds::{Capacity, ClientBound, VHOST_BOUNDS};
 pub use exchanges::exchange_kind;
 #[doc(hidden)]
 pub use rehearsal::Rehearsal;

@@ -3,6 +3,7 @@
 mod config;
 mod delegate;
 mod liveness;
+mod objects;
 
 use std::sync::Arc;
 use std::task::Waker;

@@ -45,6 +45,7 @@ use leveret_engine::{
 };
 use leveret_frontend::contract::Event;
 use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::objects::ObjectLedger;
 use leveret_frontend::{ConnectionConfig, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
@@ -122,6 +123,7 @@ pub(crate) struct NodeState {
     queues: QueueTable,
     exchanges: ExchangeTable,
     memory: Arc<MemoryBudget>,
+    objects: Arc<ObjectLedger>,
     journal: Arc<Journal>,
     letters: LetterTracker,
     letter_throttle: LetterThrottle,
@@ -168,6 +170,7 @@ impl NodeState {
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
             memory: Arc::default(),
+            objects: Arc::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
             letter_throttle: LetterThrottle::default(),
@@ -211,6 +214,11 @@ impl NodeState {
     #[inline]
     pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
+    }
+
+    /// Returns the totals of what clients have created.
+    pub(crate) fn objects(&self) -> &Arc<ObjectLedger> {
+        &self.objects
     }
 
     /// Returns the live queues.

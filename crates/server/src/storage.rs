@@ -17,6 +17,7 @@ pub(crate) mod backup;
 pub(crate) mod budget;
 pub mod data_dir;
 pub(crate) mod key_files;
+pub(crate) mod objects;
 pub(crate) mod private;
 pub(crate) mod reserve;
 mod set_aside;
@@ -402,6 +403,7 @@ impl Shared {
 pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Option<u64>) {
     let limits = budget::memory_limits(config, memory_total, node.membership().is_some());
     node.memory().set_limits(limits);
+    node.set_client_object_memory(objects::available_memory(config, memory_total));
     if let Some(warning) = budget::message_size_warning(config, limits) {
         warn!("{warning}");
     }

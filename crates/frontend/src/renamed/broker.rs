@@ -18,6 +18,7 @@ use leveret_model::{
 use super::Call;
 #[cfg(doc)]
 use super::Event;
+use crate::objects::ObjectLedger;
 use crate::{
     Answer, ChannelException, ClientState, ConnectionInfo, FlowsInfo, NodeProcess, Screening, Tap,
     contract, forward_methods,
@@ -297,6 +298,22 @@ pub trait Broker {
     /// Returns unguessable bytes for server-generated names.
     fn random(&mut self) -> [u8; 16];
 
+    /// Returns the totals of what the node's clients have created, if it counts that.
+    #[doc(hidden)]
+    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
+        None
+    }
+
+    /// Returns the body bytes of a queue's ready messages, if this node has the queue.
+    #[doc(hidden)]
+    fn ready_bytes(&self, _queue: QueueId) -> Option<u64> {
+        None
+    }
+
+    /// Reports that a connection has discarded `n` deliveries because its client is too slow.
+    #[doc(hidden)]
+    fn count_skipped(&mut self, _queue: QueueId, _n: u64) {}
+
     /// Returns a consumer id that has never been used.
     fn next_consumer_id(&mut self) -> ConsumerId;
 
@@ -380,6 +397,9 @@ macro_rules! forward_shared_methods {
             fn reply_alive(&Self, token: &str) -> bool;
             fn open_reply(&mut Self, channel: ChannelKey) -> Arc<str>;
             fn close_reply(&mut Self, channel: ChannelKey);
+            fn object_ledger(&Self) -> Option<&Arc<ObjectLedger>>;
+            fn ready_bytes(&Self, queue: QueueId) -> Option<u64>;
+            fn count_skipped(&mut Self, queue: QueueId, n: u64);
             fn random(&mut Self) -> [u8; 16];
             fn next_consumer_id(&mut Self) -> ConsumerId;
         }

@@ -13,6 +13,7 @@ use crate::client::ClientState;
 use crate::config::ConnectionConfig;
 use crate::error::ErrorReply;
 use crate::info::ConsumerInfo;
+use crate::objects::ObjectCharge;
 use crate::small_map::SmallMap;
 
 /// The purpose for which a client holds messages.
@@ -71,6 +72,8 @@ pub struct Consumer {
     pub(super) has_window: bool,
     /// Whether its deliveries lack the headers of their return counts, as in a classic queue.
     pub(super) hides_returns: bool,
+    /// `None` with a window, where the protocol counts its subscriptions instead.
+    pub(super) charge: Option<Arc<ObjectCharge>>,
 }
 
 /// A delivery with its consumer; the input of [`Subscriber::deliver`](super::Subscriber::deliver).

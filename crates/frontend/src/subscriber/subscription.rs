@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leveret_codec::{ReplyCode, Table};
 use leveret_model::{
     ArgumentError, BrokerError, CREDIT_ARGUMENT, ChannelKey, ConsumerSpec, QueueKind, QueueMeta,
-    StreamRead, link, names,
+    StreamRead, footprint, link, names,
 };
 
 use super::consumers::{Consumer, Consumers, Role};
@@ -14,6 +14,7 @@ use super::{SubscribeContext, precondition_failed, receipts, session};
 use crate::access::Access;
 use crate::broker::Broker;
 use crate::error::ErrorReply;
+use crate::objects::{CONSUMER_BYTES, ObjectCharge};
 
 /// A request for a consumer.
 #[derive(Clone, Debug)]
@@ -64,7 +65,12 @@ impl Subscription<'_> {
     ) -> Result<(Consumer, ConsumerSpec), ErrorReply> {
         let queue = Access::new(cx.client, &cx.broker.topology()).readable_queue(self.queue)?;
         cx.consumers.check_count(|| n_consumers)?;
-        self.validate_for(&queue, channel, pacing, cx)
+        // The connection, the queue and the statistics each have a copy of the arguments.
+        let bytes =
+            CONSUMER_BYTES + self.tag.len() + 3 * footprint::table(&self.arguments) as usize;
+        let (mut consumer, spec) = self.validate_for(&queue, channel, pacing, cx)?;
+        consumer.charge = Some(Arc::new(ObjectCharge::new(bytes, cx.client, cx.broker)?));
+        Ok((consumer, spec))
     }
 
     /// Like [`Self::validate`], without the checks of permissions and limits.
@@ -124,6 +130,7 @@ impl Subscription<'_> {
             has_credit,
             has_window: matches!(pacing, Pacing::Window(_)),
             hides_returns: false,
+            charge: None,
             gets_bcc: link::reveals_bcc(queue, &arguments),
             arguments,
         };

@@ -14,6 +14,7 @@ use leveret_model::{
 };
 
 use super::{FakeNode, Guard};
+use crate::objects::ObjectLedger;
 use crate::{Answer, Broker, Call, Event, Tap, UnstoredCause, contract};
 
 impl FakeNode {
@@ -34,6 +35,14 @@ impl Broker for FakeNode {
 
     fn topology(&self) -> Guard<'_> {
         Guard(&self.topology)
+    }
+
+    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
+        Some(&self.objects)
+    }
+
+    fn ready_bytes(&self, queue: QueueId) -> Option<u64> {
+        Some(self.queues.get(&queue)?.counts().ready_bytes)
     }
 
     fn exchange_counters(&self, _vhost: &Arc<str>, _exchange: &Exchange) -> Arc<ExchangeCounters> {

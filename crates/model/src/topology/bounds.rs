@@ -27,7 +27,42 @@ const OBJECT_BYTES: &str = "object-bytes";
 /// The time for matching the patterns of one policy change.
 pub(super) const MATCHING_MS: &str = "matching-ms";
 
-const KEYS: [&str; 3] = [DEFINITION_BYTES, OBJECT_BYTES, MATCHING_MS];
+const KEYS: [&str; 7] = [
+    DEFINITION_BYTES,
+    OBJECT_BYTES,
+    MATCHING_MS,
+    ClientBound::Connection.key(),
+    ClientBound::Vhost.key(),
+    ClientBound::Node.key(),
+    ClientBound::Qos0Backlog.key(),
+];
+
+/// A bound in bytes that the connections apply themselves, to every user.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientBound {
+    /// The channels, links, consumers, subscriptions and transactions of one connection.
+    Connection,
+    /// Those of one vhost on one node.
+    Vhost,
+    /// Those of one node.
+    Node,
+    /// The messages that wait for a slow MQTT client with a clean session.
+    Qos0Backlog,
+}
+
+impl ClientBound {
+    /// Returns its key in [`VHOST_BOUNDS`].
+    #[must_use]
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::Connection => "connection-client-bytes",
+            Self::Vhost => "vhost-client-bytes",
+            Self::Node => "node-client-bytes",
+            Self::Qos0Backlog => "qos0-backlog-bytes",
+        }
+    }
+}
 
 /// The node's means, from which the default bounds follow.
 #[doc(hidden)]
@@ -64,6 +99,21 @@ impl Topology {
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         self.capacity
+    }
+
+    /// Returns the bound if an administrator has set it. Unlimited is `u64::MAX`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_bound(&self, bound: ClientBound) -> Option<u64> {
+        let given = self.global_parameter(VHOST_BOUNDS)?.get(bound.key())?.as_i64()?;
+        Some(u64::try_from(given).unwrap_or(u64::MAX))
+    }
+
+    /// Returns whether there are vhosts to protect from each other.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_several_vhosts(&self) -> bool {
+        self.vhosts.len() > 1
     }
 
     /// Rejects a command that would take its vhost beyond a bound on memory. A definition may
@@ -116,7 +166,7 @@ impl Topology {
     pub(super) fn bound(&self, key: &str) -> Option<u64> {
         match self.global_parameter(VHOST_BOUNDS).and_then(|all| all.get(key)?.as_i64()) {
             Some(given) => u64::try_from(given).ok(),
-            None if self.vhosts.len() < 2 => None,
+            None if !self.has_several_vhosts() => None,
             None => Some(match key {
                 DEFINITION_BYTES => VHOST_DEFINITION_BYTES,
                 OBJECT_BYTES => (self.capacity.memory_bytes / 2).max(VHOST_OBJECT_BYTES_MIN),

@@ -23,6 +23,7 @@ use leveret_engine::{
 };
 use leveret_frontend::contract::{Broker, Call, Event};
 use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
+use leveret_frontend::objects::ObjectLedger;
 use leveret_frontend::{
     Answer, ChannelException, ClientState, ConnectionInfo, FlowsInfo, NodeProcess, Screening, Tap,
 };
@@ -123,6 +124,20 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn topology(&self) -> Self::Guard<'_> {
         self.services.state.topology().read()
+    }
+
+    fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
+        Some(self.services.state.objects())
+    }
+
+    fn ready_bytes(&self, queue: QueueId) -> Option<u64> {
+        let cell = self.services.state.queues().get(queue)?;
+        let counts = cell.queue.lock().counts();
+        Some(counts.ready_bytes)
+    }
+
+    fn count_skipped(&mut self, queue: QueueId, n: u64) {
+        self.services.state.record_drop_in(queue, DropCause::MaxLength, n, self.turn);
     }
 
     fn authenticate(

@@ -26,6 +26,7 @@ use leveret_codec::{
     put_method,
 };
 use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{Consumers, SubscriberInfo};
 use leveret_frontend::{ChannelInfo, ChannelStats, Declarer, Publisher, Subscriber};
 use leveret_model::{ChannelKey, ConsumerId, Settlement};
@@ -94,11 +95,12 @@ pub(crate) struct Channel {
     /// Whether the channel is in the connection's list of channels with confirms to send.
     dirty: bool,
     stats: ChannelStats,
+    _charge: ObjectCharge,
 }
 
 impl Channel {
     /// Creates a channel in [`State::Opening`].
-    pub(crate) fn new(key: ChannelKey, prefetch: u16) -> Self {
+    pub(crate) fn new(key: ChannelKey, prefetch: u16, charge: ObjectCharge) -> Self {
         Self {
             key,
             state: State::Opening,
@@ -115,6 +117,7 @@ impl Channel {
             buffered_bytes: 0,
             dirty: false,
             stats: ChannelStats::default(),
+            _charge: charge,
         }
     }
 

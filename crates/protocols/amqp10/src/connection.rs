@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
-use leveret_amqp10::{Close, Frame, FrameKind, Transfer, descriptor_code, put_heartbeat};
+use leveret_amqp10::{Close, Frame, FrameKind, descriptor_code, put_heartbeat};
 use leveret_frontend::connection::{Expiry, IdleTimeouts, IdleTimer};
 use leveret_frontend::contract::{Broker, Call, Event, Protocol};
 use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
@@ -22,7 +22,7 @@ use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topolog
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
 use crate::late_login::LateLogin;
-use crate::limits::{ALARM_GRACE_BYTES, CLOSE_WAIT_MS};
+use crate::limits::CLOSE_WAIT_MS;
 use crate::responder::{Responder, Wake};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
@@ -45,8 +45,6 @@ struct Control {
     /// Set from the first request in the dialect of Service Bus on.
     responder: Option<Box<Responder>>,
     name: &'static str,
-    /// The bytes of transfers since the current alarm was raised.
-    alarm_bytes: usize,
     delivery_time: Timestamp,
 }
 
@@ -87,6 +85,7 @@ impl Connection {
             control.fail(&fault, cx);
         }
         cx.shared.client.flush_settles(cx.broker);
+        cx.shared.reply_charge.shrink_to(cx.shared.held_reply_bytes);
         cx.shared.inbound.release();
         cx.shared.outbound.release();
         let wants_read = control.wants_read(cx.shared);
@@ -228,15 +227,8 @@ impl Control {
         if frame.body.is_empty() {
             return Ok(());
         }
-        match descriptor_code(frame.body)? {
-            Close::CODE => return self.on_close(&Close::decode(frame.body)?.0, cx),
-            Transfer::CODE if !cx.shared.core.alarm.is_clear() => {
-                self.alarm_bytes += frame.body.len();
-                if self.alarm_bytes > ALARM_GRACE_BYTES {
-                    cx.shared.core.alarm.on_publish();
-                }
-            }
-            _ => {}
+        if descriptor_code(frame.body)? == Close::CODE {
+            return self.on_close(&Close::decode(frame.body)?.0, cx);
         }
         self.sessions.on_frame(frame, cx)?;
         if cx.shared.undecided.is_some() { self.sessions.poll_undecided(cx) } else { Ok(()) }
@@ -344,7 +336,8 @@ impl Control {
             Event::Alarm(reason) => {
                 cx.shared.core.on_alarm(reason.clone());
                 if reason.is_none() {
-                    self.alarm_bytes = 0;
+                    cx.shared.alarm_bytes = 0;
+                    self.sessions.iter_mut().for_each(|session| session.mark_links());
                 }
                 self.sessions.mark_all();
                 return Ok(());
@@ -499,7 +492,6 @@ impl Protocol for Connection {
             late_login: None,
             responder: None,
             name: Self::NAME,
-            alarm_bytes: 0,
             delivery_time: now,
         };
         Self { shared: Shared::new(ClientState::new(id, peer), config, now), control }

@@ -7,6 +7,7 @@ use leveret_amqp10::condition::{
 };
 use leveret_amqp10::{DecodeError, Error};
 use leveret_codec::ReplyCode;
+use leveret_frontend::objects::ObjectRefusal;
 use leveret_frontend::{ConnectionEnd, ErrorReply};
 use leveret_model::BrokerError;
 
@@ -98,6 +99,12 @@ impl From<ErrorReply> for Box<Fault> {
     fn from(reply: ErrorReply) -> Self {
         let known = CODES.iter().find(|(code, _)| *code == reply.code);
         Fault::link(known.map_or(INTERNAL_ERROR, |(_, condition)| condition), explanation(&reply))
+    }
+}
+
+impl From<ObjectRefusal> for Box<Fault> {
+    fn from(refusal: ObjectRefusal) -> Self {
+        ErrorReply::from(refusal).into()
     }
 }
 

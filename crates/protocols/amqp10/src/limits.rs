@@ -95,3 +95,24 @@ pub(crate) const RULES_PAGE_MAX: usize = 100;
 /// The deliveries of a session without a lock at which they are forgotten. A settlement of one of
 /// them fails either way.
 pub(crate) const UNLOCKED_KEPT_MAX: u64 = 1024;
+
+/// The estimated memory of a session, with up to [`REFUSED_LINKS_MAX`] links that have no charge.
+pub(crate) const SESSION_BYTES: usize = 4096;
+
+/// The estimated memory of a link, without the fields of its `attach`.
+pub(crate) const LINK_BYTES: usize = 2048;
+
+/// The links of a session that were refused for lack of memory, and that the client has not
+/// detached. A further one closes the connection.
+pub(crate) const REFUSED_LINKS_MAX: usize = 16;
+
+/// The estimated memory of a token, without its path.
+pub(crate) const TOKEN_ENTRY_BYTES: usize = 256;
+
+/// The size up to which a management request needs no charge. Settlements and renewals therefore
+/// work whatever else clients have created.
+pub(crate) const UNCOUNTED_REQUEST_BYTES: usize = 1024;
+
+/// The largest session state that is stored during an alarm. Receivers, which may clear the alarm,
+/// can still record their progress.
+pub(crate) const ALARM_STATE_BYTES_MAX: usize = 1024;

@@ -24,6 +24,7 @@ use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
 use leveret_amqp10::{AnyTarget, Attach, Detach, Flow, Role};
 use leveret_frontend::Output;
 use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::objects::ObjectCharge;
 use leveret_model::session::SessionNotice;
 use leveret_model::{ChannelKey, QueueId, QueueMeta};
 
@@ -32,7 +33,7 @@ use crate::dialect::service_bus::is_token_link;
 use crate::dialect::service_bus::locks::Locking;
 use crate::fault::{Fault, Handled};
 use crate::job::Wake;
-use crate::limits::ATTACH_BYTES_MAX;
+use crate::limits::{ATTACH_BYTES_MAX, LINK_BYTES};
 use crate::shared::Context;
 use attaching::Attaching;
 
@@ -58,6 +59,8 @@ pub(crate) struct Identity {
     pub(crate) address: Option<String>,
     /// The queue that is deleted with the link.
     temporary_queue: Option<Arc<QueueMeta>>,
+    /// `None` if the link is refused for its size or for lack of memory.
+    charge: Option<ObjectCharge>,
 }
 
 #[derive(Debug)]
@@ -99,13 +102,13 @@ impl Link {
             name: String::new(),
             address: None,
             temporary_queue: None,
+            charge: None,
         };
         let planned = if frame.len() > ATTACH_BYTES_MAX {
             let text = format!("an attach has at most {ATTACH_BYTES_MAX} bytes");
             Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text))
         } else {
-            attach.name.clone_into(&mut identity.name);
-            Attaching::plan(attach, frame, identity.key, cx)
+            Self::plan(attach, frame, &mut identity, cx)
         };
         let state = planned.map(State::Attaching).unwrap_or_else(|fault| {
             put_refusal(attach, channel, cx.out);
@@ -113,6 +116,23 @@ impl Link {
             State::Detached
         });
         Self { identity, state }
+    }
+
+    fn plan<B: Broker>(
+        attach: &Attach<'_>,
+        frame: &[u8],
+        identity: &mut Identity,
+        cx: &mut Context<'_, B>,
+    ) -> Handled<Box<Attaching>> {
+        // The link, its plan and the statistics each have a copy of names, addresses and filters.
+        let bytes = LINK_BYTES + 3 * frame.len();
+        identity.charge = Some(ObjectCharge::new(bytes, &cx.shared.client, cx.broker)?);
+        attach.name.clone_into(&mut identity.name);
+        Attaching::plan(attach, frame, identity.key, cx)
+    }
+
+    pub(crate) fn is_charged(&self) -> bool {
+        self.identity.charge.is_some()
     }
 
     /// Starts or continues the operations that the link waits for.

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_amqp10::condition::{
-    FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, PRECONDITION_FAILED, TRANSFER_LIMIT_EXCEEDED,
-    UNATTACHED_HANDLE,
+    FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, PRECONDITION_FAILED, RESOURCE_LIMIT_EXCEEDED,
+    TRANSFER_LIMIT_EXCEEDED, UNATTACHED_HANDLE,
 };
 use leveret_amqp10::{
     Attach, DeliveryState, Detach, Disposition, Flow, Modified, Outbound, Role, Transfer,
 };
 use leveret_frontend::contract::{Broker, Call, Event};
+use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{Consumers, Input, Recipient, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Access, Answer, ChannelInfo, ChannelStats, ClientState, Output, Publisher, Run, RunValue as _,
@@ -25,8 +26,8 @@ use crate::dialect::service_bus::condition::lock_lost;
 use crate::dialect::service_bus::settlement;
 use crate::fault::{Fault, Handled, Scope};
 use crate::job::Wake;
-use crate::limits::UNLOCKED_KEPT_MAX;
-use crate::link::{Ending, Incoming, Link, QueueFeed, State, Wire, delete_temporary};
+use crate::limits::{REFUSED_LINKS_MAX, UNLOCKED_KEPT_MAX};
+use crate::link::{Ending, Link, QueueFeed, State, Wire, delete_temporary};
 use crate::shared::{Context, Shared, Terms, Undecided};
 
 #[derive(Debug)]
@@ -49,10 +50,11 @@ pub(crate) struct Amqp10Session {
     /// The links whose queues have responded in this turn.
     confirmed: BTreeSet<u32>,
     settled_runs: Vec<Run<Sent>>,
+    _charge: ObjectCharge,
 }
 
 impl Amqp10Session {
-    pub(crate) fn new(key: ChannelKey, channel: Channel) -> Self {
+    pub(crate) fn new(key: ChannelKey, channel: Channel, charge: ObjectCharge) -> Self {
         let (links, by_serial, by_consumer, marked, starved, answering) = Default::default();
         let (confirmed, settled_runs) = Default::default();
         Self {
@@ -67,6 +69,7 @@ impl Amqp10Session {
             answering,
             confirmed,
             settled_runs,
+            _charge: charge,
         }
     }
 
@@ -87,6 +90,11 @@ impl Amqp10Session {
             return Err(Fault::session(HANDLE_IN_USE, format!("handle {handle} is in use")));
         }
         let mut link = Link::new(attach, frame, self.channel.number, cx);
+        let n_refused = || self.links.values().filter(|link| !link.is_charged()).count();
+        if !link.is_charged() && n_refused() >= REFUSED_LINKS_MAX {
+            let text = format!("a session has at most {REFUSED_LINKS_MAX} refused links");
+            return Err(Fault::connection(RESOURCE_LIMIT_EXCEEDED, text));
+        }
         let n_consumers = || self.links.values().filter(|link| link.is_consumer()).count();
         if link.is_consumer()
             && let Err(reply) = cx.shared.consumers.check_count(n_consumers)
@@ -368,13 +376,18 @@ impl Amqp10Session {
         }
         // A Service Bus receiver needs transfers for its tokens and locks, and may clear the alarm.
         let is_closed =
-            !cx.shared.core.alarm.is_clear() && (cx.shared.bus.is_none() || self.publishes());
+            !cx.shared.core.alarm.is_clear() && (cx.shared.bus.is_none() || self.may_publish());
         self.channel.update_window(is_closed, cx.out);
         Ok(())
     }
 
-    fn publishes(&mut self) -> bool {
-        self.links.values_mut().any(|link| link.incoming().and_then(Incoming::publisher).is_some())
+    fn may_publish(&mut self) -> bool {
+        self.links.values_mut().filter_map(Link::incoming).any(|link| link.may_publish())
+    }
+
+    /// Marks all links, so that those which an alarm has left without credit get some.
+    pub(crate) fn mark_links(&mut self) {
+        self.marked.extend(self.links.keys());
     }
 
     fn flush_marked<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {

@@ -6,6 +6,7 @@ use leveret_amqp10::{Inbound, Outbound};
 use leveret_codec::Table;
 use leveret_frontend::connection::{ConnectionCore, Operations};
 use leveret_frontend::contract::Broker;
+use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext};
 use leveret_frontend::{
     Access, ChannelException, ChannelStats, ClientState, ConnectionConfig, Output,
@@ -40,6 +41,10 @@ pub(crate) struct Shared {
     pub(crate) last_partial_bytes: usize,
     /// The bytes of direct replies and management responses that wait for a window or for credit.
     pub(crate) held_reply_bytes: usize,
+    /// Those bytes, as of the last request or reply.
+    pub(crate) reply_charge: ObjectCharge,
+    /// The bytes that the client has published since the current alarm was raised.
+    pub(crate) alarm_bytes: usize,
     pub(crate) inbound: Inbound,
     pub(crate) outbound: Outbound,
     /// The buffer for the exchange and routing key of a message that has its own.
@@ -114,6 +119,8 @@ impl Shared {
             partial_bytes: 0,
             last_partial_bytes: 0,
             held_reply_bytes: 0,
+            reply_charge: ObjectCharge::default(),
+            alarm_bytes: 0,
             inbound: Inbound::default(),
             outbound: Outbound::default(),
             address: Vec::new(),

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use leveret_frontend::connection::LoginFailure;
+use leveret_frontend::objects::ObjectRefusal;
 use leveret_frontend::{ErrorReply, PublishError};
 use leveret_model::BrokerError;
 
@@ -92,6 +93,12 @@ impl From<BrokerError> for Fault {
             _ => Reason::UNSPECIFIED,
         };
         Self::new(reason, error.explain())
+    }
+}
+
+impl From<ObjectRefusal> for Fault {
+    fn from(refusal: ObjectRefusal) -> Self {
+        Self::new(Reason::QUOTA_EXCEEDED, refusal.to_string())
     }
 }
 

@@ -95,3 +95,13 @@ pub(crate) const EXPIRY_GRACE_MS: u64 = 2_000;
 
 /// The wills and expiries that a worker handles per vhost and turn.
 pub(crate) const DUTIES_PER_TURN: usize = 256;
+
+/// The estimated memory of a subscription with its binding, without the filter.
+pub(crate) const SUBSCRIPTION_BYTES: usize = 256;
+
+/// The memory of a connection's subscriptions that needs no room among what clients create. It
+/// keeps a typical idle client free of a charge.
+pub(crate) const UNCOUNTED_SUBSCRIPTION_BYTES: usize = 1024;
+
+/// The default of `qos0-backlog-bytes`: the bodies that may wait for a slow clean session.
+pub(crate) const QOS0_BACKLOG_BYTES: u64 = 100 << 20;

@@ -12,6 +12,7 @@ use leveret_codec::Table;
 use leveret_frontend::connection::Operations;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
+use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{self, Consumers, Input, SubscribeContext, Tags};
 use leveret_frontend::{
     Access, Answer, ChannelInfo, ChannelStats, ClientState, Confirmation, ConnectionConfig,
@@ -212,7 +213,10 @@ impl StompSession {
             }
             (b"SUBSCRIBE", _) => self.plan_subscribe(frame, cx),
             (b"UNSUBSCRIBE", _) => self.plan_unsubscribe(frame),
-            (b"BEGIN", _) => self.transactions.begin(frame, &cx.client.vhost, &cx.terms.settings),
+            (b"BEGIN", _) => {
+                let object = ObjectCharge::empty(cx.client, cx.broker);
+                self.transactions.begin(frame, &cx.client.vhost, object, &cx.terms.settings)
+            }
             (b"COMMIT", _) => self.plan_commit(frame),
             (b"ABORT", _) => self.transactions.take(frame).map(drop),
             (b"DISCONNECT", _) => {

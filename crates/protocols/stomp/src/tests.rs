@@ -330,6 +330,18 @@ fn transactions_of_a_vhost_share_a_limit_until_they_end() {
 }
 
 #[test]
+fn consumers_and_transactions_count_among_what_clients_create() {
+    for head in ["SUBSCRIBE id:a destination:a", "BEGIN transaction:t"] {
+        let mut world = World::connected();
+        world.ask(&[head]);
+        assert!(world.node.objects.used() > 0, "{head}");
+        let mut world = World::connected();
+        world.node.objects.set_memory(0);
+        assert!(world.ask(&[head])[0].starts_with("ERROR"), "{head}");
+    }
+}
+
+#[test]
 fn cumulative_ack_covers_only_its_own_subscription() {
     let mut world = World::connected();
     world.ask(&[

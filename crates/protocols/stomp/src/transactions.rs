@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_frontend::objects::ObjectCharge;
+
 use crate::fault::{Fault, Outcome};
 use crate::frame::{Frame, StoredFrame};
 use crate::limits::{ITEM_BYTES, TRANSACTION_BYTES_MAX};
@@ -29,13 +31,14 @@ impl Transactions {
         &mut self,
         frame: Frame<'_>,
         vhost: &Arc<str>,
+        object: ObjectCharge,
         settings: &Settings,
     ) -> Outcome {
         let id = id_of(frame)?;
         if self.open.contains_key(&id) {
             return Err(Fault::refuse("Bad transaction", "The transaction has already begun"));
         }
-        let charge = Charge::new(&settings.transaction_usage, vhost);
+        let charge = Charge::new(&settings.transaction_usage, vhost, object);
         self.open
             .insert(id.clone(), Transaction { sends: Vec::new(), settles: Vec::new(), charge });
         self.charge(&id, id.len(), settings).map(drop)
@@ -87,6 +90,9 @@ impl Transactions {
         if vhost_bytes > settings.vhost_transaction_bytes_max {
             let detail = "The vhost's open transactions have reached stomp.max_transaction_bytes";
             return Err(Fault::fatal("Transaction too large", detail));
+        }
+        if let Err(refusal) = transaction.charge.check_bounds() {
+            return Err(Fault::fatal("Transaction too large", refusal.to_string()));
         }
         Ok(transaction)
     }

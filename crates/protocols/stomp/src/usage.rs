@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_frontend::objects::{ObjectCharge, ObjectRefusal};
 use parking_lot::Mutex;
+
+/// The step in which an [`ObjectCharge`] grows. The first also covers the transaction itself.
+const CHARGE_STEP_BYTES: usize = 1024;
 
 /// The bytes by vhost. All STOMP listeners of a node share one.
 #[derive(Debug, Default)]
@@ -15,15 +19,26 @@ pub(crate) struct Charge {
     usage: Arc<TransactionUsage>,
     vhost: Arc<str>,
     n_bytes: usize,
+    /// The same bytes, among all that clients create.
+    object: ObjectCharge,
 }
 
 impl Charge {
-    pub(crate) fn new(usage: &Arc<TransactionUsage>, vhost: &Arc<str>) -> Self {
-        Self { usage: Arc::clone(usage), vhost: Arc::clone(vhost), n_bytes: 0 }
+    pub(crate) fn new(
+        usage: &Arc<TransactionUsage>,
+        vhost: &Arc<str>,
+        object: ObjectCharge,
+    ) -> Self {
+        Self { usage: Arc::clone(usage), vhost: Arc::clone(vhost), n_bytes: 0, object }
     }
 
     pub(crate) fn n_bytes(&self) -> usize {
         self.n_bytes
+    }
+
+    /// Applies the bounds on what clients create to the bytes that were added.
+    pub(crate) fn check_bounds(&mut self) -> Result<(), ObjectRefusal> {
+        self.object.grow_to(self.n_bytes.next_multiple_of(CHARGE_STEP_BYTES))
     }
 
     /// Adds bytes, and returns those of the vhost.

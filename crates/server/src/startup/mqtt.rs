@@ -4,12 +4,14 @@ use super::Server;
 use crate::clock::Clock;
 use crate::config::ByteSize;
 use crate::config::mqtt::{ClientIdFrom, DurableQueueType, Mqtt};
+use crate::monitor::resources;
 use crate::net::deadline::Deadline;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::tls::{PeerCertificate, alternative_name};
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
 use crate::random::random;
+use crate::storage::objects::{available_memory, store_limit};
 use leveret_config::Config;
 use leveret_engine::{QueueKind, User};
 use leveret_node::{ClientSession, Node};
@@ -31,7 +33,8 @@ impl Server {
     /// Returns the state that the MQTT connections share. The first call starts its worker.
     pub(super) fn mqtt_hub(&mut self, config: &Config) -> Arc<Hub> {
         let hub = self.mqtt.get_or_insert_with(|| {
-            let hub = Hub::new(settings(&config.mqtt), u64::from_le_bytes(random()));
+            let memory = available_memory(config, resources::memory_total());
+            let hub = Hub::new(settings(&config.mqtt, memory), u64::from_le_bytes(random()));
             let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
             self.background.spawn(run_worker(node, clock, Arc::clone(&hub)));
             hub
@@ -131,7 +134,9 @@ impl Drop for StoreWorkerTask {
     }
 }
 
-fn settings(mqtt: &Mqtt) -> Settings {
+fn settings(mqtt: &Mqtt, memory: u64) -> Settings {
+    let defaults = Mqtt::default();
+    let scaled = |size: ByteSize, default: ByteSize| store_limit(size.0, default.0, memory);
     let limit = |n: u64| if n == 0 { u64::MAX } else { n };
     let bytes = |size: ByteSize| size.0 as usize;
     let allows_anonymous = mqtt.allow_anonymous && !mqtt.anonymous_user.is_empty();
@@ -157,9 +162,9 @@ fn settings(mqtt: &Mqtt) -> Settings {
         max_packet_size_authenticated: bytes(mqtt.max_packet_size_authenticated),
         max_qos0_backlog: limit(mqtt.max_qos0_backlog),
         max_sessions: limit(mqtt.max_sessions),
-        max_session_bytes: limit(mqtt.max_session_bytes.0),
+        max_session_bytes: limit(scaled(mqtt.max_session_bytes, defaults.max_session_bytes)),
         max_subscriptions: limit(mqtt.max_subscriptions),
         max_retained_messages: limit(mqtt.max_retained_messages),
-        max_retained_bytes: limit(mqtt.max_retained_bytes.0),
+        max_retained_bytes: limit(scaled(mqtt.max_retained_bytes, defaults.max_retained_bytes)),
     }
 }

@@ -4,10 +4,12 @@
 //! for a deduplication or recent-history exchange is routed again at the commit, because a
 //! rolled-back transaction must not change the exchange's state.
 
+use leveret_codec::ReplyCode;
 use leveret_codec::amqp::{AMQPClass, tx};
 use leveret_frontend::contract::Broker;
+use leveret_frontend::objects::{ObjectCharge, ObjectRefusal};
 use leveret_frontend::{
-    ConfirmTracker, Screening, Staged, message_ttl, publish_copies, route_deferred_at,
+    ConfirmTracker, ErrorReply, Screening, Staged, message_ttl, publish_copies, route_deferred_at,
 };
 use leveret_model::exchange::rules::RuleCopy;
 use leveret_model::{Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
@@ -19,6 +21,9 @@ use crate::connection::shared::Context;
 use crate::error::{ChannelError, Fault};
 use crate::limits::TRANSACTION_BYTES_MAX;
 
+/// The step in which a transaction's charge grows, so that most messages need no lock.
+const CHARGE_STEP_BYTES: usize = 4096;
+
 /// The uncommitted publishes of a transactional channel.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
@@ -29,6 +34,11 @@ pub(crate) struct Transaction {
     bytes: usize,
     /// Whether the size limit was exceeded, which makes the commit fail.
     too_large: bool,
+    /// The estimated memory of `published`.
+    routing_bytes: usize,
+    charge: ObjectCharge,
+    /// The bound that the charge has reached, which also makes the commit fail.
+    exceeded: Option<ObjectRefusal>,
     /// The publishes of a commit in progress that wait for their queues.
     committing: Option<ConfirmTracker>,
     refused: bool,
@@ -77,8 +87,16 @@ impl StagedMessage {
 }
 
 impl Transaction {
+    fn new<B: Broker>(context: &Context<'_, B>) -> Self {
+        let charge = ObjectCharge::empty(&context.shared.client, &*context.broker);
+        Self { charge, ..Self::default() }
+    }
+
     /// Buffers a routed message until the commit. A refused message makes the commit fail.
     pub(crate) fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {
+        if self.exceeded.is_some() {
+            return;
+        }
         let pending = match staged {
             Staged::Routed { targets, mandatory, only_delayed, screening } => StagedMessage {
                 targets: SmallVec::from_slice(targets),
@@ -98,6 +116,13 @@ impl Transaction {
         self.bytes += record.stored_len() + record.body.len();
         if self.bytes > TRANSACTION_BYTES_MAX {
             self.too_large = true;
+            return;
+        }
+        self.routing_bytes += size_of::<StagedMessage>() + size_of_val(&*pending.targets);
+        let bytes = (self.bytes + self.routing_bytes).next_multiple_of(CHARGE_STEP_BYTES);
+        if let Err(refusal) = self.charge.grow_to(bytes) {
+            // It cannot commit, so its messages are freed at once.
+            *self = Self { exceeded: Some(refusal), ..Self::default() };
             return;
         }
         if self.blocks.last().is_none_or(Block::is_full) {
@@ -138,7 +163,7 @@ impl Channel {
         if self.publisher.is_confirming() {
             return Err(ChannelError::ConfirmToTx.into());
         }
-        self.transaction.get_or_insert_default();
+        self.transaction.get_or_insert_with(|| Box::new(Transaction::new(context)));
         self.subscriber.enable_transactions();
         self.reply(AMQPClass::Tx(tx::AMQPMethod::SelectOk(tx::SelectOk {})), context);
         Ok(())
@@ -157,10 +182,14 @@ impl Channel {
         if slot.too_large {
             return Err(ChannelError::TransactionTooLarge.into());
         }
+        if let Some(refusal) = slot.exceeded {
+            let reply = ErrorReply::new(ReplyCode::PRECONDITION_FAILED, &refusal.to_string());
+            return Err(ChannelError::Refused(reply).into());
+        }
         if slot.refused {
             return Err(ChannelError::PartialTx.into());
         }
-        let mut transaction = std::mem::take(slot);
+        let mut transaction = std::mem::replace(&mut **slot, Transaction::new(context));
         let mut confirms = ConfirmTracker::default();
         for (stored, pending) in transaction.records() {
             let record = record_at_commit(&stored, context.now);
@@ -233,7 +262,7 @@ impl Channel {
         let Some(transaction) = &mut self.transaction else {
             return Err(ChannelError::NotTransactional.into());
         };
-        **transaction = Transaction::default();
+        **transaction = Transaction::new(context);
         self.subscriber.rollback(&mut context.shared.consumers);
         self.reply(AMQPClass::Tx(tx::AMQPMethod::RollbackOk(tx::RollbackOk {})), context);
         Ok(())
@@ -250,5 +279,36 @@ fn record_at_commit<'a>(record: &Record<'a>, now: Timestamp) -> NewRecord<'a> {
         priority: record.priority(),
         expires_at: message_ttl(record.properties()).map(|ttl| now.plus(ttl)),
         body: record.body(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_frontend::testing::FakeNode;
+    use leveret_frontend::{ClientState, Peer};
+    use leveret_model::{Body, ConnectionId};
+
+    use super::*;
+
+    #[test]
+    fn transaction_beyond_the_memory_frees_its_messages_and_cannot_commit() {
+        let node = FakeNode::new(Timestamp(0));
+        node.objects.set_memory(1 << 20);
+        let charge =
+            ObjectCharge::empty(&ClientState::new(ConnectionId(1), Peer::default()), &node);
+        let mut transaction = Transaction { charge, ..Transaction::default() };
+        let record = NewRecord {
+            address: &[0, 0],
+            properties: &[0, 0],
+            persistent: false,
+            priority: 0,
+            expires_at: None,
+            body: Body::Inline(&[0; 1000]),
+        };
+        transaction.stage(&record, Staged::Reply("token"));
+        assert_eq!(node.objects.used(), CHARGE_STEP_BYTES);
+        (0..100).for_each(|_| transaction.stage(&record, Staged::Reply("token")));
+        assert!(transaction.exceeded.is_some());
+        assert_eq!((transaction.n_uncommitted(), node.objects.used()), (0, 0));
     }
 }

@@ -4,6 +4,7 @@
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, ReplyCode, decode_method, method_id};
 use leveret_frontend::contract::Broker;
+use leveret_frontend::objects::{CHANNEL_BYTES, ObjectCharge};
 use leveret_frontend::{Output, format_octets};
 use leveret_model::Timestamp;
 
@@ -197,8 +198,15 @@ impl Connection {
                 return self.fail(error, method, now, broker, out);
             }
         }
+        let charge = match ObjectCharge::new(CHANNEL_BYTES, &self.shared.client, broker) {
+            Ok(charge) => charge,
+            Err(refusal) => {
+                let error = ConnectionError::Refused(refusal.into());
+                return self.fail(error, method, now, broker, out);
+            }
+        };
         let key = self.next_key(frame.channel);
-        let mut channel = Channel::new(key, self.shared.config.default_consumer_prefetch);
+        let mut channel = Channel::new(key, self.shared.config.default_consumer_prefetch, charge);
         let shared = &mut self.shared;
         let result = channel.open(&mut Context { shared, broker, out, now });
         self.channels.insert(channel);

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Attach, Converted, DeliveryState, MapBuf, Outbound, Payload, Stored};
 use leveret_frontend::RefusalReason;
+use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::CreditSubscriber;
 use leveret_model::{ChannelKey, ConsumerId, Record, Timestamp};
 
@@ -58,6 +59,7 @@ pub(crate) struct Request {
     pub(crate) link: ChannelKey,
     pub(crate) node: RequestNode,
     pub(crate) payload: Vec<u8>,
+    pub(crate) _charge: ObjectCharge,
 }
 
 /// A node that answers requests.

@@ -18,7 +18,7 @@ use super::{Credit, Identity};
 use crate::channel::Channel;
 use crate::fault::{Fault, Handled};
 use crate::job::Wake;
-use crate::limits::{PARTIAL_BYTES_MAX, PUBLISHER_CREDIT, REQUESTS_MAX};
+use crate::limits::{ALARM_GRACE_BYTES, PARTIAL_BYTES_MAX, PUBLISHER_CREDIT, REQUESTS_MAX};
 use crate::shared::{Context, Receipt, Shared};
 
 #[derive(Debug)]
@@ -71,6 +71,9 @@ impl Incoming {
             Some(partial) => partial,
             None => (self.begin_delivery(transfer)?, Vec::new()),
         };
+        if !cx.shared.core.alarm.is_clear() {
+            self.note_during_alarm(payload.len(), cx.shared);
+        }
         if transfer.aborted {
             return Ok(());
         }
@@ -99,6 +102,24 @@ impl Incoming {
         cx.shared.last_partial_bytes = n_bytes;
         self.partial = Some((receipt, bytes));
         Ok(())
+    }
+
+    /// Counts a transfer that was on its way against the grace. Requests are not limited, because
+    /// the receivers that may clear the alarm need them.
+    #[cold]
+    fn note_during_alarm(&self, n_bytes: usize, shared: &mut Shared) {
+        if !matches!(self.destination, Destination::Node(_)) {
+            shared.alarm_bytes += n_bytes;
+            if shared.alarm_bytes >= ALARM_GRACE_BYTES {
+                shared.core.alarm.on_publish();
+            }
+        }
+    }
+
+    /// Returns whether the client may send a message, or the rest of one, for a queue.
+    pub(crate) fn may_publish(&self) -> bool {
+        let may_send = self.credit > 0 || self.partial.is_some();
+        may_send && !matches!(self.destination, Destination::Node(_))
     }
 
     #[inline]
@@ -156,8 +177,10 @@ impl Incoming {
 
     /// Sends the outcomes that are known, and the credit that is due.
     pub(crate) fn flush<B>(&mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {
+        // Without credit, a link that attaches during an alarm has no transfer on its way.
+        let is_clear = cx.shared.core.alarm.is_clear();
         let credit_of = |publisher: &Publisher| {
-            let has_room = publisher.unconfirmed() < PUBLISHER_CREDIT.into();
+            let has_room = is_clear && publisher.unconfirmed() < PUBLISHER_CREDIT.into();
             (PUBLISHER_CREDIT, if has_room { PUBLISHER_CREDIT } else { 0 })
         };
         let (full, allowed) = match &mut self.destination {

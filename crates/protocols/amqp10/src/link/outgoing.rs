@@ -143,17 +143,21 @@ impl Outgoing {
     }
 
     /// Sends direct replies, and drops those that have no credit or no room.
-    pub(crate) fn reply<B>(
+    pub(crate) fn reply<B: Broker>(
         &mut self,
         block: &Block,
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) {
-        let Shared { client, terms, outbound, held_reply_bytes, .. } = &mut *cx.shared;
+        let Shared { client, terms, outbound, held_reply_bytes, reply_charge, .. } =
+            &mut *cx.shared;
         let wire = &mut Wire { channel, terms, out: cx.out };
         for record in (0..block.len()).map(|at| block.record(at)) {
             let unsent_bytes = *held_reply_bytes + wire.out.direct_replies_len();
             if self.sender.free_credit() == 0 || unsent_bytes >= UNSENT_REPLY_BYTES_MAX {
+                return;
+            }
+            if reply_charge.grow_for(*held_reply_bytes, client, cx.broker).is_err() {
                 return;
             }
             let (start, held_before) = (wire.out.total(), self.sender.held_bytes());

@@ -9,6 +9,7 @@ use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
 use leveret_frontend::Access;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::declarer::TopologyReply;
+use leveret_frontend::objects::ObjectCharge;
 use leveret_model::ChannelKey;
 
 use super::publishing::put_outcome;
@@ -17,19 +18,24 @@ use crate::dialect::service_bus::Request;
 use crate::dialect::{Completed, Node, Operation, Respond};
 use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake};
-use crate::limits::UNSENT_REPLY_BYTES_MAX;
+use crate::limits::{UNCOUNTED_REQUEST_BYTES, UNSENT_REPLY_BYTES_MAX};
 use crate::shared::{Context, Receipt, Shared};
 
 pub(crate) struct Requests {
     key: ChannelKey,
     handle: u32,
     node: Node,
-    waiting: VecDeque<Vec<u8>>,
+    waiting: VecDeque<WaitingRequest>,
     running: Option<(Box<Job>, Respond)>,
     /// The number of requests that the responder has not answered.
     n_at_responder: usize,
     /// The responses that their link has not taken.
     pub(crate) responses: VecDeque<Vec<u8>>,
+}
+
+struct WaitingRequest {
+    payload: Vec<u8>,
+    _charge: ObjectCharge,
 }
 
 impl Requests {
@@ -71,16 +77,24 @@ impl Requests {
                 format!("the connection's unsent responses exceed {UNSENT_REPLY_BYTES_MAX} bytes");
             return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
         }
+        let Shared { client, reply_charge, held_reply_bytes, .. } = &mut *cx.shared;
+        if *held_reply_bytes > UNCOUNTED_REQUEST_BYTES {
+            reply_charge.grow_for(*held_reply_bytes, client, cx.broker)?;
+        }
+        let mut charge = ObjectCharge::default();
+        if payload.len() > UNCOUNTED_REQUEST_BYTES {
+            charge.grow_for(payload.len(), client, cx.broker)?;
+        }
         if !receipt.is_settled {
             put_outcome(receipt.delivery_id, 1, DeliveryState::Accepted, channel.number, cx.out);
         }
         if let (Node::Responder(node), Some(bus)) = (&self.node, &mut cx.shared.bus) {
             let (node, payload) = (node.clone(), payload.to_vec());
-            bus.inbox.push(Request { link: self.key, node, payload });
+            bus.inbox.push(Request { link: self.key, node, payload, _charge: charge });
             self.n_at_responder += 1;
             return Ok(());
         }
-        self.waiting.push_back(payload.to_vec());
+        self.waiting.push_back(WaitingRequest { payload: payload.to_vec(), _charge: charge });
         self.advance(None, channel, cx)
     }
 
@@ -96,7 +110,7 @@ impl Requests {
             } else if let Node::Planner(plan) = self.node
                 && let Some(request) = self.waiting.pop_front()
             {
-                let Operation { ops, respond } = cx.plan(|env| plan(&request, env))?;
+                let Operation { ops, respond } = cx.plan(|env| plan(&request.payload, env))?;
                 (Box::new(Job::new(self.key, self.handle, ops)), respond)
             } else {
                 return Ok(());

@@ -21,11 +21,14 @@ use super::locks::{DeferredLock, Locks};
 use super::response::{Reply, field, items};
 use super::rules::Rules;
 use crate::dialect::Environment;
-use crate::dialect::service_bus::condition::{ARGUMENT_ERROR, entity_not_found, lock_lost};
+use crate::dialect::service_bus::condition::{
+    ARGUMENT_ERROR, SERVER_BUSY, entity_not_found, lock_lost,
+};
 use crate::dialect::service_bus::locks::LockToken;
 use crate::dialect::service_bus::message::{self, Facts, timestamp};
 use crate::dialect::service_bus::{Place, PlaceKind, Request, RequestNode, settlement, tokens};
 use crate::fault::{Fault, Handled};
+use crate::limits::ALARM_STATE_BYTES_MAX;
 use crate::link::stored;
 use crate::outbox::{Outbox, cannot_schedule, due_of};
 use crate::sessions::Sessions;
@@ -100,6 +103,9 @@ impl<B: Broker> Operation<'_, '_, B> {
             }
             "set-session-state" => {
                 let state = session_state(body)?;
+                if state.as_ref().is_some_and(|state| state.len() > ALARM_STATE_BYTES_MAX) {
+                    self.check_alarm()?;
+                }
                 self.ask_as_owner(place, body, |owner| SessionCall::SetState { owner, state })
             }
             "get-message-sessions" => self.list_sessions(place, body),
@@ -142,7 +148,7 @@ impl<B: Broker> Operation<'_, '_, B> {
             unreachable!("only a listener with keys selects the dialect");
         };
         let grant = tokens::verify(keys, token, &shared.client.peer, self.cx.broker, self.cx.now)?;
-        bus.tokens.put(&grant, audience)?;
+        bus.tokens.put(&grant, audience, &shared.client, self.cx.broker)?;
         let is_logged_in = shared.client.user.is_some();
         Ok(if is_logged_in { Step::Done(Reply::TokenAccepted) } else { Step::Wait(Wait::Login) })
     }
@@ -262,10 +268,19 @@ impl<B: Broker> Operation<'_, '_, B> {
         self.look_up([Some((queue, lookup))], Then::Relay)
     }
 
+    /// Refuses a request that stores data during a resource alarm. The SDKs retry it.
+    fn check_alarm(&self) -> Handled {
+        if self.cx.shared.core.alarm.is_clear() {
+            return Ok(());
+        }
+        Err(Fault::link(SERVER_BUSY, "A resource alarm is active."))
+    }
+
     fn schedule(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
         if !place.can_schedule {
             return Err(cannot_schedule(place));
         }
+        self.check_alarm()?;
         let messages = items(body, "messages", |entry| entry.as_map()?.get("message")?.as_bytes())?;
         let has_time =
             |payload: &&[u8]| Message::decode(payload).is_ok_and(|it| due_of(&it).is_some());

@@ -4,7 +4,10 @@ use leveret_amqp10::{Detach, SenderSettleMode, Symbols, Target};
 use leveret_frontend::contract::{Event, Protocol as _};
 
 use super::*;
-use crate::limits::{ALARM_GRACE_BYTES, INCOMING_WINDOW, PARTIAL_BYTES_MAX, PUBLISHER_CREDIT};
+use crate::limits::{
+    ALARM_GRACE_BYTES, INCOMING_WINDOW, LINK_BYTES, PARTIAL_BYTES_MAX, PUBLISHER_CREDIT,
+    REFUSED_LINKS_MAX,
+};
 use crate::testing::ID;
 
 const CHUNK: &[u8] = &[0; 64 * 1024];
@@ -120,6 +123,34 @@ fn alarm_closes_the_window_and_receivers_go_on() {
     world.send([]);
     assert_eq!(world.lines(), [format!("window {}", INCOMING_WINDOW - 257)]);
     assert!(world.connection.wants_read());
+}
+
+#[test]
+fn link_that_attaches_during_an_alarm_has_no_grace() {
+    let mut world = with_queue("classic", &[]);
+    world.node.post(ID, Event::Alarm(Some("low on memory".into())));
+    world.send([]);
+    world.put(sender(1, Some("/queues/q")));
+    world.transfer(transfer(1, 0), &addressed("/queues/q", b""));
+    let lines = world.lines();
+    assert!(lines.contains(&"detach amqp:link:transfer-limit-exceeded".to_owned()), "{lines:?}");
+}
+
+#[test]
+fn links_beyond_the_memory_are_refused_and_then_close_the_connection() {
+    let mut world = opened();
+    let before = world.node.objects.used();
+    world.put(sender(0, None));
+    assert!(world.node.objects.used() > before + LINK_BYTES);
+    world.lines();
+    world.node.objects.set_memory(0);
+    for handle in 1..=REFUSED_LINKS_MAX as u32 {
+        world.put(sender(handle, None));
+        assert_eq!(world.lines().last().unwrap(), "detach amqp:resource-limit-exceeded");
+    }
+    world.put(sender(100, None));
+    assert_eq!(world.lines().last().unwrap(), "close amqp:resource-limit-exceeded");
+    assert_eq!(world.node.objects.used(), 0);
 }
 
 #[test]

@@ -287,7 +287,12 @@ fn alarm_closes_the_window_only_of_a_session_that_sends() {
     world.send([]);
     assert!(answers(&mut world).is_empty());
     world.put(sender(TO_QUEUE, Some("q")));
-    assert_eq!(answers(&mut world), ["attach", "window 0"]);
+    assert_eq!(answers(&mut world), ["attach"], "a link without credit cannot send");
+    world.node.post(ID, Event::Alarm(None));
+    world.send([]);
+    world.node.post(ID, Event::Alarm(Some("low on memory".into())));
+    world.send([]);
+    assert_eq!(answers(&mut world), ["window 0"]);
 }
 
 #[test]

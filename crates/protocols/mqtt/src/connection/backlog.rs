@@ -1,13 +1,15 @@
-//! Applies `mqtt.max_qos0_backlog` to the queue of a clean session. The queue itself has no limit,
-//! because that could not tell QoS 0 from the messages that must not be dropped.
+//! Applies `mqtt.max_qos0_backlog` and `qos0-backlog-bytes` to the queue of a clean session. The
+//! queue itself has no limit, because that could not tell QoS 0 from the messages that must not be
+//! dropped.
 
 use leveret_frontend::Answer;
 use leveret_frontend::contract::{Broker, Call};
+use leveret_model::topology::ClientBound;
 use leveret_model::{QueueId, Timestamp};
 use tracing::warn;
 
 use super::turn::Turn;
-use crate::limits::POLL_MS;
+use crate::limits::{POLL_MS, QOS0_BACKLOG_BYTES};
 
 #[derive(Default)]
 pub(super) struct Backlog {
@@ -61,16 +63,37 @@ impl Backlog {
         if counts.ready > 0 || is_blocked {
             self.watch(cx.now);
         }
-        let n_excess = counts.ready.saturating_sub(cx.hub.settings.max_qos0_backlog);
+        let n_by_count = counts.ready.saturating_sub(cx.hub.settings.max_qos0_backlog);
+        let n_excess = n_by_count.max(n_beyond_bytes(queue, counts.ready, cx));
         self.n_excess = if is_blocked && !is_qos0_only { n_excess } else { 0 };
         if n_excess == 0 || !is_blocked {
             return;
         }
         if !std::mem::replace(&mut self.has_warned, true) {
-            warn!("the client is slow, and loses QoS 0 messages: mqtt.max_qos0_backlog is reached");
+            let limit = if n_by_count > 0 {
+                "mqtt.max_qos0_backlog"
+            } else {
+                ClientBound::Qos0Backlog.key()
+            };
+            warn!("the client is slow, and loses QoS 0 messages: {limit} is reached");
         }
         if is_qos0_only {
             cx.call(Call::Purge { queue });
         }
     }
+}
+
+/// Returns how many of the ready messages exceed the bound in bytes, if all had the mean size. One
+/// message may have any size.
+fn n_beyond_bytes<B: Broker>(queue: QueueId, n_ready: u64, cx: &Turn<'_, B>) -> u64 {
+    // An operator who has lifted the limit on the count wants no drops.
+    let is_unlimited = cx.hub.settings.max_qos0_backlog == u64::MAX;
+    let default = if is_unlimited { u64::MAX } else { QOS0_BACKLOG_BYTES };
+    let bytes_max = cx.broker.topology().client_bound(ClientBound::Qos0Backlog).unwrap_or(default);
+    let bytes = cx.broker.ready_bytes(queue).unwrap_or(0);
+    if bytes <= bytes_max || n_ready == 0 {
+        return 0;
+    }
+    let n_fitting = bytes_max / bytes.div_ceil(n_ready);
+    n_ready.saturating_sub(n_fitting.max(1))
 }

@@ -57,6 +57,8 @@ struct Finished {
 enum Fate {
     /// It is sent with QoS 0, or is not meant for the client.
     Done,
+    /// It has QoS 0, and is dropped because the client is too far behind.
+    Skipped { queue: QueueId },
     /// It exceeds the client's Maximum Packet Size.
     Oversized { shared_queue: Option<QueueId> },
 }
@@ -261,7 +263,7 @@ impl Deliveries {
             return Sent::Later;
         }
         if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
-            return Sent::Finished(Fate::Done);
+            return Sent::Finished(Fate::Skipped { queue: source.queue });
         }
         let is_current = !is_own || to.scans.as_mut().is_none_or(|scans| scans.admits(message));
         let Some(grant) = grant.filter(|_| is_current) else { return Sent::Finished(Fate::Done) };
@@ -330,6 +332,10 @@ impl Deliveries {
         for Finished { first_tag, n, fate } in self.finished.drain(..) {
             let how = match fate {
                 Fate::Done => Settlement::Ack,
+                Fate::Skipped { queue } => {
+                    cx.broker.count_skipped(queue, n.into());
+                    Settlement::Ack
+                }
                 Fate::Oversized { shared_queue } => {
                     let (how, annotation) = oversized_outcome(shared_queue, cx.broker);
                     for tag in first_tag..first_tag + u64::from(n) {

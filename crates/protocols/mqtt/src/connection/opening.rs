@@ -214,6 +214,7 @@ impl Opening {
             return Ok(None);
         }
         *opened.subscriptions = restored?;
+        opened.subscriptions.charge(subscribe::shared_bytes(&shares), cx.client, &*cx.broker)?;
         if let Some(Err(error)) = will {
             warn!(%error, "the client's will is not permitted, and is ignored");
             self.will = None;

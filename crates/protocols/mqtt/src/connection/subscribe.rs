@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::objects::CONSUMER_BYTES;
 use leveret_frontend::{Access, ClientState};
 use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::{
@@ -13,7 +14,7 @@ use leveret_model::{
 use tracing::warn;
 
 use super::plan::{Parts, RequestPlan, Step};
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{Subscriptions, footprint};
 use super::turn::Turn;
 use crate::codec::Options;
 use crate::codec::encode::{REMAINING_MAX, SUBACK, UNSUBACK, subscription_ack};
@@ -109,6 +110,7 @@ pub(super) fn unsubscribe<B: Broker>(
         }
         reasons.push(if existed { Reason::SUCCESS } else { Reason::NO_SUBSCRIPTION_EXISTED });
     }
+    parts.subscriptions.release(shared_bytes(parts.session.shares()));
     if parts.session.shares().len() < n_shares {
         plan.push(Step::Save);
     }
@@ -210,10 +212,10 @@ fn check_topic(filter: &str, access: &Access<'_>, hub: &Hub) -> Result<(), Broke
 }
 
 /// Applies the limits to a subscription. `room` is that of the vhost.
-fn admit<B>(
+fn admit<B: Broker>(
     filter: &str,
     room: &mut u64,
-    parts: &Parts<'_>,
+    parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
 ) -> Result<(), Fault> {
     let shares = parts.session.shares();
@@ -233,8 +235,16 @@ fn admit<B>(
         }
         parts.session.check_room(&cx.hub.settings)?;
     }
-    *room = room.checked_sub(1).ok_or_else(|| Fault::limit("mqtt.max_subscriptions"))?;
+    let rest = room.checked_sub(1).ok_or_else(|| Fault::limit("mqtt.max_subscriptions"))?;
+    let further_bytes = shared_bytes(shares) + footprint(filter);
+    parts.subscriptions.charge(further_bytes, cx.client, &*cx.broker)?;
+    *room = rest;
     Ok(())
+}
+
+/// Returns the estimated memory of shared subscriptions, each of which has a consumer.
+pub(super) fn shared_bytes(shares: &[Share]) -> usize {
+    shares.iter().map(|share| CONSUMER_BYTES + footprint(&share.filter)).sum()
 }
 
 fn add<B: Broker>(

@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
+use leveret_frontend::ClientState;
+use leveret_frontend::contract::Broker;
+use leveret_frontend::objects::{ObjectCharge, ObjectRefusal};
 use leveret_model::BindingSpec;
 
 use crate::codec::Options;
+use crate::limits::{SUBSCRIPTION_BYTES, UNCOUNTED_SUBSCRIPTION_BYTES};
 use crate::message::outbound::{Route, Stored, SubscriptionIds};
 use crate::topic;
 
@@ -17,6 +21,10 @@ pub(super) struct Subscriptions {
     /// The highest QoS since the connection began, if it has had a subscription.
     qos_max: Option<u8>,
     has_no_local: bool,
+    /// The estimated memory of both lists with their bindings.
+    n_bytes: u32,
+    /// Those bytes and the shared subscriptions, beyond the uncounted part.
+    charge: ObjectCharge,
     /// The bindings of a resumed session that leveret would not create for their filters.
     pub(super) inherited: Vec<(Arc<str>, BindingSpec)>,
 }
@@ -42,6 +50,27 @@ impl Subscriptions {
         find(if is_exact(filter) { &self.exact } else { &self.patterns }, filter.as_bytes()).is_ok()
     }
 
+    /// Makes room for the subscriptions and `further_bytes`, or frees what they do not need.
+    pub(super) fn charge<B: Broker>(
+        &mut self,
+        further_bytes: usize,
+        client: &ClientState,
+        broker: &B,
+    ) -> Result<(), ObjectRefusal> {
+        let bytes = self.counted_bytes(further_bytes);
+        self.charge.shrink_to(bytes);
+        self.charge.grow_for(bytes, client, broker)
+    }
+
+    /// Frees the room that the subscriptions and `further_bytes` do not need.
+    pub(super) fn release(&mut self, further_bytes: usize) {
+        self.charge.shrink_to(self.counted_bytes(further_bytes));
+    }
+
+    fn counted_bytes(&self, further_bytes: usize) -> usize {
+        (self.n_bytes as usize + further_bytes).saturating_sub(UNCOUNTED_SUBSCRIPTION_BYTES)
+    }
+
     /// Adds or replaces a subscription, and returns the options that it had.
     pub(super) fn insert(&mut self, filter: &str, options: Options) -> Option<Options> {
         self.qos_max = self.qos_max.max(Some(options.qos));
@@ -55,6 +84,7 @@ impl Subscriptions {
                     list.reserve_exact(1);
                 }
                 list.insert(at, (filter.into(), options));
+                self.n_bytes = self.n_bytes.saturating_add(footprint(filter) as u32);
                 None
             }
         }
@@ -62,7 +92,9 @@ impl Subscriptions {
 
     pub(super) fn remove(&mut self, filter: &str) -> Option<Options> {
         let list = self.list(filter);
-        find(list, filter.as_bytes()).ok().map(|at| list.remove(at).1)
+        let (_, options) = list.remove(find(list, filter.as_bytes()).ok()?);
+        self.n_bytes = self.n_bytes.saturating_sub(footprint(filter) as u32);
+        Some(options)
     }
 
     /// Returns how a message of the session's queue is delivered, or `None` if it is not.
@@ -120,6 +152,12 @@ fn matches(filter: &str, message: &Stored<'_>) -> bool {
 /// Returns whether the filter's binding may have routed the message to the queue.
 fn is_explained_by(filter: &str, message: &Stored<'_>) -> bool {
     message.route != Route::Other && topic::is_routed_by(filter.as_bytes(), message.topic)
+}
+
+/// Returns the estimated memory of a subscription. Its binding and the routing index hold the
+/// filter again.
+pub(super) fn footprint(filter: &str) -> usize {
+    SUBSCRIPTION_BYTES + 4 * filter.len()
 }
 
 fn is_exact(filter: &str) -> bool {

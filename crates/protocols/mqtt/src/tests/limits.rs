@@ -1,5 +1,9 @@
 //! Limits and timeouts.
 
+use leveret_model::Command;
+use leveret_model::parameter::ParameterValue;
+use leveret_model::topology::VHOST_BOUNDS;
+
 use super::*;
 use crate::Settings;
 use crate::limits::{OVERSIZED_RETRY_MS, SESSION_SUBSCRIPTIONS_MAX};
@@ -46,6 +50,35 @@ fn subscription_beyond_a_limit_is_refused() {
         assert_eq!(world.subscribe(client, "more", 0).0, QUOTA_EXCEEDED);
         assert_eq!(world.subscribe(client, "0", 1).0, 1);
     }
+}
+
+#[test]
+fn subscriptions_count_in_bytes_until_they_end() {
+    let mut world = world();
+    let (client, long) = (world.clean("a"), "t".repeat(200));
+    assert_eq!(world.subscribe(client, "short", 0).0, 0);
+    assert_eq!(world.node.objects.used(), 0);
+    assert_eq!(world.subscribe(client, &long, 0).0, 0);
+    assert!(world.node.objects.used() > 0);
+    world.node.objects.set_memory(0);
+    assert_eq!(world.subscribe(client, "more", 0).0, QUOTA_EXCEEDED);
+    world.ask(client, &packet(0xA2, &[&[0, 1, 0], &text(&long)]));
+    assert_eq!(world.node.objects.used(), 0);
+}
+
+#[test]
+fn backlog_of_a_slow_clean_session_is_limited_in_bytes() {
+    let mut world = World::new(Settings { prefetch: 1, ..settings() });
+    let value = ParameterValue::Object(vec![("qos0-backlog-bytes".into(), 2_i64.into())]);
+    world.node.apply(&Command::PutGlobalParameter { name: VHOST_BOUNDS.into(), value }).unwrap();
+    let (client, sender) = (world.clean("a"), world.clean("b"));
+    world.subscribe(client, "t", 1);
+    let firsts = [0x32, 0x30, 0x30, 0x30, 0x32, 0x30, 0x30];
+    world.send(sender, &firsts.map(|first| publish(first, "t", 1, "m")).concat());
+    world.pass(2_000);
+    world.send(client, &ack(0x40, 1));
+    world.send(client, &ack(0x40, 5));
+    assert_eq!(world.packets(client).len(), 1 + 1 + 2);
 }
 
 #[test]

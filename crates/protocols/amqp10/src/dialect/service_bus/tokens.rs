@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS};
-use leveret_frontend::Peer;
 use leveret_frontend::contract::Broker;
+use leveret_frontend::objects::ObjectCharge;
+use leveret_frontend::{ClientState, Peer};
 use leveret_model::Timestamp;
 use leveret_service_bus::{Grant, SasKeys, path_of};
 
 use crate::fault::{Fault, Handled};
-use crate::limits::{TOKEN_BYTES_MAX, TOKENS_MAX};
+use crate::limits::{TOKEN_BYTES_MAX, TOKEN_ENTRY_BYTES, TOKENS_MAX};
 
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
@@ -19,6 +20,9 @@ pub(crate) struct Tokens {
     /// The expiry of each token, by its scope in lower case.
     grants: BTreeMap<String, Timestamp>,
     expiries: BTreeSet<(Timestamp, String)>,
+    /// The estimated memory of both.
+    n_bytes: usize,
+    charge: ObjectCharge,
 }
 
 impl Tokens {
@@ -27,7 +31,13 @@ impl Tokens {
     }
 
     /// Adds a token for `audience`, or replaces the one with the same scope.
-    pub(crate) fn put(&mut self, grant: &Grant, audience: &str) -> Handled {
+    pub(crate) fn put(
+        &mut self,
+        grant: &Grant,
+        audience: &str,
+        client: &ClientState,
+        broker: &impl Broker,
+    ) -> Handled {
         if !grant.covers(audience) {
             return Err(refused(format!("The token is not valid for '{}'.", path_of(audience))));
         }
@@ -39,6 +49,14 @@ impl Tokens {
         if self.grants.len() >= TOKENS_MAX && !self.grants.contains_key(&scope) {
             let text = format!("A connection has tokens for at most {TOKENS_MAX} paths.");
             return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
+        }
+        if !self.grants.contains_key(&scope) {
+            let n_bytes = self.n_bytes + footprint(&scope);
+            // The first token precedes the login, so it has no vhost to count against.
+            if client.user.is_some() {
+                self.charge.grow_for(n_bytes, client, broker)?;
+            }
+            self.n_bytes = n_bytes;
         }
         self.owner = Some(owner);
         if let Some(replaced) = self.grants.insert(scope.clone(), grant.expires_at) {
@@ -70,7 +88,9 @@ impl Tokens {
             && let Some((_, scope)) = self.expiries.pop_first()
         {
             self.grants.remove(&scope);
+            self.n_bytes -= footprint(&scope);
         }
+        self.charge.shrink_to(self.n_bytes);
         assert_eq!(self.grants.len(), self.expiries.len(), "each token has one expiry");
         self.grants.len() < n_before
     }
@@ -90,6 +110,10 @@ pub(crate) fn verify(
     let screen =
         |key: &str, is_valid| broker.screen_signature(&peer.log_in(key, &[]), is_valid, now);
     keys.authenticate(token, now, screen).map_err(|error| refused(error.to_string()))
+}
+
+fn footprint(scope: &str) -> usize {
+    TOKEN_ENTRY_BYTES + 2 * scope.len()
 }
 
 fn refused(text: impl Into<String>) -> Box<Fault> {

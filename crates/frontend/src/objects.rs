@@ -1,0 +1,262 @@
+//! The memory of what clients create: channels, sessions, links, consumers, subscriptions, tokens
+//! and open transactions. It is estimated, and bounded per connection, per vhost and per node.
+//!
+//! Each object owns an [`ObjectCharge`]. Unlike a message, an object does not wait for room: it is
+//! refused, because nothing but its client would free any.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use leveret_codec::ReplyCode;
+use leveret_model::topology::{ClientBound, VHOST_BOUNDS};
+use leveret_model::{ConnectionId, Topology};
+use parking_lot::Mutex;
+
+use crate::broker::Broker;
+use crate::client::ClientState;
+use crate::error::ErrorReply;
+
+/// The estimate for an AMQP 0-9-1 channel.
+pub const CHANNEL_BYTES: usize = 1536;
+
+/// The estimate for a consumer, at its connection and at its queue, without tag and arguments.
+pub const CONSUMER_BYTES: usize = 640;
+
+/// The bytes up to which a connection may use the reserve of a bound.
+const MODEST_BYTES: usize = 64 * 1024;
+
+/// The divisor of a shared bound that gives its reserve. A few greedy connections therefore cannot
+/// lock out the others.
+const RESERVE_SHARE: usize = 8;
+
+/// The objects get a seventh of this much memory, and a third of the rest.
+const SMALL_MEMORY_BYTES: u64 = 512 << 20;
+
+/// The totals of one node.
+#[derive(Debug)]
+pub struct ObjectLedger {
+    /// The node's bound, unless an administrator has set one.
+    default_limit: AtomicUsize,
+    /// No other lock is taken under this one.
+    totals: Mutex<Totals>,
+}
+
+/// The maps have no entry of zero bytes.
+#[derive(Debug, Default)]
+struct Totals {
+    node: usize,
+    by_vhost: BTreeMap<Arc<str>, usize>,
+    by_connection: BTreeMap<ConnectionId, usize>,
+}
+
+/// The bounds that apply to one connection, in bytes.
+#[derive(Clone, Copy, Debug)]
+struct Bounds {
+    connection: usize,
+    vhost: usize,
+    node: usize,
+}
+
+impl Default for ObjectLedger {
+    fn default() -> Self {
+        Self { default_limit: AtomicUsize::new(usize::MAX), totals: Mutex::default() }
+    }
+}
+
+impl ObjectLedger {
+    /// Derives the default bounds from the memory of the container or machine. They do not follow
+    /// the watermark, so that an operator who lowers it to stop publishers refuses no consumer.
+    pub fn set_memory(&self, memory_bytes: u64) {
+        let small = memory_bytes.min(SMALL_MEMORY_BYTES);
+        let limit = small / 7 + (memory_bytes - small) / 3;
+        self.default_limit.store(to_usize(limit), Ordering::Relaxed);
+    }
+
+    /// Returns the bytes of all objects.
+    #[must_use]
+    pub fn used(&self) -> usize {
+        self.totals.lock().node
+    }
+
+    /// Returns the node's bound.
+    #[must_use]
+    pub fn limit(&self, topology: &Topology) -> usize {
+        let given = topology.client_bound(ClientBound::Node);
+        given.map_or_else(|| self.default_limit.load(Ordering::Relaxed), to_usize)
+    }
+
+    fn bounds(&self, topology: &Topology) -> Bounds {
+        let given = |bound| topology.client_bound(bound).map(to_usize);
+        let node = self.limit(topology);
+        let vhost_default = if topology.has_several_vhosts() { node / 4 * 3 } else { usize::MAX };
+        let vhost = given(ClientBound::Vhost).unwrap_or(vhost_default);
+        let connection = given(ClientBound::Connection).unwrap_or_else(|| vhost.min(node) / 2);
+        Bounds { connection, vhost, node }
+    }
+}
+
+fn to_usize(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// The bytes of one object, which count until this is dropped. The default counts nothing and
+/// refuses nothing.
+#[derive(Debug, Default)]
+pub struct ObjectCharge(Option<Box<Entry>>);
+
+#[derive(Debug)]
+struct Entry {
+    ledger: Arc<ObjectLedger>,
+    vhost: Arc<str>,
+    connection: ConnectionId,
+    /// As they were when the object was created.
+    bounds: Bounds,
+    bytes: usize,
+}
+
+impl ObjectCharge {
+    /// Creates a charge of no bytes for an object that grows. The caller must hold no guard of the
+    /// topology.
+    pub fn empty<B: Broker>(client: &ClientState, broker: &B) -> Self {
+        Self(broker.object_ledger().map(|ledger| {
+            Box::new(Entry {
+                ledger: Arc::clone(ledger),
+                vhost: Arc::clone(&client.vhost),
+                connection: client.id,
+                bounds: ledger.bounds(&broker.topology()),
+                bytes: 0,
+            })
+        }))
+    }
+
+    /// Like [`Self::empty`], for an object of this size.
+    ///
+    /// # Errors
+    /// A bound would be exceeded.
+    pub fn new<B: Broker>(
+        bytes: usize,
+        client: &ClientState,
+        broker: &B,
+    ) -> Result<Self, ObjectRefusal> {
+        let mut charge = Self::empty(client, broker);
+        charge.grow_to(bytes)?;
+        Ok(charge)
+    }
+
+    /// Returns the bytes that count.
+    #[inline]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |entry| entry.bytes)
+    }
+
+    /// Raises the charge to `bytes`, unless it is that high.
+    ///
+    /// # Errors
+    /// A bound would be exceeded. The charge is unchanged.
+    pub fn grow_to(&mut self, bytes: usize) -> Result<(), ObjectRefusal> {
+        match &mut self.0 {
+            Some(entry) if bytes > entry.bytes => entry.add(bytes - entry.bytes),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Self::grow_to`] under today's bounds, also for a default charge.
+    ///
+    /// # Errors
+    /// A bound would be exceeded.
+    pub fn grow_for<B: Broker>(
+        &mut self,
+        bytes: usize,
+        client: &ClientState,
+        broker: &B,
+    ) -> Result<(), ObjectRefusal> {
+        if bytes <= self.bytes() {
+            return Ok(());
+        }
+        match &mut self.0 {
+            Some(entry) => entry.bounds = entry.ledger.bounds(&broker.topology()),
+            None => *self = Self::empty(client, broker),
+        }
+        self.grow_to(bytes)
+    }
+
+    /// Lowers the charge to `bytes`, unless it is that low.
+    #[inline]
+    pub fn shrink_to(&mut self, bytes: usize) {
+        if let Some(entry) = self.0.as_mut().filter(|entry| bytes < entry.bytes) {
+            entry.remove(entry.bytes - bytes);
+        }
+    }
+}
+
+impl Entry {
+    fn add(&mut self, added: usize) -> Result<(), ObjectRefusal> {
+        let mut totals = self.ledger.totals.lock();
+        let own = totals.by_connection.get(&self.connection).unwrap_or(&0) + added;
+        let of_vhost = totals.by_vhost.get(&self.vhost).unwrap_or(&0) + added;
+        let of_node = totals.node + added;
+        let Bounds { connection, vhost, node } = self.bounds;
+        let usable = |limit| if own > MODEST_BYTES { limit - limit / RESERVE_SHARE } else { limit };
+        if own > connection {
+            return Err(ObjectRefusal { bound: ClientBound::Connection, limit: connection });
+        }
+        if of_vhost > usable(vhost) {
+            return Err(ObjectRefusal { bound: ClientBound::Vhost, limit: vhost });
+        }
+        if of_node > usable(node) {
+            return Err(ObjectRefusal { bound: ClientBound::Node, limit: node });
+        }
+        totals.by_connection.insert(self.connection, own);
+        totals.by_vhost.insert(Arc::clone(&self.vhost), of_vhost);
+        totals.node = of_node;
+        self.bytes += added;
+        Ok(())
+    }
+
+    fn remove(&mut self, removed: usize) {
+        let mut totals = self.ledger.totals.lock();
+        subtract(&mut totals.by_connection, &self.connection, removed);
+        subtract(&mut totals.by_vhost, &self.vhost, removed);
+        totals.node -= removed;
+        self.bytes -= removed;
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            self.remove(self.bytes);
+        }
+    }
+}
+
+fn subtract<K: Ord>(totals: &mut BTreeMap<K, usize>, key: &K, bytes: usize) {
+    let Some(total) = totals.get_mut(key) else { unreachable!("a charge has its totals") };
+    *total -= bytes;
+    if *total == 0 {
+        totals.remove(key);
+    }
+}
+
+/// The bound that an object would exceed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the limit {} of {limit} bytes for channels, links, consumers, subscriptions and transactions \
+     is reached; an administrator can change it in the global parameter {VHOST_BOUNDS}",
+    .bound.key()
+)]
+pub struct ObjectRefusal {
+    bound: ClientBound,
+    limit: usize,
+}
+
+impl From<ObjectRefusal> for ErrorReply {
+    fn from(refusal: ObjectRefusal) -> Self {
+        Self::new(ReplyCode::RESOURCE_ERROR, &refusal.to_string())
+    }
+}
