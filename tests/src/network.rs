@@ -164,6 +164,11 @@ impl Disk {
         assert!(self.resize(Self::KIB).is_some(), "cannot resize {:?}", self.0);
     }
 
+    /// Changes the size, which must exceed the used space.
+    pub fn set_size(&self, bytes: u64) {
+        assert!(self.resize(bytes / 1024).is_some(), "cannot resize {:?}", self.0);
+    }
+
     fn resize(&self, kib: u64) -> Option<()> {
         let size = format!("remount,size={kib}k");
         let done = Command::new("mount").args(["-o", &size]).arg(&self.0).output();

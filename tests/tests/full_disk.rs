@@ -148,3 +148,45 @@ fn moves_and_imports_are_refused_during_a_disk_alarm() {
     assert!(redrive().status.success());
     assert_eq!((import().0, counts()), (200, [0, 3]));
 }
+
+#[test]
+fn small_disk_accepts_publishes_and_drains_after_it_has_filled() {
+    const MESSAGES: u64 = 20;
+    let Some(network) = Network::of(small_disk_accepts_publishes_and_drains_after_it_has_filled)
+    else {
+        return;
+    };
+    let [machine, ..] = network.machines;
+    let mut node = Node::on(machine, 1, &[]);
+    for disk_bytes in [128_000_000, 64_000_000] {
+        node.kill();
+        std::fs::remove_dir_all(node.data()).unwrap();
+        node.disk().set_size(disk_bytes);
+        assert!(node.start().is_some(), "the broker must start on {disk_bytes} bytes");
+        let alarms = |node: &Node| node.http().request("GET", "/api/health/checks/alarms", "").0;
+        assert_eq!(alarms(&node), 200, "an empty broker on {disk_bytes} bytes has no alarm");
+        let queue = json!({"durable": true, "arguments": {"x-queue-type": "quorum"}}).to_string();
+        assert_eq!(node.http().request("PUT", "/api/queues/%2f/small", &queue).0, 201);
+        let mut client = Client::connect(node.broker());
+        client.confirms(1);
+        let message = Outgoing::new("", "small", vec![b'x'; 100_000]);
+        (0..MESSAGES).for_each(|_| client.publish(1, &message));
+        client.all_confirmed(1, 1, MESSAGES);
+        node.kill();
+        // Another program takes the rest of the disk.
+        let ballast = node.data().with_file_name("ballast");
+        let mut file = std::fs::File::create(&ballast).unwrap();
+        std::io::copy(&mut std::io::repeat(0), &mut file).unwrap_err();
+        drop(file);
+        assert!(node.start().is_some(), "the broker must start on {disk_bytes} full bytes");
+        assert_eq!(alarms(&node), 503);
+        let mut client = Client::connect(node.broker());
+        let mut n_taken = 0;
+        eventually("every message is consumed", TIMEOUT, || {
+            n_taken += (0..).map_while(|_| client.get(1, "small", true)).count() as u64;
+            (n_taken == MESSAGES).then_some(())
+        });
+        std::fs::remove_file(ballast).unwrap();
+        eventually("the disk alarm clears", 3 * TIMEOUT, || (alarms(&node) == 200).then_some(()));
+    }
+}

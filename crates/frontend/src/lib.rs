@@ -35,6 +35,8 @@
 
 mod access;
 mod alarm;
+#[doc(hidden)]
+pub mod assembly;
 mod broker;
 mod client;
 mod config;

@@ -134,17 +134,26 @@ impl GroupCommit {
         &self.recovery
     }
 
-    /// Like [`Self::seal`], with all bodies copied into the record.
+    /// Like [`Self::seal`], with all bodies copied into the record and the chunks.
     pub(crate) fn seal_copied(
         &self,
         waker: &Waker,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<Option<SealedGroup>, StoreError> {
-        self.seal(waker, slot, WrittenBodies::default())
+        Ok(self.seal(waker, slot, WrittenBodies::default())?.map(SealedGroup::with_whole_chunks))
     }
 
     /// Like [`Self::seal`], with large bodies spliced.
     pub(crate) fn seal_spliced(
+        &self,
+        waker: &Waker,
+        slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+    ) -> Result<Option<SealedGroup>, StoreError> {
+        Ok(self.seal_detached(waker, slot)?.map(SealedGroup::with_whole_chunks))
+    }
+
+    /// Like [`Self::seal_spliced`], with no shared body copied into a chunk.
+    pub(crate) fn seal_detached(
         &self,
         waker: &Waker,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
@@ -210,7 +219,7 @@ impl GroupCommit {
         let is_standalone = self.peers.membership().is_none();
         sealed.is_splittable = new_slots.is_empty() && is_standalone;
         let is_huge = sealed.record_bytes >= HUGE_BYTES as u64;
-        if is_huge && is_standalone {
+        if sealed.has_large_record() && is_standalone {
             sealed.early_slots = new_slots;
         }
         sealed.batch.dropped_slots.extend(dropped);
@@ -226,12 +235,8 @@ impl GroupCommit {
     /// The caller writes the result like a group, after `group`. Later groups may be written
     /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called.
     pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
-        let chunks = group.batch.chunks.iter().map(|chunk| chunk.data.len());
-        let states = group.batch.checkpoints.iter().map(|(_, state)| state.len());
-        let bytes: usize = chunks.chain(states).sum();
-        let spliced: usize = group.splices.iter().map(|(_, body)| body.len()).sum();
-        let is_large = group.record_bytes >= HUGE_BYTES as u64 || spliced >= SPLIT_SPLICED_BYTES;
-        let goes_alone = is_large && !group.batch.is_record_only();
+        let bytes = group.checkpoint_bytes();
+        let goes_alone = group.has_large_record() && !group.batch.is_record_only();
         if !group.is_splittable || (bytes < Limits::get().split_checkpoint_bytes && !goes_alone) {
             return None;
         }
@@ -292,7 +297,7 @@ impl GroupCommit {
                 }
             }
         }
-        for WrittenCheckpoint { cell, number, generation } in &sealed.checkpoints {
+        for WrittenCheckpoint { cell, number, generation, .. } in &sealed.checkpoints {
             let mut queue = cell.queue.lock();
             if cell.journal.is_current(*generation, Scope::Queue) {
                 queue.checkpoint_stored(*number, gcn.0);

@@ -2,6 +2,7 @@
 
 mod config;
 mod delegate;
+mod detached;
 mod liveness;
 
 use std::sync::Arc;

@@ -16,6 +16,7 @@
 pub(crate) mod backup;
 pub(crate) mod budget;
 pub mod data_dir;
+pub(crate) mod disk_sizes;
 pub(crate) mod key_files;
 pub(crate) mod private;
 pub(crate) mod reserve;
@@ -244,7 +245,7 @@ impl Shared {
     }
 
     fn seal(&self, waker: &Waker) -> Option<SealedGroup> {
-        let group = self.node.seal_spliced(waker, &mut || self.store.allocate_slot());
+        let group = self.node.seal_detached(waker, &mut || self.store.allocate_slot());
         group.unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
@@ -303,7 +304,9 @@ impl Shared {
         if batch.is_empty() {
             return false;
         }
-        let written = self.store.write_despite_damage(batch, &group.take_splices());
+        let (splices, tails) = (group.take_splices(), group.take_chunk_tails());
+        let written = self.store.write_despite_damage(batch, &splices, tails);
+        drop(splices);
         let written = written.unwrap_or_else(|failed| exit_on_failure(&failed));
         let complete = || self.node.written(group, written.gcn);
         self.node.chunk_loader().replace_unwritten(&written.damaged, complete, self.clock.now());

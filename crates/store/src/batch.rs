@@ -122,6 +122,16 @@ impl ChunkData {
         }
     }
 
+    /// Returns the ranges of the record that hold the data, in order.
+    #[cfg(feature = "rocksdb")]
+    pub(crate) fn ranges(&self) -> Vec<RecordPart> {
+        match self {
+            Self::Bytes(_) => Vec::new(),
+            Self::InRecord(part) => vec![*part],
+            Self::Joined(first, second) => vec![*first, *second],
+        }
+    }
+
     /// Copies the data out of `record`. Returns `None` if a range is out of bounds.
     pub(crate) fn copy_from(&self, record: &[u8]) -> Option<Vec<u8>> {
         match self {
@@ -186,6 +196,16 @@ pub struct BodyRef {
 /// A part of a record that stays in its own buffer, with the offset in [`Batch::record`] at which
 /// it belongs. All other offsets count the spliced bytes.
 pub type Splice = (usize, bytes::Bytes);
+
+/// The end of a new chunk's data, which stays in its own buffers.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct ChunkTail {
+    /// The chunk's index in [`Batch::chunks`]. Its data must be [`ChunkData::Bytes`].
+    pub chunk: usize,
+    /// The bytes that follow that data.
+    pub pieces: Vec<bytes::Bytes>,
+}
 
 /// The atomic write of one group commit. The fields take effect in declaration order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::segments::{Content, Kind, OnCorruption, Part, Segments, Span};
+use crate::segments::{Content, Kind, OnCorruption, Part, ScannedParts, Segments, Span};
 use crate::{Gcn, ReadError, RecordPart, StoreError, StoredItem};
 
 /// The unretired records, oldest first.
@@ -114,8 +114,17 @@ impl Record {
 
     /// Reads and verifies the record's content.
     pub(crate) fn read(&self) -> Result<Bytes, ReadError> {
+        self.verified(self.span.read())
+    }
+
+    /// Verifies the record's content without holding it, and finds the parts for `ranges`.
+    pub(crate) fn scan(&self, ranges: &[RecordPart]) -> Result<ScannedParts, ReadError> {
+        let scanned = self.span.scan(ranges);
+        self.verified(scanned.map(|scanned| scanned.map(|parts| (parts.gcn, parts))))
+    }
+
+    fn verified<T>(&self, read: io::Result<Result<(Gcn, T), String>>) -> Result<T, ReadError> {
         let place = StoredItem::Record(self.gcn);
-        let read = self.span.read();
         let read = read.map_err(|error| StoreError::from_read("the commit log", &error))?;
         let (gcn, content) = read.map_err(|detail| ReadError::Damaged { place, detail })?;
         if gcn == self.gcn {

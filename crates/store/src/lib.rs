@@ -46,6 +46,8 @@ mod stats;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
+#[doc(hidden)]
+pub use batch::ChunkTail;
 pub use batch::{
     Batch, BodyId, BodyPut, BodyRef, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, RecordPart,
     Slot, Splice, StoreId,

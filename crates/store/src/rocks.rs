@@ -26,7 +26,7 @@ use crate::commit_log::CommitLog;
 use crate::histogram::Recorder;
 use crate::segments::{Content, Kind, Segments, Span};
 use crate::{
-    Batch, BodyId, ChunkIndex, ChunkKey, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
+    Batch, BodyId, ChunkIndex, ChunkKey, ChunkTail, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
     MessageStore, ReadError, SLOT_STEP, SLOW_WRITE, Slot, Splice, StoreError, StoreId, StoreStats,
     StoredItem, failpoint, frame,
 };
@@ -45,6 +45,7 @@ mod inspect;
 mod invariants;
 pub(crate) mod marker;
 pub(crate) mod open;
+mod placement;
 mod ref_keys;
 mod repair;
 mod rewrite;
@@ -234,13 +235,14 @@ impl RocksStore {
     /// The same as [`MessageStore::write`], and `Misuse` unless the offsets of `splices` are
     /// ascending and within the record.
     pub fn write_spliced(&self, batch: Batch, splices: &[Splice]) -> Result<Gcn, StoreError> {
-        self.write_with(batch, splices, IfUnreadable::Fail)
+        self.write_with(batch, splices, Vec::new(), IfUnreadable::Fail)
     }
 
     fn write_with(
         &self,
         mut batch: Batch,
         mut splices: &[Splice],
+        tails: Vec<ChunkTail>,
         if_unreadable: IfUnreadable<'_>,
     ) -> Result<Gcn, StoreError> {
         self.ensure_running()?;
@@ -250,12 +252,13 @@ impl RocksStore {
             batch.record = content.to_vec();
             splices = &[];
         }
-        let locations = chunk_data::locate(self, &mut batch.chunks, if_unreadable).map_err(
-            |error| match error {
-                StoreError::Misuse(_) => error,
-                _ => self.stop(error),
-            },
-        )?;
+        let locations =
+            placement::locate(self, &mut batch.chunks, tails, if_unreadable).map_err(|error| {
+                match error {
+                    StoreError::Misuse(_) => error,
+                    _ => self.stop(error),
+                }
+            })?;
         if !batch.is_record_only() {
             // Sync before taking the writer lock, so that other threads rarely wait on it for an
             // fsync.

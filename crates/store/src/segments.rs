@@ -41,7 +41,7 @@ mod scan;
 mod tests;
 
 pub(crate) use content::Content;
-pub(crate) use part::Part;
+pub(crate) use part::{Part, ScannedParts};
 pub(crate) use scan::OnCorruption;
 #[cfg(test)]
 pub(crate) use tests::break_sector;
@@ -408,14 +408,19 @@ impl Segment {
     /// Reads `len` bytes at offset `at`, or describes why they are missing.
     fn read(&self, at: u64, len: usize) -> io::Result<Result<Vec<u8>, String>> {
         let mut bytes = vec![0; len];
-        match File::open(&self.path).and_then(|file| read_exact_at(&file, &mut bytes, at)) {
+        Ok(self.read_into(at, &mut bytes)?.map(|()| bytes))
+    }
+
+    /// Like [`Self::read`], into a buffer.
+    fn read_into(&self, at: u64, bytes: &mut [u8]) -> io::Result<Result<(), String>> {
+        match File::open(&self.path).and_then(|file| read_exact_at(&file, bytes, at)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Ok(Err("the segment file is missing".into()))
             }
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Ok(Err("the segment file is truncated".into()))
             }
-            read => read.map(|()| Ok(bytes)),
+            read => read.map(Ok),
         }
     }
 }

@@ -191,8 +191,9 @@ impl Checkpointer {
                 continue;
             }
             let (upto, cell) = (ops.last, &ops.cell);
-            self.pending
-                .add_checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));
+            self.pending.add_checkpoint(batch, &mut written, cell, |queue, bodies| {
+                Some(queue.checkpoint_detached(upto, bodies))
+            });
         }
         batch.retire_upto = window.retire();
         self.relocator.relocate_pinned(&mut window);
@@ -212,7 +213,7 @@ impl Checkpointer {
                 tasks.retry_replacement(&cell);
                 continue;
             }
-            self.pending.add_checkpoint(batch, written, &cell, |queue| {
+            self.pending.add_checkpoint(batch, written, &cell, |queue, _| {
                 let mut guard = cell.replica.lock();
                 if guard.as_ref().is_some_and(|driver| driver.receives_snapshot()) {
                     return None;
@@ -230,7 +231,7 @@ impl Checkpointer {
     /// space.
     fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.state.queues().all() {
-            self.pending.add_checkpoint(batch, written, &cell, |queue| {
+            self.pending.add_checkpoint(batch, written, &cell, |queue, _| {
                 queue.joins_sweep().then(|| queue.checkpoint(OpIndex(0)))
             });
         }
@@ -268,8 +269,8 @@ impl Checkpointer {
                 batch.checkpoints.push((new_slot, head(cell.id)));
             }
             let mut freed = 0;
-            self.pending.add_checkpoint(batch, written, &cell, |queue| {
-                let paged = queue.page_out(wanted);
+            self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
+                let paged = queue.page_out_detached(wanted, bodies);
                 freed = paged.freed + paged.leaving;
                 paged.checkpoint
             });
@@ -289,10 +290,10 @@ impl Checkpointer {
     fn take_snapshots(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         let tasks = self.executor.store_tasks();
         for cell in tasks.take_checkpoint_requests() {
-            self.pending.add_checkpoint(batch, written, &cell, |queue| {
+            self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
                 let mut guard = cell.replica.lock();
                 let driver = guard.as_mut().filter(|driver| driver.wants_snapshot())?;
-                let checkpoint = queue.checkpoint(OpIndex(u64::MAX));
+                let checkpoint = queue.checkpoint_detached(OpIndex(u64::MAX), bodies);
                 driver.snapshot_created(checkpoint.number, queue);
                 Some(checkpoint)
             });

@@ -5,9 +5,13 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::Position;
 use leveret_cluster::replication::stored::{LogWrite, Producers, SnapshotChunk, encode_writes};
-use leveret_engine::queue::storage::checkpoint::{Checkpoint, ChunkBytes, ChunkLocation};
+use leveret_engine::queue::storage::checkpoint::{
+    Checkpoint, ChunkBytes, ChunkLocation, DetachedBodies,
+};
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, find_chunk};
-use leveret_store::{Batch, ChunkData, ChunkIndex, ChunkPut, Gcn, RecordPart, Slot, StoreError};
+use leveret_store::{
+    Batch, ChunkData, ChunkIndex, ChunkPut, ChunkTail, Gcn, RecordPart, Slot, StoreError,
+};
 
 use super::format::{
     ENTRY_HEAD, PRODUCERS_ENTRY, REPLICA_ENTRY, end_entry, head, incoming_head, replica_head,
@@ -22,6 +26,8 @@ pub(crate) struct WrittenCheckpoint {
     pub(super) number: u64,
     /// The generation in which it was created.
     pub(super) generation: Generation,
+    /// The bodies that its chunks in the batch lack.
+    pub(super) tails: Vec<ChunkTail>,
 }
 
 /// Returns whether a write is a note: log metadata without an op index.
@@ -162,10 +168,14 @@ pub(super) fn put_checkpoint(
     cell: &Arc<QueueCell>,
     mut state: Vec<u8>,
     checkpoint: Checkpoint,
+    bodies: DetachedBodies,
     generation: Generation,
 ) -> WrittenCheckpoint {
     state.extend_from_slice(&checkpoint.state);
     batch.checkpoints.push((slot, state));
+    let tails =
+        (batch.chunks.len()..).zip(bodies).map(|(chunk, pieces)| ChunkTail { chunk, pieces });
+    let tails = tails.filter(|tail| !tail.pieces.is_empty()).collect();
     batch.chunks.extend(checkpoint.chunks.into_iter().map(|chunk| ChunkPut {
         slot,
         priority: chunk.first.level(),
@@ -185,7 +195,7 @@ pub(super) fn put_checkpoint(
     }));
     batch.dropped_chunks.extend(checkpoint.dropped.into_iter().map(|id| chunk_key(slot, id)));
     cell.journal.note_retired(checkpoint.retires);
-    WrittenCheckpoint { cell: Arc::clone(cell), number: checkpoint.number, generation }
+    WrittenCheckpoint { cell: Arc::clone(cell), number: checkpoint.number, generation, tails }
 }
 
 fn in_record(ChunkLocation { gcn, at, len, bodies }: ChunkLocation) -> ChunkData {

@@ -8,12 +8,13 @@ use leveret_cluster::ids::Position;
 use leveret_cluster::replication::WriteTicket;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, write_group_to};
 use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
-use leveret_store::{Batch, Gcn, Slot, Splice, StoreError};
+use leveret_store::{Batch, ChunkData, ChunkTail, Gcn, Slot, Splice, StoreError};
 
 use super::encode::{WrittenCheckpoint, encode_producers, encode_replica_writes, slot_of};
 use super::format::{ENTRY_HEAD, end_spliced_entry};
 use super::relocate::RepeatedLog;
 use super::window::{Ops, Relocation};
+use super::{HUGE_BYTES, SPLIT_SPLICED_BYTES};
 use crate::state::{Content, Entry, Generation, IdMap, QueueCell, ReplicaWrite, Scope};
 
 /// A group commit that is encoded and ready to be written.
@@ -34,7 +35,7 @@ pub struct SealedGroup {
     pub(super) gcn: Gcn,
     /// Whether the commit record may be written before the rest of the batch.
     pub(super) is_splittable: bool,
-    /// The slots that this group allocates, if they may be written before its huge record.
+    /// The slots that this group allocates, if they may be written before its large record.
     pub(super) early_slots: Vec<Slot>,
 }
 
@@ -78,7 +79,41 @@ impl SealedGroup {
         std::mem::take(&mut self.splices)
     }
 
-    /// Takes the first checkpoints of new slots out of a group with a huge record, which the store
+    /// Takes the bodies that [`Node::seal_detached`](crate::Node::seal_detached) has left out of
+    /// the chunks. They must be written with them.
+    #[doc(hidden)]
+    pub fn take_chunk_tails(&mut self) -> Vec<ChunkTail> {
+        self.checkpoints.iter_mut().flat_map(|written| std::mem::take(&mut written.tails)).collect()
+    }
+
+    /// Copies those bodies into their chunks.
+    pub(super) fn with_whole_chunks(mut self) -> Self {
+        for ChunkTail { chunk, pieces } in self.take_chunk_tails() {
+            let ChunkData::Bytes(data) = &mut self.batch.chunks[chunk].data else {
+                unreachable!("a chunk in a record has no tail");
+            };
+            data.reserve_exact(pieces.iter().map(|piece| piece.len()).sum());
+            pieces.iter().for_each(|piece| data.extend_from_slice(piece));
+        }
+        self
+    }
+
+    /// Returns the size of the chunks and checkpoints, in bytes.
+    pub(super) fn checkpoint_bytes(&self) -> usize {
+        let chunks = self.batch.chunks.iter().map(|chunk| chunk.data.len());
+        let states = self.batch.checkpoints.iter().map(|(_, state)| state.len());
+        let tails = self.checkpoints.iter().flat_map(|written| &written.tails);
+        let pieces = tails.flat_map(|tail| &tail.pieces).map(|piece| piece.len());
+        chunks.chain(states).chain(pieces).sum()
+    }
+
+    /// Returns whether the record is worth a write of its own, to save its copies in the database.
+    pub(super) fn has_large_record(&self) -> bool {
+        let spliced: usize = self.splices.iter().map(|(_, body)| body.len()).sum();
+        self.record_bytes >= HUGE_BYTES as u64 || spliced >= SPLIT_SPLICED_BYTES
+    }
+
+    /// Takes the first checkpoints of new slots out of a group with a large record, which the store
     /// writes with much less memory on its own. The caller writes the result first, and then calls
     /// [`Node::split_checkpoints`](crate::Node::split_checkpoints).
     ///

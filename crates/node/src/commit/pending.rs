@@ -15,7 +15,7 @@ use leveret_cluster::bugs::Bug;
 use leveret_cluster::replication::stored::Producers;
 use leveret_engine::QueueId;
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::storage::checkpoint::Checkpoint;
+use leveret_engine::queue::storage::checkpoint::{Checkpoint, DetachedBodies};
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::Batch;
 use parking_lot::Mutex;
@@ -35,6 +35,7 @@ pub(crate) struct PendingCheckpoints {
 struct PendingCheckpoint {
     cell: Arc<QueueCell>,
     checkpoint: Checkpoint,
+    bodies: DetachedBodies,
     /// The last op that the checkpoint reflects.
     last: OpIndex,
     /// The generation at creation. A later rebuild invalidates the checkpoint.
@@ -62,10 +63,10 @@ fn release(
 ) -> Option<PendingCheckpoint> {
     match held.verdict(owner) {
         Verdict::Write(state, retires) => {
-            let PendingCheckpoint { cell, mut checkpoint, generation, .. } = held;
+            let PendingCheckpoint { cell, mut checkpoint, bodies, generation, .. } = held;
             checkpoint.retires = retires;
             let slot = cell.journal.slot()?;
-            written.push(put_checkpoint(batch, slot, &cell, state, checkpoint, generation));
+            written.push(put_checkpoint(batch, slot, &cell, state, checkpoint, bodies, generation));
             None
         }
         Verdict::Wait => Some(held),
@@ -75,7 +76,7 @@ fn release(
 
 impl PendingCheckpoint {
     fn verdict(&self, owner: &PendingCheckpoints) -> Verdict {
-        let Self { cell, checkpoint, last, generation, group, positions } = self;
+        let Self { cell, checkpoint, last, generation, group, positions, .. } = self;
         let _queue = cell.queue.lock();
         if cell.journal.is_deleted() || !cell.journal.is_current(*generation, Scope::Queue) {
             return Verdict::Forget;
@@ -133,7 +134,7 @@ impl PendingCheckpoints {
         batch: &mut Batch,
         written: &mut Vec<WrittenCheckpoint>,
         cell: &Arc<QueueCell>,
-        make: impl FnOnce(&mut Queue) -> Option<Checkpoint>,
+        make: impl FnOnce(&mut Queue, &mut DetachedBodies) -> Option<Checkpoint>,
     ) {
         let mut pending = self.pending.lock();
         if cell.journal.slot().is_none() || pending.contains_key(&cell.id) {
@@ -145,13 +146,15 @@ impl PendingCheckpoints {
                 return;
             }
             queue.raise_format(self.state.peers().queue_format());
-            let checkpoint = make(&mut queue);
+            let mut bodies = DetachedBodies::new();
+            let checkpoint = make(&mut queue, &mut bodies);
             self.state.queues().usage().note_changed(cell);
             let Some(checkpoint) = checkpoint else { return };
             let positions = || self.remote.positions().stored_positions(cell.id);
             PendingCheckpoint {
                 cell: Arc::clone(cell),
                 checkpoint,
+                bodies,
                 last: queue.last_op().unwrap_or_default(),
                 generation: cell.journal.generation(),
                 group: self.state.journal().later_group(&cell.journal),

@@ -138,7 +138,7 @@ impl Reclaimer {
         let mut budget = journal.step_bytes() as u64;
         let current = self.current.lock().clone();
         for cell in current {
-            self.pending.add_checkpoint(batch, written, &cell, |queue| {
+            self.pending.add_checkpoint(batch, written, &cell, |queue, _| {
                 let is_due =
                     cell.replica.may_rewrite() && (is_paging || !queue.awaits_sparse_chunks());
                 is_due.then(|| queue.rewrite_sparse_chunks(&mut budget))?

@@ -97,7 +97,7 @@ impl<T> Outbox<T> {
             None => sections_of(&converted)?,
         };
         let (message, parts) = ((&self.address[..], &converted, sections), (client, stats));
-        publish_converted(&mut self.publisher, message, parts, cx.broker, cx.now).map_err(
+        publish_converted(&mut self.publisher, message, None, parts, cx.broker, cx.now).map_err(
             |error| match ErrorReply::from(error) {
                 reply if reply.code == ReplyCode::NOT_FOUND => entity_not_found(&self.place.name),
                 reply => reply.into(),

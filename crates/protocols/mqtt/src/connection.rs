@@ -30,7 +30,7 @@ use leveret_frontend::{
 use leveret_model::{ConnectionId, Delivery, Table, Timestamp, Topology};
 
 use self::conversation::{Conversation, Phase};
-use self::framer::{Cut, Framer};
+use self::framer::{Cut, Framer, WholePacket};
 use self::session::WillFate;
 use self::turn::{Flow, Turn};
 use crate::codec::cursor::Cursor;
@@ -82,7 +82,17 @@ impl Connection {
         let Self { client, hub, conversation, core, operations, version, now, .. } = self;
         (
             conversation,
-            Turn { client, core, operations, hub, broker, out, version: *version, now: *now },
+            Turn {
+                client,
+                core,
+                operations,
+                hub,
+                broker,
+                out,
+                version: *version,
+                now: *now,
+                assembled: None,
+            },
         )
     }
 
@@ -109,24 +119,24 @@ impl Connection {
                 max_packet_size_authenticated: after,
                 ..
             } = self.hub.settings;
-            let (first, body, len) =
-                match framer.cut(&input[*used..], if is_new { before } else { after })? {
-                    Cut::Packet(first, body, len) => (first, body, len),
-                    Cut::Incomplete(len) => {
-                        *used += len;
-                        break;
-                    }
-                };
+            let packet = match framer.cut(&input[*used..], if is_new { before } else { after })? {
+                Cut::Packet(packet) => packet,
+                Cut::Incomplete(len) => {
+                    *used += len;
+                    break;
+                }
+            };
             let flow = match is_new {
-                true => self.connect(first, body, broker, out).map(|()| Flow::Done)?,
-                false => self.handle(first, body, broker, out)?,
+                true => {
+                    self.connect(packet.first(), packet.body(), broker, out).map(|()| Flow::Done)?
+                }
+                false => self.handle(&packet, broker, out)?,
             };
             if flow == Flow::Done {
-                framer.consume();
-                *used += len;
+                *used += packet.input.len();
                 self.client.counters.frames_received += 1;
             } else {
-                framer.put_back(len);
+                framer.put_back(packet);
             }
         }
         Ok(())
@@ -166,13 +176,13 @@ impl Connection {
     #[inline]
     fn handle<B: Broker>(
         &mut self,
-        first: u8,
-        body: &[u8],
+        whole: &WholePacket<'_>,
         broker: &mut B,
         out: &mut Output,
     ) -> Result<Flow, Fault> {
-        let packet = codec::decode(self.version, first, body)?;
+        let packet = codec::decode(self.version, whole.first(), whole.body())?;
         let (conversation, mut cx) = self.split(broker, out);
+        cx.assembled = whole.assembled.as_ref();
         conversation.handle(packet, &mut cx)
     }
 

@@ -7,8 +7,9 @@ use std::sync::{Arc, LazyLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::{Buf as _, BytesMut};
+use bytes::Bytes;
 use leveret_codec::Table;
+use leveret_frontend::assembly;
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimer, Login, LoginProgress};
 use leveret_frontend::contract::{Broker, Event, Protocol};
 use leveret_frontend::memory::IncompleteInput;
@@ -59,7 +60,7 @@ pub struct Connection {
     session: StompSession,
     phase: Phase,
     /// Input that is not executed yet.
-    inbox: BytesMut,
+    inbox: Vec<u8>,
     splitter: Splitter,
     /// Whether execution has stopped for another reason than an incomplete frame.
     is_stalled: bool,
@@ -84,7 +85,7 @@ impl Connection {
         now: Timestamp,
     ) -> (&'a mut StompSession, Context<'a, B>) {
         let Self { client, consumers, config, terms, session, .. } = self;
-        (session, Context { client, consumers, config, terms, broker, now })
+        (session, Context { client, consumers, config, terms, broker, now, assembled: None })
     }
 
     /// Returns whether the next operation or frame can be executed, given room in the output.
@@ -111,11 +112,17 @@ impl Connection {
     ) {
         let mut inbox = std::mem::take(&mut self.inbox);
         if inbox.is_empty() {
-            inbox.extend_from_slice(&input[self.execute(input, now, broker, out)..]);
+            inbox.extend_from_slice(&input[self.execute(input, None, now, broker, out)..]);
         } else {
-            inbox.extend_from_slice(input);
-            let n_used = self.execute(&inbox, now, broker, out);
-            inbox.advance(n_used);
+            // The input that ends a frame may also begin the next one.
+            let expected_len = self.splitter.announced_len().saturating_add(input.len());
+            assembly::append(&mut inbox, input, expected_len);
+            let assembled = Bytes::from(inbox);
+            inbox = match self.execute(&assembled, Some(&assembled), now, broker, out) {
+                0 => assembled.into(),
+                // A small rest must not keep a large buffer.
+                n_used => assembled[n_used..].to_vec(),
+            };
         }
         // An idle connection keeps no buffer.
         if !inbox.is_empty() && !self.is_ending() {
@@ -123,10 +130,11 @@ impl Connection {
         }
     }
 
-    /// Returns the number of bytes that were executed.
+    /// Returns the number of bytes that were executed. `assembled` owns an `input` in the inbox.
     fn execute<B: Broker>(
         &mut self,
         input: &[u8],
+        assembled: Option<&Bytes>,
         now: Timestamp,
         broker: &mut B,
         out: &mut Output,
@@ -143,7 +151,7 @@ impl Connection {
                 let (session, mut cx) = self.split(broker, now);
                 session.advance(&mut cx, out)
             } else {
-                self.execute_next(&mut rest, now, broker, out)
+                self.execute_next(&mut rest, assembled, now, broker, out)
             };
             self.check(result, now, broker);
         }
@@ -154,6 +162,7 @@ impl Connection {
     fn execute_next<B: Broker>(
         &mut self,
         rest: &mut &[u8],
+        assembled: Option<&Bytes>,
         now: Timestamp,
         broker: &mut B,
         out: &mut Output,
@@ -191,6 +200,7 @@ impl Connection {
             self.phase = Phase::Closing { until: now.plus(CLOSE_WAIT_MS), has_failed: false };
         }
         let (session, mut cx) = self.split(broker, now);
+        cx.assembled = assembled;
         session.handle(frame, &mut cx)
     }
 
@@ -310,7 +320,7 @@ impl Connection {
 
     fn start_draining(&mut self, now: Timestamp) {
         let (until, silent_at) = (now.plus(DRAIN_MS_MAX), now.plus(DRAIN_SILENCE_MS));
-        (self.phase, self.inbox) = (Phase::Draining { until, silent_at }, BytesMut::new());
+        (self.phase, self.inbox) = (Phase::Draining { until, silent_at }, Vec::new());
     }
 
     /// Passes the settlements to the node, and then writes the responses that are due.
@@ -374,7 +384,7 @@ impl Protocol for Connection {
                 session: String::new(),
             },
             phase: Phase::AwaitingConnect,
-            inbox: BytesMut::new(),
+            inbox: Vec::new(),
             splitter: Splitter::default(),
             is_stalled: false,
             transport: Transport::Tcp,

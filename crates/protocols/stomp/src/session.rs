@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_codec::Table;
+use leveret_frontend::assembly;
 use leveret_frontend::connection::Operations;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
@@ -46,6 +47,8 @@ pub(crate) struct Context<'a, B> {
     pub(crate) terms: &'a Terms,
     pub(crate) broker: &'a mut B,
     pub(crate) now: Timestamp,
+    /// The buffer in which the current frame was collected, if it is large.
+    pub(crate) assembled: Option<&'a Bytes>,
 }
 
 impl<B> Context<'_, B> {
@@ -439,8 +442,8 @@ impl StompSession {
             self.address.push(name.len() as u8);
             self.address.extend_from_slice(name.as_bytes());
         }
-        let shared =
-            (frame.body.len() >= BODY_BY_REFERENCE).then(|| Bytes::copy_from_slice(frame.body));
+        let shared = (frame.body.len() >= BODY_BY_REFERENCE)
+            .then(|| assembly::share(frame.body, cx.assembled));
         let body = shared.as_ref().map_or(Body::Inline(frame.body), Body::Shared);
         let message = Message { address: &self.address, mandatory: false, properties, body };
         self.publisher.publish(&message, &mut cx.for_publisher(&mut self.stats))?;

@@ -207,7 +207,7 @@ impl<'b> DeliverySink<'b> for MessageSink<'_> {
 
     fn send(&mut self, consumer: &Consumer, message: Outgoing<'b, '_>) {
         let Outgoing { tag, redelivered, record, properties } = message;
-        let Terms { version, session, settings, is_web, .. } = self.terms;
+        let Terms { version, session, settings, .. } = self.terms;
         let mut frame = FrameWriter::new("MESSAGE", *version, self.out);
         if let Some(id) = id_of(&consumer.tag) {
             frame.name("subscription").text(id);
@@ -222,8 +222,8 @@ impl<'b> DeliverySink<'b> for MessageSink<'_> {
         frame.name("redelivered").display(redelivered);
         message::put_properties(&mut frame, properties, record.sections());
         match record.body() {
-            Body::Shared(body) if !is_web => frame.finish_with_shared(body),
-            body => frame.finish_with(body.bytes()),
+            Body::Shared(body) => frame.finish_with_shared(body),
+            Body::Inline(body) => frame.finish_with(body),
         }
     }
 }

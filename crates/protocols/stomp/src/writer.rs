@@ -19,8 +19,8 @@ const END: &[u8] = b"\0\n";
 /// A heart-beat.
 pub(crate) const HEARTBEAT: &[u8] = b"\n";
 
-/// Returns the length of the frame or heart-beat that starts a connection's unwritten output, which
-/// over WebSocket holds whole frames.
+/// Returns the length of the frame or heart-beat that starts a connection's unwritten output.
+/// `output` must hold the frame's headers; a large body may follow in a buffer of its own.
 #[must_use]
 pub fn frame_len(output: &[u8]) -> usize {
     if output.starts_with(HEARTBEAT) {

@@ -16,6 +16,9 @@ const GROWTH_PER_MS: u64 = 1_000_000;
 /// the minimum also bounds the cost of faulting them in again.
 const PAUSE_MS: (u64, u64) = (100, 1000);
 
+/// The shortest pause with a small watermark, whose last quarter fills within the usual minimum.
+const SMALL_PAUSE_MS_MIN: u64 = 20;
+
 static PURGE: OnceLock<fn()> = OnceLock::new();
 
 /// Registers the function that makes the process's allocator return its unused pages to the system.
@@ -34,7 +37,12 @@ pub(crate) fn purge_if_scarce(watermark: u64) -> Duration {
         // Unmapping gigabytes takes long and must not stall connections.
         tokio::task::block_in_place(purge);
     }
+    pause(room, watermark)
+}
+
+fn pause(room: Option<u64>, watermark: u64) -> Duration {
     let (min, max) = PAUSE_MS;
+    let min = (watermark / 4 / GROWTH_PER_MS).clamp(SMALL_PAUSE_MS_MIN, min);
     Duration::from_millis((room.unwrap_or(0) / GROWTH_PER_MS).clamp(min, max))
 }
 
@@ -50,6 +58,12 @@ fn room(resident: u64, watermark: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_watermark_is_checked_more_often() {
+        let pauses = [1, 160_000_000, u64::MAX].map(|mark| pause(None, mark).as_millis());
+        assert_eq!(pauses, [20, 40, 100]);
+    }
 
     #[test]
     fn memory_is_scarce_above_three_quarters_of_the_watermark() {

@@ -55,6 +55,13 @@ pub(crate) fn disk_free(path: &Path) -> Option<u64> {
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
+/// Returns the size in bytes of the file system that holds `path`, or `u64::MAX` if it is unknown
+/// or unlimited.
+pub(crate) fn disk_total(path: &Path) -> u64 {
+    let bytes = rustix::fs::statvfs(path).map(|stat| stat.f_blocks.saturating_mul(stat.f_frsize));
+    bytes.ok().filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+}
+
 /// Returns the memory available to the process in bytes: the machine's memory or a lower cgroup
 /// limit.
 #[must_use]

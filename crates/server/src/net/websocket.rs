@@ -33,7 +33,8 @@ pub(crate) enum Framing {
     /// Binary messages, whose boundaries mean nothing.
     Stream,
     /// One message per frame of the protocol. The function returns the length of the first frame
-    /// in its argument. The protocol must append each frame to `Output::buf` as a whole.
+    /// in its argument, which has at least the frame's head. The protocol must append each frame
+    /// to the output as a whole, with at most one shared body.
     Frames(fn(&[u8]) -> usize, Encoding),
 }
 
@@ -46,15 +47,24 @@ pub(crate) enum Encoding {
 }
 
 impl Framing {
-    /// Returns the length and the type of the message that starts `output`.
-    fn first_message(self, output: &[u8]) -> (usize, Data) {
+    /// Returns the length and the type of the message that starts `first` and may continue in
+    /// `later`, or `None` if they lack its end.
+    fn first_message(self, first: &[u8], later: &[IoSlice<'_>]) -> Option<(usize, Data)> {
         let Self::Frames(frame_len, encoding) = self else {
-            return (output.len().min(STAGED_BYTES_MAX), Data::Binary);
+            return Some((first.len().min(STAGED_BYTES_MAX), Data::Binary));
         };
-        let len = frame_len(output);
-        assert!((1..=output.len()).contains(&len), "the output must hold whole frames");
-        let is_text = matches!(encoding, Encoding::Text) && str::from_utf8(&output[..len]).is_ok();
-        (len, if is_text { Data::Text } else { Data::Binary })
+        let len = frame_len(first);
+        assert!(len > 0, "a frame is never empty");
+        let (mut missing, mut is_text) = (len, matches!(encoding, Encoding::Text));
+        for slice in std::iter::once(first).chain(later.iter().map(|slice| &**slice)) {
+            let piece = &slice[..slice.len().min(missing)];
+            is_text = is_text && str::from_utf8(piece).is_ok();
+            missing -= piece.len();
+            if missing == 0 {
+                return Some((len, if is_text { Data::Text } else { Data::Binary }));
+            }
+        }
+        None
     }
 }
 
@@ -93,11 +103,16 @@ impl WebSocket {
     /// Frames output up to [`STAGED_BYTES_MAX`], and returns the number of bytes taken.
     fn stage(&mut self, slices: &[IoSlice<'_>]) -> usize {
         let mut n_taken = 0;
-        for mut rest in slices.iter().map(|slice| &**slice) {
+        for (at, slice) in slices.iter().enumerate() {
+            let mut rest = &**slice;
             while !rest.is_empty() && n_taken < STAGED_BYTES_MAX {
                 if self.n_unstaged == 0 {
                     self.stage_pong();
-                    let (len, kind) = self.framing.first_message(rest);
+                    let Some((len, kind)) = self.framing.first_message(rest, &slices[at + 1..])
+                    else {
+                        assert!(n_taken > 0, "the output must hold whole frames");
+                        return n_taken;
+                    };
                     self.stage_header(OpCode::Data(kind), len);
                     self.n_unstaged = len;
                 }

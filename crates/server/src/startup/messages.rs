@@ -4,10 +4,12 @@ use super::StartError;
 use super::delivered;
 use crate::clock::Clock;
 use crate::config::data_files::{MESSAGES, META};
+use crate::monitor::resources;
 use crate::random::random;
 use crate::storage::Storage;
 use crate::storage::budget::BufferSizes;
 use crate::storage::data_dir::DataDir;
+use crate::storage::disk_sizes::DiskSizes;
 use leveret_node::{Node, Recovered};
 use leveret_store::{
     Gcn, MessageStore as _, RocksOptions, RocksStore, StoreError, StoreId, failpoint,
@@ -29,7 +31,8 @@ pub(super) fn open(
     budget: &BufferSizes,
 ) -> Result<Arc<RocksStore>, StartError> {
     let id = StoreId(u128::from_le_bytes(random()));
-    let store = RocksStore::open(&data_dir.path().join(MESSAGES), &options(id, budget))?;
+    let options = options(id, budget, disk_sizes(data_dir));
+    let store = RocksStore::open(&data_dir.path().join(MESSAGES), &options)?;
     // The store's directory may be new, and `cluster.json` may just have been renamed.
     data_dir.sync()?;
     Ok(Arc::new(store))
@@ -77,7 +80,9 @@ pub(super) fn start(
     budget: &BufferSizes,
 ) -> Result<Storage, StartError> {
     let started = clock.now();
-    node.set_window(failpoint::setting("window").unwrap_or(budget.window));
+    // Shrinking the window writes chunks, for which a small disk may have no space.
+    let window = budget.window.min(disk_sizes(data_dir).window.max(store.figures().window_bytes));
+    node.set_window(failpoint::setting("window").unwrap_or(window));
     node.set_write_backlog(budget.write_backlog as usize);
     let delivered = delivered::take(data_dir.path(), store.sync()?);
     let recovered = node.recover(&**store, delivered, started)?;
@@ -85,12 +90,19 @@ pub(super) fn start(
     Storage::start(node, Arc::clone(store), data_dir.path(), clock).map_err(StartError::Threads)
 }
 
+fn disk_sizes(data_dir: &DataDir) -> DiskSizes {
+    DiskSizes::new(resources::disk_total(data_dir.path()))
+}
+
 /// Returns the store options. Tests shrink the buffers with a failpoint, to trigger in a second the
 /// flushes that otherwise take hours.
-fn options(id: StoreId, budget: &BufferSizes) -> RocksOptions {
+fn options(id: StoreId, budget: &BufferSizes, disk: DiskSizes) -> RocksOptions {
+    let memtable = budget.memtable.min(disk.memtable) as usize;
     let mut options = RocksOptions {
-        log_buffer_bytes: budget.memtable as usize,
-        data_buffer_bytes: budget.memtable as usize,
+        log_buffer_bytes: memtable,
+        data_buffer_bytes: memtable,
+        segment_bytes: disk.segment,
+        wal_bytes: disk.write_ahead_log,
         cache_bytes: budget.cache as usize,
         ..RocksOptions::new(id)
     };

@@ -358,8 +358,8 @@ pub struct Resources {
     /// machine. Set it if other programs need part of that.
     pub total_memory_available_override_value: ByteSize,
     /// Free space in bytes on the disk of `data_dir` below which the disk alarm blocks publishers.
-    /// In production, set it to about the size of the machine's memory. The 64 MiB file `reserve`,
-    /// which lets the broker start on a full disk, does not count as free.
+    /// In production, set it to about the size of the machine's memory. The file `reserve` (up to
+    /// 64 MiB), which lets the broker start on a full disk, does not count as free.
     pub disk_free_limit: ByteSize,
     /// Memory budget in bytes for queued messages. Above it, the largest queues page out messages
     /// that are not near their head and read them back when needed. A larger budget saves reads

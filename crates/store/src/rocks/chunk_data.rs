@@ -4,7 +4,6 @@
 //! to RocksDB's write-ahead log and again in a flush. Data that is already in a record of the
 //! commit log stays there.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -12,15 +11,12 @@ use rocksdb::WriteBatch;
 
 use super::columns::Column;
 use super::db::{Db, store_error};
-use super::{RocksStore, into_store_error, required_value};
-use crate::batch::check::NOT_IN_RECORD;
-use crate::commit_log::Record;
+use super::{RocksStore, required_value};
 use crate::frame::{self, ChunkAddress, PartAddress};
 use crate::keys::{self, CHUNK_KEY};
-use crate::segments::{Kind, Part, Span, path_of};
+use crate::segments::{Content, Kind, Part, Segments, Span};
 use crate::{
-    Batch, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, ReadError, ReadFault,
-    RecordPart, Splice, StoreError, StoredItem,
+    Batch, ChunkIndex, ChunkKey, ChunkTail, Gcn, ReadError, Splice, StoreError, StoredItem,
 };
 
 /// The operation named in the errors of garbage collection.
@@ -72,6 +68,7 @@ pub struct WrittenBatch {
 impl RocksStore {
     /// Like [`Self::write_spliced`], but goes on if the data of a chunk is in a record that has
     /// become corrupt or unreadable. That is for a caller that still has the data in memory.
+    /// `tails` complete the data of new chunks.
     ///
     /// # Errors
     /// The same as [`Self::write_spliced`].
@@ -80,9 +77,10 @@ impl RocksStore {
         &self,
         batch: Batch,
         splices: &[Splice],
+        tails: Vec<ChunkTail>,
     ) -> Result<WrittenBatch, StoreError> {
         let mut damaged = Vec::new();
-        let gcn = self.write_with(batch, splices, IfUnreadable::Note(&mut damaged))?;
+        let gcn = self.write_with(batch, splices, tails, IfUnreadable::Note(&mut damaged))?;
         for key in &mut damaged {
             key.gcn = gcn;
         }
@@ -90,138 +88,22 @@ impl RocksStore {
     }
 }
 
-/// Chooses a location for each chunk, and stores the data of those that do not go to the database.
-pub(super) fn locate(
-    store: &RocksStore,
-    chunks: &mut [ChunkPut],
-    if_unreadable: IfUnreadable<'_>,
-) -> Result<Vec<ChunkLocation>, StoreError> {
-    let mut locations = vec![ChunkLocation::Database; chunks.len()];
-    reference_in_records(store, chunks, &mut locations, if_unreadable)?;
-    write_large(store, chunks, &mut locations)?;
-    Ok(locations)
+/// Returns the trailer that follows a chunk's data in a segment.
+pub(super) fn trailer(key: &ChunkKey, index: &ChunkIndex) -> Bytes {
+    let mut trailer = Vec::with_capacity(frame::TRAILER);
+    frame::append_chunk_trailer(&keys::chunk(key), index, &mut trailer);
+    trailer.into()
 }
 
-/// Leaves chunk data in the commit log if the chunks use at least half of the record, since they
-/// retain its whole segment. Otherwise copies the data out of the record. In an oversized segment,
-/// each chunk must use half of the record, so that a small one does not retain it.
-fn reference_in_records(
-    store: &RocksStore,
-    chunks: &mut [ChunkPut],
-    locations: &mut [ChunkLocation],
-    mut if_unreadable: IfUnreadable<'_>,
-) -> Result<(), StoreError> {
-    let mut by_record: BTreeMap<Gcn, Vec<_>> = BTreeMap::new();
-    for (chunk, location) in chunks.iter_mut().zip(locations) {
-        if let Some(gcn) = chunk.data.record() {
-            by_record.entry(gcn).or_default().push((chunk, location));
-        }
-    }
-    for (gcn, chunks) in by_record {
-        let (logged, is_oversized) = {
-            let log = &store.writer.lock().log;
-            let logged = log.get(gcn).cloned();
-            let fits = logged.as_ref().is_none_or(|it| log.segments.fits(it.span.bytes() as usize));
-            (logged, !fits)
-        };
-        let sizes = chunks.iter().map(|(chunk, _)| chunk.data.len());
-        let live_bytes = if is_oversized { sizes.min().unwrap_or(0) } else { sizes.sum() };
-        let stays = logged.as_ref().filter(|record| live_bytes as u64 >= record.span.bytes() / 2);
-        // The record is read only if a chunk needs its bytes.
-        let mut record = None;
-        for (chunk, location) in chunks {
-            let (key, data) = (chunk.key(gcn), &mut chunk.data);
-            if let (Some(logged), ChunkData::InRecord(part)) = (&stays, &*data)
-                && let Some(part) = logged.part(*part)
-            {
-                *location = ChunkLocation::Record(part);
-                continue;
-            }
-            let read = record.get_or_insert_with(|| read_record(store, gcn, logged.as_ref()));
-            let record = match (&*read, &mut if_unreadable) {
-                (Ok(record), _) => record.as_ref().ok_or(NOT_IN_RECORD)?,
-                (Err(error), IfUnreadable::Note(keys)) if error.fault() != ReadFault::Transient => {
-                    *location = locate_unread(data, logged.as_ref());
-                    keys.push(key);
-                    continue;
-                }
-                (Err(error), _) => return Err(into_store_error(error.clone())),
-            };
-            match &stays {
-                Some(logged) => {
-                    let part = part_for(data, &logged.span, record).ok_or(NOT_IN_RECORD)?;
-                    *location = ChunkLocation::Record(part);
-                }
-                None => *data = data.copy_from(record).ok_or(NOT_IN_RECORD)?.into(),
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Reads a record, twice if necessary, and retains its segment if that has a bad sector.
-fn read_record(
-    store: &RocksStore,
+/// Appends the concatenation of `pieces` to the open chunk segment, without joining them.
+pub(super) fn append_pieces(
+    segments: &mut Segments,
     gcn: Gcn,
-    logged: Option<&Record>,
-) -> Result<Option<Bytes>, ReadError> {
-    store.read_record(gcn).or_else(|_| store.read_record(gcn)).inspect_err(|error| {
-        if let Some(logged) = logged.filter(|_| error.fault() == ReadFault::Unreadable) {
-            store.retain_file(&path_of(&store.database(), Kind::Commits, logged.span.number()));
-        }
-    })
-}
-
-/// Returns the location of a chunk whose record cannot be read. If its range has a checksum of its
-/// own, it stays there, where it may be intact. Otherwise it becomes empty.
-fn locate_unread(data: &mut ChunkData, logged: Option<&Record>) -> ChunkLocation {
-    if let (Some(logged), ChunkData::InRecord(part)) = (logged, &*data)
-        && let Some(part) = logged.part(*part)
-    {
-        return ChunkLocation::Record(part);
-    }
-    *data = Vec::new().into();
-    ChunkLocation::Database
-}
-
-/// Returns the part that holds `data` in the record at `span`.
-fn part_for(data: &ChunkData, span: &Span, record: &[u8]) -> Option<Part> {
-    let part = |part: &RecordPart| Some(span.part(part.at, part.of(record)?));
-    match data {
-        ChunkData::Bytes(_) => None,
-        ChunkData::InRecord(whole) => part(whole),
-        ChunkData::Joined(first, second) => Some(part(first)?.then(part(second)?)),
-    }
-}
-
-/// Writes large chunks to segments and fsyncs them. They must be durable before a batch refers to
-/// them, because the write-ahead log may reach the disk before it is synced.
-fn write_large(
-    store: &RocksStore,
-    chunks: &mut [ChunkPut],
-    locations: &mut [ChunkLocation],
-) -> Result<(), StoreError> {
-    let large = chunks.iter_mut().zip(locations).filter(|(chunk, location)| {
-        matches!(location, ChunkLocation::Database) && chunk.data.len() >= store.large_chunk_bytes
-    });
-    let mut large = large.peekable();
-    if large.peek().is_none() {
-        return Ok(());
-    }
-    // The real group commit is not assigned yet. This estimate serves only a repair.
-    let gcn = store.newest.lock().gcn.next();
-    let mut segments = store.data.lock();
-    let write = || -> std::io::Result<()> {
-        for (chunk, location) in large {
-            let mut data = chunk.data.take_bytes();
-            // Grow once, for the trailer; doubling would copy a large chunk.
-            data.reserve_exact(frame::TRAILER);
-            frame::append_chunk_trailer(&keys::chunk(&chunk.key(gcn)), &chunk.index, &mut data);
-            *location = ChunkLocation::Segment(segments.append(gcn, data[..].into())?);
-        }
-        segments.sync()
-    };
-    write().map_err(|error| StoreError::from_io("writing chunks", &error))
+    pieces: impl IntoIterator<Item = Bytes>,
+) -> std::io::Result<Span> {
+    let splices: Vec<Splice> = pieces.into_iter().map(|piece| (0, piece)).collect();
+    let content = Content::spliced(&[], &splices).ok_or(std::io::ErrorKind::InvalidInput)?;
+    segments.append(gcn, content)
 }
 
 /// Encodes the value of the chunk column family for a chunk that is in a record: a duplicate of the
@@ -256,14 +138,17 @@ pub(super) fn pointer_key(name: &[u8; CHUNK_KEY]) -> Vec<u8> {
     [name.as_slice(), b"in a record"].concat()
 }
 
+pub(super) fn read_part(place: StoredItem, part: &Part) -> Result<Bytes, ReadError> {
+    let read = part.read().map_err(|error| StoreError::from_io("reading a chunk", &error))?;
+    read.map_err(|detail| ReadError::Damaged { place, detail })
+}
+
 fn part_of_record(
     place: StoredItem,
     database: &Path,
     part: PartAddress,
 ) -> Result<Bytes, ReadError> {
-    let read = Part::from_address(database, part).read();
-    let read = read.map_err(|error| StoreError::from_io("reading a chunk", &error))?;
-    read.map_err(|detail| ReadError::Damaged { place, detail })
+    read_part(place, &Part::from_address(database, part))
 }
 
 /// Reads the data and index of a chunk.
@@ -323,9 +208,7 @@ pub(super) fn copy(store: &RocksStore, key: &ChunkKey) -> Result<Option<Copied>,
         }
         read => read?,
     };
-    let mut content = data.to_vec();
-    frame::append_chunk_trailer(&keys::chunk(key), &index, &mut content);
-    let span = store.data.lock().append(key.gcn, content[..].into());
+    let span = append_pieces(&mut store.data.lock(), key.gcn, [data, trailer(key, &index)]);
     let span = span.map_err(|e| store.stop(StoreError::from_io(COLLECTING, &e)))?;
     Ok(Some(Copied { key: *key, index, span }))
 }

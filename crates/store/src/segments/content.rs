@@ -56,7 +56,10 @@ impl<'a> Content<'a> {
 
     /// Copies the content into one buffer.
     pub(crate) fn to_vec(self) -> Vec<u8> {
-        self.pieces().collect::<Vec<_>>().concat()
+        // Leave room for a checksum, which would otherwise move the copy.
+        let mut all = Vec::with_capacity(self.len() + size_of::<u32>());
+        self.pieces().for_each(|piece| all.extend_from_slice(piece));
+        all
     }
 
     /// Writes `head`, the content and zero padding at the block boundary `at`. Every write covers

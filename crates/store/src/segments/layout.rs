@@ -51,6 +51,27 @@ pub(super) fn part_checksum<'a>(number: u64, pieces: impl IntoIterator<Item = &'
     pieces.into_iter().fold(crc32c::crc32c(&number.to_le_bytes()), crc32c::crc32c_append)
 }
 
+/// Verifies an entry whose content is read in pieces.
+pub(super) struct Verifier {
+    head: [u8; ENTRY_HEADER],
+    crc: u32,
+}
+
+impl Verifier {
+    pub(super) fn new(number: u64, head: [u8; ENTRY_HEADER]) -> Self {
+        Self { head, crc: checksum(number, &head, Content::from(&[][..])) }
+    }
+
+    pub(super) fn add(&mut self, piece: &[u8]) {
+        self.crc = crc32c::crc32c_append(self.crc, piece);
+    }
+
+    /// Returns the entry's group commit if its checksum matches.
+    pub(super) fn finish(self) -> Option<Gcn> {
+        (self.head[4..8] == self.crc.to_le_bytes()).then(|| Gcn(word(&self.head, 8)))
+    }
+}
+
 /// Computes an entry's checksum over the segment number, the other header fields and the content.
 fn checksum(number: u64, head: &[u8; ENTRY_HEADER], content: Content<'_>) -> u32 {
     let crc = crc32c::crc32c(&number.to_le_bytes());

@@ -1,6 +1,7 @@
 //! Parts of entries. Each part has its own checksum, so it can be read without the rest of its
 //! entry.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -10,6 +11,27 @@ use bytes::Bytes;
 
 use super::{Content, Kind, Segments, Span, layout};
 use crate::frame::{PartAddress, SpanAddress};
+use crate::{Gcn, RecordPart};
+
+/// The bytes of an entry that [`Span::scan`] holds at a time.
+const SCAN_STEP_BYTES: usize = 256 << 10;
+
+/// The parts that [`Span::scan`] has found in an intact entry.
+pub(crate) struct ScannedParts {
+    /// The entry's group commit.
+    pub(crate) gcn: Gcn,
+    span: Span,
+    /// The checksums, by offset and length.
+    checksums: BTreeMap<(u32, u32), u32>,
+}
+
+impl ScannedParts {
+    /// Returns the part for a range, unless that is out of bounds.
+    pub(crate) fn get(&self, range: RecordPart) -> Option<Part> {
+        let crc = self.checksums.get(&(range.at, range.len))?;
+        Some(self.span.part_with(range.at.into(), range.len as usize, *crc))
+    }
+}
 
 /// The location of one range of a record, or of two concatenated ranges. It retains the segment.
 #[derive(Clone, Debug)]
@@ -20,7 +42,41 @@ pub(crate) struct Part {
 }
 
 impl Span {
+    /// Verifies this entry and computes the checksums of its `ranges`, in constant memory. Returns
+    /// them or a description of its corruption.
+    ///
+    /// # Errors
+    /// Disk errors.
+    pub(crate) fn scan(&self, ranges: &[RecordPart]) -> io::Result<Result<ScannedParts, String>> {
+        let (number, len) = (self.segment.number, self.bytes as usize);
+        let mut head = [0; layout::ENTRY_HEADER];
+        if let Err(defect) = self.segment.read_into(self.at, &mut head)? {
+            return Ok(Err(defect));
+        }
+        let mut verifier = layout::Verifier::new(number, head);
+        let inside = ranges.iter().filter(|range| range.at as usize + range.len as usize <= len);
+        let empty = layout::part_checksum(number, []);
+        let mut checksums: BTreeMap<_, _> =
+            inside.map(|range| ((range.at, range.len), empty)).collect();
+        let mut buffer = vec![0; len.min(SCAN_STEP_BYTES)];
+        for start in (0..len).step_by(SCAN_STEP_BYTES) {
+            let piece = &mut buffer[..(len - start).min(SCAN_STEP_BYTES)];
+            let at = self.at + (layout::ENTRY_HEADER + start) as u64;
+            if let Err(defect) = self.segment.read_into(at, piece)? {
+                return Ok(Err(defect));
+            }
+            verifier.add(piece);
+            let offset = |at: u32| (at as usize).saturating_sub(start).min(piece.len());
+            for ((at, len), crc) in &mut checksums {
+                *crc = crc32c::crc32c_append(*crc, &piece[offset(*at)..offset(at + len)]);
+            }
+        }
+        let gcn = verifier.finish().ok_or_else(|| "checksum mismatch".to_owned());
+        Ok(gcn.map(|gcn| ScannedParts { gcn, span: self.clone(), checksums }))
+    }
+
     /// Returns the part of this entry that starts at content offset `at` and consists of `bytes`.
+    #[cfg(test)]
     pub(crate) fn part(&self, at: u32, bytes: &[u8]) -> Part {
         self.part_with(at.into(), bytes.len(), layout::part_checksum(self.segment.number, [bytes]))
     }
@@ -77,24 +133,20 @@ impl Part {
     /// # Errors
     /// Disk errors.
     pub(crate) fn read(&self) -> io::Result<Result<Bytes, String>> {
-        let first = self.read_first()?;
-        let second = match &self.second {
-            Some(second) => second.read_first()?,
-            None => Ok(Vec::new()),
-        };
-        Ok(first.and_then(|mut bytes| {
-            bytes.extend_from_slice(&second?);
-            Ok(bytes.into())
-        }))
-    }
-
-    fn read_first(&self) -> io::Result<Result<Vec<u8>, String>> {
-        let Span { segment, at, bytes } = &self.span;
-        let read = segment.read(*at, *bytes as usize)?;
-        Ok(read.and_then(|bytes| {
-            let is_right = layout::part_checksum(segment.number, [&bytes[..]]) == self.crc;
-            is_right.then_some(bytes).ok_or_else(|| "checksum mismatch".into())
-        }))
+        let ranges = || std::iter::once(self).chain(self.second.as_deref());
+        let mut bytes = vec![0; ranges().map(|range| range.span.bytes as usize).sum()];
+        let mut rest = &mut bytes[..];
+        for Self { span, crc, .. } in ranges() {
+            let (own, after) = rest.split_at_mut(span.bytes as usize);
+            if let Err(defect) = span.segment.read_into(span.at, own)? {
+                return Ok(Err(defect));
+            }
+            if layout::part_checksum(span.segment.number, [&*own]) != *crc {
+                return Ok(Err("checksum mismatch".into()));
+            }
+            rest = after;
+        }
+        Ok(Ok(bytes.into()))
     }
 
     pub(crate) fn address(&self) -> PartAddress {

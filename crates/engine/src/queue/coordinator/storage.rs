@@ -7,7 +7,7 @@ use crate::ids::SeqRange;
 use crate::queue::effects::Effects;
 use crate::queue::features::delays;
 use crate::queue::storage::checkpoint::{
-    Checkpoint, Checkpointer, ChunkId, StateSources, note_logged_chunk,
+    Checkpoint, Checkpointer, ChunkId, DetachedBodies, StateSources, note_logged_chunk,
 };
 use crate::queue::storage::disk::entry_cost;
 use crate::queue::storage::level::Level;
@@ -32,6 +32,16 @@ impl Queue {
     #[must_use]
     pub fn checkpoint(&mut self, upto: OpIndex) -> Checkpoint {
         self.pager().checkpointer.checkpoint(upto)
+    }
+
+    /// Like [`Self::checkpoint`], but puts the chunks' shared bodies in `bodies` without a copy.
+    #[doc(hidden)]
+    pub fn checkpoint_detached(
+        &mut self,
+        upto: OpIndex,
+        bodies: &mut DetachedBodies,
+    ) -> Checkpoint {
+        Checkpointer { detached: Some(bodies), ..self.pager().checkpointer }.checkpoint(upto)
     }
 
     /// Records that a checkpoint's batch was written, though perhaps not yet fsynced, so that its
@@ -147,6 +157,14 @@ impl Queue {
     /// [its cost](Queue::checkpoint_cost).
     pub fn page_out(&mut self, wanted: usize) -> PagedOut {
         self.pager().page_out(wanted)
+    }
+
+    /// Like [`Self::page_out`], but puts the chunks' shared bodies in `bodies` without a copy.
+    #[doc(hidden)]
+    pub fn page_out_detached(&mut self, wanted: usize, bodies: &mut DetachedBodies) -> PagedOut {
+        let mut pager = self.pager();
+        pager.checkpointer.detached = Some(bodies);
+        pager.page_out(wanted)
     }
 
     /// Requests all paged-out blocks from the first ready message on.
@@ -314,7 +332,8 @@ impl Queue {
         let session_states = groups.sessions().map(|sessions| &sessions.states);
         let (dedup, segments) = (dedup.as_deref(), stream.as_deref());
         let sources = StateSources { dedup, segments, session_states, last, format };
-        let checkpointer = Checkpointer { messages, disk, sources, n_messages, may_grow };
+        let checkpointer =
+            Checkpointer { messages, disk, sources, n_messages, may_grow, detached: None };
         Pager { checkpointer, parked, consumers: consumers.as_deref(), groups, settings }
     }
 }

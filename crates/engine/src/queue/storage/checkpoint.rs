@@ -22,6 +22,7 @@
 
 pub(crate) mod parts;
 
+use super::chunk::FlushedChunk;
 use super::disk::{Disk, entry_cost};
 use super::level::Level;
 use super::messages::Messages;
@@ -41,6 +42,7 @@ use crate::queue::storage::legacy::FoldedParts;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
+use bytes::Bytes;
 use parts::Parts;
 use std::ops::Range;
 
@@ -146,6 +148,10 @@ pub struct Checkpoint {
     pub retires: OpIndex,
 }
 
+/// The shared bodies that complete the data of a checkpoint's chunks, in the order of the chunks.
+#[doc(hidden)]
+pub type DetachedBodies = Vec<Vec<Bytes>>;
+
 /// Builds the checkpoints of a queue.
 pub(in crate::queue) struct Checkpointer<'a> {
     pub(in crate::queue) messages: &'a mut Messages,
@@ -155,6 +161,8 @@ pub(in crate::queue) struct Checkpointer<'a> {
     pub(in crate::queue) n_messages: u64,
     /// Whether a stored chunk may be extended.
     pub(in crate::queue) may_grow: bool,
+    /// Receives the shared bodies of new chunks. Without it, they are copied into the chunks.
+    pub(in crate::queue) detached: Option<&'a mut DetachedBodies>,
 }
 
 /// The state that a checkpoint stores besides that of the messages.
@@ -186,13 +194,23 @@ impl Checkpointer<'_> {
     /// Builds a checkpoint with the chunks that `flush(level, checkpoint number, chunks)` adds.
     pub(super) fn checkpoint_with(
         &mut self,
-        flush: impl Fn(&mut Level, u64, &mut Vec<StoredChunk>),
+        flush: impl Fn(&mut Level, u64, &mut Vec<FlushedChunk>),
     ) -> Checkpoint {
         let number = self.disk.begin_checkpoint();
         let mut checkpoint = Checkpoint { number, ..Checkpoint::default() };
+        let mut flushed = Vec::new();
         for level in self.messages.iter_mut() {
-            flush(level, checkpoint.number, &mut checkpoint.chunks);
+            flush(level, checkpoint.number, &mut flushed);
             level.take_dropped(&mut checkpoint.dropped);
+        }
+        for flushed in flushed {
+            checkpoint.chunks.push(match &mut self.detached {
+                Some(detached) => {
+                    detached.push(flushed.bodies);
+                    flushed.chunk
+                }
+                None => flushed.join(),
+            });
         }
         let last = self.sources.last;
         let unflushed =

@@ -84,6 +84,30 @@ impl ChunkRef {
     }
 }
 
+/// A chunk whose new data still lacks the shared bodies at its end.
+pub(in crate::queue) struct FlushedChunk {
+    pub(super) chunk: StoredChunk,
+    pub(super) bodies: Vec<Bytes>,
+}
+
+impl FlushedChunk {
+    /// Copies the bodies into the chunk's data.
+    pub(super) fn join(mut self) -> StoredChunk {
+        if let ChunkBytes::New(data) = &mut self.chunk.data {
+            data.reserve_exact(self.bodies.iter().map(Bytes::len).sum());
+            self.bodies.iter().for_each(|body| data.extend_from_slice(body));
+        }
+        self.chunk
+    }
+
+    /// Returns a copy of the whole data, unless that is in a commit record.
+    pub(super) fn copy_data(&self) -> Option<Bytes> {
+        let ChunkBytes::New(records) = &self.chunk.data else { return None };
+        let bodies = self.bodies.iter().map(|body| &body[..]);
+        Some(Vec::from_iter(std::iter::once(&records[..]).chain(bodies)).concat().into())
+    }
+}
+
 impl Slot {
     /// Whether the block is in memory and not yet in a chunk.
     pub(super) fn can_flush(&self) -> bool {
@@ -141,17 +165,23 @@ impl Slot {
     }
 
     /// Builds the chunk for the block and marks the slot as flushed.
-    pub(in crate::queue) fn flush(&mut self, priority: u8, checkpoint: u64) -> Option<StoredChunk> {
+    pub(in crate::queue) fn flush(
+        &mut self,
+        priority: u8,
+        checkpoint: u64,
+    ) -> Option<FlushedChunk> {
         let block = self.block.clone()?;
         self.forget_done_arrivals();
         let kept = self.live_records();
         let first = Seq::new(priority, self.first);
-        let data = match self.logged_at.as_deref().filter(|_| self.is_fully_durable()) {
-            Some(location) => ChunkBytes::InRecord(*location),
-            None => ChunkBytes::New(chunk_bytes(first, &block, &kept)),
+        let (data, bodies) = match self.logged_at.as_deref().filter(|_| self.is_fully_durable()) {
+            Some(location) => (ChunkBytes::InRecord(*location), Vec::new()),
+            None => {
+                (ChunkBytes::New(chunk_records(first, &block, &kept)), kept_bodies(&block, &kept))
+            }
         };
         let stored = match &data {
-            ChunkBytes::New(data) => data.len(),
+            ChunkBytes::New(data) => data.len() + bodies.iter().map(Bytes::len).sum::<usize>(),
             ChunkBytes::InRecord(_) => block.total_bytes(),
         };
         let bytes = kept.iter().map(|records| block.body_bytes(records.clone())).sum();
@@ -180,7 +210,7 @@ impl Slot {
             first_at: self.at.0,
             flags: if as_transient { ChunkMeta::TRANSIENT } else { 0 },
         };
-        Some(StoredChunk { first, meta, data })
+        Some(FlushedChunk { chunk: StoredChunk { first, meta, data }, bodies })
     }
 
     /// Appends the live ranges that survive a restart to `parts`, and returns the body bytes of all
@@ -265,10 +295,24 @@ impl Slot {
     }
 }
 
-fn chunk_bytes(first: Seq, block: &Block, kept: &[Range<u32>]) -> Vec<u8> {
-    let mut data = Vec::with_capacity(block.total_bytes() + 64);
-    write_chunk(first, block, kept, &mut data);
+/// Like [`write_chunk`], without the shared bodies.
+fn chunk_records(first: Seq, block: &Block, kept: &[Range<u32>]) -> Vec<u8> {
+    let mut data = Vec::with_capacity(block.byte_len() + 64);
+    write_chunk_head(first, &mut data);
+    block.write_records(0..block.len(), kept, &mut data);
     data
+}
+
+/// Returns the shared bodies of the `kept` records, in their order.
+fn kept_bodies(block: &Block, kept: &[Range<u32>]) -> Vec<Bytes> {
+    if block.shared_bodies().is_empty() {
+        return Vec::new();
+    }
+    let shared = |at| match block.record(at).body() {
+        record::Body::Shared(body) => Some(body.clone()),
+        record::Body::Inline(_) => None,
+    };
+    kept.iter().cloned().flatten().filter_map(shared).collect()
 }
 
 /// Encodes a chunk with the `kept` records of a block that starts at position `first`.
@@ -339,7 +383,7 @@ pub fn cut_chunk(
     let mut rest = Block::new();
     rest.append_from(&block, skipped..block.len());
     let mut slot = Slot::new(from, Arc::new(rest), Timestamp(meta.first_at), 0);
-    Ok(slot.flush(first.level(), 0).and_then(|rest| match rest.data {
+    Ok(slot.flush(first.level(), 0).map(FlushedChunk::join).and_then(|rest| match rest.data {
         ChunkBytes::New(data) => Some((rest.meta, data)),
         ChunkBytes::InRecord(_) => None,
     }))

@@ -69,3 +69,27 @@ fn record_with_large_splices_is_split_from_small_checkpoints() {
         }
     }
 }
+
+#[test]
+fn paging_copies_a_shared_body_for_no_queue() {
+    let (bench, body) = (Bench::new(), Bytes::from(vec![7; 300_000]));
+    bench.publish_to_both(&body);
+    // Before the record is written, so that the chunks cannot refer to it.
+    bench.node.limit_memory(0);
+    let group = bench.node.seal_detached(Waker::noop(), &mut || bench.store.allocate_slot());
+    let mut group = group.unwrap().expect("paging was requested");
+    assert!(group.checkpoint_bytes() > body.len());
+    assert!(group.batch.bytes() < 4096, "{} bytes were copied", group.batch.bytes());
+    let pieces = Vec::from_iter(group.take_chunk_tails().into_iter().flat_map(|tail| tail.pieces));
+    assert_eq!(pieces.len(), group.batch.chunks.len());
+    assert!(pieces.iter().all(|piece| piece.as_ptr() == body.as_ptr()));
+}
+
+#[test]
+fn record_with_large_splices_is_split_from_its_new_slots() {
+    let bench = Bench::new();
+    bench.publish_to_both(&vec![1; SPLIT_SPLICED_BYTES].into());
+    let mut group = seal_spliced(&bench);
+    assert_eq!(group.split_new_slots().map(|slots| slots.checkpoints.len()), Some(2));
+    assert!(group.batch.is_record_only());
+}

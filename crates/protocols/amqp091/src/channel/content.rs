@@ -2,14 +2,11 @@
 
 use bytes::Bytes;
 use leveret_codec::{BASIC_CLASS, ContentHeader, Frame, FrameKind, Publish, decode_content_header};
+use leveret_frontend::assembly;
 use leveret_frontend::check_body_size;
 use leveret_frontend::memory::IncompleteInput;
 
 use crate::error::{ConnectionError, Fault};
-
-/// The most that a body's buffer exceeds the bytes received, as a factor. A body of up to this many
-/// frames is allocated once, and announcing a large one allocates nothing.
-const BODY_GROWTH: usize = 16;
 
 /// The next frame that the channel expects.
 #[derive(Debug, Default)]
@@ -107,11 +104,8 @@ impl PartialMessage {
             return Err(ConnectionError::BodyTooLong.into());
         };
         let received = self.body.len() + frame.payload.len();
-        if received > self.body.capacity() {
-            let ahead = missing.min(received as u64 * (BODY_GROWTH as u64 - 1));
-            self.body.reserve_exact(frame.payload.len() + ahead as usize);
-        }
-        self.body.extend_from_slice(frame.payload);
+        let expected_len = received.saturating_add(usize::try_from(missing).unwrap_or(usize::MAX));
+        assembly::append(&mut self.body, frame.payload, expected_len);
         Ok(missing)
     }
 
@@ -135,6 +129,6 @@ mod tests {
             capacities.push(message.body.capacity());
         }
         capacities.dedup();
-        assert_eq!(capacities, [1000 * BODY_GROWTH, 17_000 * BODY_GROWTH, 300_000]);
+        assert_eq!(capacities, [1000 * assembly::GROWTH, 17_000 * assembly::GROWTH, 300_000]);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! This is on the hot path. A message of one frame is borrowed from the input.
 
+use bytes::Bytes;
 use leveret_amqp10::condition::{
     INVALID_FIELD, MESSAGE_SIZE_EXCEEDED, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED,
     TRANSFER_LIMIT_EXCEEDED,
@@ -88,7 +89,10 @@ impl Incoming {
         }
         bytes.extend_from_slice(payload);
         if !transfer.more {
-            return self.accept(receipt, &bytes, channel, cx);
+            // The size was not announced, and a queue may keep this buffer.
+            bytes.shrink_to_fit();
+            let assembled = Bytes::from(bytes);
+            return self.accept_from(receipt, &assembled, Some(&assembled), channel, cx);
         }
         let max = PARTIAL_BYTES_MAX.max(cx.shared.config.max_message_size as usize);
         if cx.shared.partial_bytes + n_bytes > max {
@@ -133,13 +137,28 @@ impl Incoming {
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled {
+        self.accept_from(receipt, payload, None, channel, cx)
+    }
+
+    /// Like [`Self::accept`]. `assembled` owns a payload that has arrived in several transfers.
+    #[inline]
+    fn accept_from<B: Broker>(
+        &mut self,
+        receipt: Receipt,
+        payload: &[u8],
+        assembled: Option<&Bytes>,
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
         if let (SenderSettleMode::Settled, false) | (SenderSettleMode::Unsettled, true) =
             (self.settle_mode, receipt.is_settled)
         {
             return Err(Fault::link(INVALID_FIELD, "`settled` contradicts the snd-settle-mode"));
         }
         match &mut self.destination {
-            Destination::Queues(publishing) => publishing.publish(receipt, payload, channel, cx),
+            Destination::Queues(publishing) => {
+                publishing.publish(receipt, payload, assembled, channel, cx)
+            }
             Destination::Entity(sending) => sending.publish(receipt, payload, channel, cx),
             Destination::Node(requests) => requests.push(receipt, payload, channel, cx),
         }

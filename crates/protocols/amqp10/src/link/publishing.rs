@@ -6,6 +6,7 @@ use bytes::Bytes;
 use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS};
 use leveret_amqp10::{Converted, DeliveryState, Disposition, Error, InboundOptions, Message, Role};
 use leveret_codec::SHORT_STRING_MAX;
+use leveret_frontend::assembly;
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::{
     ChannelStats, ClientState, ErrorReply, Output, PublishContext, PublishError, PublishHooks,
@@ -74,6 +75,7 @@ impl Publishing {
         &mut self,
         receipt: Receipt,
         payload: &[u8],
+        assembled: Option<&Bytes>,
         channel: &mut Channel,
         cx: &mut Context<'_, B>,
     ) -> Handled {
@@ -87,7 +89,8 @@ impl Publishing {
         let invalid = |error| Fault::link(INTERNAL_ERROR, format!("invalid section: {error:?}"));
         let sections = Sections::parse(converted.encoded_section).map_err(invalid)?;
         let (message, parts) = ((address, &converted, sections), (client, &mut channel.stats));
-        let published = publish_converted(&mut self.publisher, message, parts, cx.broker, cx.now);
+        let published =
+            publish_converted(&mut self.publisher, message, assembled, parts, cx.broker, cx.now);
         if let Err(error) = published {
             return self.on_refusal(error, receipt, payload, channel.number, cx);
         }
@@ -189,12 +192,13 @@ impl Route {
 pub(crate) fn publish_converted<B: Broker>(
     publisher: &mut Publisher,
     (address, converted, sections): (&[u8], &Converted<'_>, Sections<'_>),
+    assembled: Option<&Bytes>,
     (client, stats): (&mut ClientState, &mut ChannelStats),
     broker: &mut B,
     now: Timestamp,
 ) -> Result<(), Box<PublishError>> {
     let Converted { properties, body, .. } = *converted;
-    let shared_body = (body.len() >= BODY_BY_REFERENCE).then(|| Bytes::copy_from_slice(body));
+    let shared_body = (body.len() >= BODY_BY_REFERENCE).then(|| assembly::share(body, assembled));
     let body = shared_body.as_ref().map_or(Body::Inline(body), Body::Shared);
     let message = leveret_frontend::Message { address, mandatory: false, properties, body };
     if !sections.is_empty() {

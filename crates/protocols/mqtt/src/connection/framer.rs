@@ -1,5 +1,7 @@
 //! Cuts the input into packets, and collects large ones. Hot path.
 
+use bytes::Bytes;
+use leveret_frontend::assembly;
 use leveret_frontend::memory::IncompleteInput;
 
 use crate::codec::{self, Frame};
@@ -15,38 +17,67 @@ pub(super) struct Framer(Option<Box<(Frame, Vec<u8>)>>);
 
 /// The result of looking at the input.
 pub(super) enum Cut<'a> {
-    /// The first byte and the body of a complete packet, and the bytes of input that it takes.
-    Packet(u8, &'a [u8], usize),
+    Packet(WholePacket<'a>),
     /// This many bytes were collected, and the input has no complete packet.
     Incomplete(usize),
 }
 
-impl Framer {
-    /// Looks for a packet. It is found again until [`Self::consume`] is called.
+/// A complete packet.
+pub(super) struct WholePacket<'a> {
+    frame: Frame,
+    /// The bytes of input that it takes: its end, or all of it.
+    pub(super) input: &'a [u8],
+    /// All of its bytes, if they were collected.
+    pub(super) assembled: Option<Bytes>,
+}
+
+impl WholePacket<'_> {
+    /// Returns the first byte, which has the type and the flags.
     #[inline]
-    pub(super) fn cut<'a>(&'a mut self, input: &'a [u8], max: usize) -> Result<Cut<'a>, Fault> {
+    pub(super) fn first(&self) -> u8 {
+        self.bytes()[0]
+    }
+
+    /// Returns the bytes after the fixed header.
+    #[inline]
+    pub(super) fn body(&self) -> &[u8] {
+        &self.bytes()[self.frame.header_len..]
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        self.assembled.as_deref().unwrap_or(self.input)
+    }
+}
+
+impl Framer {
+    /// Takes the next packet.
+    #[inline]
+    pub(super) fn cut<'a>(&mut self, input: &'a [u8], max: usize) -> Result<Cut<'a>, Fault> {
         if self.0.is_none() {
             let Some(frame) = codec::frame(input)? else { return Ok(Cut::Incomplete(0)) };
             if frame.len > max {
                 let text = format!("a packet of {} bytes exceeds the maximum of {max}", frame.len);
                 return Err(Fault::new(Reason::PACKET_TOO_LARGE, text));
             }
-            if let Some(body) = input.get(frame.header_len..frame.len) {
-                return Ok(Cut::Packet(input[0], body, frame.len));
+            if let Some(input) = input.get(..frame.len) {
+                return Ok(Cut::Packet(WholePacket { frame, input, assembled: None }));
             }
             if frame.len <= COLLECTED_BYTES_MIN {
                 return Ok(Cut::Incomplete(0));
             }
             self.0 = Some(Box::new((frame, Vec::new())));
         }
-        let Some((frame, bytes)) = self.0.as_deref_mut() else { unreachable!("it was just set") };
-        let missing = frame.len - bytes.len();
-        let Some(rest) = input.get(..missing) else {
-            bytes.extend_from_slice(input);
+        let Some(mut collected) = self.0.take() else { unreachable!("it was just set") };
+        let (frame, bytes) = &mut *collected;
+        let input = &input[..input.len().min(frame.len - bytes.len())];
+        assembly::append(bytes, input, frame.len);
+        if bytes.len() < frame.len {
+            self.0 = Some(collected);
             return Ok(Cut::Incomplete(input.len()));
-        };
-        bytes.extend_from_slice(rest);
-        Ok(Cut::Packet(bytes[0], &bytes[frame.header_len..], missing))
+        }
+        let (frame, bytes) = *collected;
+        Ok(Cut::Packet(WholePacket { frame, input, assembled: Some(bytes.into()) }))
     }
 
     /// Returns whether the next packet is a PUBLISH of which little has arrived.
@@ -64,15 +95,12 @@ impl Framer {
             .unwrap_or_default()
     }
 
-    #[inline]
-    pub(super) fn consume(&mut self) {
-        self.0 = None;
-    }
-
-    /// Leaves the packet's last `n` bytes in the input, so that the transport offers them again.
-    pub(super) fn put_back(&mut self, n: usize) {
-        if let Some((_, bytes)) = self.0.as_deref_mut() {
-            bytes.truncate(bytes.len() - n);
+    /// Makes a packet the next one again, once the transport offers the same input.
+    pub(super) fn put_back(&mut self, packet: WholePacket<'_>) {
+        if let Some(assembled) = packet.assembled {
+            let mut bytes = Vec::from(assembled);
+            bytes.truncate(bytes.len() - packet.input.len());
+            self.0 = Some(Box::new((packet.frame, bytes)));
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The environment of one call into a connection.
 
+use bytes::Bytes;
 use leveret_frontend::connection::{ConnectionCore, Operations};
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::{Answer, ClientState, Output};
@@ -18,6 +19,8 @@ pub(super) struct Turn<'a, B> {
     pub(super) out: &'a mut Output,
     pub(super) version: Version,
     pub(super) now: Timestamp,
+    /// The buffer in which the current packet was collected, if it is large.
+    pub(super) assembled: Option<&'a Bytes>,
 }
 
 /// Whether a packet was handled.
@@ -47,6 +50,7 @@ impl<B: Broker> Turn<'_, B> {
             client: self.client,
             broker: self.broker,
             now: self.now,
+            assembled: self.assembled,
         }
     }
 }

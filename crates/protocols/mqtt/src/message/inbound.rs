@@ -6,6 +6,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use leveret_amqp10::mqtt::{DEFAULT_EXCHANGE, REPLY_TO_EXCHANGE, REPLY_TO_TOPIC};
 use leveret_codec::{PropertiesWriter, SHORT_STRING_MAX, TableWriter, ValueView};
+use leveret_frontend::assembly;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{
     ChannelStats, ClientState, Confirmation, FlowsInfo, PublishContext, PublishHooks, Publisher,
@@ -43,6 +44,8 @@ pub(crate) struct Origin<'a, B> {
     pub(crate) client: &'a mut ClientState,
     pub(crate) broker: &'a mut B,
     pub(crate) now: Timestamp,
+    /// The buffer in which the current packet was collected, if it is large.
+    pub(crate) assembled: Option<&'a Bytes>,
 }
 
 impl Producer {
@@ -60,13 +63,13 @@ impl Producer {
         message: &Message<'_>,
         client_id: &str,
         marks: Marks<'_>,
-        Origin { settings, client, broker, now }: Origin<'_, B>,
+        Origin { settings, client, broker, now, assembled }: Origin<'_, B>,
     ) -> Result<Reason, Fault> {
         let client_id = settings.set_client_id_annotation.then_some(client_id);
         let added = Added { client_id, expiry_ms: expiry_ms(message), now };
         let record = self.composer.compose(settings, message, added, marks)?;
-        let shared =
-            (message.payload.len() >= BODY_BY_REFERENCE).then(|| message.payload.to_vec().into());
+        let shared = (message.payload.len() >= BODY_BY_REFERENCE)
+            .then(|| assembly::share(message.payload, assembled));
         let body = shared.as_ref().map_or(Body::Inline(message.payload), Body::Shared);
         let Composed { address, properties, sections, keys } = record;
         let converted = leveret_frontend::Message { address, mandatory: false, properties, body };

@@ -122,7 +122,7 @@ impl Wills {
             None
         });
         let marks = Marks { version: stamp.map(|it| it.version), ..Marks::default() };
-        let origin = Origin { settings, client: &mut self.client, broker, now };
+        let origin = Origin { settings, client: &mut self.client, broker, now, assembled: None };
         if let Err(fault) = self.producer.publish(&message, client_id, marks, origin) {
             warn!(vhost = &*vhost, client_id, reason = &*fault.text, "cannot publish an MQTT will");
             return false;

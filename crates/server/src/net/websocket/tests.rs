@@ -192,3 +192,13 @@ async fn stream_is_sent_as_binary_messages() {
     drop(socket);
     assert_eq!(rest_of(client).await, b"\x82\x03a\nb");
 }
+
+#[tokio::test]
+async fn frame_in_several_slices_is_one_message_and_waits_for_its_end() {
+    use std::io::IoSlice;
+
+    let (mut socket, _client) = pair(Framing::Frames(|_| 4, Encoding::Text));
+    let slices = [&b"a"[..], b"bc", b"de", b"\xff\xff", b"fg", b"hi"].map(IoSlice::new);
+    assert_eq!(socket.stage(&slices), 8);
+    assert_eq!(socket.staged, b"\x81\x04abcd\x82\x04e\xff\xfff");
+}

@@ -122,7 +122,7 @@ fn chunks_of_an_unreadable_record_are_returned_to_be_written_again() {
     let part = |at| ChunkData::InRecord(RecordPart { gcn, at, len: 1_000 });
     let chunks = vec![put(slot, 0, part(0)), put(slot, 1, part(10_000))];
     let batch = Batch { chunks: chunks.clone(), retire_upto: Some(gcn), ..Batch::default() };
-    let written = store.write_despite_damage(batch, &[]).unwrap();
+    let written = store.write_despite_damage(batch, &[], Vec::new()).unwrap();
     let keys = Vec::from_iter(chunks.iter().map(|chunk| chunk.key(written.gcn)));
     assert_eq!(written.damaged, keys);
     assert_eq!(store.read_chunk(&keys[1]).unwrap(), record[10_000..11_000]);

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::corruption::bytes;
 use super::{TempDir, open};
 use crate::{
-    Batch, ChunkData, ChunkIndex, ChunkPut, Gcn, MessageStore, RecordPart, Splice, StoreError,
+    Batch, ChunkData, ChunkIndex, ChunkPut, ChunkTail, Gcn, MessageStore, RecordPart, Splice,
+    StoreError,
 };
 
 /// Splits `whole` into a record and splices, by the lengths of alternating kept and spliced parts.
@@ -76,4 +77,49 @@ fn misplaced_splices_are_rejected() {
         assert!(matches!(store.write_spliced(batch(), &splices), Err(StoreError::Misuse(_))));
     }
     assert_eq!(store.write(batch()).expect("write succeeds"), Gcn(1));
+}
+
+fn chunk(slot: crate::Slot, first_seq: u64, data: ChunkData) -> ChunkPut {
+    ChunkPut { slot, priority: 0, first_seq, index: ChunkIndex::default(), data }
+}
+
+#[test]
+fn tails_complete_small_and_large_chunks() {
+    let temp = TempDir::new();
+    let store = open(&temp.join("s"));
+    let slot = store.allocate_slot().unwrap();
+    let wholes = [100, 40_000, 300_001].map(|len| Bytes::from(bytes(len as u64, len)));
+    let (mut batch, mut tails) = (Batch::default(), Vec::new());
+    for (at, whole) in wholes.iter().enumerate() {
+        batch.chunks.push(chunk(slot, at as u64, whole[..10].to_vec().into()));
+        tails.push(ChunkTail { chunk: at, pieces: vec![whole.slice(10..50), whole.slice(50..)] });
+    }
+    let refused = store.write_despite_damage(Batch::default(), &[], tails.clone());
+    assert!(matches!(refused, Err(StoreError::Misuse(_))));
+    let gcn = store.write_despite_damage(batch.clone(), &[], tails).unwrap().gcn;
+    drop(store);
+    let store = open(&temp.join("s"));
+    for (chunk, whole) in batch.chunks.iter().zip(wholes) {
+        assert!(store.read_chunk(&chunk.key(gcn)).unwrap() == whole);
+    }
+}
+
+#[test]
+fn ranges_across_the_steps_of_a_scan_become_chunks_in_place_and_as_copies() {
+    let temp = TempDir::new();
+    let store = open(&temp.join("s"));
+    let slot = store.allocate_slot().unwrap();
+    let record = bytes(3, 1_500_000);
+    for len in [600_000, 1_400_000] {
+        let gcn = store.write(Batch { record: record.clone(), ..Batch::default() }).unwrap();
+        let shared = RecordPart { gcn, at: 100_000, len };
+        let joined = |at| ChunkData::Joined(RecordPart { gcn, at, len: 10 }, shared);
+        let chunks = vec![chunk(slot, 0, joined(0)), chunk(slot, 10, joined(10))];
+        let batch = Batch { chunks: chunks.clone(), retire_upto: Some(gcn), ..Batch::default() };
+        let written = store.write(batch).unwrap();
+        for chunk in chunks {
+            let expected = chunk.data.copy_from(&record).unwrap();
+            assert!(store.read_chunk(&chunk.key(written)).unwrap() == expected);
+        }
+    }
 }

@@ -5,8 +5,8 @@ use super::{Level, Slot};
 use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::queue::stats::Amount;
-use crate::queue::storage::checkpoint::{ChunkBytes, ChunkId, ChunkLocation, StoredChunk};
-use crate::queue::storage::chunk::ChunkState;
+use crate::queue::storage::checkpoint::{ChunkId, ChunkLocation};
+use crate::queue::storage::chunk::{ChunkState, FlushedChunk};
 use crate::queue::storage::level::Finished;
 use crate::queue::storage::slot::Durability;
 use crate::wire::Corrupt;
@@ -54,7 +54,7 @@ impl Level {
         may_grow: bool,
         format: QueueFormat,
         wanted: impl Fn(&Slot) -> bool,
-        chunks: &mut Vec<StoredChunk>,
+        chunks: &mut Vec<FlushedChunk>,
     ) {
         let wanted = |slot: &Slot| slot.can_flush() && wanted(slot);
         let Some(first) = self.slots.iter().position(wanted) else { return };
@@ -90,7 +90,7 @@ impl Level {
         self.flush_slot(open, checkpoint, chunks);
     }
 
-    fn flush_slot(&mut self, slot: Option<Slot>, checkpoint: u64, chunks: &mut Vec<StoredChunk>) {
+    fn flush_slot(&mut self, slot: Option<Slot>, checkpoint: u64, chunks: &mut Vec<FlushedChunk>) {
         if let Some(mut slot) = slot {
             chunks.extend(slot.flush(self.priority, checkpoint));
             self.slots.push_back(slot);
@@ -104,23 +104,23 @@ impl Level {
         first: u64,
         evicts: bool,
         checkpoint: u64,
-    ) -> Option<StoredChunk> {
+    ) -> Option<FlushedChunk> {
         let priority = self.priority;
         let slot = self.slot_mut(first)?;
         debug_assert!(slot.first == first && slot.block.is_some(), "rewrote an absent block");
         let gcn = slot.stored_gcn()?;
         // The commit record that held the block may be retired.
         slot.logged_at = None;
-        let chunk = slot.flush(priority, checkpoint)?;
+        let flushed = slot.flush(priority, checkpoint)?;
         if evicts {
             self.evict(first);
-        } else if let ChunkBytes::New(data) = &chunk.data {
-            // Decoding also copies the shared bodies, which may be slices of the old chunk.
-            let shrunk = slot.load(priority, &Bytes::copy_from_slice(data));
+        } else if let Some(data) = flushed.copy_data() {
+            // The shared bodies are copied too, since they may be slices of the old chunk.
+            let shrunk = slot.load(priority, &data);
             debug_assert!(shrunk.is_ok(), "a new chunk cannot be decoded");
         }
-        self.drop_chunk(ChunkId { first: chunk.first, gcn });
-        Some(chunk)
+        self.drop_chunk(ChunkId { first: flushed.chunk.first, gcn });
+        Some(flushed)
     }
 
     /// Records where a commit record holds the block at `first`, provided that the slot consists of
