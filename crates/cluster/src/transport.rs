@@ -23,6 +23,7 @@ mod handshake;
 mod incumbents;
 mod listen;
 mod outbox;
+mod pacing;
 mod peer;
 mod read_lag;
 mod sighting;
@@ -139,6 +140,12 @@ pub trait PeerFrameHandler: Send + Sync {
 
     /// Receives a frame. The frames of one node arrive in order.
     fn frame(&self, from: NodeId, frame: PeerFrame);
+
+    /// Returns whether the next large frame should wait, because memory is short until the disk has
+    /// caught up. That must not depend on any further frame.
+    fn is_congested(&self) -> bool {
+        false
+    }
 
     /// Reports that the inbound connection from a node has closed.
     fn silent(&self, node: NodeId);

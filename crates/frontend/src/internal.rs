@@ -122,6 +122,20 @@ impl InternalClient {
         &self.config
     }
 
+    /// Lowers the size of the largest message that the client may publish to `bytes`.
+    pub fn limit_message_size(&mut self, bytes: usize) {
+        if self.config.max_message_size > bytes as u64 {
+            Arc::make_mut(&mut self.config).max_message_size = bytes as u64;
+        }
+    }
+
+    /// Returns the size of a link's next request.
+    #[must_use]
+    pub fn next_request_bytes(&self) -> usize {
+        let lane = self.next_channel().map(|channel| &self.lanes[usize::from(channel) - 1]);
+        lane.and_then(|lane| lane.requests.front()).map_or(0, Request::n_bytes)
+    }
+
     /// Like [`Self::submit`], for any channel. A pending call delays only its own channel.
     #[inline]
     pub fn submit_on(&mut self, channel: u16, request: Request) {

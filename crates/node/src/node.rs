@@ -1,6 +1,7 @@
 //! [`Node`]: builds the parts of a broker and delegates each entry point to its owner.
 
 mod config;
+mod congestion;
 mod delegate;
 mod liveness;
 

@@ -19,6 +19,7 @@ mod peers;
 mod queue_watchers;
 mod queues;
 mod ranges;
+mod received;
 mod removal;
 mod replica;
 mod replies;
@@ -85,6 +86,7 @@ pub(crate) use self::queues::{
     Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, log_mode,
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
+pub(crate) use self::received::unpack_received;
 pub(crate) use self::removal::Removal;
 pub(crate) use self::replica::{Holdings, ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
@@ -158,6 +160,8 @@ impl NodeState {
         if let Some(me) = membership {
             topology.init_transient_ids(me.incarnation.0 as u32);
         }
+        let memory = Arc::<MemoryBudget>::default();
+        peers.send_queues().set_memory(&memory);
         Arc::new(Self {
             name,
             blocking_runner: OnceLock::new(),
@@ -167,7 +171,7 @@ impl NodeState {
             peers: Arc::new(peers),
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
-            memory: Arc::default(),
+            memory,
             journal: Arc::default(),
             letters: LetterTracker::default(),
             letter_throttle: LetterThrottle::default(),

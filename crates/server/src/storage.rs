@@ -400,9 +400,11 @@ impl Shared {
 
 /// Gives the node the limits of its memory budget, and warns if they refuse a configured size.
 pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Option<u64>) {
-    let limits = budget::memory_limits(config, memory_total, node.membership().is_some());
+    let is_member = node.membership().is_some();
+    let limits = budget::memory_limits(config, memory_total, is_member);
+    leveret_management::scale_to_memory(budget::total_memory(config, memory_total));
     node.memory().set_limits(limits);
-    if let Some(warning) = budget::message_size_warning(config, limits) {
+    if let Some(warning) = budget::message_size_warning(config, limits, is_member) {
         warn!("{warning}");
     }
 }

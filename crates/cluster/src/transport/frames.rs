@@ -17,6 +17,7 @@ use tracing::error;
 use super::PeerFrameHandler;
 use super::handshake::Connection;
 use super::outbox::{Batch, Outbox};
+use super::pacing::pause_after;
 use super::read_lag::ReadLag;
 use super::stream::{FrameReader, Reader, StreamError, Writer};
 use super::watchdog::{Watchdog, probe_timer};
@@ -25,6 +26,9 @@ use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
 
 /// The number of frames and replication messages after which the receiver yields its thread.
 const RECEIVE_STEP: usize = 1024;
+
+/// The encoded bytes that are written before the next frame of a batch is encoded.
+const WRITE_BYTES: usize = 512 << 10;
 
 /// How often a receiver that is behind reports that.
 const LAG_REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -57,6 +61,11 @@ pub(super) async fn send(
                     let _entered = outbox.span().entered();
                     error!(node = %to, %error, "cannot encode frame; resetting the peer connection");
                 })?;
+                drop(frame);
+                if bytes.len() >= WRITE_BYTES {
+                    watchdog.write(&mut writer, &bytes).await?;
+                    bytes.clear();
+                }
             }
             watchdog.write(&mut writer, &bytes).await?;
             outbox.set_idle(writer, bytes);
@@ -115,7 +124,9 @@ pub(super) async fn receive(
                 }
                 Ok(frame) => {
                     n_handled += frame.n_messages();
+                    let bytes = frame.payload_bytes();
                     guard.frames.frame(from, frame);
+                    pause_after(bytes, || guard.frames.is_congested()).await;
                     false
                 }
                 Err(error) => return error,

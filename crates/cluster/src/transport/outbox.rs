@@ -48,6 +48,9 @@ struct Inner {
     frames: Vec<PeerFrame>,
     /// The approximate size of `frames`.
     frame_bytes: usize,
+    /// Whether the batch that is being written has a frame that would fill the outbox. Nothing is
+    /// taken meanwhile, because the next frame may be as large.
+    writes_large_frame: bool,
     /// Whether the connection's task has something to write or flush.
     is_due: bool,
     /// The task that waits for room.
@@ -82,7 +85,7 @@ impl Outbox {
     /// Returns whether the outbox is full. If so, `waker` is woken when it has room.
     pub(super) fn is_full(&self, waker: &Waker) -> bool {
         let mut inner = self.inner.lock();
-        let is_full = inner.len() >= OUTBOX_BYTES_MAX;
+        let is_full = inner.len() >= OUTBOX_BYTES_MAX || inner.writes_large_frame;
         if is_full {
             inner.sender_waker = Some(waker.clone());
         }
@@ -127,6 +130,8 @@ impl Outbox {
         let writer = inner.writer.take_if(|_| is_due)?;
         (inner.is_due, inner.frame_bytes) = (false, 0);
         let (bytes, frames) = (std::mem::take(&mut inner.bytes), std::mem::take(&mut inner.frames));
+        inner.writes_large_frame =
+            frames.iter().any(|frame| frame.payload_bytes() > OUTBOX_BYTES_MAX);
         let waker = inner.sender_waker.take();
         drop(inner);
         waker.into_iter().for_each(Waker::wake);
@@ -140,6 +145,10 @@ impl Outbox {
         let mut inner = self.inner.lock();
         debug_assert!(inner.bytes.is_empty(), "a direct write needs the writer");
         (inner.writer, inner.bytes) = (Some(writer), buffer);
+        let was_full = std::mem::take(&mut inner.writes_large_frame);
+        let waker = inner.sender_waker.take_if(|_| was_full);
+        drop(inner);
+        waker.into_iter().for_each(Waker::wake);
     }
 }
 

@@ -97,6 +97,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             let unread = &self.buffer[self.decoded..];
             if let Some((frame, stream, n)) = decode(self.version, unread)? {
                 self.decoded += n;
+                if n > IDLE_BUFFER_BYTES {
+                    // Free the encoded frame before its handler makes further copies.
+                    self.buffer = self.buffer[self.decoded..].to_vec();
+                    self.decoded = 0;
+                }
                 return Ok((frame, stream));
             }
             self.buffer.drain(..self.decoded);

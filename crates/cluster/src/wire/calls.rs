@@ -62,6 +62,12 @@ pub enum ProxyCall {
         /// The epoch and the op of an earlier [`Progress::Changed`].
         awaits: Option<(Epoch, OpIndex)>,
     },
+    /// Stops or resumes the deliveries of large messages to the sender, from feature level 3 on.
+    /// They also resume when the sender's connection closes.
+    HoldDeliveries {
+        /// Whether they stop.
+        is_held: bool,
+    },
 }
 
 /// A message to a client's node, usually from a queue's leader.

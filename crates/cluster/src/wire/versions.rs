@@ -2,6 +2,7 @@
 //!
 //! Every version can carry the frames of the versions before it, with the same payload bytes.
 
+use super::calls::{ProxyCall, ProxyMessage};
 use super::dedup::DedupMessage;
 use super::proxy::{ProxyEvent, ProxyRequest, ProxyResponse, SettleAction};
 use super::routing::Body;
@@ -73,7 +74,11 @@ impl PeerFrame {
     pub(crate) fn min_version(&self) -> u16 {
         match self {
             Self::Basic(frame) => frame.min_version(),
-            Self::Transfer(_) | Self::Proxy(_) => VERSION_5,
+            Self::Proxy(message) => match **message {
+                ProxyMessage::Call(ProxyCall::HoldDeliveries { .. }) => VERSION_6,
+                ProxyMessage::Call(_) | ProxyMessage::Notice(_) => VERSION_5,
+            },
+            Self::Transfer(_) => VERSION_5,
             Self::Sizing(_) | Self::Repair(_) | Self::ReadLag { .. } | Self::Clients(_) => {
                 VERSION_6
             }

@@ -31,7 +31,16 @@ impl Block {
     ///
     /// [`Corrupt`] if the bytes are not exactly one non-empty block without holes.
     pub fn unpack(bytes: &[u8]) -> Result<Self, Corrupt> {
-        let mut reader = Reader::new(bytes);
+        Self::unpack_from(Reader::new(bytes))
+    }
+
+    /// Like [`Self::unpack`], but large bodies are slices of `bytes` instead of copies.
+    #[doc(hidden)]
+    pub fn unpack_sharing(bytes: &bytes::Bytes) -> Result<Self, Corrupt> {
+        Self::unpack_from(Reader::sharing(bytes))
+    }
+
+    fn unpack_from(mut reader: Reader<'_>) -> Result<Self, Corrupt> {
         let block = Self::read_run(&mut reader)?;
         if block.is_empty() || block.holes() > 0 {
             return Err(reader.corrupt("block is empty or has holes"));
@@ -40,6 +49,14 @@ impl Block {
             return Ok(block);
         }
         Err(reader.corrupt("trailing bytes after block"))
+    }
+
+    /// Replaces each shared body by the result of `wrap`, which must have the same contents.
+    #[doc(hidden)]
+    pub fn wrap_bodies(&mut self, wrap: impl Fn(bytes::Bytes) -> bytes::Bytes) {
+        for body in &mut self.bodies {
+            *body = wrap(std::mem::take(body));
+        }
     }
 
     /// Encodes the `kept` records of `span`. The ranges must be ascending and must not touch.

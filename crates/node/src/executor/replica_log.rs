@@ -114,6 +114,7 @@ impl ReplicaLog {
         if events.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
             self.state.journal().quarantine(cell);
         }
+        driver.charge_entries(&writes, self.state.memory());
         let (log_writes, needs_rebuild) =
             driver.journal_writes(writes, &events, cell.journal.slot().is_some());
         if !log_writes.is_empty() {
@@ -132,6 +133,7 @@ impl ReplicaLog {
         for event in events {
             driver.apply_event(queue, event, now, fx);
         }
+        driver.release_entries();
         if driver.has_unreadable_entry() {
             return self.store_tasks.stop_for(FatalError::UnreadableEntry { queue: cell.id });
         }

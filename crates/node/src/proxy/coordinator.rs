@@ -176,6 +176,7 @@ impl ProxyCoordinator {
     /// consumers are suspended until it resumes them. It may also requeue the deliveries that wait
     /// here, so they are discarded.
     pub(crate) fn inbound_disconnected(&self, node: NodeId, now: Timestamp) {
+        self.peers.send_queues().hold_deliveries(node, false);
         self.peers.forget_inbound(node);
         self.origin.replies().fail_checks(node);
         self.acks.forget_peer(node);

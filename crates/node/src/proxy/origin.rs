@@ -4,6 +4,7 @@
 mod consumers;
 mod credit;
 mod failover;
+mod gate;
 mod lookups;
 mod publishing;
 mod replies;
@@ -21,6 +22,7 @@ use leveret_engine::{ConfirmOutcome, PublishBatch, QueueId, Timestamp};
 use self::consumers::ProxyConsumers;
 use self::credit::CreditForwarder;
 use self::failover::OriginFailover;
+use self::gate::DeliveryGate;
 use self::lookups::Lookups;
 use self::publishing::PublishForwarder;
 use self::replies::ReplyForwarder;
@@ -46,6 +48,7 @@ pub(crate) struct OriginProxy {
     publishes: Arc<PublishForwarder>,
     consumers: Arc<ProxyConsumers>,
     credit: Arc<CreditForwarder>,
+    gate: Arc<DeliveryGate>,
     settles: Arc<SettleForwarder>,
     requests: Arc<Requester>,
     replies: Arc<ReplyForwarder>,
@@ -102,6 +105,7 @@ impl OriginProxy {
             publishes,
             consumers,
             credit,
+            gate: DeliveryGate::new(state.peers(), state.memory()),
             settles,
             requests,
             replies,
@@ -164,7 +168,8 @@ impl OriginProxy {
                 }
             }
             ProxyEvent::Deliver { queue, consumer, messages } => {
-                match decode_delivery(consumer, &messages) {
+                match decode_delivery(consumer, &messages, |packed| self.gate.unpack(from, packed))
+                {
                     Some(delivery) => {
                         self.consumers.receive_delivery(from, queue, consumer, delivery)
                     }

@@ -20,8 +20,8 @@ use leveret_cluster::wire::proxy::{
 use leveret_engine::seq::RangeSet;
 use leveret_engine::session::{SessionClaim, SessionId, SessionNotice};
 use leveret_engine::{
-    Block, Budget, CREDIT_ARGUMENT, ChannelCredit, ConsumerNotice, ConsumerSpec, Delivery, Flow,
-    QueueId, ReturnCounts, SeqRange, StreamOffset, Table,
+    Block, Budget, CREDIT_ARGUMENT, ChannelCredit, ConsumerNotice, ConsumerSpec, Corrupt, Delivery,
+    Flow, QueueId, ReturnCounts, SeqRange, StreamOffset, Table,
 };
 use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
@@ -510,8 +510,9 @@ pub(crate) fn weight(delivery: &Delivery) -> u64 {
 pub(crate) fn decode_delivery(
     to: leveret_engine::ConsumerId,
     messages: &DeliveryBatch,
+    unpack: impl FnOnce(&Arc<[u8]>) -> Result<Block, Corrupt>,
 ) -> Option<Delivery> {
-    let block = Arc::new(Block::unpack(&messages.block).ok()?);
+    let block = Arc::new(unpack(&messages.block).ok()?);
     let (all, failed) = messages.returns;
     Some(Delivery {
         consumer: to,

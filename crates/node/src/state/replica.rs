@@ -10,6 +10,7 @@ mod cell;
 mod departures;
 mod handover;
 mod holdings;
+mod in_flight;
 mod incoming;
 mod leadership;
 mod lifecycle;
@@ -17,6 +18,7 @@ mod manual_sync;
 mod outgoing;
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, NodeId, Position, ProducerId};
 use leveret_cluster::metadata::QueueAssignment;
@@ -31,10 +33,12 @@ use leveret_engine::queue::storage::ops::encode::{LoggedChunk, write_op};
 use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{Confirm, ConfirmOutcome, Effects, SeqRange, Timestamp};
+use leveret_frontend::memory::MemoryBudget;
 
 use self::applier::EntryApplier;
 use self::departures::Departures;
 use self::handover::Handover;
+use self::in_flight::EntriesInFlight;
 use self::incoming::{IncomingSnapshot, changes_entries};
 use self::leadership::Leadership;
 use self::lifecycle::{ReplicaState, Transition};
@@ -57,6 +61,7 @@ pub(crate) struct ReplicaDriver {
     log: Replica,
     state: ReplicaState,
     applier: EntryApplier,
+    in_flight: EntriesInFlight,
     handover: Handover,
     departures: Departures,
     /// Set when delivery or visibility changes, so that parked `basic.get` calls are retried.
@@ -83,6 +88,7 @@ impl ReplicaDriver {
             log,
             state: ReplicaState::Recovered { applied },
             applier: EntryApplier::default(),
+            in_flight: EntriesInFlight::default(),
             handover: Handover::default(),
             departures: Departures::default(),
             delivery_changed: false,
@@ -205,6 +211,16 @@ impl ReplicaDriver {
     fn head_at(&self, base: Position) -> CheckpointHead {
         let (life, sessions) = (identity_of(&self.log), self.log.producer_positions());
         CheckpointHead { life, base, sessions }
+    }
+
+    /// Counts the large entries that these writes append.
+    pub(crate) fn charge_entries(&mut self, writes: &[Write], memory: &Arc<MemoryBudget>) {
+        writes.iter().for_each(|write| self.in_flight.note_write(write, memory));
+    }
+
+    /// Stops counting the entries that are committed and durable.
+    pub(crate) fn release_entries(&mut self) {
+        self.in_flight.release(self.log.commit().min(self.log.log().durable()));
     }
 
     /// Converts the log's writes and the received snapshot parts to journal writes. `stored` says
@@ -569,7 +585,13 @@ impl ReplicaDriver {
     /// log, committed or not.
     fn take_over(&mut self, queue: &mut Queue, now: Timestamp, fx: &mut Effects) {
         let ReplicaState::Leading { applied, leadership } = &mut self.state else { return };
-        self.applier.apply(self.log.log(), queue, applied, leadership.start());
+        self.applier.apply(
+            self.log.log(),
+            queue,
+            applied,
+            leadership.start(),
+            self.in_flight.memory(),
+        );
         if self.applier.has_failed() {
             return;
         }
@@ -607,7 +629,7 @@ impl ReplicaDriver {
         let commit = self.log.commit();
         match &mut self.state {
             ReplicaState::Following { applied } | ReplicaState::Receiving { applied, .. } => {
-                self.applier.apply(self.log.log(), queue, applied, commit);
+                self.applier.apply(self.log.log(), queue, applied, commit, self.in_flight.memory());
                 queue.mark_visible(commit, now, fx);
             }
             ReplicaState::Leading { .. } => {}

@@ -18,6 +18,7 @@ use leveret_cluster::replication::ReplicaMessage;
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::{ConsumerId, QueueId};
+use leveret_frontend::memory::{self, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::connections::ConnectionHandle;
@@ -25,6 +26,9 @@ use super::id_map::IdMap;
 
 /// The size that is assumed for a frame or replication message without its payload.
 const OVERHEAD_BYTES: usize = 64;
+
+/// The divisor of the memory budget that bounds the budget of one peer connection.
+const LINK_SHARE: usize = 16;
 
 /// A sender that stopped because its peer connection was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -67,6 +71,7 @@ pub(crate) struct Inner {
     /// Connected peers. Frames for others are dropped; their protocols resend after a reconnect.
     up: BTreeMap<NodeId, SendQueue>,
     waker: Option<Waker>,
+    memory: Arc<MemoryBudget>,
 }
 
 #[derive(Default)]
@@ -77,14 +82,22 @@ struct SendQueue {
     last_bytes: usize,
     /// Served first come, first served.
     waiters: VecDeque<Waiter>,
-    /// The senders in `waiters`.
+    /// Whether the peer has no room for deliveries of large messages.
+    holds_deliveries: bool,
+    /// The senders that wait for the end of that, oldest first.
+    held: Vec<Sender>,
+    /// The large messages that were copied into `frames`. Replication frames share the log's.
+    copies: Vec<memory::Charge>,
+    memory: Arc<MemoryBudget>,
+    /// The senders in `waiters` and `held`.
     senders: HashSet<Sender>,
     parked: IdMap<QueueId, Vec<PeerFrame>>,
 }
 
 impl SendQueue {
     fn is_full(&self) -> bool {
-        self.bytes >= Limits::get().link_bytes && !Regression::FullLinkResets.is_planted()
+        let bytes_max = Limits::get().link_bytes.min(self.memory.limits().total / LINK_SHARE);
+        self.bytes >= bytes_max && !Regression::FullLinkResets.is_planted()
     }
 
     /// Queues a frame. Consecutive small replication frames are merged, whatever their queues, and
@@ -93,6 +106,9 @@ impl SendQueue {
         use PeerFrame::Basic;
         let (bytes, limits) = (frame.payload_bytes(), Limits::get());
         self.bytes += OVERHEAD_BYTES + bytes;
+        if bytes > UNCOUNTED_BYTES_MAX && !matches!(frame, Basic(Frame::Copies(_))) {
+            self.copies.push(self.memory.charge(MemoryUse::Messages, bytes));
+        }
         match (self.frames.last_mut(), frame) {
             (Some(Basic(Frame::Copies(last))), Basic(Frame::Copies(messages)))
                 if last.len() + messages.len() <= limits.frame_messages
@@ -132,9 +148,16 @@ fn wake(mut inner: MutexGuard<'_, Inner>) {
 }
 
 impl SendQueues {
+    /// Sets the node's memory budget, before any peer connects.
+    pub(crate) fn set_memory(&self, memory: &Arc<MemoryBudget>) {
+        self.inner.lock().memory = Arc::clone(memory);
+    }
+
     /// Opens the connection to a peer that has connected.
     pub(crate) fn open(&self, node: NodeId) {
-        self.inner.lock().up.entry(node).or_default();
+        let mut inner = self.inner.lock();
+        let memory = Arc::clone(&inner.memory);
+        inner.up.entry(node).or_insert_with(|| SendQueue { memory, ..SendQueue::default() });
     }
 
     /// Closes the connection to a peer, and discards its frames and waiting senders.
@@ -174,6 +197,38 @@ impl SendQueues {
             peer.waiters.push_back(Waiter::Sender(sender));
         }
         false
+    }
+
+    /// Like [`Self::admits`], for deliveries. They also wait while the peer holds those of large
+    /// messages, if `is_large`.
+    pub(crate) fn admits_deliveries(
+        &self,
+        to: NodeId,
+        consumer: ConsumerId,
+        is_large: bool,
+    ) -> bool {
+        let sender = Sender::Deliveries(consumer);
+        if is_large
+            && let Some(peer) = self.inner.lock().up.get_mut(&to)
+            && peer.holds_deliveries
+        {
+            if peer.senders.insert(sender) {
+                peer.held.push(sender);
+            }
+            return false;
+        }
+        self.admits(to, sender)
+    }
+
+    /// Stops or resumes the deliveries of large messages to a peer.
+    pub(crate) fn hold_deliveries(&self, to: NodeId, is_held: bool) {
+        let mut inner = self.inner.lock();
+        let Some(peer) = inner.up.get_mut(&to) else { return };
+        peer.holds_deliveries = is_held;
+        if !is_held && !peer.held.is_empty() {
+            peer.waiters.extend(peer.held.drain(..).map(Waiter::Sender));
+            wake(inner);
+        }
     }
 
     /// Queues the replication messages of one queue, or parks them until the peer connection has
@@ -240,6 +295,7 @@ impl SendQueues {
         for (&node, peer) in &mut inner.up {
             if !peer.frames.is_empty() && has_room(node) {
                 peer.bytes = 0;
+                peer.copies.clear();
                 taken.extend(std::mem::take(&mut peer.frames).into_iter().map(|it| (node, it)));
             }
         }
@@ -274,5 +330,44 @@ impl SendQueues {
         }
         drop(charges);
         sender
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_cluster::wire::proxy::ProxyEvent;
+    use leveret_frontend::memory::MemoryLimits;
+
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+
+    #[test]
+    fn held_deliveries_resume_in_order_and_small_ones_pass() {
+        let queues = SendQueues::default();
+        queues.open(PEER);
+        queues.hold_deliveries(PEER, true);
+        for id in [1, 2, 1] {
+            assert!(!queues.admits_deliveries(PEER, ConsumerId(id), true));
+        }
+        assert!(queues.admits_deliveries(PEER, ConsumerId(3), false));
+        assert_eq!(queues.next_sender(), None);
+        queues.hold_deliveries(PEER, false);
+        let resumed = Vec::from_iter(std::iter::from_fn(|| queues.next_sender()));
+        assert_eq!(resumed, [1, 2].map(|id| Sender::Deliveries(ConsumerId(id))));
+    }
+
+    #[test]
+    fn queued_messages_count_and_fill_a_share_of_the_memory_budget() {
+        let (queues, memory) = (SendQueues::default(), Arc::<MemoryBudget>::default());
+        memory.set_limits(MemoryLimits { total: LINK_SHARE << 20, overdraft: 0 });
+        queues.set_memory(&memory);
+        queues.open(PEER);
+        let reply = ProxyEvent::Reply { token: "a".into(), block: vec![0; 1 << 20].into() };
+        queues.send(PEER, Frame::Tell(reply).into());
+        assert_eq!(memory.used_for(MemoryUse::Messages), 1 << 20);
+        assert!(!queues.admits(PEER, Sender::Transients));
+        assert_eq!(queues.take(Waker::noop(), &|_| true).len(), 1);
+        assert_eq!(memory.used_for(MemoryUse::Messages), 0);
     }
 }

@@ -23,6 +23,9 @@ const BATCH_DELETIONS: usize = 1024;
 /// The bytes of copies at which a batch ends early.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;
 
+/// The divisor of the memory budget that also bounds them.
+const BATCH_SHARE: usize = 16;
+
 /// The scanning time after which a batch ends, so that a cancel and other jobs get their turn.
 const BATCH_MS: u64 = 100;
 
@@ -85,10 +88,11 @@ impl Selector {
         let (plan, now) = (self.job.plan(), clock());
         let size = if plan.scope.deletes { BATCH_DELETIONS } else { BATCH_COPIES };
         let size = plan.request.rate.map_or(size, |rate| size.min(rate.max(1) as usize));
+        let bytes_max = BATCH_BYTES.min(self.node.memory().limits().total / BATCH_SHARE);
         let (mut batch, mut last_target, mut position) = (Batch::default(), None, self.n_examined);
         let scanned = self.node.browser().scan(&self.scan, store, &mut |message| {
             let is_late = || position > self.n_examined && clock().since(now) >= BATCH_MS;
-            let is_full = batch.n_messages() >= size || batch.bytes >= BATCH_BYTES;
+            let is_full = batch.n_messages() >= size || batch.bytes >= bytes_max;
             if is_full || position == plan.n_examined_max || is_late() {
                 return ControlFlow::Break(());
             }

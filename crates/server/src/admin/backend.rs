@@ -250,7 +250,7 @@ impl Proposer for AdminBackend {
     }
 
     fn message_bytes_max(&self) -> usize {
-        self.message_bytes_max
+        self.message_bytes_max.min(self.node.memory().limits().overdraft)
     }
 
     fn redrive(&self, wanted: Redrive) -> Option<u64> {

@@ -3,6 +3,7 @@
 //! All but peek go through a [`leveret_frontend::InternalClient`], so permissions, limits and
 //! errors are the same as for an AMQP client. This module contains no broker rule.
 
+pub(crate) mod memory_wait;
 pub(crate) mod session;
 
 use crate::clock::Clock;
@@ -16,6 +17,7 @@ use leveret_engine::view::{
 };
 use leveret_frontend::internal::{FetchedMessage, Publish, Request};
 use leveret_frontend::{Confirmation, Put, encode_address};
+use leveret_management::fetch_bytes_max;
 use leveret_node::Node;
 use session::InternalSession;
 use std::sync::Arc;
@@ -28,10 +30,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for the confirms of a migration batch. The batch may be one message of the maximum
 /// size, and after a timeout the next migration run stores it a second time.
 const PUT_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The bytes of payloads and properties at which a get stops, even if more messages were requested.
-/// All of them stay in memory until the response is written.
-const GET_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The maximum number of messages of one get. Each costs a few hundred bytes until the response is
 /// written.
@@ -52,6 +50,7 @@ pub(crate) async fn publish(
     let AdminPublish { user, vhost, exchange, routing_key, properties, body } = message;
     let work = async {
         let mut session = InternalSession::open(node, clock, &user, &vhost, true).await?;
+        session.wait_for_memory(body.len()).await;
         let publish =
             Publish { exchange, routing_key, mandatory: true, properties, body: body.into() };
         session.submit(Request::Publish(publish));
@@ -87,6 +86,7 @@ pub(crate) async fn put(
         }
         let operator = Arc::new(User::operator());
         let mut session = InternalSession::open(node, clock, &operator, vhost, true).await?;
+        session.wait_for_memory(messages.iter().map(|(put, _)| put.body.len()).sum()).await;
         for (PutMessage { exchange, routing_key, properties, body }, sections) in &messages {
             let address = &encode_address(exchange, routing_key);
             session.put(&Put { queue: queue.id, address, properties, body }, sections.view());
@@ -118,7 +118,7 @@ pub(crate) async fn get(
             InternalSession::open(node, clock, &request.user, &request.vhost, false).await?;
         let mut bytes = 0;
         while (messages.len() as u64) < request.count.min(GET_MESSAGES_MAX)
-            && bytes < GET_BYTES_MAX
+            && bytes < fetch_bytes_max()
             && let Some(fetched) = session.get(&request.queue, no_ack).await?
         {
             let message = to_admin_message(&fetched, request.keep_bytes);
@@ -146,7 +146,7 @@ pub(crate) async fn peek(
         let mut messages: Vec<AdminMessage> = Vec::new();
         let mut from = None;
         let mut bytes = 0;
-        while bytes < PEEK_BYTES_MAX {
+        while bytes < PEEK_BYTES_MAX.min(fetch_bytes_max()) {
             let n = request.count.saturating_sub(messages.len() as u32);
             let peeked = node.peek(request.queue, from, (n, request.keep_bytes), clock.now());
             let is_loading = peeked.messages.is_empty();

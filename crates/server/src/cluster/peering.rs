@@ -66,6 +66,10 @@ impl PeerFrameHandler for PeerHandler {
         self.node.receive_peer_frame(from, frame, self.clock.now());
     }
 
+    fn is_congested(&self) -> bool {
+        self.node.is_congested()
+    }
+
     fn up(&self, node: NodeId, incarnation: Incarnation) {
         // This visits every queue, and the connection's task must send meanwhile.
         run_blocking(|| self.node.peer_up(node, incarnation, self.clock.now()));

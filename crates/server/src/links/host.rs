@@ -107,9 +107,18 @@ impl LocalBroker {
         let peer = Peer { address: address.into(), loopback, certificate_name, known: user };
         let endpoints = Endpoints { local: local.into(), tls: None };
         let session = self.node.open_session(peer, endpoints, self.clock.now());
-        LinkSession::new(session, Arc::clone(&self.clock), span, self.open.subscribe())
+        LinkSession::new(
+            session,
+            Arc::clone(self.node.memory()),
+            Arc::clone(&self.clock),
+            span,
+            self.open.subscribe(),
+        )
     }
 }
+
+/// The divisor of the memory budget that bounds the unconfirmed messages of one link.
+const WINDOW_SHARE: usize = 16;
 
 /// The broker as one link sees it.
 pub(super) struct LinkHost {
@@ -248,6 +257,10 @@ impl Services for LinkHost {
             LinkError::new("no file descriptor is left for links; raise the open file limit")
         })?;
         Ok(Box::new(slot))
+    }
+
+    fn window_bytes(&self) -> usize {
+        self.broker.node.memory().limits().total / WINDOW_SHARE
     }
 
     fn stores_progress(&self) -> bool {

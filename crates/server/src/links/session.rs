@@ -1,10 +1,12 @@
 //! [`LinkSession`]: the node's side of a link's local connection. It has no task of its own; the
 //! link runs it whenever it polls that connection.
 
+use crate::admin::internal_client::memory_wait::MemoryWait;
 use crate::clock::Clock;
 use crate::net::connection_log::SpanFields;
 use crate::net::deadline::Deadline;
 use leveret_frontend::InternalClient;
+use leveret_frontend::memory::MemoryBudget;
 use leveret_links::{LinkError, LocalSession};
 use leveret_node::{ClientSession, OutputState};
 use std::future::poll_fn;
@@ -30,6 +32,8 @@ struct Driver {
     session: ClientSession<InternalClient>,
     clock: Arc<Clock>,
     timer: Deadline,
+    memory: Arc<MemoryBudget>,
+    memory_wait: MemoryWait,
     span: Span,
     span_fields: SpanFields,
     /// Held until the node has released the connection's messages.
@@ -41,14 +45,26 @@ struct Driver {
 impl LinkSession {
     /// Wraps a new session. `connected` is dropped when it disconnects.
     pub(super) fn new(
-        session: ClientSession<InternalClient>,
+        mut session: ClientSession<InternalClient>,
+        memory: Arc<MemoryBudget>,
         clock: Arc<Clock>,
         span: Span,
         connected: watch::Receiver<()>,
     ) -> Self {
-        let (timer, span_fields) = Default::default();
+        session.protocol_mut().limit_message_size(memory.limits().overdraft);
+        let (timer, span_fields, memory_wait) = Default::default();
         let (connected, output) = (Some(connected), OutputState::Writable);
-        Self(Some(Driver { session, clock, timer, span, span_fields, connected, output }))
+        Self(Some(Driver {
+            session,
+            clock,
+            timer,
+            memory,
+            memory_wait,
+            span,
+            span_fields,
+            connected,
+            output,
+        }))
     }
 
     fn driver(&mut self) -> &mut Driver {
@@ -103,8 +119,11 @@ impl Driver {
         }
         let _entered = self.span.clone().entered();
         let (now, sent) = (self.clock.now(), self.session.output().total());
-        let can_receive =
-            |it: &ClientSession<InternalClient>| it.protocol().has_work() && it.wants_read(now);
+        let next_bytes = self.session.protocol().next_request_bytes();
+        let retry_at = self.memory_wait.retry_at(&self.memory, next_bytes, now);
+        let can_receive = |session: &ClientSession<InternalClient>| {
+            retry_at.is_none() && session.protocol().has_work() && session.wants_read(now)
+        };
         let receives = can_receive(&self.session);
         if receives {
             self.session.receive(&[], now);
@@ -116,11 +135,12 @@ impl Driver {
             self.disconnect();
             return true;
         }
+        let deadline = self.session.next_deadline().into_iter().chain(retry_at).min();
         receives
             || self.session.output().total() > sent
             || can_receive(&self.session)
             || self.session.has_work()
-            || self.session.next_deadline().is_some_and(|at| self.timer.poll(at, &self.clock, cx))
+            || deadline.is_some_and(|at| self.timer.poll(at, &self.clock, cx))
     }
 
     /// Ends a connection whose unread deliveries may have gone to other consumers.

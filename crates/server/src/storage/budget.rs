@@ -28,8 +28,10 @@ const TRANSIT_SHARE: u64 = 5;
 const MEMBER_TRANSIT_SHARE: u64 = 12;
 const TRANSIT_BYTES_MIN: u64 = 8 * MIB;
 
-/// The divisor of the total memory that gives the largest message.
+/// The divisors of the total memory that give the largest message. A member also holds a message
+/// in its log and in the frames of each peer.
 const LARGEST_MESSAGE_SHARE: u64 = 8;
+const MEMBER_LARGEST_MESSAGE_SHARE: u64 = 16;
 
 /// The highest expected publish rate, in bytes per millisecond.
 const PUBLISHED_PER_MS: u64 = 128 * MIB / 100;
@@ -94,15 +96,23 @@ pub(crate) fn memory_limits(
     let transit = (usable_memory(config, memory_total) / share).max(TRANSIT_BYTES_MIN);
     MemoryLimits {
         total: clamp(queued.saturating_add(transit)),
-        overdraft: clamp(total_memory(config, memory_total) / LARGEST_MESSAGE_SHARE),
+        overdraft: clamp(total_memory(config, memory_total) / largest_message_share(is_member)),
     }
 }
 
+fn largest_message_share(is_member: bool) -> u64 {
+    if is_member { MEMBER_LARGEST_MESSAGE_SHARE } else { LARGEST_MESSAGE_SHARE }
+}
+
 /// Returns a warning if the memory does not suffice for a message of the configured size.
-pub(crate) fn message_size_warning(config: &Config, limits: MemoryLimits) -> Option<String> {
+pub(crate) fn message_size_warning(
+    config: &Config,
+    limits: MemoryLimits,
+    is_member: bool,
+) -> Option<String> {
     let (configured, largest) = (config.amqp.max_message_size.0, limits.overdraft as u64);
     (configured > largest).then(|| {
-        let needed = configured * LARGEST_MESSAGE_SHARE / MIB;
+        let needed = configured * largest_message_share(is_member) / MIB;
         format!(
             "the memory limit is too small for amqp.max_message_size: messages above {largest} \
              bytes are refused. Lower that setting, or give the broker {needed} MiB"
@@ -111,7 +121,7 @@ pub(crate) fn message_size_warning(config: &Config, limits: MemoryLimits) -> Opt
 }
 
 /// Returns the memory beyond which the process is killed.
-fn total_memory(config: &Config, memory_total: Option<u64>) -> u64 {
+pub(super) fn total_memory(config: &Config, memory_total: Option<u64>) -> u64 {
     match config.resources.total_memory_available_override_value.0 {
         0 => memory_total.unwrap_or(u64::MAX),
         set => set.min(memory_total.unwrap_or(u64::MAX)),
@@ -195,9 +205,12 @@ mod tests {
         let mut config = Config::default();
         config.resources.vm_memory_high_watermark = MemoryWatermark::Bytes(1);
         let limits = |mib: u64| memory_limits(&config, Some(mib * MIB), false);
-        assert_eq!(message_size_warning(&config, limits(1024)), None);
-        let warning = message_size_warning(&config, limits(512)).unwrap();
+        assert_eq!(message_size_warning(&config, limits(1024), false), None);
+        let warning = message_size_warning(&config, limits(512), false).unwrap();
         assert!(warning.contains("above 67108864") && warning.contains("1024 MiB"), "{warning}");
+        let member = memory_limits(&config, Some(256 * MIB), true);
+        let warning = message_size_warning(&config, member, true).unwrap();
+        assert!(warning.contains("above 16777216") && warning.contains("2048 MiB"), "{warning}");
     }
 
     #[test]

@@ -97,6 +97,10 @@ pub trait Services: Send + Sync {
     /// # Errors
     /// Fails if the share of links is used up.
     fn reserve_socket(&self) -> Result<Box<dyn Send + Sync>, LinkError>;
+    /// Returns the bytes of unconfirmed messages that the node's memory allows one link.
+    fn window_bytes(&self) -> usize {
+        usize::MAX
+    }
     /// Returns whether the feature level allows [`Self::store_progress`].
     fn stores_progress(&self) -> bool;
     /// Returns the shovel's stored progress.

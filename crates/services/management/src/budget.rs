@@ -12,6 +12,7 @@ use self::share::Shares;
 use crate::caller::AuthenticatedUser;
 use crate::error::ApiError;
 use crate::task::run_blocking;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -22,6 +23,38 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The amount that a request may use without a reservation, so that large requests never delay
 /// small ones. The limit on connections bounds the sum.
 pub(crate) const UNRESERVED_BYTES: usize = 64 * 1024;
+
+/// The memory of a node from which each [`MemoryBudget`] has its full size.
+const FULL_MEMORY_BYTES: u64 = 4 << 30;
+
+/// No budget shrinks below this fraction of its full size.
+const SHRINK_MAX: u64 = 32;
+
+/// The full size of [`fetch_bytes_max`].
+const FETCH_BYTES: usize = 64 * 1024 * 1024;
+
+/// How many times each reserved byte counts, which shrinks all budgets by that factor.
+static WEIGHT: AtomicUsize = AtomicUsize::new(1);
+
+/// Scales the memory of all requests to the memory limit of the process, in bytes.
+pub fn scale_to_memory(memory_bytes: u64) {
+    WEIGHT.store(weight_for(memory_bytes), Ordering::Relaxed);
+}
+
+/// Returns the bytes of messages at which one get or peek stops.
+#[must_use]
+pub fn fetch_bytes_max() -> usize {
+    FETCH_BYTES / WEIGHT.load(Ordering::Relaxed)
+}
+
+fn weight_for(memory_bytes: u64) -> usize {
+    (FULL_MEMORY_BYTES / memory_bytes.max(1)).clamp(1, SHRINK_MAX) as usize
+}
+
+/// Returns what `bytes` take of a budget, in KiB.
+fn weighted_kib(bytes: usize) -> usize {
+    bytes.div_ceil(1024).saturating_mul(WEIGHT.load(Ordering::Relaxed))
+}
 
 tokio::task_local! {
     /// The user of the request that the task serves.
@@ -68,7 +101,7 @@ impl MemoryBudget {
     }
 
     fn share_kib(&self, bytes: usize) -> Option<u32> {
-        let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX);
+        let kib = u32::try_from(weighted_kib(bytes)).unwrap_or(u32::MAX);
         (bytes > UNRESERVED_BYTES).then_some(kib.min(self.total_kib))
     }
 }
@@ -77,10 +110,10 @@ impl Reservation {
     /// Returns all but `bytes` to the budget.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
         if let Some(permit) = &mut self.0 {
-            drop(permit.split(permit.num_permits().saturating_sub(bytes.div_ceil(1024))));
+            drop(permit.split(permit.num_permits().saturating_sub(weighted_kib(bytes))));
         }
         if let Some(share) = &mut self.1 {
-            drop(share.split(share.num_permits().saturating_sub(bytes.div_ceil(1024))));
+            drop(share.split(share.num_permits().saturating_sub(weighted_kib(bytes))));
         }
     }
 }
@@ -177,6 +210,12 @@ mod tests {
         assert!(is_pending(waiting.as_mut()).await);
         all.shrink_to(1 << 20);
         waiting.await.unwrap();
+    }
+
+    #[test]
+    fn budgets_shrink_in_proportion_to_the_memory() {
+        let weights = [0, 256 << 20, 1 << 30, 4 << 30, u64::MAX].map(weight_for);
+        assert_eq!(weights, [32, 16, 4, 1, 1]);
     }
 
     fn by<T>(name: &str, request: impl Future<Output = T>) -> impl Future<Output = T> {

@@ -55,6 +55,8 @@ pub use api::service_bus;
 pub use api::{WARNING, dry_run_definitions, examine_definitions, message_json};
 #[doc(hidden)]
 pub use audit::redact_path;
+#[doc(hidden)]
+pub use budget::{fetch_bytes_max, scale_to_memory};
 pub use hashing::PasswordHasher;
 pub use leveret_api::{DefinitionNote, PLUGINS};
 pub use leveret_model::json::redact_parameters;

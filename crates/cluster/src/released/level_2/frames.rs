@@ -134,7 +134,8 @@ fn calls() -> Vec<ProxyCall> {
         C::Flow { .. } => probes.into_iter().map(flow),
         C::Amend { .. } => [C::Amend { queue, position: Seq::new(1, 9), amendment }],
         C::CheckReply { .. } => [C::CheckReply { channel: CHANNEL, token: "token".into() }],
-        C::Lookup { .. } => lookups().into_iter().map(look_up),
+        C::Lookup { .. } => lookups().into_iter().map(look_up);
+        unreleased: C::HoldDeliveries { .. } => [C::HoldDeliveries { is_held: true }],
     ]
 }
 

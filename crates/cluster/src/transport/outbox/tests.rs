@@ -70,6 +70,14 @@ fn full_outbox_keeps_its_frames_and_wakes_the_sender_when_it_has_room() {
     let ((outbox, _far), waker) = (idle(1), Waker::from(Arc::clone(&woken)));
     (0..2).for_each(|_| outbox.send([opaque_frame(OUTBOX_BYTES_MAX)]));
     assert!(outbox.is_full(&waker));
-    assert_eq!(outbox.take_due().unwrap().frames.len(), 2);
+    let batch = outbox.take_due().unwrap();
+    assert_eq!(batch.frames.len(), 2);
+    assert!(woken.0.swap(false, Ordering::Relaxed) && !outbox.is_full(&waker));
+
+    outbox.set_idle(batch.writer, batch.bytes);
+    outbox.send([opaque_frame(OUTBOX_BYTES_MAX + 1)]);
+    let batch = outbox.take_due().unwrap();
+    assert!(outbox.is_full(&waker), "a larger frame counts until it is written");
+    outbox.set_idle(batch.writer, batch.bytes);
     assert!(woken.0.load(Ordering::Relaxed) && !outbox.is_full(&waker));
 }

@@ -10,11 +10,12 @@ use leveret_engine::{
     Budget, ConsumerId, Delivery, Effects, HandOver, Queue, QueueId, SeqRange, Settle, Settlement,
     Timestamp,
 };
+use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 
 use crate::executor::QueueExecutor;
 use crate::proxy::settlements::requeued;
 use crate::remote::RemoteClients;
-use crate::state::{NodeState, Peers, Sender, Turn, node_of_id, weight};
+use crate::state::{NodeState, Peers, Turn, node_of_id, weight};
 
 /// Takes messages for remote consumers and sends them to their nodes.
 pub(crate) struct DeliverySender {
@@ -68,7 +69,8 @@ impl DeliverySender {
         while more {
             more = self.executor.with_queue(&cell, turn, |queue, fx| {
                 let Some(room) = self.remote.consumers().room(consumer) else { return false };
-                if !self.peers.send_queues().admits(node, Sender::Deliveries(consumer)) {
+                let is_large = has_large_messages(queue);
+                if !self.peers.send_queues().admits_deliveries(node, consumer, is_large) {
                     return false;
                 }
                 let bytes =
@@ -159,6 +161,17 @@ impl DeliverySender {
             queue.return_undelivered(consumer, &ranges, now, fx);
         });
     }
+}
+
+/// Returns whether the messages that wait for consumers are large on average. Those of a queue are
+/// assigned, and so count as unacknowledged.
+fn has_large_messages(queue: &Queue) -> bool {
+    let counts = queue.counts();
+    let (n, bytes) = match queue.is_stream() {
+        true => (counts.ready, counts.ready_bytes),
+        false => (counts.unacked, counts.unacked_bytes),
+    };
+    bytes > n.saturating_mul(UNCOUNTED_BYTES_MAX as u64)
 }
 
 pub(super) fn encode_delivery(delivery: &Delivery) -> DeliveryBatch {

@@ -22,7 +22,9 @@ use crate::proxy::confirms::ConfirmRelay;
 use crate::proxy::table::ProxyTable;
 use crate::remote::{Admitted, Gap, RemoteClients};
 use crate::replication::ReplicaManager;
-use crate::state::{NodeState, Peers, QueueCell, Turn, attempt_of, node_of_id, producer_channel};
+use crate::state::{
+    NodeState, Peers, QueueCell, Turn, attempt_of, node_of_id, producer_channel, unpack_received,
+};
 
 /// Enqueues the publishes of producers exactly once.
 pub(crate) struct PublishReceiver {
@@ -75,10 +77,10 @@ impl PublishReceiver {
         queue: QueueId,
         producer: ProducerId,
         numbers: (u64, u64),
-        block: &[u8],
+        block: &Arc<[u8]>,
         turn: &mut Turn<'_>,
     ) {
-        let Ok(block) = Block::unpack(block) else {
+        let Ok(block) = unpack_received(block, self.state.memory()) else {
             tracing::error!(node = %from, "dropping proxied publish with a corrupt message block");
             return;
         };

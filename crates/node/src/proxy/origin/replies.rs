@@ -11,7 +11,7 @@ use leveret_engine::{Block, ChannelKey};
 use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
-use crate::state::{ConnectionHandle, NodeState, Peers, ReplyTarget};
+use crate::state::{ConnectionHandle, NodeState, Peers, ReplyTarget, unpack_received};
 
 /// Delivers direct replies to the channel that owns the reply address, on any node.
 pub(crate) struct ReplyForwarder {
@@ -101,9 +101,9 @@ impl ReplyForwarder {
     }
 
     /// Delivers a reply from another node.
-    pub(super) fn receive_reply(&self, from: NodeId, token: &str, block: &[u8]) {
+    pub(super) fn receive_reply(&self, from: NodeId, token: &str, block: &Arc<[u8]>) {
         let Some(channel) = self.state.replies().find(token) else { return };
-        match Block::unpack(block) {
+        match unpack_received(block, self.state.memory()) {
             Ok(block) => {
                 self.reply_to(channel, block);
             }

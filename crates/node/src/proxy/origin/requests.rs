@@ -29,7 +29,7 @@ use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::state::{
     ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Turn, declare_counts,
-    decode_delivery,
+    decode_delivery, unpack_received,
 };
 use crate::stats::log_purge;
 
@@ -387,7 +387,8 @@ impl Requester {
     ) {
         let queue = request.queue;
         let found = found.and_then(|(messages, left)| {
-            Some((decode_delivery(ConsumerId::GET, &messages)?, left))
+            let unpack = |packed: &_| unpack_received(packed, self.state.memory());
+            Some((decode_delivery(ConsumerId::GET, &messages, unpack)?, left))
         });
         let Some(position) = found.as_ref().map(|(delivery, _)| delivery.first_seq) else {
             return request.answer(Answer::Got(Ok(None)));

@@ -1,14 +1,18 @@
 //! Applies the entries of a replication log to a queue.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use leveret_cluster::ids::Position;
 use leveret_cluster::replication::{Entry, OpLog, Payload};
 use leveret_engine::Corrupt;
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::storage::ops::encode::{LoggedChunk, read_ops};
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, read_ops, read_ops_sharing};
 use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
+use leveret_frontend::memory::MemoryBudget;
 use smallvec::SmallVec;
+
+use crate::state::received::shareable;
 
 /// Applies entries, and tells the queue which commit records hold their blocks.
 #[derive(Debug, Default)]
@@ -24,13 +28,15 @@ impl EntryApplier {
         self.has_failed
     }
 
-    /// Applies the entries after `applied` up to `upto`, and advances `applied`.
+    /// Applies the entries after `applied` up to `upto`, and advances `applied`. Large bodies count
+    /// in `memory`.
     pub(super) fn apply(
         &mut self,
         log: &OpLog,
         queue: &mut Queue,
         applied: &mut OpIndex,
         upto: OpIndex,
+        memory: Option<&Arc<MemoryBudget>>,
     ) {
         while *applied < upto {
             let index = OpIndex(applied.0 + 1);
@@ -39,7 +45,13 @@ impl EntryApplier {
                 self.has_failed = true;
                 return;
             };
-            for (index, op) in ops {
+            for (index, mut op) in ops {
+                if let Some(memory) = memory
+                    && let QueueOp::Publish { block, .. } = &mut op
+                    && let Some(block) = Arc::get_mut(block)
+                {
+                    block.wrap_bodies(|body| memory.track(body));
+                }
                 queue.apply_op(index, op);
             }
             queue.skip_op(index);
@@ -65,13 +77,13 @@ impl EntryApplier {
     }
 }
 
-/// Decodes the ops of a log entry.
+/// Decodes the ops of a log entry. The bodies of a large one share its bytes.
 pub(crate) fn decode_entry_ops(
     entry: &Entry,
 ) -> Result<SmallVec<[(OpIndex, QueueOp); 1]>, Corrupt> {
-    let bytes: &[u8] = match &entry.payload {
-        Payload::Op(op) => &op.bytes,
-        Payload::EpochStart | Payload::SessionEnd(_) => &[],
-    };
-    read_ops(bytes).collect()
+    let Payload::Op(op) = &entry.payload else { return Ok(SmallVec::new()) };
+    match shareable(&op.bytes) {
+        Some(shared) => read_ops_sharing(&shared).collect(),
+        None => read_ops(&op.bytes).collect(),
+    }
 }

@@ -1,11 +1,13 @@
 //! Drives an [`InternalClient`] session from async code. It has no socket and no task of its own,
 //! and lives as long as the request that it serves.
 
+use super::memory_wait::MemoryWait;
 use crate::clock::Clock;
 use leveret_engine::auth::User;
 use leveret_engine::record::sections::Sections;
 use leveret_engine::view::AdminError;
 use leveret_frontend::internal::{FetchedMessage, Request, Response};
+use leveret_frontend::memory::MemoryBudget;
 use leveret_frontend::{Confirmation, InternalClient, Put};
 use leveret_node::{ClientSession, Node};
 use std::future::poll_fn;
@@ -17,6 +19,7 @@ use std::task::{Poll, Waker, ready};
 pub(crate) struct InternalSession {
     session: ClientSession<InternalClient>,
     clock: Arc<Clock>,
+    memory: Arc<MemoryBudget>,
 }
 
 impl InternalSession {
@@ -28,11 +31,21 @@ impl InternalSession {
         vhost: &str,
         confirm: bool,
     ) -> Result<Self, AdminError> {
-        let session = node.open_internal_session(user, clock.now());
-        let mut session = Self { session, clock: Arc::clone(clock) };
+        let mut session = node.open_internal_session::<InternalClient>(user, clock.now());
+        let memory = Arc::clone(node.memory());
+        session.protocol_mut().limit_message_size(memory.limits().overdraft);
+        let mut session = Self { session, clock: Arc::clone(clock), memory };
         session.call(Request::Open { vhost: vhost.into() }).await?;
         session.call(Request::OpenChannel { confirm }).await?;
         Ok(session)
+    }
+
+    /// Waits until `bytes` of messages may be published.
+    pub(crate) async fn wait_for_memory(&mut self, bytes: usize) {
+        let mut wait = MemoryWait::default();
+        while let Some(at) = wait.retry_at(&self.memory, bytes, self.clock.now()) {
+            tokio::time::sleep_until(self.clock.instant(at)).await;
+        }
     }
 
     /// Queues a request. It is processed during the next wait for a response or a confirm.

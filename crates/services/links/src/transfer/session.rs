@@ -112,6 +112,7 @@ impl<'a> TransferSession<'a> {
         Extras { redial, unroutable }: Extras<'a>,
     ) -> Self {
         let is_active = settings.active.as_ref().is_none_or(|active| *active.borrow());
+        let window_bytes = link.host.services().map(crate::host::Services::window_bytes);
         Self {
             link,
             outage: Outage::new(link, redial),
@@ -124,7 +125,7 @@ impl<'a> TransferSession<'a> {
                 quota(settings.limit),
                 settings.progress.may_be_stream(),
             ),
-            window: Window::new(settings.ack_mode),
+            window: Window::new(settings.ack_mode).with_bytes_max(window_bytes),
             publisher: Publisher::new(&settings, unroutable.is_some()),
             unroutable,
             calls: settings.calls.take(),

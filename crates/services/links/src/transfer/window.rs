@@ -78,6 +78,8 @@ pub(super) struct Window {
     n_in_flight: u64,
     n_pending: u64,
     pending_bytes: usize,
+    /// The limit of a node with little memory, if that is known.
+    bytes_max: Option<usize>,
     last_stream_offset: Option<i64>,
     pub(super) tally: Tally,
 }
@@ -85,6 +87,11 @@ pub(super) struct Window {
 impl Window {
     pub(super) fn new(mode: AckMode) -> Self {
         Self { mode, ..Self::default() }
+    }
+
+    /// Lowers the size at which the window is full.
+    pub(super) fn with_bytes_max(self, bytes: Option<usize>) -> Self {
+        Self { bytes_max: bytes.filter(|bytes| (1..WINDOW_BYTES_MAX).contains(bytes)), ..self }
     }
 
     /// Adds a delivery. `None` is a skipped message.
@@ -256,7 +263,8 @@ impl Window {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.pending_bytes >= WINDOW_BYTES_MAX || self.is_full_of_entries()
+        self.pending_bytes >= self.bytes_max.unwrap_or(WINDOW_BYTES_MAX)
+            || self.is_full_of_entries()
     }
 
     pub(super) fn is_full_of_entries(&self) -> bool {

@@ -3,7 +3,7 @@
 
 use super::{ApiResult, App, Request, exchange_name, queues, reply};
 use crate::body::Fields;
-use crate::budget::{MemoryBudget, Reservation};
+use crate::budget::{MemoryBudget, Reservation, fetch_bytes_max};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::{JsonStream, Key, LISTING, Rows};
@@ -39,7 +39,7 @@ const PEEK_COUNT_MAX: u32 = 10_000;
 /// The memory for the messages of all gets and peeks, until they are written.
 pub(super) static FETCHED: MemoryBudget = MemoryBudget::mib(512);
 
-/// The amount at which the backend ends a get, which is reserved while the size is unknown.
+/// The amount that a page of browsed messages reserves while its size is unknown.
 pub(super) const FETCH_BYTES: usize = 64 * 1024 * 1024;
 
 /// How payloads are encoded in responses.
@@ -77,7 +77,7 @@ pub(super) async fn get(request: Request) -> ApiResult {
         settle,
         keep_bytes,
     };
-    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
+    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
     let got = app.propose.get(wanted).await.map_err(get_error)?;
     reply_messages(got, move |it| to_api(it, encoding), reservation).await
 }
@@ -142,7 +142,7 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     queues::check_leader(&app, &queue)?;
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);
     let wanted = AdminPeek { queue: queue.id, count: query.count.min(PEEK_COUNT_MAX), keep_bytes };
-    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
+    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
     let seen = app.propose.peek(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;

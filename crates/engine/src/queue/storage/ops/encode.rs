@@ -34,7 +34,7 @@ pub(in crate::queue) use decode::{
 };
 pub use decode::{find_chunk, find_publish};
 #[doc(hidden)]
-pub use decode::{read_ops, read_ops_from};
+pub use decode::{read_ops, read_ops_from, read_ops_sharing};
 
 use super::{DiskFootprint, DropReason, EmittedOp, OpIndex, QueueOp, ReturnCause};
 use crate::annotation::Reason;

@@ -27,6 +27,16 @@ pub fn read_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, QueueOp),
     std::iter::from_fn(move || ops.read(&mut none))
 }
 
+/// Like [`read_ops`], but large bodies are slices of `bytes` instead of copies.
+#[doc(hidden)]
+pub fn read_ops_sharing(
+    bytes: &bytes::Bytes,
+) -> impl Iterator<Item = Result<(OpIndex, QueueOp), Corrupt>> + '_ {
+    let mut ops = Ops { reader: Reader::sharing(bytes), ..Ops::new(bytes) };
+    let mut none = CommitRecordReader::default();
+    std::iter::from_fn(move || ops.read(&mut none))
+}
+
 /// Like [`read_ops`], for the output of [`write_group_to`](super::write_group_to) at `location` in
 /// a commit record.
 #[doc(hidden)]
