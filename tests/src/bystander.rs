@@ -38,8 +38,17 @@ impl Bystander {
     /// If the broker refuses.
     #[must_use]
     pub fn start(broker: &Broker) -> Self {
+        Self::with_timeout(broker, ROUND_LIMIT)
+    }
+
+    /// Like [`Self::start`], with another timeout for each round trip.
+    ///
+    /// # Panics
+    /// If the broker refuses.
+    #[must_use]
+    pub fn with_timeout(broker: &Broker, timeout: Duration) -> Self {
         let mut client = Client::connect(broker);
-        client.set_timeout(ROUND_LIMIT);
+        client.set_timeout(timeout);
         client.confirms(1);
         let queue = client.declare_exclusive(1);
         client.consume(1, &queue, "bystander", false);

@@ -43,6 +43,12 @@ impl Memory {
         field(self.pid, "RssAnon:")
     }
 
+    /// Like [`Self::anonymous_kib`], and returns `None` if the broker has exited.
+    #[must_use]
+    pub fn try_anonymous_kib(&self) -> Option<u64> {
+        parse_field(&fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?, "RssAnon:")
+    }
+
     /// Returns the current resident size in KiB.
     #[must_use]
     pub fn now_kib(&self) -> u64 {
@@ -75,7 +81,10 @@ fn field(pid: u32, name: &str) -> u64 {
     let path = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&path)
         .unwrap_or_else(|error| panic!("the broker's process {pid} is gone ({path}: {error})"));
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")).and_then(|n| n.parse().ok());
-    kib.unwrap_or_else(|| panic!("{path} has no {name}"))
+    parse_field(&text, name).unwrap_or_else(|| panic!("{path} has no {name}"))
+}
+
+fn parse_field(status: &str, name: &str) -> Option<u64> {
+    let rest = status.lines().find_map(|line| line.strip_prefix(name))?;
+    rest.trim().strip_suffix(" kB")?.parse().ok()
 }

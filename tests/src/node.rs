@@ -251,7 +251,8 @@ pub fn cluster_on(network: &Network) -> Vec<Node> {
 }
 
 /// Initialises a cluster on the first node and joins the others.
-fn form_cluster(nodes: Vec<Node>) -> Vec<Node> {
+#[must_use]
+pub fn form_cluster(nodes: Vec<Node>) -> Vec<Node> {
     nodes[0].declare("before");
     nodes[0].cluster_ok(&["init"]);
     let seed = nodes[0].address.to_string();

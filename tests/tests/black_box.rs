@@ -37,6 +37,7 @@ mod link_safety;
 mod links;
 mod local_safety;
 mod memory;
+mod memory_limit;
 mod migrate;
 mod migrate_sources;
 mod mirrors;

@@ -1,0 +1,179 @@
+//! Tests that no mix of clients takes a broker to its memory limit. The limit is a setting, which
+//! the kernel does not enforce. `LEVERET_SEED` is the first seed of the random mixes, and
+//! `LEVERET_ROUNDS` their number.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod load;
+mod mix;
+mod nodes;
+mod wire;
+
+use std::time::Duration;
+
+use leveret_tests::{Client, Login, Outgoing, Stopwatch, TIMEOUT, eventually, pause};
+
+use self::load::{Load, stall_upload};
+use self::mix::{Consumer, Group, Pace, Queue, QueueType};
+use self::nodes::Nodes;
+use self::wire::Protocol;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+
+/// The memory limit of the default run.
+const SMALL_LIMIT: usize = 256 * MIB;
+
+/// The memory limits of the long runs.
+const LIMITS: [usize; 3] = [SMALL_LIMIT, 512 * MIB, 1024 * MIB];
+
+/// The largest message that [`SMALL_LIMIT`] allows.
+const LARGEST: usize = SMALL_LIMIT / 8;
+
+#[test]
+fn random_mix_fits_on_one_node() {
+    for seed in seeds(1, 1) {
+        run_mix(seed, 1, SMALL_LIMIT);
+    }
+}
+
+#[test]
+fn random_mix_fits_on_three_nodes() {
+    for seed in seeds(2, 1) {
+        run_mix(seed, 3, SMALL_LIMIT);
+    }
+}
+
+#[test]
+fn many_random_mixes_fit_at_every_limit() {
+    for seed in seeds(100, 12) {
+        let n_nodes = if seed % 2 == 0 { 1 } else { 3 };
+        run_mix(seed, n_nodes, LIMITS[(seed % 3) as usize]);
+    }
+}
+
+#[test]
+fn publishers_of_large_messages_are_slowed_down() {
+    run(1, SMALL_LIMIT, &[Group::new(Protocol::Amqp091, 100, MIB)]);
+}
+
+#[test]
+fn publishers_of_every_size_are_slowed_down_at_every_limit() {
+    for limit in LIMITS {
+        for (n_publishers, size) in [(200, MIB), (300, 256 * KIB), (16, 8 * MIB)] {
+            let group = Group::new(Protocol::Amqp091, n_publishers, size);
+            run(1, limit, &[Group { n_rounds: 4, ..group }]);
+        }
+    }
+}
+
+#[test]
+fn uploads_wait_during_an_alarm() {
+    upload_during_alarm(5, 8 * MIB);
+}
+
+#[test]
+fn forty_uploads_of_each_protocol_wait_during_an_alarm() {
+    upload_during_alarm(40, 15_000_000);
+}
+
+#[test]
+fn unfinished_amqp10_messages_do_not_block_other_publishers() {
+    leave_messages_unfinished(5);
+}
+
+#[test]
+fn unfinished_amqp10_messages_beyond_the_limit_do_not_block_other_publishers() {
+    leave_messages_unfinished(20);
+}
+
+#[test]
+fn heartbeat_does_not_expire_while_a_connection_waits_for_memory() {
+    /// Longer than the silence after which a heartbeat of one second expires.
+    const LONG_WAIT: Duration = Duration::from_millis(3500);
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let node = nodes.first();
+    let stall = |_| stall_upload(Protocol::Amqp091.connect(node, "amq.fanout"), LARGEST);
+    let _stalled: Vec<_> = (0..3).map(stall).collect();
+    let mut client = Client::login(node.amqp, &Login { heartbeat: 1, ..Login::default() });
+    client.open(1);
+    client.confirms(1);
+    let message = Outgoing::new("amq.fanout", "", vec![0; MIB]);
+    eventually("a publish waits for the stalled uploads", TIMEOUT, || {
+        let publish = Stopwatch::start();
+        client.publish_confirmed(1, &message);
+        (publish.elapsed() > LONG_WAIT).then_some(())
+    });
+    client.close();
+    nodes.check_peaks();
+}
+
+#[test]
+fn message_above_the_largest_size_is_refused_with_the_reason() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let reason = format!("larger than the {LARGEST} bytes that the node's memory limit allows");
+    let warning = format!("messages above {LARGEST} bytes are refused");
+    let log = nodes.brokers()[0].log();
+    assert!(log.contains(&warning), "{log}");
+    for protocol in [Protocol::Amqp091, Protocol::Amqp10, Protocol::Mqtt, Protocol::Stomp] {
+        let mut publisher = protocol.connect(nodes.first(), "amq.fanout");
+        let bytes = publisher.encode(&[vec![0; LARGEST + MIB]]);
+        // Only AMQP 1.0 does not announce the size.
+        let n_sent = if protocol == Protocol::Amqp10 { bytes.len() } else { KIB };
+        // The refusal may interrupt the write.
+        let _ = publisher.write(&bytes[..n_sent]);
+        let refusal = publisher.await_confirms().unwrap_err();
+        // MQTT 3.1.1 has no packet for a reason.
+        assert!(protocol == Protocol::Mqtt || refusal.contains(&reason), "{protocol:?}: {refusal}");
+    }
+    Load::prepare(&nodes, &[Group { n_rounds: 1, ..Group::new(Protocol::Amqp091, 1, LARGEST) }])
+        .finish();
+}
+
+/// Returns the seeds that the environment selects, or else `count` seeds from `first`.
+fn seeds(first: u64, count: u64) -> std::ops::Range<u64> {
+    let variable = |name: &str| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let first = variable("LEVERET_SEED").unwrap_or(first);
+    first..first + variable("LEVERET_ROUNDS").unwrap_or(count)
+}
+
+fn run_mix(seed: u64, n_nodes: usize, limit: usize) {
+    eprintln!("LEVERET_SEED={seed}");
+    run(n_nodes, limit, &mix::random(seed, n_nodes, limit));
+}
+
+fn run(n_nodes: usize, limit: usize, groups: &[Group]) {
+    eprintln!("{n_nodes} nodes of {} MiB: {groups:?}", limit / MIB);
+    let Some(nodes) = Nodes::start(n_nodes, limit) else { return };
+    let bystanders = nodes.start_bystanders();
+    Load::prepare(&nodes, groups).finish();
+    for bystander in bystanders {
+        eprintln!("measured: {:?}", bystander.finish());
+    }
+}
+
+/// Connects publishers of each protocol during a memory alarm, and ends the alarm.
+fn upload_during_alarm(n_publishers: usize, size: usize) {
+    /// The time in which a broker that ignores the alarm would read the uploads.
+    const ALARM: Duration = Duration::from_secs(2);
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let groups = [Protocol::Amqp091, Protocol::Amqp10, Protocol::Mqtt, Protocol::Stomp]
+        .map(|protocol| Group { n_rounds: 1, ..Group::new(protocol, n_publishers, size) });
+    nodes.set_memory_alarm(true);
+    let before = nodes.peaks()[0];
+    let mut load = Load::prepare(&nodes, &groups);
+    load.start();
+    pause(ALARM);
+    let growth = nodes.peaks()[0] - before;
+    assert!(growth < n_publishers * size / 2, "{growth} bytes were read during the alarm");
+    assert_eq!(load.n_confirmed(), 0);
+    nodes.set_memory_alarm(false);
+    load.finish();
+}
+
+/// Runs ordinary publishers beside AMQP 1.0 connections that never send their last frame.
+fn leave_messages_unfinished(n_connections: usize) {
+    let unfinished = Group::new(Protocol::Amqp10, n_connections, 15 * MIB);
+    let queues = vec![Queue { kind: QueueType::Classic, consumer: Consumer::Fast }];
+    let slow = Group { pace: Pace::Slow, queues, ..Group::new(Protocol::Amqp091, 4, MIB) };
+    run(1, SMALL_LIMIT, &[Group { pace: Pace::Stalled, ..unfinished }, slow]);
+}

@@ -1,0 +1,155 @@
+//! Starts one or three brokers with a memory limit, and samples their anonymous resident memory.
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use leveret_tests::node::{Node, SECRET, form_cluster};
+use leveret_tests::{
+    Broker, Bystander, Management, Options, TIMEOUT, allow_descriptors, eventually, free_address,
+    leveret, pause,
+};
+
+use super::{KIB, MIB};
+
+/// The share of the limit that a broker must stay below, in percent.
+const PEAK_PERCENT_MAX: usize = 90;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The timeout for one round trip of a bystander.
+const BYSTANDER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A broker's addresses for clients.
+#[derive(Clone, Copy)]
+pub(super) struct Listeners {
+    pub(super) amqp: SocketAddr,
+    pub(super) mqtt: SocketAddr,
+    pub(super) stomp: SocketAddr,
+}
+
+/// The brokers of one test.
+pub(super) struct Nodes {
+    processes: Processes,
+    listeners: Vec<Listeners>,
+    /// The highest sample of each broker, in bytes.
+    peaks: Vec<Arc<AtomicUsize>>,
+    limit: usize,
+}
+
+enum Processes {
+    Standalone(Box<Broker>),
+    Cluster(Vec<Node>),
+}
+
+impl Nodes {
+    /// Returns `None` if the tests run against an external broker.
+    pub(super) fn start(n_nodes: usize, limit: usize) -> Option<Self> {
+        allow_descriptors();
+        let addresses: Vec<_> = (0..n_nodes).map(|_| [free_address(), free_address()]).collect();
+        let processes = if n_nodes == 1 {
+            let environment = settings(limit, addresses[0]).map(|(key, text)| (key, text.into()));
+            let options = Options { environment: environment.into(), ..Options::default() };
+            let broker = Broker::own(&options)?;
+            broker.wait_for_banner();
+            Processes::Standalone(Box::new(broker))
+        } else {
+            let start = |(number, own): (u32, &[SocketAddr; 2])| {
+                Node::with(number, SECRET, &settings(limit, *own))
+            };
+            let nodes: Option<Vec<_>> = (1..).zip(&addresses).map(start).collect();
+            Processes::Cluster(form_cluster(nodes?))
+        };
+        let (mut listeners, mut peaks) = (Vec::new(), Vec::new());
+        for (broker, [mqtt, stomp]) in processes.brokers().into_iter().zip(addresses) {
+            listeners.push(Listeners { amqp: broker.amqp(), mqtt, stomp });
+            peaks.push(sample_peak(broker));
+        }
+        Some(Self { processes, listeners, peaks, limit })
+    }
+
+    pub(super) fn brokers(&self) -> Vec<&Broker> {
+        self.processes.brokers()
+    }
+
+    pub(super) fn first(&self) -> Listeners {
+        self.listeners[0]
+    }
+
+    /// Returns the node of the `n`th client, so that clients spread over all nodes.
+    pub(super) fn nth(&self, n: usize) -> Listeners {
+        self.listeners[n % self.listeners.len()]
+    }
+
+    pub(super) fn http(&self) -> Management {
+        Management(self.brokers()[0].management())
+    }
+
+    /// Starts a bystander on each node.
+    pub(super) fn start_bystanders(&self) -> Vec<Bystander> {
+        let start = |broker| Bystander::with_timeout(broker, BYSTANDER_TIMEOUT);
+        self.brokers().into_iter().map(start).collect()
+    }
+
+    /// Raises or clears the memory alarm of a standalone broker, and waits for the change.
+    pub(super) fn set_memory_alarm(&self, is_raised: bool) {
+        let (watermark, status) = if is_raised { ("0", 503) } else { ("0.6", 200) };
+        let mut ctl = Command::new(leveret());
+        ctl.arg("ctl").arg("--data-dir").arg(self.brokers()[0].data_dir());
+        let output = ctl.args(["set_vm_memory_high_watermark", watermark]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        eventually("the alarm changes", TIMEOUT, || {
+            (self.http().request("GET", "/api/health/checks/alarms", "").0 == status).then_some(())
+        });
+    }
+
+    /// Returns the peak of each broker so far, in bytes.
+    pub(super) fn peaks(&self) -> Vec<usize> {
+        self.peaks.iter().map(|peak| peak.load(Ordering::Relaxed)).collect()
+    }
+
+    pub(super) fn check_peaks(&self) {
+        let peaks_mib: Vec<_> = self.peaks().iter().map(|peak| peak / MIB).collect();
+        let summary = format!("peaks of {peaks_mib:?} MiB with a limit of {}", self.limit / MIB);
+        eprintln!("measured: {summary}");
+        let allowed = self.limit / 100 * PEAK_PERCENT_MAX;
+        assert!(self.peaks().iter().all(|peak| *peak < allowed), "{summary}");
+    }
+}
+
+impl Processes {
+    fn brokers(&self) -> Vec<&Broker> {
+        match self {
+            Self::Standalone(broker) => vec![broker],
+            Self::Cluster(nodes) => nodes.iter().map(Node::broker).collect(),
+        }
+    }
+}
+
+fn settings(limit: usize, [mqtt, stomp]: [SocketAddr; 2]) -> [(&'static str, String); 5] {
+    [
+        ("LEVERET_RESOURCES_TOTAL_MEMORY_AVAILABLE_OVERRIDE_VALUE", limit.to_string()),
+        ("LEVERET_MQTT_LISTEN", mqtt.to_string()),
+        ("LEVERET_STOMP_LISTEN", stomp.to_string()),
+        // Only the budget is to limit the size of a message.
+        ("LEVERET_MQTT_MAX_PACKET_SIZE_AUTHENTICATED", (64 * MIB).to_string()),
+        ("LEVERET_STOMP_MAX_FRAME_SIZE", (64 * MIB).to_string()),
+    ]
+}
+
+/// Returns a peak that a thread keeps up to date until the broker has exited. The kernel's own peak
+/// includes code and mapped files, which it would drop under a real limit.
+fn sample_peak(broker: &Broker) -> Arc<AtomicUsize> {
+    let memory = broker.memory().unwrap();
+    let peak = Arc::new(AtomicUsize::new(memory.anonymous_kib() as usize * KIB));
+    let shared = Arc::clone(&peak);
+    std::thread::spawn(move || {
+        while let Some(kib) = memory.try_anonymous_kib() {
+            shared.fetch_max(kib as usize * KIB, Ordering::Relaxed);
+            pause(SAMPLE_INTERVAL);
+        }
+    });
+    peak
+}
