@@ -14,10 +14,10 @@ pub(crate) struct BudgetView {
 
 impl MemoryBudgetView for BudgetView {
     fn stats(&self) -> MemoryBudgetStats {
-        let (client_objects_bytes, client_objects_limit_bytes) = CLIENT_OBJECT_BYTES;
+        let (used, limit) = self.node.client_object_bytes();
         MemoryBudgetStats {
-            client_objects_bytes,
-            client_objects_limit_bytes,
+            client_objects_bytes: used as u64,
+            client_objects_limit_bytes: limit as u64,
             ..stats_of(self.node.memory())
         }
     }
@@ -26,9 +26,6 @@ impl MemoryBudgetView for BudgetView {
         self.node.memory().waiting_connections()
     }
 }
-
-/// The use and the limit of client objects, which the node does not count.
-const CLIENT_OBJECT_BYTES: (u64, u64) = (0, 0);
 
 fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
     let limits = budget.limits();
