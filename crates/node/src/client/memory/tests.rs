@@ -80,16 +80,26 @@ fn silent_uploads_hold_no_room_however_many_they_are() {
 }
 
 #[test]
-fn stalled_uploads_are_closed_once_they_have_kept_all_others_waiting() {
+fn silent_upload_is_closed_only_if_others_wait() {
     let budget = budget();
     let [mut first, mut second, mut waiting] = clients(&budget);
     assert_eq!(first.upload(7 * MIB, 8 * MIB, 0), Ok(true));
-    assert_eq!(first.upload(7 * MIB, 8 * MIB, 60_000), Ok(true), "nobody waits");
+    assert_eq!(first.upload(7 * MIB, 8 * MIB, 60_000), Ok(true));
     assert_eq!(second.upload(7 * MIB, 8 * MIB, 60_000), Ok(true));
     assert_eq!(waiting.upload(0, MIB, 60_000), Ok(false));
-    assert_eq!(first.upload(7 * MIB, 8 * MIB, 61_000), Ok(true));
-    assert_eq!(first.upload(7 * MIB, 8 * MIB, 66_000), Err(MemoryError::UploadStalled));
-    assert_eq!(waiting.upload(0, MIB, 66_000), Ok(true));
+    assert_eq!(first.upload(7 * MIB, 8 * MIB, 61_000), Err(MemoryError::UploadStalled));
+    assert_eq!(waiting.upload(0, MIB, 61_000), Ok(true));
+}
+
+#[test]
+fn trickling_upload_is_closed_once_no_other_could_begin_for_long() {
+    let budget = budget();
+    let [mut first, mut second, mut waiting] = clients(&budget);
+    assert_eq!(first.upload(7 * MIB, 8 * MIB, 0), Ok(true));
+    assert_eq!(second.upload(7 * MIB, 8 * MIB, 0), Ok(true));
+    assert_eq!(waiting.upload(0, MIB, 0), Ok(false));
+    let closed_at = (1..20).find(|n| first.upload(7 * MIB + n, 8 * MIB, *n as u64 * 1000).is_err());
+    assert_eq!(closed_at, Some(6));
 }
 
 #[test]

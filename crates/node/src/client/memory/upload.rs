@@ -13,6 +13,14 @@ use super::MemoryError;
 /// The bytes by which a reservation grows if the size of a message is unknown, or its client slow.
 const STEP_BYTES: usize = 128 * 1024;
 
+/// The most bytes that a message of unknown size reserves at once, from its third step on. With
+/// small steps, many such messages would advance together until none could finish.
+const LARGE_STEP_BYTES: usize = 16 << 20;
+
+/// How long an upload may be silent while uploads keep others waiting, in milliseconds. Its
+/// connection is then closed.
+const SILENT_MS_MAX: u64 = 2000;
+
 /// How long an upload may take before it is slow, in milliseconds. A slow one reserves one step at
 /// a time, and nothing while it has been silent for as long.
 const SLOW_MS: u64 = 1000;
@@ -148,7 +156,7 @@ impl Upload {
             self.reservation.shrink_to(self.received + self.room().min(STEP_BYTES));
         }
         let step = if self.room() == 0 { self.received + STEP_BYTES } else { 0 };
-        let whole = if is_slow || self.announced == self.received { step } else { self.announced };
+        let whole = if is_slow { step } else { self.expected_size(budget).unwrap_or(step) };
         let mut admission = self.reservation.grow_to(whole, reader.waker);
         if admission == Admission::TooLarge {
             // Some of the announced messages may complete before the others have arrived.
@@ -162,13 +170,23 @@ impl Upload {
         Ok(())
     }
 
+    /// Returns the bytes to reserve for a client that sends promptly, if that is more than a step.
+    fn expected_size(&self, budget: &MemoryBudget) -> Option<usize> {
+        if self.announced > self.received {
+            return Some(self.announced);
+        }
+        let large_step = LARGE_STEP_BYTES.min(budget.limits().total / 4);
+        let is_large = self.room() == 0 && self.received > 2 * STEP_BYTES;
+        is_large.then_some(self.received + large_step)
+    }
+
     fn count_wait(&mut self, now: Timestamp) {
         let waited_ms = self.awaits_since.take().map_or(0, |since| now.since(since));
         self.awaited_ms += waited_ms;
         self.silent_ms += waited_ms;
     }
 
-    /// Returns whether this is one of the slow uploads that have long kept all others waiting.
+    /// Returns whether this is a silent or slow upload that keeps others waiting.
     fn is_stalled(&mut self, budget: &MemoryBudget, reader: Reader<'_>) -> bool {
         let may_block = self.awaited_ms >= SLOW_MS
             && budget.exceeds_share(MemoryUse::Uploads, 2)
@@ -176,6 +194,9 @@ impl Upload {
         if !may_block {
             self.blockage = None;
             return false;
+        }
+        if self.silent_ms >= SILENT_MS_MAX && self.received > UNCOUNTED_BYTES_MAX {
+            return true;
         }
         let n_admitted = budget.n_admitted();
         self.blockage.take_if(|(_, n_before)| *n_before != n_admitted);
