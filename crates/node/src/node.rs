@@ -5,7 +5,6 @@ mod congestion;
 mod delegate;
 mod detached;
 mod liveness;
-mod objects;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -215,6 +214,14 @@ impl Node {
         #[doc(hidden)]
         #[must_use]
         pub fn memory() -> &Arc<MemoryBudget>;
+        /// Derives the bounds on what clients create from the memory of the container or machine.
+        /// They are unlimited until then.
+        #[doc(hidden)]
+        pub fn set_client_object_memory(memory_bytes: u64);
+        /// Returns the bytes of what clients have created, and the node's bound on them.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn client_object_bytes() -> (usize, usize);
     }
 
     /// Restores the keys of deduplication exchanges from `store`, and stores new keys there.
@@ -706,29 +713,17 @@ impl Node {
         self.alarms.peer_alarms()
     }
 
-    /// Makes cluster events stay pending until [`Node::take_cluster_events`] has them sent.
-    pub fn expect_event_sender(&self) {
-        self.cluster_events.expect_event_sender();
-    }
-
-    /// Takes the cluster events that this node must send. `waker` is woken when there are more.
-    pub fn take_cluster_events(&self, waker: &Waker) -> ClusterEventBatch {
-        self.cluster_events.take_cluster_events(waker)
-    }
-
-    /// Returns whether a taken event must still be sent; another node may have sent it.
-    pub fn is_event_pending(&self, event: &PendingClusterEvent) -> bool {
-        self.cluster_events.is_event_pending(event)
-    }
-
-    /// Reports that an event was sent.
-    pub fn mark_event_sent(&self, event: &PendingClusterEvent) {
-        self.cluster_events.mark_event_sent(event);
-    }
-
-    /// Returns how often each cluster event has occurred since this process started.
-    pub fn cluster_event_counts(&self) -> Vec<(ClusterEvent, u64)> {
-        self.cluster_events.cluster_event_counts()
+    delegate! { cluster_events:
+        /// Makes cluster events stay pending until [`Node::take_cluster_events`] has them sent.
+        pub fn expect_event_sender();
+        /// Takes the cluster events that this node must send. `waker` is woken when there are more.
+        pub fn take_cluster_events(waker: &Waker) -> ClusterEventBatch;
+        /// Returns whether a taken event must still be sent; another node may have sent it.
+        pub fn is_event_pending(event: &PendingClusterEvent) -> bool;
+        /// Reports that an event was sent.
+        pub fn mark_event_sent(event: &PendingClusterEvent);
+        /// Returns how often each cluster event has occurred since this process started.
+        pub fn cluster_event_counts() -> Vec<(ClusterEvent, u64)>;
     }
 
     /// Starts to record spans for the sampled traces. Only the first call has an effect.

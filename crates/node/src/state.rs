@@ -225,6 +225,17 @@ impl NodeState {
         &self.objects
     }
 
+    /// Derives the default bounds on what clients create from this much memory.
+    pub(crate) fn set_client_object_memory(&self, memory_bytes: u64) {
+        self.objects.set_memory(memory_bytes);
+    }
+
+    /// Returns the bytes of what clients have created, and the node's bound on them.
+    pub(crate) fn client_object_bytes(&self) -> (usize, usize) {
+        let limit = self.objects.limit(&self.topology.read());
+        (self.objects.used(), limit)
+    }
+
     /// Returns the live queues.
     #[inline]
     pub(crate) fn queues(&self) -> &QueueTable {

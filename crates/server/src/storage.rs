@@ -408,7 +408,7 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     let limits = budget::memory_limits(config, memory_total, is_member);
     leveret_management::scale_to_memory(budget::total_memory(config, memory_total));
     node.memory().set_limits(limits);
-    node.set_client_object_memory(objects::available_memory(config, memory_total));
+    node.set_client_object_memory(budget::total_memory(config, memory_total));
     if let Some(warning) = budget::message_size_warning(config, limits, is_member) {
         warn!("{warning}");
     }

@@ -11,7 +11,8 @@ use crate::net::tls::{PeerCertificate, alternative_name};
 use crate::net::websocket::Framing;
 use crate::net::websocket::upgrade::Subprotocols;
 use crate::random::random;
-use crate::storage::objects::{available_memory, store_limit};
+use crate::storage::budget::total_memory;
+use crate::storage::objects::store_limit;
 use leveret_config::Config;
 use leveret_engine::{QueueKind, User};
 use leveret_node::{ClientSession, Node};
@@ -33,7 +34,7 @@ impl Server {
     /// Returns the state that the MQTT connections share. The first call starts its worker.
     pub(super) fn mqtt_hub(&mut self, config: &Config) -> Arc<Hub> {
         let hub = self.mqtt.get_or_insert_with(|| {
-            let memory = available_memory(config, resources::memory_total());
+            let memory = total_memory(config, resources::memory_total());
             let hub = Hub::new(settings(&config.mqtt, memory), u64::from_le_bytes(random()));
             let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
             self.background.spawn(run_worker(node, clock, Arc::clone(&hub)));

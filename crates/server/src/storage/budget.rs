@@ -121,7 +121,7 @@ pub(crate) fn message_size_warning(
 }
 
 /// Returns the memory beyond which the process is killed.
-pub(super) fn total_memory(config: &Config, memory_total: Option<u64>) -> u64 {
+pub(crate) fn total_memory(config: &Config, memory_total: Option<u64>) -> u64 {
     match config.resources.total_memory_available_override_value.0 {
         0 => memory_total.unwrap_or(u64::MAX),
         set => set.min(memory_total.unwrap_or(u64::MAX)),

@@ -1,18 +1,10 @@
 //! Scales the bounds on what clients create to the memory of the container or machine. This module
 //! does no IO.
 
-use leveret_config::Config;
-
 /// The memory that is not available for retained messages or sessions, and the divisor of the rest.
 const BASE_BYTES: u64 = 128 << 20;
 const STORE_SHARE: u64 = 7;
 const STORE_BYTES_MIN: u64 = 8 << 20;
-
-/// Returns the memory of the container or machine, or the configured override if that is less.
-pub(crate) fn available_memory(config: &Config, memory_total: Option<u64>) -> u64 {
-    let configured = Some(config.resources.total_memory_available_override_value.0);
-    configured.filter(|bytes| *bytes > 0).into_iter().chain(memory_total).min().unwrap_or(u64::MAX)
-}
 
 /// Returns the limit of an MQTT store. Only the default shrinks with the memory.
 pub(crate) fn store_limit(configured: u64, default: u64, memory: u64) -> u64 {
