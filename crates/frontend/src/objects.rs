@@ -3,7 +3,11 @@
 //!
 //! Each object owns an [`ObjectCharge`]. Unlike a message, an object does not wait for room: it is
 //! refused, because nothing but its client would free any.
+//!
+//! Session states and scheduled messages outlast their connections, so they have no charge. The
+//! node measures them in their queues, and [`admit_stored`] checks what is added.
 
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -11,11 +15,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use leveret_codec::ReplyCode;
+use leveret_codec::{ReplyCode, Table};
 use leveret_model::topology::{ClientBound, VHOST_BOUNDS};
-use leveret_model::{ConnectionId, Topology};
+use leveret_model::{ConnectionId, QueueId, Topology, footprint};
 use parking_lot::Mutex;
 
+use self::stored::StoredTotals;
+pub use self::stored::{SCHEDULED_BYTES, SESSION_STATE_BYTES, StoredRefusal};
 use crate::broker::Broker;
 use crate::client::ClientState;
 use crate::error::ErrorReply;
@@ -26,12 +32,19 @@ pub const CHANNEL_BYTES: usize = 1536;
 /// The estimate for a consumer, at its connection and at its queue, without tag and arguments.
 pub const CONSUMER_BYTES: usize = 640;
 
+/// The size up to which client properties need no charge, so that no ordinary login is refused.
+const UNCOUNTED_PROPERTIES_BYTES: usize = 4096;
+
 /// The bytes up to which a connection may use the reserve of a bound.
 const MODEST_BYTES: usize = 64 * 1024;
 
 /// The divisor of a shared bound that gives its reserve. A few greedy connections therefore cannot
 /// lock out the others.
 const RESERVE_SHARE: usize = 8;
+
+/// The divisor of a shared bound that gives the share of session states and scheduled messages. The
+/// rest stays open to the receivers that remove them.
+const STORED_SHARE: usize = 2;
 
 /// The objects get a seventh of this much memory, and a third of the rest.
 const SMALL_MEMORY_BYTES: u64 = 512 << 20;
@@ -51,6 +64,8 @@ struct Totals {
     node: usize,
     by_vhost: BTreeMap<Arc<str>, usize>,
     by_connection: BTreeMap<ConnectionId, usize>,
+    /// Not included in the other fields.
+    stored: StoredTotals,
 }
 
 /// The bounds that apply to one connection, in bytes.
@@ -76,10 +91,40 @@ impl ObjectLedger {
         self.default_limit.store(to_usize(limit), Ordering::Relaxed);
     }
 
-    /// Returns the bytes of all objects.
+    /// Returns the bytes of all objects, and the measured ones of queues.
     #[must_use]
     pub fn used(&self) -> usize {
-        self.totals.lock().node
+        let totals = self.totals.lock();
+        totals.node + totals.stored.measured()
+    }
+
+    /// Records the memory that a queue has for session states and scheduled messages.
+    pub fn set_stored(&self, queue: QueueId, vhost: &Arc<str>, bytes: usize) {
+        self.totals.lock().stored.set(queue, vhost, bytes);
+    }
+
+    /// Records that a queue is deleted.
+    pub fn forget_stored(&self, queue: QueueId) {
+        self.totals.lock().stored.forget(queue);
+    }
+
+    /// Reports that all changed queues have been measured.
+    pub fn end_measurement(&self) {
+        self.totals.lock().stored.end_measurement();
+    }
+
+    fn admit(&self, vhost: &Arc<str>, added: usize, bounds: Bounds) -> Result<(), StoredRefusal> {
+        let mut totals = self.totals.lock();
+        let check = |bound, limit: usize, objects: usize, stored: usize| {
+            let left = (limit - limit / RESERVE_SHARE).saturating_sub(objects);
+            let room = left.min(limit / STORED_SHARE);
+            if stored + added > room { Err(StoredRefusal { bound, limit }) } else { Ok(()) }
+        };
+        let objects = totals.by_vhost.get(vhost).copied().unwrap_or(0);
+        check(ClientBound::Vhost, bounds.vhost, objects, totals.stored.of_vhost(vhost))?;
+        check(ClientBound::Node, bounds.node, totals.node, totals.stored.of_node())?;
+        totals.stored.accept(vhost, added);
+        Ok(())
     }
 
     /// Returns the node's bound.
@@ -97,6 +142,21 @@ impl ObjectLedger {
         let connection = given(ClientBound::Connection).unwrap_or_else(|| vhost.min(node) / 2);
         Bounds { connection, vhost, node }
     }
+}
+
+/// Counts session states or scheduled messages that are about to be sent to queues, until a
+/// measurement includes them. The caller must hold no guard of the topology.
+///
+/// # Errors
+/// A bound would be exceeded.
+pub fn admit_stored<B: Broker>(
+    bytes: usize,
+    client: &ClientState,
+    broker: &B,
+) -> Result<(), StoredRefusal> {
+    let Some(ledger) = broker.object_ledger() else { return Ok(()) };
+    let bounds = ledger.bounds(&broker.topology());
+    ledger.admit(&client.vhost, bytes, bounds)
 }
 
 fn to_usize(bytes: u64) -> usize {
@@ -185,6 +245,24 @@ impl ObjectCharge {
         self.grow_to(bytes)
     }
 
+    /// Raises the charge to cover a connection's client properties, if they are unusually large.
+    ///
+    /// # Errors
+    /// A bound would be exceeded.
+    pub fn grow_for_properties<B: Broker>(
+        &mut self,
+        properties: &Table,
+        client: &ClientState,
+        broker: &B,
+    ) -> Result<(), ObjectRefusal> {
+        let bytes = to_usize(footprint::table(properties));
+        if bytes <= UNCOUNTED_PROPERTIES_BYTES {
+            return Ok(());
+        }
+        // The connection and the node's description of it each have a copy.
+        self.grow_for(2 * bytes, client, broker)
+    }
+
     /// Lowers the charge to `bytes`, unless it is that low.
     #[inline]
     pub fn shrink_to(&mut self, bytes: usize) {
@@ -205,10 +283,13 @@ impl Entry {
         if own > connection {
             return Err(ObjectRefusal { bound: ClientBound::Connection, limit: connection });
         }
-        if of_vhost > usable(vhost) {
+        // Queues can exceed their share through replication, or after a bound was lowered.
+        let stored_of_vhost = totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE);
+        let stored_of_node = totals.stored.of_node().min(node / STORED_SHARE);
+        if of_vhost + stored_of_vhost > usable(vhost) {
             return Err(ObjectRefusal { bound: ClientBound::Vhost, limit: vhost });
         }
-        if of_node > usable(node) {
+        if of_node + stored_of_node > usable(node) {
             return Err(ObjectRefusal { bound: ClientBound::Node, limit: node });
         }
         totals.by_connection.insert(self.connection, own);

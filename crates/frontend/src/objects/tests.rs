@@ -52,3 +52,67 @@ fn default_bounds_follow_the_memory() {
     assert!(try_with(1024, 100_000 * (CONSUMER_BYTES + 128)).is_ok());
     assert!(try_with(4096, 256 * MIB).is_ok());
 }
+
+const BOUNDS: Bounds = Bounds { connection: 4 * MIB, vhost: 8 * MIB, node: 12 * MIB };
+
+fn admit(vhost: &str, bytes: usize, node: &FakeNode) -> Result<(), ClientBound> {
+    node.objects.admit(&Arc::from(vhost), bytes, BOUNDS).map_err(|refusal| refusal.bound)
+}
+
+#[test]
+fn stored_bytes_count_from_their_admission_until_their_queue_is_gone() {
+    let node = FakeNode::new(Timestamp(0));
+    assert_eq!(admit("a", 4 * MIB, &node), Ok(()));
+    assert_eq!(admit("a", 1, &node), Err(ClientBound::Vhost));
+    // This measurement came before the bytes reached their queue.
+    node.objects.end_measurement();
+    assert_eq!(admit("a", 1, &node), Err(ClientBound::Vhost));
+    node.objects.set_stored(QueueId(1), &Arc::from("a"), 4 * MIB);
+    node.objects.end_measurement();
+    assert_eq!(node.objects.used(), 4 * MIB);
+    assert_eq!(admit("a", 1, &node), Err(ClientBound::Vhost));
+    assert_eq!(admit("b", 2 * MIB, &node), Ok(()));
+    assert_eq!(admit("b", 1, &node), Err(ClientBound::Node));
+    node.objects.forget_stored(QueueId(1));
+    assert_eq!(node.objects.used(), 0);
+    assert_eq!(admit("a", 4 * MIB, &node), Ok(()));
+}
+
+#[test]
+fn stored_bytes_share_the_bounds_but_lock_no_receiver_out() {
+    let node = FakeNode::new(Timestamp(0));
+    node.objects.set_stored(QueueId(1), &Arc::from("a"), 100 * MIB);
+    let _large = charge("a", 1, 3 * MIB, BOUNDS, &node).unwrap();
+    assert_eq!(charge("a", 1, 1, BOUNDS, &node).unwrap_err(), ClientBound::Vhost);
+    assert!(charge("a", 2, MODEST_BYTES, BOUNDS, &node).is_ok());
+    node.objects.set_stored(QueueId(1), &Arc::from("a"), 0);
+    let _larger = charge("a", 2, 3 * MIB, BOUNDS, &node).unwrap();
+    assert_eq!(admit("a", MIB + 1, &node), Err(ClientBound::Vhost));
+    assert_eq!(admit("a", MIB, &node), Ok(()));
+}
+
+#[test]
+fn refusal_of_stored_bytes_names_the_limit() {
+    let node = FakeNode::new(Timestamp(0));
+    let client = ClientState::new(ConnectionId(1), Peer::default());
+    node.objects.set_memory(256 << 20);
+    let refusal = admit_stored(20 * MIB, &client, &node).unwrap_err();
+    assert!(refusal.to_string().contains("node-client-bytes"));
+    assert_eq!(admit_stored(16 * MIB, &client, &node), Ok(()));
+}
+
+#[test]
+fn only_large_client_properties_count() {
+    let node = FakeNode::new(Timestamp(0));
+    let client = ClientState::new(ConnectionId(1), Peer::default());
+    let try_with = |len: usize| {
+        let mut properties = Table::new();
+        properties.insert("information", "x".repeat(len).as_str());
+        let mut held = ObjectCharge::default();
+        held.grow_for_properties(&properties, &client, &node).map(|()| held.bytes())
+    };
+    assert!(try_with(5000).unwrap() > 10_000);
+    node.objects.set_memory(0);
+    assert_eq!(try_with(1000), Ok(0));
+    assert!(try_with(5000).is_err());
+}

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_frontend::objects::SCHEDULED_BYTES;
 use leveret_store::{Batch, ChunkData, ChunkPut, Slot, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -139,11 +140,21 @@ impl Checkpointer {
         count_visits(due.len());
         // Shared bodies are identified by address, so that each counts once.
         let mut bodies = HashSet::default();
+        let objects = self.state.objects();
         let measure = |id| {
-            let Some(cell) = queues.get(id) else { return (id, Usage::default()) };
+            let Some(cell) = queues.get(id) else {
+                objects.forget_stored(id);
+                return (id, Usage::default());
+            };
             let mut queue = cell.queue.lock();
             queue.set_memory_limits(limit, Limits::get().letter_bytes_min);
             let (mut memory_bytes, mut has_shared) = (queue.memory(), false);
+            // The states and the index of the sessions, which paging cannot free.
+            let mut stored = if queue.requires_session() {
+                memory_bytes.saturating_sub(queue.block_memory())
+            } else {
+                0
+            };
             for body in queue.shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN) {
                 has_shared = true;
                 memory_bytes -= if bodies.insert(body.as_ptr()) { 0 } else { body.len() };
@@ -153,9 +164,26 @@ impl Checkpointer {
                 // Its share depends on the other queues.
                 queues.usage().note_changed(&cell);
             }
-            (id, Usage { memory_bytes, n_obsolete_chunks: queue.n_obsolete_chunks() })
+            let usage = Usage { memory_bytes, n_obsolete_chunks: queue.n_obsolete_chunks() };
+            let vhost = Arc::clone(queue.vhost());
+            let n_scheduled = queue.n_scheduled() as usize;
+            drop(queue);
+            // The delayed messages of other queues are not scheduled ones.
+            if n_scheduled > 0 && self.schedules_messages(&cell) {
+                stored += n_scheduled * SCHEDULED_BYTES;
+            }
+            objects.set_stored(id, &vhost, stored);
+            (id, usage)
         };
-        queues.usage().update(due.into_iter().map(measure).collect())
+        let total = queues.usage().update(due.into_iter().map(measure).collect());
+        objects.end_measurement();
+        total
+    }
+
+    /// Returns whether a queue is a Service Bus entity. The caller must not hold its lock.
+    fn schedules_messages(&self, cell: &QueueCell) -> bool {
+        let topology = self.state.topology().read();
+        topology.queue_by_id(cell.id).is_some_and(|meta| meta.numbers_messages())
     }
 
     /// Looks for disk space that settled messages hold.

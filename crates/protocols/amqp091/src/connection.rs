@@ -23,6 +23,7 @@ use leveret_codec::{Splitter, Table};
 use leveret_frontend::connection::{ConnectionCore, Login};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::memory::IncompleteInput;
+use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
@@ -87,6 +88,7 @@ pub struct Connection {
     /// `Some` while connection.start-ok or connection.open waits for the node or a backend.
     pub(crate) login: Option<Box<Login>>,
     pub(crate) client_properties: Table,
+    pub(crate) properties_charge: ObjectCharge,
     /// The start of the handshake's timeout.
     pub(crate) handshake_since: Timestamp,
     /// The method of an open connection that waits for an authentication backend.
@@ -116,6 +118,7 @@ impl Connection {
             core: ConnectionCore::new(now),
             login: None,
             client_properties: Table::new(),
+            properties_charge: ObjectCharge::default(),
             handshake_since: now,
             backend_wait: None,
             incarnation: 0,

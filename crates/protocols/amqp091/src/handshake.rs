@@ -95,7 +95,17 @@ impl Connection {
         match login.advance(answer, &mut self.shared.client, broker, now) {
             Ok(LoginProgress::Pending) => self.login = Some(login),
             Ok(LoginProgress::Authenticated) => self.tune(out),
-            Ok(LoginProgress::Open) => self.send_open_ok(out),
+            Ok(LoginProgress::Open) => {
+                let client = &self.shared.client;
+                let charge = &mut self.properties_charge;
+                match charge.grow_for_properties(&self.client_properties, client, &*broker) {
+                    Ok(()) => self.send_open_ok(out),
+                    Err(refusal) => {
+                        let error = ConnectionError::Refused(refusal.into());
+                        self.put_close(&error, CONNECTION_OPEN, now, out);
+                    }
+                }
+            }
             Err(LoginFailure::Vhost(error) | LoginFailure::Admission(error)) => {
                 self.put_close(&ConnectionError::Refused(error.into()), CONNECTION_OPEN, now, out);
             }

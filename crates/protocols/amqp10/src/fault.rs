@@ -7,7 +7,7 @@ use leveret_amqp10::condition::{
 };
 use leveret_amqp10::{DecodeError, Error};
 use leveret_codec::ReplyCode;
-use leveret_frontend::objects::ObjectRefusal;
+use leveret_frontend::objects::{ObjectRefusal, StoredRefusal};
 use leveret_frontend::{ConnectionEnd, ErrorReply};
 use leveret_model::BrokerError;
 
@@ -105,6 +105,12 @@ impl From<ErrorReply> for Box<Fault> {
 impl From<ObjectRefusal> for Box<Fault> {
     fn from(refusal: ObjectRefusal) -> Self {
         ErrorReply::from(refusal).into()
+    }
+}
+
+impl From<StoredRefusal> for Box<Fault> {
+    fn from(refusal: StoredRefusal) -> Self {
+        Fault::link(RESOURCE_LIMIT_EXCEEDED, refusal.to_string())
     }
 }
 

@@ -198,6 +198,11 @@ impl Handshake {
             }
             Ok(LoginProgress::Open) => {
                 put_open(cx.shared, cx.out);
+                let terms = &mut cx.shared.terms;
+                terms
+                    .properties_charge
+                    .grow_for_properties(&terms.client_properties, &cx.shared.client, &*cx.broker)
+                    .map_err(|refusal| Refusal::Explained(refusal.into()))?;
                 *self = Self::Done;
             }
             Err(LoginFailure::Credentials { user, reason }) => {

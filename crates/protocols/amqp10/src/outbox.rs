@@ -9,12 +9,14 @@ use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Converted, Inbound, InboundOptions, Message};
 use leveret_codec::ReplyCode;
 use leveret_frontend::contract::Broker;
+use leveret_frontend::objects::{SCHEDULED_BYTES, admit_stored};
 use leveret_frontend::{
     ChannelStats, ClientState, ErrorReply, PublishOutcome, Publisher, encode_address,
 };
 use leveret_model::queue::lookup::Schedule;
 use leveret_model::record::sections::{Sections, SectionsBuf};
 use leveret_model::{ChannelKey, Timestamp};
+use leveret_service_bus::read;
 
 use crate::dialect::Dialect as _;
 use crate::dialect::service_bus::condition::entity_not_found;
@@ -61,12 +63,19 @@ impl<T> Outbox<T> {
         cx: &mut Context<'_, B>,
     ) -> Handled<Vec<u64>> {
         // The first message is checked as it is published.
+        let mut n_scheduled = 0;
         for payload in messages.clone().skip(1) {
-            prepare(payload, &self.place, &mut cx.shared.inbound, cx.broker, cx.now)?;
+            let (_, scheduled) =
+                prepare(payload, &self.place, &mut cx.shared.inbound, cx.broker, cx.now)?;
+            n_scheduled += usize::from(scheduled.is_some());
+        }
+        if n_scheduled > 0 {
+            admit_scheduled(n_scheduled, &self.place, &cx.shared.client, &*cx.broker)?;
         }
         let (first_tag, mut ids, mut result) = (self.last_tag + 1, Vec::new(), Ok(()));
         for payload in messages {
-            match self.publish_one(payload, stats, cx) {
+            let is_first = self.last_tag < first_tag;
+            match self.publish_one(payload, is_first, stats, cx) {
                 Ok(id) => ids.extend(id),
                 Err(fault) if self.last_tag < first_tag => return Err(fault),
                 Err(fault) => {
@@ -87,11 +96,15 @@ impl<T> Outbox<T> {
     fn publish_one<B: Broker>(
         &mut self,
         payload: &[u8],
+        is_first: bool,
         stats: &mut ChannelStats,
         cx: &mut Context<'_, B>,
     ) -> Handled<Option<u64>> {
         let Shared { client, inbound, .. } = &mut *cx.shared;
         let (converted, scheduled) = prepare(payload, &self.place, inbound, cx.broker, cx.now)?;
+        if is_first && scheduled.is_some() {
+            admit_scheduled(1, &self.place, client, &*cx.broker)?;
+        }
         let sections = match &scheduled {
             Some((_, sections)) => sections.view(),
             None => sections_of(&converted)?,
@@ -161,6 +174,25 @@ fn prepare<'a>(
     let schedule = Schedule::new(due, now, broker.random())?;
     let sections = schedule.added_to(sections_of(&converted)?).map_err(too_large)?;
     Ok((converted, Some((schedule.id, sections))))
+}
+
+/// Counts `n` scheduled messages, for a topic once for each subscription.
+#[cold]
+fn admit_scheduled<B: Broker>(
+    n: usize,
+    place: &Place,
+    client: &ClientState,
+    broker: &B,
+) -> Handled {
+    let n_queues = if place.kind == PlaceKind::Topic {
+        let topology = broker.topology();
+        let vhost = topology.vhost(&client.vhost);
+        let subscriptions = vhost.and_then(|vhost| read::subscriptions(vhost, &place.name).ok());
+        subscriptions.map_or(1, |all| all.len())
+    } else {
+        1
+    };
+    Ok(admit_stored(n * n_queues * SCHEDULED_BYTES, client, broker)?)
 }
 
 pub(crate) fn due_of(message: &Message<'_>) -> Option<Timestamp> {

@@ -58,6 +58,7 @@ pub(crate) struct Terms {
     pub(crate) dialect: &'static dyn Dialect,
     pub(crate) container_id: String,
     pub(crate) client_properties: Table,
+    pub(crate) properties_charge: ObjectCharge,
     /// The largest frame that the broker sends.
     pub(crate) frame_max: u32,
     /// The client's idle timeout; 0 means none.
@@ -99,6 +100,7 @@ impl Shared {
             dialect: &RabbitMq,
             container_id: String::new(),
             client_properties: Table::new(),
+            properties_charge: ObjectCharge::default(),
             frame_max: 0,
             idle_ms: 0,
             is_login_late: false,

@@ -5,6 +5,7 @@ use leveret_engine::queue::lookup::{
 };
 use leveret_engine::view::Registry;
 use leveret_engine::{Command, QueueId, Settlement};
+use leveret_frontend::objects::SCHEDULED_BYTES;
 
 use super::annotations::{consumer, next};
 use crate::testing::amqp::{Standalone, short, table};
@@ -189,4 +190,19 @@ fn get_waits_until_an_earlier_publish_is_durable_on_a_standalone_broker() {
         assert_eq!(client.received.len(), n_received);
         broker.sync();
     }
+}
+
+#[test]
+fn scheduled_messages_count_until_they_are_gone() {
+    let (mut world, queue) = world_of(1);
+    let id = fill(&mut world, 0, queue);
+    let measure = |world: &World| {
+        let node = world.node(0).unwrap();
+        node.limit_memory(1 << 30);
+        node.client_object_bytes().0
+    };
+    let before = measure(&world);
+    assert!(before >= 2 * SCHEDULED_BYTES);
+    assert_eq!(look_up(&mut world, 0, queue, Lookup::Cancel(vec![id])), Ok(Found::Done));
+    assert_eq!(measure(&world), before - SCHEDULED_BYTES);
 }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use leveret_amqp10::condition::{INTERNAL_ERROR, NOT_ALLOWED, NOT_IMPLEMENTED};
 use leveret_amqp10::{Map, MapBuf, Message, Value};
 use leveret_frontend::contract::{Broker, Call};
+use leveret_frontend::objects::{SESSION_STATE_BYTES, StoredRefusal, admit_stored};
 use leveret_frontend::permitted_headers;
 use leveret_frontend::subscriber::{SessionLock, failed_deliveries};
 use leveret_frontend::{Answer, ChannelStats};
@@ -70,6 +71,8 @@ pub(super) enum Then {
     Reply(Reply),
     /// The only result lists session ids after this many.
     ListSessions { skip: u32 },
+    /// The only result is a session's state. `state` replaces it unless that is larger.
+    Replace { queue: QueueId, owner: ConsumerId, state: Vec<u8>, refusal: StoredRefusal },
     /// The only result has the deferred messages that are now locked.
     Receive { lock: DeferredLock, keeps_locks: bool },
     /// Each result renews the lock at the index of its ticket.
@@ -102,13 +105,7 @@ impl<B: Broker> Operation<'_, '_, B> {
             "get-session-state" => {
                 self.ask_as_owner(place, body, |owner| SessionCall::GetState { owner })
             }
-            "set-session-state" => {
-                let state = session_state(body)?;
-                if state.as_ref().is_some_and(|state| state.len() > ALARM_STATE_BYTES_MAX) {
-                    self.check_alarm()?;
-                }
-                self.ask_as_owner(place, body, |owner| SessionCall::SetState { owner, state })
-            }
+            "set-session-state" => self.set_state(place, body),
             "get-message-sessions" => self.list_sessions(place, body),
             "add-rule" => self.change_rule(place, body, false),
             "remove-rule" => self.change_rule(place, body, true),
@@ -196,6 +193,15 @@ impl<B: Broker> Operation<'_, '_, B> {
                 Then::Reply(Reply::with("session-state", |out| out.value(state)))
             }
             (Then::Relay, Found::Session(SessionAnswer::Stored)) => Then::Reply(Reply::empty()),
+            (
+                Then::Replace { queue, owner, state, refusal },
+                Found::Session(SessionAnswer::State(old)),
+            ) => {
+                if old.is_none_or(|old| old.len() < state.len()) {
+                    return Err(refusal.into());
+                }
+                return self.store_state(queue, owner, Some(state));
+            }
             (Then::ListSessions { skip }, Found::Session(SessionAnswer::Ids(ids))) => {
                 Then::Reply(list_ids(&ids, skip))
             }
@@ -436,6 +442,37 @@ impl<B: Broker> Operation<'_, '_, B> {
         Ok(Step::Done(Reply::with("expiration", |out| out.value(timestamp(until)))))
     }
 
+    /// Sets a session's state. Without room, it can still be cleared or replaced by one that is no
+    /// larger.
+    fn set_state(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
+        let state = session_state(body)?;
+        if state.as_ref().is_some_and(|state| state.len() > ALARM_STATE_BYTES_MAX) {
+            self.check_alarm()?;
+        }
+        let queue = self.readable(place)?;
+        let owner = self.with_session(queue, body, |_, owner, _| Ok(owner))?;
+        let Some(state) = state else { return self.store_state(queue, owner, None) };
+        let bytes = SESSION_STATE_BYTES + state.len();
+        match admit_stored(bytes, &self.cx.shared.client, &*self.cx.broker) {
+            Ok(()) => self.store_state(queue, owner, Some(state)),
+            Err(refusal) => {
+                let lookup = Lookup::Session(SessionCall::GetState { owner });
+                let then = Then::Replace { queue, owner, state, refusal };
+                self.look_up([Some((queue, lookup))], then)
+            }
+        }
+    }
+
+    fn store_state(
+        &mut self,
+        queue: QueueId,
+        owner: ConsumerId,
+        state: Option<Vec<u8>>,
+    ) -> Handled<Step> {
+        let lookup = Lookup::Session(SessionCall::SetState { owner, state });
+        self.look_up([Some((queue, lookup))], Then::Relay)
+    }
+
     fn ask_as_owner(
         &mut self,
         place: &Place,
@@ -480,7 +517,9 @@ fn wait_for(n_open: usize, then: Then) -> Handled<Step> {
         Then::Renew(all, _) => Reply::with("expirations", |out| {
             out.array(|array| all.iter().for_each(|(_, until)| array.value(timestamp(*until))));
         }),
-        Then::Relay | Then::ListSessions { .. } | Then::Receive { .. } => return Err(unexpected()),
+        Then::Relay | Then::ListSessions { .. } | Then::Replace { .. } | Then::Receive { .. } => {
+            return Err(unexpected());
+        }
     }))
 }
 
