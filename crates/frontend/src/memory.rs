@@ -38,6 +38,8 @@ pub enum MemoryUse {
     Uploads,
     /// Complete messages, in a queue or on their way to the disk, a peer or a consumer.
     Messages,
+    /// The same, if they were read from disk.
+    Reads,
     /// Output that clients have not read.
     Output,
 }
@@ -86,7 +88,7 @@ impl IncompleteInput {
 #[derive(Debug)]
 pub struct MemoryBudget {
     total: AtomicUsize,
-    by_use: [AtomicUsize; 3],
+    by_use: [AtomicUsize; 4],
     limit: AtomicUsize,
     overdraft: AtomicUsize,
     /// Whether the line has a waiter. Written under its lock.
@@ -149,10 +151,18 @@ impl MemoryBudget {
             || self.total.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed)
     }
 
-    /// Returns a count that grows whenever a reservation gets its first bytes.
+    /// Returns whether a reservation waits.
     #[must_use]
-    pub fn n_admitted(&self) -> u64 {
-        self.line.lock().n_admitted
+    pub fn has_waiters(&self) -> bool {
+        self.has_waiters.load(Ordering::Relaxed)
+    }
+
+    /// Returns a count that grows whenever a reservation gets its first bytes, and whether one waits
+    /// for them.
+    #[must_use]
+    pub fn admissions(&self) -> (u64, bool) {
+        let line = self.line.lock();
+        (line.n_admitted, line.waiters().any(|waiter| waiter.is_new))
     }
 
     /// Returns the connections that wait, first in line first.
@@ -184,10 +194,16 @@ impl MemoryBudget {
     /// Returns the same bytes. If they are large, they count until their last slice is dropped.
     #[must_use]
     pub fn track(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        self.track_as(MemoryUse::Messages, bytes)
+    }
+
+    /// Like [`Self::track`], for any use.
+    #[must_use]
+    pub fn track_as(self: &Arc<Self>, purpose: MemoryUse, bytes: Bytes) -> Bytes {
         if bytes.len() <= UNCOUNTED_BYTES_MAX {
             return bytes;
         }
-        let charge = self.charge(MemoryUse::Messages, bytes.len());
+        let charge = self.charge(purpose, bytes.len());
         Bytes::from_owner(Tracked { bytes, _charge: charge })
     }
 
@@ -207,6 +223,7 @@ impl MemoryBudget {
         Usage {
             total: self.total.load(Ordering::SeqCst),
             uploads: self.used_for(MemoryUse::Uploads),
+            reads: self.used_for(MemoryUse::Reads),
             limits: self.limits(),
         }
     }
@@ -294,7 +311,12 @@ impl Reservation {
         }
         let budget = Arc::clone(&self.charge.budget);
         let more = bytes - self.bytes();
-        let waiter = Waiter { more, connection: self.connection, waker: waker.clone() };
+        let waiter = Waiter {
+            more,
+            connection: self.connection,
+            is_new: !self.is_admitted,
+            waker: waker.clone(),
+        };
         budget.change_line(|line| {
             let admission = line.request(self.ticket, waiter, budget.usage());
             self.is_waiting = admission == Admission::Waiting;

@@ -29,6 +29,8 @@ pub(super) struct Waiter {
     pub(super) more: usize,
     /// `None` for a read from disk, which is never refused.
     pub(super) connection: Option<ConnectionId>,
+    /// Whether it has been granted nothing so far.
+    pub(super) is_new: bool,
     pub(super) waker: Waker,
 }
 
@@ -37,12 +39,19 @@ pub(super) struct Waiter {
 pub(super) struct Usage {
     pub(super) total: usize,
     pub(super) uploads: usize,
+    pub(super) reads: usize,
     pub(super) limits: MemoryLimits,
 }
 
 impl Usage {
     fn has_room(self, more: usize) -> bool {
         self.total + more <= self.limits.total
+    }
+
+    /// Returns whether a read from disk is within the share that needs no room. Consumers thus
+    /// continue while others hold the budget, such as the publishers of an unavailable queue.
+    fn allows_read(self, more: usize) -> bool {
+        self.reads == 0 || self.reads + more <= self.limits.total / 4
     }
 
     /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
@@ -65,6 +74,8 @@ pub(super) struct Line {
     waiting: BTreeMap<Ticket, Waiter>,
     /// The reservation that has the overdraft.
     overdrawn: Option<Ticket>,
+    /// The last read from disk that had to wait. Reads ask one at a time.
+    read: Option<Ticket>,
     pub(super) n_admitted: u64,
 }
 
@@ -83,8 +94,15 @@ impl Line {
         self.waiting.remove(&ticket);
         let admission = self.decide(ticket, &waiter, usage);
         match admission {
-            Admission::Waiting => _ = self.waiting.insert(ticket, waiter),
-            Admission::Granted if !usage.has_room(waiter.more) => self.overdrawn = Some(ticket),
+            Admission::Waiting => {
+                if waiter.connection.is_none() {
+                    self.read = Some(ticket);
+                }
+                self.waiting.insert(ticket, waiter);
+            }
+            Admission::Granted if !usage.has_room(waiter.more) => {
+                self.overdrawn.get_or_insert(ticket);
+            }
             Admission::Granted | Admission::TooLarge => {}
         }
         admission
@@ -92,8 +110,9 @@ impl Line {
 
     /// Returns the waker of a waiter that would get an answer now.
     pub(super) fn admissible(&self, usage: Usage) -> Option<Waker> {
-        let overdrawn = self.overdrawn.and_then(|ticket| self.waiting.get_key_value(&ticket));
-        let mut candidates = overdrawn.into_iter().chain(self.waiting.first_key_value());
+        let passing = [self.overdrawn, self.read].into_iter().flatten();
+        let passing = passing.filter_map(|ticket| self.waiting.get_key_value(&ticket));
+        let mut candidates = passing.chain(self.waiting.first_key_value());
         let (_, waiter) = candidates
             .find(|(ticket, waiter)| self.decide(**ticket, waiter, usage) != Admission::Waiting)?;
         Some(waiter.waker.clone())
@@ -127,12 +146,13 @@ impl Line {
         let is_overdrawn = self.overdrawn == Some(ticket);
         let is_first = self.waiting.first_key_value().is_none_or(|(first, _)| ticket <= *first);
         let may_overdraw = is_overdrawn || is_first && self.overdrawn.is_none();
-        if is_first && usage.has_room(more) {
+        let is_read = waiter.connection.is_none();
+        if is_first && usage.has_room(more) || is_read && usage.allows_read(more) {
             Admission::Granted
         } else if !may_overdraw {
             Admission::Waiting
         } else if usage.uploads + more > usage.ceiling() {
-            if waiter.connection.is_some() { Admission::TooLarge } else { Admission::Waiting }
+            if is_read { Admission::Waiting } else { Admission::TooLarge }
         } else if usage.allows_overdraft() || is_overdrawn && usage.total + more <= usage.ceiling()
         {
             Admission::Granted

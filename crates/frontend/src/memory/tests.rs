@@ -101,3 +101,19 @@ fn shrunk_reservation_gives_up_the_overdraft_and_keeps_its_place() {
     assert!(next.is_woken());
     assert_eq!([slow.ask(20), next.ask(500)], [Granted, Granted]);
 }
+
+#[test]
+fn reads_from_disk_have_a_share_that_others_cannot_hold() {
+    let budget = budget();
+    let _unconfirmed = budget.charge(MemoryUse::Messages, 1400 * KIB);
+    assert_eq!(Uploader::new(&budget, 1).ask(100), Waiting);
+    let reader = || Uploader {
+        reservation: budget.reservation(MemoryUse::Reads, None),
+        flag: Arc::default(),
+    };
+    let (mut first, mut second) = (reader(), reader());
+    assert_eq!([first.ask(400), second.ask(100)], [Granted, Waiting]);
+    drop(first);
+    assert!(second.is_woken());
+    assert_eq!(second.ask(100), Granted);
+}

@@ -67,7 +67,7 @@ impl ChunkLoader {
             // A chunk that a smaller limit has found on disk must be read all the same.
             let bytes = bytes.min(self.state.memory().limits().overdraft);
             let mut waiting = self.waiting.lock();
-            let reservation = self.state.memory().reservation(MemoryUse::Messages, None);
+            let reservation = self.state.memory().reservation(MemoryUse::Reads, None);
             waiting.push_back(WaitingLoad { load, bytes, reservation });
         }
     }
@@ -86,7 +86,7 @@ impl ChunkLoader {
 
     /// Passes a chunk to its queue, or a failure to the repair.
     pub fn finish_load(&self, load: &ChunkLoad, read: Result<Bytes, ReadError>, now: Timestamp) {
-        let read = read.map(|bytes| self.state.memory().track(bytes));
+        let read = read.map(|bytes| self.state.memory().track_as(MemoryUse::Reads, bytes));
         let is_accepted = self.with_queue(load, now, |queue, fx| {
             queue.offer_chunk(load.id, read.as_ref().ok(), now, fx)
         });

@@ -34,7 +34,8 @@ fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
         limit_bytes: limits.total as u64,
         largest_message_bytes: limits.overdraft as u64,
         uploads_bytes: budget.used_for(MemoryUse::Uploads) as u64,
-        messages_bytes: budget.used_for(MemoryUse::Messages) as u64,
+        messages_bytes: (budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads))
+            as u64,
         output_bytes: budget.used_for(MemoryUse::Output) as u64,
         waiting_reservations: budget.n_waiting() as u64,
         waiting_connections: budget.waiting_connections().len() as u64,

@@ -92,6 +92,16 @@ fn silent_upload_is_closed_only_if_others_wait() {
 }
 
 #[test]
+fn lone_slow_upload_may_exceed_the_budget() {
+    let budget = budget();
+    budget.set_limits(MemoryLimits { total: MIB, overdraft: 8 * MIB });
+    let mut client = Client::new(&budget);
+    for n in 0..80 {
+        assert_eq!(client.upload(n * MIB / 10, 8 * MIB, n as u64 * 1000), Ok(true));
+    }
+}
+
+#[test]
 fn trickling_upload_is_closed_once_no_other_could_begin_for_long() {
     let budget = budget();
     let [mut first, mut second, mut waiting] = clients(&budget);

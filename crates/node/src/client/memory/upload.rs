@@ -190,7 +190,7 @@ impl Upload {
     fn is_stalled(&mut self, budget: &MemoryBudget, reader: Reader<'_>) -> bool {
         let may_block = self.awaited_ms >= SLOW_MS
             && budget.exceeds_share(MemoryUse::Uploads, 2)
-            && (reader.has_alarm || budget.is_exhausted());
+            && (reader.has_alarm || budget.has_waiters());
         if !may_block {
             self.blockage = None;
             return false;
@@ -198,8 +198,9 @@ impl Upload {
         if self.silent_ms >= SILENT_MS_MAX && self.received > UNCOUNTED_BYTES_MAX {
             return true;
         }
-        let n_admitted = budget.n_admitted();
-        self.blockage.take_if(|(_, n_before)| *n_before != n_admitted);
+        let (n_admitted, is_awaited) = budget.admissions();
+        let blocks_others = is_awaited || reader.has_alarm;
+        self.blockage.take_if(|(_, n_before)| *n_before != n_admitted || !blocks_others);
         let (since, _) = *self.blockage.get_or_insert((reader.now, n_admitted));
         reader.now.since(since) >= STALLED_MS && self.awaited_ms >= STALLED_MS
     }
