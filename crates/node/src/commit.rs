@@ -186,7 +186,7 @@ impl GroupCommit {
         let mut batch = Batch::default();
         // Checkpoint before closing, so that every op they cover is in this group or an earlier
         // one.
-        let checkpoints = if journal.is_writing_checkpoints() {
+        let checkpoints = if journal.is_writing_checkpoints() || self.defers_checkpoints() {
             Vec::new()
         } else {
             self.checkpoints.add_due_checkpoints(&mut batch, slot)?
@@ -227,6 +227,22 @@ impl GroupCommit {
             sealed.batch.record_parts.clear();
         }
         Ok(Some(sealed))
+    }
+
+    /// Returns whether a member writes the next record without checkpoints, and requests them for
+    /// the group after it. The store holds several copies of a record that has any, and a member
+    /// cannot split them off. Uploads wait meanwhile, so a smaller group follows.
+    fn defers_checkpoints(&self) -> bool {
+        let (memory, journal) = (self.state.memory(), self.state.journal());
+        let limits = memory.limits();
+        let defers = memory.is_exhausted()
+            && self.peers.membership().is_some()
+            && journal.waiting_bytes() >= HUGE_BYTES / 4
+            && self.checkpoints.window().bytes <= (limits.total + limits.overdraft) as u64;
+        if defers {
+            journal.request_checkpoints();
+        }
+        defers
     }
 
     /// Moves large checkpoints out of a group, so that its confirms do not wait for them. A huge

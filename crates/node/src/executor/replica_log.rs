@@ -133,7 +133,6 @@ impl ReplicaLog {
         for event in events {
             driver.apply_event(queue, event, now, fx);
         }
-        driver.release_entries();
         if driver.has_unreadable_entry() {
             return self.store_tasks.stop_for(FatalError::UnreadableEntry { queue: cell.id });
         }

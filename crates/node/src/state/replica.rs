@@ -218,11 +218,6 @@ impl ReplicaDriver {
         writes.iter().for_each(|write| self.in_flight.note_write(write, memory));
     }
 
-    /// Stops counting the entries that are committed and durable.
-    pub(crate) fn release_entries(&mut self) {
-        self.in_flight.release(self.log.commit().min(self.log.log().durable()));
-    }
-
     /// Converts the log's writes and the received snapshot parts to journal writes. `stored` says
     /// whether the queue has a slot in the store.
     ///
@@ -339,7 +334,8 @@ impl ReplicaDriver {
     /// Compacts the in-memory log up to op `upto`, which an fsynced checkpoint covers. Entries that
     /// an outgoing snapshot needs are retained up to `bytes_max`.
     pub(crate) fn compact(&mut self, upto: OpIndex, bytes_max: usize) {
-        self.log.compact(upto, bytes_max);
+        let base = self.log.compact(upto, bytes_max);
+        self.in_flight.release(base);
     }
 
     /// Records that commit record `gcn` holds these blocks in chunk form, so that a checkpoint can

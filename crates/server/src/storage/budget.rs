@@ -91,7 +91,9 @@ pub(crate) fn memory_limits(
     is_member: bool,
 ) -> MemoryLimits {
     let clamp = |bytes: u64| bytes.min(MemoryLimits::NONE.total as u64) as usize;
-    let queued = BufferSizes::new(config, memory_total).messages;
+    let sizes = BufferSizes::new(config, memory_total);
+    // A member's replication logs hold the window's messages.
+    let queued = sizes.messages.saturating_add(if is_member { sizes.window } else { 0 });
     let share = if is_member { MEMBER_TRANSIT_SHARE } else { TRANSIT_SHARE };
     let transit = (usable_memory(config, memory_total) / share).max(TRANSIT_BYTES_MIN);
     MemoryLimits {

@@ -1,7 +1,7 @@
-//! Counts a replica's large log entries in the memory budget until they are committed and durable.
+//! Counts a replica's large log entries in the memory budget until a checkpoint replaces them.
 //!
-//! Replication ends that without needing memory, so nothing waits for itself. Later the entries
-//! belong to the window of commit records, which has its own limit.
+//! Replication and checkpoints need no reservation, so nothing waits for itself. An idle log keeps
+//! the window of commit records, for which a member's budget has room.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
