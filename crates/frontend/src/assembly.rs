@@ -22,6 +22,7 @@ pub fn append(buffer: &mut Vec<u8>, piece: &[u8], expected_len: usize) {
 }
 
 /// Returns `body` as a slice of the `assembled` buffer if it is most of that, or else a copy.
+/// The buffer must have no spare capacity, which `Bytes` hides and the body would keep.
 #[must_use]
 pub fn share(body: &[u8], assembled: Option<&Bytes>) -> Bytes {
     let holds_body = |buffer: &&Bytes| {

@@ -4,6 +4,8 @@
 //! Each object owns an [`ObjectCharge`]. Unlike a message, an object does not wait for room: it is
 //! refused, because nothing but its client would free any.
 //!
+//! Transactions have totals of their own, so that a large batch locks out no channel or consumer.
+//!
 //! Session states and scheduled messages outlast their connections, so they have no charge. The
 //! node measures them in their queues, and [`admit_stored`] checks what is added.
 
@@ -12,13 +14,12 @@ mod stored;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leveret_codec::{ReplyCode, Table};
 use leveret_model::topology::{ClientBound, VHOST_BOUNDS};
 use leveret_model::{ConnectionId, QueueId, Topology, footprint};
-use parking_lot::Mutex;
 
 use self::stored::StoredTotals;
 pub use self::stored::{SCHEDULED_BYTES, SESSION_STATE_BYTES, StoredRefusal};
@@ -49,23 +50,51 @@ const STORED_SHARE: usize = 2;
 /// The objects get a seventh of this much memory, and a third of the rest.
 const SMALL_MEMORY_BYTES: u64 = 512 << 20;
 
+/// The divisor of the memory that gives the node's default bound on transactions.
+const TRANSACTION_SHARE: u64 = 5;
+
 /// The totals of one node.
 #[derive(Debug)]
 pub struct ObjectLedger {
     /// The node's bound, unless an administrator has set one.
     default_limit: AtomicUsize,
-    /// No other lock is taken under this one.
+    /// The same for transactions.
+    default_transaction_limit: AtomicUsize,
+    /// No other lock is taken under this one. Unlike that of `parking_lot`, this mutex keeps the
+    /// owners of a charge `UnwindSafe`.
     totals: Mutex<Totals>,
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    objects: Pool,
+    transactions: Pool,
+    /// They share the bounds of `objects`.
+    stored: StoredTotals,
+}
+
+/// The pool in which a charge counts.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Object,
+    Transaction,
 }
 
 /// The maps have no entry of zero bytes.
 #[derive(Debug, Default)]
-struct Totals {
+struct Pool {
     node: usize,
     by_vhost: BTreeMap<Arc<str>, usize>,
     by_connection: BTreeMap<ConnectionId, usize>,
-    /// Not included in the other fields.
-    stored: StoredTotals,
+}
+
+impl Totals {
+    fn pool(&mut self, kind: Kind) -> &mut Pool {
+        match kind {
+            Kind::Object => &mut self.objects,
+            Kind::Transaction => &mut self.transactions,
+        }
+    }
 }
 
 /// The bounds that apply to one connection, in bytes.
@@ -78,7 +107,11 @@ struct Bounds {
 
 impl Default for ObjectLedger {
     fn default() -> Self {
-        Self { default_limit: AtomicUsize::new(usize::MAX), totals: Mutex::default() }
+        Self {
+            default_limit: AtomicUsize::new(usize::MAX),
+            default_transaction_limit: AtomicUsize::new(usize::MAX),
+            totals: Mutex::default(),
+        }
     }
 }
 
@@ -89,40 +122,46 @@ impl ObjectLedger {
         let small = memory_bytes.min(SMALL_MEMORY_BYTES);
         let limit = small / 7 + (memory_bytes - small) / 3;
         self.default_limit.store(to_usize(limit), Ordering::Relaxed);
+        let transaction_limit = to_usize(memory_bytes / TRANSACTION_SHARE);
+        self.default_transaction_limit.store(transaction_limit, Ordering::Relaxed);
     }
 
-    /// Returns the bytes of all objects, and the measured ones of queues.
+    fn totals(&self) -> MutexGuard<'_, Totals> {
+        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the bytes of all objects and transactions, and the measured ones of queues.
     #[must_use]
     pub fn used(&self) -> usize {
-        let totals = self.totals.lock();
-        totals.node + totals.stored.measured()
+        let totals = self.totals();
+        totals.objects.node + totals.transactions.node + totals.stored.measured()
     }
 
     /// Records the memory that a queue has for session states and scheduled messages.
     pub fn set_stored(&self, queue: QueueId, vhost: &Arc<str>, bytes: usize) {
-        self.totals.lock().stored.set(queue, vhost, bytes);
+        self.totals().stored.set(queue, vhost, bytes);
     }
 
     /// Records that a queue is deleted.
     pub fn forget_stored(&self, queue: QueueId) {
-        self.totals.lock().stored.forget(queue);
+        self.totals().stored.forget(queue);
     }
 
     /// Reports that all changed queues have been measured.
     pub fn end_measurement(&self) {
-        self.totals.lock().stored.end_measurement();
+        self.totals().stored.end_measurement();
     }
 
     fn admit(&self, vhost: &Arc<str>, added: usize, bounds: Bounds) -> Result<(), StoredRefusal> {
-        let mut totals = self.totals.lock();
+        let mut totals = self.totals();
         let check = |bound, limit: usize, objects: usize, stored: usize| {
             let left = (limit - limit / RESERVE_SHARE).saturating_sub(objects);
             let room = left.min(limit / STORED_SHARE);
             if stored + added > room { Err(StoredRefusal { bound, limit }) } else { Ok(()) }
         };
-        let objects = totals.by_vhost.get(vhost).copied().unwrap_or(0);
+        let objects = totals.objects.by_vhost.get(vhost).copied().unwrap_or(0);
         check(ClientBound::Vhost, bounds.vhost, objects, totals.stored.of_vhost(vhost))?;
-        check(ClientBound::Node, bounds.node, totals.node, totals.stored.of_node())?;
+        check(ClientBound::Node, bounds.node, totals.objects.node, totals.stored.of_node())?;
         totals.stored.accept(vhost, added);
         Ok(())
     }
@@ -130,13 +169,21 @@ impl ObjectLedger {
     /// Returns the node's bound.
     #[must_use]
     pub fn limit(&self, topology: &Topology) -> usize {
-        let given = topology.client_bound(ClientBound::Node);
-        given.map_or_else(|| self.default_limit.load(Ordering::Relaxed), to_usize)
+        self.node_bound(Kind::Object, topology)
     }
 
-    fn bounds(&self, topology: &Topology) -> Bounds {
+    fn node_bound(&self, kind: Kind, topology: &Topology) -> usize {
+        let default = match kind {
+            Kind::Object => &self.default_limit,
+            Kind::Transaction => &self.default_transaction_limit,
+        };
+        let given = topology.client_bound(ClientBound::Node);
+        given.map_or_else(|| default.load(Ordering::Relaxed), to_usize)
+    }
+
+    fn bounds(&self, kind: Kind, topology: &Topology) -> Bounds {
         let given = |bound| topology.client_bound(bound).map(to_usize);
-        let node = self.limit(topology);
+        let node = self.node_bound(kind, topology);
         let vhost_default = if topology.has_several_vhosts() { node / 4 * 3 } else { usize::MAX };
         let vhost = given(ClientBound::Vhost).unwrap_or(vhost_default);
         let connection = given(ClientBound::Connection).unwrap_or_else(|| vhost.min(node) / 2);
@@ -155,7 +202,7 @@ pub fn admit_stored<B: Broker>(
     broker: &B,
 ) -> Result<(), StoredRefusal> {
     let Some(ledger) = broker.object_ledger() else { return Ok(()) };
-    let bounds = ledger.bounds(&broker.topology());
+    let bounds = ledger.bounds(Kind::Object, &broker.topology());
     ledger.admit(&client.vhost, bytes, bounds)
 }
 
@@ -173,6 +220,7 @@ struct Entry {
     ledger: Arc<ObjectLedger>,
     vhost: Arc<str>,
     connection: ConnectionId,
+    kind: Kind,
     /// As they were when the object was created.
     bounds: Bounds,
     bytes: usize,
@@ -182,12 +230,23 @@ impl ObjectCharge {
     /// Creates a charge of no bytes for an object that grows. The caller must hold no guard of the
     /// topology.
     pub fn empty<B: Broker>(client: &ClientState, broker: &B) -> Self {
+        Self::of_kind(Kind::Object, client, broker)
+    }
+
+    /// Like [`Self::empty`], for a transaction.
+    #[doc(hidden)]
+    pub fn for_transaction<B: Broker>(client: &ClientState, broker: &B) -> Self {
+        Self::of_kind(Kind::Transaction, client, broker)
+    }
+
+    fn of_kind<B: Broker>(kind: Kind, client: &ClientState, broker: &B) -> Self {
         Self(broker.object_ledger().map(|ledger| {
             Box::new(Entry {
                 ledger: Arc::clone(ledger),
                 vhost: Arc::clone(&client.vhost),
                 connection: client.id,
-                bounds: ledger.bounds(&broker.topology()),
+                kind,
+                bounds: ledger.bounds(kind, &broker.topology()),
                 bytes: 0,
             })
         }))
@@ -239,7 +298,7 @@ impl ObjectCharge {
             return Ok(());
         }
         match &mut self.0 {
-            Some(entry) => entry.bounds = entry.ledger.bounds(&broker.topology()),
+            Some(entry) => entry.bounds = entry.ledger.bounds(entry.kind, &broker.topology()),
             None => *self = Self::empty(client, broker),
         }
         self.grow_to(bytes)
@@ -274,36 +333,44 @@ impl ObjectCharge {
 
 impl Entry {
     fn add(&mut self, added: usize) -> Result<(), ObjectRefusal> {
-        let mut totals = self.ledger.totals.lock();
-        let own = totals.by_connection.get(&self.connection).unwrap_or(&0) + added;
-        let of_vhost = totals.by_vhost.get(&self.vhost).unwrap_or(&0) + added;
-        let of_node = totals.node + added;
+        let mut totals = self.ledger.totals();
         let Bounds { connection, vhost, node } = self.bounds;
+        // Queues can exceed their share through replication, or after a bound was lowered.
+        let stored_of_vhost = match self.kind {
+            Kind::Object => totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE),
+            Kind::Transaction => 0,
+        };
+        let stored_of_node = match self.kind {
+            Kind::Object => totals.stored.of_node().min(node / STORED_SHARE),
+            Kind::Transaction => 0,
+        };
+        let pool = totals.pool(self.kind);
+        let own = pool.by_connection.get(&self.connection).unwrap_or(&0) + added;
+        let of_vhost = pool.by_vhost.get(&self.vhost).unwrap_or(&0) + added;
+        let of_node = pool.node + added;
         let usable = |limit| if own > MODEST_BYTES { limit - limit / RESERVE_SHARE } else { limit };
         if own > connection {
             return Err(ObjectRefusal { bound: ClientBound::Connection, limit: connection });
         }
-        // Queues can exceed their share through replication, or after a bound was lowered.
-        let stored_of_vhost = totals.stored.of_vhost(&self.vhost).min(vhost / STORED_SHARE);
-        let stored_of_node = totals.stored.of_node().min(node / STORED_SHARE);
         if of_vhost + stored_of_vhost > usable(vhost) {
             return Err(ObjectRefusal { bound: ClientBound::Vhost, limit: vhost });
         }
         if of_node + stored_of_node > usable(node) {
             return Err(ObjectRefusal { bound: ClientBound::Node, limit: node });
         }
-        totals.by_connection.insert(self.connection, own);
-        totals.by_vhost.insert(Arc::clone(&self.vhost), of_vhost);
-        totals.node = of_node;
+        pool.by_connection.insert(self.connection, own);
+        pool.by_vhost.insert(Arc::clone(&self.vhost), of_vhost);
+        pool.node = of_node;
         self.bytes += added;
         Ok(())
     }
 
     fn remove(&mut self, removed: usize) {
-        let mut totals = self.ledger.totals.lock();
-        subtract(&mut totals.by_connection, &self.connection, removed);
-        subtract(&mut totals.by_vhost, &self.vhost, removed);
-        totals.node -= removed;
+        let mut totals = self.ledger.totals();
+        let pool = totals.pool(self.kind);
+        subtract(&mut pool.by_connection, &self.connection, removed);
+        subtract(&mut pool.by_vhost, &self.vhost, removed);
+        pool.node -= removed;
         self.bytes -= removed;
     }
 }

@@ -10,8 +10,14 @@ const MIB: usize = 1 << 20;
 
 fn charge(vhost: &str, id: u64, bytes: usize, bounds: Bounds, node: &FakeNode) -> ChargeResult {
     let ledger = Arc::clone(&node.objects);
-    let entry =
-        Entry { ledger, vhost: vhost.into(), connection: ConnectionId(id), bounds, bytes: 0 };
+    let entry = Entry {
+        ledger,
+        vhost: vhost.into(),
+        connection: ConnectionId(id),
+        kind: Kind::Object,
+        bounds,
+        bytes: 0,
+    };
     let mut charge = ObjectCharge(Some(Box::new(entry)));
     charge.grow_to(bytes).map_err(|refusal| refusal.bound)?;
     Ok(charge)
@@ -35,8 +41,32 @@ fn each_bound_refuses_large_holders_and_keeps_a_reserve_for_small_ones() {
     held[0].shrink_to(MIB);
     assert_eq!(node.objects.used(), 11 * MIB);
     drop(held);
-    let totals = node.objects.totals.lock();
-    assert!(totals.node == 0 && totals.by_vhost.is_empty() && totals.by_connection.is_empty());
+    let totals = node.objects.totals();
+    let pool = &totals.objects;
+    assert!(pool.node == 0 && pool.by_vhost.is_empty() && pool.by_connection.is_empty());
+}
+
+#[test]
+fn transactions_have_their_own_totals() {
+    let node = FakeNode::new(Timestamp(0));
+    node.objects.set_memory(512 << 20);
+    let client = |id| ClientState::new(ConnectionId(id), Peer::default());
+    let batch = |id| {
+        let mut held = ObjectCharge::for_transaction(&client(id), &node);
+        held.grow_to(10 * MIB).map(|()| held)
+    };
+    let batches: Vec<_> = (1..=8).map(|id| batch(id).unwrap()).collect();
+    assert_eq!(batch(9).unwrap_err().bound, ClientBound::Node);
+    assert!(ObjectCharge::new(30 * MIB, &client(1), &node).is_ok());
+    assert_eq!(node.objects.used(), 80 * MIB);
+    drop(batches);
+    assert_eq!(node.objects.used(), 0);
+}
+
+#[test]
+fn charge_is_unwind_safe() {
+    fn check<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    check::<ObjectCharge>();
 }
 
 #[test]

@@ -26,7 +26,7 @@ use crate::limits::CLOSE_WAIT_MS;
 use crate::responder::{Responder, Wake};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
-use crate::shared::{Context, Shared, channel_of};
+use crate::shared::{Context, Shared, channel_of, counted_reply_bytes};
 
 /// The server side of an AMQP 1.0 connection.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Connection {
             control.fail(&fault, cx);
         }
         cx.shared.client.flush_settles(cx.broker);
-        cx.shared.reply_charge.shrink_to(cx.shared.held_reply_bytes);
+        cx.shared.reply_charge.shrink_to(counted_reply_bytes(cx.shared.held_reply_bytes));
         cx.shared.inbound.release();
         cx.shared.outbound.release();
         let wants_read = control.wants_read(cx.shared);

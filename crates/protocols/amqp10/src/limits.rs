@@ -113,6 +113,5 @@ pub(crate) const TOKEN_ENTRY_BYTES: usize = 256;
 /// work whatever else clients have created.
 pub(crate) const UNCOUNTED_REQUEST_BYTES: usize = 1024;
 
-/// The largest session state that is stored during an alarm. Receivers, which may clear the alarm,
-/// can still record their progress.
-pub(crate) const ALARM_STATE_BYTES_MAX: usize = 1024;
+/// The bytes of a connection's held direct replies and management responses that need no charge.
+pub(crate) const UNCOUNTED_REPLY_BYTES: usize = 1024 * 1024;

@@ -24,7 +24,7 @@ use leveret_amqp10::condition::RESOURCE_LIMIT_EXCEEDED;
 use leveret_amqp10::{AnyTarget, Attach, Detach, Flow, Role};
 use leveret_frontend::Output;
 use leveret_frontend::contract::{Broker, Call};
-use leveret_frontend::objects::ObjectCharge;
+use leveret_frontend::objects::{ObjectCharge, ObjectRefusal};
 use leveret_model::session::SessionNotice;
 use leveret_model::{ChannelKey, QueueId, QueueMeta};
 
@@ -59,8 +59,9 @@ pub(crate) struct Identity {
     pub(crate) address: Option<String>,
     /// The queue that is deleted with the link.
     temporary_queue: Option<Arc<QueueMeta>>,
-    /// `None` if the link is refused for its size or for lack of memory.
+    /// `None` if the link is refused for its size or for lack of memory. Empty until the login.
     charge: Option<ObjectCharge>,
+    estimated_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -103,6 +104,8 @@ impl Link {
             address: None,
             temporary_queue: None,
             charge: None,
+            // The link, its plan and the statistics each copy names, addresses and filters.
+            estimated_bytes: LINK_BYTES + 3 * frame.len(),
         };
         let planned = if frame.len() > ATTACH_BYTES_MAX {
             let text = format!("an attach has at most {ATTACH_BYTES_MAX} bytes");
@@ -124,11 +127,21 @@ impl Link {
         identity: &mut Identity,
         cx: &mut Context<'_, B>,
     ) -> Handled<Box<Attaching>> {
-        // The link, its plan and the statistics each have a copy of names, addresses and filters.
-        let bytes = LINK_BYTES + 3 * frame.len();
-        identity.charge = Some(ObjectCharge::new(bytes, &cx.shared.client, cx.broker)?);
+        let bytes = if cx.shared.client.user.is_some() { identity.estimated_bytes } else { 0 };
+        let mut charge = ObjectCharge::default();
+        charge.grow_for(bytes, &cx.shared.client, &*cx.broker)?;
+        identity.charge = Some(charge);
         attach.name.clone_into(&mut identity.name);
         Attaching::plan(attach, frame, identity.key, cx)
+    }
+
+    /// Charges a link that was attached before the login.
+    pub(crate) fn charge_early<B: Broker>(
+        &mut self,
+        cx: &Context<'_, B>,
+    ) -> Result<(), ObjectRefusal> {
+        let Some(charge) = &mut self.identity.charge else { return Ok(()) };
+        charge.grow_for(self.identity.estimated_bytes, &cx.shared.client, &*cx.broker)
     }
 
     pub(crate) fn is_charged(&self) -> bool {

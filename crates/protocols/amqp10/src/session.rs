@@ -26,7 +26,7 @@ use crate::dialect::service_bus::condition::lock_lost;
 use crate::dialect::service_bus::settlement;
 use crate::fault::{Fault, Handled, Scope};
 use crate::job::Wake;
-use crate::limits::{REFUSED_LINKS_MAX, UNLOCKED_KEPT_MAX};
+use crate::limits::{REFUSED_LINKS_MAX, SESSION_BYTES, UNLOCKED_KEPT_MAX};
 use crate::link::{Ending, Link, QueueFeed, State, Wire, delete_temporary};
 use crate::shared::{Context, Shared, Terms, Undecided};
 
@@ -50,11 +50,12 @@ pub(crate) struct Amqp10Session {
     /// The links whose queues have responded in this turn.
     confirmed: BTreeSet<u32>,
     settled_runs: Vec<Run<Sent>>,
-    _charge: ObjectCharge,
+    /// Empty until the login.
+    charge: ObjectCharge,
 }
 
 impl Amqp10Session {
-    pub(crate) fn new(key: ChannelKey, channel: Channel, charge: ObjectCharge) -> Self {
+    pub(crate) fn new(key: ChannelKey, channel: Channel) -> Self {
         let (links, by_serial, by_consumer, marked, starved, answering) = Default::default();
         let (confirmed, settled_runs) = Default::default();
         Self {
@@ -69,8 +70,17 @@ impl Amqp10Session {
             answering,
             confirmed,
             settled_runs,
-            _charge: charge,
+            charge: ObjectCharge::default(),
         }
+    }
+
+    /// Charges the session, and the links that it had before the login. A refusal closes the
+    /// connection.
+    pub(crate) fn charge<B: Broker>(&mut self, cx: &Context<'_, B>) -> Handled {
+        self.charge
+            .grow_for(SESSION_BYTES, &cx.shared.client, &*cx.broker)
+            .and_then(|()| self.links.values_mut().try_for_each(|link| link.charge_early(cx)))
+            .map_err(|refusal| Box::<Fault>::from(refusal).ending(Scope::Connection))
     }
 
     /// Starts a link. `frame` encodes `attach`.

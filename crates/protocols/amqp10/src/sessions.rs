@@ -8,14 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use leveret_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
 use leveret_amqp10::{Begin, Disposition, End, Frame, Performative, Transfer, descriptor_code};
 use leveret_frontend::contract::{Broker, Call, Event};
-use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::Input;
 use leveret_frontend::{Answer, ChannelStats, ClientState, Output, Unstored};
 use leveret_model::{ChannelKey, Confirm, Delivery, Timestamp};
 
 use crate::channel::Channel;
 use crate::fault::{Fault, Handled, Scope};
-use crate::limits::{DELETED_DETACH_MS, SESSION_BYTES};
+use crate::limits::DELETED_DETACH_MS;
 use crate::link::QueueFeed;
 use crate::session::{Amqp10Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
@@ -126,21 +125,21 @@ impl Sessions {
                 format!("channel {channel} cannot begin"),
             ));
         }
-        let charge = ObjectCharge::new(SESSION_BYTES, &cx.shared.client, cx.broker)
-            .map_err(|refusal| Box::<Fault>::from(refusal).ending(Scope::Connection))?;
         let key = cx.shared.next_key(channel);
         let state = Channel::new(channel, begin, !cx.shared.core.alarm.is_clear());
-        let session = Box::new(Amqp10Session::new(key, state, charge));
+        let mut session = Box::new(Amqp10Session::new(key, state));
         if cx.shared.client.user.is_none() {
             self.insert(session, cx);
             return Ok(());
         }
+        session.charge(cx)?;
         self.beginning = Some(session);
         self.count(key, cx)
     }
 
-    /// Counts the sessions that have begun before the login.
+    /// Counts the sessions and links that have begun before the login.
     pub(crate) fn count_early<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        self.iter_mut().try_for_each(|session| session.charge(cx))?;
         Vec::from_iter(self.iter().map(|it| it.key))
             .into_iter()
             .try_for_each(|it| self.count(it, cx))

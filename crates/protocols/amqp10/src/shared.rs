@@ -16,7 +16,7 @@ use leveret_model::{ChannelKey, Timestamp};
 use crate::dialect::service_bus::Bus;
 use crate::dialect::{Dialect, Environment, RabbitMq};
 use crate::fault::Fault;
-use crate::limits::FRAME_MAX_CEILING;
+use crate::limits::{FRAME_MAX_CEILING, UNCOUNTED_REPLY_BYTES};
 use crate::settings::Settings;
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     pub(crate) last_partial_bytes: usize,
     /// The bytes of direct replies and management responses that wait for a window or for credit.
     pub(crate) held_reply_bytes: usize,
-    /// Those bytes, as of the last request or reply.
+    /// The [`counted_reply_bytes`] among them, as of the last request or reply.
     pub(crate) reply_charge: ObjectCharge,
     /// The bytes that the client has published since the current alarm was raised.
     pub(crate) alarm_bytes: usize,
@@ -146,6 +146,11 @@ impl Shared {
         self.last_serial = self.last_serial.wrapping_add(1);
         ChannelKey { number: channel + 1, incarnation: self.last_serial, ..self.client.key() }
     }
+}
+
+/// Returns the part of a connection's held replies that needs a charge.
+pub(crate) fn counted_reply_bytes(held_bytes: usize) -> usize {
+    held_bytes.saturating_sub(UNCOUNTED_REPLY_BYTES)
 }
 
 /// Returns the channel of a session's or link's key, or `None` for the connection's own.

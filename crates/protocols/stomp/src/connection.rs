@@ -115,8 +115,12 @@ impl Connection {
             inbox.extend_from_slice(&input[self.execute(input, None, now, broker, out)..]);
         } else {
             // The input that ends a frame may also begin the next one.
-            let expected_len = self.splitter.announced_len().saturating_add(input.len());
-            assembly::append(&mut inbox, input, expected_len);
+            let announced_len = self.splitter.announced_len();
+            assembly::append(&mut inbox, input, announced_len.saturating_add(input.len()));
+            // If a frame may be complete, a queue may keep this buffer.
+            if inbox.len() >= announced_len && (self.is_stalled || input.contains(&0)) {
+                inbox.shrink_to_fit();
+            }
             let assembled = Bytes::from(inbox);
             inbox = match self.execute(&assembled, Some(&assembled), now, broker, out) {
                 0 => assembled.into(),

@@ -217,7 +217,7 @@ impl StompSession {
             (b"SUBSCRIBE", _) => self.plan_subscribe(frame, cx),
             (b"UNSUBSCRIBE", _) => self.plan_unsubscribe(frame),
             (b"BEGIN", _) => {
-                let object = ObjectCharge::empty(cx.client, cx.broker);
+                let object = ObjectCharge::for_transaction(cx.client, cx.broker);
                 self.transactions.begin(frame, &cx.client.vhost, object, &cx.terms.settings)
             }
             (b"COMMIT", _) => self.plan_commit(frame),

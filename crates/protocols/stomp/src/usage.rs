@@ -19,7 +19,7 @@ pub(crate) struct Charge {
     usage: Arc<TransactionUsage>,
     vhost: Arc<str>,
     n_bytes: usize,
-    /// The same bytes, among all that clients create.
+    /// The same bytes, among the transactions of all protocols.
     object: ObjectCharge,
 }
 

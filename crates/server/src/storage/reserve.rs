@@ -27,8 +27,11 @@ fn full_bytes(data_dir: &Path) -> u64 {
 }
 
 fn release_at(data_dir: &Path, free: Option<u64>, full_bytes: u64) {
-    let is_short = free.is_some_and(|free| free < full_bytes);
-    if is_short && std::fs::remove_file(data_dir.join(FILE)).is_ok() {
+    let file = data_dir.join(FILE);
+    // A file from a release that did not scale it is larger, and shrinks only after the start.
+    let held = file.metadata().map_or(0, |found| found.len());
+    let is_short = free.is_some_and(|free| free < full_bytes.max(held));
+    if is_short && std::fs::remove_file(file).is_ok() {
         warn!(
             free,
             "the disk is full: released the reserve file in order to start; publishers are blocked until space is freed"
@@ -108,6 +111,9 @@ mod tests {
         assert_eq!(held(), BYTES / 4, "a smaller disk has a smaller reserve");
         release_at(&dir, Some(0), BYTES);
         assert_eq!(held(), 0);
+        allocate(&dir.join(FILE), BYTES).unwrap();
+        release_at(&dir, Some(BYTES / 2), BYTES / 4);
+        assert_eq!(held(), 0, "an unscaled file is released below its own size");
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

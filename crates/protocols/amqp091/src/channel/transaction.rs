@@ -12,7 +12,7 @@ use leveret_frontend::{
     ConfirmTracker, ErrorReply, Screening, Staged, message_ttl, publish_copies, route_deferred_at,
 };
 use leveret_model::exchange::rules::RuleCopy;
-use leveret_model::{Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
+use leveret_model::{Block, Body, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
 use smallvec::SmallVec;
 
 use crate::channel::Channel;
@@ -88,7 +88,7 @@ impl StagedMessage {
 
 impl Transaction {
     fn new<B: Broker>(context: &Context<'_, B>) -> Self {
-        let charge = ObjectCharge::empty(&context.shared.client, &*context.broker);
+        let charge = ObjectCharge::for_transaction(&context.shared.client, &*context.broker);
         Self { charge, ..Self::default() }
     }
 
@@ -113,7 +113,10 @@ impl Transaction {
                 return;
             }
         };
-        self.bytes += record.stored_len() + record.body.len();
+        self.bytes += record.stored_len();
+        if let Body::Shared(body) = record.body {
+            self.bytes += body.len();
+        }
         if self.bytes > TRANSACTION_BYTES_MAX {
             self.too_large = true;
             return;
@@ -286,7 +289,7 @@ fn record_at_commit<'a>(record: &Record<'a>, now: Timestamp) -> NewRecord<'a> {
 mod tests {
     use leveret_frontend::testing::FakeNode;
     use leveret_frontend::{ClientState, Peer};
-    use leveret_model::{Body, ConnectionId};
+    use leveret_model::ConnectionId;
 
     use super::*;
 
@@ -294,8 +297,10 @@ mod tests {
     fn transaction_beyond_the_memory_frees_its_messages_and_cannot_commit() {
         let node = FakeNode::new(Timestamp(0));
         node.objects.set_memory(1 << 20);
-        let charge =
-            ObjectCharge::empty(&ClientState::new(ConnectionId(1), Peer::default()), &node);
+        let charge = ObjectCharge::for_transaction(
+            &ClientState::new(ConnectionId(1), Peer::default()),
+            &node,
+        );
         let mut transaction = Transaction { charge, ..Transaction::default() };
         let record = NewRecord {
             address: &[0, 0],
@@ -307,7 +312,8 @@ mod tests {
         };
         transaction.stage(&record, Staged::Reply("token"));
         assert_eq!(node.objects.used(), CHARGE_STEP_BYTES);
-        (0..100).for_each(|_| transaction.stage(&record, Staged::Reply("token")));
+        assert_eq!(transaction.bytes, record.stored_len(), "an inline body counts once");
+        (0..200).for_each(|_| transaction.stage(&record, Staged::Reply("token")));
         assert!(transaction.exceeded.is_some());
         assert_eq!((transaction.n_uncommitted(), node.objects.used()), (0, 0));
     }

@@ -8,8 +8,9 @@ use leveret_amqp10::{Flow, MapBuf, Outbound, Writer};
 use leveret_frontend::ClientState;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{CreditEvent, Recipient};
+use leveret_model::drops::DropCause;
 use leveret_model::view::sessions::{LinkState, OutgoingLinkView};
-use leveret_model::{Block, ChannelKey, ConsumerNotice, Delivery, Timestamp};
+use leveret_model::{Block, ChannelKey, ConsumerNotice, Delivery, NewRecord, Record, Timestamp};
 
 use super::feed::{QueueFeed, Sink};
 use super::sender::{Parts, Sender, Wire, stored};
@@ -18,7 +19,7 @@ use crate::channel::Channel;
 use crate::dialect::History;
 use crate::fault::{Fault, Handled};
 use crate::limits::UNSENT_REPLY_BYTES_MAX;
-use crate::shared::{Context, Shared};
+use crate::shared::{Context, Shared, counted_reply_bytes};
 
 #[derive(Debug)]
 pub(crate) struct Outgoing {
@@ -142,7 +143,7 @@ impl Outgoing {
         wire.channel.stats = stats;
     }
 
-    /// Sends direct replies, and drops those that have no credit or no room.
+    /// Sends direct replies, and drops those without credit or room. The latter are counted.
     pub(crate) fn reply<B: Broker>(
         &mut self,
         block: &Block,
@@ -154,11 +155,15 @@ impl Outgoing {
         let wire = &mut Wire { channel, terms, out: cx.out };
         for record in (0..block.len()).map(|at| block.record(at)) {
             let unsent_bytes = *held_reply_bytes + wire.out.direct_replies_len();
-            if self.sender.free_credit() == 0 || unsent_bytes >= UNSENT_REPLY_BYTES_MAX {
+            if self.sender.free_credit() == 0 {
                 return;
             }
-            if reply_charge.grow_for(*held_reply_bytes, client, cx.broker).is_err() {
-                return;
+            let counted_bytes = counted_reply_bytes(*held_reply_bytes);
+            if unsent_bytes >= UNSENT_REPLY_BYTES_MAX
+                || reply_charge.grow_for(counted_bytes, client, cx.broker).is_err()
+            {
+                count_dropped_reply(&record, client, &mut *cx.broker);
+                continue;
             }
             let (start, held_before) = (wire.out.total(), self.sender.held_bytes());
             let stored = stored(&record, record.properties());
@@ -360,4 +365,17 @@ impl Outgoing {
             is_timed_out: queue.is_some_and(|it| it.has_timed_out),
         }
     }
+}
+
+#[cold]
+fn count_dropped_reply<B: Broker>(record: &Record<'_>, client: &ClientState, broker: &mut B) {
+    let dropped = NewRecord {
+        address: record.whole_address(),
+        properties: record.properties(),
+        persistent: record.persistent(),
+        priority: record.priority(),
+        expires_at: None,
+        body: record.body(),
+    };
+    broker.dropped_message(&client.vhost, record.exchange(), &dropped, DropCause::Refused);
 }

@@ -19,7 +19,7 @@ use crate::dialect::{Completed, Node, Operation, Respond};
 use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake};
 use crate::limits::{UNCOUNTED_REQUEST_BYTES, UNSENT_REPLY_BYTES_MAX};
-use crate::shared::{Context, Receipt, Shared};
+use crate::shared::{Context, Receipt, Shared, counted_reply_bytes};
 
 pub(crate) struct Requests {
     key: ChannelKey,
@@ -78,11 +78,10 @@ impl Requests {
             return Err(Fault::link(RESOURCE_LIMIT_EXCEEDED, text));
         }
         let Shared { client, reply_charge, held_reply_bytes, .. } = &mut *cx.shared;
-        if *held_reply_bytes > UNCOUNTED_REQUEST_BYTES {
-            reply_charge.grow_for(*held_reply_bytes, client, cx.broker)?;
-        }
+        reply_charge.grow_for(counted_reply_bytes(*held_reply_bytes), client, cx.broker)?;
         let mut charge = ObjectCharge::default();
-        if payload.len() > UNCOUNTED_REQUEST_BYTES {
+        // The input before the login has its own limit.
+        if payload.len() > UNCOUNTED_REQUEST_BYTES && client.user.is_some() {
             charge.grow_for(payload.len(), client, cx.broker)?;
         }
         if !receipt.is_settled {

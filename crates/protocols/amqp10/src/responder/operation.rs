@@ -30,7 +30,6 @@ use crate::dialect::service_bus::locks::LockToken;
 use crate::dialect::service_bus::message::{self, Facts, timestamp};
 use crate::dialect::service_bus::{Place, PlaceKind, Request, RequestNode, settlement, tokens};
 use crate::fault::{Fault, Handled};
-use crate::limits::ALARM_STATE_BYTES_MAX;
 use crate::link::stored;
 use crate::outbox::{Outbox, cannot_schedule, due_of};
 use crate::sessions::Sessions;
@@ -443,12 +442,9 @@ impl<B: Broker> Operation<'_, '_, B> {
     }
 
     /// Sets a session's state. Without room, it can still be cleared or replaced by one that is no
-    /// larger.
+    /// larger. An alarm refuses none: the receivers that may clear it record their progress.
     fn set_state(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
         let state = session_state(body)?;
-        if state.as_ref().is_some_and(|state| state.len() > ALARM_STATE_BYTES_MAX) {
-            self.check_alarm()?;
-        }
         let queue = self.readable(place)?;
         let owner = self.with_session(queue, body, |_, owner, _| Ok(owner))?;
         let Some(state) = state else { return self.store_state(queue, owner, None) };
