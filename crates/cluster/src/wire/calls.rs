@@ -65,9 +65,22 @@ pub enum ProxyCall {
     /// Stops or resumes the deliveries of large messages to the sender, from feature level 3 on.
     /// They also resume when the sender's connection closes.
     HoldDeliveries {
-        /// Whether they stop.
-        is_held: bool,
+        /// The consumers for which they stop.
+        hold: DeliveryHold,
     },
+}
+
+/// The consumers of a node that get no deliveries of large messages, from fewest to most.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DeliveryHold {
+    /// No consumer.
+    #[default]
+    Off,
+    /// Those that have used half of their flow control window.
+    Behind,
+    /// Every consumer.
+    All,
 }
 
 /// A message to a client's node, usually from a queue's leader.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{Incarnation, NodeId, ProducerId};
 use leveret_cluster::metadata::MetadataChanges;
+use leveret_cluster::wire::calls::DeliveryHold;
 use leveret_cluster::wire::calls::ProxyMessage;
 use leveret_engine::{QueueId, Timestamp};
 
@@ -176,7 +177,7 @@ impl ProxyCoordinator {
     /// consumers are suspended until it resumes them. It may also requeue the deliveries that wait
     /// here, so they are discarded.
     pub(crate) fn inbound_disconnected(&self, node: NodeId, now: Timestamp) {
-        self.peers.send_queues().hold_deliveries(node, false);
+        self.peers.send_queues().hold_deliveries(node, DeliveryHold::Off);
         self.peers.forget_inbound(node);
         self.origin.replies().fail_checks(node);
         self.acks.forget_peer(node);

@@ -204,8 +204,8 @@ impl LeaderProxy {
                 let (epoch, progress) = self.lookups.step(queue, &lookup, awaits, turn);
                 self.peers.send_frame(from, ProxyNotice::Looked { id, epoch, progress });
             }
-            ProxyCall::HoldDeliveries { is_held } => {
-                self.peers.send_queues().hold_deliveries(from, is_held);
+            ProxyCall::HoldDeliveries { hold } => {
+                self.peers.send_queues().hold_deliveries(from, hold);
             }
             ProxyCall::CheckReply { channel, token } => {
                 let is_alive = self.state.replies().find(&token).is_some();

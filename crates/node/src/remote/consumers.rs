@@ -230,6 +230,16 @@ impl RemoteConsumers {
         (!it.waiting).then_some(it.room)
     }
 
+    /// Returns whether a consumer has used half of its window, which one with nothing unread has
+    /// not. If so, its deliveries count as waiting for [`Self::add_room`].
+    pub(crate) fn note_if_behind(&self, id: ConsumerId) -> bool {
+        let mut inner = self.inner.lock();
+        let Some(subscription) = inner.by_id.get_mut(&id) else { return false };
+        let is_behind = subscription.room <= Limits::get().consumer_window_bytes / 2;
+        subscription.waiting |= is_behind;
+        is_behind
+    }
+
     /// Records messages sent to a consumer. Returns how many of them it had already, or `None`
     /// if it is unknown.
     pub(crate) fn note_sent(&self, id: ConsumerId, range: SeqRange, weight: u64) -> Option<u32> {

@@ -15,6 +15,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::ReplicaMessage;
+use leveret_cluster::wire::calls::DeliveryHold;
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::{ConsumerId, QueueId};
@@ -82,14 +83,16 @@ struct SendQueue {
     last_bytes: usize,
     /// Served first come, first served.
     waiters: VecDeque<Waiter>,
-    /// Whether the peer has no room for deliveries of large messages.
-    holds_deliveries: bool,
-    /// The senders that wait for the end of that, oldest first.
+    /// The consumers for which the peer has no room for large messages.
+    hold: DeliveryHold,
+    /// The senders that this has stopped, oldest first.
     held: Vec<Sender>,
+    /// The senders in `held`. One that has caught up since can also be in `waiters`.
+    held_senders: HashSet<Sender>,
     /// The large messages that were copied into `frames`. Replication frames share the log's.
     copies: Vec<memory::Charge>,
     memory: Arc<MemoryBudget>,
-    /// The senders in `waiters` and `held`.
+    /// The senders in `waiters`.
     senders: HashSet<Sender>,
     parked: IdMap<QueueId, Vec<PeerFrame>>,
 }
@@ -199,20 +202,20 @@ impl SendQueues {
         false
     }
 
-    /// Like [`Self::admits`], for deliveries. They also wait while the peer holds those of large
-    /// messages, if `is_large`.
+    /// Like [`Self::admits`], for deliveries. They also wait while the peer's hold is at least
+    /// `stopped_by`.
     pub(crate) fn admits_deliveries(
         &self,
         to: NodeId,
         consumer: ConsumerId,
-        is_large: bool,
+        stopped_by: Option<DeliveryHold>,
     ) -> bool {
         let sender = Sender::Deliveries(consumer);
-        if is_large
+        if let Some(least) = stopped_by
             && let Some(peer) = self.inner.lock().up.get_mut(&to)
-            && peer.holds_deliveries
+            && peer.hold >= least
         {
-            if peer.senders.insert(sender) {
+            if peer.held_senders.insert(sender) {
                 peer.held.push(sender);
             }
             return false;
@@ -221,12 +224,18 @@ impl SendQueues {
     }
 
     /// Stops or resumes the deliveries of large messages to a peer.
-    pub(crate) fn hold_deliveries(&self, to: NodeId, is_held: bool) {
+    pub(crate) fn hold_deliveries(&self, to: NodeId, hold: DeliveryHold) {
         let mut inner = self.inner.lock();
         let Some(peer) = inner.up.get_mut(&to) else { return };
-        peer.holds_deliveries = is_held;
-        if !is_held && !peer.held.is_empty() {
-            peer.waiters.extend(peer.held.drain(..).map(Waiter::Sender));
+        let is_eased = hold < peer.hold;
+        peer.hold = hold;
+        if is_eased && !peer.held.is_empty() {
+            peer.held_senders.clear();
+            for sender in std::mem::take(&mut peer.held) {
+                if peer.senders.insert(sender) {
+                    peer.waiters.push_back(Waiter::Sender(sender));
+                }
+            }
             wake(inner);
         }
     }
@@ -346,15 +355,32 @@ mod tests {
     fn held_deliveries_resume_in_order_and_small_ones_pass() {
         let queues = SendQueues::default();
         queues.open(PEER);
-        queues.hold_deliveries(PEER, true);
+        queues.hold_deliveries(PEER, DeliveryHold::All);
         for id in [1, 2, 1] {
-            assert!(!queues.admits_deliveries(PEER, ConsumerId(id), true));
+            assert!(!queues.admits_deliveries(PEER, ConsumerId(id), Some(DeliveryHold::All)));
         }
-        assert!(queues.admits_deliveries(PEER, ConsumerId(3), false));
+        assert!(queues.admits_deliveries(PEER, ConsumerId(3), None));
         assert_eq!(queues.next_sender(), None);
-        queues.hold_deliveries(PEER, false);
+        queues.hold_deliveries(PEER, DeliveryHold::Off);
         let resumed = Vec::from_iter(std::iter::from_fn(|| queues.next_sender()));
         assert_eq!(resumed, [1, 2].map(|id| Sender::Deliveries(ConsumerId(id))));
+    }
+
+    #[test]
+    fn consumer_that_has_caught_up_passes_the_first_hold_and_waits_for_a_full_connection() {
+        let (queues, memory) = (SendQueues::default(), Arc::<MemoryBudget>::default());
+        memory.set_limits(MemoryLimits { total: LINK_SHARE << 20, overdraft: 0 });
+        queues.set_memory(&memory);
+        queues.open(PEER);
+        queues.hold_deliveries(PEER, DeliveryHold::Behind);
+        let admits = |least| queues.admits_deliveries(PEER, ConsumerId(1), Some(least));
+        assert!(!admits(DeliveryHold::Behind));
+        assert!(admits(DeliveryHold::All));
+        let reply = ProxyEvent::Reply { token: "a".into(), block: vec![0; 1 << 20].into() };
+        queues.send(PEER, Frame::Tell(reply).into());
+        assert!(!admits(DeliveryHold::All));
+        assert_eq!(queues.take(Waker::noop(), &|_| true).len(), 1);
+        assert_eq!(queues.next_sender(), Some(Sender::Deliveries(ConsumerId(1))));
     }
 
     #[test]

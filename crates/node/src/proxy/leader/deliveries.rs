@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
+use leveret_cluster::wire::calls::DeliveryHold;
 use leveret_cluster::wire::proxy::{DeliveryBatch, ProxyEvent};
 use leveret_engine::{
     Budget, ConsumerId, Delivery, Effects, HandOver, Queue, QueueId, SeqRange, Settle, Settlement,
@@ -69,8 +70,8 @@ impl DeliverySender {
         while more {
             more = self.executor.with_queue(&cell, turn, |queue, fx| {
                 let Some(room) = self.remote.consumers().room(consumer) else { return false };
-                let is_large = has_large_messages(queue);
-                if !self.peers.send_queues().admits_deliveries(node, consumer, is_large) {
+                let stopped_by = self.least_hold(queue, consumer);
+                if !self.peers.send_queues().admits_deliveries(node, consumer, stopped_by) {
                     return false;
                 }
                 let bytes =
@@ -85,6 +86,15 @@ impl DeliverySender {
                 more
             });
         }
+    }
+
+    /// Returns the least hold that stops the deliveries to a consumer, if any does.
+    fn least_hold(&self, queue: &Queue, consumer: ConsumerId) -> Option<DeliveryHold> {
+        if !has_large_messages(queue) {
+            return None;
+        }
+        let is_behind = self.remote.consumers().note_if_behind(consumer);
+        Some(if is_behind { DeliveryHold::Behind } else { DeliveryHold::All })
     }
 
     /// Sends deliveries to their origin node. The caller holds the queue's lock, so they arrive in

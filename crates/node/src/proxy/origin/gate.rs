@@ -2,7 +2,8 @@
 //! read. Each consumer's window admits one message of any size, so the windows alone do not.
 //!
 //! Above a share of the memory budget, each leader that sends a further one is asked to hold the
-//! deliveries of large messages. Only the clients' reading or closing ends that.
+//! deliveries of large messages to the consumers that are behind. Above a second bound it holds
+//! them for all consumers. Only the clients' reading or closing ends that.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,15 +11,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
-use leveret_cluster::wire::calls::ProxyCall;
+use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
 use leveret_engine::{Block, Corrupt};
-use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
+use leveret_frontend::memory::{MemoryBudget, MemoryLimits, UNCOUNTED_BYTES_MAX};
 use parking_lot::Mutex;
 
 use crate::state::{Peers, unpack_received};
 
-/// The divisor of the memory budget that gives the bound.
+/// The divisor of the memory budget that gives the first bound.
 const UNREAD_SHARE: usize = 3;
+
+/// The second bound, in messages of the largest size. With the one that exceeds it, they take a
+/// quarter of a member's memory.
+const UNREAD_LARGEST_MAX: usize = 3;
 
 /// Stops and resumes the deliveries of large messages from other nodes.
 pub(super) struct DeliveryGate {
@@ -36,21 +41,36 @@ struct Unread {
 }
 
 impl Unread {
-    /// Counts a body, and returns whether its leader must hold. The request is repeated, because
-    /// a leader forgets it when a connection closes.
-    fn add(&mut self, leader: NodeId, bytes: usize, bytes_max: usize) -> bool {
-        self.bytes += bytes;
-        let is_full = self.bytes > bytes_max;
-        if is_full {
-            self.holding.insert(leader);
+    fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
+        if self.bytes <= limits.total / UNREAD_SHARE {
+            DeliveryHold::Off
+        } else if self.bytes <= limits.overdraft.saturating_mul(UNREAD_LARGEST_MAX) {
+            DeliveryHold::Behind
+        } else {
+            DeliveryHold::All
         }
-        is_full
     }
 
-    /// Forgets a body, and returns the leaders that may resume.
-    fn remove(&mut self, bytes: usize, bytes_max: usize) -> BTreeSet<NodeId> {
+    /// Counts a body, and returns what its leader must hold. The request is repeated, because a
+    /// leader forgets it when a connection closes.
+    fn add(&mut self, leader: NodeId, bytes: usize, limits: MemoryLimits) -> DeliveryHold {
+        self.bytes += bytes;
+        let hold = self.hold(limits);
+        if hold != DeliveryHold::Off {
+            self.holding.insert(leader);
+        }
+        hold
+    }
+
+    /// Forgets a body, and returns the leaders that must be told the lower [`Self::hold`].
+    fn remove(&mut self, bytes: usize, limits: MemoryLimits) -> BTreeSet<NodeId> {
+        let before = self.hold(limits);
         self.bytes -= bytes;
-        if self.bytes > bytes_max { BTreeSet::new() } else { std::mem::take(&mut self.holding) }
+        match self.hold(limits) {
+            DeliveryHold::Off => std::mem::take(&mut self.holding),
+            hold if hold < before => self.holding.clone(),
+            DeliveryHold::Behind | DeliveryHold::All => BTreeSet::new(),
+        }
     }
 }
 
@@ -78,14 +98,11 @@ impl DeliveryGate {
             return body;
         }
         let mut unread = self.unread.lock();
-        if unread.add(leader, body.len(), self.bytes_max()) {
-            self.peers.send_frame(leader, ProxyCall::HoldDeliveries { is_held: true });
+        let hold = unread.add(leader, body.len(), self.memory.limits());
+        if hold != DeliveryHold::Off {
+            self.peers.send_frame(leader, ProxyCall::HoldDeliveries { hold });
         }
         Bytes::from_owner(UnreadBody { body, gate: Arc::clone(self) })
-    }
-
-    fn bytes_max(&self) -> usize {
-        self.memory.limits().total / UNREAD_SHARE
     }
 }
 
@@ -103,9 +120,11 @@ impl AsRef<[u8]> for UnreadBody {
 
 impl Drop for UnreadBody {
     fn drop(&mut self) {
+        let limits = self.gate.memory.limits();
         let mut unread = self.gate.unread.lock();
-        for leader in unread.remove(self.body.len(), self.gate.bytes_max()) {
-            self.gate.peers.send_frame(leader, ProxyCall::HoldDeliveries { is_held: false });
+        for leader in unread.remove(self.body.len(), limits) {
+            let hold = unread.hold(limits);
+            self.gate.peers.send_frame(leader, ProxyCall::HoldDeliveries { hold });
         }
     }
 }
@@ -115,12 +134,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaders_hold_above_the_bound_and_all_resume_below_it() {
+    fn leaders_hold_more_above_each_bound_and_all_resume_below_it() {
+        let limits = MemoryLimits { total: 100 * UNREAD_SHARE, overdraft: 100 };
+        let leaders = BTreeSet::from([NodeId(2), NodeId(3)]);
         let mut unread = Unread::default();
-        assert!(!unread.add(NodeId(1), 100, 100));
-        assert!(unread.add(NodeId(2), 10, 100) && unread.add(NodeId(3), 10, 100));
-        assert!(unread.remove(10, 100).is_empty());
-        assert_eq!(unread.remove(10, 100), BTreeSet::from([NodeId(2), NodeId(3)]));
-        assert!(unread.remove(100, 100).is_empty());
+        assert_eq!(unread.add(NodeId(1), 100, limits), DeliveryHold::Off);
+        assert_eq!(unread.add(NodeId(2), 200, limits), DeliveryHold::Behind);
+        assert_eq!(unread.add(NodeId(3), 2, limits), DeliveryHold::All);
+        assert!(unread.remove(1, limits).is_empty());
+        assert_eq!(unread.remove(1, limits), leaders);
+        assert_eq!(unread.hold(limits), DeliveryHold::Behind);
+        assert!(unread.remove(199, limits).is_empty());
+        assert_eq!(unread.remove(1, limits), leaders);
+        assert!(unread.remove(100, limits).is_empty());
     }
 }
