@@ -263,6 +263,10 @@ impl Services for LinkHost {
         self.broker.node.memory().limits().total / WINDOW_SHARE
     }
 
+    fn message_bytes_max(&self) -> usize {
+        self.broker.node.memory().limits().overdraft
+    }
+
     fn stores_progress(&self) -> bool {
         self.broker.stores_progress()
     }

@@ -101,6 +101,10 @@ pub trait Services: Send + Sync {
     fn window_bytes(&self) -> usize {
         usize::MAX
     }
+    /// Returns the size of the largest message that the node's memory allows.
+    fn message_bytes_max(&self) -> usize {
+        usize::MAX
+    }
     /// Returns whether the feature level allows [`Self::store_progress`].
     fn stores_progress(&self) -> bool;
     /// Returns the shovel's stored progress.

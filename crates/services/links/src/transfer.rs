@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 pub use calls::{Caller, Calls, calls};
 pub use intake::MESSAGE_BYTES_MAX;
+pub(crate) use intake::body_bytes_max;
 pub(crate) use outage::{Downstream, Redial};
 pub use progress::Progress;
 pub(crate) use rewrite::copy_properties;

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::endpoint::Endpoint;
 use crate::hash::fnv1a;
-use crate::transfer::{MESSAGE_BYTES_MAX, STREAM_OFFSET, WINDOW_MESSAGES_MAX};
+use crate::transfer::{STREAM_OFFSET, WINDOW_MESSAGES_MAX, body_bytes_max};
 use crate::{Host, LinkError};
 
 /// The room in a message for all but its body.
@@ -103,7 +103,7 @@ impl Amqp10 {
             connection_name: &printable(name),
             idle_timeout_ms: options.idle_timeout_ms,
             frame_bytes_max: options.frame_bytes_max,
-            message_bytes_max: MESSAGE_BYTES_MAX as usize + HEAD_BYTES_MAX,
+            message_bytes_max: body_bytes_max(host) + HEAD_BYTES_MAX,
         };
         let mut session =
             Session::start_with(&settings, Some(leveret_model::link::CAPABILITY), &mut wire.output);

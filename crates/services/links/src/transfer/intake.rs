@@ -16,8 +16,9 @@ use super::progress::STREAM_OFFSET;
 use super::stream::digest;
 use super::window::{WINDOW_MESSAGES_MAX, Window};
 use super::{Delivery, Outgoing, Rewrite, Verdict};
-use crate::LinkError;
 use crate::amqp::{Connection, Envelope, violation};
+use crate::host::Services;
+use crate::{Host, LinkError};
 
 /// The maximum size of a message body, which is also RabbitMQ's. A larger one fails the attempt.
 pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
@@ -27,6 +28,12 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// The size of a content header frame without its properties.
 const HEADER_FRAME_BYTES: usize = 20;
+
+/// Returns the size of the largest body that a link of this host accepts.
+pub(crate) fn body_bytes_max(host: &dyn Host) -> usize {
+    let allowed = host.services().map_or(usize::MAX, Services::message_bytes_max);
+    allowed.min(MESSAGE_BYTES_MAX as usize)
+}
 
 /// The next part of a delivery.
 #[derive(Clone, Copy)]
@@ -49,6 +56,7 @@ enum Fate {
 pub(super) struct Intake<'a> {
     hook: &'a mut dyn Rewrite,
     destination_frame_max: usize,
+    body_bytes_max: usize,
     /// The number of messages to accept. Later ones stay unacknowledged.
     quota: u64,
     expected: Expected,
@@ -73,12 +81,14 @@ impl<'a> Intake<'a> {
     pub(super) fn new(
         hook: &'a mut dyn Rewrite,
         destination_frame_max: u32,
+        body_bytes_max: usize,
         quota: u64,
         may_be_stream: bool,
     ) -> Self {
         Self {
             hook,
             destination_frame_max: destination_frame_max as usize,
+            body_bytes_max,
             quota,
             expected: Expected::Deliver,
             tag: 0,
@@ -161,8 +171,14 @@ impl<'a> Intake<'a> {
         window: &mut Window,
     ) -> Result<(), LinkError> {
         let Expected::Header = self.expected else { return Err(out_of_order()) };
-        if body_bytes > MESSAGE_BYTES_MAX {
-            let text = format!("a message of {body_bytes} bytes exceeds {MESSAGE_BYTES_MAX} bytes");
+        let bytes_max = self.body_bytes_max as u64;
+        if body_bytes > bytes_max {
+            let reason = if bytes_max < MESSAGE_BYTES_MAX {
+                ", the largest that this node's memory allows"
+            } else {
+                ""
+            };
+            let text = format!("a message of {body_bytes} bytes exceeds {bytes_max} bytes{reason}");
             return Err(LinkError::new(text));
         }
         self.fate = self.decide(body_bytes as usize, properties, window)?;
@@ -258,4 +274,25 @@ impl<'a> Intake<'a> {
 
 fn out_of_order() -> LinkError {
     violation("content frames are out of order")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn body_beyond_the_memory_of_the_node_is_refused_at_its_announced_size() {
+        let mut hook = |_: &Delivery<'_>, _: &mut Outgoing| Ok::<_, LinkError>(Verdict::Forward);
+        let mut intake = Intake::new(&mut hook, 4096, 100, u64::MAX, false);
+        intake.expected = Expected::Header;
+        intake.address = vec![0, 0];
+        let mut window = Window::default();
+        let error = intake.on_header(101, &[0, 0], &mut window).unwrap_err().to_string();
+        assert!(
+            error.contains("exceeds 100 bytes, the largest that this node's memory"),
+            "{error}"
+        );
+        assert_eq!(intake.chunk.capacity(), 0);
+        intake.on_header(100, &[0, 0], &mut window).unwrap();
+    }
 }

@@ -122,6 +122,7 @@ impl<'a> TransferSession<'a> {
             intake: Intake::new(
                 hook,
                 destination.frame_max(),
+                super::body_bytes_max(&*link.host),
                 quota(settings.limit),
                 settings.progress.may_be_stream(),
             ),
