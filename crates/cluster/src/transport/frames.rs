@@ -107,6 +107,8 @@ pub(super) async fn receive(
     let (lag, mut reporter) = (Arc::new(ReadLag::new()), JoinSet::new());
     let reports = report_lag(Arc::clone(&lag), Arc::clone(&responder), from, Arc::clone(&frames));
     reporter.spawn_on(reports, call_runtime);
+    // A leader that cannot be told of the lag would take the pauses for followers that are behind.
+    let may_pause = version >= PeerFrame::ReadLag { lag_ms: 0 }.min_version();
     let (mut probe, mut heard, mut n_handled) = (probe_timer(), 0, 0);
     loop {
         let must_ack = tokio::select! {
@@ -126,7 +128,7 @@ pub(super) async fn receive(
                     n_handled += frame.n_messages();
                     let bytes = frame.payload_bytes();
                     guard.frames.frame(from, frame);
-                    pause_after(bytes, || guard.frames.is_congested()).await;
+                    pause_after(bytes, || may_pause && guard.frames.is_congested()).await;
                     false
                 }
                 Err(error) => return error,
