@@ -39,9 +39,6 @@ const PEEK_COUNT_MAX: u32 = 10_000;
 /// The memory for the messages of all gets and peeks, until they are written.
 pub(super) static FETCHED: MemoryBudget = MemoryBudget::mib(512);
 
-/// The amount that a page of browsed messages reserves while its size is unknown.
-pub(super) const FETCH_BYTES: usize = 64 * 1024 * 1024;
-
 /// How payloads are encoded in responses.
 #[derive(Clone, Copy)]
 pub(super) enum Encoding {

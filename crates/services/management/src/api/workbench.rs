@@ -13,10 +13,10 @@ mod summary;
 use self::filter::Filter;
 use self::summary::Summary;
 use super::messages::amqp10::Amqp10Form;
-use super::messages::{self, Encoding, FETCH_BYTES, FETCHED, compressed};
+use super::messages::{self, Encoding, FETCHED, compressed};
 use super::{ApiResult, App, Request, queues};
 use crate::aggregate::RequestHead;
-use crate::budget::{Reservation, Workers};
+use crate::budget::{Reservation, Workers, fetch_bytes_max};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::write_json;
@@ -44,8 +44,9 @@ pub(super) const SCAN_MS: u64 = 1000;
 const PAGE_MESSAGES_DEFAULT: usize = 50;
 const PAGE_MESSAGES_MAX: usize = 1000;
 
-/// The size of a page's JSON at which it ends. The last message may exceed it.
-const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The divisor of a page's reservation that gives the size of its JSON at which it ends. The last
+/// message may exceed that.
+const PAGE_SHARE: usize = 4;
 
 /// The maximum number of ids in a query string.
 const QUERY_IDS_MAX: usize = 100;
@@ -78,14 +79,14 @@ async fn page(
         return Err(ApiError::bad_request(reason));
     }
     let (scanner, format) = (Scanner::new(app, &queue, &query)?, Format::of(&query)?);
-    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
+    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
     let work = move || {
         let (mut text, mut n) = (b"{\"messages\":[".to_vec(), 0);
         let scanned = scanner.run(|message| {
             text.extend((n > 0).then_some(b','));
             write_json(&format.to_api(message), &mut text);
             n += 1;
-            n < count && text.len() < PAGE_BYTES_MAX
+            n < count && text.len() < fetch_bytes_max() / PAGE_SHARE
         })?;
         // The remaining fields continue the object.
         text.extend(b"],");
@@ -122,7 +123,7 @@ pub(super) async fn one(request: Request) -> ApiResult {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
     let (id, format) = (parse_id(&id)?, Format::of(&request.parse_query()?)?);
-    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
+    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
     let text =
         read_one(app, &queue, id, move |it| api::to_json(&format.to_api(it)).to_string()).await?;
     Ok(reply_text(text.into_bytes(), reservation))
