@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{Incarnation, NodeId, ProducerId};
 use leveret_cluster::metadata::MetadataChanges;
-use leveret_cluster::wire::calls::DeliveryHold;
-use leveret_cluster::wire::calls::ProxyMessage;
+use leveret_cluster::wire::calls::{DeliveryHold, ProxyMessage};
 use leveret_engine::{QueueId, Timestamp};
 
 use super::leader::LeaderProxy;

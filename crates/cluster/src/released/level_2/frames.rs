@@ -135,7 +135,9 @@ fn calls() -> Vec<ProxyCall> {
         C::Amend { .. } => [C::Amend { queue, position: Seq::new(1, 9), amendment }],
         C::CheckReply { .. } => [C::CheckReply { channel: CHANNEL, token: "token".into() }],
         C::Lookup { .. } => lookups().into_iter().map(look_up);
-        unreleased: C::HoldDeliveries { .. } => [C::HoldDeliveries { is_held: true }],
+        unreleased: C::HoldDeliveries { .. } => [C::HoldDeliveries {
+            hold: crate::wire::calls::DeliveryHold::All,
+        }],
     ]
 }
 
