@@ -103,7 +103,7 @@ impl Checkpointer {
             journal.request_checkpoints();
         }
         // Replication logs hold their messages until a group retires the window's oldest records.
-        if self.state.memory().is_exhausted() && self.window.lock().is_over_limit() {
+        if self.state.memory().is_exhausted() && self.is_behind() {
             journal.request_checkpoints();
         }
         // Waiting for the store's writer counts as progress, however long it takes.
@@ -184,6 +184,11 @@ impl Checkpointer {
     fn schedules_messages(&self, cell: &QueueCell) -> bool {
         let topology = self.state.topology().read();
         topology.queue_by_id(cell.id).is_some_and(|meta| meta.numbers_messages())
+    }
+
+    /// Returns whether commit records wait for the checkpoints that retire them.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.window.lock().is_over_limit()
     }
 
     /// Looks for disk space that settled messages hold.
