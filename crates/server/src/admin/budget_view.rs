@@ -54,11 +54,15 @@ mod tests {
     fn stats_separate_the_uses_the_waiters_and_the_reasons() {
         let budget = Arc::new(MemoryBudget::default());
         budget.set_limits(MemoryLimits { total: 100, overdraft: 50 });
-        let _charges =
-            [(MemoryUse::Uploads, 1), (MemoryUse::Messages, 200), (MemoryUse::Output, 3)]
-                .map(|(purpose, bytes)| budget.charge(purpose, bytes));
+        let _charges = [
+            (MemoryUse::Uploads, 1),
+            (MemoryUse::Messages, 150),
+            (MemoryUse::Reads, 50),
+            (MemoryUse::Output, 3),
+        ]
+        .map(|(purpose, bytes)| budget.charge(purpose, bytes));
         let mut upload = budget.reservation(MemoryUse::Uploads, Some(ConnectionId(7)));
-        let mut read = budget.reservation(MemoryUse::Messages, None);
+        let mut read = budget.reservation(MemoryUse::Reads, None);
         assert_eq!(upload.grow_to(10, Waker::noop()), Admission::Waiting);
         assert_eq!(read.grow_to(10, Waker::noop()), Admission::Waiting);
         budget.closes().add(CloseReason::UploadStalled);

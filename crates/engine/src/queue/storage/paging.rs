@@ -25,6 +25,10 @@ pub(in crate::queue) const READ_AHEAD: usize = 3;
 /// messages loads one at a time.
 const READ_AHEAD_BYTES: u64 = 4 << 20;
 
+/// The body bytes from which a head may be paged out although the queue has consumers. A block of
+/// small messages stays below it.
+const LARGE_HEAD_BYTES: u64 = 320 << 10;
+
 /// The result of [`Queue::page_out`].
 #[derive(Debug, Default)]
 pub struct PagedOut {
@@ -231,9 +235,17 @@ impl Pager<'_> {
         })
     }
 
-    /// Whether a consumer could take the head now. One without credit may never ask for it.
+    /// Whether the head stays in memory for the consumers. A large one does only while one of them
+    /// could take it, because one without credit may never ask.
     fn needs_head(&self) -> bool {
-        self.consumers.is_some_and(|consumers| consumers.all().any(|other| other.room() > 0))
+        let is_large = |(at, first): (usize, u64)| {
+            let slot = self.checkpointer.messages[at].slot(first);
+            slot.is_some_and(|slot| slot.amount(&slot.positions()).bytes >= LARGE_HEAD_BYTES)
+        };
+        self.consumers.is_some_and(|consumers| {
+            consumers.all().any(|consumer| consumer.room() > 0)
+                || !self.near_head(1).into_iter().any(is_large)
+        })
     }
 
     /// Whether the slot must stay in memory.

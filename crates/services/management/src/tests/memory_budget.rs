@@ -8,6 +8,7 @@ const WORKER: &str = "/api/connections/127.0.0.1:5555%20-%3E%20127.0.0.1:5672";
 #[tokio::test]
 async fn connection_is_marked_and_named_only_while_it_waits() {
     let fake = Fake::new();
+    expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     add_client(&fake);
     for waiting in [vec![ConnectionId(4)], Vec::new()] {
         let waits = !waiting.is_empty();
@@ -25,6 +26,7 @@ async fn connection_is_marked_and_named_only_while_it_waits() {
 #[tokio::test]
 async fn node_names_the_first_open_connections_in_line_and_counts_all() {
     let fake = Fake::new();
+    expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     add_client(&fake);
     let template = fake.connections.lock().unwrap().remove(0);
     let connection = |n: u64| ConnectionView {
