@@ -92,13 +92,25 @@ fn heartbeat_does_not_expire_while_a_connection_waits_for_memory() {
     const LONG_WAIT: Duration = Duration::from_millis(3500);
     let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
     let node = nodes.first();
-    let stall = |_| stall_upload(Protocol::Amqp091.connect(node, "amq.fanout"), LARGEST);
-    let _stalled: Vec<_> = (0..3).map(stall).collect();
+    for _ in 0..3 {
+        // A silent upload would be closed too soon. These threads end with their connections.
+        let mut publisher = Protocol::Amqp091.connect(node, "amq.fanout");
+        std::thread::spawn(move || {
+            let bytes = publisher.encode(&[vec![0; LARGEST]]);
+            let (most, rest) = bytes.split_at(bytes.len() - KIB);
+            for piece in std::iter::once(most).chain(rest.chunks(1)) {
+                if publisher.write(piece).is_err() {
+                    return;
+                }
+                pause(Duration::from_millis(200));
+            }
+        });
+    }
     let mut client = Client::login(node.amqp, &Login { heartbeat: 1, ..Login::default() });
     client.open(1);
     client.confirms(1);
     let message = Outgoing::new("amq.fanout", "", vec![0; MIB]);
-    eventually("a publish waits for the stalled uploads", TIMEOUT, || {
+    eventually("a publish waits for the slow uploads", TIMEOUT, || {
         let publish = Stopwatch::start();
         client.publish_confirmed(1, &message);
         (publish.elapsed() > LONG_WAIT).then_some(())

@@ -551,3 +551,19 @@ fn head_of_each_quorum_priority_stays_in_memory() {
     queue.bench.tick(100);
     assert!(queue.bench.fx.loads.is_empty(), "a message behind the head cannot expire yet");
 }
+
+#[test]
+fn large_head_leaves_memory_while_its_consumer_has_no_credit() {
+    let mut queue = Fixture::new(|_| {});
+    for id in [1, 2] {
+        queue.bench.publish_drafts(&[Draft { id, len: 1 << 20, ..Draft::default() }]);
+    }
+    let mut consumer = spec(1);
+    consumer.prefetch = 1;
+    queue.bench.consume(consumer);
+    assert_eq!(queue.bench.take_numbers(1), [1]);
+    queue.page_out_all();
+    assert_eq!(queue.bench.queue.paged_out().0, 2);
+    queue.bench.publish_drafts(&[Draft { id: 3, ..Draft::default() }]);
+    assert!(queue.bench.fx.loads.is_empty(), "reading ahead would undo that");
+}
