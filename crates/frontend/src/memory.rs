@@ -315,6 +315,7 @@ impl Reservation {
             more,
             connection: self.connection,
             is_new: !self.is_admitted,
+            is_read: self.charge.purpose == MemoryUse::Reads,
             waker: waker.clone(),
         };
         budget.change_line(|line| {

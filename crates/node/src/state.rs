@@ -14,6 +14,7 @@ mod ids;
 mod journal;
 mod letters;
 mod mailbox;
+mod memory_grants;
 mod outbox;
 mod peers;
 mod queue_watchers;
@@ -34,6 +35,7 @@ mod work;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use self::memory_grants::MemoryGrants;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::calls::ProxyNotice;
 use leveret_engine::drops::{DropCause, DroppedRuns};
@@ -125,6 +127,7 @@ pub(crate) struct NodeState {
     queues: QueueTable,
     exchanges: ExchangeTable,
     memory: Arc<MemoryBudget>,
+    memory_grants: MemoryGrants,
     objects: Arc<ObjectLedger>,
     journal: Arc<Journal>,
     letters: LetterTracker,
@@ -174,6 +177,7 @@ impl NodeState {
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
             memory,
+            memory_grants: MemoryGrants::default(),
             objects: Arc::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
@@ -234,6 +238,11 @@ impl NodeState {
     pub(crate) fn client_object_bytes(&self) -> (usize, usize) {
         let limit = self.objects.limit(&self.topology.read());
         (self.objects.used(), limit)
+    }
+
+    /// Returns the peers that wait for room in that budget.
+    pub(crate) fn memory_grants(&self) -> &MemoryGrants {
+        &self.memory_grants
     }
 
     /// Returns the live queues.

@@ -68,6 +68,11 @@ pub enum ProxyCall {
         /// The consumers for which they stop.
         hold: DeliveryHold,
     },
+    /// Asks for [`Self::GrantMemory`], from feature level 3 on. The sender forwards no large
+    /// publishes until then, or until a new connection from the receiver.
+    RequestMemory,
+    /// Reports that the sender's memory budget has room for further large publishes.
+    GrantMemory,
 }
 
 /// The consumers of a node that get no deliveries of large messages, from fewest to most.

@@ -75,7 +75,11 @@ impl PeerFrame {
         match self {
             Self::Basic(frame) => frame.min_version(),
             Self::Proxy(message) => match **message {
-                ProxyMessage::Call(ProxyCall::HoldDeliveries { .. }) => VERSION_6,
+                ProxyMessage::Call(
+                    ProxyCall::HoldDeliveries { .. }
+                    | ProxyCall::RequestMemory
+                    | ProxyCall::GrantMemory,
+                ) => VERSION_6,
                 ProxyMessage::Call(_) | ProxyMessage::Notice(_) => VERSION_5,
             },
             Self::Transfer(_) => VERSION_5,

@@ -27,7 +27,9 @@ pub(super) struct Ticket(u64);
 pub(super) struct Waiter {
     /// The bytes by which the reservation wants to grow.
     pub(super) more: usize,
-    /// `None` for a read from disk, which is never refused.
+    /// Whether it is for a read from disk.
+    pub(super) is_read: bool,
+    /// The client. A reservation without one is never refused.
     pub(super) connection: Option<ConnectionId>,
     /// Whether it has been granted nothing so far.
     pub(super) is_new: bool,
@@ -95,7 +97,7 @@ impl Line {
         let admission = self.decide(ticket, &waiter, usage);
         match admission {
             Admission::Waiting => {
-                if waiter.connection.is_none() {
+                if waiter.is_read {
                     self.read = Some(ticket);
                 }
                 self.waiting.insert(ticket, waiter);
@@ -146,13 +148,12 @@ impl Line {
         let is_overdrawn = self.overdrawn == Some(ticket);
         let is_first = self.waiting.first_key_value().is_none_or(|(first, _)| ticket <= *first);
         let may_overdraw = is_overdrawn || is_first && self.overdrawn.is_none();
-        let is_read = waiter.connection.is_none();
-        if is_first && usage.has_room(more) || is_read && usage.allows_read(more) {
+        if is_first && usage.has_room(more) || waiter.is_read && usage.allows_read(more) {
             Admission::Granted
         } else if !may_overdraw {
             Admission::Waiting
         } else if usage.uploads + more > usage.ceiling() {
-            if is_read { Admission::Waiting } else { Admission::TooLarge }
+            if waiter.connection.is_none() { Admission::Waiting } else { Admission::TooLarge }
         } else if usage.allows_overdraft() || is_overdrawn && usage.total + more <= usage.ceiling()
         {
             Admission::Granted

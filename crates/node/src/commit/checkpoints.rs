@@ -88,6 +88,7 @@ impl Checkpointer {
     /// progress but falls behind. It also schedules sweeps of obsolete chunks and, on a full disk,
     /// the retirement of settled records.
     pub(crate) fn limit_memory(&self, limit: usize) {
+        self.state.memory_grants().send_due(self.state.peers());
         let Usage { memory_bytes: used, n_obsolete_chunks: garbage } = self.measure(limit);
         if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
             self.n_checks.store(0, Ordering::Relaxed);
@@ -103,7 +104,7 @@ impl Checkpointer {
             journal.request_checkpoints();
         }
         // Replication logs hold their messages until a group retires the window's oldest records.
-        if self.state.memory().is_exhausted() && self.is_behind() {
+        if self.state.memory().is_exhausted() && self.window.lock().is_over_limit() {
             journal.request_checkpoints();
         }
         // Waiting for the store's writer counts as progress, however long it takes.
@@ -184,11 +185,6 @@ impl Checkpointer {
     fn schedules_messages(&self, cell: &QueueCell) -> bool {
         let topology = self.state.topology().read();
         topology.queue_by_id(cell.id).is_some_and(|meta| meta.numbers_messages())
-    }
-
-    /// Returns whether commit records wait for the checkpoints that retire them.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.window.lock().is_over_limit()
     }
 
     /// Looks for disk space that settled messages hold.

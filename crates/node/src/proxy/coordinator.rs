@@ -165,6 +165,8 @@ impl ProxyCoordinator {
     /// requeued messages that local clients hold, so the proxies of its queues resynchronize.
     pub(crate) fn inbound_connected(&self, node: NodeId, now: Timestamp) {
         self.peers.note_inbound(node);
+        // A grant may have been lost with the last connection.
+        self.peers.send_queues().grant_memory(node);
         self.origin.replies().fail_checks(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);

@@ -207,6 +207,12 @@ impl LeaderProxy {
             ProxyCall::HoldDeliveries { hold } => {
                 self.peers.send_queues().hold_deliveries(from, hold);
             }
+            ProxyCall::RequestMemory => {
+                let grants = self.state.memory_grants();
+                grants.request(from, self.state.memory());
+                grants.send_due(&self.peers);
+            }
+            ProxyCall::GrantMemory => self.peers.send_queues().grant_memory(from),
             ProxyCall::CheckReply { channel, token } => {
                 let is_alive = self.state.replies().find(&token).is_some();
                 self.peers.send_frame(from, ProxyNotice::ReplyChecked { channel, is_alive });

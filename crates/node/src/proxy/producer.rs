@@ -143,6 +143,11 @@ impl Producer {
         before.map_or(0, |range| range.end.min(number) - 1)
     }
 
+    /// Returns the size of the next unsent block in bytes, or 0.
+    pub(super) fn next_unsent_bytes(&self) -> usize {
+        self.sent.get(self.n_sent).map_or(0, |unsent| unsent.bytes)
+    }
+
     /// Returns whether any block has yet to be sent to the leader.
     pub(super) fn has_more(&self) -> bool {
         self.n_sent < self.sent.len()

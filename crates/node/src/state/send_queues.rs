@@ -15,7 +15,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::ReplicaMessage;
-use leveret_cluster::wire::calls::DeliveryHold;
+use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::{ConsumerId, QueueId};
@@ -30,6 +30,10 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// The divisor of the memory budget that bounds the budget of one peer connection.
 const LINK_SHARE: usize = 16;
+
+/// The divisor of the memory budget that gives the large publishes which a node forwards to a
+/// leader before it waits for that leader's budget.
+const PUBLISHES_SHARE: usize = 8;
 
 /// A sender that stopped because its peer connection was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,7 +89,10 @@ struct SendQueue {
     waiters: VecDeque<Waiter>,
     /// The consumers for which the peer has no room for large messages.
     hold: DeliveryHold,
-    /// The senders that this has stopped, oldest first.
+    /// The bytes of the large publishes since the peer last granted memory.
+    ungranted_bytes: usize,
+    has_requested_memory: bool,
+    /// The senders that wait for the end of a hold or for that grant, oldest first.
     held: Vec<Sender>,
     /// The senders in `held`. One that has caught up since can also be in `waiters`.
     held_senders: HashSet<Sender>,
@@ -101,6 +108,26 @@ impl SendQueue {
     fn is_full(&self) -> bool {
         let bytes_max = Limits::get().link_bytes.min(self.memory.limits().total / LINK_SHARE);
         self.bytes >= bytes_max && !Regression::FullLinkResets.is_planted()
+    }
+
+    fn awaits_memory(&self) -> bool {
+        self.ungranted_bytes > self.memory.limits().total / PUBLISHES_SHARE
+    }
+
+    fn hold_sender(&mut self, sender: Sender) {
+        if self.held_senders.insert(sender) {
+            self.held.push(sender);
+        }
+    }
+
+    /// Lets the held senders try again.
+    fn release_held(&mut self) {
+        self.held_senders.clear();
+        for sender in std::mem::take(&mut self.held) {
+            if self.senders.insert(sender) {
+                self.waiters.push_back(Waiter::Sender(sender));
+            }
+        }
     }
 
     /// Queues a frame. Consecutive small replication frames are merged, whatever their queues, and
@@ -215,12 +242,42 @@ impl SendQueues {
             && let Some(peer) = self.inner.lock().up.get_mut(&to)
             && peer.hold >= least
         {
-            if peer.held_senders.insert(sender) {
-                peer.held.push(sender);
-            }
+            peer.hold_sender(sender);
             return false;
         }
         self.admits(to, sender)
+    }
+
+    /// Like [`Self::admits`], for a large block of publishes, which it counts. Beyond a share of
+    /// the memory budget, such blocks wait for the peer's grant.
+    pub(crate) fn admits_large_publish(&self, to: NodeId, queue: QueueId, bytes: usize) -> bool {
+        let sender = Sender::Publishes(queue);
+        if !self.admits(to, sender) {
+            return false;
+        }
+        let mut inner = self.inner.lock();
+        let Some(peer) = inner.up.get_mut(&to) else { return true };
+        if !peer.awaits_memory() {
+            peer.ungranted_bytes += bytes;
+            return true;
+        }
+        peer.hold_sender(sender);
+        if !std::mem::replace(&mut peer.has_requested_memory, true) {
+            peer.push(ProxyCall::RequestMemory.into());
+            wake(inner);
+        }
+        false
+    }
+
+    /// Resumes the large publishes to a peer.
+    pub(crate) fn grant_memory(&self, to: NodeId) {
+        let mut inner = self.inner.lock();
+        let Some(peer) = inner.up.get_mut(&to) else { return };
+        peer.ungranted_bytes = 0;
+        if std::mem::take(&mut peer.has_requested_memory) {
+            peer.release_held();
+            wake(inner);
+        }
     }
 
     /// Stops or resumes the deliveries of large messages to a peer.
@@ -230,12 +287,7 @@ impl SendQueues {
         let is_eased = hold < peer.hold;
         peer.hold = hold;
         if is_eased && !peer.held.is_empty() {
-            peer.held_senders.clear();
-            for sender in std::mem::take(&mut peer.held) {
-                if peer.senders.insert(sender) {
-                    peer.waiters.push_back(Waiter::Sender(sender));
-                }
-            }
+            peer.release_held();
             wake(inner);
         }
     }
@@ -350,6 +402,21 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
+
+    #[test]
+    fn large_publishes_wait_for_a_grant_beyond_their_share() {
+        let (memory, queues) = (Arc::<MemoryBudget>::default(), SendQueues::default());
+        memory.set_limits(memory::MemoryLimits { total: 8 << 20, overdraft: 1 << 20 });
+        queues.set_memory(&memory);
+        queues.open(PEER);
+        let admits = || queues.admits_large_publish(PEER, QueueId(1), 1 << 20);
+        assert_eq!([admits(), admits(), admits(), admits()], [true, true, false, false]);
+        assert_eq!(queues.inner.lock().up[&PEER].frames, [ProxyCall::RequestMemory.into()]);
+        assert!(queues.admits(PEER, Sender::Publishes(QueueId(2))), "small ones pass");
+        queues.grant_memory(PEER);
+        assert_eq!(queues.inner.lock().up[&PEER].waiters.len(), 1);
+        assert!(admits());
+    }
 
     #[test]
     fn held_deliveries_resume_in_order_and_small_ones_pass() {

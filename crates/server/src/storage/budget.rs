@@ -31,7 +31,7 @@ const TRANSIT_BYTES_MIN: u64 = 8 * MIB;
 /// The divisors of the total memory that give the largest message. A member also holds a message
 /// in its log and in the frames of each peer.
 const LARGEST_MESSAGE_SHARE: u64 = 8;
-const MEMBER_LARGEST_MESSAGE_SHARE: u64 = 16;
+const MEMBER_LARGEST_MESSAGE_SHARE: u64 = 24;
 
 /// The highest expected publish rate, in bytes per millisecond.
 const PUBLISHED_PER_MS: u64 = 128 * MIB / 100;

@@ -138,6 +138,8 @@ fn calls() -> Vec<ProxyCall> {
         unreleased: C::HoldDeliveries { .. } => [C::HoldDeliveries {
             hold: crate::wire::calls::DeliveryHold::All,
         }],
+        C::RequestMemory => [C::RequestMemory],
+        C::GrantMemory => [C::GrantMemory],
     ]
 }
 

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::drops::DropCause;
 use leveret_engine::queue::Attempt;
 use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueMeta, Timestamp};
+use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use smallvec::SmallVec;
 
 use crate::proxy::leader::LeaderProxy;
@@ -142,9 +144,8 @@ impl PublishForwarder {
             state.waiting.pop_front();
             return NextSend::Sent;
         };
-        if remote_leader
-            .is_some_and(|node| !self.peers.send_queues().admits(node, Sender::Publishes(proxy.id)))
-        {
+        let bytes = publisher.next_unsent_bytes();
+        if remote_leader.is_some_and(|node| !self.admits(node, proxy.id, bytes)) {
             // Another connection goes first when the peer connection has room.
             state.waiting.rotate_left(1);
             return NextSend::Done;
@@ -159,6 +160,16 @@ impl PublishForwarder {
         };
         self.send_runs(node, proxy.id, runs);
         NextSend::Sent
+    }
+
+    /// Returns whether a block of `bytes` may be sent to a leader now.
+    fn admits(&self, leader: NodeId, queue: QueueId, bytes: usize) -> bool {
+        let send_queues = self.peers.send_queues();
+        if bytes > UNCOUNTED_BYTES_MAX && self.peers.is_cluster_at(FeatureLevel::V3) {
+            send_queues.admits_large_publish(leader, queue, bytes)
+        } else {
+            send_queues.admits(leader, Sender::Publishes(queue))
+        }
     }
 
     fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {

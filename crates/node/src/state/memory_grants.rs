@@ -1,0 +1,67 @@
+//! The peers that wait until this node's memory budget has room for their large publishes.
+//!
+//! Each waits in the budget's line, like a local upload. Its frames are still read meanwhile,
+//! because the acks among them are what frees the memory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Waker;
+
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::calls::ProxyCall;
+use leveret_frontend::memory::{Admission, MemoryBudget, MemoryUse, Reservation};
+use parking_lot::Mutex;
+
+use super::peers::Peers;
+
+/// The open requests, oldest first, each with its place in line.
+#[derive(Default)]
+pub(crate) struct MemoryGrants(Mutex<VecDeque<(NodeId, Reservation)>>);
+
+impl MemoryGrants {
+    pub(crate) fn request(&self, from: NodeId, memory: &Arc<MemoryBudget>) {
+        let mut requests = self.0.lock();
+        if requests.iter().all(|(node, _)| *node != from) {
+            requests.push_back((from, memory.reservation(MemoryUse::Messages, None)));
+        }
+    }
+
+    /// Answers the requests whose turn has come. Every memory check calls it.
+    pub(crate) fn send_due(&self, peers: &Peers) {
+        for node in self.take_due() {
+            peers.send_frame(node, ProxyCall::GrantMemory);
+        }
+    }
+
+    fn take_due(&self) -> Vec<NodeId> {
+        let mut requests = self.0.lock();
+        let mut due = Vec::new();
+        // The publishes are counted when they arrive, so one byte holds the place.
+        let is_due = |(_, place): &mut (NodeId, Reservation)| {
+            place.grow_to(1, Waker::noop()) == Admission::Granted
+        };
+        while let Some((node, _)) = requests.pop_front_if(is_due) {
+            due.push(node);
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_frontend::memory::MemoryLimits;
+
+    use super::*;
+
+    #[test]
+    fn peers_wait_until_the_budget_has_room() {
+        let (memory, grants) = (Arc::<MemoryBudget>::default(), MemoryGrants::default());
+        memory.set_limits(MemoryLimits { total: 100, overdraft: 50 });
+        let log = memory.charge(MemoryUse::Messages, 101);
+        [2, 3, 2].into_iter().for_each(|node| grants.request(NodeId(node), &memory));
+        assert_eq!(grants.take_due(), []);
+        drop(log);
+        assert_eq!(grants.take_due(), [2, 3].map(NodeId));
+        assert!(!memory.is_exhausted());
+    }
+}
