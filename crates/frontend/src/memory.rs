@@ -157,8 +157,8 @@ impl MemoryBudget {
         self.has_waiters.load(Ordering::Relaxed)
     }
 
-    /// Returns a count that grows whenever a reservation gets its first bytes, and whether one waits
-    /// for them.
+    /// Returns a count that grows whenever a reservation gets its first bytes, and whether one
+    /// waits for them.
     #[must_use]
     pub fn admissions(&self) -> (u64, bool) {
         let line = self.line.lock();

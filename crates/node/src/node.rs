@@ -1,9 +1,7 @@
 //! [`Node`]: builds the parts of a broker and delegates each entry point to its owner.
 
 mod config;
-mod congestion;
 mod delegate;
-mod detached;
 mod liveness;
 
 use std::sync::Arc;
@@ -449,24 +447,6 @@ impl Node {
         self.commit.seal_spliced(waker, slot)
     }
 
-    /// Splits large checkpoints off a group, so that its confirms need not wait for them. Write the
-    /// result like a group, after this one; later groups may be written meanwhile. They have no
-    /// checkpoints until [`Node::checkpoints_synced`] is called.
-    pub fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
-        self.commit.split_checkpoints(group)
-    }
-
-    /// Reports that the result of [`Node::split_checkpoints`] is written and synced.
-    pub fn checkpoints_synced(&self) {
-        self.commit.checkpoints_synced();
-    }
-
-    /// Reports whether a written group is being synced. Meanwhile [`Node::seal`] closes no small
-    /// group, since each costs an fsync. A caller with a single writer need not call this.
-    pub fn set_syncing(&self, syncing: bool) {
-        self.commit.set_syncing(syncing);
-    }
-
     /// Sets whether [`Node::seal`] leaves a small group open that has only acks which nothing waits
     /// for. If it returns true, the caller must end that in a few milliseconds or when it stops.
     #[doc(hidden)]
@@ -474,20 +454,36 @@ impl Node {
         self.state.journal().defer_acks(defers)
     }
 
-    /// Returns whether the open group is large enough to be written during the previous group's
-    /// fsync. If not, `waker` is woken when it is.
-    pub fn wants_second_writer(&self, waker: &Waker) -> bool {
-        self.commit.wants_second_writer(waker)
+    delegate! { commit:
+        /// Like [`Node::seal_spliced`]; the caller also writes [`SealedGroup::take_chunk_tails`].
+        #[doc(hidden)]
+        pub fn seal_detached(
+            waker: &Waker,
+            slot: &mut dyn FnMut() -> Result<Slot, StoreError>
+        ) -> Result<Option<SealedGroup>, StoreError>;
+        /// Splits large checkpoints off a group, so that its confirms need not wait for them. Write
+        /// the result like a group, after this one; later groups may be written meanwhile. They
+        /// have no checkpoints until [`Node::checkpoints_synced`] is called.
+        pub fn split_checkpoints(group: &mut SealedGroup) -> Option<SealedGroup>;
+        /// Reports that the result of [`Node::split_checkpoints`] is written and synced.
+        pub fn checkpoints_synced();
+        /// Reports whether a written group is being synced. Meanwhile [`Node::seal`] closes no
+        /// small group, since each costs an fsync. A caller with one writer need not call this.
+        pub fn set_syncing(syncing: bool);
+        /// Returns whether the open group is large enough to be written during the previous group's
+        /// fsync. If not, `waker` is woken when it is.
+        pub fn wants_second_writer(waker: &Waker) -> bool;
+        /// Reports that a group's batch was written as group commit number `gcn`.
+        pub fn written(sealed: &mut SealedGroup, gcn: Gcn);
+        /// Reports that a group is synced, or had nothing to write. This releases its confirms.
+        pub fn synced(sealed: SealedGroup, now: Timestamp);
     }
 
-    /// Reports that a group's batch was written as group commit number `gcn`.
-    pub fn written(&self, sealed: &mut SealedGroup, gcn: Gcn) {
-        self.commit.written(sealed, gcn);
-    }
-
-    /// Reports that a group is synced, or had nothing to write. This releases its confirms.
-    pub fn synced(&self, sealed: SealedGroup, now: Timestamp) {
-        self.commit.synced(sealed, now);
+    /// Returns whether memory is short while the disk is behind, so that peers are read slowly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_congested(&self) -> bool {
+        self.state.memory().is_exhausted() && self.state.journal().is_congested()
     }
 
     /// Rebuilds replicas and reads snapshot parts. The store's writer calls it between two groups,
