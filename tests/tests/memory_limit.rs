@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use leveret_tests::{Client, Login, Outgoing, Stopwatch, TIMEOUT, eventually, pause};
 
-use self::load::{Load, stall_upload};
+use self::load::Load;
 use self::mix::{Consumer, Group, Pace, Queue, QueueType};
 use self::nodes::Nodes;
 use self::wire::Protocol;

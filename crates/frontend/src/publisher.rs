@@ -230,7 +230,7 @@ impl Publisher {
         if targets.is_empty() {
             return 0;
         }
-        let limit = client.budget.remaining() / targets.len() as u64;
+        let limit = client.budget.run_length(targets.len());
         let (mut n, mut bytes) = (0, 0);
         let mut sizes = [0; SIZE_CLASSES];
         // The bodies of a run usually have the same size, so the size class is cached.
@@ -268,6 +268,7 @@ impl Publisher {
             && let Some(exchange) = self.routes.counters(Some(route))
         {
             client.budget.spend(n * targets.len() as u64);
+            client.budget.spend_on_copies(targets.len(), bytes as usize);
             stats.record_published(exchange, n);
             stats.record_routed(targets, n);
         }
@@ -319,6 +320,7 @@ impl Publisher {
         let record = checked.record(message);
         let targets = self.routes.targets(route);
         context.client.budget.spend(targets.len() as u64);
+        context.client.budget.spend_on_copies(targets.len(), record.stored_len());
         context.stats.record_routed(targets, 1);
         if targets.is_empty() || context.hooks.is_transactional() {
             let targets = SmallVec::<[QueueId; 4]>::from_slice(targets);

@@ -156,10 +156,7 @@ impl<'a> Load<'a> {
 }
 
 /// Sends most of a message. The connection stays open as long as the result exists.
-pub(super) fn stall_upload(
-    mut publisher: Box<dyn Publisher>,
-    size: usize,
-) -> JoinHandle<Box<dyn Publisher>> {
+fn stall_upload(mut publisher: Box<dyn Publisher>, size: usize) -> JoinHandle<Box<dyn Publisher>> {
     spawn(move || {
         let bytes = publisher.encode(&[body(usize::MAX, size)]);
         let most = bytes.len() - bytes.len() / 16;

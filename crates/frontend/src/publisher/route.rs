@@ -136,6 +136,7 @@ impl Publisher {
             self.enqueue_delayed(message, &record, &targets, screening, context);
         } else {
             context.client.budget.spend(targets.len() as u64);
+            context.client.budget.spend_on_copies(targets.len(), record.stored_len());
             context.stats.record_routed(&targets, 1);
             self.enqueue(message, &record, &targets, screening, context);
         }

@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn large_publishes_wait_for_a_grant_beyond_their_share() {
         let (memory, queues) = (Arc::<MemoryBudget>::default(), SendQueues::default());
-        memory.set_limits(memory::MemoryLimits { total: 8 << 20, overdraft: 1 << 20 });
+        memory.set_limits(MemoryLimits { total: 8 << 20, overdraft: 1 << 20 });
         queues.set_memory(&memory);
         queues.open(PEER);
         let admits = || queues.admits_large_publish(PEER, QueueId(1), 1 << 20);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_frontend::Peer;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket};
+use leveret_frontend::{ConnectionConfig, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::codec::{self, encode};
@@ -115,9 +115,13 @@ impl World {
 
     /// Opens a socket.
     pub fn open(&mut self) -> ConnectionId {
+        self.open_with(ConnectionConfig::default())
+    }
+
+    pub(crate) fn open_with(&mut self, config: ConnectionConfig) -> ConnectionId {
         self.n_clients += 1;
         let (id, peer) = (ConnectionId(self.n_clients), Peer { loopback: true, ..Peer::default() });
-        let mut connection = Connection::new(id, Arc::default(), peer, self.node.now);
+        let mut connection = Connection::new(id, Arc::new(config), peer, self.node.now);
         connection.configure(Arc::clone(&self.hub));
         self.clients.insert(id, Client { connection, socket: Socket::default() });
         id

@@ -6,6 +6,7 @@ use leveret_codec::ReplyCode;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionEnd, MessageCounters, Output,
+    check_body_size,
 };
 use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
 
@@ -128,6 +129,9 @@ impl Conversation {
         cx: &mut Turn<'_, B>,
     ) -> Result<(), Fault> {
         self.phase = Phase::Opening;
+        if let Some(will) = &connect.will {
+            check_body_size(will.payload.len() as u64, self.body_bytes_max)?;
+        }
         let most = cx.hub.settings.prefetch.max(1);
         let asked = connect.properties.number(properties::RECEIVE_MAXIMUM);
         let prefetch = asked.map_or(most, |asked| most.min(asked as u16));
