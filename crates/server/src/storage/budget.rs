@@ -212,7 +212,7 @@ mod tests {
         assert!(warning.contains("above 67108864") && warning.contains("1024 MiB"), "{warning}");
         let member = memory_limits(&config, Some(256 * MIB), true);
         let warning = message_size_warning(&config, member, true).unwrap();
-        assert!(warning.contains("above 16777216") && warning.contains("2048 MiB"), "{warning}");
+        assert!(warning.contains("above 11184810") && warning.contains("3072 MiB"), "{warning}");
     }
 
     #[test]
