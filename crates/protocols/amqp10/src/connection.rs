@@ -205,6 +205,12 @@ impl Control {
     fn receive_frame<B: Broker>(&mut self, input: &[u8], cx: &mut Context<'_, B>) -> usize {
         let (result, n_used) = match Frame::split(input, cx.shared.frame_max()) {
             Ok(None) => return 0,
+            Ok(Some((frame, _)))
+                if !cx.shared.core.alarm.is_clear() && self.sessions.lacks_credit(&frame) =>
+            {
+                cx.shared.core.alarm.on_publish();
+                return 0;
+            }
             Ok(Some((frame, len))) if self.late_login.is_some() => match self.screen(&frame, cx) {
                 Ok(false) => return 0,
                 screened => (screened.and_then(|_| self.on_frame(frame, cx)), len),
@@ -422,6 +428,9 @@ impl Control {
         }
         if let Some(input) = check {
             self.sessions.check_timeouts(input, cx);
+            if cx.shared.bus.is_some() {
+                self.sessions.check_expiries(cx)?;
+            }
             self.responder
                 .iter_mut()
                 .for_each(|responder| responder.locks.check_timeouts(input, cx));

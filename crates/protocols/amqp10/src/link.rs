@@ -226,7 +226,7 @@ impl Link {
 
     /// Fails if the token or the session lock of a Service Bus link has expired. Otherwise makes
     /// sure that it is checked again in time.
-    pub(crate) fn check_expiry<B>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+    pub(crate) fn check_expiry<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
         let (Some(bus), now) = (&mut cx.shared.bus, cx.now) else { return Ok(()) };
         let address = match &self.state {
             State::Attaching(attaching) => address_of(&attaching.attach()),
@@ -241,7 +241,7 @@ impl Link {
         {
             cx.shared.consumers.deadline().watch(at);
         }
-        Ok(())
+        self.feed().map_or(Ok(()), |feed| feed.check_single_active(cx.broker))
     }
 
     /// Returns the locks of a Service Bus receiver that has subscribed, and its queue.

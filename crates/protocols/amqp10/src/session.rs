@@ -391,6 +391,11 @@ impl Amqp10Session {
         Ok(())
     }
 
+    pub(crate) fn lacks_credit(&mut self, handle: u32) -> bool {
+        let link = self.links.get_mut(&handle).and_then(Link::incoming);
+        link.is_some_and(|link| link.publisher().is_some() && !link.may_publish())
+    }
+
     fn may_publish(&mut self) -> bool {
         self.links.values_mut().filter_map(Link::incoming).any(|link| link.may_publish())
     }

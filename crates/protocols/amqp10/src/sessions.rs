@@ -72,6 +72,18 @@ impl Sessions {
         }
     }
 
+    /// Returns whether a frame begins a message for a queue on a link without credit. The Python
+    /// SDK of Service Bus sends regardless, so during an alarm it must wait instead of failing.
+    #[cold]
+    pub(crate) fn lacks_credit(&mut self, frame: &Frame<'_>) -> bool {
+        if descriptor_code(frame.body) != Ok(Transfer::CODE) {
+            return false;
+        }
+        let Ok((transfer, _)) = Transfer::decode(frame.body) else { return false };
+        let session = self.by_channel.get_mut(&frame.channel);
+        session.is_some_and(|session| session.lacks_credit(transfer.handle))
+    }
+
     #[inline(never)]
     fn on_other_frame<B: Broker>(
         &mut self,

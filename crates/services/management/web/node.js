@@ -27,7 +27,8 @@ function state(node) {
 function budgetBoxes(budget) {
   const used = budget.uploads_bytes + budget.messages_bytes + budget.output_bytes;
   const closed = Object.entries(budget.closed_connections).filter(([, count]) => count > 0);
-  const nUnnamed = budget.waiting_connections - budget.first_waiting.length;
+  const named = budget.first_waiting.slice(0, 4);
+  const nUnnamed = budget.waiting_connections - named.length;
   return h("div", { class: "row" },
     box("Memory budget", facts([
       ["In use", `${bytes(used)} of ${bytes(budget.limit_bytes)}`], ["Uploads", bytes(budget.uploads_bytes)], ["Large messages", bytes(budget.messages_bytes)],
@@ -37,7 +38,7 @@ function budgetBoxes(budget) {
     box("Waiting for memory", facts([
       ["Reservations", number(budget.waiting_reservations)], ["Connections", number(budget.waiting_connections)],
       ...closed.map(([reason, count]) => [`Closed: ${reason.replaceAll("_", " ")}`, number(count)]),
-    ]), budget.first_waiting.map((c) => h("div", {}, clientLink(c.name, c.user_provided_name))),
+    ]), named.map((c) => h("div", {}, clientLink(c.name, c.user_provided_name))),
     nUnnamed > 0 ? h("div", { class: "soft" }, `and ${number(nUnnamed)} more`) : ""));
 }
 

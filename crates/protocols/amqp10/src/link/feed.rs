@@ -185,6 +185,20 @@ impl QueueFeed {
         late
     }
 
+    /// Fails if a consumer timeout has fired on a queue with a single active consumer. A Service
+    /// Bus client cannot be told of it in another way, and would keep the role.
+    pub(super) fn check_single_active(&self, broker: &impl Broker) -> Handled {
+        let is_single_active = || {
+            let topology = broker.topology();
+            let queue = topology.queue_by_id(self.credit.queue());
+            queue.is_some_and(|queue| queue.settings.single_active_consumer)
+        };
+        if self.has_timed_out && is_single_active() {
+            return Err(Fault::link(ILLEGAL_STATE, "a delivery has exceeded the consumer timeout"));
+        }
+        Ok(())
+    }
+
     /// Returns whether the link waits to learn why its consumer was cancelled.
     ///
     /// # Errors
