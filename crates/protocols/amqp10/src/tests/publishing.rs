@@ -132,8 +132,12 @@ fn link_that_attaches_during_an_alarm_has_no_grace() {
     world.send([]);
     world.put(sender(1, Some("/queues/q")));
     world.transfer(transfer(1, 0), &addressed("/queues/q", b""));
-    let lines = world.lines();
-    assert!(lines.contains(&"detach amqp:link:transfer-limit-exceeded".to_owned()), "{lines:?}");
+    assert_eq!(world.lines(), ["window 0", "attach"]);
+    assert!(!world.connection.wants_read());
+    assert_eq!(world.node.contents(), [("q".into(), 0, 0)]);
+    world.node.post(ID, Event::Alarm(None));
+    world.send([]);
+    assert_eq!(world.node.contents(), [("q".into(), 1, 0)], "the transfer has waited");
 }
 
 #[test]
