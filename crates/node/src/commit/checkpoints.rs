@@ -110,6 +110,8 @@ impl Checkpointer {
         // Waiting for the store's writer counts as progress, however long it takes.
         let is_paging =
             freed > 0 || journal.is_writing_checkpoints() || journal.has_paging_request();
+        let limits = self.state.memory().limits();
+        journal.set_memory_overrun(is_paging && used > limits.total + limits.overdraft);
         journal.set_memory_pressure(is_paging && excess > limit / 2);
         // Uploads must not wait for memory that idle queues hold.
         let budget = self.state.memory();

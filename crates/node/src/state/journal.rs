@@ -103,6 +103,8 @@ pub(crate) struct Journal {
     paging: AtomicUsize,
     /// Whether paging is falling behind the publishers.
     memory_pressure: AtomicBool,
+    /// Whether it is so far behind that a closed group does not resume them.
+    is_memory_overrun: AtomicBool,
     /// Whether the next group should remove obsolete chunks.
     sweep: AtomicBool,
     /// The total size of the open and full groups. Written under the lock, and read without it.
@@ -324,7 +326,7 @@ impl Journal {
 
     /// Resumes the throttled publishers and reads, unless the write backlog is still too large.
     fn resume_throttled(&self, open: &mut OpenGroup) {
-        if self.is_behind() {
+        if self.is_behind() || self.is_memory_overrun.load(Ordering::Relaxed) {
             return;
         }
         for publisher in open.throttled.drain(..) {

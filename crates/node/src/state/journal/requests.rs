@@ -71,6 +71,14 @@ impl Journal {
         }
     }
 
+    /// Records whether the queues hold more than the whole memory budget while they page out. With
+    /// a wide fan-out, one read adds more than one group frees.
+    pub(crate) fn set_memory_overrun(&self, is_overrun: bool) {
+        if self.is_memory_overrun.swap(is_overrun, Ordering::Relaxed) && !is_overrun {
+            self.resume_throttled(&mut self.open.lock());
+        }
+    }
+
     #[cfg(test)]
     pub(crate) fn has_memory_pressure(&self) -> bool {
         self.memory_pressure.load(Ordering::Relaxed)
