@@ -44,6 +44,13 @@ fn random_mix_fits_on_three_nodes() {
 }
 
 #[test]
+fn nodes_that_publish_to_each_other_do_not_wait_for_each_other() {
+    // Each group's queue is on another node, and its publishers are on all of them.
+    let group = Group { n_rounds: 1, ..Group::new(Protocol::Amqp091, 90, MIB) };
+    run(3, SMALL_LIMIT, &[group.clone(), group.clone(), group]);
+}
+
+#[test]
 fn many_random_mixes_fit_at_every_limit() {
     for seed in seeds(100, 12) {
         let n_nodes = if seed % 2 == 0 { 1 } else { 3 };

@@ -53,6 +53,8 @@ pub(crate) struct Checkpointer {
     freed: AtomicUsize,
     /// Memory checks since the last one that requested a sweep.
     n_checks: AtomicUsize,
+    /// Memory checks that found a member's budget exhausted.
+    n_short_checks: AtomicUsize,
 }
 
 impl Checkpointer {
@@ -72,6 +74,7 @@ impl Checkpointer {
             limit: AtomicUsize::default(),
             freed: AtomicUsize::default(),
             n_checks: AtomicUsize::default(),
+            n_short_checks: AtomicUsize::default(),
         })
     }
 
@@ -103,9 +106,8 @@ impl Checkpointer {
         {
             journal.request_checkpoints();
         }
-        // Replication logs hold their messages until a group retires the window's oldest records.
-        if self.state.memory().is_exhausted() && self.window.lock().is_over_limit() {
-            journal.request_checkpoints();
+        if self.is_member_short_of_memory() {
+            self.free_replication_memory();
         }
         // Waiting for the store's writer counts as progress, however long it takes.
         let is_paging =
@@ -121,6 +123,33 @@ impl Checkpointer {
         if excess > 0 {
             // Free a little extra, so that the next message does not trigger paging again.
             journal.request_paging(excess + limit / 8);
+        }
+    }
+
+    fn is_member_short_of_memory(&self) -> bool {
+        self.state.memory().is_exhausted() && self.state.peers().membership().is_some()
+    }
+
+    /// Starts whatever frees a member's budget without a further publish.
+    fn free_replication_memory(&self) {
+        let (journal, window) = (self.state.journal(), self.window.lock());
+        let (window_bytes, is_over_limit) = (window.bytes, window.is_over_limit());
+        drop(window);
+        // Replication logs hold their messages until a group retires the window's oldest records.
+        if is_over_limit {
+            journal.request_checkpoints();
+        }
+        if !journal.is_congested() && window_bytes <= self.state.memory().limits().total as u64 / 2
+        {
+            self.state.memory_grants().send_all_if_waiting(self.state.peers());
+        }
+        if self.n_short_checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(SWEEP_EVERY_CHECKS) {
+            for cell in self.state.queues().all().iter().filter(|cell| cell.replica.is_present()) {
+                let _queue = cell.queue.lock();
+                if let Some(driver) = cell.replica.lock().as_mut() {
+                    driver.repeat_compaction();
+                }
+            }
         }
     }
 
@@ -221,7 +250,8 @@ impl Checkpointer {
         // Retiring live messages writes them again before their records are freed.
         let waits = self.state.letter_throttle().is_disk_exhausted()
             && window.bytes <= window.limit.saturating_mul(EXHAUSTED_WINDOW_FACTOR);
-        let oldest = if waits { Vec::new() } else { window.oldest() };
+        let oldest =
+            if waits { Vec::new() } else { window.oldest(self.is_member_short_of_memory()) };
         for ops in oldest.into_iter().chain(window.take_early_step()) {
             if ops.is_retired() {
                 continue;

@@ -100,10 +100,13 @@ impl Window {
     /// last op in those records.
     ///
     /// Queues with a large state wait until the records outweigh the cost of their checkpoints, so
-    /// the window can exceed its limit by that cost.
-    pub(super) fn oldest(&mut self) -> Vec<Ops> {
+    /// the window can exceed its limit by that cost. They do not wait in a full window if
+    /// `is_urgent`, which means that its messages hold memory that publishers wait for.
+    pub(super) fn oldest(&mut self, is_urgent: bool) -> Vec<Ops> {
         let step = self.step();
         let full = self.bytes > self.limit;
+        let may_postpone = !(full && is_urgent);
+        self.is_postponing &= may_postpone;
         if (!full || self.is_postponing) && self.bytes < self.checked_at + step {
             return Vec::new();
         }
@@ -129,7 +132,7 @@ impl Window {
         let mut all = last_ops(selected.inspect(|record| freed += record.bytes));
         all.retain(|ops| !ops.is_retired());
         let costs: Vec<_> = all.iter().map(|ops| ops.cell.queue.lock().checkpoint_cost()).collect();
-        self.is_postponing = costs.iter().sum::<u64>() > freed;
+        self.is_postponing = may_postpone && costs.iter().sum::<u64>() > freed;
         let is_due = |(ops, cost)| (cost == 0 || !self.is_postponing).then_some(ops);
         all.into_iter().zip(costs).filter_map(is_due).collect()
     }

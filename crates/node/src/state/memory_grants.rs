@@ -2,6 +2,9 @@
 //!
 //! Each waits in the budget's line, like a local upload. Its frames are still read meanwhile,
 //! because the acks among them are what frees the memory.
+//!
+//! *Invariant:* a grant never waits for a grant. Publishes that wait for one fill their own node's
+//! budget, so two nodes that publish to each other would otherwise both wait for good.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,8 +31,15 @@ impl MemoryGrants {
 
     /// Answers the requests whose turn has come. Every memory check calls it.
     pub(crate) fn send_due(&self, peers: &Peers) {
-        for node in self.take_due() {
-            peers.send_frame(node, ProxyCall::GrantMemory);
+        send_grants(peers, self.take_due());
+    }
+
+    /// Answers every request if this node waits for a grant itself. The caller has seen that the
+    /// disk keeps up.
+    pub(crate) fn send_all_if_waiting(&self, peers: &Peers) {
+        if peers.send_queues().awaits_any_grant() {
+            let requests = std::mem::take(&mut *self.0.lock());
+            send_grants(peers, requests.into_iter().map(|(node, _)| node).collect());
         }
     }
 
@@ -44,6 +54,12 @@ impl MemoryGrants {
             due.push(node);
         }
         due
+    }
+}
+
+fn send_grants(peers: &Peers, nodes: Vec<NodeId>) {
+    for node in nodes {
+        peers.send_frame(node, ProxyCall::GrantMemory);
     }
 }
 

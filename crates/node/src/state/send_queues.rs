@@ -269,6 +269,11 @@ impl SendQueues {
         false
     }
 
+    /// Returns whether large publishes wait for any peer's grant.
+    pub(crate) fn awaits_any_grant(&self) -> bool {
+        self.inner.lock().up.values().any(|peer| peer.has_requested_memory)
+    }
+
     /// Resumes the large publishes to a peer.
     pub(crate) fn grant_memory(&self, to: NodeId) {
         let mut inner = self.inner.lock();

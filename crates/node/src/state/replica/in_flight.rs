@@ -19,6 +19,8 @@ struct Charges {
     memory: Arc<MemoryBudget>,
     /// In the order of the log.
     entries: VecDeque<(OpIndex, Charge)>,
+    /// The op and the byte limit of this log's last compaction.
+    last_compaction: Option<(OpIndex, usize)>,
 }
 
 impl EntriesInFlight {
@@ -33,6 +35,7 @@ impl EntriesInFlight {
             WriteKind::Truncate { first } => {
                 if let Some(charges) = &mut self.0 {
                     charges.entries.retain(|(index, _)| index < first);
+                    charges.last_compaction = None;
                 }
             }
             WriteKind::Replace { .. } => self.0 = None,
@@ -41,7 +44,13 @@ impl EntriesInFlight {
 
     fn add(&mut self, index: OpIndex, bytes: usize, memory: &Arc<MemoryBudget>) {
         if bytes > UNCOUNTED_BYTES_MAX {
-            let new = || Box::new(Charges { memory: Arc::clone(memory), entries: VecDeque::new() });
+            let new = || {
+                Box::new(Charges {
+                    memory: Arc::clone(memory),
+                    entries: VecDeque::new(),
+                    last_compaction: None,
+                })
+            };
             let charge = memory.charge(MemoryUse::Messages, bytes);
             self.0.get_or_insert_with(new).entries.push_back((index, charge));
         }
@@ -50,6 +59,16 @@ impl EntriesInFlight {
     /// Returns the budget, if any entry counts in it.
     pub(super) fn memory(&self) -> Option<&Arc<MemoryBudget>> {
         self.0.as_ref().map(|charges| &charges.memory)
+    }
+
+    pub(super) fn note_compaction(&mut self, upto: OpIndex, bytes_max: usize) {
+        if let Some(charges) = &mut self.0 {
+            charges.last_compaction = Some((upto, bytes_max));
+        }
+    }
+
+    pub(super) fn last_compaction(&self) -> Option<(OpIndex, usize)> {
+        self.0.as_ref()?.last_compaction
     }
 
     /// Stops counting the entries up to `upto`.
