@@ -406,9 +406,10 @@ impl Shared {
 pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Option<u64>) {
     let is_member = node.membership().is_some();
     let limits = budget::memory_limits(config, memory_total, is_member);
-    leveret_management::scale_to_memory(budget::total_memory(config, memory_total));
+    let memory_bytes = budget::total_memory(config, memory_total);
+    leveret_management::scale_to_memory(memory_bytes);
     node.memory().set_limits(limits);
-    node.set_client_object_memory(budget::total_memory(config, memory_total));
+    node.set_client_object_memory(memory_bytes);
     if let Some(warning) = budget::message_size_warning(config, limits, is_member) {
         warn!("{warning}");
     }

@@ -240,7 +240,8 @@ impl Routed {
     #[inline]
     fn forget_copies(&mut self) {
         if !self.copies.is_empty() {
-            (self.copies, self.copy_slots) = (Vec::new(), Vec::new());
+            self.copies = Vec::new();
+            self.copy_slots = Vec::new();
         }
     }
 }

@@ -104,7 +104,7 @@ impl Window {
     /// `is_urgent`, which means that its messages hold memory that publishers wait for.
     pub(super) fn oldest(&mut self, is_urgent: bool) -> Vec<Ops> {
         let step = self.step();
-        let full = self.bytes > self.limit;
+        let full = self.is_over_limit();
         let may_postpone = !(full && is_urgent);
         self.is_postponing &= may_postpone;
         if (!full || self.is_postponing) && self.bytes < self.checked_at + step {

@@ -324,7 +324,8 @@ impl Connection {
 
     fn start_draining(&mut self, now: Timestamp) {
         let (until, silent_at) = (now.plus(DRAIN_MS_MAX), now.plus(DRAIN_SILENCE_MS));
-        (self.phase, self.inbox) = (Phase::Draining { until, silent_at }, Vec::new());
+        self.phase = Phase::Draining { until, silent_at };
+        self.inbox = Vec::new();
     }
 
     /// Passes the settlements to the node, and then writes the responses that are due.

@@ -18,12 +18,14 @@ impl Weight {
 
 impl AddAssign for Weight {
     fn add_assign(&mut self, other: Self) {
-        (self.bytes, self.states) = (self.bytes + other.bytes, self.states + other.states);
+        self.bytes += other.bytes;
+        self.states += other.states;
     }
 }
 
 impl SubAssign for Weight {
     fn sub_assign(&mut self, other: Self) {
-        (self.bytes, self.states) = (self.bytes - other.bytes, self.states - other.states);
+        self.bytes -= other.bytes;
+        self.states -= other.states;
     }
 }
