@@ -9,6 +9,7 @@
 //! A standalone broker has no nodes or assignments here, and leads all its queues.
 
 mod command;
+mod conversion;
 mod elections;
 mod identity;
 mod level;
@@ -306,12 +307,16 @@ impl Metadata {
 
     fn queue_changed(&mut self, queue: &QueueMeta, changes: &mut MetadataChanges) {
         let placement = Placement::at_level(queue, self.feature_level);
-        if self.queues.get(&queue.id).is_some_and(|assignment| assignment.placement != placement) {
+        let present = self.queues.get(&queue.id).map(|assignment| &assignment.placement);
+        let Some(present) = present.filter(|present| **present != placement) else { return };
+        if present.quorum == placement.quorum {
             self.update_assignment(queue.id, changes, |assignment, _| {
                 assignment.placement = placement
             });
-            self.converge(queue.id, changes);
+        } else {
+            self.change_type(queue.id, placement, changes);
         }
+        self.converge(queue.id, changes);
     }
 
     fn next_replica(&mut self) -> ReplicaId {

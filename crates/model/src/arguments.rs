@@ -14,7 +14,7 @@ use leveret_codec::{Table, Value};
 use std::sync::Arc;
 
 pub(crate) use equivalence::{
-    compare_flag, compare_name, compare_queue_arguments, compare_table_value,
+    compare_flag, compare_name, compare_queue_arguments, compare_table_value, same_value,
 };
 pub(crate) use row::{ALL_KINDS, Allowed, Merge, PolicyKey, Row, kind_bit};
 pub(crate) use validate::{check_stream_sizes, validate};

@@ -260,6 +260,11 @@ pub(crate) const VHOST_MATCHING_MS: u64 = 1000;
 /// The ratio of that bound to the one for matching the name of a new queue or exchange.
 pub(crate) const DECLARE_MATCHING_DIVISOR: u32 = 5;
 
+/// The most sets of former arguments that a changed queue accepts in a declare. A further change is
+/// refused until an operator ends that allowance.
+#[doc(hidden)]
+pub const FORMER_ARGUMENTS_MAX: usize = 16;
+
 /// The configurable limits of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopologyLimits {

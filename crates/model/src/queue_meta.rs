@@ -1,6 +1,8 @@
 //! Queue metadata in the topology. It is immutable: a policy change replaces it.
 
 pub(crate) mod conditions;
+#[doc(hidden)]
+pub mod history;
 
 use crate::behaviour::{self, Behaviour, Behaviours, forward};
 use crate::error::{BrokerError, ResourceName};

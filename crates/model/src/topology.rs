@@ -24,7 +24,10 @@ pub(crate) mod parameters;
 mod patterns;
 mod pauses;
 mod policies;
+#[doc(hidden)]
+pub mod queue_changes;
 mod queues;
+mod redeclares;
 mod rehearsal;
 #[doc(hidden)]
 pub mod route_test;
@@ -88,6 +91,8 @@ impl Default for TopologyConfig {
 pub struct Topology {
     config: TopologyConfig,
     capacity: Capacity,
+    /// Whether a declare of a classic queue may name a quorum queue.
+    relaxes_redeclares: bool,
     rule_reader: &'static dyn RuleReader,
     vhosts: BTreeMap<Arc<str>, Vhost>,
     users: BTreeMap<Arc<str>, Arc<User>>,
@@ -160,6 +165,7 @@ impl Topology {
             ids: QueueIds::new(config.boot),
             config,
             capacity: Capacity::default(),
+            relaxes_redeclares: false,
             rule_reader: &PropertyReader,
             vhosts: BTreeMap::new(),
             users: BTreeMap::new(),

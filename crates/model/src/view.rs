@@ -3,6 +3,8 @@
 //! per-message path.
 
 mod admin;
+#[doc(hidden)]
+pub mod changes;
 mod cluster;
 mod diagnostics;
 #[doc(hidden)]
@@ -381,6 +383,11 @@ pub trait Proposer: Send + Sync {
     /// Returns the view of unacknowledged deliveries, if the broker has one.
     #[doc(hidden)]
     fn holders(&self) -> Option<&dyn holders::Holders> {
+        None
+    }
+    /// Returns the support for changing queues in place, if the broker has it.
+    #[doc(hidden)]
+    fn queue_changes(&self) -> Option<&dyn changes::QueueChanges> {
         None
     }
     /// Returns the view of AMQP 1.0 connections, if the broker has one.

@@ -360,7 +360,8 @@ impl GroupCommit {
         }
         self.replicas.snapshots().note_synced(sealed.record_bytes, now);
         let window = self.checkpoints.window().bytes_max();
-        for WrittenCheckpoint { cell, generation, .. } in sealed.checkpoints {
+        for WrittenCheckpoint { cell, number, generation, .. } in sealed.checkpoints {
+            self.executor.store_tasks().flushes().note_synced(cell.id, number);
             if cell.replica.is_present() {
                 let _queue = cell.queue.lock();
                 if cell.journal.is_current(generation, Scope::Queue)

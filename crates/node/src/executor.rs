@@ -3,6 +3,7 @@
 //! Ops go to the journal or the replication log before the lock is released. Consumers are woken
 //! and confirms are sent afterwards. Effects on other queues go on the [`Turn`].
 
+mod flushes;
 mod replica_log;
 mod store_tasks;
 
@@ -12,7 +13,9 @@ use leveret_cluster::ids::ProducerId;
 use leveret_cluster::replication;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::drops::DropDetail;
-use leveret_engine::{Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, Timestamp};
+use leveret_engine::{
+    Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, QueueKind, Timestamp,
+};
 use leveret_frontend::contract::Event;
 use leveret_frontend::{Unstored, UnstoredCause};
 
@@ -98,6 +101,20 @@ impl QueueExecutor {
 
     pub(crate) fn store_tasks(&self) -> &StoreTasks {
         &self.store_tasks
+    }
+
+    /// Makes a locked queue store the messages that a queue of type `kind` does. Those that it
+    /// already has follow with the next group commit.
+    pub(crate) fn set_persistence(
+        &self,
+        cell: &Arc<QueueCell>,
+        queue: &mut Queue,
+        kind: QueueKind,
+    ) {
+        if cell.persistence(kind).is_some_and(|persistence| queue.set_persistence(persistence)) {
+            self.store_tasks().flushes().request(cell);
+            self.state.journal().request_checkpoints();
+        }
     }
 
     pub(crate) fn replica_log(&self) -> &ReplicaLog {

@@ -114,5 +114,5 @@ pub use state::{ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, LinkWa
 pub use stats::DropSpan;
 pub use stats::{Span, Spans, Step, distribution};
 #[doc(hidden)]
-pub use views::{HolderDesk, SessionDesk};
+pub use views::{ChangeDesk, HolderDesk, SessionDesk};
 pub use views::{Peeked, QueueBrowser};

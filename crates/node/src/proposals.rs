@@ -45,6 +45,15 @@ impl MetadataProposer {
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
         let command: TopologyCommand = command.into();
+        let strict =
+            command.basic().filter(|basic| matches!(basic.inner(), Command::DeclareQueue(_)));
+        let strict = strict.and_then(|basic| self.state.topology().read().strict_declare(basic));
+        let command = strict.map_or(command, TopologyCommand::from);
+        let level = self.state.peers().feature_level();
+        if command.queue_change().is_some() && level < FeatureLevel::V3 {
+            let text = "changing a queue needs feature level 3";
+            return Some(Err(BrokerError::Validation(text.into())));
+        }
         let Some(basic) = command.basic() else {
             return self.meta.propose_command(command, now, done);
         };
@@ -55,7 +64,7 @@ impl MetadataProposer {
             return Some(Err(BrokerError::Validation(text.into())));
         }
         if let Some(feature) = basic.level_2_feature()
-            && self.state.peers().feature_level() < FeatureLevel::V2
+            && level < FeatureLevel::V2
         {
             let text = format!("{feature} needs feature level 2");
             return Some(Err(BrokerError::Validation(text.into())));

@@ -86,7 +86,7 @@ pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
 pub(crate) use self::queues::{
-    Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, log_mode,
+    Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts,
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::received::unpack_received;

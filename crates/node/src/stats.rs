@@ -5,6 +5,7 @@ mod deaths;
 mod deliveries;
 mod drops;
 mod exchanges;
+mod former_clients;
 mod publishers;
 mod removals;
 mod spans;
@@ -21,6 +22,7 @@ use self::deaths::DeathCounters;
 use self::deliveries::DeliveriesByProtocol;
 use self::drops::DropLog;
 use self::exchanges::ExchangeStats;
+use self::former_clients::FormerClients;
 use self::publishers::PublisherTable;
 use self::spans::SpanTable;
 use self::stages::StageTimes;
@@ -40,6 +42,7 @@ pub(crate) struct Stats {
     deliveries: DeliveriesByProtocol,
     drops: Arc<DropLog>,
     exchanges: Arc<ExchangeStats>,
+    former_clients: FormerClients,
     publishers: PublisherTable,
     spans: Arc<SpanTable>,
     stages: Arc<StageTimes>,
@@ -62,6 +65,7 @@ impl Stats {
             deliveries: DeliveriesByProtocol::default(),
             drops,
             exchanges,
+            former_clients: FormerClients::default(),
             publishers: PublisherTable::default(),
             spans,
             stages,
@@ -97,6 +101,10 @@ impl Stats {
 
     pub(crate) fn exchanges(&self) -> &ExchangeStats {
         &self.exchanges
+    }
+
+    pub(crate) fn former_clients(&self) -> &FormerClients {
+        &self.former_clients
     }
 
     pub(crate) fn publishers(&self) -> &PublisherTable {

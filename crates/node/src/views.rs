@@ -3,6 +3,7 @@
 
 mod admin;
 mod browser;
+mod changes;
 mod holders;
 mod name;
 mod replicas;
@@ -35,6 +36,7 @@ use crate::stats::{Counters, Stats};
 pub use self::admin::Peeked;
 pub(crate) use self::admin::{QueueAdmin, admin_message};
 pub use self::browser::QueueBrowser;
+pub use self::changes::ChangeDesk;
 pub use self::holders::HolderDesk;
 pub(crate) use self::name::{NamedConfig, cluster_name};
 pub use self::sessions::SessionDesk;

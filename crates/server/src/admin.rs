@@ -3,6 +3,7 @@
 pub(crate) mod backend;
 pub(crate) mod budget_view;
 pub(crate) mod control;
+mod changes;
 mod holders;
 pub(crate) mod internal_client;
 pub(crate) mod process_view;

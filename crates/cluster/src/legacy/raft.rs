@@ -35,6 +35,12 @@ impl StoredChange {
         if level < FeatureLevel::V3 && matches!(command, LogCommand::Room(_)) {
             return Err(room_needs_level_3());
         }
+        if let LogCommand::Topology(command) = &command
+            && level < FeatureLevel::V3
+            && command.queue_change().is_some()
+        {
+            return Err(BrokerError::Validation("changing a queue needs feature level 3".into()));
+        }
         if !has_older_forms(level) && !matches!(command, LogCommand::Cluster(_)) {
             return Ok(Self::Current(command));
         }

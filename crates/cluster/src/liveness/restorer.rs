@@ -21,6 +21,8 @@ pub(super) struct Restorer {
     /// The nodes as they were when no queue could get a replica. The queues are not visited again
     /// until that changes.
     idle_with: Vec<NodeSummary>,
+    /// The digest of the replica targets then. A change of a queue's type changes only that.
+    idle_targets: u64,
     /// The out-of-sync replicas that have been seen with automatic sync. If one has manual sync
     /// again, an operator has cancelled the copy.
     copying: BTreeSet<ReplicaId>,
@@ -67,8 +69,9 @@ impl Restorer {
         let nodes: Vec<NodeSummary> = metadata.nodes().map(summary).collect();
         // A replica that begins to lack disk space changes no summary.
         let has_shortage = metadata.nodes().any(|(id, _)| metadata.is_short_of_room(id));
+        let targets = metadata.targets_digest();
         if metadata.feature_level() < FeatureLevel::V2
-            || nodes == self.idle_with && !has_shortage
+            || nodes == self.idle_with && targets == self.idle_targets && !has_shortage
             || Regression::ReplicasStayLost.is_planted()
         {
             return Vec::new();
@@ -77,6 +80,7 @@ impl Restorer {
         let mut short: Vec<_> =
             metadata.queues().filter(|(id, queue)| metadata.can_restore(*id, queue)).collect();
         self.idle_with = if short.is_empty() { nodes } else { Vec::new() };
+        self.idle_targets = targets;
         // Only a leader can fill a new replica.
         short.retain(|(_, queue)| queue.leader.is_some());
         if short.is_empty() {

@@ -93,6 +93,12 @@ impl Metadata {
             && self.free_nodes(assignment).next().is_some()
     }
 
+    /// Returns a number that changes with the set of queues that have a target.
+    pub(crate) fn targets_digest(&self) -> u64 {
+        const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+        self.targets.0.keys().fold(0, |digest, id| (digest ^ id.0).wrapping_mul(MULTIPLIER))
+    }
+
     /// Returns the data nodes that are up and have no replica of a queue.
     pub(crate) fn free_nodes(&self, assignment: &QueueAssignment) -> impl Iterator<Item = NodeId> {
         let up = self.data_nodes().filter(|(_, node)| node.state == NodeState::Up);

@@ -54,7 +54,8 @@ pub(crate) fn topology_commands() -> Vec<TopologyCommand> {
         T::PutLink(_) => links().map(T::PutLink),
         T::SetLinkProgress(_) => progress().into_iter().map(Box::new).map(T::SetLinkProgress),
         T::SetPause(_) => [None, paused()].map(set_pause),
-        T::SetArguments(_) => new_arguments().into_iter().map(T::from),
+        T::SetArguments(_) => new_arguments().into_iter().map(T::from);
+        unreleased: T::ChangeQueue(_) => [queue_change()],
     ]
 }
 
@@ -162,6 +163,17 @@ fn progress() -> Vec<ProgressSpec> {
 fn set_pause(pause: Option<Pause>) -> TopologyCommand {
     let spec = PauseSpec { vhost: VHOST.into(), name: "q".into(), id: QUEUE, pause };
     TopologyCommand::SetPause(Box::new(spec))
+}
+
+fn queue_change() -> TopologyCommand {
+    TopologyCommand::from(leveret_model::command::QueueChange {
+        vhost: VHOST.into(),
+        name: "q".into(),
+        id: QUEUE,
+        expected: None,
+        arguments: queue_arguments(3),
+        history: leveret_model::queue_meta::history::QueueHistory::default(),
+    })
 }
 
 fn new_arguments() -> [ArgumentsSpec; 2] {

@@ -3,6 +3,7 @@
 //! This file has its construction, settings, timers and deletion. Each submodule has the methods of
 //! one job. The fields are private to these files, so a part sees only the parts that it is given.
 
+mod change;
 mod consume;
 mod credit;
 mod discard;
@@ -30,6 +31,7 @@ use crate::queue::delivery::requeued::RequeueOrder;
 use crate::queue::delivery::resting;
 use crate::queue::discards::Discards;
 use crate::queue::effects::{DeleteCause, Effects};
+use crate::queue::features::carryover::Carryover;
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::Groups;
 use crate::queue::features::groups::sessions::Sessions;
@@ -73,6 +75,7 @@ pub struct Queue {
     parked: Parked,
     lookups: Lookups,
     groups: Groups,
+    carryover: Carryover,
     /// `None` unless deduplication is enabled.
     dedup: Option<Box<DeduplicationWindow>>,
     /// `None` unless the queue is a stream.
@@ -144,6 +147,7 @@ impl Queue {
             requeue_order: RequeueOrder::default(),
             parked: Parked::default(),
             groups,
+            carryover: Carryover::default(),
             dedup,
             stream,
             stats: QueueStats::default(),
@@ -200,7 +204,8 @@ impl Queue {
     }
 
     /// Replaces the settings. Length limits and message groups apply at once, also to the messages
-    /// that the queue already holds; a message TTL applies only to later publishes.
+    /// that the queue already holds. A message TTL applies only to later publishes, unless the
+    /// queue [follows a change](Self::follow_change) of it.
     #[doc(hidden)]
     pub fn configure(&mut self, settings: EffectiveSettings, now: Timestamp, fx: &mut Effects) {
         self.configure_parts(&settings, now, fx);
@@ -242,7 +247,8 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        self.settings = settings;
+        let before = std::mem::replace(&mut self.settings, settings);
+        self.adapt_to_settings(&before, now, fx);
         if !self.replica.is_leader() {
             return;
         }

@@ -2,6 +2,7 @@
 //! and retry parking, deduplication, message groups and streams.
 
 pub(super) mod annotations;
+pub(super) mod carryover;
 pub mod deduplication;
 pub(super) mod delays;
 pub(super) mod expiry;

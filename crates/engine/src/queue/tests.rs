@@ -4,6 +4,7 @@ mod amendments;
 mod annotations;
 mod arrival;
 mod browse;
+mod changes;
 mod credit;
 mod deduplication;
 mod demand;

@@ -398,6 +398,11 @@ pub(crate) fn argument_names() -> impl Iterator<Item = &'static str> {
     arguments().map(|argument| argument.name)
 }
 
+/// Returns whether queues of this type accept an argument. They accept unknown ones.
+pub(crate) fn is_accepted(name: &str, kind: QueueKind) -> bool {
+    arguments().all(|argument| argument.name != name || argument.applies_to(kind))
+}
+
 /// Looks up a policy key and its merge rule.
 pub(crate) fn policy_key(name: &str) -> Option<(&'static PolicyKey, Merge)> {
     ROWS.iter()

@@ -208,12 +208,12 @@ fn first_invalid_argument_in_rabbitmq_order_is_reported() {
 #[test]
 fn equivalence_ignores_integer_width_and_string_type() {
     let (text, bytes) = (Value::from("ae"), Value::ByteArray(b"ae".to_vec()));
-    assert!(equivalence::same_value(&Value::Int(10), &Value::Long(10)));
-    assert!(equivalence::same_value(&Value::Byte(10), &Value::UnsignedInt(10)));
-    assert!(equivalence::same_value(&text, &bytes));
-    assert!(!equivalence::same_value(&Value::Int(5), &"5".into()));
-    assert!(!equivalence::same_value(&Value::Int(1), &Value::Double(1.0)));
-    assert!(!equivalence::same_value(&Value::Bool(true), &Value::Int(1)));
+    assert!(same_value(&Value::Int(10), &Value::Long(10)));
+    assert!(same_value(&Value::Byte(10), &Value::UnsignedInt(10)));
+    assert!(same_value(&text, &bytes));
+    assert!(!same_value(&Value::Int(5), &"5".into()));
+    assert!(!same_value(&Value::Int(1), &Value::Double(1.0)));
+    assert!(!same_value(&Value::Bool(true), &Value::Int(1)));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::link::ProgressSpec;
 use crate::parameter::ParameterValue;
 use crate::parameter::owner::Ownership;
 use crate::queue_meta::QueueMeta;
+use crate::queue_meta::history::QueueHistory;
 use crate::time::Timestamp;
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,55 @@ pub enum TopologyCommand {
     SetPause(Box<PauseSpec>),
     /// Replaces the arguments of a durable queue or a Service Bus topic.
     SetArguments(Box<ArgumentsSpec>),
+    /// Changes the type and the arguments of a durable queue, from feature level 3 on.
+    ChangeQueue(Box<QueueChange>),
+}
+
+/// The new type, arguments and history of a queue.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct QueueChange {
+    /// The vhost.
+    pub vhost: Arc<str>,
+    /// The queue's name.
+    pub name: Arc<str>,
+    /// The queue's id, so that a later queue of the same name is not affected.
+    pub id: QueueId,
+    /// The arguments that the queue must still have, so that concurrent changes do not undo each
+    /// other. `None` in a snapshot.
+    pub expected: Option<Table>,
+    /// All arguments. Without `x-queue-type` the queue becomes a classic queue.
+    pub arguments: Table,
+    /// The queue's history after the change.
+    pub history: QueueHistory,
+}
+
+impl QueueChange {
+    /// Returns the change that gives a queue another history and keeps its arguments.
+    #[must_use]
+    pub fn of_history(queue: &QueueMeta, history: QueueHistory) -> Self {
+        Self {
+            vhost: Arc::clone(&queue.vhost),
+            name: Arc::clone(&queue.name),
+            id: queue.id,
+            expected: Some(queue.arguments.clone()),
+            arguments: queue.arguments.clone(),
+            history,
+        }
+    }
+
+    /// Returns whether the queue gets other arguments, and not only another history.
+    #[must_use]
+    pub fn changes_arguments(&self) -> bool {
+        let arguments = self.arguments.to_bytes();
+        self.expected.as_ref().is_none_or(|expected| expected.to_bytes() != arguments)
+    }
+}
+
+impl From<QueueChange> for TopologyCommand {
+    fn from(change: QueueChange) -> Self {
+        Self::ChangeQueue(Box::new(change))
+    }
 }
 
 /// The new arguments of a queue or a topic.
@@ -215,6 +265,16 @@ impl TopologyCommand {
         }
     }
 
+    /// Returns the change of a queue that this command is, if it is one.
+    #[must_use]
+    pub fn queue_change(&self) -> Option<&QueueChange> {
+        match self {
+            Self::By { command, .. } => command.queue_change(),
+            Self::ChangeQueue(change) => Some(change),
+            _ => None,
+        }
+    }
+
     /// Returns the [`Command`] that this one consists of, with its wrappers. Only such commands are
     /// announced to peers as transient topology.
     #[must_use]
@@ -225,7 +285,8 @@ impl TopologyCommand {
             Self::PutLink(_)
             | Self::SetLinkProgress(_)
             | Self::SetPause(_)
-            | Self::SetArguments(_) => None,
+            | Self::SetArguments(_)
+            | Self::ChangeQueue(_) => None,
         }
     }
 }

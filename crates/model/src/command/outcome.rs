@@ -87,7 +87,7 @@ pub enum Change {
     QueueAdded(Arc<QueueMeta>),
     /// A queue was removed.
     QueueRemoved(Arc<QueueMeta>),
-    /// The policies that apply to a queue changed.
+    /// The policies, arguments, type or pause of a queue changed.
     QueueChanged(Arc<QueueMeta>),
     /// A binding was removed together with its source or destination.
     BindingRemoved(Arc<BindingSpec>),

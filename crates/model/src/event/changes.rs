@@ -51,6 +51,16 @@ impl TopologyCommand {
                 put_sorted(headers, spec.arguments.clone());
             })];
         }
+        if let Some(change) = self.queue_change().filter(|_| !applied.changes.is_empty()) {
+            let actor = self.actor().map_or(INTERNAL_USER, |user| user);
+            let updated = change.changes_arguments().then(|| {
+                event_by(actor, "queue.updated", |headers| {
+                    put_names(headers, &change.vhost, &change.name);
+                    put_sorted(headers, change.arguments.clone());
+                })
+            });
+            return Vec::from_iter(updated);
+        }
         let Some(command) = self.for_events() else { return Vec::new() };
         AppliedCommand { command: &command, applied, topology, node }.collect_events()
     }
@@ -61,7 +71,10 @@ impl TopologyCommand {
             Self::Basic(command) | Self::WithDialects { command, .. } => Cow::Borrowed(command),
             Self::By { user, command } => Cow::Owned(command.for_events()?.into_owned().by(user)),
             Self::PutLink(spec) => Cow::Owned(spec.unowned()),
-            Self::SetLinkProgress(_) | Self::SetPause(_) | Self::SetArguments(_) => return None,
+            Self::SetLinkProgress(_)
+            | Self::SetPause(_)
+            | Self::SetArguments(_)
+            | Self::ChangeQueue(_) => return None,
         })
     }
 }

@@ -79,6 +79,10 @@ impl TopologyCommand {
                 let text = "changing arguments needs feature level 2";
                 return Err(BrokerError::Validation(text.into()));
             }
+            Self::ChangeQueue(_) => {
+                let text = "changing a queue needs feature level 3";
+                return Err(BrokerError::Validation(text.into()));
+            }
             Self::SetLinkProgress(_) => {
                 let text = "the progress of a link needs feature level 2";
                 return Err(BrokerError::Validation(text.into()));

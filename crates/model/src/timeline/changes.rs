@@ -31,6 +31,10 @@ impl TopologyCommand {
                 let note = change.note(spec.event(), Management, "its arguments were changed");
                 note.about(Some(&spec.vhost), &spec.name)
             }),
+            Self::ChangeQueue(spec) => (!applied.changes.is_empty()).then(|| {
+                let note = change.note("queue.updated", Management, spec.summary());
+                note.about(Some(&spec.vhost), &spec.name)
+            }),
             Self::SetLinkProgress(_) => None,
         };
         Some(note?.by(self.actor()))

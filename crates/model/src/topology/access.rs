@@ -4,10 +4,10 @@
 use super::Topology;
 use crate::auth::{AccessCheck, Resource, User};
 use crate::behaviour::STATE_STREAM;
-use crate::command::{BindingSpec, Destination, ExchangeDeclare, QueueDeclare};
+use crate::command::{BindingSpec, Destination, ExchangeDeclare, QueueChange, QueueDeclare};
 use crate::error::{BrokerError, Permission, ResourceName};
 use crate::exchange::ExchangeKind;
-use leveret_codec::Value;
+use leveret_codec::{Table, Value};
 use std::sync::Arc;
 
 /// The result of looking up the resource that a declare names.
@@ -163,15 +163,45 @@ impl Topology {
         let queue = Resource::Queue(&declare.name);
         self.check(user, &declare.vhost, Permission::Configure, queue)?;
         let examined = self.examine_queue_declare(declare)?;
-        for argument in ["x-dead-letter-exchange", "x-forward-exchange"] {
-            let target = declare.arguments.get(argument).and_then(Value::as_str);
-            if let (Examined::Absent, Some(target)) = (&examined, target) {
-                self.check(user, &declare.vhost, Permission::Read, queue)?;
-                let exchange = Resource::Exchange(target);
-                self.check(user, &declare.vhost, Permission::Write, exchange)?;
-            }
+        if matches!(examined, Examined::Absent) {
+            self.authorise_targets(user, &declare.vhost, queue, &declare.arguments)?;
         }
         Ok(examined)
+    }
+
+    /// Checks the permissions that the declare of a new queue with a change's arguments needs.
+    ///
+    /// # Errors
+    /// The error of the first check that fails.
+    #[doc(hidden)]
+    pub fn authorise_queue_change(
+        &self,
+        user: &User,
+        change: &QueueChange,
+    ) -> Result<(), BrokerError> {
+        let queue = Resource::Queue(&change.name);
+        self.check(user, &change.vhost, Permission::Configure, queue)?;
+        if !change.changes_arguments() {
+            return Ok(());
+        }
+        self.authorise_targets(user, &change.vhost, queue, &change.arguments)
+    }
+
+    /// Checks the permissions for the exchanges to which a queue's arguments send its messages.
+    fn authorise_targets(
+        &self,
+        user: &User,
+        vhost: &str,
+        queue: Resource<'_>,
+        arguments: &Table,
+    ) -> Result<(), BrokerError> {
+        for argument in ["x-dead-letter-exchange", "x-forward-exchange"] {
+            if let Some(target) = arguments.get(argument).and_then(Value::as_str) {
+                self.check(user, vhost, Permission::Read, queue)?;
+                self.check(user, vhost, Permission::Write, Resource::Exchange(target))?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs the checks of an active `exchange.declare` that precede the command: the default

@@ -12,6 +12,7 @@ use crate::footprint;
 use crate::limits::{VHOST_DEFINITION_BYTES, VHOST_MATCHING_MS, VHOST_OBJECT_BYTES_MIN};
 use crate::parameter::ParameterValue;
 use crate::policy::PolicyOwner;
+use crate::queue_meta::history::QueueHistory;
 use std::time::Duration;
 
 /// The global parameter that sets the bounds. Only administrators may change it.
@@ -133,6 +134,7 @@ impl Topology {
             return Ok(());
         }
         let is_object = command.arguments_spec().is_some()
+            || command.queue_change().is_some()
             || matches!(
                 basic,
                 Some(Command::DeclareQueue(_) | Command::DeclareExchange(_) | Command::Bind(_))
@@ -177,6 +179,15 @@ impl Topology {
 
     /// Returns the claim of a command that creates or updates a queue, an exchange or a binding.
     fn object_claim(&self, command: &TopologyCommand) -> Option<Claim> {
+        if let Some(change) = command.queue_change() {
+            let queue = self.queue(&change.vhost, &change.name)?;
+            let history_bytes = self.history_of(queue).map_or(0, QueueHistory::bytes);
+            return Some(Claim {
+                used: self.vhost(&change.vhost)?.object_bytes,
+                added: footprint::object(&change.arguments) + change.history.bytes(),
+                freed: footprint::object(&queue.arguments) + history_bytes,
+            });
+        }
         if let Some(spec) = command.arguments_spec() {
             let (added, freed) = (footprint::object(&spec.arguments), self.replaced_bytes(spec)?);
             return Some(Claim { used: self.vhost(&spec.vhost)?.object_bytes, added, freed });

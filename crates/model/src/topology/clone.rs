@@ -8,10 +8,11 @@ impl Topology {
     pub fn deferred_clone(&self) -> impl FnOnce() -> Self + Send + use<> {
         let (config, capacity) = (self.config.clone(), self.capacity);
         let rule_reader = self.rule_reader;
+        let relaxes_redeclares = self.relaxes_redeclares;
         let mut commands = self.snapshot();
         commands.extend(self.transient_commands(|_| true).into_iter().map(Into::into));
         move || {
-            let mut clone = Self { capacity, rule_reader, ..Self::new(config) };
+            let mut clone = Self { capacity, relaxes_redeclares, rule_reader, ..Self::new(config) };
             for command in &commands {
                 // The commands are in dependency order, so they succeed.
                 let _result = clone.execute_command(command);

@@ -137,6 +137,7 @@ impl Topology {
             TopologyCommand::SetLinkProgress(_) => Ok(None),
             TopologyCommand::SetPause(spec) => self.submit_pause(spec),
             TopologyCommand::SetArguments(spec) => self.admit_arguments(spec).map(|()| None),
+            TopologyCommand::ChangeQueue(change) => self.admit_queue_change(change).map(|()| None),
         }
     }
 
@@ -196,6 +197,7 @@ impl Topology {
             TopologyCommand::SetLinkProgress(spec) => self.set_link_progress(spec),
             TopologyCommand::SetPause(spec) => self.set_pause(spec, &mut changes)?,
             TopologyCommand::SetArguments(spec) => self.set_arguments(spec, &mut changes)?,
+            TopologyCommand::ChangeQueue(change) => self.change_queue(change, &mut changes)?,
         };
         self.note_changes(None, &changes);
         Ok(Applied { outcome, changes: changes.0 })

@@ -111,11 +111,7 @@ impl Vhost {
             PolicyOwner::Operator => queue.operator_policy = choice,
             PolicyOwner::User => queue.policy = choice,
         }
-        let changed = Arc::new(self.with_settings(queue));
-        if let Some(entry) = self.queues.at_mut(slot) {
-            entry.meta = Arc::clone(&changed);
-            changes.push(Change::QueueChanged(changed));
-        }
+        self.replace_queue(queue, changes);
     }
 }
 

@@ -5,10 +5,10 @@ use super::access::Examined;
 use super::policies::takes_policies;
 use super::vhost::{QueueEntry, Vhost};
 use super::{Changes, OwnedQueue, Topology};
-use crate::arguments::{self, QUEUE_TYPE, compare_flag, compare_queue_arguments, table};
+use crate::arguments::{self, QUEUE_TYPE, table};
 use crate::behaviour::is_state_stream;
 use crate::command::{Applied, Change, Outcome, QueueDeclare};
-use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
+use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName};
 use crate::footprint;
 use crate::ids::{ConnectionId, QueueId};
 use crate::limits::OWNED_QUEUES_PER_STEP;
@@ -17,7 +17,6 @@ use crate::policy::{Subject, merge};
 use crate::queue_meta::QueueMeta;
 use crate::settings::{QueueKind, QueueSettings};
 use leveret_codec::Value;
-use std::borrow::Cow;
 use std::sync::Arc;
 
 const DEAD_LETTER_EXCHANGE: &str = table::DEAD_LETTER_EXCHANGE.name();
@@ -58,50 +57,34 @@ impl Vhost {
         arguments::queue_kind(&declare.arguments, default, &declare.resource())
     }
 
-    /// Returns the existing queue that a declare names, after checking that the declare is
-    /// equivalent.
-    fn declared(&self, declare: &QueueDeclare) -> Result<Option<&Arc<QueueMeta>>, BrokerError> {
-        let Some(queue) = self.queue(&declare.name) else { return Ok(None) };
-        let kind: Cow<'_, str> = match (self.queue_kind(declare), declare.arguments.get(QUEUE_TYPE))
-        {
-            (Ok(kind), _) => kind.name().into(),
-            (Err(_), Some(Value::LongString(word) | Value::ByteArray(word))) => {
-                String::from_utf8_lossy(word)
-            }
-            (Err(_), Some(other)) => term::plain(other).into(),
-            (Err(error), None) => return Err(error),
-        };
-        check_equivalent(queue, declare, &kind)?;
-        Ok(Some(queue))
-    }
-
-    /// Completes the metadata of a new queue with its policies and settings.
-    fn with_policies(&mut self, mut queue: QueueMeta) -> QueueMeta {
+    /// Returns the metadata with the policies that apply to it. Its settings are unchanged.
+    pub(super) fn with_policies(&self, mut queue: QueueMeta) -> QueueMeta {
         if takes_policies(&queue) {
             let subject = Subject::queue(&queue.name, queue.kind);
             queue.policy = self.policies.choose(&subject);
             queue.operator_policy = self.operator_policies.choose(&subject);
         }
-        self.with_settings(queue)
+        queue
     }
 
     /// Returns the metadata with the settings that follow from its arguments and policies.
     pub(super) fn with_settings(&mut self, queue: QueueMeta) -> QueueMeta {
-        if let Some(exchange) = names::delayed_exchange_of(&queue.name) {
-            let delays_for = Some(exchange.into());
-            let settings =
-                QueueSettings { durable: queue.durable, delays_for, ..QueueSettings::default() };
-            return QueueMeta { settings: Arc::new(settings), ..queue };
-        }
-        let (policy, operator) = (queue.policy.as_deref(), queue.operator_policy.as_deref());
-        let policies = merge::Policies { policy, operator };
-        let flags = merge::Flags { durable: queue.durable, auto_delete: queue.auto_delete };
-        let sources = merge::Sources { kind: queue.kind, arguments: &queue.arguments, policies };
-        let settings = Arc::new(merge::settings(flags, sources));
-        if settings != self.last_settings {
-            self.last_settings = settings;
+        let settings = settings_of(&queue);
+        if settings != *self.last_settings {
+            self.last_settings = Arc::new(settings);
         }
         QueueMeta { settings: Arc::clone(&self.last_settings), ..queue }
+    }
+
+    /// Replaces the metadata of an existing queue, and computes its settings.
+    pub(super) fn replace_queue(&mut self, queue: QueueMeta, changes: &mut Changes) {
+        let queue = Arc::new(self.with_settings(queue));
+        let entry = self.queues.slot(&*queue.name).and_then(|slot| self.queues.at_mut(slot));
+        let Some(entry) = entry else { unreachable!("the caller has found the queue") };
+        self.object_bytes += footprint::object(&queue.arguments);
+        self.object_bytes -= footprint::object(&entry.meta.arguments);
+        entry.meta = Arc::clone(&queue);
+        changes.push(Change::QueueChanged(queue));
     }
 
     fn add_queue(&mut self, meta: &Arc<QueueMeta>) {
@@ -133,23 +116,22 @@ impl Vhost {
         self.deleting.remove(&slot);
         self.mirrored.remove(&meta.id);
         self.pauses.remove(&meta.id);
+        self.object_bytes -= self.histories.remove(&meta.id).map_or(0, |history| history.bytes());
         n
     }
 }
 
-/// Checks that a redeclare is equivalent. `kind` is the requested type, which may be invalid.
-fn check_equivalent(
-    queue: &QueueMeta,
-    declare: &QueueDeclare,
-    kind: &str,
-) -> Result<(), BrokerError> {
-    if queue.exclusive_owner != declare.exclusive_owner {
-        return Err(BrokerError::ResourceLocked(queue.resource()));
+/// Computes the settings that follow from a queue's arguments and policies.
+pub(super) fn settings_of(queue: &QueueMeta) -> QueueSettings {
+    if let Some(exchange) = names::delayed_exchange_of(&queue.name) {
+        let delays_for = Some(exchange.into());
+        return QueueSettings { durable: queue.durable, delays_for, ..QueueSettings::default() };
     }
-    let resource = queue.resource();
-    compare_flag("durable", &resource, queue.durable, declare.effective_durable())?;
-    compare_flag("auto_delete", &resource, queue.auto_delete, declare.auto_delete)?;
-    compare_queue_arguments(&resource, (queue.kind, &queue.arguments), (kind, &declare.arguments))
+    let (policy, operator) = (queue.policy.as_deref(), queue.operator_policy.as_deref());
+    let policies = merge::Policies { policy, operator };
+    let flags = merge::Flags { durable: queue.durable, auto_delete: queue.auto_delete };
+    let sources = merge::Sources { kind: queue.kind, arguments: &queue.arguments, policies };
+    merge::settings(flags, sources)
 }
 
 /// Rejects the flags that the queue type does not support.
@@ -204,7 +186,7 @@ impl Topology {
         declare.check_name()?;
         let vhost = self.require_vhost(&declare.vhost)?;
         if vhost.queue_deletion(&declare.name).is_none()
-            && let Some(queue) = vhost.declared(declare)?
+            && let Some(queue) = self.redeclared(vhost, declare)?
         {
             return Ok(Examined::Existing(queue.clone()));
         }
@@ -309,7 +291,8 @@ impl Topology {
             operator_policy: None,
             created_by: declare.user.clone(),
         };
-        let queue = Arc::new(vhost.with_policies(queue));
+        let queue = vhost.with_policies(queue);
+        let queue = Arc::new(vhost.with_settings(queue));
         vhost.add_queue(&queue);
         if let Some(owner) = queue.exclusive_owner {
             let owned = OwnedQueue { vhost: queue.vhost.clone(), name: queue.name.clone() };

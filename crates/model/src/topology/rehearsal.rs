@@ -6,7 +6,7 @@
 use super::bounds::{self, MATCHING_MS};
 use super::{Topology, Vhost, parameters};
 use crate::auth::{Dialect, Pattern, PatternText};
-use crate::command::{Command, PolicySpec, TopologyCommand};
+use crate::command::{Command, PolicySpec, QueueChange, TopologyCommand};
 use crate::error::BrokerError;
 use crate::limits::DECLARE_MATCHING_DIVISOR;
 use crate::policy::{Choice, Edit, Policy, PolicyOwner, PolicySet, Ranking, Subject};
@@ -48,12 +48,17 @@ impl Topology {
     #[doc(hidden)]
     #[must_use]
     pub fn rehearsal(&self, command: &TopologyCommand) -> Option<Rehearsal> {
-        let basic = command.basic()?.inner();
         let dialect = match command {
             TopologyCommand::WithDialects { dialects, .. } => dialects[0],
             _ => Dialect::Ascii,
         };
-        let work = self.declare_work(basic).or_else(|| self.edit_work(basic, dialect))?;
+        let work = match command.queue_change() {
+            Some(change) => self.type_change_work(change)?,
+            None => {
+                let basic = command.basic()?.inner();
+                self.declare_work(basic).or_else(|| self.edit_work(basic, dialect))?
+            }
+        };
         let divisor = if matches!(work, Work::Declare(..)) { DECLARE_MATCHING_DIVISOR } else { 1 };
         let bound = self.bound(MATCHING_MS).filter(|_| self.is_bounded(command));
         let bound = bound.map(|ms| Duration::from_millis(ms) / divisor);
@@ -66,9 +71,7 @@ impl Topology {
             Command::DeclareExchange(it) => self.vhost(&it.vhost)?,
             _ => return None,
         };
-        let sets = [&vhost.policies, &vhost.operator_policies];
-        let may_be_slow = |set: &&PolicySet| !set.is_light() || set.ranking().has_pending_edits();
-        if !sets.iter().any(may_be_slow) {
+        if ![&vhost.policies, &vhost.operator_policies].iter().any(may_be_slow) {
             return None;
         }
         let subject = match command {
@@ -82,14 +85,15 @@ impl Topology {
             }
             _ => return None,
         };
-        // Operator policies do not apply to exchanges.
-        let sets = sets.into_iter().take(if subject.kind.is_some() { 2 } else { 1 });
-        let is_due = |it: &&Arc<Ranking>| {
-            it.rehearsed_declare(&subject).is_none() || !it.edits_lacking(&subject).is_empty()
-        };
-        let rankings = sets.filter(may_be_slow).map(PolicySet::ranking).filter(is_due);
-        let rankings = Vec::from_iter(rankings.cloned());
-        (!rankings.is_empty()).then_some(Work::Declare(subject, rankings))
+        subject_work(vhost, subject)
+    }
+
+    /// A queue of another type may have other policies.
+    fn type_change_work(&self, change: &QueueChange) -> Option<Work> {
+        let vhost = self.vhost(&change.vhost)?;
+        let kind = change.kind().ok()?;
+        let queue = vhost.queue(&change.name).filter(|queue| queue.kind != kind)?;
+        subject_work(vhost, Subject::queue(&queue.name, kind))
     }
 
     fn edit_work(&self, command: &Command, dialect: Dialect) -> Option<Work> {
@@ -112,6 +116,23 @@ impl Topology {
         let ranking = Arc::clone(vhost.policy_set(owner).ranking());
         Some(Work::Edit(ranking, wanted, vhost.subjects(owner).collect()))
     }
+}
+
+fn may_be_slow(set: &&PolicySet) -> bool {
+    !set.is_light() || set.ranking().has_pending_edits()
+}
+
+/// Returns the matching that the choice of policies for a new subject needs.
+fn subject_work(vhost: &Vhost, subject: Subject) -> Option<Work> {
+    let sets = [&vhost.policies, &vhost.operator_policies];
+    // Operator policies do not apply to exchanges.
+    let sets = sets.into_iter().take(if subject.kind.is_some() { 2 } else { 1 });
+    let is_due = |ranking: &&Arc<Ranking>| {
+        ranking.rehearsed_declare(&subject).is_none() || !ranking.edits_lacking(&subject).is_empty()
+    };
+    let rankings = sets.filter(may_be_slow).map(PolicySet::ranking).filter(is_due);
+    let rankings = Vec::from_iter(rankings.cloned());
+    (!rankings.is_empty()).then_some(Work::Declare(subject, rankings))
 }
 
 impl Rehearsal {

@@ -10,6 +10,7 @@ mod model;
 mod origins;
 mod patterns;
 mod policies;
+mod queue_changes;
 mod records;
 mod route_test;
 mod rules;

@@ -3,7 +3,7 @@
 
 use super::exchanges::alternate;
 use super::{Changes, Topology};
-use crate::arguments::{compare_table_value, table};
+use crate::arguments::{QUEUE_TYPE, compare_table_value, table};
 use crate::command::{
     ArgumentsSpec, Change, Command, ExchangeDeclare, Outcome, QueueDeclare, TopologyCommand,
 };
@@ -39,6 +39,9 @@ impl Topology {
         let (spec, current) = match wanted.basic()? {
             Command::DeclareQueue(QueueDeclare { vhost, name, id, arguments, .. }) => {
                 let queue = self.queue(vhost, name).filter(|it| Some(it.id) == *id)?;
+                if arguments.get(QUEUE_TYPE) != queue.arguments.get(QUEUE_TYPE) {
+                    return Some(self.restoring_change(queue, arguments).into());
+                }
                 (ArgumentsSpec::of_queue(queue, arguments.clone()), queue.arguments.to_bytes())
             }
             Command::DeclareExchange(ExchangeDeclare { vhost, name, arguments, .. }) => {
@@ -95,13 +98,12 @@ impl Topology {
         if old.arguments == spec.arguments {
             return Ok(());
         }
-        let vhost = self.vhost_mut(&spec.vhost)?;
+        if self.history_of(&old).is_some() {
+            // The type may have changed since the command was admitted.
+            compare_table_value(QUEUE_TYPE, &old.resource(), &old.arguments, &spec.arguments)?;
+        }
         let queue = QueueMeta { arguments: spec.arguments.clone(), ..QueueMeta::clone(&old) };
-        let queue = Arc::new(vhost.with_settings(queue));
-        vhost.object_bytes = resized(vhost.object_bytes, &old.arguments, &queue.arguments);
-        let entry = vhost.queues.slot(&*spec.name).and_then(|slot| vhost.queues.at_mut(slot));
-        entry.unwrap_or_else(|| unreachable!("the queue was just found")).meta = Arc::clone(&queue);
-        changes.push(Change::QueueChanged(queue));
+        self.vhost_mut(&spec.vhost)?.replace_queue(queue, changes);
         Ok(())
     }
 

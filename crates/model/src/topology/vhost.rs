@@ -17,6 +17,7 @@ use crate::parameter::ParameterValue;
 use crate::parameter::owner::Ownership;
 use crate::policy::{Policy, PolicySet};
 use crate::queue_meta::QueueMeta;
+use crate::queue_meta::history::QueueHistory;
 use crate::router::{Routable, Routed};
 use crate::settings::{QueueKind, QueueSettings};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,8 @@ pub struct Vhost {
     pub(super) mirrored: BTreeSet<QueueId>,
     /// The queues whose deliveries are paused.
     pub(super) pauses: BTreeMap<QueueId, StoredPause>,
+    /// The queues that were changed in place.
+    pub(super) histories: BTreeMap<QueueId, QueueHistory>,
     /// The most recently computed queue settings. Most queues have equal settings and share this
     /// allocation.
     pub(super) last_settings: Arc<QueueSettings>,
@@ -117,6 +120,7 @@ impl Vhost {
             deleting: BTreeMap::new(),
             mirrored: BTreeSet::new(),
             pauses: BTreeMap::new(),
+            histories: BTreeMap::new(),
             last_settings: Arc::default(),
             bindings: Bindings::default(),
             policies: PolicySet::default(),

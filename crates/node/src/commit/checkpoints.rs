@@ -240,6 +240,7 @@ impl Checkpointer {
         self.pending.release_pending(batch, &mut written);
         self.replace_damaged_chunks(batch, &mut written);
         self.reclaimer.rewrite_chunks(batch, &mut written);
+        self.flush_converted(batch, &mut written, slot)?;
         self.page_out(batch, &mut written, slot)?;
         if journal.take_sweep() {
             self.remove_garbage(batch, &mut written);
@@ -303,6 +304,25 @@ impl Checkpointer {
         }
     }
 
+    /// Writes the messages that have become persistent after their publish.
+    fn flush_converted(
+        &self,
+        batch: &mut Batch,
+        written: &mut Vec<WrittenCheckpoint>,
+        slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+    ) -> Result<(), StoreError> {
+        let flushes = self.executor.store_tasks().flushes();
+        for cell in flushes.due() {
+            ensure_slot(&cell, batch, slot)?;
+            self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
+                let checkpoint = queue.checkpoint_detached(OpIndex(u64::MAX), bodies);
+                flushes.note_built(cell.id, checkpoint.number);
+                Some(checkpoint)
+            });
+        }
+        Ok(())
+    }
+
     /// Serves a paging request, starting with the queues that use the most memory.
     fn page_out(
         &self,
@@ -328,12 +348,7 @@ impl Checkpointer {
             if wanted == 0 || (is_short && short_excess == 0) {
                 break;
             }
-            if cell.journal.slot().is_none() {
-                let new_slot = slot()?;
-                cell.journal.set_slot(new_slot);
-                // Even if nothing is paged out, recovery needs this to map the slot to its queue.
-                batch.checkpoints.push((new_slot, head(cell.id)));
-            }
+            ensure_slot(&cell, batch, slot)?;
             let mut freed = 0;
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
                 let paged = queue.page_out_detached(wanted, bodies);
@@ -377,4 +392,19 @@ impl Checkpointer {
     pub(super) fn window(&self) -> MutexGuard<'_, Window> {
         self.window.lock()
     }
+}
+
+/// Gives a queue that has written nothing yet its slot.
+fn ensure_slot(
+    cell: &QueueCell,
+    batch: &mut Batch,
+    slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+) -> Result<(), StoreError> {
+    if cell.journal.slot().is_none() {
+        let new_slot = slot()?;
+        cell.journal.set_slot(new_slot);
+        // Even without a later checkpoint, recovery needs this to map the slot to its queue.
+        batch.checkpoints.push((new_slot, head(cell.id)));
+    }
+    Ok(())
 }

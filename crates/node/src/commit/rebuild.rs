@@ -13,7 +13,7 @@ use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
 use crate::replication::{ReplicaManager, refill};
-use crate::state::{NodeState, Scope, Turn, log_mode};
+use crate::state::{NodeState, Scope, Turn};
 
 /// Rebuilds a replica's queue from the store after a truncation or a snapshot.
 pub(crate) struct ReplicaRebuilder {
@@ -106,7 +106,7 @@ impl ReplicaRebuilder {
                 else {
                     return false;
                 };
-                queue.reset(log_mode(cell.persistence, OpIndex(1)), now, fx);
+                queue.reset(cell.log_mode(queue.settings().kind(), OpIndex(1)), now, fx);
                 refill(&cell, queue, recovery, applied, now, fx);
                 driver.rebuilt(queue, applied, now, fx);
                 if driver.has_unreadable_entry() {

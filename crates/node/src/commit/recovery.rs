@@ -20,9 +20,7 @@ use crate::executor::QueueExecutor;
 use crate::proxy::LeaderProxy;
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
-use crate::state::{
-    ExchangeCell, IdMap, NodeState, Peers, QueueCell, ReplicaWrite, Turn, log_mode,
-};
+use crate::state::{ExchangeCell, IdMap, NodeState, Peers, QueueCell, ReplicaWrite, Turn};
 
 /// Recovers the queues at startup.
 pub(crate) struct QueueRecovery {
@@ -129,8 +127,7 @@ impl QueueRecovery {
     pub(crate) fn delivered_before(&self) -> Option<Delivered> {
         let mut all = Delivered::new();
         // Clients of other nodes may still consume from transient queues, which need no entry.
-        let is_stored =
-            |cell: &Arc<QueueCell>| cell.persistence.is_some() && !cell.id.is_transient();
+        let is_stored = |cell: &Arc<QueueCell>| cell.is_stored() && !cell.id.is_transient();
         for cell in self.state.queues().all().into_iter().filter(is_stored) {
             let ranges = cell.queue.lock().delivered_ranges()?;
             if !ranges.is_empty() {
@@ -153,7 +150,7 @@ impl QueueRecovery {
     ) -> Result<Recovered, RecoveryError> {
         let mut delivered = delivered.map(IdMap::from_iter);
         let find = |slot, id| {
-            let cell = self.state.queues().get(id).filter(|cell| cell.persistence.is_some())?;
+            let cell = self.state.queues().get(id).filter(|cell| cell.is_stored())?;
             cell.journal.set_slot(slot);
             Some(cell)
         };
@@ -213,7 +210,6 @@ impl QueueRecovery {
         if let Some(delivered) = delivered.filter(|_| !was_replica) {
             recovery.set_delivered(delivered);
         }
-        let log = log_mode(cell.persistence, recovery.next_op());
         if was_replica {
             // A standalone broker has opened the data of a cluster member.
             let end = (OpIndex(recovery.next_op().0 - 1), WriteTicket::default());
@@ -224,6 +220,7 @@ impl QueueRecovery {
             );
         }
         Ok(self.executor.with_queue(&cell, turn, |queue, fx| {
+            let log = cell.log_mode(queue.settings().kind(), recovery.next_op());
             queue.recover(recovery, log, now, fx);
             if !was_replica {
                 logged.iter().for_each(|(block, gcn)| queue.note_logged_chunk(block, gcn.0));

@@ -9,6 +9,7 @@ use leveret_cluster::replication::FatalError;
 use leveret_engine::{QueueId, Timestamp};
 use parking_lot::Mutex;
 
+use super::flushes::Flushes;
 use crate::state::{Armed, Generation, IdMap, NodeState, QueueCell, Timer, count_visits};
 
 /// The tasks that wait for the store's writer.
@@ -27,6 +28,7 @@ pub(crate) struct StoreTasks {
     replacements: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
     /// Queues that have snapshot parts to send.
     snapshots: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
+    flushes: Flushes,
     /// The reason why the process must stop.
     fatal: Mutex<Option<FatalError>>,
 }
@@ -42,8 +44,13 @@ impl StoreTasks {
             checkpoints: Mutex::default(),
             replacements: Mutex::default(),
             snapshots: Mutex::default(),
+            flushes: Flushes::default(),
             fatal: Mutex::default(),
         })
+    }
+
+    pub(crate) fn flushes(&self) -> &Flushes {
+        &self.flushes
     }
 
     /// Makes the store's writer end the process.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use leveret_engine::command::Change;
 use leveret_engine::drops::DropCause;
 use leveret_engine::event::Event;
-use leveret_engine::{Effects, Queue, QueueMeta, Timestamp, Topology};
+use leveret_engine::{Effects, Queue, QueueId, QueueMeta, Timestamp, Topology};
 
 use crate::dedup::Deduplicator;
 use crate::dispatch::Dispatcher;
@@ -41,7 +41,7 @@ pub(crate) struct ChangeHandler {
 pub(super) enum FollowUp {
     /// Closes a deleted queue. The last field is the user who deleted it; `None` if the broker did.
     Close(Arc<QueueCell>, Arc<QueueMeta>, Option<Arc<str>>),
-    Reconfigure(Arc<QueueMeta>),
+    Reconfigure(QueueId),
     Disconnect {
         clients: Clients,
         text: String,
@@ -111,6 +111,11 @@ impl ChangeHandler {
             if topology.pause_of(queue).is_some() {
                 cell.queue.lock().pause_deliveries();
             }
+            if let Some(history) = topology.history_of(queue) {
+                let settings = queue.effective_settings(self.state.queues().rules());
+                let fx = &mut Effects::default();
+                cell.queue.lock().follow_change(settings, history.backlog, now, fx);
+            }
             let deadline = cell.queue.lock().next_deadline();
             self.state.timers().arm(Timer::Queue(cell.id), &cell.armed, deadline);
         }
@@ -135,7 +140,7 @@ impl ChangeHandler {
                 self.state.journal().forget(&cell);
                 Some(FollowUp::Close(cell, queue, by.cloned()))
             }
-            Change::QueueChanged(queue) => Some(FollowUp::Reconfigure(queue)),
+            Change::QueueChanged(queue) => Some(FollowUp::Reconfigure(queue.id)),
             Change::ExchangeAdded(exchange) => {
                 self.dedup.exchange_added(&exchange);
                 None
@@ -195,23 +200,12 @@ impl ChangeHandler {
                 self.executor.retry_gets(&cell, &mut turn);
                 self.state.queues().closed(&cell, &delivered);
                 self.state.notify_watchers(cell.id);
+                self.stats.former_clients().forget(cell.id);
                 for spec in &consumers {
                     self.events.consumer_lost_queue((&meta, spec), by.as_deref(), &mut turn);
                 }
             }
-            FollowUp::Reconfigure(meta) => {
-                if let Some(cell) = self.state.queues().get(meta.id) {
-                    let settings = meta.effective_settings(self.state.queues().rules());
-                    let had_groups = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
-                        let had_groups = queue.has_groups();
-                        queue.configure(settings, now, fx);
-                        had_groups
-                    });
-                    if self.follow_pause(&cell, &meta, &mut turn) || had_groups {
-                        self.executor.retry_gets(&cell, &mut turn);
-                    }
-                }
-            }
+            FollowUp::Reconfigure(id) => self.reconfigure(id, &mut turn),
             FollowUp::Publish(event) => self.events.publish_event(event, &mut turn),
             FollowUp::Replay(replay) => self.router.replay(&replay, &mut turn),
             FollowUp::Disconnect { clients, text } => {
@@ -226,6 +220,32 @@ impl ChangeHandler {
             }
         }
         self.dispatcher.finish(&mut turn);
+    }
+
+    /// Gives a queue the settings, history and pause that the topology has for it now.
+    fn reconfigure(&self, id: QueueId, turn: &mut Turn<'_>) {
+        let topology = self.state.topology().read();
+        let meta = topology.queue_by_id(id).cloned();
+        let rules = meta.as_ref().and_then(|meta| Some(topology.history_of(meta)?.backlog));
+        drop(topology);
+        // It may have been deleted since.
+        let Some((meta, cell)) = meta.zip(self.state.queues().get(id)) else { return };
+        let settings = meta.effective_settings(self.state.queues().rules());
+        let now = turn.now;
+        let had_groups = self.executor.with_queue(&cell, turn, |queue, fx| {
+            let had_groups = queue.has_groups();
+            if queue.settings().kind() != meta.kind {
+                self.executor.set_persistence(&cell, queue, meta.kind);
+            }
+            match rules {
+                Some(rules) => queue.follow_change(settings, rules, now, fx),
+                None => queue.configure(settings, now, fx),
+            }
+            had_groups
+        });
+        if self.follow_pause(&cell, &meta, turn) || had_groups {
+            self.executor.retry_gets(&cell, turn);
+        }
     }
 
     /// Pauses or resumes a queue as the topology says, and returns whether that was a change. The

@@ -103,6 +103,7 @@ fn subject(command: &TopologyCommand) -> String {
         TopologyCommand::SetLinkProgress(spec) => format!("progress {:?}", spec.key),
         TopologyCommand::SetPause(spec) => format!("{spec:?}"),
         TopologyCommand::SetArguments(spec) => format!("{spec:?}"),
+        TopologyCommand::ChangeQueue(change) => format!("history {:?}", change.id),
     }
 }
 
@@ -142,8 +143,8 @@ fn inverse(command: &TopologyCommand) -> Option<TopologyCommand> {
         TopologyCommand::SetPause(spec) => {
             Some(TopologyCommand::SetPause(Box::new(PauseSpec { pause: None, ..(**spec).clone() })))
         }
-        // A snapshot has the arguments in the declare.
-        TopologyCommand::SetArguments(_) => None,
+        // A snapshot has the arguments in the declare, and a history ends only with its queue.
+        TopologyCommand::SetArguments(_) | TopologyCommand::ChangeQueue(_) => None,
         TopologyCommand::SetLinkProgress(spec) => {
             let removal = ProgressSpec { progress: None, ..(**spec).clone() };
             Some(TopologyCommand::SetLinkProgress(Box::new(removal)))

@@ -26,7 +26,6 @@ use crate::executor::QueueExecutor;
 use crate::remote::RemoteClients;
 use crate::state::{
     Membership, NodeState, Peers, QueueCell, ReplicaDriver, ReplicaWrite, Turn, is_created_by,
-    log_mode,
 };
 
 /// Starts, updates and discards the replicas on this node as their Raft assignments change.
@@ -123,7 +122,7 @@ impl AssignmentApplier {
             // The queue has become mirrored. On its own node, op 1 stands for its earlier messages,
             // so that followers get them in a snapshot.
             let last = u64::from(is_created_by(cell.id, assignment.me.incarnation));
-            queue.set_log(log_mode(cell.persistence, OpIndex(last + 1)), now, fx);
+            queue.set_log(cell.log_mode(queue.settings().kind(), OpIndex(last + 1)), now, fx);
         }
         let mut guard = cell.replica.lock();
         if assignment.needs_quarantine(guard.as_deref()) {
@@ -240,7 +239,7 @@ impl AssignmentApplier {
         queue.step_down(fx);
         if had {
             self.state.journal().discard_replica(cell);
-            queue.reset(log_mode(cell.persistence, OpIndex(1)), now, fx);
+            queue.reset(cell.log_mode(queue.settings().kind(), OpIndex(1)), now, fx);
         }
     }
 
@@ -274,7 +273,12 @@ pub(crate) fn refill(
     now: Timestamp,
     fx: &mut Effects,
 ) {
-    queue.recover(recovery, log_mode(cell.persistence, OpIndex(applied.0 + 1)), now, fx);
+    queue.recover(
+        recovery,
+        cell.log_mode(queue.settings().kind(), OpIndex(applied.0 + 1)),
+        now,
+        fx,
+    );
     queue.set_replicated(true, now, fx);
 }
 

@@ -441,7 +441,7 @@ impl OpenGroup {
         let state = &cell.journal;
         let generation = state.generation();
         if state.group.load(Ordering::Relaxed) == self.number + 1 {
-            let at = state.entry.load(Ordering::Relaxed);
+            let at = state.entry.load(Ordering::Relaxed) as usize;
             let known = self
                 .entries
                 .get(at)
@@ -466,7 +466,8 @@ impl OpenGroup {
             producers: Producers::default(),
         });
         state.group.store(self.number + 1, Ordering::Relaxed);
-        state.entry.store(at, Ordering::Relaxed);
+        // A group has far fewer entries than 2^32.
+        state.entry.store(at as u32, Ordering::Relaxed);
         at
     }
 }

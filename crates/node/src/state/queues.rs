@@ -37,8 +37,8 @@ pub(crate) struct QueueCell {
     pub(crate) is_measured: AtomicBool,
     /// The demand that federation links last received.
     pub(crate) demand: DemandCell,
-    /// Which messages are stored on disk while the queue has a log, if any.
-    pub(crate) persistence: Option<Persistence>,
+    /// Which messages are stored on disk while the queue has a log and is a classic queue, if any.
+    persistence: Option<Persistence>,
     /// The queue's slot and checkpoint progress.
     pub(crate) journal: JournalState,
     /// The local replica, if the queue is replicated.
@@ -62,21 +62,13 @@ impl QueueCell {
             queue.always_park_dead_letters();
         }
         let persistence = persistence(meta, clustered).filter(|_| is_persistent);
+        let mut cell = Self { persistence, ..Self::detached(queue) };
         // A transient queue gets its log if it becomes mirrored.
         if !meta.id.is_transient() {
-            queue.set_log(log_mode(persistence, OpIndex(1)), now, &mut Effects::default());
+            let log = cell.log_mode(meta.kind, OpIndex(1));
+            cell.queue.get_mut().set_log(log, now, &mut Effects::default());
         }
-        Self {
-            id: meta.id,
-            queue: Mutex::new(queue),
-            armed: Armed::default(),
-            deleting: AtomicBool::new(false),
-            is_measured: AtomicBool::new(false),
-            demand: DemandCell::default(),
-            persistence,
-            journal: JournalState::default(),
-            replica: ReplicaCell::default(),
-        }
+        cell
     }
 
     /// A cell that is in no table, for stored messages whose queue is not in the topology.
@@ -92,6 +84,22 @@ impl QueueCell {
             journal: JournalState::default(),
             replica: ReplicaCell::default(),
         }
+    }
+
+    /// Returns whether any messages are stored on disk while the queue has a log.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.persistence.is_some()
+    }
+
+    /// Returns which messages are stored on disk while the queue has this type and a log.
+    pub(crate) fn persistence(&self, kind: QueueKind) -> Option<Persistence> {
+        self.persistence.map(|own| if kind == QueueKind::Classic { own } else { Persistence::All })
+    }
+
+    /// Returns the log mode while the queue has this type and no followers. Its next op is `next`.
+    pub(crate) fn log_mode(&self, kind: QueueKind, next: OpIndex) -> LogMode {
+        let kept = |keep| LogMode::Kept { next, keep, shown: Visibility::AtOnce };
+        self.persistence(kind).map_or(LogMode::Memory, kept)
     }
 
     /// Runs a `basic.get` on the locked queue.
@@ -268,29 +276,19 @@ pub(crate) struct Deletion {
     pub(crate) epoch: Epoch,
 }
 
-/// Returns which messages of a queue are stored on disk. In a cluster, any queue that is not
-/// exclusive may become mirrored.
+/// Returns which messages are stored on disk if the queue is a classic one. In a cluster, any queue
+/// that is not exclusive may become mirrored.
 fn persistence(meta: &QueueMeta, clustered: bool) -> Option<Persistence> {
-    let which = match meta.kind {
-        // rabbitmq: messages that an exchange holds survive a restart in any delivery mode
-        QueueKind::Classic if !meta.is_backing_queue() => Persistence::Persistent,
-        _ => Persistence::All,
-    };
+    // rabbitmq: messages that an exchange holds survive a restart in any delivery mode
+    let which = if meta.is_backing_queue() { Persistence::All } else { Persistence::Persistent };
     (meta.settings.durable || clustered && meta.exclusive_owner.is_none()).then_some(which)
-}
-
-/// Returns the log mode of an unreplicated queue whose next op is `next`.
-pub(crate) fn log_mode(persistence: Option<Persistence>, next: OpIndex) -> LogMode {
-    persistence.map_or(LogMode::Memory, |persistence| LogMode::Kept {
-        next,
-        keep: persistence,
-        shown: Visibility::AtOnce,
-    })
 }
 
 /// Adds a queue's delivery counters to `sum`.
 pub(crate) fn add_delivered(sum: &mut DeliveredByKind, queue: &Queue) {
-    sum[queue.settings().kind() as usize].add_delivered(queue.stats());
+    for (kind, delivered) in queue.deliveries_by_kind() {
+        sum[kind as usize].add(&delivered);
+    }
 }
 
 /// Returns the counts for `queue.declare-ok`.

@@ -10,7 +10,7 @@ use leveret_engine::view::{
 use leveret_engine::{ChunkId, Effects, Queue, QueueId, Seq, Timestamp};
 use leveret_store::MessageStore;
 
-use super::{HolderDesk, SessionDesk};
+use super::{ChangeDesk, HolderDesk, SessionDesk};
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, QueueCell, Turn, chunk_key};
@@ -52,6 +52,13 @@ impl QueueBrowser {
     #[must_use]
     pub fn holders(&self) -> HolderDesk<'_> {
         HolderDesk { state: &self.state }
+    }
+
+    /// Returns the access to queues that are changed in place.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes(&self) -> ChangeDesk<'_> {
+        ChangeDesk { state: &self.state, stats: &self.stats, executor: &self.executor }
     }
 
     /// Returns the access to the sessions of AMQP 1.0 connections.

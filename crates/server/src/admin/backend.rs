@@ -1,5 +1,6 @@
 //! [`AdminBackend`]: applies the management API's changes to the node and waits for their results.
 
+use crate::admin::changes::NodeChanges;
 use crate::admin::holders::NodeHolders;
 use crate::admin::internal_client;
 use crate::admin::workbench::NodeWorkbench;
@@ -10,6 +11,7 @@ use leveret_config::Config;
 use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
 use leveret_engine::record::sections::SectionsBuf;
+use leveret_engine::view::changes::QueueChanges;
 use leveret_engine::view::holders::Holders;
 use leveret_engine::view::sessions::Sessions;
 use leveret_engine::view::{
@@ -44,6 +46,7 @@ pub(crate) struct AdminBackend {
     pub(crate) node: Arc<Node>,
     pub(crate) clock: Arc<Clock>,
     workbench: Arc<NodeWorkbench>,
+    changes: NodeChanges,
     holders: NodeHolders,
     links: Arc<dyn Links>,
     vhost_defaults: VhostDefaults,
@@ -62,6 +65,7 @@ impl AdminBackend {
         let workbench = NodeWorkbench::new(Arc::clone(&node), Arc::clone(&clock), store, frame_max);
         let message_bytes_max = config.amqp.max_message_size.0 as usize;
         Self {
+            changes: NodeChanges { node: Arc::clone(&node), clock: Arc::clone(&clock) },
             holders: NodeHolders { node: Arc::clone(&node), clock: Arc::clone(&clock) },
             node,
             clock,
@@ -263,6 +267,10 @@ impl Proposer for AdminBackend {
 
     fn whereabouts(&self) -> Option<Arc<dyn Whereabouts>> {
         Some(Arc::clone(&self.workbench) as _)
+    }
+
+    fn queue_changes(&self) -> Option<&dyn QueueChanges> {
+        Some(&self.changes)
     }
 
     fn holders(&self) -> Option<&dyn Holders> {

@@ -100,6 +100,7 @@ impl Queue {
         self.claims = before.claims;
         self.lookups = before.lookups;
         self.behaviours = before.behaviours;
+        self.carryover = before.carryover;
         self.set_log(log, now, fx);
         self.step_down(fx);
     }
@@ -115,6 +116,7 @@ impl Queue {
             self.mark_all_redelivered();
         }
         self.last_used = now;
+        self.review_backlog();
         let keys = self.dedup.as_mut().and_then(|seen| seen.take_unremembered(&self.identity.name));
         self.emit_all(keys, fx);
         self.take_over_schedules(now);
@@ -139,7 +141,7 @@ impl Queue {
         if replicated {
             // From here on ops go to the replication log, so earlier record locations do not apply.
             self.forget_commit_records();
-            self.messages.iter_mut().for_each(Level::make_persistent);
+            self.log.make_persistent(&mut self.messages);
         }
         let visibility = if replicated || self.delivers_when_durable() {
             Visibility::WhenVisible

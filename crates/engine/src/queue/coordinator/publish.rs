@@ -343,10 +343,12 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let any_persistent = block.any_persistent();
-        if let Some(priority) = priorities::common_level(&block, &self.settings) {
+        let classic = self.carryover.level_settings(&self.messages);
+        let settings = classic.as_ref().unwrap_or(&self.settings);
+        if let Some(priority) = priorities::common_level(&block, settings) {
             self.append(priority, block, now, fx);
         } else {
-            for (priority, part) in priorities::split(&block, &self.settings) {
+            for (priority, part) in priorities::split(&block, settings) {
                 self.append(priority, part, now, fx);
             }
         }

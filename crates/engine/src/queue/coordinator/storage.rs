@@ -141,6 +141,7 @@ impl Queue {
         let Self { messages, parked, dedup, settings, .. } = self;
         let segments = recovery.install(messages, parked, dedup.as_deref_mut(), settings, now);
         self.stream = segments.map(Box::new);
+        self.review_backlog();
         self.truncate(now, fx);
         self.send_dead_letters(fx);
         self.drop_excess(fx);
@@ -268,6 +269,7 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
+        self.retime(Some(id.first.level()), range.clone());
         if !self.replica.is_leader() {
             return;
         }

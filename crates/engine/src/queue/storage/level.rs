@@ -12,6 +12,7 @@
 mod chunks;
 mod residence;
 mod restore;
+mod retime;
 
 use crate::block::{BLOCK_TARGET, Block};
 use crate::format::QueueFormat;

@@ -29,6 +29,8 @@ struct LogState {
     durable: OpIndex,
     persistence: Persistence,
     visibility: Visibility,
+    /// Whether messages that were published as transient ones may be in no checkpoint yet.
+    has_unsaved: bool,
     /// The number of batches with persistent messages.
     writes: u64,
     /// The ops that the node has not taken yet.
@@ -67,6 +69,7 @@ impl OpLog {
                     durable: OpIndex(next.0.saturating_sub(1)),
                     persistence,
                     visibility,
+                    has_unsaved: false,
                     writes: 0,
                     emitted: self.take_emitted(),
                     hidden: VecDeque::new(),
@@ -156,6 +159,23 @@ impl OpLog {
         self.0
             .as_ref()
             .is_some_and(|log| replica.is_replicated() || log.persistence == Persistence::All)
+    }
+
+    pub(in crate::queue) fn set_persistence(&mut self, persistence: Persistence) {
+        self.0.iter_mut().for_each(|log| log.persistence = persistence);
+    }
+
+    /// Makes all messages persistent, with effect from the next checkpoint.
+    pub(in crate::queue) fn make_persistent(&mut self, messages: &mut Messages) {
+        for level in messages.iter_mut() {
+            let has_transient = level.make_persistent();
+            self.0.iter_mut().for_each(|log| log.has_unsaved |= has_transient);
+        }
+    }
+
+    /// Returns whether [`Self::make_persistent`] has found transient messages since the last call.
+    pub(in crate::queue) fn take_unsaved(&mut self) -> bool {
+        self.0.as_mut().is_some_and(|log| std::mem::take(&mut log.has_unsaved))
     }
 
     /// Counts a batch with persistent messages.

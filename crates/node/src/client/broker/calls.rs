@@ -7,6 +7,7 @@ use std::task::Poll;
 
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::view::DeleteConditions;
+use leveret_engine::view::changes::FormerClient;
 use leveret_engine::{
     BrokerError, ChannelCredit, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery, Effects,
     Flow, HandOver, Queue, QueueDeclare, QueueId, QueueMeta,
@@ -177,6 +178,7 @@ impl NodeBroker<'_, '_> {
 
     /// Declares a queue. The counts of an existing queue come from its leader.
     fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
+        self.note_former_arguments(&declare);
         let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
         let (declare, now) = (Arc::new(declare), self.turn.now);
         self.services.commands.propose_for_client(
@@ -186,9 +188,33 @@ impl NodeBroker<'_, '_> {
             now,
             move |commands, proposed, now| match proposed {
                 Ok(outcome) => commands.answer_declare((&handle, channel), &declare, outcome, now),
-                Err(error) => Some(Answer::Declared(Err(error))),
+                Err(error) => {
+                    commands.log_remedy(&declare, &error, now);
+                    Some(Answer::Declared(Err(error)))
+                }
             },
         )
+    }
+
+    /// Lists this client for operators if it declares the former arguments of a changed queue.
+    fn note_former_arguments(&self, declare: &QueueDeclare) {
+        let topology = self.services.state.topology().read();
+        let Some((queue, former)) = topology.former_match(declare) else { return };
+        let (queue, replaced_at) = (queue.id, former.replaced_at);
+        drop(topology);
+        let details = self.handle.details();
+        let connection = details.as_ref().map(|details| &details.connection);
+        let peer = connection.map_or("", |connection| &connection.peer);
+        let client = FormerClient {
+            replaced_at,
+            user: Arc::clone(&declare.user),
+            host: peer.rsplit_once(':').map_or(peer, |(host, _)| host).into(),
+            connection_name: connection.and_then(|own| own.user_provided_name.clone()),
+            protocol: self.handle.protocol(),
+            n_declares: 1,
+            last_at: self.turn.now,
+        };
+        self.services.stats.former_clients().note(queue, client);
     }
 
     fn delete(

@@ -74,7 +74,7 @@ impl ProducerPositions {
         queue: &Queue,
         fx: &Effects,
     ) {
-        if cell.replica.is_present() || cell.persistence.is_none() {
+        if cell.replica.is_present() || !cell.is_stored() {
             return;
         }
         let mut table = self.producers.progress.lock();

@@ -1,6 +1,6 @@
 //! The journal's per-queue state: the queue's slot in the store and its checkpoint progress.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::Slot;
@@ -15,7 +15,7 @@ pub(crate) struct JournalState {
     /// The number plus 1 of the newest group with an entry for the queue; `entry` is its index
     /// there. Both are written under the journal's lock.
     pub(super) group: AtomicU64,
-    pub(super) entry: AtomicUsize,
+    pub(super) entry: AtomicU32,
     /// The last op that the newest checkpoint covers.
     retired: AtomicU64,
     /// Whether the queue is deleted, so that its remaining ops are not written.

@@ -143,14 +143,18 @@ impl Level {
         self.slots.iter_mut().for_each(|slot| slot.logged_at = None);
     }
 
-    /// Makes transient messages persistent, with effect from the next checkpoint.
-    pub(in crate::queue) fn make_persistent(&mut self) {
+    /// Makes transient messages persistent, with effect from the next checkpoint. Returns whether
+    /// there were any.
+    pub(in crate::queue) fn make_persistent(&mut self) -> bool {
+        let mut has_transient = false;
         for slot in self.slots.iter_mut().filter(|slot| slot.kind != Durability::Persistent) {
+            has_transient |= slot.is_live();
             if let (Some(block), None) = (&mut slot.block, &slot.chunk_ref) {
                 Arc::make_mut(block).make_persistent();
             }
             slot.kind = Durability::Persistent;
         }
+        has_transient
     }
 
     /// Detaches a slot from its chunk, which becomes obsolete.

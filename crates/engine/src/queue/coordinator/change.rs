@@ -1,0 +1,158 @@
+//! An operator's change of the queue's type or arguments in place.
+
+use super::Queue;
+use crate::queue::delivery::consumers::ConsumerSpec;
+use crate::queue::effects::Effects;
+use crate::queue::features::limits::Backlog;
+use crate::queue::storage::ops::Persistence;
+use crate::settings::{EffectiveSettings, Overflow, QueueKind, QueueSettings};
+use crate::time::Timestamp;
+use crate::view::MessageStats;
+use leveret_model::behaviour::Behaviour;
+use leveret_model::queue_meta::history::BacklogRules;
+use leveret_model::view::changes::{ChangeImpact, ConflictKind, ConsumerConflict};
+use std::ops::Range;
+
+#[doc(hidden)]
+impl Queue {
+    /// Like [`Self::configure`], for a queue that has been changed in place, now or earlier.
+    pub fn follow_change(
+        &mut self,
+        settings: EffectiveSettings,
+        rules: BacklogRules,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if self.carryover.rules() != Some(rules) {
+            self.carryover.follow(rules);
+            // The time for which it was unused must not count against a new `x-expires`.
+            self.last_used = now;
+        }
+        self.configure(settings, now, fx);
+    }
+
+    /// Sets which of the later messages are persisted. [`Persistence::All`] also covers the present
+    /// ones: returns `true` if those need a checkpoint of all ops to become durable.
+    pub fn set_persistence(&mut self, persistence: Persistence) -> bool {
+        self.log.set_persistence(persistence);
+        if persistence != Persistence::All {
+            return false;
+        }
+        self.log.make_persistent(&mut self.messages);
+        self.log.take_unsaved()
+    }
+
+    /// Returns the delivery counters, divided by the type that the queue had at the time.
+    #[must_use]
+    pub fn deliveries_by_kind(&self) -> [(QueueKind, MessageStats); 2] {
+        let [present, other] = self.carryover.deliveries(&self.stats);
+        let kind = self.settings.kind();
+        let other_kind =
+            if kind == QueueKind::Classic { QueueKind::Quorum } else { QueueKind::Classic };
+        [(kind, present), (other_kind, other)]
+    }
+
+    /// Returns the consequences of these settings for the messages and consumers. `ttl` is their
+    /// message TTL if the stored messages would get it.
+    #[must_use]
+    pub fn impact_of(&self, new: &QueueSettings, ttl: Option<u64>, now: Timestamp) -> ChangeImpact {
+        let backlog = Backlog { settings: new, is_rejecting: false, ..self.backlog() };
+        let ttl = ttl.filter(|_| self.can_retime());
+        let born_by = ttl.and_then(|ttl| now.0.checked_sub(ttl)).map(Timestamp);
+        let n_expiring = |time| self.messages.iter().map(|level| level.n_ready_since(time)).sum();
+        let conflict = |spec: &ConsumerSpec| {
+            let kind = self.conflict_of(spec, new)?;
+            let (tag, user) = (spec.tag.clone(), spec.user.clone());
+            Some(ConsumerConflict { tag, user, channel: spec.channel, kind })
+        };
+        ChangeImpact {
+            n_messages: self.n_messages(),
+            n_expiring: born_by.map_or(0, n_expiring),
+            n_excess: self.n_excess_under(&backlog, now),
+            rejects_publishes: new.overflow != Overflow::DropHead && backlog.is_full(),
+            n_stranded_letters: if new.dead_letter.is_none() { self.parked.dead().n } else { 0 },
+            consumers: self.consumers().filter_map(|view| conflict(view.spec)).collect(),
+        }
+    }
+}
+
+impl Queue {
+    /// Brings the consumers and the stored messages in line with the settings that have replaced
+    /// `before`.
+    pub(super) fn adapt_to_settings(
+        &mut self,
+        before: &QueueSettings,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.retime(None, 0..u64::MAX);
+        let is_quorum = self.settings.quorum_consumers;
+        if is_quorum != before.quorum_consumers {
+            self.carryover.note_type_change(&self.stats);
+            self.requeue_order.clear();
+            self.is_rejecting = false;
+        } else if self.settings.single_active_consumer == before.single_active_consumer {
+            return;
+        }
+        self.unassign_all();
+        let single_active = self.settings.single_active_consumer && !self.requires_session();
+        if let Some(consumers) = &mut self.consumers {
+            consumers.set_rules(single_active, is_quorum);
+        }
+        self.assign(now, fx);
+    }
+
+    /// Applies the rules of earlier changes to messages that came from the store or another leader.
+    pub(super) fn review_backlog(&mut self) {
+        self.carryover.review_levels(&self.messages);
+        self.retime(None, 0..u64::MAX);
+    }
+
+    /// Gives the messages that predate a change of the TTL the present one, in one priority or all.
+    pub(super) fn retime(&mut self, priority: Option<u8>, positions: Range<u64>) {
+        let Some(until) = self.carryover.retimes_until().filter(|_| self.can_retime()) else {
+            return;
+        };
+        for level in self.messages.iter_mut() {
+            if priority.is_none_or(|priority| priority == level.priority) {
+                level.retime(positions.clone(), self.settings.message_ttl, until);
+            }
+        }
+    }
+
+    /// Whether a message's TTL counts from its arrival.
+    fn can_retime(&self) -> bool {
+        !self.is_stream() && !self.behaviours.has(Behaviour::SchedulesMessages)
+    }
+
+    /// Returns the number of messages that the limits of `backlog` would remove.
+    fn n_excess_under(&self, backlog: &Backlog<'_>, now: Timestamp) -> u64 {
+        if let Some((segments, retention)) =
+            self.stream.as_ref().zip(backlog.settings.stream.as_ref())
+        {
+            let (first, _) = self.offsets();
+            return segments.excess(retention, now).map_or(0, |end| end.saturating_sub(first));
+        }
+        let ceiling = backlog.ceiling().filter(|_| backlog.settings.overflow == Overflow::DropHead);
+        let Some(ceiling) = ceiling else { return 0 };
+        let ready = backlog.ready;
+        let average_bytes = (ready.bytes / ready.n.max(1)).max(1);
+        let n_for_bytes = ready.bytes.saturating_sub(ceiling.bytes).div_ceil(average_bytes);
+        ready.n.saturating_sub(ceiling.n).max(n_for_bytes).min(ready.n)
+    }
+
+    fn conflict_of(&self, spec: &ConsumerSpec, new: &QueueSettings) -> Option<ConflictKind> {
+        if new.kind() == QueueKind::Classic {
+            let has_others = self.consumers.as_ref().is_some_and(|all| all.len() > 1);
+            let is_refused = spec.exclusive && (has_others || new.single_active_consumer);
+            return is_refused.then_some(ConflictKind::ExclusiveRefused);
+        }
+        if self.settings.kind() != QueueKind::Classic {
+            return None;
+        }
+        if spec.channel_credit.as_ref().is_some_and(|credit| credit.limit() > 0) {
+            return Some(ConflictKind::GlobalQos);
+        }
+        spec.exclusive.then_some(ConflictKind::ExclusiveIgnored)
+    }
+}

@@ -1,0 +1,113 @@
+//! The running broker's part in changing a queue in place.
+
+use super::BoxFuture;
+use crate::error::BrokerError;
+use crate::ids::{ChannelKey, QueueId};
+use crate::queue_meta::QueueMeta;
+use crate::time::Timestamp;
+use std::sync::Arc;
+
+/// A node's queues, before and after a change. The caller checks permissions.
+pub trait QueueChanges: Send + Sync {
+    /// Returns the consequences for messages and consumers if a queue got the metadata `after`, or
+    /// `None` unless this node leads it.
+    fn impact(&self, after: &QueueMeta) -> Option<ChangeImpact>;
+
+    /// Makes all present and later messages of a queue that this node leads persistent, and
+    /// resolves once they are fsynced. Call it before a queue becomes a quorum queue.
+    fn persist(&self, queue: QueueId) -> BoxFuture<'_, Result<(), BrokerError>>;
+
+    /// Returns the clients that have declared a queue with former arguments on this node since it
+    /// started, as long as the queue accepts those arguments.
+    fn former_clients(&self, queue: QueueId) -> Vec<FormerClient>;
+}
+
+/// The consequences of a change for the messages and consumers of a queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChangeImpact {
+    /// The messages in the queue, in any state.
+    pub n_messages: u64,
+    /// The ready messages that are older than a new TTL. Paged-out ones count in whole blocks.
+    pub n_expiring: u64,
+    /// The ready messages that a length limit or a stream's retention would remove. For a limit in
+    /// bytes it is estimated from their average size.
+    pub n_excess: u64,
+    /// Whether the queue would be full, and reject publishes.
+    pub rejects_publishes: bool,
+    /// The dead letters that would wait in the queue, because it would have no exchange for them.
+    pub n_stranded_letters: u64,
+    /// The consumers that the new settings do not suit.
+    pub consumers: Vec<ConsumerConflict>,
+}
+
+impl ChangeImpact {
+    /// Returns the number of messages that would leave at once. Both causes take the oldest ones.
+    #[must_use]
+    pub fn n_removed(&self) -> u64 {
+        self.n_expiring.max(self.n_excess)
+    }
+}
+
+/// A consumer that the new settings of its queue do not suit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConsumerConflict {
+    /// The consumer tag.
+    pub tag: Arc<str>,
+    /// The user.
+    pub user: Arc<str>,
+    /// The channel.
+    pub channel: ChannelKey,
+    /// The conflict.
+    pub kind: ConflictKind,
+}
+
+/// The reason why new settings do not suit a consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConflictKind {
+    /// Its channel has a global prefetch, with which a quorum queue refuses new consumers.
+    GlobalQos,
+    /// It is exclusive, which a quorum queue does not enforce.
+    ExclusiveIgnored,
+    /// It is exclusive, and a classic queue would have other consumers or a single active one. It
+    /// could not resume after a failover, so the change must be refused.
+    ExclusiveRefused,
+}
+
+impl ConflictKind {
+    /// Returns the end of a sentence about the consumer.
+    #[must_use]
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::GlobalQos => {
+                "uses a global prefetch; it stays, but a quorum queue refuses it when it \
+                 subscribes again"
+            }
+            Self::ExclusiveIgnored => {
+                "is exclusive, which a quorum queue does not enforce; use a single active consumer"
+            }
+            Self::ExclusiveRefused => {
+                "is exclusive, which a classic queue refuses beside other consumers or with a \
+                 single active consumer"
+            }
+        }
+    }
+}
+
+/// The connections of one user, host and connection name that declare former arguments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FormerClient {
+    /// Identifies the [former arguments](crate::queue_meta::history::FormerArguments).
+    pub replaced_at: Timestamp,
+    /// The user.
+    pub user: Arc<str>,
+    /// The client's address, without the port.
+    pub host: Arc<str>,
+    /// The name that the client has given its connection.
+    pub connection_name: Option<String>,
+    /// The protocol.
+    pub protocol: &'static str,
+    /// The number of declares.
+    pub n_declares: u64,
+    /// The time of the latest one.
+    pub last_at: Timestamp,
+}
