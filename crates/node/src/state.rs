@@ -145,6 +145,8 @@ pub(crate) struct NodeState {
     /// The topology's routing version, readable without its lock.
     routing_version: Arc<AtomicU64>,
     route_versions: Arc<RouteVersions>,
+    /// The number of times that an existing queue has got other metadata.
+    n_queue_changes: AtomicU64,
     /// The end of the lease, in milliseconds.
     lease_until: AtomicU64,
     /// See [`Self::n_interruptions`].
@@ -172,6 +174,7 @@ impl NodeState {
             blocking_runner: OnceLock::new(),
             routing_version: topology.routing_version(),
             route_versions: Arc::clone(topology.route_versions()),
+            n_queue_changes: AtomicU64::new(0),
             topology: RwLock::new(topology),
             peers: Arc::new(peers),
             queues: QueueTable::new(is_persistent, membership.is_some(), rules),
@@ -487,6 +490,18 @@ impl NodeState {
     #[inline]
     pub(crate) fn route_versions(&self) -> &RouteVersions {
         &self.route_versions
+    }
+
+    /// Returns a number that rises whenever the settings of a vhost or a queue may have changed. It
+    /// is never 0.
+    #[inline]
+    pub(crate) fn settings_version(&self) -> u64 {
+        self.route_versions.global() + self.n_queue_changes.load(Ordering::Acquire)
+    }
+
+    /// Records that a queue has other metadata. The caller holds the topology's write lock.
+    pub(crate) fn note_queue_change(&self) {
+        self.n_queue_changes.fetch_add(1, Ordering::Release);
     }
 
     pub(crate) fn random_bytes(&self) -> [u8; 16] {

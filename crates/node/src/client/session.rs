@@ -59,7 +59,7 @@ pub struct ClientSession<P> {
     leased: LeasedDeliveries,
     mail: Mail,
     deliveries: Vec<Delivery>,
-    /// A routing version, and whether the vhost's firehose was enabled at that version.
+    /// A settings version, and whether the vhost's firehose was enabled at that version.
     traced: (u64, bool),
     /// The time of the session's last activity.
     now: Timestamp,
@@ -624,9 +624,9 @@ impl<P: Protocol> ClientSession<P> {
         });
     }
 
-    /// Reads the settings that deliveries depend on, if a vhost or a policy may have changed.
+    /// Reads the settings that deliveries depend on, if a vhost or a queue may have changed.
     fn refresh_settings(&mut self) {
-        let version = self.services.state.route_versions().global();
+        let version = self.services.state.settings_version();
         if self.traced.0 != version {
             let topology = self.services.state.topology().read();
             self.traced = (version, self.connection.is_traced(&topology));

@@ -140,7 +140,10 @@ impl ChangeHandler {
                 self.state.journal().forget(&cell);
                 Some(FollowUp::Close(cell, queue, by.cloned()))
             }
-            Change::QueueChanged(queue) => Some(FollowUp::Reconfigure(queue.id)),
+            Change::QueueChanged(queue) => {
+                self.state.note_queue_change();
+                Some(FollowUp::Reconfigure(queue.id))
+            }
             Change::ExchangeAdded(exchange) => {
                 self.dedup.exchange_added(&exchange);
                 None

@@ -38,14 +38,14 @@ impl LinkWatch {
         self.has_links.store(has_links, Ordering::SeqCst);
     }
 
-    /// Notes a change of the topology. A queue or exchange that loses its policy needs no case,
-    /// because a change of the policies comes with it.
+    /// Notes a change of the topology. An exchange that loses its policy needs no case, because a
+    /// change of the policies comes with it.
     pub(crate) fn note_change(&self, change: &Change) {
         let matters = match change {
             Change::ParametersChanged { vhost } => vhost.is_some(),
-            Change::QueueAdded(queue)
-            | Change::QueueChanged(queue)
-            | Change::QueueRemoved(queue) => {
+            // With another type, it may have lost its policy.
+            Change::QueueChanged(queue) => queue.exclusive_owner.is_none(),
+            Change::QueueAdded(queue) | Change::QueueRemoved(queue) => {
                 queue.exclusive_owner.is_none() && federates(queue.policy.as_deref())
             }
             Change::ExchangeAdded(exchange) | Change::ExchangeRemoved(exchange) => {
