@@ -3,6 +3,7 @@
 //! determines a whole run.
 
 pub(crate) mod amqp;
+mod changes;
 mod client;
 mod clients;
 mod consensus;
@@ -10,6 +11,7 @@ mod network;
 mod receiver;
 mod world;
 
+pub(crate) use changes::{ChangeRequest, Edit, change_queue, set_number, set_type};
 pub(crate) use client::{Client, bodies};
 pub(crate) use clients::{Publisher, drain, get, get_content};
 pub(crate) use receiver::{Receiver, declare_with_sessions, send_to_session};

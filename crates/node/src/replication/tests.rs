@@ -2,6 +2,7 @@
 //! node.
 
 mod annotations;
+mod changes;
 mod clients;
 mod damage;
 mod dead_letters;

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `plan` | the queues and their settings |
 //! | `run`, `worker` | the operator and the clients |
+//! | `changes` | the arguments in runs that change queues in place |
 //! | `ledger` | the history of each message, and the checks |
 //! | `matching` | pairs missing messages with recorded drops |
 //! | `planted` | the bugs that the test must find |
@@ -16,6 +17,7 @@
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
 //! fails prints its trace.
 
+mod changes;
 mod ledger;
 mod matching;
 mod plan;
@@ -38,6 +40,9 @@ const COVERING_SEEDS: u64 = 200;
 
 /// The bit of a seed that makes its queues Service Bus queues, with the actions of such clients.
 const SERVICE_BUS: u64 = 1 << 63;
+
+/// The bit of a seed that lets the operator change the queues' types and arguments in place.
+const CHANGES: u64 = 1 << 62;
 
 const FATES: [&str; 12] = [
     "consumed",
@@ -84,6 +89,23 @@ fn scheduled_and_deferred_messages_have_one_justified_fate_too() {
     let wanted = ["consumed", "completed_by_number", "cancelled", "rejected", "expired"];
     let missed = Vec::from_iter(wanted.iter().filter(|fate| !fates.contains_key(**fate)));
     assert!(n < 50 || missed.is_empty(), "no message has the fate {missed:?}");
+}
+
+#[test]
+fn changes_in_place_leave_every_message_one_justified_fate() {
+    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", COVERING_SEEDS));
+    let mut failures = String::new();
+    let mut fates = Fates::new();
+    for seed in first..first + n {
+        match simulate(CHANGES | seed, None, n == 1) {
+            Ok(own) => fates.extend(own),
+            Err(violation) => failures += &format!("seed {seed}: {violation}\n"),
+        }
+    }
+    assert!(failures.is_empty(), "run a single seed to see its trace\n{failures}");
+    let wanted = ["consumed", "expired", "maxlen", "rejected", "delivery_limit"];
+    let missed = Vec::from_iter(wanted.iter().filter(|fate| !fates.contains_key(**fate)));
+    assert!(n < COVERING_SEEDS || missed.is_empty(), "no message has the fate {missed:?}");
 }
 
 /// In these seeds a queue is auto-deleted while its dead letters are in flight. In the last, their

@@ -15,6 +15,7 @@
 //! | `workbench` | runs with an operator who removes chosen messages |
 //! | `operations` | runs with wrong clocks, and with a rise of the feature level |
 //! | `mirroring` | runs with every `ha-*` setting |
+//! | `changes` | runs with changes of queue types and arguments in place |
 //! | `disks` | runs with disks of different sizes |
 //! | `runbook` | runs in which an operator replaces every node |
 //! | `damage` | runs with corrupt and unreadable chunks |
@@ -24,6 +25,7 @@
 //! fails prints its trace.
 
 mod actions;
+mod changes;
 mod damage;
 mod disks;
 mod faults;
@@ -80,6 +82,8 @@ struct Report {
     n_timeouts: u64,
     /// The dead letters that exceeded a delivery or requeue limit.
     n_over_limit: u64,
+    /// The changes of queues that were proposed.
+    n_changes: u64,
     /// The events and the final state, and a hash of all frames and commit records; if requested.
     trace: String,
     digest: u64,
@@ -175,7 +179,8 @@ fn simulate_with(seed: u64, traces: bool, adjust: impl FnOnce(&mut Plan)) -> Rep
         text.lines().next().unwrap_or_default().to_owned()
     });
     let mut report = Report { violation, ..Report::default() };
-    if let Some(Run { scene: Scene { plan, world, ledger, .. }, .. }) = run {
+    if let Some(Run { scene: Scene { plan, world, ledger, .. }, n_changes, .. }) = run {
+        report.n_changes = n_changes;
         report.n_confirmed = ledger.n_confirmed();
         (report.n_reasons, report.n_over_limit) = (ledger.n_reasons, ledger.n_over_limit);
         let nodes = (0..world.len()).filter_map(|at| world.node(at));

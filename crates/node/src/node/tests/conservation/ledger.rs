@@ -164,7 +164,7 @@ impl Ledger {
 
     /// Whether the settings of a queue, or its consumers, may have ended a message by `now`.
     fn may_die(&self, message: &Message, queue: usize, cause: DropCause, now: u64) -> bool {
-        let (life, kind) = ((message.published_at, now), self.shapes[queue].kind);
+        let life = (message.published_at, now);
         let is_over = |ttl: Option<u64>| ttl.is_some_and(|ms| message.published_at + ms <= now);
         match cause {
             DropCause::Expired => {
@@ -178,7 +178,7 @@ impl Ledger {
             }),
             DropCause::Rejected => message.is_rejected[queue],
             DropCause::DeliveryLimit => self.had(queue, life, |it| {
-                it.failures_max(kind).is_some_and(|max| message.n_deliveries[queue] > max)
+                it.failures_max().is_some_and(|max| message.n_deliveries[queue] > max)
             }),
             _ => false,
         }
@@ -261,7 +261,7 @@ impl Ledger {
                     || self.had(queue - 2, (since, at), |it| !it.is_at_least_once);
                 let is_refused = message.is_accepted != Some(true)
                     || (message.first_queue + 2 <= queue && is_at_most_once());
-                let passes = |it: &Settings| it.dead_letters_refused(self.shapes[queue - 1].kind);
+                let passes = Settings::dead_letters_refused;
                 is_refused && queue > 0 && self.had(queue - 1, (since, at), passes)
             }
             DropCause::Duplicate => {

@@ -26,22 +26,26 @@ pub(super) enum Kind {
     Stream,
 }
 
-/// What is fixed when a queue is declared.
+/// What only a declare or a change in place sets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) index: usize,
     pub(super) is_last: bool,
     pub(super) kind: Kind,
+    /// Whether it has been a quorum queue, whose messages keep their size.
+    pub(super) was_quorum: bool,
     pub(super) is_auto_delete: bool,
     pub(super) deduplicates: bool,
-    cache_size: Option<i64>,
-    is_single_active: bool,
+    pub(super) cache_size: Option<i64>,
+    pub(super) is_single_active: bool,
+    pub(super) max_priority: Option<u64>,
     pub(super) is_service_bus: bool,
 }
 
-/// What a queue's policy sets. Times are in milliseconds.
+/// What a queue's policy sets, or in part its arguments. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Settings {
+    pub(super) is_quorum: bool,
     pub(super) ttl: Option<u64>,
     pub(super) max_length: Option<u64>,
     /// Whether the length limit is given in bytes.
@@ -74,10 +78,12 @@ impl Shape {
                 index,
                 is_last,
                 kind,
+                was_quorum: false,
                 is_auto_delete: is_classic && random.random_ratio(1, 4),
                 deduplicates: !is_stream && random.random_ratio(1, 4),
                 cache_size: one_in(2, &[2, 50], random),
                 is_single_active: !is_stream && random.random_ratio(1, 8),
+                max_priority: None,
                 is_service_bus: false,
             }
         };
@@ -90,13 +96,16 @@ impl Shape {
         }
     }
 
-    pub(super) fn declaration(&self) -> QueueDeclare {
-        let kind = match self.kind {
+    pub(super) fn type_name(&self) -> &'static str {
+        match self.kind {
             Kind::Classic | Kind::Mirrored => "classic",
             Kind::Quorum => "quorum",
             Kind::Stream => "stream",
-        };
-        let mut arguments = vec![("x-queue-type", kind.into())];
+        }
+    }
+
+    pub(super) fn declaration(&self) -> QueueDeclare {
+        let mut arguments = vec![("x-queue-type", self.type_name().into())];
         if self.deduplicates {
             arguments.push(("x-message-deduplication", true.into()));
             arguments.extend(self.cache_size.map(|n| ("x-cache-size", Value::Long(n))));
@@ -120,6 +129,7 @@ impl Settings {
         // A queue that refuses everything would never let its sources drain.
         let shortest = u64::from(overflow != "drop-head");
         Self {
+            is_quorum,
             ttl: one_in(3, &[0, 100, 400, 1_000], random),
             max_length: one_in(3, &[shortest, 1, 3, 6], random),
             limits_bytes: random.random_ratio(1, 3),
@@ -135,9 +145,9 @@ impl Settings {
     }
 
     /// Returns the number of failed deliveries that a message survives, if there is a limit.
-    pub(super) fn failures_max(&self, kind: Kind) -> Option<u64> {
+    pub(super) fn failures_max(&self) -> Option<u64> {
         let own = self.delivery_limit.into_iter().chain(self.requeue_limit).min();
-        own.or_else(|| (kind == Kind::Quorum).then_some(20))
+        own.or_else(|| self.is_quorum.then_some(20))
     }
 
     /// Whether the queue can refuse a message.
@@ -146,15 +156,21 @@ impl Settings {
     }
 
     /// Whether the queue dead-letters the messages that it refuses.
-    pub(super) fn dead_letters_refused(&self, kind: Kind) -> bool {
+    pub(super) fn dead_letters_refused(&self) -> bool {
         let is_asked = self.refuses() && self.overflow == "reject-publish-dlx";
-        is_asked && self.dead_letters && kind != Kind::Quorum
+        is_asked && self.dead_letters && !self.is_quorum
+    }
+
+    /// Returns the length limit in bytes.
+    pub(super) fn max_bytes(&self, shape: &Shape) -> Option<u64> {
+        let counts_properties = shape.kind == Kind::Quorum || shape.was_quorum;
+        let size = if counts_properties { QUORUM_MESSAGE_BYTES } else { BODY_BYTES };
+        self.max_length.map(|n| n * size)
     }
 
     pub(super) fn policy(&self, shape: &Shape) -> Vec<(&'static str, ParameterValue)> {
-        let size = if shape.kind == Kind::Quorum { QUORUM_MESSAGE_BYTES } else { BODY_BYTES };
         let length = match self.limits_bytes {
-            true => ("max-length-bytes", self.max_length.map(|n| n * size)),
+            true => ("max-length-bytes", self.max_bytes(shape)),
             false => ("max-length", self.max_length),
         };
         let numbers = [

@@ -4,7 +4,7 @@ use leveret_cluster::bugs::Regression;
 use leveret_cluster::limits::Limits;
 
 use super::plan::Settings;
-use super::simulate;
+use super::{CHANGES, simulate};
 
 /// The number of seeds within which each bug must show.
 const SEEDS_MAX: u64 = 1_000;
@@ -35,9 +35,9 @@ impl Fault {
     }
 }
 
-/// Asserts that a seed breaks a rule with the bug, and holds without it.
-fn assert_found(name: &str, with_bug: impl Fn(u64) -> Option<String>) {
-    let found = (0..SEEDS_MAX).find_map(|seed| Some((seed, with_bug(seed)?)));
+/// Asserts that a seed from `first` on breaks a rule with the bug, and holds without it.
+fn assert_found(name: &str, first: u64, with_bug: impl Fn(u64) -> Option<String>) {
+    let found = (first..first + SEEDS_MAX).find_map(|seed| Some((seed, with_bug(seed)?)));
     let (seed, violation) = found.unwrap_or_else(|| panic!("{name} goes unnoticed"));
     eprintln!("{name}: seed {seed}: {violation}");
     assert!(
@@ -57,7 +57,15 @@ fn finds_settings_that_the_broker_does_not_follow() {
         Fault::IgnoresAtLeastOnce,
         Fault::IgnoresDeadLetterExchange,
     ] {
-        assert_found(&format!("{fault:?}"), |seed| simulate(seed, Some(fault), false).err());
+        assert_found(&format!("{fault:?}"), 0, |seed| simulate(seed, Some(fault), false).err());
+    }
+}
+
+#[test]
+fn finds_changed_arguments_that_the_broker_does_not_follow() {
+    for fault in [Fault::ExpiresEarly, Fault::IgnoresDeadLetterExchange] {
+        let with_bug = |seed| simulate(seed, Some(fault), false).err();
+        assert_found(&format!("{fault:?}"), CHANGES, with_bug);
     }
 }
 
@@ -68,7 +76,7 @@ fn finds_bugs_in_the_node() {
         Regression::RemembersRefusedKey,
         Regression::DelayedMessageRepeats,
     ] {
-        assert_found(&format!("{bug:?}"), |seed| {
+        assert_found(&format!("{bug:?}"), 0, |seed| {
             Regression::plant(Some(bug));
             if bug == Regression::FullTargetDropsLetters {
                 Limits::set(|limits| limits.own_backlog_bytes = 0);

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::task::Poll;
 
 use leveret_engine::browse::Cursor;
 use leveret_engine::queue::lookup::{self, Found, Lookup, LookupError, State};
@@ -16,10 +17,10 @@ use super::ledger::{Entry, Ledger, Message, Purge};
 use super::plan::{GROUP_HEADER, Kind, NAMES, Settings, Shape, one_in};
 use super::planted::Fault;
 use super::worker::{Role, Verdict, Worker};
-use super::{Fates, SERVICE_BUS};
+use super::{CHANGES, Fates, SERVICE_BUS};
 use crate::Node;
 use crate::testing::amqp::{Amqp, bind, exchange};
-use crate::testing::{Client, World, get_content};
+use crate::testing::{ChangeRequest, Client, World, get_content};
 
 /// The number of actions per run.
 const STEPS: usize = 30;
@@ -61,6 +62,8 @@ pub(super) struct Run {
     /// The exchange in front of the first queue.
     entry: Entry,
     has_crashes: bool,
+    /// Whether the operator changes queues in place.
+    has_changes: bool,
     /// The publisher on machine 0, and the message number of each of its publishes.
     publisher: Option<(Amqp, Vec<usize>)>,
     workers: Vec<Worker>,
@@ -73,7 +76,8 @@ pub(super) struct Run {
 /// The phases.
 impl Run {
     pub(super) fn new(seed: u64, fault: Option<Fault>, traces: bool) -> Self {
-        let mut world = World::new(if (seed & !SERVICE_BUS) % 10 == 9 { 3 } else { 1 }, seed);
+        let mut world =
+            World::new(if (seed & !(SERVICE_BUS | CHANGES)) % 10 == 9 { 3 } else { 1 }, seed);
         world.traces = traces;
         let mut ledger = Ledger::default();
         ledger.shapes = Shape::chain(&mut world.random);
@@ -90,6 +94,7 @@ impl Run {
             fault,
             entry,
             has_crashes,
+            has_changes: seed & CHANGES != 0,
             publisher,
             workers,
             hold,
@@ -138,6 +143,9 @@ impl Run {
                 4 => _ = self.receive_deferred(queue),
                 _ => {}
             }
+        }
+        if self.has_changes && self.world.random.random_ratio(1, 5) {
+            self.change_queue(queue);
         }
         match self.world.random.random_range(0..100) {
             0..27 => self.publish(),
@@ -534,7 +542,15 @@ impl Run {
                 worker.close(self.world.time());
             }
             let machine = self.any_machine();
-            self.world.commit_topology(machine, Command::DeclareQueue(shape.declaration()));
+            let mut declaration = shape.declaration();
+            if self.has_changes {
+                let settings = self.followed(self.settings(shape.index));
+                let edits = shape.edits(&settings).into_iter();
+                for (name, value) in edits.filter_map(|(name, value)| Some((name, value?))) {
+                    declaration.arguments.insert(name, value);
+                }
+            }
+            self.world.commit_topology(machine, Command::DeclareQueue(declaration));
             if let Some(name) = exchange_of(self.entry).filter(|_| shape.index == 0) {
                 self.world.commit_topology(machine, bind(name, NAMES[0]));
             }
@@ -544,11 +560,68 @@ impl Run {
 
     fn change_policy(&mut self, queue: usize) {
         let shape = self.ledger.shapes[queue];
-        let settings = Settings::of(&shape, &mut self.world.random);
+        let mut settings = Settings::of(&shape, &mut self.world.random);
+        if self.has_changes {
+            let present = self.ledger.policies[queue].last().map_or(settings, |(_, last)| *last);
+            settings = settings.with_arguments_of(&present);
+        }
         self.ledger.policies[queue].push((self.world.now, settings));
-        let followed = self.fault.map_or(settings, |fault| fault.distort(settings));
         trace!(self, "q{queue} gets a policy");
-        self.world.change_policy(NAMES[queue], &followed.policy(&shape));
+        self.set_policy(&shape, settings);
+    }
+
+    fn set_policy(&mut self, shape: &Shape, settings: Settings) {
+        let mut followed = self.followed(settings);
+        if self.has_changes {
+            followed = followed.with_arguments_of(&Settings::default());
+        }
+        self.world.change_policy(NAMES[shape.index], &followed.policy(shape));
+    }
+
+    /// Returns the latest settings of a queue.
+    fn settings(&self, queue: usize) -> Settings {
+        self.ledger.policies[queue].last().unwrap().1
+    }
+
+    /// Returns the settings that the broker gets in place of those in the ledger.
+    fn followed(&self, settings: Settings) -> Settings {
+        self.fault.map_or(settings, |fault| fault.distort(settings))
+    }
+
+    /// Changes a queue's type and arguments while its clients go on.
+    fn change_queue(&mut self, queue: usize) {
+        let Some((machine, id)) = self.locate(queue) else { return };
+        if self.node(machine).state().queue_meta(id).is_none() {
+            return;
+        }
+        let before = self.ledger.shapes[queue];
+        let shape = before.changed(&mut self.world.random);
+        let mut drawn = Settings::of(&shape, &mut self.world.random);
+        if drawn.is_quorum && drawn.overflow == "reject-publish-dlx" {
+            // It would mean drop-head, so the change could be refused.
+            drawn.overflow = "reject-publish";
+        }
+        let settings = self.settings(queue).with_arguments_of(&drawn);
+        let edits = shape.edits(&self.followed(settings));
+        trace!(self, "q{queue} is changed by {edits:?}");
+        // A policy with `ha-mode` applies only while the queue is a classic one.
+        if before.kind == Kind::Mirrored && shape.kind != before.kind {
+            self.set_policy(&shape, settings);
+        }
+        let mut request = ChangeRequest::new(&self.world, machine, id, &edits).unwrap();
+        self.ledger.shapes[queue] = shape;
+        self.ledger.policies[queue].push((self.world.now, settings));
+        let until = self.world.now + DRAIN_MS;
+        loop {
+            if let Poll::Ready(outcome) = request.poll(&mut self.world) {
+                assert!(outcome.is_ok() || shape.is_auto_delete, "C4: {outcome:?}");
+                break;
+            }
+            assert!(self.world.now < until, "C4: a change has no outcome");
+            self.world.run_for(5);
+            self.poll();
+        }
+        self.set_policy(&shape, settings);
     }
 
     fn purge(&mut self, queue: usize) {

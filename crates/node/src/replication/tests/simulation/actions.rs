@@ -108,11 +108,12 @@ impl Run {
         };
         let (plan, random) = (&scene.plan, &mut scene.world.random);
         let own_queue = seat.checked_sub(plan.n_clients).map(|n| plan.shared_queues().end + n);
+        let is_all_classic = !plan.changes_types && plan.queues.iter().all(QueuePlan::is_classic);
         let style = Style {
             own_queue,
             is_transactional: plan.actions.contains(&Action::Transactions) && random.random(),
             prefetch: *[1, 3, 3, 30].choose(random).unwrap(),
-            is_global: plan.queues.iter().all(QueuePlan::is_classic) && random.random_ratio(1, 3),
+            is_global: is_all_classic && random.random_ratio(1, 3),
         };
         let user = self.users[seat].insert(User::connect(machine, style, scene));
         if let Some(queue) = own_queue {
@@ -142,7 +143,7 @@ fn perform(action: Action, user: &mut User, scene: &mut Scene) -> usize {
     let no_ack = plan.actions.contains(&Action::NoAck) && random.random_ratio(1, 3);
     let n_settled = if random.random_bool(plan.settle_probability) { 3 } else { 0 };
     let (n, is_rare) = (random.random_range(1..5), random.random_ratio(1, 8));
-    let is_classic = plan.queues[queue].is_classic();
+    let is_classic = plan.queues[queue].is_classic() && !plan.changes_types;
     let (if_unused, if_empty) = (is_classic && n == 1, is_classic && n == 2);
     match action {
         Action::Publish | Action::Burst if user.can_publish() => {

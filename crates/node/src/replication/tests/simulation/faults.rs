@@ -41,6 +41,8 @@ pub(super) enum Fault {
     ChangePolicy,
     /// Adds a member to a quorum queue or stream, or removes one.
     ChangeMembers,
+    /// Changes a queue in place. No seed selects it; see [`super::changes`].
+    ChangeQueue,
     Crash,
     Restart,
     /// Drains a node and restarts it.
@@ -135,6 +137,7 @@ impl Run {
             fault = fault.map(|_| Fault::ResetConnection);
         }
         match fault {
+            Some(Fault::ChangeQueue) => self.change_queue(aim),
             Some(fault) if fault.is_gentle() => self.fail_gently(fault, (at, other), queue, ms),
             Some(fault) => {
                 self.scene.disturb();

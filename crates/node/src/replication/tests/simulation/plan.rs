@@ -149,6 +149,8 @@ pub(super) struct Plan {
     pub(super) replaces_nodes: bool,
     /// The bytes that each machine's disk takes before its alarm. No seed selects any.
     pub(super) disk_sizes: Vec<u64>,
+    /// Whether a classic queue may become a quorum queue, and back. No seed selects it.
+    pub(super) changes_types: bool,
 }
 
 /// Keeps each item with the given probability, and repeats it by its weight.
@@ -258,6 +260,7 @@ impl Plan {
             has_receipts: false,
             replaces_nodes: false,
             disk_sizes: Vec::new(),
+            changes_types: false,
         }
     }
 

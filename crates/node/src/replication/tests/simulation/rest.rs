@@ -1,5 +1,7 @@
 //! The conditions that a healed cluster must reach and keep once its clients are idle or gone.
 
+use std::fmt::Debug;
+
 use leveret_engine::{Command, QueueKind};
 
 use super::Scene;
@@ -29,7 +31,7 @@ pub(super) fn check(scene: &Scene) -> Result<(), String> {
         let n_stored = node.state().queues().all().iter().filter(has_slot).count();
         ensure!(n_slots <= n_stored, "L2: machine {at} stores {n_slots} queues and has {n_stored}");
     }
-    let durable = world.committed_topology().snapshot_commands();
+    let durable = world.committed_topology().snapshot();
     for at in scene.members() {
         let node = world.node(at).unwrap();
         ensure!(
@@ -41,16 +43,17 @@ pub(super) fn check(scene: &Scene) -> Result<(), String> {
         let is_exclusive =
             |it: &Command| matches!(it, Command::DeclareQueue(it) if it.exclusive_owner.is_some());
         ensure!(!own.iter().any(is_exclusive), "T2: machine {at} keeps an exclusive queue");
-        let differs = difference(&topology.snapshot_commands(), &durable)
+        let differs = difference(&topology.snapshot(), &durable)
             .or_else(|| difference(&own, transient.get_or_insert_with(|| own.clone())));
         ensure!(differs.is_none(), "T3: the routing table of machine {at} differs in {differs:?}");
     }
     check_replicas_are_equal(scene)
 }
 
-/// Returns a command that only one of two lists has.
-fn difference(a: &[Command], b: &[Command]) -> Option<Command> {
-    let lacking = |a: &[Command], b: &[Command]| a.iter().find(|it| !b.contains(it)).cloned();
+/// Describes a command that only one of two lists has.
+fn difference<T: Debug + PartialEq>(a: &[T], b: &[T]) -> Option<String> {
+    let lacking =
+        |a: &[T], b: &[T]| a.iter().find(|it| !b.contains(it)).map(|it| format!("{it:?}"));
     lacking(a, b).or_else(|| lacking(b, a))
 }
 

@@ -30,6 +30,8 @@ pub(super) struct Run {
     pub(super) has_lost_members: bool,
     /// Whether a queue was stranded, which is too much traffic to repeat.
     pub(super) has_stranded: bool,
+    /// The changes of queues that were proposed.
+    pub(super) n_changes: u64,
 }
 
 impl Run {
@@ -43,6 +45,7 @@ impl Run {
             last_reset: 0,
             has_lost_members: false,
             has_stranded: false,
+            n_changes: 0,
         }
     }
 

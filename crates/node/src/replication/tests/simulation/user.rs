@@ -178,7 +178,9 @@ impl User {
         }
         let (mode, priority) = (1 + u8::from(is_persistent), scene.world.random.random_range(0..4));
         let has_priorities = scene.plan.queues.iter().all(|queue| queue.kind != Kind::Quorum);
-        let priority = Arg::Bits(if has_priorities { priority } else { 0 });
+        let priority = if has_priorities { priority } else { 0 };
+        // A priority that a quorum queue sorts into another level than a classic queue does.
+        let priority = Arg::Bits(if scene.plan.changes_types { 4 } else { priority });
         let (headers, body) = (table(&headers), scene.ledger.body(number));
         let properties = [Arg::Table(&headers), Arg::Bits(mode), priority];
         self.socket.content(PUBLISHING, 0x3800, &properties, body.as_bytes());
