@@ -52,6 +52,7 @@ mod power_loss;
 mod procedures;
 mod proxy_protocol;
 mod publishers;
+mod queue_changes;
 mod redrive;
 mod reload;
 mod restart;

@@ -368,6 +368,7 @@ fn change_all(checker: &mut Checker, node: &str) {
     let on_node = api::NodeRequest { node: node.into() };
     let users = api::BulkDeleteRequest { users: vec!["absent".into()] };
     let sync = api::ActionRequest { action: "sync".into() };
+    let change = json!({"arguments": {"x-max-length": 1000}});
     for (operation, body) in [
         ("PUT /api/cluster-name", to_json(&api::Name { name: "hares".into() })),
         ("PUT /api/feature-flags/{name}/enable", Value::Null),
@@ -380,6 +381,8 @@ fn change_all(checker: &mut Checker, node: &str) {
         ("POST /api/leveret/replicas/on/{node}", grow),
         ("POST /api/leveret/queues/{vhost}/{name}/messages/{id}/replay", to_json(&replay)),
         ("POST /api/leveret/queues/{vhost}/{name}/consumers/{id}/release", Value::Null),
+        ("PATCH /api/queues/{vhost}/{name}", change),
+        ("GET /api/queues/{vhost}/{name}/former-arguments", Value::Null),
         ("PUT /api/leveret/queues/{vhost}/{name}/pause", Value::Null),
         ("POST /api/leveret/queues/{vhost}/{name}/messages", to_json(&import)),
     ] {

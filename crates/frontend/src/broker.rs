@@ -14,8 +14,9 @@ use leveret_model::record::sections::Sections;
 use leveret_model::topology::{RouteVersions, Vhost};
 use leveret_model::view::BoxFuture;
 use leveret_model::{
-    Annotation, AuthError, ChannelKey, ConsumerId, Exchange, NewRecord, QueueId, Record,
-    RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler,
+    Annotation, AuthError, BrokerError, ChannelKey, ConsumerId, Exchange, NewRecord, QueueDeclare,
+    QueueId, Record, RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext,
+    TraceSampler,
 };
 
 use crate::client::ClientState;
@@ -134,6 +135,10 @@ pub trait Broker: ReleasedMethods {
 
     /// Reports that an error has closed a channel, for the log.
     fn channel_failed(&mut self, exception: &ChannelException<'_>);
+
+    /// Reports that the declare of a queue has failed its checks against `topology`, for the log.
+    fn declare_refused(&self, _topology: &Topology, _declare: &QueueDeclare, _error: &BrokerError) {
+    }
 
     /// Returns the shared counters of an exchange. They are valid until the exchange is deleted.
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters>;

@@ -125,10 +125,15 @@ impl Declarer {
         }
         let topology = broker.topology();
         let access = Access::new(client, &topology);
-        self.check(request, &Checks { client, topology: &topology, access })
+        self.check(request, &Checks { client, topology: &topology, access }, broker)
     }
 
-    fn check(&mut self, request: TopologyRequest, checks: &Checks<'_>) -> Result<Step, ErrorReply> {
+    fn check(
+        &mut self,
+        request: TopologyRequest,
+        checks: &Checks<'_>,
+        broker: &impl Broker,
+    ) -> Result<Step, ErrorReply> {
         let (vhost, user) = (checks.client.vhost.clone(), checks.client.user_name.clone());
         Ok(match request {
             TopologyRequest::DeclareQueue { name, durable, exclusive, auto_delete, arguments } => {
@@ -144,7 +149,11 @@ impl Declarer {
                     user,
                     id: None,
                 };
-                checks.topology.authorise_queue_declare(checks.access.user()?, &declare)?;
+                let checked =
+                    checks.topology.authorise_queue_declare(checks.access.user()?, &declare);
+                checked.inspect_err(|error| {
+                    broker.declare_refused(checks.topology, &declare, error)
+                })?;
                 self.generated_name = None;
                 Step::Call(Call::DeclareQueue(declare))
             }

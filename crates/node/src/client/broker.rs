@@ -3,6 +3,7 @@
 //! Publishes and settles are batched per queue, until the end of the turn or a [`Call`].
 
 mod calls;
+mod remedy;
 mod renamed;
 
 use std::sync::Arc;
@@ -18,8 +19,9 @@ use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
-    Annotation, AuthError, Block, Body, ChannelKey, ConsumerId, Exchange, NewRecord, QueueId,
-    RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler,
+    Annotation, AuthError, Block, Body, BrokerError, ChannelKey, ConsumerId, Exchange, NewRecord,
+    QueueDeclare, QueueId, RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext,
+    TraceSampler,
 };
 use leveret_frontend::contract::{Broker, Call, Event};
 use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
@@ -248,6 +250,11 @@ impl Broker for NodeBroker<'_, '_> {
         let ChannelException { user, vhost, channel, method, reply } = *exception;
         let (code, reason) = (reply.code.0, reply.text.as_str());
         tracing::warn!(user, vhost, channel, method, code, reason, "channel error");
+    }
+
+    #[cold]
+    fn declare_refused(&self, topology: &Topology, declare: &QueueDeclare, error: &BrokerError) {
+        remedy::log(topology, declare, error, self.turn.now);
     }
 
     fn tap(&mut self, tap: &Tap<'_>) {

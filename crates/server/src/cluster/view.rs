@@ -34,6 +34,9 @@ use tokio::sync::{oneshot, watch};
 /// How long a peer may take to respond. The caller then reports the peer's part as missing.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The same for the change of a queue, which may first write its transient messages.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(45);
+
 /// The size limit of a peer's response in bytes, enough for several hundred thousand queues.
 const RESPONSE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
@@ -406,8 +409,8 @@ impl Cluster for ClusterView {
         question: PeerRequest,
     ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
         Box::pin(async move {
-            let response =
-                tokio::time::timeout(RESPONSE_TIMEOUT, self.forward(node, question)).await;
+            let limit = if question.method == "PATCH" { CHANGE_TIMEOUT } else { RESPONSE_TIMEOUT };
+            let response = tokio::time::timeout(limit, self.forward(node, question)).await;
             let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
             response.map_err(|reason| {
                 PeerRequestError(format!("node '{node}' did not respond: {reason}"))

@@ -107,6 +107,7 @@ fn new_node(
 ) -> Arc<Node> {
     let memory_bytes = Thresholds::of(config, resources::memory_total()).memory;
     state.topology.set_capacity(Capacity { memory_bytes, stopwatch: thread_time });
+    state.topology.set_relaxed_redeclares(config.quorum_relaxed_checks_on_redeclaration);
     let config = NodeConfig {
         name: config.node_name.as_str().into(),
         connection: connection_config(config),

@@ -53,6 +53,10 @@ pub struct Queue {
     /// While its deliveries are paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leveret_pause: Option<Pause>,
+    /// The number of sets of [former arguments](queue-changes.md#former-arguments), if it has any.
+    /// Only in a single queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leveret_former_arguments: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reductions: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

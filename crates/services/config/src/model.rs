@@ -52,6 +52,11 @@ pub struct Config {
     /// vhosts created from now on that set no default of their own. Exclusive and auto-delete
     /// queues are always classic.
     pub default_queue_type: DefaultQueueType,
+    /// Whether a client may declare an existing quorum queue as a classic queue. Only the
+    /// arguments for dead letters, expiry, length limits and the single active consumer are then
+    /// compared. Use the same value on every node. In `rabbitmq.conf`:
+    /// `quorum_queue.property_equivalence.relaxed_checks_on_redeclaration`.
+    pub quorum_relaxed_checks_on_redeclaration: bool,
     /// Names of settings that restrict access and that leveret does not support, to start without
     /// their protection. Any such setting that is not listed stops the start. `trust_store.*`
     /// stands for all keys with that prefix. In `rabbitmq.conf`: `leveret.ignore_unsupported`.
@@ -565,6 +570,7 @@ impl Default for Config {
             cluster_name: String::new(),
             worker_threads: 0,
             default_queue_type: DefaultQueueType::default(),
+            quorum_relaxed_checks_on_redeclaration: false,
             ignore_unsupported: Vec::new(),
             amqp: Amqp::default(),
             tls: Tls::default(),

@@ -22,6 +22,7 @@ mod permissions;
 mod permitted;
 mod policies;
 mod queue_actions;
+mod queue_changes;
 mod queues;
 mod redrives;
 mod replicas;

@@ -66,6 +66,7 @@ const FILES: &[(&str, &str, &str)] = &files![
     ("/web/permitted.js", SCRIPT, "permitted.js"),
     ("/web/publish.js", SCRIPT, "publish.js"),
     ("/web/publishers.js", SCRIPT, "publishers.js"),
+    ("/web/queue-edit.js", SCRIPT, "queue-edit.js"),
     ("/web/queue.js", SCRIPT, "queue.js"),
     ("/web/queues.js", SCRIPT, "queues.js"),
     ("/web/replay.js", SCRIPT, "replay.js"),

@@ -15,6 +15,7 @@ import { pastOf } from "./past.js";
 import { mayEver, permitted, withhold } from "./permitted.js";
 import { publishForm } from "./publish.js";
 import { publishersBox } from "./publishers.js";
+import { queueChanges } from "./queue-edit.js";
 import { features, stateTag, underReplicated } from "./queues.js";
 import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
 import { may } from "./session.js";
@@ -43,6 +44,7 @@ export function view([vhost, name], _query, refresh) {
   const publishers = publishersBox("queue", vhost, name);
   const findings = h("div");
   const holders = holdersBox(vhost, name, refresh);
+  const changes = queueChanges(vhost, name, refresh);
   const full = describe("queue", name, vhost);
   const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,messages_deferred,consumers`);
   const amount = (count, noun) => (count === undefined ? `an unknown number of ${noun}s` : plural(count, noun));
@@ -80,7 +82,7 @@ export function view([vhost, name], _query, refresh) {
     stats, links.node, findings, holders.urgent, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
     holders.usual, box("Consumers", h("div", { class: "box flush" }, consumers.node)), federation.node,
     tail, getting, publish, moving,
-    box("Bindings", bindings.node), bind, box("Details", about));
+    box("Bindings", bindings.node), bind, box("Details", about), changes.editor, changes.former);
   async function update() {
     const pendingPast = pastOf({ vhost, queue: name });
     const [queue, explanation] = await Promise.all([get(`${here}?${range()}`), get(`leveret/${here}/explanation`).catch(() => null), bindings.update()]);
@@ -111,7 +113,7 @@ export function view([vhost, name], _query, refresh) {
     const past = await pendingPast;
     waiting.update(queue, past);
     traffic.update(queue, past);
-    await Promise.all([holders.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
+    await Promise.all([holders.update(queue), changes.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };
 }

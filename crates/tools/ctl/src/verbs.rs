@@ -15,6 +15,7 @@
 //! | `traffic` | top publishers and live tails |
 //! | `sessions` | the sessions and links of an AMQP 1.0 connection |
 //! | `deliveries` | stuck consumers, unacknowledged messages, pausing a queue |
+//! | `changes` | changing a queue's type and arguments in place |
 //! | `publish_file` | restoring exported messages |
 //! | `node`, `health`, `status`, `memory`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
@@ -28,6 +29,7 @@
 //! A new verb also needs an entry in [`VERB_GROUPS`], which lays out `--help`.
 
 mod app;
+mod changes;
 mod cluster_status;
 mod columns;
 mod compat;
@@ -152,7 +154,7 @@ struct Options {
     #[arg(short = 'l', long, hide = true, global = true)]
     longnames: bool,
     /// Timeout in seconds. Does not apply to the verbs that scan or tail a queue, `publish_file`,
-    /// `import_definitions` or `sync_queue`.
+    /// `import_definitions`, `sync_queue` or `change_queue --pattern`.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60, global = true)]
     timeout: u64,
     #[arg(skip)]
@@ -175,6 +177,8 @@ enum Verb {
     Session(sessions::SessionVerb),
     #[command(flatten)]
     Delivery(deliveries::DeliveryVerb),
+    #[command(flatten)]
+    Change(changes::ChangeVerb),
     #[command(flatten)]
     User(users::UserVerb),
     #[command(flatten)]
@@ -216,6 +220,7 @@ impl Verb {
             // It applies the timeout itself, to show the matches so far.
             Self::Missing(verb) => matches!(verb, missing::MissingVerb::FindMessage(_)),
             Self::Traffic(verb) => verb.is_tail(),
+            Self::Change(verb) => verb.has_pattern(),
             Self::Resource(verb) => {
                 matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
             }
@@ -341,6 +346,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Session(verb) => verb.run(&args.options).await,
                 Verb::Traffic(verb) => verb.run(&args.options).await,
                 Verb::Delivery(verb) => verb.run(&args.options).await,
+                Verb::Change(verb) => verb.run(&args.options).await,
                 Verb::User(verb) => verb.run(&args.options).await,
                 Verb::Policy(verb) => verb.run(&args.options).await,
                 Verb::Link(verb) => verb.run(&args.options).await,

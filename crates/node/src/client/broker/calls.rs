@@ -188,10 +188,7 @@ impl NodeBroker<'_, '_> {
             now,
             move |commands, proposed, now| match proposed {
                 Ok(outcome) => commands.answer_declare((&handle, channel), &declare, outcome, now),
-                Err(error) => {
-                    commands.log_remedy(&declare, &error, now);
-                    Some(Answer::Declared(Err(error)))
-                }
+                Err(error) => Some(Answer::Declared(Err(error))),
             },
         )
     }

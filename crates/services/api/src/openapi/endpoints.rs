@@ -7,7 +7,7 @@ use super::Access::{Administrator, Anonymous, Management, Monitoring, Policymake
 use super::JSON_LINES;
 use super::signature::{
     Body, Endpoint, created_or_updated, delete, empty, get, health_check, list, no_content, object,
-    post, put, responds, returns, text,
+    patch, post, put, responds, returns, text,
 };
 use crate::*;
 use schemars::JsonSchema;
@@ -222,10 +222,20 @@ fn queues() -> Vec<Endpoint> {
             "Gets a queue."),
         put("/queues/{vhost}/{name}", Management, created_or_updated().takes::<QueueRequest>(),
             "Declares a queue."),
+        patch("/queues/{vhost}/{name}", Management,
+            returns::<QueueChangeReport>().or(400, Body::json::<QueueChangeError>())
+                .takes::<QueueChangeRequest>().query::<QueueChangeParameters>(),
+            "Changes a queue's type and arguments [in place](queue-changes.md). Only leveret has \
+             this route."),
         delete("/queues/{vhost}/{name}", Management, no_content().query::<DeleteParameters>(),
             "Deletes a queue."),
         get("/queues/{vhost}/{name}/bindings", Management, list::<Binding>(),
             "Lists the bindings to a queue."),
+        get("/queues/{vhost}/{name}/former-arguments", Management, returns::<FormerArgumentsList>(),
+            "Lists the [former arguments](queue-changes.md#former-arguments) of a changed queue, \
+             with the clients that still declare them. Only leveret has this route."),
+        delete("/queues/{vhost}/{name}/former-arguments", Management, no_content(),
+            "Makes a queue accept only its present arguments. Only leveret has this route."),
         post("/queues/{vhost}/{name}/get", Management,
             returns::<Vec<Message>>().takes::<GetRequest>(),
             "Gets messages with `basic.get`, then acknowledges, rejects or requeues them."),

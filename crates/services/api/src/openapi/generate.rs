@@ -16,7 +16,7 @@ use std::path::Path;
 const SCHEMES: [&str; 2] = ["basic", "bearer"];
 
 /// The methods, in the order in which a path lists them.
-const METHODS: [&str; 4] = ["get", "put", "post", "delete"];
+const METHODS: [&str; 5] = ["get", "put", "post", "patch", "delete"];
 
 /// The depth down to which each field of the file has its own line: that of operations and schemas.
 const LINES_DEPTH: usize = 3;
@@ -207,6 +207,7 @@ fn meaning(status: u16) -> &'static str {
         201 => "Created.",
         202 => "Started.",
         301 => "A redirect.",
+        400 => "The request is malformed or refused.",
         503 => "The check has failed.",
         _ => "Success.",
     }

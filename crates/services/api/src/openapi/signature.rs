@@ -145,4 +145,5 @@ macro_rules! endpoint_builder {
 endpoint_builder!(get);
 endpoint_builder!(put);
 endpoint_builder!(post);
+endpoint_builder!(patch);
 endpoint_builder!(delete);

@@ -13,7 +13,7 @@ use crate::{schema, toml_error};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
-const DIRECT: [(&str, &str); 44] = [
+const DIRECT: [(&str, &str); 45] = [
     ("channel_max", "amqp.channel_max"),
     ("cluster_exchange_limit", "limits.cluster_exchange_limit"),
     ("cluster_name", "cluster_name"),
@@ -52,6 +52,10 @@ const DIRECT: [(&str, &str); 44] = [
     ("prometheus.path", "prometheus.path"),
     ("prometheus.return_per_object_metrics", "prometheus.return_per_object_metrics"),
     ("proxy_protocol", "amqp.proxy_protocol"),
+    (
+        "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
+        "quorum_relaxed_checks_on_redeclaration",
+    ),
     ("session_max_per_connection", "amqp10.session_max_per_connection"),
     ("tcp_listen_options.backlog", "amqp.backlog"),
     ("tcp_listen_options.send_timeout", "amqp.send_timeout"),

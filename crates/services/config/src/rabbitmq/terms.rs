@@ -60,6 +60,10 @@ const RENAMED: &[(&str, &str)] = &[
     ("prometheus.ssl_config", "prometheus.ssl"),
     ("prometheus.tcp_config", "prometheus.tcp"),
     ("quorum_queues_enabled", "queue_types.quorum.enabled"),
+    (
+        "quorum_relaxed_checks_on_redeclaration",
+        "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
+    ),
     ("ssl.protocol_version", "ssl.versions"),
     ("ssl.versions", "ssl.versions"),
     ("mqtt.ssl_listeners", "mqtt.listeners.ssl"),

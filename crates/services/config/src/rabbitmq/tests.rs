@@ -50,6 +50,7 @@ max_message_size = 1048576\nconsumer_timeout = undefined\nhandshake_timeout = 50
 tcp_listen_options.backlog = 4096\nvhost_max = 10\ncluster_name = hares
 tcp_listen_options.send_timeout = 15000
 default_queue_type = quorum
+quorum_queue.property_equivalence.relaxed_checks_on_redeclaration = true
 default_user = anna\ndefault_pass = 'se#cret'\ndefault_vhost = jobs
 default_user_tags.monitoring = true\ndefault_user_tags.administrator = false
 default_permissions.write = ^jobs\\.
@@ -72,6 +73,7 @@ load_definitions = /etc/rabbitmq/definitions.json\n",
     assert_eq!(config.amqp.send_timeout, 15_000);
     assert_eq!(config.cluster_name, "hares");
     assert_eq!(config.default_queue_type, DefaultQueueType::Quorum);
+    assert!(config.quorum_relaxed_checks_on_redeclaration);
     let auth = &config.auth;
     assert_eq!((auth.default_user.as_str(), auth.default_pass.0.as_str()), ("anna", "se#cret"));
     assert_eq!(auth.default_vhost, "jobs");

@@ -283,6 +283,7 @@ pub(super) async fn one(request: Request) -> ApiResult {
         return Ok(response);
     }
     let mut value = to_api(app, &queue, query);
+    value.leveret_former_arguments = super::queue_changes::former::count(app, &queue);
     if query.without_stats {
         return query.reply_one(&value);
     }

@@ -194,6 +194,10 @@ fn post<F: HandlerFuture>(path: &'static str, handler: fn(Request) -> F, access:
     Route::new(Method::POST, path, erase(handler), access)
 }
 
+fn patch<F: HandlerFuture>(path: &'static str, handler: fn(Request) -> F, access: Access) -> Route {
+    Route::new(Method::PATCH, path, erase(handler), access)
+}
+
 fn delete<F: HandlerFuture>(
     path: &'static str,
     handler: fn(Request) -> F,

@@ -73,6 +73,8 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
             "explain_queue",
             "list_queue_publishers",
             "tail_queue",
+            "change_queue",
+            "former_arguments",
             "purge_queue",
             "delete_queue",
         ],

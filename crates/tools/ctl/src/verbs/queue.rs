@@ -3,6 +3,7 @@
 //! Each shares its arguments, help text and implementation with a verb of `leveret ctl`, whose name
 //! it also accepts.
 
+use super::changes::{ChangeArgs, ChangeVerb, FormerArgumentsArgs};
 use super::deliveries::{
     ConsumersArgs, DeliveryVerb, PauseArgs, ReleaseArgs, ResumeArgs, StuckArgs, UnackedArgs,
 };
@@ -19,7 +20,7 @@ use super::workbench::{
 use super::{CtlArgs, Options, Verb};
 use clap::{Args, Subcommand};
 
-/// Diagnose a queue, and search, export, redrive or delete its messages.
+/// Diagnose or change a queue, and search, export, redrive or delete its messages.
 ///
 /// The options and exit codes are those of `leveret ctl`, which also lists, purges and deletes
 /// queues.
@@ -35,6 +36,7 @@ pub struct QueueArgs {
 const EXAMPLES: &str = "\
 Examples:
   leveret queue explain orders
+  leveret queue change orders --type quorum --set x-message-ttl=60000 --dry-run
   leveret queue browse orders.dead --count 5
   leveret queue redrive orders.dead --dry-run";
 
@@ -54,6 +56,10 @@ enum QueueVerb {
     Pause(PauseArgs),
     #[command(alias = "resume_queue")]
     Resume(ResumeArgs),
+    #[command(alias = "change_queue")]
+    Change(ChangeArgs),
+    #[command(alias = "former_arguments")]
+    FormerArguments(FormerArgumentsArgs),
     Peek(PeekArgs),
     #[command(alias = "list_queue_publishers")]
     Publishers(PublishersArgs),
@@ -96,6 +102,8 @@ impl QueueArgs {
             QueueVerb::Release(args) => Verb::Delivery(DeliveryVerb::ReleaseMessages(args)),
             QueueVerb::Pause(args) => Verb::Delivery(DeliveryVerb::PauseQueue(args)),
             QueueVerb::Resume(args) => Verb::Delivery(DeliveryVerb::ResumeQueue(args)),
+            QueueVerb::Change(args) => Verb::Change(ChangeVerb::ChangeQueue(args)),
+            QueueVerb::FormerArguments(args) => Verb::Change(ChangeVerb::FormerArguments(args)),
             QueueVerb::Peek(args) => Verb::Message(MessageVerb::Peek(args)),
             QueueVerb::Publishers(args) => Verb::Traffic(TrafficVerb::ListQueuePublishers(args)),
             QueueVerb::Tail(args) => Verb::Traffic(TrafficVerb::TailQueue(args)),

@@ -25,6 +25,7 @@ fn core_settings_are_translated() {
           {default_pass, "Hush"}, {default_user_tags, [monitoring]}, {consumer_timeout, false},
           {default_permissions, [<<"c">>, <<"w">>, <<"r">>]}, {vm_memory_high_watermark, 0.8},
           {disk_free_limit, {mem_relative, 1.0}}, {default_consumer_prefetch, {false, 7}},
+          {quorum_relaxed_checks_on_redeclaration, true},
           {tcp_listen_options, [binary, {backlog, 9}, {linger, {true, 0}}]},
           {cluster_nodes, {['rabbit@a.b', rabbit@c], disc}},
           {log, [{console, [{enabled, true}, {level, warning},
@@ -48,6 +49,7 @@ fn core_settings_are_translated() {
         vm_memory_high_watermark.relative = 0.8
         disk_free_limit.relative = 1.0
         default_consumer_prefetch = 7
+        quorum_queue.property_equivalence.relaxed_checks_on_redeclaration = true
         tcp_listen_options.backlog = 9
         cluster_formation.classic_config.nodes.1 = rabbit@a.b
         cluster_formation.classic_config.nodes.2 = rabbit@c

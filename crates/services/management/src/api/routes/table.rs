@@ -4,11 +4,12 @@
 
 use super::Object::{Channel, Connection, Node, Redrive};
 use super::{
-    Route, delete, get, openapi, post, put, redirect_to_reference, target_vhost_exists, valid_id,
-    valid_query, vhost_exists, view,
+    Route, delete, get, openapi, patch, post, put, redirect_to_reference, target_vhost_exists,
+    valid_id, valid_query, vhost_exists, view,
 };
 use crate::api::links::{federation, shovels};
 use crate::api::missing::{drops, route_test, search};
+use crate::api::queue_changes::{self, former};
 use crate::api::traffic::{flows, publishers, tail};
 use crate::api::{
     bindings, connections, definitions, delayed, diagnosis, exchanges, health, holders, limits,
@@ -141,9 +142,12 @@ fn queues() -> Vec<Route> {
         view("/queues/{vhost}", queues::list_in, Management),
         view("/queues/{vhost}/{name}", queues::one, Management),
         put("/queues/{vhost}/{name}", queues::put, Management),
+        patch("/queues/{vhost}/{name}", queue_changes::patch, Management),
         delete("/queues/{vhost}/{name}", queues::delete, Management)
             .before_login(valid_query::<DeleteParameters>),
         view("/queues/{vhost}/{name}/bindings", bindings::to_queue, Management),
+        get("/queues/{vhost}/{name}/former-arguments", former::list, Management),
+        delete("/queues/{vhost}/{name}/former-arguments", former::end, Management),
         post("/queues/{vhost}/{name}/get", messages::get, Management),
         delete("/queues/{vhost}/{name}/contents", queues::purge, Management),
         post("/queues/{vhost}/{name}/actions", queue_actions::act, Administrator),
