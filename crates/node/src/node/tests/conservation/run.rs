@@ -590,12 +590,19 @@ impl Run {
 
     /// Changes a queue's type and arguments while its clients go on.
     fn change_queue(&mut self, queue: usize) {
+        let before = self.ledger.shapes[queue];
+        let shape = before.changed(&mut self.world.random);
+        if shape.kind == Kind::Quorum && shape.is_single_active {
+            // The next `basic.get` would close the channel that holds the getter's deliveries.
+            let is_getter = |worker: &Worker| worker.queue == queue && worker.role == Role::Getter;
+            while let Some(at) = self.workers.iter().position(is_getter) {
+                self.remove_worker(at);
+            }
+        }
         let Some((machine, id)) = self.locate(queue) else { return };
         if self.node(machine).state().queue_meta(id).is_none() {
             return;
         }
-        let before = self.ledger.shapes[queue];
-        let shape = before.changed(&mut self.world.random);
         let mut drawn = Settings::of(&shape, &mut self.world.random);
         if drawn.is_quorum && drawn.overflow == "reject-publish-dlx" {
             // It would mean drop-head, so the change could be refused.
