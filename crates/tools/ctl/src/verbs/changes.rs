@@ -67,7 +67,7 @@ enum Kind {
     Mirrored,
     /// A quorum queue.
     Quorum,
-    // The broker's refusal gives the reason.
+    /// A stream, which no other type can become. The broker's refusal gives the reason.
     #[value(hide = true)]
     Stream,
 }
