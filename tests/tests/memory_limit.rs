@@ -94,6 +94,14 @@ fn unfinished_amqp10_messages_beyond_the_limit_do_not_block_other_publishers() {
 }
 
 #[test]
+fn thousands_of_unfinished_small_messages_do_not_block_other_publishers() {
+    let unfinished =
+        |protocol| Group { pace: Pace::Stalled, ..Group::new(protocol, 3500, 32 * KIB) };
+    let slow = Group { n_rounds: 2, pace: Pace::Slow, ..Group::new(Protocol::Amqp091, 1, KIB) };
+    run(1, SMALL_LIMIT, &[unfinished(Protocol::Mqtt), unfinished(Protocol::Stomp), slow]);
+}
+
+#[test]
 fn heartbeat_does_not_expire_while_a_connection_waits_for_memory() {
     /// Longer than the silence after which a heartbeat of one second expires.
     const LONG_WAIT: Duration = Duration::from_millis(3500);

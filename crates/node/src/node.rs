@@ -3,6 +3,7 @@
 mod config;
 mod delegate;
 mod liveness;
+mod memory;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -77,6 +78,7 @@ pub struct Node {
     origin: Arc<OriginProxy>,
     coordinator: Arc<ProxyCoordinator>,
     letters: Arc<DeadLetterRouter>,
+    executor: Arc<QueueExecutor>,
     dispatcher: Arc<Dispatcher>,
     applier: Arc<MetadataApplier>,
     views: Arc<NodeViews>,
@@ -150,8 +152,8 @@ impl Node {
         let node = Arc::new(Self {
             state, stats, auth, alarms, cluster_events, proposer, deletions, acks, dedup, replicas,
             leader, origin, coordinator, dispatcher, applier, views, admin, commit, clients, health,
-            letters,
-            #[cfg(test)] internals: tests::Internals { remote, executor, proxies, router },
+            letters, executor,
+            #[cfg(test)] internals: tests::Internals { remote, proxies, router },
         });
         node.applier.attach(Arc::downgrade(&node.applier) as _, now);
         node

@@ -25,6 +25,7 @@ mod removal;
 mod replica;
 mod replies;
 mod send_queues;
+mod shortage;
 mod throttle;
 mod timers;
 mod turn;
@@ -36,6 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use self::memory_grants::MemoryGrants;
+use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::calls::ProxyNotice;
 use leveret_engine::drops::{DropCause, DroppedRuns};
@@ -128,6 +130,8 @@ pub(crate) struct NodeState {
     exchanges: ExchangeTable,
     memory: Arc<MemoryBudget>,
     memory_grants: MemoryGrants,
+    upload_slots: Arc<MemoryBudget>,
+    shortage: Shortage,
     objects: Arc<ObjectLedger>,
     journal: Arc<Journal>,
     letters: LetterTracker,
@@ -178,6 +182,8 @@ impl NodeState {
             exchanges: ExchangeTable::default(),
             memory,
             memory_grants: MemoryGrants::default(),
+            upload_slots: Arc::default(),
+            shortage: Shortage::default(),
             objects: Arc::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
@@ -222,6 +228,17 @@ impl NodeState {
     #[inline]
     pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
+    }
+
+    /// Returns the budget of incomplete messages that are too small for [`Self::memory`].
+    #[inline]
+    pub(crate) fn upload_slots(&self) -> &Arc<MemoryBudget> {
+        &self.upload_slots
+    }
+
+    /// Returns whether the queues are short of memory.
+    pub(crate) fn shortage(&self) -> &Shortage {
+        &self.shortage
     }
 
     /// Returns the totals of what clients have created.

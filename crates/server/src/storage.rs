@@ -408,7 +408,7 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     let limits = budget::memory_limits(config, memory_total, is_member);
     let memory_bytes = budget::total_memory(config, memory_total);
     leveret_management::scale_to_memory(memory_bytes);
-    node.memory().set_limits(limits);
+    node.set_memory_limits(limits);
     node.set_client_object_memory(memory_bytes);
     if let Some(warning) = budget::message_size_warning(config, limits, is_member) {
         warn!("{warning}");
@@ -420,7 +420,11 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     clippy::disallowed_methods,
     reason = "the duration of a check determines the pause before the next"
 )]
-pub(crate) async fn paging(node: Arc<Node>, mut config: watch::Receiver<Arc<Config>>) {
+pub(crate) async fn paging(
+    node: Arc<Node>,
+    clock: Arc<Clock>,
+    mut config: watch::Receiver<Arc<Config>>,
+) {
     let mut memory_total = resources::memory_total();
     loop {
         if config.has_changed().unwrap_or(false) {
@@ -430,6 +434,7 @@ pub(crate) async fn paging(node: Arc<Node>, mut config: watch::Receiver<Arc<Conf
         let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
+        node.review_stalled_consumers(clock.now());
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         tokio::time::sleep(pause).await;
     }

@@ -16,6 +16,7 @@ mod publish;
 pub(super) mod repair;
 mod sessions;
 mod settle;
+mod shortage;
 mod storage;
 
 use crate::drops::DropDetail;

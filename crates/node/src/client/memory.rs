@@ -1,6 +1,7 @@
 //! A connection's part of the node's memory budget: its incomplete messages and its unread output.
 //! Hot path; a connection with little of both holds nothing.
 
+mod slot;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -9,11 +10,11 @@ use std::sync::Arc;
 
 use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::Output;
-use leveret_frontend::memory::{
-    Charge, CloseReason, IncompleteInput, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX,
-};
+use leveret_frontend::memory::{Charge, CloseReason, IncompleteInput, MemoryBudget, MemoryUse};
 
+use self::slot::Slot;
 use self::upload::Upload;
+use crate::state::NodeState;
 
 pub(super) use self::upload::Reader;
 
@@ -28,7 +29,10 @@ pub(super) const OUTPUT_HIGH: usize = 256 * 1024;
 /// The same while the output of all connections takes more than a quarter of the budget.
 const SHORT_OUTPUT_HIGH: usize = 8 * 1024;
 
-/// How long a large output buffer is kept for reuse, in milliseconds.
+/// The size up to which a connection's output buffer is not counted.
+const UNCOUNTED_OUTPUT_BYTES: usize = 4 * 1024;
+
+/// How long a larger output buffer is kept for reuse, in milliseconds.
 const BUFFER_KEPT_MS: u64 = 1000;
 
 /// The unread returns and direct replies from which a further one closes the connection, while the
@@ -61,10 +65,28 @@ impl MemoryError {
     }
 }
 
+/// The node's budgets.
+#[derive(Clone, Copy)]
+pub(super) struct Budgets<'a> {
+    pub(super) memory: &'a Arc<MemoryBudget>,
+    /// That of small incomplete messages.
+    pub(super) slots: &'a Arc<MemoryBudget>,
+}
+
+impl<'a> Budgets<'a> {
+    #[inline]
+    pub(super) fn of(state: &'a NodeState) -> Self {
+        Self { memory: state.memory(), slots: state.upload_slots() }
+    }
+}
+
 /// The memory that one connection holds in the budget.
 #[derive(Default)]
 pub(super) struct ConnectionMemory {
     upload: Option<Box<Upload>>,
+    slot: Option<Box<Slot>>,
+    /// The input that the protocol has left to its caller, in bytes.
+    unparsed: usize,
     output: Option<Box<LargeOutput>>,
 }
 
@@ -87,46 +109,81 @@ impl ConnectionMemory {
     #[inline]
     pub(super) fn note_input(
         &mut self,
-        budget: &Arc<MemoryBudget>,
+        budgets: Budgets<'_>,
         connection: ConnectionId,
         input: IncompleteInput,
         unparsed: usize,
         now: Timestamp,
     ) {
+        self.unparsed = unparsed;
         if Upload::is_needed(input, unparsed) {
-            let upload =
-                self.upload.get_or_insert_with(|| Box::new(Upload::new(budget, connection)));
-            upload.note_sizes(input, unparsed, now);
+            let new = || Box::new(Upload::new(budgets.memory, connection));
+            self.upload.get_or_insert_with(new).note_sizes(input, unparsed, now);
         } else {
             self.upload = None;
         }
+        let received = input.buffered + unparsed;
+        if Slot::is_needed(received) {
+            let new = || Box::new(Slot::new(budgets.slots, now));
+            self.slot.get_or_insert_with(new).note_size(received, now);
+        } else {
+            self.slot = None;
+        }
     }
 
-    /// Returns the last `unparsed` of [`Self::note_input`], if the connection has an upload.
+    /// Records that a message was completed.
+    #[inline]
+    pub(super) fn note_completed(&mut self, now: Timestamp) {
+        if let Some(slot) = &mut self.slot {
+            slot.note_completed(now);
+        }
+    }
+
+    /// Returns the last `unparsed` of [`Self::note_input`], if the incomplete input is counted.
     #[inline]
     pub(super) fn unparsed(&self) -> Option<usize> {
-        self.upload.as_ref().map(|upload| upload.unparsed())
+        (self.upload.is_some() || self.slot.is_some()).then_some(self.unparsed)
     }
 
     /// Reserves the memory for the next read.
     pub(super) fn reserve(
         &mut self,
-        budget: &MemoryBudget,
-        reader: Reader<'_>,
+        budgets: Budgets<'_>,
+        mut reader: Reader<'_>,
     ) -> Result<(), MemoryError> {
-        let Some(upload) = &mut self.upload else { return Ok(()) };
-        upload.reserve(budget, reader).inspect_err(|_| self.upload = None)
+        if let Some(upload) = &mut self.upload {
+            if let Err(error) = upload.reserve(budgets.memory, reader) {
+                self.upload = None;
+                return Err(error);
+            }
+            // A large message that has its room must not wait a second time.
+            let needs_slot = self.slot.as_ref().is_some_and(|slot| !slot.is_held());
+            reader.wants_read &= !upload.is_waiting() && !needs_slot;
+        }
+        let Some(slot) = &mut self.slot else { return Ok(()) };
+        slot.reserve(budgets.slots, reader).inspect_err(|_| self.slot = None)
     }
 
     /// Returns whether the socket must not be read for lack of memory.
     #[inline]
     pub(super) fn is_waiting(&self) -> bool {
         self.upload.as_ref().is_some_and(|upload| upload.is_waiting())
+            || self.slot.as_ref().is_some_and(|slot| slot.is_waiting())
     }
 
-    /// Returns the most bytes of the next read while memory or the disk is short.
-    pub(super) fn short_read_bytes(&self) -> usize {
-        self.upload.as_ref().map_or(0, |upload| upload.room()).max(SHORT_READ_BYTES)
+    /// Returns the most bytes of the next read. `is_congested` is whether the disk is behind.
+    #[inline]
+    pub(super) fn read_limit(&self, budgets: Budgets<'_>, is_congested: bool) -> usize {
+        let room = || self.upload.as_ref().map_or(0, |upload| upload.room());
+        if self.is_waiting() {
+            0
+        } else if budgets.slots.is_exhausted() {
+            room().max(slot::FREE_BYTES)
+        } else if budgets.memory.is_exhausted() || is_congested {
+            room().max(SHORT_READ_BYTES)
+        } else {
+            usize::MAX
+        }
     }
 
     /// Counts the output, and frees a buffer that has been kept long enough.
@@ -137,7 +194,7 @@ impl ConnectionMemory {
         out: &mut Output,
         now: Timestamp,
     ) -> Result<(), MemoryError> {
-        if self.output.is_none() && out.memory() <= UNCOUNTED_BYTES_MAX {
+        if self.output.is_none() && out.memory() <= UNCOUNTED_OUTPUT_BYTES {
             return Ok(());
         }
         self.note_large_output(budget, out, now)
@@ -160,10 +217,12 @@ impl ConnectionMemory {
         if now >= large.free_at {
             large.free_at = free_at;
             out.free_buffer();
+        } else if budget.exceeds_share(MemoryUse::Output, 4) {
+            out.free_buffer();
         }
         let unread = out.returns_len() + out.direct_replies_len();
         let unread_before = std::mem::replace(&mut large.unread, unread);
-        if out.memory() <= UNCOUNTED_BYTES_MAX {
+        if out.memory() <= UNCOUNTED_OUTPUT_BYTES {
             self.output = None;
         } else {
             large.charge.resize(out.memory());
@@ -179,7 +238,11 @@ impl ConnectionMemory {
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let output = self.output.as_ref().map(|large| large.free_at);
-        let Some(upload) = &self.upload else { return output };
-        upload.deadline().into_iter().chain(output).min()
+        if self.upload.is_none() && self.slot.is_none() {
+            return output;
+        }
+        let upload = self.upload.as_ref().and_then(|upload| upload.deadline());
+        let slot = self.slot.as_ref().and_then(|slot| slot.deadline());
+        [output, upload, slot].into_iter().flatten().min()
     }
 }

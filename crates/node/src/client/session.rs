@@ -21,7 +21,7 @@ use super::ClientServices;
 use super::batch::Batches;
 use super::broker::NodeBroker;
 use super::leased::{LeasedDeliveries, OutputState};
-use super::memory::{ConnectionMemory, MemoryError, Reader, output_high};
+use super::memory::{Budgets, ConnectionMemory, MemoryError, Reader, output_high};
 use crate::state::{ConnectionHandle, Errand, LocalMail, Mail, Ready, Retry, Source, Turn};
 use crate::stats::{Growth, Sender};
 
@@ -122,6 +122,9 @@ impl<P: Protocol> ClientSession<P> {
                 self.throttled_until = self.throttled_until.max(now.plus(BACKLOG_PAUSE_MS));
             }
         }
+        if self.published() > published {
+            self.memory.note_completed(now);
+        }
         self.note_input(input.len() - used);
         self.deliver(now);
         used
@@ -145,7 +148,7 @@ impl<P: Protocol> ClientSession<P> {
     fn note_input(&mut self, unparsed: usize) {
         let input = self.connection.incomplete_input();
         self.memory.note_input(
-            self.services.state.memory(),
+            Budgets::of(&self.services.state),
             self.handle.id,
             input,
             unparsed,
@@ -163,7 +166,7 @@ impl<P: Protocol> ClientSession<P> {
             waker,
             now,
         };
-        if let Err(error) = self.memory.reserve(self.services.state.memory(), reader) {
+        if let Err(error) = self.memory.reserve(Budgets::of(&self.services.state), reader) {
             self.close_for_memory(error, now);
         }
     }
@@ -182,13 +185,7 @@ impl<P: Protocol> ClientSession<P> {
     #[inline]
     pub fn read_limit(&self) -> usize {
         let state = &self.services.state;
-        if self.memory.is_waiting() {
-            0
-        } else if state.memory().is_exhausted() || state.journal().is_congested() {
-            self.memory.short_read_bytes()
-        } else {
-            usize::MAX
-        }
+        self.memory.read_limit(Budgets::of(state), state.journal().is_congested())
     }
 
     /// Processes input that waits behind pending calls, after the socket is lost. Discards the
@@ -197,6 +194,7 @@ impl<P: Protocol> ClientSession<P> {
     pub fn finish_input(&mut self, now: Timestamp, waker: &Waker) -> bool {
         while self.connection.has_buffered_input() {
             self.out.advance(self.out.len());
+            self.throttled_until = now;
             self.handle_mail(now, waker);
             if !self.connection.has_deferred_input() {
                 break;
@@ -396,7 +394,12 @@ impl<P: Protocol> ClientSession<P> {
     }
 
     fn can_resume_input(&self) -> bool {
-        self.connection.has_deferred_input() && !self.out.has_too_many_responses()
+        // With a wide fan-out, the messages of one read can fill the memory.
+        let is_throttled =
+            || self.now < self.throttled_until && self.connection.has_buffered_input();
+        self.connection.has_deferred_input()
+            && !self.out.has_too_many_responses()
+            && !is_throttled()
     }
 
     /// Returns the number of messages that the client has acknowledged.

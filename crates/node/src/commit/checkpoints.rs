@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_frontend::memory::MemoryUse;
 use leveret_frontend::objects::SCHEDULED_BYTES;
 use leveret_store::{Batch, ChunkData, ChunkPut, Slot, StoreError};
 use parking_lot::{Mutex, MutexGuard};
@@ -34,6 +35,10 @@ const SHARED_BODY_MIN: usize = 64 * 1024;
 /// A queue with fewer bytes of resident blocks is short. Its chunks would be small, so short queues
 /// are paged out only while together they use more than half of the memory limit.
 const SHORT_BELOW: usize = 256 * 1024;
+
+/// The bytes of small chunks that may be read between two memory checks even if the queues fill the
+/// budget and paging frees nothing. Only consumers can free that memory then.
+const READ_ALLOWANCE_MIN: usize = 256 * 1024;
 
 /// How many times its limit the window may hold while the disk has no space for chunks.
 const EXHAUSTED_WINDOW_FACTOR: u64 = 2;
@@ -110,13 +115,23 @@ impl Checkpointer {
             self.free_replication_memory();
         }
         // Waiting for the store's writer counts as progress, however long it takes.
-        let is_paging =
-            freed > 0 || journal.is_writing_checkpoints() || journal.has_paging_request();
-        let limits = self.state.memory().limits();
-        journal.set_memory_overrun(is_paging && used > limits.total + limits.overdraft);
+        let is_paging = freed > 0
+            || journal.is_writing_checkpoints()
+            || journal.has_paging_request()
+            || self.state.shortage().expects_relief();
+        let budget = self.state.memory();
+        let limits = budget.limits();
+        let short_from = limit.midpoint(limits.total);
+        self.state.shortage().note_check(used > short_from);
+        let room = limits.total.saturating_sub(used);
+        journal.loads().set_allowance(room.max(freed / 2).max(READ_ALLOWANCE_MIN));
+        // Large messages have waited for their room, but the copies of small ones have not.
+        let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
+        let is_overrun =
+            used > limits.total + limits.overdraft || used.saturating_sub(large) > short_from;
+        journal.set_memory_overrun(is_paging && is_overrun);
         journal.set_memory_pressure(is_paging && excess > limit / 2);
         // Uploads must not wait for memory that idle queues hold.
-        let budget = self.state.memory();
         let limit =
             if budget.is_exhausted() { limit.min(budget.limits().total / 4) } else { limit };
         let excess = used.saturating_sub(limit);

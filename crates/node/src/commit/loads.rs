@@ -15,8 +15,8 @@ use crate::executor::QueueExecutor;
 use crate::replication::ReplicaManager;
 use crate::state::{ChunkLoad, IdMap, NodeState, QueueCell, Turn, chunk_id};
 
-/// The size from which a chunk waits for memory before it is read. Chunks of small messages are
-/// below it, so that their consumers never wait.
+/// The size from which a chunk waits in the budget's line before it is read. Chunks of small
+/// messages are below it, so that they never wait behind uploads; they have an allowance instead.
 const LARGE_CHUNK_BYTES: usize = 320 * 1024;
 
 /// Loads paged-out chunks back into their queues.
@@ -59,9 +59,14 @@ impl ChunkLoader {
                 return Some(load);
             }
             let load = self.state.journal().loads().next(waker)?;
-            let chunk = load.cell.queue.lock().live_chunk(load.id);
+            let chunk = {
+                let mut queue = load.cell.queue.lock();
+                queue.set_short_of_memory(self.state.shortage().is_on());
+                queue.live_chunk(load.id)
+            };
             let bytes = chunk.map_or(0, |chunk| chunk.bytes as usize);
             if bytes < LARGE_CHUNK_BYTES {
+                self.state.journal().loads().spend_allowance(bytes);
                 return Some(load);
             }
             // A chunk that a smaller limit has found on disk must be read all the same.

@@ -8,6 +8,7 @@ mod pinned;
 mod released;
 mod sparse;
 mod spliced;
+mod stalled;
 mod unreadable;
 mod unwritten;
 

@@ -7,7 +7,6 @@ use super::*;
 /// The parts that no entry point calls directly.
 pub(super) struct Internals {
     pub(super) remote: Arc<RemoteClients>,
-    pub(super) executor: Arc<QueueExecutor>,
     pub(super) proxies: Arc<ProxyTable>,
     pub(super) router: Arc<Router>,
 }
@@ -58,7 +57,7 @@ impl Node {
     }
 
     pub(crate) fn executor(&self) -> &QueueExecutor {
-        &self.internals.executor
+        &self.executor
     }
 
     pub(crate) fn proxies(&self) -> &ProxyTable {

@@ -312,7 +312,7 @@ impl Server {
         let view = Arc::clone(&self.live.view);
         self.background.spawn(timers::samples(state.clone(), Arc::clone(clock)));
         self.background.spawn(timers::deadlines(Arc::clone(node), Arc::clone(clock)));
-        self.background.spawn(paging(Arc::clone(node), config.clone()));
+        self.background.spawn(paging(Arc::clone(node), Arc::clone(clock), config.clone()));
         self.background.spawn(timers::alarms(
             Arc::clone(node),
             view,

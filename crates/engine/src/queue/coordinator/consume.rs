@@ -264,6 +264,7 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let Some(consumer) = consumers.get_mut(key) else { return };
+        consumer.note_asked();
         let (no_ack, counts) = (consumer.spec.no_ack, self.settings.counts_deliveries);
         let mut done = AckRanges::new();
         while let Some((delivery, amount)) =
@@ -375,7 +376,7 @@ impl Queue {
             return;
         }
         let Some(mut consumers) = self.consumers.take() else { return };
-        while consumers.any_in_turn() {
+        while consumers.any_in_turn() && !self.defers_load(&consumers) {
             self.disk.set_head_evicted(false);
             let alone = consumers.sole_in_turn().map(|consumer| consumer.room().max(1));
             let Some((at, range)) = self.head(alone.unwrap_or(SCAN), expired_by, fx) else {
@@ -439,7 +440,11 @@ impl Queue {
         fx: &mut Effects,
     ) -> ControlFlow<Option<(usize, Range<u64>)>> {
         let Some(piece) = self.messages[at].piece(head.clone()) else {
-            paging::load_from(&mut self.messages[at], head.start, fx);
+            if self.disk.is_short_of_memory() {
+                self.messages[at].request_chunks(head.start, 1, &mut fx.loads);
+            } else {
+                paging::load_from(&mut self.messages[at], head.start, fx);
+            }
             return ControlFlow::Break(None);
         };
         let n = piece.n.min(want);
@@ -497,6 +502,7 @@ impl Queue {
     /// Returns the consumers of a stream, if there are any.
     pub(super) fn readers(&mut self) -> Option<Readers<'_>> {
         let consumers = self.consumers.as_mut()?;
-        Some(Readers::new(consumers, &mut self.messages, &self.replica, &mut self.stats))
+        let readers = Readers::new(consumers, &mut self.messages, &self.replica, &mut self.stats);
+        Some(if self.disk.is_short_of_memory() { readers.without_read_ahead() } else { readers })
     }
 }

@@ -133,7 +133,7 @@ impl Queue {
         match probe {
             Probe::None => false,
             Probe::Echo => !consumer.has_assigned() || grant.n_taken() >= grant.echo_at,
-            Probe::Drain if consumer.has_assigned() => false,
+            Probe::Drain if consumer.has_assigned() || consumer.is_stalled() => false,
             Probe::Drain => {
                 credit == 0 || self.replica.is_paused() || !self.may_deliver_more(consumer, grant)
             }

@@ -6,6 +6,10 @@
 //! until its turn comes with a message that it cannot accept; in a quorum queue it loses its place
 //! at once.
 
+mod pace;
+mod views;
+
+use self::pace::Pace;
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
 use crate::limits::{LATE_PROBES_MIN, LATE_WINDOW};
 use crate::queue::delivery::credit::ChannelCredit;
@@ -13,9 +17,8 @@ use crate::queue::delivery::grant::{Grant, Watch};
 use crate::queue::delivery::resting;
 use crate::queue::effects::Effects;
 use crate::queue::features::stream::Reader;
-use crate::queue::{ConsumerView, positions};
+use crate::queue::positions;
 use crate::time::Timestamp;
-use crate::view::{ConsumerFlow, ConsumerState};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -68,6 +71,7 @@ pub(in crate::queue) struct Consumer {
     next: u32,
     /// Whether its connection has been notified that there are messages to take.
     awake: bool,
+    pace: Pace,
     /// A cancelled consumer is kept until its messages are settled, to return the channel's credit.
     cancelled: bool,
     /// Its node is unreachable, so it is not served.
@@ -97,35 +101,13 @@ impl Consumer {
             previous: 0,
             next: 0,
             awake: false,
+            pace: Pace::Taking,
             cancelled: false,
             suspended: false,
             was_served: false,
             order,
             reader,
         }
-    }
-
-    /// Returns the public view. `active` is whether the consumer may receive messages.
-    pub(in crate::queue) fn view(&self, active: bool) -> ConsumerView<'_> {
-        ConsumerView { spec: &self.spec, active, unacked: self.unacked() }
-    }
-
-    /// Returns the state that decides whether it gets messages, for diagnosis.
-    pub(in crate::queue) fn flow(&self, active: bool) -> ConsumerFlow {
-        let (unacked, prefetch) = (self.unacked(), u32::from(self.spec.prefetch));
-        let state = match &self.spec.channel_credit {
-            _ if !active => ConsumerState::Waiting,
-            _ if self.suspended => ConsumerState::Suspended,
-            _ if self.grant.is_some() && self.window == 0 => ConsumerState::NO_CREDIT,
-            _ if !self.spec.no_ack && prefetch > 0 && unacked >= prefetch => {
-                ConsumerState::PrefetchFull(prefetch)
-            }
-            Some(credit) if credit.limit() > 0 && credit.used() >= credit.limit() => {
-                ConsumerState::ChannelPrefetchFull(credit.limit())
-            }
-            _ => ConsumerState::Open,
-        };
-        ConsumerFlow { tag: Arc::clone(&self.spec.tag), unacked, state }
     }
 
     pub(in crate::queue) fn grant(&self) -> Option<&Grant> {
@@ -155,7 +137,7 @@ impl Consumer {
 
     /// Returns how many more messages may be assigned, ignoring the channel's shared credit.
     pub(in crate::queue) fn room(&self) -> u32 {
-        if self.assigned_bytes >= ASSIGN_WINDOW_BYTES {
+        if self.assigned_bytes >= ASSIGN_WINDOW_BYTES || self.is_stalled() {
             return 0;
         }
         let window = self.window.saturating_sub(self.assigned_n);
@@ -535,6 +517,7 @@ impl Consumers {
         self.remove_candidate(key);
         let Some(consumer) = self.get_mut(key) else { return };
         (consumer.suspended, consumer.awake) = (suspended, false);
+        consumer.note_asked();
         self.candidates.extend(self.candidate(key));
         if suspended { self.remove_from_ring(key) } else { self.add_to_ring(key) }
     }

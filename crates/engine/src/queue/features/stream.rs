@@ -130,6 +130,8 @@ struct Source<'a> {
     /// `None` until the first publish.
     level: Option<&'a mut Level>,
     is_delivery_enabled: bool,
+    /// The number of blocks after a reader's own that are loaded with it.
+    n_read_ahead: usize,
     stats: &'a mut QueueStats,
 }
 
@@ -141,12 +143,21 @@ impl<'a> Readers<'a> {
         stats: &'a mut QueueStats,
     ) -> Self {
         let (level, is_delivery_enabled) = (messages.level_mut(LEVEL), replica.may_deliver());
-        Self { consumers, source: Source { level, is_delivery_enabled, stats } }
+        Self {
+            consumers,
+            source: Source { level, is_delivery_enabled, n_read_ahead: READ_AHEAD, stats },
+        }
     }
 
     /// Wakes every reader that has room and a message to read, and requests paged-out blocks.
     pub(in crate::queue) fn wake_all(&mut self, fx: &mut Effects) {
         self.consumers.all_mut().for_each(|consumer| self.source.wake(consumer, fx));
+    }
+
+    /// Has only the block that a reader is at loaded.
+    pub(in crate::queue) fn without_read_ahead(mut self) -> Self {
+        self.source.n_read_ahead = 0;
+        self
     }
 
     /// Like [`Self::wake_all`], for one consumer.
@@ -166,6 +177,7 @@ impl<'a> Readers<'a> {
         fx: &mut Effects,
     ) -> bool {
         let Some(consumer) = self.consumers.find_mut(id) else { return false };
+        consumer.note_asked();
         let (mut more, mut scanned) = (true, 0);
         while more && !left.is_spent() && scanned < STREAM_SCAN_RECORDS {
             match self.source.read_piece(consumer, &mut left, out, fx) {
@@ -221,7 +233,7 @@ impl Source<'_> {
 
         reader.next = next;
         if level.has_paged_out() {
-            level.request_chunks(next, 1 + READ_AHEAD, &mut fx.loads);
+            level.request_chunks(next, 1 + self.n_read_ahead, &mut fx.loads);
             if level.needs_load(next) {
                 return ReadOutcome::Loading;
             }
@@ -292,13 +304,12 @@ pub(in crate::queue) fn readers_lag(
 }
 
 /// Returns the next `n` slots of each reader.
-pub(in crate::queue) fn near_readers(
+pub(in crate::queue) fn near_readers<'a>(
     messages: &Messages,
-    consumers: Option<&Consumers>,
+    readers: impl Iterator<Item = &'a Consumer>,
     n: usize,
 ) -> Vec<(usize, u64)> {
     let Some(at) = messages.index_of(LEVEL) else { return Vec::new() };
-    let readers = consumers.into_iter().flat_map(|consumers| consumers.all());
     let slots = readers.flat_map(|consumer| {
         let slots = messages[at].slots_from(consumer.reader.next);
         slots.take(n).map(move |slot| (at, slot.first()))

@@ -55,6 +55,8 @@ struct DiskState {
     n_sweeps_skipped: u32,
     /// Whether the head was paged out, and no consumer has had credit since.
     is_head_evicted: bool,
+    /// See [`Queue::set_short_of_memory`].
+    is_short_of_memory: bool,
     /// Settled messages to dead-letter in this order, once the first is loaded.
     waiting: VecDeque<(SeqRange, DropReason)>,
 }
@@ -68,7 +70,18 @@ impl Disk {
 
     /// Whether chunks are read before a consumer needs them. That would undo the head's eviction.
     pub(in crate::queue) fn reads_ahead(&self) -> bool {
-        self.0.as_ref().is_some_and(|disk| !disk.is_head_evicted)
+        self.0.as_ref().is_some_and(|disk| !disk.is_head_evicted && !disk.is_short_of_memory)
+    }
+
+    #[inline]
+    pub(in crate::queue) fn is_short_of_memory(&self) -> bool {
+        self.0.as_ref().is_some_and(|disk| disk.is_short_of_memory)
+    }
+
+    pub(in crate::queue) fn set_short_of_memory(&mut self, is_short: bool) {
+        if is_short || self.is_used() {
+            self.0.get_or_insert_default().is_short_of_memory = is_short;
+        }
     }
 
     #[inline]

@@ -52,6 +52,13 @@ pub(in crate::queue) struct Pager<'a> {
 /// Assigned positions, with their priority.
 type Assigned = Vec<(u8, Range<u64>)>;
 
+/// What must stay in memory.
+struct Pinned {
+    /// The slots that consumers need next, by level index and first position.
+    heads: Vec<(usize, u64)>,
+    assigned: Assigned,
+}
+
 impl Pager<'_> {
     /// Does the work of [`Queue::page_out`].
     pub(in crate::queue) fn page_out(&mut self, wanted: usize) -> PagedOut {
@@ -95,7 +102,7 @@ impl Pager<'_> {
 
     /// Evicts the blocks that waited for checkpoint `number`, which group commit `gcn` has written.
     pub(in crate::queue) fn note_stored(&mut self, number: u64, gcn: u64) {
-        let pinned = self.assigned();
+        let pinned = self.pinned();
         for first in self.checkpointer.disk.end_writing(number) {
             let Some(at) = self.checkpointer.messages.index_of(first.level()) else { continue };
             let first = first.index();
@@ -112,7 +119,7 @@ impl Pager<'_> {
         budget: &mut u64,
     ) -> Option<Checkpoint> {
         let mut rewritten = BTreeMap::new();
-        let (assigned, cost) = (self.assigned(), self.checkpointer.cost());
+        let (pinned, cost) = (self.pinned(), self.checkpointer.cost());
         let is_resident = |slot: &Slot| slot.block.is_some();
         for (at, first) in sparse::due_chunks(self.checkpointer.messages, cost, budget, is_resident)
         {
@@ -121,7 +128,7 @@ impl Pager<'_> {
             let was_fetched = slot.keep();
             if slot.measured_garbage() > 0 {
                 rewritten.insert((level.priority, first), was_fetched);
-            } else if was_fetched && !self.is_pinned(at, first, &assigned) {
+            } else if was_fetched && !self.is_pinned(at, first, &pinned) {
                 self.evict(at, first);
             }
         }
@@ -209,7 +216,10 @@ impl Pager<'_> {
     fn near_head(&self, n: usize) -> Vec<(usize, u64)> {
         let messages = &*self.checkpointer.messages;
         if self.settings.stream.is_some() {
-            return stream::near_readers(messages, self.consumers, n);
+            let is_short = self.checkpointer.disk.is_short_of_memory();
+            let readers = self.consumers.into_iter().flat_map(Consumers::all);
+            let readers = readers.filter(|reader| !is_short || reader.room() > 0);
+            return stream::near_readers(messages, readers, n);
         }
         let n_heads = if self.settings.quorum_consumers { messages.len() } else { 1 };
         let heads = messages.iter().enumerate();
@@ -236,8 +246,12 @@ impl Pager<'_> {
     }
 
     /// Whether the head stays in memory for the consumers. A large one does only while one of them
-    /// could take it, because one without credit may never ask.
+    /// could take it, because one without credit may never ask. While the node is short of memory,
+    /// that holds for any head.
     fn needs_head(&self) -> bool {
+        if self.checkpointer.disk.is_short_of_memory() && self.settings.stream.is_none() {
+            return self.consumers.is_some_and(|consumers| consumers.eligible().next().is_some());
+        }
         let is_large = |(at, first): (usize, u64)| {
             let slot = self.checkpointer.messages[at].slot(first);
             slot.is_some_and(|slot| slot.amount(&slot.positions()).bytes >= LARGE_HEAD_BYTES)
@@ -248,10 +262,12 @@ impl Pager<'_> {
         })
     }
 
-    /// Whether the slot must stay in memory.
-    fn is_pinned(&self, at: usize, first: u64, assigned: &Assigned) -> bool {
-        let head = usize::from(self.needs_head());
-        self.near_head(head).contains(&(at, first)) || self.is_assigned((at, first), assigned)
+    fn pinned(&self) -> Pinned {
+        Pinned { heads: self.near_head(usize::from(self.needs_head())), assigned: self.assigned() }
+    }
+
+    fn is_pinned(&self, at: usize, first: u64, pinned: &Pinned) -> bool {
+        pinned.heads.contains(&(at, first)) || self.is_assigned((at, first), &pinned.assigned)
     }
 
     fn evict(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {

@@ -2,7 +2,7 @@
 
 use std::task::Waker;
 
-use leveret_frontend::memory::MemoryLimits;
+use leveret_frontend::memory::{MemoryLimits, UNCOUNTED_BYTES_MAX};
 
 use super::*;
 
@@ -10,21 +10,32 @@ const MIB: usize = 1 << 20;
 
 struct Client {
     budget: Arc<MemoryBudget>,
+    slots: Arc<MemoryBudget>,
     memory: ConnectionMemory,
 }
 
 impl Client {
     fn new(budget: &Arc<MemoryBudget>) -> Self {
-        Self { budget: Arc::clone(budget), memory: ConnectionMemory::default() }
+        Self::with_slots(budget, &Arc::default())
+    }
+
+    fn with_slots(budget: &Arc<MemoryBudget>, slots: &Arc<MemoryBudget>) -> Self {
+        let memory = ConnectionMemory::default();
+        Self { budget: Arc::clone(budget), slots: Arc::clone(slots), memory }
+    }
+
+    fn read_limit(&self) -> usize {
+        self.memory.read_limit(Budgets { memory: &self.budget, slots: &self.slots }, false)
     }
 
     /// Reports `received` bytes of a message of `size` bytes, and returns whether it may read on.
     fn upload(&mut self, received: usize, size: usize, ms: u64) -> Result<bool, MemoryError> {
         let input = IncompleteInput::one(received, size);
-        self.memory.note_input(&self.budget, ConnectionId(1), input, 0, Timestamp(ms));
+        let budgets = Budgets { memory: &self.budget, slots: &self.slots };
+        self.memory.note_input(budgets, ConnectionId(1), input, 0, Timestamp(ms));
         let (waker, now) = (Waker::noop(), Timestamp(ms));
         let reader = Reader { wants_read: true, has_alarm: false, waker, now };
-        self.memory.reserve(&self.budget, reader).map(|()| !self.memory.is_waiting())
+        self.memory.reserve(budgets, reader).map(|()| !self.memory.is_waiting())
     }
 }
 
@@ -134,4 +145,63 @@ fn idle_output_buffer_is_freed_and_unread_replies_are_bounded() {
         [reply(), reply(), reply()],
         [Ok(()), Ok(()), Err(MemoryError::UnreadOutput(6 * MIB))]
     );
+}
+
+#[test]
+fn small_output_buffer_counts_and_is_freed_at_once_while_output_is_short() {
+    let budget = budget();
+    let (mut memory, mut out) = (ConnectionMemory::default(), Output::new());
+    out.buf().resize(2 * UNCOUNTED_OUTPUT_BYTES, 0);
+    out.advance(2 * UNCOUNTED_OUTPUT_BYTES);
+    assert_eq!(memory.note_output(&budget, &mut out, Timestamp(0)), Ok(()));
+    assert_eq!(budget.used_for(MemoryUse::Output), 2 * UNCOUNTED_OUTPUT_BYTES);
+    let _others = budget.charge(MemoryUse::Output, 3 * MIB);
+    assert_eq!(memory.note_output(&budget, &mut out, Timestamp(1)), Ok(()));
+    assert_eq!(budget.used_for(MemoryUse::Output), 3 * MIB);
+}
+
+/// Returns clients that share one slot for small incomplete messages.
+fn clients_of_one_slot<const N: usize>() -> [Client; N] {
+    let (budget, slots) = (budget(), Arc::new(MemoryBudget::default()));
+    slots.set_limits(MemoryLimits { total: UNCOUNTED_BYTES_MAX, overdraft: 0 });
+    std::array::from_fn(|_| Client::with_slots(&budget, &slots))
+}
+
+#[test]
+fn small_upload_waits_for_a_slot_and_a_tiny_one_needs_none() {
+    let [mut holder, mut waiting, mut tiny] = clients_of_one_slot();
+    assert_eq!(holder.upload(30_000, 31_000, 0), Ok(true));
+    assert_eq!(tiny.read_limit(), usize::MAX);
+    assert_eq!(waiting.upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
+    assert_eq!(tiny.upload(slot::FREE_BYTES - 1, slot::FREE_BYTES, 0), Ok(true));
+    assert_eq!([waiting.read_limit(), tiny.read_limit()], [0, slot::FREE_BYTES]);
+    assert_eq!(holder.upload(0, 0, 1), Ok(true));
+    assert_eq!(waiting.upload(slot::FREE_BYTES, 31_000, 1), Ok(true));
+}
+
+#[test]
+fn silent_holder_of_a_slot_is_closed_only_if_others_wait() {
+    for size in [31_000, MIB] {
+        let [mut holder, mut second, mut third] = clients_of_one_slot();
+        assert_eq!(holder.upload(30_000, size, 0), Ok(true));
+        assert_eq!(holder.upload(30_000, size, 60_000), Ok(true));
+        assert_eq!(second.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
+        assert_eq!(third.upload(slot::FREE_BYTES, 31_000, 60_000), Ok(false));
+        assert_eq!(holder.memory.next_deadline(), Some(Timestamp(61_000)));
+        assert_eq!(holder.upload(30_000, size, 61_000), Err(MemoryError::UploadStalled));
+        // Its message has been on its way for a second.
+        assert_eq!(second.upload(30_000, 31_000, 61_000), Ok(true));
+        assert_eq!(second.upload(30_000, 31_000, 61_999), Ok(true));
+        assert_eq!(second.upload(30_000, 31_000, 62_000), Err(MemoryError::UploadStalled));
+        assert_eq!(third.upload(30_000, 31_000, 62_000), Ok(true));
+    }
+}
+
+#[test]
+fn trickling_holder_of_a_slot_is_closed_after_five_seconds() {
+    let [mut holder, mut waiting] = clients_of_one_slot();
+    assert_eq!(holder.upload(10_000, 31_000, 0), Ok(true));
+    assert_eq!(waiting.upload(slot::FREE_BYTES, 31_000, 0), Ok(false));
+    let closed_at = (1..200).find(|n| holder.upload(10_000 + n, 31_000, *n as u64 * 50).is_err());
+    assert_eq!(closed_at, Some(100));
 }

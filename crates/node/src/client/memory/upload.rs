@@ -49,8 +49,6 @@ pub(super) struct Upload {
     announced: usize,
     /// The size of the largest of them.
     largest: usize,
-    /// The part of `received` that the protocol has not taken.
-    unparsed: usize,
     /// The bytes of the messages that were completed since this took its place in line.
     completed: usize,
     /// The time for which the broker has waited for the client since then, in milliseconds.
@@ -68,7 +66,7 @@ impl Upload {
     /// the protocol has left to its caller, in bytes.
     #[inline]
     pub(super) fn is_needed(input: IncompleteInput, unparsed: usize) -> bool {
-        input.buffered + input.missing.max(unparsed) > UNCOUNTED_BYTES_MAX
+        announced_size(input, unparsed) > UNCOUNTED_BYTES_MAX
     }
 
     pub(super) fn new(budget: &Arc<MemoryBudget>, connection: ConnectionId) -> Self {
@@ -77,17 +75,12 @@ impl Upload {
             received: 0,
             announced: 0,
             largest: 0,
-            unparsed: 0,
             completed: 0,
             awaited_ms: 0,
             silent_ms: 0,
             awaits_since: None,
             blockage: None,
         }
-    }
-
-    pub(super) fn unparsed(&self) -> usize {
-        self.unparsed
     }
 
     /// Records the sizes after input.
@@ -107,9 +100,8 @@ impl Upload {
         }
         self.reservation.cover(received);
         self.received = received;
-        self.announced = input.buffered + input.missing.max(unparsed);
+        self.announced = announced_size(input, unparsed);
         self.largest = input.largest;
-        self.unparsed = unparsed;
     }
 
     /// Returns when a slow client must be looked at again, although it sends nothing.
@@ -204,4 +196,10 @@ impl Upload {
         let (since, _) = *self.blockage.get_or_insert((reader.now, n_admitted));
         reader.now.since(since) >= STALLED_MS && self.awaited_ms >= STALLED_MS
     }
+}
+
+/// Returns the size of the incomplete messages, as far as it is known.
+#[inline]
+fn announced_size(input: IncompleteInput, unparsed: usize) -> usize {
+    input.buffered + input.missing.max(unparsed)
 }

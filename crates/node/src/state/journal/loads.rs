@@ -63,6 +63,8 @@ pub(crate) struct LoadQueue {
 struct Inner {
     wanted: VecDeque<ChunkLoad>,
     wakers: Vec<Waker>,
+    /// The bytes of small chunks that may be read before the next memory check, if they are bounded.
+    allowance: Option<usize>,
     /// `basic.get` calls that wait until the queue's head is in memory and may be delivered.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
 }
@@ -146,10 +148,25 @@ impl LoadQueue {
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    /// Sets the bytes of small chunks after which reads wait for the next call.
+    pub(crate) fn set_allowance(&self, bytes: usize) {
+        let was_spent = self.inner.lock().allowance.replace(bytes) == Some(0);
+        if was_spent {
+            self.push(std::iter::empty());
+        }
+    }
+
+    /// Counts a small chunk that is about to be read.
+    pub(crate) fn spend_allowance(&self, bytes: usize) {
+        if let Some(allowance) = &mut self.inner.lock().allowance {
+            *allowance = allowance.saturating_sub(bytes);
+        }
+    }
+
     /// Takes the next chunk to read. If there is none, `waker` is woken when there is.
     pub(crate) fn next(&self, waker: &Waker) -> Option<ChunkLoad> {
         let mut inner = self.inner.lock();
-        let next = inner.wanted.pop_front();
+        let next = if inner.allowance == Some(0) { None } else { inner.wanted.pop_front() };
         if next.is_none() && !inner.wakers.iter().any(|known| known.will_wake(waker)) {
             inner.wakers.push(waker.clone());
         }

@@ -71,8 +71,8 @@ impl Journal {
         }
     }
 
-    /// Records whether the queues hold more than the whole memory budget while they page out. With
-    /// a wide fan-out, one read adds more than one group frees.
+    /// Records whether the queues hold far more than their limit while they page out. With a wide
+    /// fan-out, one read adds more than one group frees.
     pub(crate) fn set_memory_overrun(&self, is_overrun: bool) {
         if self.is_memory_overrun.swap(is_overrun, Ordering::Relaxed) && !is_overrun {
             self.resume_throttled(&mut self.open.lock());
