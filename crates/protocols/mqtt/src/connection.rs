@@ -48,6 +48,9 @@ pub struct Connection {
     hub: Arc<Hub>,
     conversation: Conversation,
     framer: Framer,
+    /// Whether the transport holds the start of a packet. An alarm lets it finish: if its client
+    /// has stalled, its memory could otherwise keep the alarm on for good.
+    is_in_small_packet: bool,
     core: ConnectionCore,
     operations: Operations,
     version: Version,
@@ -110,7 +113,7 @@ impl Connection {
         {
             let is_new = self.conversation.phase() == Phase::New;
             let is_alarmed = !is_new && !self.core.alarm.is_clear();
-            if is_alarmed && framer.begins_publish(&input[*used..]) {
+            if is_alarmed && !self.is_in_small_packet && framer.begins_publish(&input[*used..]) {
                 self.core.alarm.on_publish();
                 break;
             }
@@ -123,9 +126,11 @@ impl Connection {
                 Cut::Packet(packet) => packet,
                 Cut::Incomplete(len) => {
                     *used += len;
+                    self.is_in_small_packet = *used < input.len();
                     break;
                 }
             };
+            self.is_in_small_packet = false;
             let flow = match is_new {
                 true => {
                     self.connect(packet.first(), packet.body(), broker, out).map(|()| Flow::Done)?
@@ -259,6 +264,7 @@ impl Protocol for Connection {
             hub: Arc::clone(&UNCONFIGURED),
             conversation: Conversation::new(config),
             framer: Framer::default(),
+            is_in_small_packet: false,
             core: ConnectionCore::new(now),
             operations: Operations::default(),
             version: Version::V311,

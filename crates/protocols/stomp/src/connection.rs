@@ -12,7 +12,7 @@ use leveret_codec::Table;
 use leveret_frontend::assembly;
 use leveret_frontend::connection::{ConnectionCore, Expiry, IdleTimer, Login, LoginProgress};
 use leveret_frontend::contract::{Broker, Event, Protocol};
-use leveret_frontend::memory::IncompleteInput;
+use leveret_frontend::memory::{IncompleteInput, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use leveret_frontend::{
     Answer, ChannelInfo, ClientState, ConnectionConfig, ConnectionCounters, ConnectionEnd,
@@ -178,8 +178,11 @@ impl Connection {
         } else {
             (None, settings.initial_frame_bytes_max)
         };
+        // A small frame that began before an alarm is read on. If its client has stalled, its
+        // memory could otherwise keep the alarm on for good.
         let begins_send = is_open
             && rest.starts_with(b"SEND")
+            && !self.splitter.is_in_body_within(UNCOUNTED_BYTES_MAX)
             && !IncompleteInput::one(rest.len(), 0).is_under_way();
         if begins_send && self.core.alarm.on_publish().is_some() {
             return Ok(());

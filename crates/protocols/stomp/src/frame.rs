@@ -196,6 +196,11 @@ impl Splitter {
         len.unwrap_or(0)
     }
 
+    /// Returns whether the incomplete frame has its headers, and is not known to exceed `bytes`.
+    pub(crate) fn is_in_body_within(&self, bytes: usize) -> bool {
+        self.head.is_some() && self.announced_len().max(self.n_scanned) <= bytes
+    }
+
     fn find_head(&mut self, input: &[u8], version: Option<Version>) -> Outcome<Option<Head>> {
         if input.first().is_some_and(|first| !first.is_ascii_alphabetic()) {
             return Err(malformed("A frame must start with a command"));

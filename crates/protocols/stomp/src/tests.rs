@@ -470,6 +470,16 @@ fn alarm_holds_back_a_send_without_timing_the_client_out() {
 }
 
 #[test]
+fn small_send_that_began_before_an_alarm_is_finished_and_the_next_waits() {
+    let mut world = World::connected();
+    world.send(*b"SEND\ndestination:q\nreceipt:1\n\nbo");
+    world.node.post(ID, Event::Alarm(Some("low on memory".into())));
+    world.send([]);
+    world.send(*b"dy\0");
+    assert_eq!(summary(&world.ask(&["SEND destination:q receipt:2"])), ["RECEIPT 1"]);
+}
+
+#[test]
 fn consumer_timeout_and_forced_close_send_an_error_and_requeue() {
     for (is_forced, message) in
         [(false, "ERROR precondition_failed"), (true, "ERROR connection_forced")]

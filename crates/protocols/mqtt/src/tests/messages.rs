@@ -49,6 +49,19 @@ fn large_packet_is_collected_and_waits_for_an_alarm() {
 }
 
 #[test]
+fn small_packet_that_began_before_an_alarm_is_finished_and_the_next_waits() {
+    let mut world = world();
+    let (reader, sender) = (world.clean("a"), world.clean("b"));
+    world.subscribe(reader, "t", 0);
+    let message = publish(0x30, "t", 0, &"x".repeat(5000));
+    world.send(sender, &message[..3000]);
+    world.node.post(sender, Event::Alarm(Some("low on memory".into())));
+    world.send(sender, &[]);
+    world.send(sender, &[&message[3000..], &message].concat());
+    assert!(world.ask(reader, &[]) == [message]);
+}
+
+#[test]
 fn retained_topic_may_end_in_a_separator() {
     let mut world = world();
     let (client, message) = (world.clean("a"), publish(0x31, "t/", 0, "m"));
