@@ -3,7 +3,6 @@
 mod config;
 mod delegate;
 mod liveness;
-mod memory;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -28,7 +27,7 @@ use leveret_engine::{
     Seq, Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
 };
 use leveret_frontend::contract::Protocol;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{MemoryBudget, MemoryLimits};
 use leveret_frontend::{ConnectionConfig, Counts, Peer};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
@@ -78,7 +77,6 @@ pub struct Node {
     origin: Arc<OriginProxy>,
     coordinator: Arc<ProxyCoordinator>,
     letters: Arc<DeadLetterRouter>,
-    executor: Arc<QueueExecutor>,
     dispatcher: Arc<Dispatcher>,
     applier: Arc<MetadataApplier>,
     views: Arc<NodeViews>,
@@ -152,8 +150,8 @@ impl Node {
         let node = Arc::new(Self {
             state, stats, auth, alarms, cluster_events, proposer, deletions, acks, dedup, replicas,
             leader, origin, coordinator, dispatcher, applier, views, admin, commit, clients, health,
-            letters, executor,
-            #[cfg(test)] internals: tests::Internals { remote, proxies, router },
+            letters,
+            #[cfg(test)] internals: tests::Internals { remote, executor, proxies, router },
         });
         node.applier.attach(Arc::downgrade(&node.applier) as _, now);
         node
@@ -214,6 +212,9 @@ impl Node {
         #[doc(hidden)]
         #[must_use]
         pub fn memory() -> &Arc<MemoryBudget>;
+        /// Sets the limits of that budget, and those that follow from them.
+        #[doc(hidden)]
+        pub fn set_memory_limits(limits: MemoryLimits);
         /// Derives the bounds on what clients create from the memory of the container or machine.
         /// They are unlimited until then.
         #[doc(hidden)]

@@ -49,7 +49,7 @@ use leveret_engine::{
     Timestamp, Topology,
 };
 use leveret_frontend::contract::Event;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{MemoryBudget, MemoryLimits};
 use leveret_frontend::objects::ObjectLedger;
 use leveret_frontend::{ConnectionConfig, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
@@ -228,6 +228,15 @@ impl NodeState {
     #[inline]
     pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
+    }
+
+    /// Sets the limits of the memory budget, and those that follow from them.
+    pub(crate) fn set_memory_limits(&self, limits: MemoryLimits) {
+        /// The divisor of the budget's total that gives the memory for small incomplete messages.
+        const UPLOAD_SLOTS_SHARE: usize = 4;
+        self.memory.set_limits(limits);
+        let slots = MemoryLimits { total: limits.total / UPLOAD_SLOTS_SHARE, overdraft: 0 };
+        self.upload_slots.set_limits(slots);
     }
 
     /// Returns the budget of incomplete messages that are too small for [`Self::memory`].

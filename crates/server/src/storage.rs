@@ -434,7 +434,7 @@ pub(crate) async fn paging(
         let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
-        node.review_stalled_consumers(clock.now());
+        node.chunk_loader().review_stalled_consumers(clock.now());
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         tokio::time::sleep(pause).await;
     }

@@ -1,10 +1,12 @@
-//! Hands chunk reads to the store's reader and the results back to their queues.
+//! Hands chunk reads to the store's reader and the results back to their queues, and bounds the
+//! memory that the queues fill for their consumers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
+use leveret_cluster::limits::Limits;
 use leveret_engine::{Effects, Queue, QueueMeta, Timestamp};
 use leveret_frontend::memory::{Admission, MemoryUse, Reservation};
 use leveret_store::{ChunkKey, ReadError, StoredItem};
@@ -87,6 +89,32 @@ impl ChunkLoader {
         let WaitingLoad { mut load, reservation, .. } = waiting.pop_front()?;
         load.reservation = Some(reservation);
         Some(load)
+    }
+
+    /// While the queues are short of memory, lets paging evict the messages of consumers that do
+    /// not take them. Call it after each memory check.
+    pub fn review_stalled_consumers(&self, now: Timestamp) {
+        if !self.state.shortage().is_review_due(now) {
+            return;
+        }
+        let mut expects_relief = false;
+        for cell in self.state.queues().all() {
+            let pins_memory = {
+                let queue = cell.queue.lock();
+                queue.counts().consumers > 0
+                    && queue.block_memory() >= Limits::get().paged_bytes_min
+            };
+            if !pins_memory {
+                continue;
+            }
+            let mut turn = Turn::new(now);
+            expects_relief |= self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                queue.set_short_of_memory(true);
+                queue.review_stalled_consumers(now, fx)
+            });
+            self.dispatcher.finish(&mut turn);
+        }
+        self.state.shortage().note_review(expects_relief, now);
     }
 
     /// Passes a chunk to its queue, or a failure to the repair.

@@ -7,6 +7,7 @@ use super::*;
 /// The parts that no entry point calls directly.
 pub(super) struct Internals {
     pub(super) remote: Arc<RemoteClients>,
+    pub(super) executor: Arc<QueueExecutor>,
     pub(super) proxies: Arc<ProxyTable>,
     pub(super) router: Arc<Router>,
 }
@@ -57,7 +58,7 @@ impl Node {
     }
 
     pub(crate) fn executor(&self) -> &QueueExecutor {
-        &self.executor
+        &self.internals.executor
     }
 
     pub(crate) fn proxies(&self) -> &ProxyTable {

@@ -59,7 +59,7 @@ impl Backlogs {
         self.now = self.now.plus(20);
         self.bench.commit();
         self.bench.node.limit_memory(LIMIT);
-        self.bench.node.review_stalled_consumers(self.now);
+        self.bench.node.chunk_loader().review_stalled_consumers(self.now);
         self.bench.commit();
         self.bench.read_all();
         self.peak = self.peak.max(self.memory());

@@ -63,7 +63,7 @@ pub(crate) struct LoadQueue {
 struct Inner {
     wanted: VecDeque<ChunkLoad>,
     wakers: Vec<Waker>,
-    /// The bytes of small chunks that may be read before the next memory check, if they are bounded.
+    /// The bytes of small chunks that may be read before the next memory check, if bounded.
     allowance: Option<usize>,
     /// `basic.get` calls that wait until the queue's head is in memory and may be delivered.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
