@@ -434,8 +434,9 @@ pub(crate) async fn paging(
         let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
-        node.chunk_loader().review_stalled_consumers(clock.now());
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
+        // Its time must not delay the next check, which throttles the publishers.
+        node.chunk_loader().review_stalled_consumers(clock.now());
         tokio::time::sleep(pause).await;
     }
 }
