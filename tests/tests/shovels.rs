@@ -91,6 +91,28 @@ fn every_ack_mode_moves_messages_between_brokers_in_order() {
 }
 
 #[test]
+fn message_beyond_the_memory_limit_stays_at_the_source_in_every_ack_mode() {
+    let memory = "LEVERET_RESOURCES_TOTAL_MEMORY_AVAILABLE_OVERRIDE_VALUE";
+    let options = Options::default().set(memory, "200000000");
+    let Some(here) = Broker::own(&options) else { return };
+    let there = Broker::start();
+    let (mut local, mut remote) = (connect_plainly(&here), connect_plainly(&there));
+    publish(&mut remote, 0..3);
+    remote.publish_confirmed(1, &Outgoing::new("", "from", vec![1; 25_000_001]));
+    publish(&mut remote, 3..5);
+    let uri = format!("amqp://{}", there.amqp());
+    for mode in ["no-ack", "on-publish", "on-confirm"] {
+        define(&here, &json!({"src-uri": uri, "ack-mode": mode, "reconnect-delay": 60}));
+        wait_for_status(&here, "exceeds 25000000 bytes, the largest that this node's memory");
+        assert_eq!(Management(here.management()).request("DELETE", SHOVEL, "").0, 204);
+        eventually("the shovel leaves three messages", TIMEOUT, || {
+            (remote.counts(1, "from") == (3, 0)).then_some(())
+        });
+    }
+    expect(&mut local, "to", 0..3);
+}
+
+#[test]
 fn tls_shovel_verifies_the_destination() {
     let Some(here) = Broker::own(&Options::default()) else { return };
     let certificates = Certificates::new("shovel");

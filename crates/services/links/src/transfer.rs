@@ -3,6 +3,9 @@
 //! A message stays in memory until the destination confirms it, in every ack mode; the mode decides
 //! only when the source is told. A refused message is published again from memory, because
 //! requeueing it would count against the source's delivery limit.
+//!
+//! The consumer uses acks in every mode, so the source keeps a message that the link cannot take,
+//! and those behind it.
 
 mod calls;
 mod consumer;
@@ -95,7 +98,7 @@ pub struct Transfer {
     pub consumer_arguments: Table,
     /// The maximum number of unacknowledged messages. 0 stands for the largest value.
     pub prefetch: u16,
-    /// The ack mode. A [`Self::limit`] needs acks, so it turns `NoAck` into `OnPublish`.
+    /// The ack mode. A [`Self::limit`] needs a prefetch count, and turns `NoAck` into `OnPublish`.
     pub ack_mode: AckMode,
     /// Whether a message that reaches no queue is retried.
     pub mandatory: bool,

@@ -23,6 +23,8 @@ enum State {
 pub(super) struct Consumer {
     method: basic::Consume,
     prefetch: u16,
+    /// Whether the source is told the prefetch count, which does not apply to `no-ack`.
+    sends_prefetch: bool,
     /// The number of messages beyond which the source must not deliver.
     quota: Option<u64>,
     state: State,
@@ -42,11 +44,11 @@ impl Consumer {
             method: basic::Consume {
                 queue: short(&transfer.queue)?,
                 consumer_tag: short(&transfer.consumer_tag)?,
-                no_ack: transfer.ack_mode == AckMode::NoAck,
                 arguments: arguments.into(),
                 ..Default::default()
             },
             prefetch: if transfer.prefetch == 0 { u16::MAX } else { transfer.prefetch },
+            sends_prefetch: transfer.ack_mode != AckMode::NoAck,
             quota: transfer.limit.map(|(Limit::Exactly(n) | Limit::AtMost(n))| n),
             state: State::Idle,
             n_unanswered_cancels: 0,
@@ -88,7 +90,7 @@ impl Consumer {
             prefetch_count = quota.saturating_sub(n_received).clamp(1, self.prefetch.into()) as u16;
             self.next_ack_end = quota.saturating_sub(prefetch_count.into());
         }
-        if !self.method.no_ack {
+        if self.sends_prefetch {
             let qos = basic::Qos { prefetch_count, global: false };
             source.send(&AMQPClass::Basic(AMQPMethod::Qos(qos)));
         }

@@ -307,6 +307,7 @@ impl<'a> TransferSession<'a> {
     fn on_tick(&mut self) {
         self.n_stalled_ticks = self.n_stalled_ticks.saturating_add(1);
         self.n_suspended_ticks = self.n_suspended_ticks.saturating_add(1);
+        // Without a prefetch count, shedding would read the whole queue.
         if self.n_suspended_ticks >= SHED_TICKS && self.settings.ack_mode != AckMode::NoAck {
             self.intake.start_shedding();
         }
@@ -530,8 +531,7 @@ impl<'a> TransferSession<'a> {
             self.window.ack_overtakers(u64::MAX, &mut self.source);
             // Every attempt may fail in the same way. RabbitMQ 4.3 counts a closed channel against
             // a quorum queue's delivery limit, but not a nack. Tag 0 covers all deliveries.
-            let can_requeue = self.settings.ack_mode != AckMode::NoAck && !self.intake.is_stream();
-            if can_requeue && (result.is_err() || self.window.has_unacked()) {
+            if !self.intake.is_stream() && (result.is_err() || self.window.has_unacked()) {
                 self.source.requeue(0, true);
             }
         }

@@ -142,11 +142,11 @@ async fn confirms_out_of_order_never_ack_an_unconfirmed_message() {
 
 #[tokio::test(start_paused = true)]
 async fn weaker_modes_ack_without_a_confirm_and_drop_a_nack_of_an_exchange() {
-    for (ack_mode, acks) in [(AckMode::OnPublish, vec![upto(2)]), (AckMode::NoAck, vec![])] {
+    for ack_mode in [AckMode::OnPublish, AckMode::NoAck] {
         let mut rig = Rig::start(Transfer { ack_mode, ..Transfer::default() }).await;
         rig.deliver(1..=2);
         assert_eq!(rig.arrived().await, [1, 2]);
-        assert_eq!(rig.source.quiet().await, acks);
+        assert_eq!(rig.source.quiet().await, [upto(2)]);
         rig.destination.nack(1, false);
         rig.destination.confirm(2, false);
         sleep(SECOND).await;
@@ -341,6 +341,22 @@ async fn acked_messages_are_still_published_after_the_source_fails() {
     assert_eq!(rig.arrived().await, [1, 2]);
     rig.destination.confirm(2, true);
     assert!(rig.error().await.starts_with("source amqp://: AMQP 0-9-1 protocol violation"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_ack_leaves_a_message_that_is_too_large_at_the_source() {
+    let transfer = Transfer { ack_mode: AckMode::NoAck, ..Transfer::default() };
+    let mut rig = Rig::start_with(transfer, Script::default()).await;
+    assert_eq!(rig.source.until_consume().await, [consume("")]);
+    rig.deliver([1]);
+    assert_eq!((rig.arrived().await, rig.source.quiet().await), (vec![1], vec![upto(1)]));
+    rig.destination.confirm(1, false);
+    rig.source.put(|out| {
+        put_deliver(out, DATA_CHANNEL, b"c", 2, false, b"\0\0");
+        put_content_header(out, DATA_CHANNEL, MESSAGE_BYTES_MAX + 1, NO_PROPERTIES);
+    });
+    assert_eq!(rig.source.quiet().await, [Seen::Cancel, REQUEUE_ALL, Seen::Closed]);
+    assert!(rig.error().await.contains("exceeds 536870912 bytes"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -106,8 +106,7 @@ impl Window {
         self.n_pending += u64::from(message.is_some());
         let message = message.unwrap_or_default();
         self.pending_bytes += message.n_bytes();
-        let is_acked = self.mode == AckMode::NoAck;
-        self.entries.push_back(Entry { tag, stream_offset, message, stage, is_acked });
+        self.entries.push_back(Entry { tag, stream_offset, message, stage, is_acked: false });
     }
 
     /// Returns the next message to publish. It stays the same until [`Self::mark_published`].
@@ -214,11 +213,16 @@ impl Window {
 
     /// Like [`Self::ack_prefix`], but returns the tag of the ack for the caller to send.
     pub(super) fn take_prefix(&mut self, end: u64) -> Option<u64> {
-        let written = if self.mode == AckMode::OnPublish { self.written } else { 0 };
+        // The messages before this position need no confirm.
+        let unconfirmed_end = match self.mode {
+            AckMode::OnConfirm => 0,
+            AckMode::OnPublish => self.written,
+            AckMode::NoAck => u64::MAX,
+        };
         let mut last_tag = None;
         for entry in self.entries.range_mut((self.ack_cursor - self.first) as usize..) {
             if !entry.is_acked {
-                let is_due = entry.stage == Stage::Done || self.ack_cursor < written;
+                let is_due = entry.stage == Stage::Done || self.ack_cursor < unconfirmed_end;
                 if !is_due || self.ack_cursor >= end {
                     break;
                 }

@@ -36,7 +36,6 @@ const FILTERS: [(&str, &str); 3] = [
 struct Consumer {
     tag: ShortString,
     prefetch: u16,
-    is_no_ack: bool,
     /// The last delivery of earlier consumers, which do not count against the prefetch count.
     after_tag: u64,
 }
@@ -48,9 +47,8 @@ pub(super) struct Receiver {
     consumer: Option<Consumer>,
     /// The tags of the unsettled deliveries, in ascending order.
     unsettled: VecDeque<u64>,
-    /// The deliveries of this batch that have no consumer, and those that `no-ack` has taken.
+    /// The deliveries of this batch that have no consumer.
     unwanted: Vec<u64>,
-    taken: Vec<u64>,
     inbound: Inbound,
     address: Vec<u8>,
 }
@@ -74,7 +72,6 @@ impl Receiver {
         self.consumer = Some(Consumer {
             tag: tag.clone(),
             prefetch: self.next_prefetch.unwrap_or(CREDIT_DEFAULT),
-            is_no_ack: consume.no_ack,
             after_tag: self.unsettled.back().copied().unwrap_or(0),
         });
         tag
@@ -135,15 +132,11 @@ impl Receiver {
         if body_bytes > 0 {
             handle(Event::Body(record.body))?;
         }
-        if consumer.is_no_ack {
-            self.taken.extend(self.unsettled.pop_back());
-        }
         Ok(())
     }
 
     /// Settles the deliveries of one read that the transfer does not settle.
     pub(super) fn end_batch(&mut self, session: &Session, out: &mut BytesMut) {
-        settle_runs(self.taken.drain(..), DeliveryState::Accepted, session, out);
         settle_runs(self.unwanted.drain(..), DeliveryState::Released, session, out);
         self.inbound.release();
     }

@@ -31,9 +31,10 @@ fn queue() -> FederatedQueue {
     }
 }
 
-fn consume(no_ack: bool) -> Seen {
+fn consume() -> Seen {
     let arguments = table([("x-priority", Value::Long(-1))]);
-    Seen::Consume { queue: "source".into(), tag: "federation-link-u".into(), no_ack, arguments }
+    let tag = "federation-link-u".into();
+    Seen::Consume { queue: "source".into(), tag, no_ack: false, arguments }
 }
 
 fn ack(tag: u64) -> Seen {
@@ -127,7 +128,7 @@ async fn existing_upstream_queue_may_differ_and_needs_no_configure_permission() 
     for code in [403, 406] {
         let script = refusing(|request| matches!(request, Request::DeclareQueue { .. }), code);
         let mut bench = Bench::with_upstream(queue(), &[], script).await;
-        assert_eq!(bench.demand(true).await, [Seen::Qos(1000), consume(false)]);
+        assert_eq!(bench.demand(true).await, [Seen::Qos(1000), consume()]);
     }
 }
 
@@ -168,13 +169,13 @@ async fn lasting_lapse_cancels_before_the_acks_and_demand_consumes_again() {
     // The unconfirmed message may yet end this demand.
     assert_eq!(bench.demand(true).await, []);
     bench.down.confirm(3, true);
-    assert_eq!(bench.up.quiet().await, [Seen::Qos(1000), consume(false), ack(3)]);
+    assert_eq!(bench.up.quiet().await, [Seen::Qos(1000), consume(), ack(3)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_ack_link_cancels_at_once() {
     let mut bench = Bench::new(queue(), &[("ack-mode", "no-ack".into())]).await;
-    assert_eq!(bench.demand(true).await, [consume(true)]);
+    assert_eq!(bench.demand(true).await, [consume()]);
     bench.harness.demand.send_replace(false);
     sleep(LINGER / 10).await;
     assert_eq!(bench.up.quiet().await, [Seen::Cancel]);
@@ -184,7 +185,7 @@ async fn no_ack_link_cancels_at_once() {
 async fn consumer_of_an_auto_delete_queue_stays_and_uses_acks() {
     let auto_delete = FederatedQueue { auto_delete: true, ..queue() };
     let mut bench = Bench::new(auto_delete, &[("ack-mode", "no-ack".into())]).await;
-    assert_eq!(bench.demand(true).await, [Seen::Qos(1000), consume(false)]);
+    assert_eq!(bench.demand(true).await, [Seen::Qos(1000), consume()]);
     bench.demand(false).await;
     sleep(lease::INTERVAL_MAX / 2).await;
     assert_eq!(bench.up.quiet().await, []);
