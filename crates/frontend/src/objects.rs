@@ -7,7 +7,8 @@
 //! Transactions have totals of their own, so that a large batch locks out no channel or consumer.
 //!
 //! Session states and scheduled messages outlast their connections, so they have no charge. The
-//! node measures them in their queues, and [`admit_stored`] checks what is added.
+//! node measures them in their queues, and [`admit_stored`] checks what is added. The client's node
+//! may have no replica, so the queue's leader checks too.
 
 mod stored;
 #[cfg(test)]
@@ -164,6 +165,21 @@ impl ObjectLedger {
         check(ClientBound::Node, bounds.node, totals.objects.node, totals.stored.of_node())?;
         totals.stored.accept(vhost, added);
         Ok(())
+    }
+
+    /// Like [`admit_stored`] on a queue's leader, for a client of another node.
+    ///
+    /// # Errors
+    /// A bound would be exceeded.
+    #[doc(hidden)]
+    pub fn admit_forwarded(
+        &self,
+        queue: QueueId,
+        bytes: usize,
+        topology: &Topology,
+    ) -> Result<(), StoredRefusal> {
+        let Some(queue) = topology.queue_by_id(queue) else { return Ok(()) };
+        self.admit(&queue.vhost, bytes, self.bounds(Kind::Object, topology))
     }
 
     /// Returns the node's bound.

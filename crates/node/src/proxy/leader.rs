@@ -10,6 +10,7 @@ mod failover;
 mod lookups;
 mod publishes;
 mod roll_call;
+mod stored;
 mod sweep;
 mod waiting;
 
@@ -201,7 +202,7 @@ impl LeaderProxy {
                 self.proxies.annotations().hold(queue, position, amendment, now);
             }
             ProxyCall::Lookup { id, queue, lookup, awaits } => {
-                let (epoch, progress) = self.lookups.step(queue, &lookup, awaits, turn);
+                let (epoch, progress) = self.lookups.step_forwarded(queue, &lookup, awaits, turn);
                 self.peers.send_frame(from, ProxyNotice::Looked { id, epoch, progress });
             }
             ProxyCall::HoldDeliveries { hold } => {

@@ -22,6 +22,7 @@ mod sessions;
 mod simulation;
 mod sparse;
 mod stalled;
+mod stored;
 mod streams;
 mod takeover;
 mod unreadable;

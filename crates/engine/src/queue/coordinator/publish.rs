@@ -70,6 +70,13 @@ impl Queue {
         self.publish_admitted(batch, attempt, now, fx);
     }
 
+    /// Refuses a batch for which the node has no room.
+    #[doc(hidden)]
+    pub fn refuse_batch(&mut self, batch: &PublishBatch, fx: &mut Effects) {
+        self.refuse_records(&batch.block, 0..batch.block.len(), &batch.confirms, fx);
+        self.discards.counts_mut().refused += u64::from(batch.block.len());
+    }
+
     /// Publishes a batch of which the queue can deliver every message.
     #[inline(always)]
     pub(super) fn publish_admitted(

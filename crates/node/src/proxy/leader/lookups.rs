@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use leveret_cluster::ids::Epoch;
-use leveret_engine::QueueId;
 use leveret_engine::queue::lookup::{Found, Lookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::{Effects, Queue, QueueId, Timestamp};
 
+use super::stored;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, Turn};
 
@@ -32,6 +33,33 @@ impl LookupHandler {
         awaits: Option<(Epoch, OpIndex)>,
         turn: &mut Turn<'_>,
     ) -> (Epoch, Progress) {
+        self.step_with(Queue::look_up, queue, lookup, awaits, turn)
+    }
+
+    /// Like [`Self::step`] for a client of another node, which this node's bounds have not met.
+    pub(super) fn step_forwarded(
+        &self,
+        queue: QueueId,
+        lookup: &Lookup,
+        awaits: Option<(Epoch, OpIndex)>,
+        turn: &mut Turn<'_>,
+    ) -> (Epoch, Progress) {
+        // A change that is awaited was admitted by an earlier step.
+        if awaits.is_some() || stored::admits_lookup(&self.state, queue, lookup) {
+            self.step(queue, lookup, awaits, turn)
+        } else {
+            self.step_with(stored::look_up_without_room, queue, lookup, awaits, turn)
+        }
+    }
+
+    fn step_with(
+        &self,
+        look_up: fn(&mut Queue, &Lookup, Timestamp, &mut Effects) -> Progress,
+        queue: QueueId,
+        lookup: &Lookup,
+        awaits: Option<(Epoch, OpIndex)>,
+        turn: &mut Turn<'_>,
+    ) -> (Epoch, Progress) {
         let (peers, now) = (self.state.peers(), turn.now);
         let is_served = peers.leads(queue) && peers.has_majority(queue);
         let Some(cell) = self.state.queues().get(queue).filter(|_| is_served) else {
@@ -44,7 +72,7 @@ impl LookupHandler {
                     Progress::Changed(op)
                 }
                 Some(_) => Progress::Answered(Ok(Found::Done)),
-                None => queue.look_up(lookup, now, fx),
+                None => look_up(queue, lookup, now, fx),
             };
             (epoch, progress)
         })

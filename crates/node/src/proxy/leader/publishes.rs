@@ -16,6 +16,7 @@ use leveret_engine::{
 };
 use smallvec::SmallVec;
 
+use super::stored;
 use super::waiting::WaitingOrigins;
 use crate::executor::QueueExecutor;
 use crate::proxy::confirms::ConfirmRelay;
@@ -111,6 +112,7 @@ impl PublishReceiver {
             return self.confirms.send_confirm((queue, producer), (first, n), outcome, turn);
         };
         let key = (queue, producer);
+        let has_room = from.is_none() || stored::admits_block(&self.state, queue, &block, now);
         let receipt = self.executor.with_queue(&cell, turn, |queue, fx| {
             if !queue.is_leader() {
                 // Record this under the queue's lock, so that the replica cannot become the leader
@@ -128,7 +130,12 @@ impl PublishReceiver {
                 Ok(Admitted { fresh, answers }) => {
                     for numbers in fresh {
                         let part = part_of(&mut block, first, &numbers);
-                        publish_numbered(queue, &cell, (producer, numbers.start), part, now, fx);
+                        let start = (producer, numbers.start);
+                        if has_room {
+                            publish_numbered(queue, &cell, start, part, now, fx);
+                        } else {
+                            queue.refuse_batch(&numbered_batch(start, part), fx);
+                        }
                     }
                     self.remote.positions().store_position(&cell, producer, queue, fx);
                     Receipt::Accepted(answers)
@@ -217,6 +224,13 @@ fn contiguous_len(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
     }
 }
 
+/// Returns a batch that confirms its records to `producer`, with numbers that start at `first`.
+fn numbered_batch((producer, first): (ProducerId, u64), block: Block) -> PublishBatch {
+    let channel = producer_channel(producer);
+    let confirm = ConfirmRun { first_record: 0, n: block.len(), channel, first_tag: first };
+    PublishBatch { block, confirms: SmallVec::from_iter([confirm]) }
+}
+
 fn publish_run(
     queue: &mut Queue,
     cell: &QueueCell,
@@ -225,9 +239,8 @@ fn publish_run(
     now: Timestamp,
     fx: &mut Effects,
 ) {
-    let (n, channel) = (block.len(), producer_channel(producer));
-    let confirm = ConfirmRun { first_record: 0, n, channel, first_tag: first };
-    let incoming = PublishBatch { block, confirms: SmallVec::from_iter([confirm]) };
+    let channel = producer_channel(producer);
+    let incoming = numbered_batch((producer, first), block);
     let (ops, settled) = (queue.emitted_ops().len(), fx.settled.len());
     queue.publish_as(incoming, attempt_of(producer), now, fx);
     let mut driver = cell.replica.lock();

@@ -3,6 +3,7 @@
 use leveret_amqp10::condition::{NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_model::queue::lookup::LookupError;
 use leveret_model::session::SessionError;
+use leveret_model::topology::ClientBound;
 use leveret_service_bus::Error;
 
 use crate::fault::Fault;
@@ -45,9 +46,13 @@ impl From<SessionError> for Box<Fault> {
             SessionError::LockLost => SESSION_LOCK_LOST,
             SessionError::NotRequired => NOT_ALLOWED,
             SessionError::InvalidId => ARGUMENT_ERROR,
-            SessionError::StateTooLarge
-            | SessionError::TooManyStates
-            | SessionError::StatesFull => RESOURCE_LIMIT_EXCEEDED,
+            SessionError::StateTooLarge | SessionError::TooManyStates => RESOURCE_LIMIT_EXCEEDED,
+            // A leader on another node also answers with this when its own bounds are reached.
+            SessionError::StatesFull => {
+                let (vhost, node) = (ClientBound::Vhost.key(), ClientBound::Node.key());
+                let text = format!("{error}, and must fit {vhost} and {node} on its leader");
+                return Fault::link(RESOURCE_LIMIT_EXCEEDED, text);
+            }
         };
         Fault::link(condition, error.to_string())
     }
