@@ -17,6 +17,7 @@ pub mod clients;
 pub mod dedup;
 mod handshake;
 mod open;
+mod pieces;
 pub mod proxy;
 #[doc(hidden)]
 pub mod repair;
@@ -40,6 +41,7 @@ pub use auth::{AuthProof, Nonce, Side};
 pub use handshake::{CLOCK_SKEW_MAX_MS, ClusterId, HandshakeRefusal, Hello};
 #[doc(hidden)]
 pub use open::PeerFrame;
+pub(crate) use pieces::FramePieces;
 #[doc(hidden)]
 pub use sizing::Sizing;
 pub use versions::{VERSION, VERSION_MAX};
@@ -311,21 +313,31 @@ fn put_frame(
     let written = postcard::to_extend(payload, std::mem::take(out));
     *out = written.map_err(|_| WireError::Malformed(kind))?;
     let bytes = out.len() - start - HEADER_BYTES;
-    let limit = if kind <= 3 { HANDSHAKE_BYTES_MAX } else { PAYLOAD_BYTES_MAX };
-    if bytes > limit {
-        out.truncate(start);
-        return Err(WireError::TooLarge { bytes, limit });
-    }
-    let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
-    let [v, w] = header_version(kind, version).to_be_bytes();
-    let [s, t, u, x] = stream.to_be_bytes();
-    let head = [a, b, c, d, kind, 0, v, w, s, t, u, x];
+    let head = header_fields(kind, bytes, version, stream).inspect_err(|_| out.truncate(start))?;
     let (header, payload) = out[start..].split_at_mut(HEADER_BYTES);
     let (fields, sum) = header.split_at_mut(head.len());
     fields.copy_from_slice(&head);
     let crc = crc32c::crc32c_append(crc32c::crc32c(&head), payload);
     sum.copy_from_slice(&crc.to_be_bytes());
     Ok(())
+}
+
+/// Returns the header of a payload of `bytes`, without the checksum.
+fn header_fields(kind: u8, bytes: usize, version: u16, stream: u32) -> Result<[u8; 12], WireError> {
+    let limit = if kind <= 3 { HANDSHAKE_BYTES_MAX } else { PAYLOAD_BYTES_MAX };
+    if bytes > limit {
+        return Err(WireError::TooLarge { bytes, limit });
+    }
+    let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
+    let [v, w] = header_version(kind, version).to_be_bytes();
+    let [s, t, u, x] = stream.to_be_bytes();
+    Ok([a, b, c, d, kind, 0, v, w, s, t, u, x])
+}
+
+/// Returns the length that the first frame of `bytes` announces, once its header has arrived.
+pub(crate) fn announced_len(bytes: &[u8]) -> Option<usize> {
+    let &[a, b, c, d, ..] = bytes.first_chunk::<HEADER_BYTES>()?;
+    Some(HEADER_BYTES.saturating_add(u32::from_be_bytes([a, b, c, d]) as usize))
 }
 
 /// A complete frame whose header and checksum are valid.

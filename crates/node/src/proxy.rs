@@ -25,6 +25,7 @@ mod coordinator;
 mod leader;
 mod numbers;
 mod origin;
+mod packing;
 mod producer;
 mod settlements;
 mod table;

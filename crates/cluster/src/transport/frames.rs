@@ -22,13 +22,16 @@ use super::read_lag::ReadLag;
 use super::stream::{FrameReader, Reader, StreamError, Writer};
 use super::watchdog::{Watchdog, probe_timer};
 use crate::ids::{Incarnation, NodeId};
-use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
+use crate::wire::{Frame, FramePieces, PAYLOAD_BYTES_MAX, PeerFrame, WireError};
 
 /// The number of frames and replication messages after which the receiver yields its thread.
 const RECEIVE_STEP: usize = 1024;
 
 /// The encoded bytes that are written before the next frame of a batch is encoded.
 const WRITE_BYTES: usize = 512 << 10;
+
+/// The payload above which a frame is encoded in pieces of [`WRITE_BYTES`].
+const WHOLE_FRAME_BYTES_MAX: usize = 4 << 20;
 
 /// How often a receiver that is behind reports that.
 const LAG_REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,6 +46,11 @@ pub(super) async fn send(
     let Connection { mut reader, writer, .. } = connection;
     outbox.set_idle(writer, Vec::new());
     let watchdog = Watchdog::new(version);
+    // A frame that is too large or too new is a bug in its sender.
+    let log_bug = |error: &WireError| {
+        let _entered = outbox.span().entered();
+        error!(node = %to, %error, "cannot encode frame; resetting the peer connection");
+    };
     let writing = async {
         let (mut probe, mut number) = (probe_timer(), 0);
         loop {
@@ -56,11 +64,17 @@ pub(super) async fn send(
             }
             let Some(Batch { mut writer, mut bytes, frames }) = outbox.take_due() else { continue };
             for frame in frames {
-                // A frame that is too large or too new is a bug in its sender.
-                frame.encode_as(version, 0, &mut bytes).inspect_err(|error| {
-                    let _entered = outbox.span().entered();
-                    error!(node = %to, %error, "cannot encode frame; resetting the peer connection");
-                })?;
+                if frame.payload_bytes() > WHOLE_FRAME_BYTES_MAX {
+                    let mut pieces =
+                        FramePieces::begin(&frame, version, 0, &mut bytes).inspect_err(log_bug)?;
+                    while !pieces.is_done() {
+                        pieces.put(WRITE_BYTES, &mut bytes).inspect_err(log_bug)?;
+                        watchdog.write(&mut writer, &bytes).await?;
+                        bytes.clear();
+                    }
+                } else {
+                    frame.encode_as(version, 0, &mut bytes).inspect_err(log_bug)?;
+                }
                 drop(frame);
                 if bytes.len() >= WRITE_BYTES {
                     watchdog.write(&mut writer, &bytes).await?;

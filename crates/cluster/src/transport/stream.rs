@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::Stream;
-use crate::wire::{Frame, PeerFrame, VERSION, WireError};
+use crate::wire::{Frame, PeerFrame, VERSION, WireError, announced_len};
 
 /// The most bytes per read.
 const READ_BYTES: usize = 64 << 10;
@@ -108,6 +108,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.decoded = 0;
             if self.buffer.is_empty() {
                 self.buffer.shrink_to(IDLE_BUFFER_BYTES);
+            }
+            // The decoder has accepted this length. Growing in steps would copy the frame.
+            if let Some(len) = announced_len(&self.buffer).filter(|len| *len > IDLE_BUFFER_BYTES) {
+                self.buffer.reserve_exact(len + READ_BYTES - self.buffer.len());
             }
             self.buffer.reserve(READ_BYTES);
             let n = (&mut self.socket).take(READ_BYTES as u64).read_buf(&mut self.buffer).await?;

@@ -86,7 +86,7 @@ impl PeerFrame {
         if let Self::Basic(Frame::Copies(all)) = self { all.len() } else { 1 }
     }
 
-    fn kind(&self) -> u8 {
+    pub(super) fn kind(&self) -> u8 {
         match self {
             Self::Basic(frame) => frame.kind(),
             Self::Transfer(_) => 19,
@@ -98,7 +98,7 @@ impl PeerFrame {
         }
     }
 
-    fn fits(&self, version: u16) -> Result<(), WireError> {
+    pub(super) fn fits(&self, version: u16) -> Result<(), WireError> {
         let (kind, needs) = (self.kind(), self.min_version());
         if version < needs { Err(WireError::NeedsVersion { kind, needs, version }) } else { Ok(()) }
     }

@@ -29,9 +29,9 @@ const MEMBER_TRANSIT_SHARE: u64 = 12;
 const TRANSIT_BYTES_MIN: u64 = 8 * MIB;
 
 /// The divisors of the total memory that give the largest message. A member also holds a message
-/// in its log and in the frames of each peer.
+/// in its log, and as it came from a peer or goes to one.
 const LARGEST_MESSAGE_SHARE: u64 = 8;
-const MEMBER_LARGEST_MESSAGE_SHARE: u64 = 24;
+const MEMBER_LARGEST_MESSAGE_SHARE: u64 = 20;
 
 /// The highest expected publish rate, in bytes per millisecond.
 const PUBLISHED_PER_MS: u64 = 128 * MIB / 100;
@@ -212,7 +212,7 @@ mod tests {
         assert!(warning.contains("above 67108864") && warning.contains("1024 MiB"), "{warning}");
         let member = memory_limits(&config, Some(256 * MIB), true);
         let warning = message_size_warning(&config, member, true).unwrap();
-        assert!(warning.contains("above 11184810") && warning.contains("3072 MiB"), "{warning}");
+        assert!(warning.contains("above 13421772") && warning.contains("2560 MiB"), "{warning}");
     }
 
     #[test]

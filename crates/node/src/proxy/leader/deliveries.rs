@@ -14,6 +14,7 @@ use leveret_engine::{
 use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 
 use crate::executor::QueueExecutor;
+use crate::proxy::packing::pack;
 use crate::proxy::settlements::requeued;
 use crate::remote::RemoteClients;
 use crate::state::{NodeState, Peers, Turn, node_of_id, weight};
@@ -191,6 +192,6 @@ pub(super) fn encode_delivery(delivery: &Delivery) -> DeliveryBatch {
         redelivered: delivery.redelivered,
         returns: (delivery.returns.all, delivery.returns.failed),
         from_stream: delivery.from_stream,
-        block: delivery.block.pack(records).into(),
+        block: pack(&delivery.block, records),
     }
 }

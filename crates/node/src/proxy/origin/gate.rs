@@ -22,7 +22,7 @@ use crate::state::{Peers, unpack_received};
 const UNREAD_SHARE: usize = 3;
 
 /// The second bound, in messages of the largest size. With the one that exceeds it, they take a
-/// sixth of a member's memory.
+/// fifth of a member's memory.
 const UNREAD_LARGEST_MAX: usize = 3;
 
 /// Stops and resumes the deliveries of large messages from other nodes.

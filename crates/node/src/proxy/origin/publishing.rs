@@ -12,6 +12,7 @@ use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use smallvec::SmallVec;
 
 use crate::proxy::leader::LeaderProxy;
+use crate::proxy::packing::pack;
 use crate::proxy::producer::{Producer, PublishRun};
 use crate::proxy::table::{ProxyState, ProxyTable, QueueProxy};
 use crate::state::{
@@ -174,7 +175,7 @@ impl PublishForwarder {
 
     fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
         for PublishRun { producer: session, after, first, block, records, .. } in runs {
-            let block = block.pack(records).into();
+            let block = pack(&block, records);
             self.peers.send_request(
                 leader,
                 ProxyRequest::Publish { queue, session, after, first, block },
