@@ -74,6 +74,13 @@ fn publishers_of_every_size_are_slowed_down_at_every_limit() {
 }
 
 #[test]
+fn many_publishers_of_small_messages_to_a_wide_fan_out_are_slowed_down() {
+    let queue = Queue { kind: QueueType::Classic, consumer: Consumer::Absent };
+    let group = Group::new(Protocol::Amqp091, 400, 3 * KIB);
+    run(1, SMALL_LIMIT, &[Group { n_rounds: 1, queues: vec![queue; 200], ..group }]);
+}
+
+#[test]
 fn uploads_wait_during_an_alarm() {
     upload_during_alarm(5, 8 * MIB);
 }

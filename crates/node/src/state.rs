@@ -9,6 +9,7 @@ mod demand;
 mod disk;
 mod drop_samples;
 mod exchanges;
+mod fan_out;
 mod id_map;
 mod ids;
 mod journal;
@@ -36,6 +37,7 @@ mod work;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use self::fan_out::FanOutGate;
 use self::memory_grants::MemoryGrants;
 use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
@@ -132,6 +134,7 @@ pub(crate) struct NodeState {
     memory_grants: MemoryGrants,
     upload_slots: Arc<MemoryBudget>,
     shortage: Shortage,
+    fan_out_gate: FanOutGate,
     objects: Arc<ObjectLedger>,
     journal: Arc<Journal>,
     letters: LetterTracker,
@@ -184,6 +187,7 @@ impl NodeState {
             memory_grants: MemoryGrants::default(),
             upload_slots: Arc::default(),
             shortage: Shortage::default(),
+            fan_out_gate: FanOutGate::default(),
             objects: Arc::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
@@ -248,6 +252,11 @@ impl NodeState {
     /// Returns whether the queues are short of memory.
     pub(crate) fn shortage(&self) -> &Shortage {
         &self.shortage
+    }
+
+    #[inline]
+    pub(crate) fn fan_out_gate(&self) -> &FanOutGate {
+        &self.fan_out_gate
     }
 
     /// Returns the totals of what clients have created.

@@ -45,6 +45,8 @@ pub(super) fn flush_publishes(
         return;
     }
     let now = turn.now;
+    turn.n_batches += 1;
+    turn.batch_bytes += batch.block.byte_len();
     let tails = services.stats.tails();
     if tails.may_watch_queue(batch.cell.id) {
         tails.offer_queued(batch.cell.id, &batch.block, || source_of(publisher), now);

@@ -43,6 +43,14 @@ const BACKLOG_BYTES_PER_PAUSE: u64 = 128 * 1024;
 /// The length of that pause in milliseconds.
 const BACKLOG_PAUSE_MS: u64 = 1;
 
+/// The batches and their total bytes from which a turn counts as a fan-out.
+const FAN_OUT_BATCHES_MIN: u32 = 4;
+const FAN_OUT_BYTES_MIN: usize = 16 * 1024;
+
+/// The longest pause at the closed gate for fan-outs, in milliseconds. The pauses vary, so that no
+/// connection is always the first to find it open.
+const GATE_PAUSE_MS_MAX: u64 = 32;
+
 /// How long an idle client may stay silent after the close of a shutdown, in milliseconds. The wait
 /// only lets its close-ok arrive, which would otherwise be answered with a TCP reset.
 // rabbitmq: a stopping node sends connection.close and does not wait at all
@@ -67,6 +75,10 @@ pub struct ClientSession<P> {
     throttled_until: Timestamp,
     /// The bytes counted towards [`BACKLOG_BYTES_PER_PAUSE`].
     backlog_bytes: u64,
+    /// Whether its last turn with publishes was a fan-out.
+    fans_out: bool,
+    /// Whether the socket is lost, so that the remaining input must not wait.
+    is_finishing: bool,
     out: Output,
     memory: ConnectionMemory,
     /// When the connection's details in the management API must be captured again.
@@ -97,6 +109,8 @@ impl<P: Protocol> ClientSession<P> {
             now: Timestamp(0),
             throttled_until: Timestamp(0),
             backlog_bytes: 0,
+            fans_out: false,
+            is_finishing: false,
             out: Output::default(),
             memory: ConnectionMemory::default(),
             refresh_due: None,
@@ -110,6 +124,10 @@ impl<P: Protocol> ClientSession<P> {
     pub fn receive(&mut self, input: &[u8], now: Timestamp) -> usize {
         self.leased.begin(&self.services.state, &self.out);
         self.extend_silence(now);
+        if self.waits_at_gate(now) {
+            self.note_input(input.len());
+            return 0;
+        }
         let (published, backlog_bytes) = (self.published(), self.backlog_bytes);
         let used =
             self.turn(now, |connection, broker, out| connection.receive(input, now, broker, out));
@@ -192,6 +210,7 @@ impl<P: Protocol> ClientSession<P> {
     /// output and delivers nothing. Returns whether none is left; otherwise `waker` is woken when
     /// there is mail.
     pub fn finish_input(&mut self, now: Timestamp, waker: &Waker) -> bool {
+        self.is_finishing = true;
         while self.connection.has_buffered_input() {
             self.out.advance(self.out.len());
             self.throttled_until = now;
@@ -230,10 +249,28 @@ impl<P: Protocol> ClientSession<P> {
         if self.silent_until.is_some() && !(self.out.is_empty() && self.connection.wants_read()) {
             self.extend_silence(now);
         }
-        if self.can_resume_input() || self.next_deadline().is_some_and(|at| at <= now) {
-            self.connection.set_input_paused(self.is_held_back(now) || self.memory.is_waiting());
+        let resumes = self.can_resume_input()
+            && !(self.connection.has_buffered_input() && self.waits_at_gate(now));
+        if resumes || self.next_deadline().is_some_and(|at| at <= now) {
+            let is_paused = self.is_held_back(now)
+                || self.memory.is_waiting()
+                || self.services.state.fan_out_gate().is_closed(self.fans_out);
+            self.connection.set_input_paused(is_paused);
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
+    }
+
+    /// Pauses the input if the queues have no room for the copies that a turn may make.
+    #[inline]
+    fn waits_at_gate(&mut self, now: Timestamp) -> bool {
+        let is_closed = self.services.state.fan_out_gate().is_closed(self.fans_out);
+        if !is_closed || self.is_finishing || !self.is_open() {
+            return false;
+        }
+        let spread = (self.handle.id.0 ^ now.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        self.now = now;
+        self.throttled_until = now.plus(1 + spread % GATE_PAUSE_MS_MAX);
+        true
     }
 
     #[cold]
@@ -527,6 +564,13 @@ impl<P: Protocol> ClientSession<P> {
         self.services.dispatcher.finish(&mut turn);
         self.now = now;
         self.backlog_bytes += turn.backlog_bytes;
+        if turn.n_batches > 0 {
+            self.fans_out =
+                turn.n_batches >= FAN_OUT_BATCHES_MIN && turn.batch_bytes >= FAN_OUT_BYTES_MIN;
+            if self.fans_out {
+                self.services.state.fan_out_gate().note_copies(turn.batch_bytes);
+            }
+        }
         if turn.throttle_ms > 0 {
             self.throttled_until = now.plus(turn.throttle_ms);
         }

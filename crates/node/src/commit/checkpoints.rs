@@ -129,6 +129,9 @@ impl Checkpointer {
         let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
         let is_overrun =
             used > limits.total + limits.overdraft || used.saturating_sub(large) > short_from;
+        // If paging frees nothing, waiting cannot help, and the alarm is the bound.
+        let pageable = if is_paging { used.saturating_sub(large) } else { 0 };
+        self.state.fan_out_gate().note_check(pageable, short_from);
         journal.set_memory_overrun(is_paging && is_overrun);
         journal.set_memory_pressure(is_paging && excess > limit / 2);
         // Uploads must not wait for memory that idle queues hold.

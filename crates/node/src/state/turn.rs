@@ -39,6 +39,9 @@ pub(crate) struct Turn<'a> {
     pub(crate) throttle_ms: u64,
     /// The bytes published to queues whose consumers are falling behind.
     pub(crate) backlog_bytes: u64,
+    /// The batches that the connection has published, and the bytes of their blocks.
+    pub(crate) n_batches: u32,
+    pub(crate) batch_bytes: usize,
     pub(crate) fx: Effects,
     /// The buffer that is lent to each visited queue for its ops. Empty between visits.
     pub(crate) ops: Vec<EmittedOp>,
@@ -102,6 +105,8 @@ impl<'a> Turn<'a> {
             local: None,
             throttle_ms: 0,
             backlog_bytes: 0,
+            n_batches: 0,
+            batch_bytes: 0,
             fx: Effects::default(),
             ops: Vec::new(),
             outboxes: VecDeque::new(),
