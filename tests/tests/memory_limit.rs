@@ -74,6 +74,13 @@ fn publishers_of_every_size_are_slowed_down_at_every_limit() {
 }
 
 #[test]
+fn many_publishers_of_small_messages_to_a_wide_fan_out_are_slowed_down() {
+    let queue = Queue { kind: QueueType::Classic, consumer: Consumer::Absent };
+    let group = Group::new(Protocol::Amqp091, 400, 3 * KIB);
+    run(1, SMALL_LIMIT, &[Group { n_rounds: 1, queues: vec![queue; 200], ..group }]);
+}
+
+#[test]
 fn uploads_wait_during_an_alarm() {
     upload_during_alarm(5, 8 * MIB);
 }
@@ -91,6 +98,14 @@ fn unfinished_amqp10_messages_do_not_block_other_publishers() {
 #[test]
 fn unfinished_amqp10_messages_beyond_the_limit_do_not_block_other_publishers() {
     leave_messages_unfinished(20);
+}
+
+#[test]
+fn thousands_of_unfinished_small_messages_do_not_block_other_publishers() {
+    let unfinished =
+        |protocol| Group { pace: Pace::Stalled, ..Group::new(protocol, 3500, 32 * KIB) };
+    let slow = Group { n_rounds: 2, pace: Pace::Slow, ..Group::new(Protocol::Amqp091, 1, KIB) };
+    run(1, SMALL_LIMIT, &[unfinished(Protocol::Mqtt), unfinished(Protocol::Stomp), slow]);
 }
 
 #[test]

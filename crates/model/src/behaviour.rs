@@ -39,9 +39,12 @@ pub(crate) fn matches_topic_levels(queue: &str) -> bool {
     queue.starts_with(MQTT_QUEUE_PREFIX)
 }
 
+/// The argument that asks for [`Behaviour::NumbersMessages`].
+pub(crate) const NUMBERS_ARGUMENT: &str = SERVICE_BUS.name();
+
 /// Returns whether a queue's arguments ask for [`Behaviour::NumbersMessages`].
 pub(crate) fn asks_for_numbers(arguments: &Table) -> bool {
-    arguments.get(SERVICE_BUS.name()) == Some(&Value::Bool(true))
+    arguments.get(NUMBERS_ARGUMENT) == Some(&Value::Bool(true))
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use leveret_engine::{
     Seq, Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
 };
 use leveret_frontend::contract::Protocol;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{MemoryBudget, MemoryLimits};
 use leveret_frontend::{ConnectionConfig, Counts, Peer};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
@@ -212,6 +212,9 @@ impl Node {
         #[doc(hidden)]
         #[must_use]
         pub fn memory() -> &Arc<MemoryBudget>;
+        /// Sets the limits of that budget, and those that follow from them.
+        #[doc(hidden)]
+        pub fn set_memory_limits(limits: MemoryLimits);
         /// Derives the bounds on what clients create from the memory of the container or machine.
         /// They are unlimited until then.
         #[doc(hidden)]

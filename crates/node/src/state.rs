@@ -9,6 +9,7 @@ mod demand;
 mod disk;
 mod drop_samples;
 mod exchanges;
+mod fan_out;
 mod id_map;
 mod ids;
 mod journal;
@@ -25,6 +26,7 @@ mod removal;
 mod replica;
 mod replies;
 mod send_queues;
+mod shortage;
 mod throttle;
 mod timers;
 mod turn;
@@ -35,7 +37,9 @@ mod work;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use self::fan_out::FanOutGate;
 use self::memory_grants::MemoryGrants;
+use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::calls::ProxyNotice;
 use leveret_engine::drops::{DropCause, DroppedRuns};
@@ -47,7 +51,7 @@ use leveret_engine::{
     Timestamp, Topology,
 };
 use leveret_frontend::contract::Event;
-use leveret_frontend::memory::MemoryBudget;
+use leveret_frontend::memory::{MemoryBudget, MemoryLimits};
 use leveret_frontend::objects::ObjectLedger;
 use leveret_frontend::{ConnectionConfig, Unstored, UnstoredCause};
 use parking_lot::{Mutex, RwLock};
@@ -128,6 +132,9 @@ pub(crate) struct NodeState {
     exchanges: ExchangeTable,
     memory: Arc<MemoryBudget>,
     memory_grants: MemoryGrants,
+    upload_slots: Arc<MemoryBudget>,
+    shortage: Shortage,
+    fan_out_gate: FanOutGate,
     objects: Arc<ObjectLedger>,
     journal: Arc<Journal>,
     letters: LetterTracker,
@@ -181,6 +188,9 @@ impl NodeState {
             exchanges: ExchangeTable::default(),
             memory,
             memory_grants: MemoryGrants::default(),
+            upload_slots: Arc::default(),
+            shortage: Shortage::default(),
+            fan_out_gate: FanOutGate::default(),
             objects: Arc::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
@@ -225,6 +235,31 @@ impl NodeState {
     #[inline]
     pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
+    }
+
+    /// Sets the limits of the memory budget, and those that follow from them.
+    pub(crate) fn set_memory_limits(&self, limits: MemoryLimits) {
+        /// The divisor of the budget's total that gives the memory for small incomplete messages.
+        const UPLOAD_SLOTS_SHARE: usize = 4;
+        self.memory.set_limits(limits);
+        let slots = MemoryLimits { total: limits.total / UPLOAD_SLOTS_SHARE, overdraft: 0 };
+        self.upload_slots.set_limits(slots);
+    }
+
+    /// Returns the budget of incomplete messages that are too small for [`Self::memory`].
+    #[inline]
+    pub(crate) fn upload_slots(&self) -> &Arc<MemoryBudget> {
+        &self.upload_slots
+    }
+
+    /// Returns whether the queues are short of memory.
+    pub(crate) fn shortage(&self) -> &Shortage {
+        &self.shortage
+    }
+
+    #[inline]
+    pub(crate) fn fan_out_gate(&self) -> &FanOutGate {
+        &self.fan_out_gate
     }
 
     /// Returns the totals of what clients have created.

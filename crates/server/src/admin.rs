@@ -2,8 +2,8 @@
 
 pub(crate) mod backend;
 pub(crate) mod budget_view;
-pub(crate) mod control;
 mod changes;
+pub(crate) mod control;
 mod holders;
 pub(crate) mod internal_client;
 pub(crate) mod process_view;

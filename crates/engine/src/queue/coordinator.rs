@@ -17,6 +17,7 @@ mod publish;
 pub(super) mod repair;
 mod sessions;
 mod settle;
+mod shortage;
 mod storage;
 
 use crate::drops::DropDetail;

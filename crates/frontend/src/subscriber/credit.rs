@@ -301,7 +301,9 @@ impl CreditSubscriber {
     /// unsettled deliveries as failed.
     // rabbitmq: AMQP 1.0 detach, seen with 4.3
     pub fn detach<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
-        let is_failure = self.kind == QueueKind::Classic;
+        // The type may have changed since the attach.
+        let kind = cx.broker.topology().queue_by_id(self.queue).map(|queue| queue.kind);
+        let is_failure = kind.unwrap_or(self.kind) == QueueKind::Classic;
         let how = if is_failure { Settlement::RequeueFailed } else { Settlement::Requeue };
         self.subscriber.close_with(how, cx);
     }

@@ -9,6 +9,7 @@ mod preview;
 use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::arguments::{self, compare_table_value, table};
+use crate::behaviour::NUMBERS_ARGUMENT;
 use crate::command::{Outcome, QueueChange, QueueDeclare};
 use crate::error::{BrokerError, ResourceName};
 use crate::exchange::check::{self, BindingCheck};
@@ -26,7 +27,7 @@ pub use preview::{ChangePreview, SettingChange};
 const FIXED_ARGUMENTS: [(&str, &str); 4] = [
     (table::MESSAGE_DEDUPLICATION.name(), "the queue's stored deduplication keys depend on it"),
     (table::CACHE_SIZE.name(), "the queue's stored deduplication keys depend on it"),
-    (table::SERVICE_BUS.name(), "the sequence numbers of the stored messages depend on it"),
+    (NUMBERS_ARGUMENT, "the sequence numbers of the stored messages depend on it"),
     (table::REQUIRES_SESSION.name(), "the sessions of the stored messages depend on it"),
 ];
 

@@ -7,6 +7,7 @@
 //! at once.
 
 mod consumer;
+mod pace;
 
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::delivery::grant::Watch;
@@ -253,6 +254,7 @@ impl Consumers {
         self.remove_candidate(key);
         let Some(consumer) = self.get_mut(key) else { return };
         (consumer.suspended, consumer.awake) = (suspended, false);
+        consumer.note_asked();
         self.candidates.extend(self.candidate(key));
         if suspended { self.remove_from_ring(key) } else { self.add_to_ring(key) }
     }

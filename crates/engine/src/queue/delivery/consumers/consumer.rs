@@ -1,5 +1,6 @@
 //! One consumer of a queue: its prefetch window, its credit and its assigned messages. Hot path.
 
+use super::pace::Pace;
 use super::{ASSIGN_WINDOW_BYTES, ASSIGN_WINDOW_RECORDS, ConsumerSpec};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::{LATE_PROBES_MIN, LATE_WINDOW};
@@ -48,6 +49,7 @@ pub(in crate::queue) struct Consumer {
     pub(super) next: u32,
     /// Whether its connection has been notified that there are messages to take.
     pub(super) awake: bool,
+    pub(super) pace: Pace,
     /// A cancelled consumer is kept until its messages are settled, to return the channel's credit.
     pub(super) cancelled: bool,
     /// Its node is unreachable, so it is not served.
@@ -77,6 +79,7 @@ impl Consumer {
             previous: 0,
             next: 0,
             awake: false,
+            pace: Pace::Taking,
             cancelled: false,
             suspended: false,
             was_served: false,
@@ -135,7 +138,7 @@ impl Consumer {
 
     /// Returns how many more messages may be assigned, ignoring the channel's shared credit.
     pub(in crate::queue) fn room(&self) -> u32 {
-        if self.assigned_bytes >= ASSIGN_WINDOW_BYTES {
+        if self.assigned_bytes >= ASSIGN_WINDOW_BYTES || self.is_stalled() {
             return 0;
         }
         let window = self.window.saturating_sub(self.assigned_n);
