@@ -200,7 +200,7 @@ fn logged_command_makes_the_refused_declare_succeed() {
     let Some(node) = Node::new(1, SECRET) else { return };
     put(&node, "/api/vhosts/a%20b", &json!({}));
     let mut client =
-        Client::login(node.broker().amqp(), &Login { vhost: "a b".into(), ..Login::default() });
+        Client::login(node.broker().amqp(), &Login { vhost: "a b", ..Login::default() });
     client.open(1);
     let name = "-it's $HOME";
     client.declare_durable(1, name, arguments([("x-max-length", AMQPValue::LongInt(5))]));

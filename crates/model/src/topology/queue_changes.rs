@@ -6,6 +6,7 @@
 mod patch;
 mod preview;
 
+use super::queues::settings_of;
 use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::arguments::{self, compare_table_value, table};
@@ -95,10 +96,16 @@ impl Topology {
             // A snapshot with a binding that the new type cannot have would be unreadable.
             vhost.check_bindings(&old, kind, Bindings::Durable)?;
         }
-        vhost.object_bytes += change.history.bytes();
-        let replaced = vhost.histories.insert(old.id, change.history.clone());
-        vhost.object_bytes -= replaced.map_or(0, |history| history.bytes());
         let queue = vhost.changed(&old, change, kind);
+        let mut history = change.history.clone();
+        // A new type can change the TTL through its policies.
+        if change.expected.is_some() && settings_of(&queue).message_ttl != old.settings.message_ttl
+        {
+            history.backlog.ttl_changed_at = Some(history.backlog.changed_at);
+        }
+        vhost.object_bytes += history.bytes();
+        let replaced = vhost.histories.insert(old.id, history);
+        vhost.object_bytes -= replaced.map_or(0, |history| history.bytes());
         vhost.replace_queue(queue, changes);
         Ok(Outcome::Done)
     }

@@ -29,9 +29,12 @@ pub struct ChangeImpact {
     pub n_messages: u64,
     /// The ready messages that are older than a new TTL. Paged-out ones count in whole blocks.
     pub n_expiring: u64,
-    /// The ready messages that a length limit or a stream's retention would remove. For a limit in
-    /// bytes it is estimated from their average size.
+    /// The ready messages that a length limit or a stream's retention would remove. The sizes of
+    /// paged-out ones are estimated per block.
     pub n_excess: u64,
+    /// The messages that would be dropped with no dead-lettering: dead letters that are no longer
+    /// kept for their targets, or all of a queue that would expire at once.
+    pub n_abandoned: u64,
     /// Whether the queue would be full, and reject publishes.
     pub rejects_publishes: bool,
     /// The dead letters that would wait in the queue, because it would have no exchange for them.
@@ -41,10 +44,11 @@ pub struct ChangeImpact {
 }
 
 impl ChangeImpact {
-    /// Returns the number of messages that would leave at once. Both causes take the oldest ones.
+    /// Returns the number of messages that would leave at once. A TTL and a limit both take the
+    /// oldest ones.
     #[must_use]
     pub fn n_removed(&self) -> u64 {
-        self.n_expiring.max(self.n_excess)
+        self.n_messages.min(self.n_expiring.max(self.n_excess) + self.n_abandoned)
     }
 }
 

@@ -27,11 +27,9 @@ impl ChangeDesk<'_> {
     pub fn impact(&self, after: &QueueMeta, now: Timestamp) -> Option<ChangeImpact> {
         let topology = self.state.topology().read();
         let before = topology.queue_by_id(after.id)?;
-        let had_ttl_change =
-            topology.history_of(before).is_some_and(|own| own.backlog.ttl_changed_at.is_some());
         let ttl = after.settings.message_ttl;
         let retimes = before.arguments.get(MESSAGE_TTL) != after.arguments.get(MESSAGE_TTL)
-            || had_ttl_change && before.settings.message_ttl != ttl;
+            || before.settings.message_ttl != ttl;
         drop(topology);
         let cell = self.state.queues().get(after.id)?;
         let is_led = self.state.peers().leads(after.id);

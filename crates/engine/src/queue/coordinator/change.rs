@@ -3,15 +3,19 @@
 use super::Queue;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::effects::Effects;
-use crate::queue::features::limits::Backlog;
+use crate::queue::features::limits::{Backlog, n_to_free};
 use crate::queue::storage::ops::Persistence;
-use crate::settings::{EffectiveSettings, Overflow, QueueKind, QueueSettings};
+use crate::settings::{DeadLetterStrategy, EffectiveSettings, Overflow, QueueKind, QueueSettings};
 use crate::time::Timestamp;
 use crate::view::MessageStats;
 use leveret_model::behaviour::Behaviour;
 use leveret_model::queue_meta::history::BacklogRules;
 use leveret_model::view::changes::{ChangeImpact, ConflictKind, ConsumerConflict};
 use std::ops::Range;
+
+/// An `x-expires` below this leaves nobody the time to use the queue, and was probably meant as
+/// seconds.
+const EXPIRES_AT_ONCE_BELOW_MS: u64 = 1000;
 
 #[doc(hidden)]
 impl Queue {
@@ -69,6 +73,7 @@ impl Queue {
             n_messages: self.n_messages(),
             n_expiring: born_by.map_or(0, n_expiring),
             n_excess: self.n_excess_under(&backlog, now),
+            n_abandoned: self.n_abandoned_under(new),
             rejects_publishes: new.overflow != Overflow::DropHead && backlog.is_full(),
             n_stranded_letters: if new.dead_letter.is_none() { self.parked.dead().n } else { 0 },
             consumers: self.consumers().filter_map(|view| conflict(view.spec)).collect(),
@@ -136,9 +141,19 @@ impl Queue {
         let ceiling = backlog.ceiling().filter(|_| backlog.settings.overflow == Overflow::DropHead);
         let Some(ceiling) = ceiling else { return 0 };
         let ready = backlog.ready;
-        let average_bytes = (ready.bytes / ready.n.max(1)).max(1);
-        let n_for_bytes = ready.bytes.saturating_sub(ceiling.bytes).div_ceil(average_bytes);
-        ready.n.saturating_sub(ceiling.n).max(n_for_bytes).min(ready.n)
+        let n_for_bytes = n_to_free(&self.messages, ready.bytes.saturating_sub(ceiling.bytes));
+        ready.n.saturating_sub(ceiling.n).max(n_for_bytes)
+    }
+
+    /// Returns the number of messages that these settings would drop without dead-lettering.
+    fn n_abandoned_under(&self, new: &QueueSettings) -> u64 {
+        let expires_at_once = new.expires.is_some_and(|ms| ms < EXPIRES_AT_ONCE_BELOW_MS);
+        if expires_at_once && new.expires != self.settings.expires && self.consumers.is_none() {
+            return self.n_messages();
+        }
+        let keeps =
+            |own: &QueueSettings| own.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce;
+        if keeps(&self.settings) && !keeps(new) { self.parked.dead().n } else { 0 }
     }
 
     fn conflict_of(&self, spec: &ConsumerSpec, new: &QueueSettings) -> Option<ConflictKind> {

@@ -163,3 +163,20 @@ impl Cut {
         Some(Self { range: here.start..here.start + n, is_whole })
     }
 }
+
+/// Returns how many ready messages `drop-head` must remove to free `bytes`.
+pub(in crate::queue) fn n_to_free(levels: &[Level], mut bytes: u64) -> u64 {
+    let mut n = 0;
+    for level in levels {
+        for ready in level.ready_ranges() {
+            for slot in level.slots_in(ready.clone()) {
+                if bytes == 0 {
+                    return n;
+                }
+                n += u64::from(slot.fill(&ready, bytes));
+                bytes = bytes.saturating_sub(slot.amount(&ready).bytes);
+            }
+        }
+    }
+    n
+}

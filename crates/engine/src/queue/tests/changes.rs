@@ -8,7 +8,7 @@ use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::effects::PublishBatch;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::record::{Body, NewRecord};
-use crate::settings::{Overflow, QueueKind, QueueSettings};
+use crate::settings::{DeadLetterStrategy, Overflow, QueueKind, QueueSettings};
 use leveret_model::queue_meta::history::BacklogRules;
 use leveret_model::view::changes::ConflictKind;
 
@@ -218,6 +218,29 @@ fn impact_names_excess_messages_and_unsuited_consumers() {
     assert_eq!(impact(quorum()).consumers[0].kind, ConflictKind::ExclusiveIgnored);
     let single = impact(QueueSettings { single_active_consumer: true, ..classic() });
     assert_eq!(single.consumers[0].kind, ConflictKind::ExclusiveRefused);
+}
+
+#[test]
+fn impact_of_a_byte_limit_follows_the_sizes_at_the_head() {
+    let mut bench = Bench::new(classic());
+    bench.publish(0..100);
+    bench.publish_drafts(&[Draft { len: 10_000, ..Draft::default() }]);
+    let limited = QueueSettings { max_length_bytes: Some(10_080), ..classic() };
+    assert_eq!(bench.queue.impact_of(&limited, None, bench.now).n_removed(), 90);
+    change(&mut bench, limited);
+    assert_eq!(bench.ready(), 11);
+}
+
+#[test]
+fn impact_counts_held_dead_letters_and_a_queue_that_would_expire_at_once() {
+    let dead_letter_strategy = DeadLetterStrategy::AtLeastOnce;
+    let keeping = QueueSettings { dead_letter_strategy, dead_letter: dead_letter(), ..quorum() };
+    let mut bench = Bench::new(QueueSettings { max_length: Some(3), ..keeping.clone() });
+    bench.publish(0..5);
+    let n_removed = |settings| bench.queue.impact_of(&settings, None, bench.now).n_removed();
+    assert_eq!(n_removed(with_ttl(None)), 2);
+    assert_eq!(n_removed(QueueSettings { expires: Some(30), ..keeping.clone() }), 5);
+    assert_eq!(n_removed(QueueSettings { expires: Some(1000), ..keeping }), 0);
 }
 
 #[test]

@@ -76,9 +76,12 @@ impl Topology {
         let (old, new) = (&before.settings, &after.settings);
         let mut notes = Vec::new();
         let exchange = new.dead_letter.as_ref().map(|target| &*target.exchange);
-        if let Some(exchange) = exchange.filter(|name| self.exchange(&after.vhost, name).is_none())
-        {
-            notes.push(format!("The dead-letter exchange '{exchange}' does not exist."));
+        if let Some((vhost, exchange)) = self.vhost(&after.vhost).zip(exchange) {
+            if vhost.exchange(exchange).is_none() {
+                notes.push(format!("The dead-letter exchange '{exchange}' does not exist."));
+            } else if !exchange.is_empty() && vhost.bindings_from(exchange).next().is_none() {
+                notes.push(format!("The dead-letter exchange '{exchange}' has no bindings."));
+            }
         }
         let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
         let becomes_quorum = after.kind == QueueKind::Quorum && before.kind != after.kind;
@@ -91,6 +94,10 @@ impl Topology {
             !becomes_quorum && after.kind == before.kind && old.max_priority != new.max_priority,
             "Messages that are already in the queue keep their place; only later ones are sorted \
              by the new priorities.",
+        );
+        note(
+            new.message_ttl.is_some() && old.message_ttl != new.message_ttl,
+            "Unacknowledged messages that are older than the TTL expire if they are requeued.",
         );
         let refuses_get = |queue: &QueueMeta| {
             queue.kind == QueueKind::Quorum && queue.settings.single_active_consumer

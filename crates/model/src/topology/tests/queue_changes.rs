@@ -75,6 +75,19 @@ fn new_type_drops_its_foreign_arguments_and_gets_its_policies_and_defaults() {
 }
 
 #[test]
+fn ttl_that_changes_with_the_policy_of_a_new_type_applies_to_the_backlog() {
+    for has_policy in [false, true] {
+        let mut topology = with_queue(&[]);
+        if has_policy {
+            put_policy(&mut topology, ApplyTo::ClassicQueues, "message-ttl", 5.into());
+        }
+        let after = change(&mut topology, &[(TYPE, "quorum".into())]).after;
+        let rules = topology.history_of(&after).unwrap().backlog;
+        assert_eq!(rules.ttl_changed_at.is_some(), has_policy);
+    }
+}
+
+#[test]
 fn former_arguments_are_accepted_until_the_allowance_ends() {
     let mut topology = with_queue(&[(TTL, 5.into())]);
     let original = declared(&[(TTL, Value::Long(5))]);

@@ -37,8 +37,10 @@ fn remedy(topology: &Topology, declare: &QueueDeclare, now: Timestamp) -> Option
     let queue = topology.queue(&declare.vhost, &declare.name)?;
     let default_kind = topology.vhost(&declare.vhost)?.info().default_queue_type;
     let default_kind = default_kind.filter(|_| !declare.auto_delete).unwrap_or_default();
-    let kind =
-        declare.arguments.get(QUEUE_TYPE).map_or(Some(default_kind.name()), Value::as_str)?;
+    let kind = match declare.arguments.get(QUEUE_TYPE) {
+        Some(given) => given.as_str()?,
+        None => default_kind.name(),
+    };
     let patch = difference(queue, declare, kind);
     let command = command_line(&queue.vhost, &queue.name, &patch)?;
     topology.queue_change(queue, &patch, Requester::Operator(&declare.user), now).ok()?;

@@ -111,7 +111,9 @@ fn affected_messages(app: &App, after: &QueueMeta, impact: &ChangeImpact) -> Aff
         expiring: impact.n_expiring,
         over_limit: impact.n_excess,
         removed: impact.n_removed(),
-        dead_lettered: has_exchange && !(drops_expired && impact.n_expiring > 0),
+        dead_lettered: has_exchange
+            && impact.n_abandoned == 0
+            && !(drops_expired && impact.n_expiring > 0),
     }
 }
 
