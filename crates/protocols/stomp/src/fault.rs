@@ -43,6 +43,11 @@ impl Fault {
         Self::refuse("Invalid header", format!("'{name}' must be {expected}"))
     }
 
+    /// Returns whether the broker lacks a queue or an exchange.
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self.end, Some(ConnectionEnd::ByServer { code: ReplyCode::NOT_FOUND, .. }))
+    }
+
     /// Makes the fault close the connection.
     pub(crate) fn into_fatal(mut self: Box<Self>) -> Box<Self> {
         if self.end.is_none() {

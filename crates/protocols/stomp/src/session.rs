@@ -101,7 +101,7 @@ enum Op {
     Receipt(Vec<u8>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct NewSubscription {
     tag: Arc<str>,
     /// An empty queue name means the last declared queue.
@@ -126,6 +126,9 @@ pub(crate) struct StompSession {
     /// Whether the node counts the channel against its limits, or will once it answers.
     is_counted: bool,
     ops: VecDeque<Op>,
+    /// The operations that replace those of the current SUBSCRIBE if its queue is found missing. An
+    /// auto-delete queue stays visible for a moment after its last consumer has left.
+    second_attempt: Vec<Op>,
     wait: Option<Wait>,
     /// The wait of the first operation for a backend.
     operations: Operations,
@@ -152,6 +155,7 @@ impl StompSession {
             key,
             is_counted: false,
             ops: VecDeque::new(),
+            second_attempt: Vec::new(),
             wait: None,
             operations: Operations::default(),
             publisher,
@@ -258,7 +262,17 @@ impl StompSession {
             self.ops.push_front(op);
             return Ok(());
         }
-        result.map_err(|fault| self.of_pending_frame(fault))
+        result.or_else(|fault| self.retry_or_fail(fault))
+    }
+
+    /// Handles the failure of an operation.
+    fn retry_or_fail(&mut self, fault: Box<Fault>) -> Outcome {
+        if self.second_attempt.is_empty() || !fault.is_not_found() {
+            return Err(self.of_pending_frame(fault));
+        }
+        let receipt = self.ops.pop_back_if(|op| matches!(op, Op::Receipt(_)));
+        self.ops = std::mem::take(&mut self.second_attempt).into_iter().chain(receipt).collect();
+        Ok(())
     }
 
     /// Makes a fault end the frame that has been partly executed, and with it the connection.
@@ -330,7 +344,7 @@ impl StompSession {
         if matches!(answer, Answer::Noted) {
             self.operations.poll();
         } else if !self.subscriber.absorb(&answer) && self.wait.is_some() {
-            self.complete(answer, cx, out).map_err(|fault| self.of_pending_frame(fault))?;
+            self.complete(answer, cx, out).or_else(|fault| self.retry_or_fail(fault))?;
         }
         Ok(())
     }
@@ -352,6 +366,7 @@ impl StompSession {
             (Some(Wait::Topology), answer) => _ = self.declarer.finish(answer, cx.client)?,
             (Some(Wait::Subscribe(subscription)), Answer::Consuming(result)) => {
                 self.subscriptions.insert(self.subscriber.on_subscribed(result, cx)?, subscription);
+                self.second_attempt = Vec::new();
             }
             (Some(Wait::Unsubscribe(tag)), Answer::Cancelled(last)) => {
                 self.subscriber.on_unsubscribed(
@@ -507,7 +522,7 @@ impl StompSession {
                 (name, Some(declare))
             }
         };
-        let declare = declare.filter(|_| !self.has_queue(&queue, cx));
+        let is_missing = declare.is_some() && !self.has_queue(&queue, cx);
         let (queue, owns_queue) = (Arc::<str>::from(queue), !exchange.is_empty());
         // A missing exchange must leave no durable queue behind.
         let check =
@@ -520,13 +535,18 @@ impl StompSession {
                 arguments: Table::new(),
             })
         });
-        self.ops
-            .extend([check, declare, bind].into_iter().flatten().map(|it| Op::Topology(it.into())));
         let subscription = Subscription { queue, ack, owns_queue };
         let prefetch = prefetch.unwrap_or(cx.config.default_consumer_prefetch);
-        self.ops.push_back(Op::Subscribe(
-            NewSubscription { tag, subscription, prefetch, arguments }.into(),
-        ));
+        let new = NewSubscription { tag, subscription, prefetch, arguments };
+        let ops_with = |declare: Option<TopologyRequest>| {
+            let requests = [check.clone(), declare, bind.clone()].into_iter().flatten();
+            let requests = requests.map(|request| Op::Topology(request.into()));
+            requests.chain([Op::Subscribe(new.clone().into())])
+        };
+        self.ops.extend(ops_with(declare.clone().filter(|_| is_missing)));
+        if declare.is_some() {
+            self.second_attempt = ops_with(declare).collect();
+        }
         Ok(())
     }
 
@@ -642,6 +662,7 @@ impl StompSession {
     /// messages. Confirms still arrive.
     pub(crate) fn stop<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
         (self.ops, self.wait) = (VecDeque::new(), None);
+        self.second_attempt = Vec::new();
         self.operations = Operations::default();
         (self.transactions, self.subscriptions) = Default::default();
         if std::mem::take(&mut self.is_counted) {

@@ -505,3 +505,17 @@ fn expired_queue_is_declared_again_by_the_next_send() {
     world.ask(&["SEND destination:q"]);
     assert_eq!(world.counts("q"), Some((1, 0)));
 }
+
+#[test]
+fn subscribe_declares_a_queue_that_was_deleted_after_it_was_seen() {
+    let mut world = World::connected();
+    world.declare("page", &[]);
+    world.node.defer = true;
+    world.ask(&["SUBSCRIBE id:1 destination:/topic/t x-queue-name:page receipt:r"]);
+    let deletion = Command::DeleteQueue { vhost: "/".into(), name: "page".into(), id: None };
+    world.node.apply(&deletion).unwrap();
+    world.node.defer = false;
+    world.node.answer_calls(1);
+    let frames = world.ask(&["SEND destination:/topic/t"]);
+    assert_eq!(summary(&frames), ["RECEIPT r", "MESSAGE x"]);
+}
