@@ -72,7 +72,9 @@ async fn upgrade_refuses_other_requests_with_their_status() {
     for (from, to, status) in [
         ("Origin", "Other", 101),
         ("shop.example", "shop.example.net", 403),
-        ("/ws?", "/ws/?", 404),
+        ("/ws?", "/ws/?", 101),
+        ("/ws?", "/ws//?", 404),
+        ("/ws?", "/ws/other?", 404),
         ("GET", "POST", 426),
         (": 13", ": 8", 426),
         ("dGhl", "", 400),

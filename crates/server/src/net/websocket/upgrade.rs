@@ -98,7 +98,8 @@ impl Endpoint {
             Err(_) => return refuse(BAD_REQUEST, NOT_HTTP),
         }
         let headers = Headers(request.headers);
-        if request.path.and_then(|target| target.split('?').next()) != Some(self.path.as_str()) {
+        let path = request.path.and_then(|target| target.split('?').next());
+        if path.map(without_final_slash) != Some(without_final_slash(&self.path)) {
             return refuse("404 Not Found", "the path is not the listener's ws_path");
         }
         let is_upgrade = request.method == Some("GET")
@@ -144,6 +145,11 @@ impl Endpoint {
 const BAD_REQUEST: &str = "400 Bad Request";
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 const NOT_HTTP: &str = "this port expects an HTTP request for a WebSocket";
+
+// rabbitmq: a final slash makes no difference, in a request or in `ws_path`
+fn without_final_slash(path: &str) -> &str {
+    path.strip_suffix('/').unwrap_or(path)
+}
 
 fn refuse<T>(status: &'static str, reason: &'static str) -> Result<T, UpgradeError> {
     Err(UpgradeError::Refused { status, reason })
