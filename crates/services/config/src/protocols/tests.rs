@@ -116,6 +116,14 @@ fn mqtt_listens_only_when_asked_and_enforces_its_restrictions() {
 }
 
 #[test]
+fn undefined_term_turns_off_the_session_expiry_and_the_anonymous_user() {
+    let terms = "[{rabbitmq_mqtt, [{subscription_ttl, undefined}, {default_user, undefined}]}].";
+    let read = load("undefined.config", terms, "rabbitmq_mqtt").unwrap().mqtt;
+    assert_eq!(read.max_session_expiry_interval_seconds, u32::MAX);
+    assert_eq!(read.anonymous_user, "");
+}
+
+#[test]
 fn keys_of_amqp_1_0_are_read() {
     let text =
         "session_max_per_connection = 9\nlink_max_per_session = 8\nanonymous_login_user = none

@@ -120,6 +120,13 @@ fn absent(key: &[&str], term: &Term) -> Converted {
             Some(Err("encrypted values are not supported; use the output of `rabbitmqctl decode`"))
         }
         (["consumer_timeout"], Atom(_) | Integer(..0)) => one("", "undefined"),
+        // For these keys it means "never" or "nobody", which is not their default.
+        (
+            ["mqtt", "subscription_ttl" | "default_user"]
+            | ["amqp1_0", "default_user"]
+            | ["anonymous_login_user"],
+            Atom(word),
+        ) if word == "undefined" => one("", word),
         (_, Atom(word)) if word == "undefined" => Some(Ok(Lines::new())),
         ([.., "load_definitions" | "path_prefix" | "user_bind_pattern"], Atom(word))
             if word == "none" =>
