@@ -36,6 +36,8 @@ pub use event::{Event, Unstored, UnstoredCause};
 ///   publishes of a batch reach their queues before its settlements.
 /// - The calls of one channel are answered in order. An asynchronous answer arrives as
 ///   [`Event::Answer`] with the channel's key, before any delivery that results from it.
+/// - A channel may have several topology changes under way if none depends on another. Their
+///   answers come in any order.
 /// - Publishes and settlements for a deleted queue are ignored; such a publish is confirmed.
 #[doc(hidden)]
 pub trait Broker: ReleasedMethods {
@@ -96,7 +98,7 @@ pub trait Broker: ReleasedMethods {
     );
 
     /// Gives the messages that are published from now on these extension sections. A protocol may
-    /// create sections only from feature level 2 on. Kinds that are not carried are left out.
+    /// create sections only from feature level 2 on. The arrival time is left out.
     fn set_sections(&mut self, sections: Sections<'_>);
 
     /// Returns the sections that [`set_sections`](Broker::set_sections) has set.
@@ -185,6 +187,15 @@ pub trait Broker: ReleasedMethods {
 
     /// Returns whether messages may have extension sections, which is from feature level 2 on.
     fn supports_sections(&self) -> bool;
+
+    /// Returns whether messages may have a [`SendId`](leveret_model::record::send_id::SendId),
+    /// which is from feature level 3 on.
+    fn supports_send_ids(&self) -> bool;
+
+    /// Returns whether queues can be changed in place, which is from feature level 3 on.
+    fn supports_queue_changes(&self) -> bool {
+        false
+    }
 
     /// Returns the identity of this process in its cluster, or `None` on a standalone broker.
     fn process(&self) -> Option<NodeProcess>;

@@ -55,9 +55,15 @@ pub struct FakeNode {
     /// The number of invalid signatures.
     #[doc(hidden)]
     pub n_invalid_signatures: std::cell::Cell<u32>,
+    /// The result of [`Broker::supports_send_ids`].
+    #[doc(hidden)]
+    pub supports_send_ids: bool,
     /// The result of [`Broker::reserved_header`].
     #[doc(hidden)]
     pub reserved_header: Option<&'static str>,
+    /// The result of [`Broker::supports_queue_changes`].
+    #[doc(hidden)]
+    pub changes_queues: bool,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
@@ -97,7 +103,9 @@ impl FakeNode {
             objects: Arc::default(),
             is_locked_out: false,
             n_invalid_signatures: 0.into(),
+            supports_send_ids: true,
             reserved_header: None,
+            changes_queues: true,
             topology,
             version,
             queues: BTreeMap::new(),
@@ -569,6 +577,13 @@ impl FakeNode {
                 Answer::Noted
             }
             Call::Command(command) => Answer::Applied(self.apply(&command)),
+            Call::ChangeQueue(change) => {
+                let applied = self.topology.apply_command(&(*change).into());
+                Answer::Applied(applied.map(|applied| {
+                    applied.changes.into_iter().for_each(|change| self.apply_change(change));
+                    applied.outcome
+                }))
+            }
             Call::DeclareQueue(declare) => {
                 let applied = self.apply(&Command::DeclareQueue(declare));
                 Answer::Declared(applied.and_then(|outcome| self.declared(outcome)))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_model::command::Outcome;
+use leveret_model::command::{Outcome, QueueChange};
 use leveret_model::queue::lookup::Lookup;
 use leveret_model::{
     Amendment, BrokerError, ChannelCredit, Command, ConsumerId, ConsumerSpec, Delivery, Flow,
@@ -153,6 +153,10 @@ pub enum Call {
         /// The lookup.
         lookup: Lookup,
     },
+    /// Changes a queue in place, on the broker's own behalf. It needs
+    /// [`supports_queue_changes`](super::Broker::supports_queue_changes). Answered by
+    /// [`Answer::Applied`].
+    ChangeQueue(Box<QueueChange>),
 }
 
 /// The answer to a [`Call`].
@@ -160,7 +164,7 @@ pub enum Call {
 pub enum Answer {
     /// Answers [`Call::Open`] and [`Call::OpenChannel`].
     Opened(Result<(), BrokerError>),
-    /// Answers [`Call::Command`].
+    /// Answers [`Call::Command`] and [`Call::ChangeQueue`].
     Applied(Result<Outcome, BrokerError>),
     /// Answers [`Call::DeclareQueue`].
     Declared(Result<Declared, BrokerError>),

@@ -238,6 +238,17 @@ pub trait Broker {
         false
     }
 
+    /// Returns whether queues can be changed in place, which is from feature level 3 on.
+    #[doc(hidden)]
+    fn supports_queue_changes(&self) -> bool {
+        false
+    }
+
+    #[doc(hidden)]
+    fn supports_send_ids(&self) -> bool {
+        false
+    }
+
     /// Returns the identity of this process in its cluster, or `None` on a standalone broker.
     #[doc(hidden)]
     fn process(&self) -> Option<NodeProcess> {
@@ -387,6 +398,8 @@ macro_rules! forward_shared_methods {
             fn rest(&mut Self, queue: QueueId, consumer: ConsumerId, ms: u64);
             fn is_shutting_down(&Self) -> bool;
             fn supports_sections(&Self) -> bool;
+            fn supports_send_ids(&Self) -> bool;
+            fn supports_queue_changes(&Self) -> bool;
             fn reserved_header(&Self) -> Option<&'static str>;
             fn process(&Self) -> Option<NodeProcess>;
             fn is_running(&Self, process: NodeProcess) -> bool;

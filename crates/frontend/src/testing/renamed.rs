@@ -111,6 +111,14 @@ impl Broker for FakeNode {
         self.reserved_header
     }
 
+    fn supports_queue_changes(&self) -> bool {
+        self.changes_queues
+    }
+
+    fn supports_send_ids(&self) -> bool {
+        self.supports_send_ids
+    }
+
     fn supports_sections(&self) -> bool {
         true
     }

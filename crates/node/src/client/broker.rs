@@ -209,7 +209,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn set_sections(&mut self, sections: Sections<'_>) {
-        self.sections.set(sections.carried());
+        self.sections.set(sections.published());
     }
 
     fn screen(
@@ -313,8 +313,16 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.auth.reserved_header()
     }
 
+    fn supports_send_ids(&self) -> bool {
+        self.services.peers.feature_level() >= FeatureLevel::V3
+    }
+
     fn supports_sections(&self) -> bool {
         self.services.peers.feature_level() >= FeatureLevel::V2
+    }
+
+    fn supports_queue_changes(&self) -> bool {
+        self.services.peers.feature_level() >= FeatureLevel::V3
     }
 
     fn process(&self) -> Option<NodeProcess> {

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::ProposalResult;
-use leveret_engine::command::Outcome;
+use leveret_engine::command::{Outcome, QueueChange};
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, Timestamp,
@@ -112,6 +112,21 @@ impl ClientCommands {
         let proposed = self.proposer.propose(command, now, later)?;
         let answer = reply(self, proposed, now)?;
         self.acks.answer_once_acked(last_sent, (client, channel), answer)
+    }
+
+    /// Proposes a change of a queue that the broker itself wants.
+    pub(super) fn change_queue(
+        &self,
+        handle: &Arc<ConnectionHandle>,
+        channel: ChannelKey,
+        change: QueueChange,
+        now: Timestamp,
+    ) -> Option<Answer> {
+        let handle = Arc::clone(handle);
+        let later = Box::new(move |proposed: ProposalResult| {
+            handle.mailbox.post(Event::Answer { channel, answer: Answer::Applied(proposed) });
+        });
+        self.proposer.propose(change, now, later).map(Answer::Applied)
     }
 
     /// Deletes a queue for a client, unless `counts` violates `if_unused` or `if_empty`.

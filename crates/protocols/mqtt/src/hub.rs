@@ -42,7 +42,8 @@ impl Hub {
     /// nothing of it reaches a later vhost with the same name.
     pub(crate) fn store(&self, vhost: &Arc<str>, topology: &Topology) -> SharedStore {
         let new = || {
-            let store = Store::new(Arc::clone(vhost), self.token, Arc::clone(&self.bell));
+            let mut store = Store::new(Arc::clone(vhost), self.token, Arc::clone(&self.bell));
+            store.index.expiry_s_max = Some(self.settings.max_session_expiry_s);
             Arc::new(Mutex::new(store))
         };
         let stream = topology.queue(vhost, MQTT_STORE).map(|queue| queue.id);

@@ -1,7 +1,9 @@
 //! The one client per node that works for the stores of all vhosts. It has no socket.
 
+mod former_limits;
 mod janitor;
 mod log;
+mod upkeep;
 mod wills;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +21,7 @@ use leveret_model::{ChannelKey, ConnectionId, Delivery, Table, Timestamp, Topolo
 
 use self::janitor::Janitor;
 use self::log::Log;
+use self::upkeep::Upkeep;
 use self::wills::Wills;
 use crate::hub::{Hub, SharedStore};
 use crate::limits::POLL_MS;
@@ -29,6 +32,9 @@ const LOG: u16 = 1;
 const WILLS: u16 = 2;
 const JANITOR: u16 = 3;
 
+/// The channel number of the part that works for all vhosts.
+const UPKEEP: u16 = 100;
+
 /// Replicates a node's stores, publishes wills and ends sessions. Without it, clients that need a
 /// store wait forever. It does nothing until [`StoreWorker::serve`] is called.
 pub struct StoreWorker {
@@ -38,6 +44,7 @@ pub struct StoreWorker {
     shards: BTreeMap<u32, Shard>,
     numbers: BTreeMap<Arc<str>, u32>,
     n_shards_created: u32,
+    upkeep: Upkeep,
     /// The shards that may have work.
     stirred: BTreeSet<u32>,
     is_called: bool,
@@ -166,6 +173,7 @@ impl Protocol for StoreWorker {
             shards: BTreeMap::new(),
             numbers: BTreeMap::new(),
             n_shards_created: 0,
+            upkeep: Upkeep::new(ChannelKey { connection: id, number: UPKEEP, incarnation: 0 }),
             stirred: BTreeSet::new(),
             is_called: false,
             poll_at: now,
@@ -183,8 +191,12 @@ impl Protocol for StoreWorker {
         input.len()
     }
 
-    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, _: &mut B, _: &mut Output) {
+    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, _: &mut Output) {
         match event {
+            Event::Answer { channel, answer } if channel.number == UPKEEP => {
+                self.upkeep.on_answer(answer, broker);
+                self.is_called = true;
+            }
             Event::Answer { channel, answer } => match (channel.number, self.shard(channel)) {
                 (LOG, Some(shard)) => shard.log.on_answer(answer, now),
                 _ => self.is_called = true,
@@ -233,6 +245,7 @@ impl Protocol for StoreWorker {
             let next_at = self.shards.get_mut(&number).and_then(|it| it.advance(&hub, now, broker));
             self.poll_at = next_at.map_or(self.poll_at, |at| at.min(self.poll_at));
         }
+        self.is_called |= self.upkeep.advance(&hub, now, broker);
     }
 
     fn batch_end(&mut self, _: &mut Output) {}

@@ -72,11 +72,16 @@ impl World {
     /// Replaces the process with another one. The clients' messages return to their queues, and
     /// the store learns nothing of their end.
     pub fn crash(&mut self) {
+        self.restart_with(self.hub.settings.clone());
+    }
+
+    /// Like [`Self::crash`], with other settings for the new process.
+    pub(crate) fn restart_with(&mut self, settings: Settings) {
         for (id, mut client) in std::mem::take(&mut self.clients) {
             client.connection.closed(self.node.now, &mut self.node);
             self.node.connection_gone(id);
         }
-        self.hub = Hub::new(self.hub.settings.clone(), self.hub.token + 1);
+        self.hub = Hub::new(settings, self.hub.token + 1);
         self.worker = worker(&self.hub, self.node.now);
         self.settle();
     }

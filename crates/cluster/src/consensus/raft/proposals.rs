@@ -34,8 +34,8 @@ const GROUP_COMMANDS_MAX: usize = 1024;
 /// The most bytes in one entry, not counting its last command.
 const GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// The most queued proposals. Each channel, HTTP request and queue being deleted has at most one,
-/// so reaching this limit means a bug. The limit bounds its memory use.
+/// The most queued proposals. An HTTP request or a queue being deleted has at most one, and a
+/// channel at most a few hundred. Further proposals fail, which bounds the memory.
 const WAITING_MAX: usize = 1 << 20;
 
 /// How long a group is retried before its proposers get an error.

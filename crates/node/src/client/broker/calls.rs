@@ -34,6 +34,10 @@ impl NodeBroker<'_, '_> {
                 return Some(Answer::Opened(self.open_channel(channel, &user)));
             }
             Call::Command(command) => return self.propose(channel, command),
+            Call::ChangeQueue(change) => {
+                let commands = &self.services.commands;
+                return commands.change_queue(self.handle, channel, *change, self.turn.now);
+            }
             Call::DeclareQueue(declare) => return self.declare(channel, declare),
             Call::DeleteQueue { queue, if_unused, if_empty } => {
                 return self.delete(channel, &queue, if_unused, if_empty);

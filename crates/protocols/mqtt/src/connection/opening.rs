@@ -11,14 +11,16 @@ use leveret_model::names::server_named;
 use leveret_model::{Command, Permission, QueueMeta, Timestamp};
 use tracing::warn;
 
+use super::imported::Qos0Queue;
 use super::login;
 use super::plan::{RequestPlan, Step};
 use super::session::{Claim, MqttSession, check_will, will_to_cancel};
-use super::subscribe;
+use super::subscribe::{self, Join};
 use super::subscriptions::Subscriptions;
 use super::turn::Turn;
 use crate::codec::encode::{self, put_binary};
 use crate::codec::{Connect, Version, properties};
+use crate::durable_queues::{policy_expiry_s, qos0_queue, without_former_limit};
 use crate::fault::{Fault, Reason};
 use crate::hub::SharedStore;
 use crate::limits::{OPEN_TIMEOUT_MS, TAKEOVER_WAIT_MS};
@@ -34,6 +36,7 @@ pub(super) struct Opening {
     requested_expiry_s: u32,
     packet_bytes_max: usize,
     will: Option<Will>,
+    qos0: Option<Qos0Queue>,
     timeout_at: Timestamp,
 }
 
@@ -105,6 +108,7 @@ impl Opening {
             requested_expiry_s,
             packet_bytes_max: packet_bytes_max(connect),
             will,
+            qos0: None,
             timeout_at: cx.now.plus(OPEN_TIMEOUT_MS),
         })
     }
@@ -179,27 +183,43 @@ impl Opening {
             _ => None,
         });
         let queue = self.find_queue(cx).filter(|queue| queue.exclusive_owner.is_none());
-        let lasts = |it: &SessionRecord| {
-            it.expiry_s > 0
-                && it.ends_at().is_none_or(|at| at > cx.now)
-                && it.queue.is_none_or(|id| queue.as_ref().is_some_and(|queue| queue.id == id))
+        let qos0 = self.find_qos0_queue(cx);
+        let settings = &cx.hub.settings;
+        let max_s = settings.max_session_expiry_s;
+        let lasts = |record: &SessionRecord| {
+            let freed =
+                without_former_limit(record, &cx.client.vhost, &cx.broker.topology(), settings);
+            let record = freed.as_ref().unwrap_or(record);
+            record.expiry_s.min(max_s) > 0
+                && record.ends_within(max_s).is_none_or(|at| at > cx.now)
+                && record.queue.is_none_or(|id| queue.as_ref().is_some_and(|queue| queue.id == id))
         };
         // A queue without a record comes from imported definitions.
-        let is_present = !self.is_clean_start && previous.map_or_else(|| queue.is_some(), lasts);
+        let has_queue = queue.is_some() || qos0.is_some();
+        let is_present = !self.is_clean_start && previous.map_or(has_queue, lasts);
         let shares =
             previous.filter(|_| is_present).map(|it| it.shares.clone()).unwrap_or_default();
         let cancelled_will = will_to_cancel(&store, &self.client_id, is_present, cx);
         let (restored, will) = {
             let topology = cx.broker.topology();
             let restored = if is_present {
-                subscribe::restore(queue.as_deref(), &shares, cx.client, &topology, cx.hub)
+                let own = topic::session_queue(&self.client_id);
+                self.qos0 = qos0.map(|qos0| Qos0Queue::read(qos0, &own, &topology, cx.hub));
+                let restored =
+                    subscribe::restore(queue.as_deref(), &shares, cx.client, &topology, cx.hub);
+                restored.and_then(|mut all| {
+                    if let Some(qos0) = &self.qos0 {
+                        qos0.restore(&own, &mut all, cx.client, &topology, cx.hub)?;
+                    }
+                    Ok(all)
+                })
             } else {
                 // Ending the previous session can delete each of its queues.
                 let shared = previous.iter().flat_map(|it| &it.shares);
                 let names = shared.map(|share| topic::shared_queue(&share.filter));
                 let access = Access::new(cx.client, &topology);
                 let checks = names
-                    .chain(queue.iter().map(|queue| Arc::clone(&queue.name)))
+                    .chain(queue.iter().chain(&qos0).map(|queue| Arc::clone(&queue.name)))
                     .map(|name| access.check_queue(Permission::Configure, &name));
                 checks.fold(Ok(()), Result::and).map(|()| Subscriptions::default())
             };
@@ -220,13 +240,12 @@ impl Opening {
             self.will = None;
         }
         let queue = queue.filter(|_| is_present);
-        let queue_lasts_s = queue.as_ref().and_then(|it| it.settings.expires).map(|ms| ms / 1000);
-        let max_s = u64::from(cx.hub.settings.max_session_expiry_s);
+        let queue_lasts_s = queue.as_deref().and_then(policy_expiry_s).unwrap_or(u32::MAX);
         let claim = Claim {
             client_id: Arc::clone(&self.client_id),
             is_present,
-            requested_expiry_s: self.requested_expiry_s,
-            expiry_s_max: queue_lasts_s.map_or(max_s, |it| it.min(max_s)) as u32,
+            requested_expiry_s: self.requested_expiry_s.min(queue_lasts_s.max(1)),
+            expiry_s_max: queue_lasts_s.min(max_s),
             queue: queue.map(|queue| queue.id),
             shares,
             has_will: self.will.is_some(),
@@ -252,16 +271,22 @@ impl Opening {
             Some(queue) if session.queue() == Some(queue.id) => {
                 plan.push(Step::Consume { queue: queue.name.clone(), share: None, no_ack: false });
             }
-            Some(queue) => plan.push(Step::Call(Call::Command(Command::DeleteQueue {
-                vhost: queue.vhost.clone(),
-                name: queue.name.clone(),
-                id: Some(queue.id),
-            }))),
+            Some(queue) => plan.push(deletion(&queue)),
             None => {}
         }
-        for share in session.shares() {
-            subscribe::join(share, false, None, &mut plan, cx);
+        if !is_present && let Some(queue) = self.find_qos0_queue(cx) {
+            plan.push(deletion(&queue));
+        } else if let Some(qos0) = self.qos0.take() {
+            if session.queue().is_none() && qos0.has_subscriptions() {
+                let own = topic::session_queue(&self.client_id);
+                let steps = subscribe::create_queue(own, true, false, cx);
+                steps.into_iter().for_each(|step| plan.push(step));
+            }
+            qos0.plan(&mut plan);
         }
+        let shares = session.shares().iter().cloned();
+        let joins = shares.map(|share| Join { share, no_ack: false, reason_at: None });
+        subscribe::join_all(joins.collect(), &mut plan, cx);
         plan.push(Step::Resume { is_present, will: self.will.take().map(Box::new) });
         Ok(plan)
     }
@@ -271,6 +296,12 @@ impl Opening {
             .topology()
             .queue(&cx.client.vhost, &topic::session_queue(&self.client_id))
             .cloned()
+    }
+
+    fn find_qos0_queue<B: Broker>(&self, cx: &Turn<'_, B>) -> Option<Arc<QueueMeta>> {
+        let topology = cx.broker.topology();
+        let queue = topology.queue(&cx.client.vhost, &qos0_queue(&self.client_id));
+        queue.filter(|queue| queue.durable).cloned()
     }
 
     fn connack<B>(&self, is_present: bool, expiry_s: u32, cx: &Turn<'_, B>) -> Vec<u8> {
@@ -289,6 +320,11 @@ impl Opening {
         }
         encode::connack(cx.version, is_present, &all)
     }
+}
+
+fn deletion(queue: &QueueMeta) -> Step {
+    let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+    Step::Call(Call::Command(Command::DeleteQueue { vhost, name, id: Some(queue.id) }))
 }
 
 /// Returns the size of the largest packet that a client accepts.

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::{Answer, Output};
-use leveret_model::{BrokerError, QueueMeta, ResourceName, Timestamp};
+use leveret_model::{BindingSpec, BrokerError, Command, QueueMeta, ResourceName, Timestamp};
 use tracing::warn;
 
+use super::call_batch::CallBatch;
 use super::consuming::Consuming;
 use super::deliveries::Deliveries;
 use super::retained::Scans;
@@ -25,6 +26,12 @@ use crate::topic;
 pub(super) enum Step {
     /// A declare or a topology command.
     Call(Call),
+    /// Several of them at once.
+    Batch(CallBatch),
+    /// Creates a binding that a tentative batch has not created.
+    EnsureBound(BindingSpec),
+    /// Starts the consumer of an imported QoS 0 queue, unless that is gone.
+    Drain(Arc<Share>),
     /// Starts the consumer of a shared subscription, or without one that of the session's queue.
     Consume { queue: Arc<str>, share: Option<Arc<Share>>, no_ack: bool },
     /// Begins the steps of a shared subscription, which end with its `Consume`. `reason_at` is the
@@ -54,6 +61,7 @@ pub(super) struct RequestPlan {
 
 enum Awaited {
     Answer,
+    Batch(CallBatch),
     Cancellation(Option<Arc<str>>),
     Store(Ticket),
 }
@@ -120,6 +128,14 @@ impl RequestPlan {
         cx: &mut Turn<'_, B>,
     ) -> Result<bool, Fault> {
         loop {
+            if let Some(Awaited::Batch(batch)) = &mut self.awaited {
+                if answer.is_some() {
+                    self.timeout_at = cx.now.plus(OPEN_TIMEOUT_MS);
+                }
+                if batch.advance(answer.take(), cx)? {
+                    self.awaited = None;
+                }
+            }
             match (&self.awaited, answer.take()) {
                 (None, _) => {}
                 (Some(Awaited::Store(ticket)), _) if parts.session.is_done(*ticket) => {}
@@ -192,6 +208,22 @@ impl RequestPlan {
     ) -> Result<(Option<Awaited>, Option<Answer>), Fault> {
         Ok(match step {
             Step::Call(call) => (Some(Awaited::Answer), cx.call(call)),
+            Step::Batch(batch) => (Some(Awaited::Batch(batch)), None),
+            Step::EnsureBound(spec) if cx.broker.topology().is_bound(&spec) => (None, None),
+            Step::EnsureBound(spec) => {
+                (Some(Awaited::Answer), cx.call(Call::Command(Command::Bind(spec))))
+            }
+            Step::Drain(share) => {
+                let queue = Arc::clone(&share.filter);
+                if cx.broker.topology().queue(&cx.client.vhost, &queue).is_some() {
+                    self.steps.push_front(Step::Consume {
+                        queue,
+                        share: Some(share),
+                        no_ack: false,
+                    });
+                }
+                (None, None)
+            }
             Step::Join { filter, reason_at } => {
                 self.joining = Some((filter, reason_at));
                 (None, None)

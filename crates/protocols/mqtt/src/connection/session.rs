@@ -34,8 +34,9 @@ pub(super) struct MqttSession {
     is_recorded: bool,
     /// Whether its queue and QoS 2 state outlast the connection.
     is_durable: bool,
+    /// The expiry that the client has asked for.
     expiry_s: u32,
-    /// The greatest expiry that a DISCONNECT may set; `None` if the CONNECT asked for none.
+    /// The limit on it; `None` if the CONNECT asked for none.
     expiry_s_max: Option<u32>,
     queue: Option<QueueId>,
     shares: Vec<Share>,
@@ -72,8 +73,7 @@ impl MqttSession {
         cx: &Turn<'_, B>,
     ) -> Result<(Self, Option<Ticket>), Fault> {
         let Claim { client_id, is_present, queue, shares, requested_expiry_s, .. } = claim;
-        let expiry_s = requested_expiry_s.min(claim.expiry_s_max);
-        let is_durable = is_present || expiry_s > 0;
+        let is_durable = is_present || requested_expiry_s.min(claim.expiry_s_max) > 0;
         let (waker, owner) = (cx.broker.waker(cx.client.key()), cx.hub.owner(cx.broker));
         let continues = is_present && has_running_will(&shared, &client_id, cx);
         let mut store = shared.lock();
@@ -93,7 +93,7 @@ impl MqttSession {
             stamp,
             is_recorded: is_durable,
             is_durable,
-            expiry_s,
+            expiry_s: requested_expiry_s,
             expiry_s_max: (requested_expiry_s > 0).then_some(claim.expiry_s_max),
             queue,
             shares,
@@ -156,7 +156,8 @@ impl MqttSession {
             self.qos2 = Some(stamp);
         }
         if let Some(mut will) = will {
-            let most = if self.expiry_s > 0 { self.expiry_s } else { SESSIONLESS_WILL_DELAY_S_MAX };
+            let expiry_s = self.expiry_s();
+            let most = if expiry_s > 0 { expiry_s } else { SESSIONLESS_WILL_DELAY_S_MAX };
             will.delay_s = will.delay_s.min(most);
             self.set_will_aside(&mut store, now);
             let stamp = store.new_stamp(Kind::Will, id, now);
@@ -189,12 +190,18 @@ impl MqttSession {
         &self.store
     }
 
+    /// Returns a number that is greater for each later connection of the session.
+    pub(super) fn version(&self) -> u64 {
+        self.stamp.version
+    }
+
     pub(super) fn is_durable(&self) -> bool {
         self.is_durable
     }
 
+    /// Returns the expiry under the present limit.
     pub(super) fn expiry_s(&self) -> u32 {
-        self.expiry_s
+        self.expiry_s.min(self.expiry_s_max.unwrap_or(0))
     }
 
     /// Returns the session's queue, once it has one.
@@ -229,12 +236,19 @@ impl MqttSession {
         if expiry_s > 0 && self.expiry_s_max.is_none() {
             return Err(Fault::protocol("DISCONNECT cannot make a session persistent"));
         }
-        self.expiry_s = expiry_s.min(self.expiry_s_max.unwrap_or(0));
+        self.expiry_s = expiry_s;
         Ok(())
     }
 
     pub(super) fn check_claim(&self, connection: ConnectionId) -> Result<(), Fault> {
         let store = self.store.lock();
+        let is_adopted = |kind, own| store.is_adopted(kind, &self.client_id, own);
+        if self.will.is_some_and(|own| is_adopted(Kind::Will, own))
+            || self.is_recorded && is_adopted(Kind::Session, self.stamp)
+        {
+            let text = "the other nodes have ended the connection, because this node was silent";
+            return Err(Fault::new(Reason::UNSPECIFIED, text));
+        }
         if !store.presences.holds(&self.client_id, connection) {
             return Err(Fault::new(Reason::TAKEN_OVER, "another connection has the client id"));
         }

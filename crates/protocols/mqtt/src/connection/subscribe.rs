@@ -1,23 +1,26 @@
 //! Turns SUBSCRIBE and UNSUBSCRIBE into plans, and subscriptions into queues and bindings and back.
 // rabbitmq: MQTT subscription queues
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::objects::CONSUMER_BYTES;
 use leveret_frontend::{Access, ClientState};
-use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::{
-    BindingSpec, BrokerError, Command, Destination, Permission, QueueDeclare, QueueKind, QueueMeta,
-    ResourceKind, Table, Topology, Value, names,
+    BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueMeta, ResourceKind,
+    Table, Topology, Value, names,
 };
 use tracing::warn;
 
+use super::call_batch::CallBatch;
+use super::imported;
 use super::plan::{Parts, RequestPlan, Step};
 use super::subscriptions::{Subscriptions, footprint};
 use super::turn::Turn;
 use crate::codec::Options;
 use crate::codec::encode::{REMAINING_MAX, SUBACK, UNSUBACK, subscription_ack};
+use crate::durable_queues::QueueTerms;
 use crate::fault::{Fault, Reason};
 use crate::hub::Hub;
 use crate::limits::{FILTER_BYTES_MAX, SESSION_SHARES_MAX, SESSION_SUBSCRIPTIONS_MAX};
@@ -25,9 +28,23 @@ use crate::store::entry::Share;
 use crate::topic;
 
 /// The binding argument with the options of a persistent session's subscription.
-const OPTIONS: &str = "x-mqtt-subscription-opts";
+pub(super) const OPTIONS: &str = "x-mqtt-subscription-opts";
 /// The binding argument with a filter that the binding key does not determine.
-const FILTER: &str = "x-mqtt-filter";
+pub(super) const FILTER: &str = "x-mqtt-filter";
+
+/// The options of a filter before and after a SUBSCRIBE, which may name it several times.
+struct Replacement {
+    before: Option<Options>,
+    after: Options,
+}
+
+/// A shared subscription that a connection starts to consume.
+pub(super) struct Join {
+    pub(super) share: Share,
+    pub(super) no_ack: bool,
+    /// See [`Step::Join`].
+    pub(super) reason_at: Option<usize>,
+}
 
 /// Plans a SUBSCRIBE. Returns `None` if its permission checks must be repeated.
 pub(super) fn subscribe<B: Broker>(
@@ -48,7 +65,7 @@ pub(super) fn subscribe<B: Broker>(
     }
     let mut plan = RequestPlan::new(Vec::new(), cx.now);
     let (mut reasons, mut own_qos, mut refused) = (Vec::new(), None, None);
-    let mut has_shares = false;
+    let (mut joins, mut replacements) = (Vec::new(), BTreeMap::new());
     let mut room = cx.hub.settings.max_subscriptions.saturating_sub(n_bindings);
     for (&(filter, options), checked) in filters.iter().zip(checks) {
         if let Err(fault) =
@@ -63,10 +80,15 @@ pub(super) fn subscribe<B: Broker>(
             }
         } else if topic::shared_filter(filter).is_some() {
             let reason_at = filters.len() - reasons.len();
-            reasons.push(Reason(add_shared(filter, options, reason_at, &mut plan, parts, cx)));
-            has_shares = true;
+            let share = add_shared(filter, options, &mut plan, parts, cx);
+            reasons.push(Reason(share.options.qos));
+            let no_ack = share.options.qos == 0 && !parts.session.is_durable();
+            joins.retain(|earlier: &Join| earlier.share.filter != share.filter);
+            joins.push(Join { share, no_ack, reason_at: Some(reason_at) });
         } else {
-            add(filter, options, &own_queue, &mut plan, parts, cx);
+            let first =
+                Replacement { before: add(filter, options, &mut plan, parts), after: options };
+            replacements.entry(filter).or_insert(first).after = options;
             own_qos = own_qos.max(Some(options.qos));
             reasons.push(Reason(options.qos));
         }
@@ -74,9 +96,11 @@ pub(super) fn subscribe<B: Broker>(
     if let Some(fault) = refused {
         warn!(reason = &*fault.text, "a subscription is refused");
     }
-    if has_shares {
+    rebind(replacements, &own_queue, &mut plan, parts, cx);
+    if !joins.is_empty() {
         // A queue without a stored member would be deleted.
         plan.prepend(vec![Step::Save]);
+        join_all(joins, &mut plan, cx);
     }
     if let Some(qos) = own_qos {
         plan.prepend(prepare_queue(own_queue, qos, parts, cx));
@@ -98,18 +122,21 @@ pub(super) fn unsubscribe<B: Broker>(
     let own_queue = topic::session_queue(parts.session.client_id());
     let (mut plan, mut reasons) = (RequestPlan::new(Vec::new(), cx.now), Vec::new());
     let n_shares = parts.session.shares().len();
+    let mut obsolete = Vec::new();
     for &filter in filters {
-        let mut existed = true;
+        let (mut existed, guessed) = (true, imported::remove_guess(filter, parts.subscriptions));
         if parts.session.remove_share(filter) {
             plan.push(Step::Cancel { share: Some(filter.into()) });
         } else if let Some(options) = parts.subscriptions.remove(filter) {
             parts.scans.iter_mut().for_each(|scans| scans.cancel(filter));
-            unbind(filter, Some(options), &own_queue, &mut plan, parts, cx);
+            obsolete.extend(take_bindings(filter, Some(options), &own_queue, parts, cx));
         } else {
-            existed = false;
+            existed = !guessed.is_empty();
         }
+        obsolete.extend(guessed);
         reasons.push(if existed { Reason::SUCCESS } else { Reason::NO_SUBSCRIPTION_EXISTED });
     }
+    plan.push(Step::Batch(CallBatch::unbinding(obsolete)));
     parts.subscriptions.release(shared_bytes(parts.session.shares()));
     if parts.session.shares().len() < n_shares {
         plan.push(Step::Save);
@@ -160,29 +187,35 @@ pub(super) fn restore(
     result.map(|()| all)
 }
 
-/// Plans the consumer of a shared subscription, with its queue and bindings.
-pub(super) fn join<B: Broker>(
-    share: &Share,
-    no_ack: bool,
-    reason_at: Option<usize>,
-    plan: &mut RequestPlan,
-    cx: &Turn<'_, B>,
-) {
-    plan.push(Step::Join { filter: Arc::clone(&share.filter), reason_at });
-    let queue = topic::shared_queue(&share.filter);
-    let existing = cx.broker.topology().queue(&cx.client.vhost, &queue).map(|it| it.declaration());
-    let declare =
-        existing.map_or_else(|| durable_queue(&queue, cx), |it| QueueDeclare { id: None, ..it });
-    plan.push(Step::Call(Call::DeclareQueue(declare)));
-    let filter = topic::shared_filter(&share.filter).unwrap_or_default();
-    for spec in bindings(filter, None, &queue, cx.client, cx.hub) {
-        plan.push(Step::Call(Call::Command(Command::Bind(spec))));
+/// Plans the consumers of shared subscriptions, with their queues and bindings. Those are first
+/// created together; the steps of each subscription then find its failure, if there is one.
+pub(super) fn join_all<B: Broker>(joins: Vec<Join>, plan: &mut RequestPlan, cx: &Turn<'_, B>) {
+    let (mut new_queues, mut all_specs, mut steps) = (Vec::new(), Vec::new(), Vec::new());
+    for Join { share, no_ack, reason_at } in joins {
+        let queue = topic::shared_queue(&share.filter);
+        let existing = cx.broker.topology().queue(&cx.client.vhost, &queue).cloned();
+        let declare = match existing {
+            Some(existing) => QueueDeclare { id: None, ..existing.declaration() },
+            None => {
+                new_queues.push(Call::DeclareQueue(durable_queue(&queue, cx)));
+                durable_queue(&queue, cx)
+            }
+        };
+        let filter = topic::shared_filter(&share.filter).unwrap_or_default();
+        let specs = bindings(filter, None, &queue, cx.client, cx.hub);
+        steps.push(Step::Join { filter: Arc::clone(&share.filter), reason_at });
+        steps.push(Step::Call(Call::DeclareQueue(declare)));
+        steps.extend(specs.iter().cloned().map(Step::EnsureBound));
+        steps.push(Step::Consume { queue, share: Some(Arc::new(share)), no_ack });
+        all_specs.extend(specs);
     }
-    plan.push(Step::Consume { queue, share: Some(Arc::new(share.clone())), no_ack });
+    plan.push(Step::Batch(CallBatch::new(new_queues).tentative()));
+    plan.push(Step::Batch(CallBatch::binding(all_specs).tentative()));
+    steps.into_iter().for_each(|step| plan.push(step));
 }
 
 /// Checks the permissions that declaring, binding and consuming would need.
-fn check(
+pub(super) fn check(
     filter: &str,
     own_queue: &str,
     client: &ClientState,
@@ -247,39 +280,55 @@ pub(super) fn shared_bytes(shares: &[Share]) -> usize {
     shares.iter().map(|share| CONSUMER_BYTES + footprint(&share.filter)).sum()
 }
 
-fn add<B: Broker>(
+/// Returns the options that the filter had.
+fn add(
     filter: &str,
     options: Options,
+    plan: &mut RequestPlan,
+    parts: &mut Parts<'_>,
+) -> Option<Options> {
+    let previous = parts.subscriptions.insert(filter, options);
+    if options.retain_handling == 0 || options.retain_handling == 1 && previous.is_none() {
+        // The live messages count from the binding on.
+        parts.scans.get_or_insert_default();
+        plan.scan_afterwards(filter.into());
+    }
+    previous
+}
+
+/// Plans the bindings of filters, and then the removal of those that they replace.
+fn rebind<B: Broker>(
+    replacements: BTreeMap<&str, Replacement>,
     queue: &Arc<str>,
     plan: &mut RequestPlan,
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
 ) {
     let is_durable = parts.session.is_durable();
-    let previous = parts.subscriptions.insert(filter, options);
-    for spec in bindings(filter, is_durable.then_some(options), queue, cx.client, cx.hub) {
-        parts.subscriptions.inherited.retain(|(_, inherited)| *inherited != spec);
-        plan.push(Step::Call(Call::Command(Command::Bind(spec))));
+    let (mut wanted, mut obsolete) = (Vec::new(), Vec::new());
+    for (filter, Replacement { before, after }) in &replacements {
+        let specs = bindings(filter, is_durable.then_some(*after), queue, cx.client, cx.hub);
+        let replaced = take_bindings(filter, *before, queue, parts, cx);
+        obsolete.extend(replaced.into_iter().filter(|spec| !specs.contains(spec)));
+        wanted.extend(specs);
     }
-    if let (Some(previous), true) = (previous, is_durable) {
-        unbind(filter, Some(previous).filter(|it| *it != options), queue, plan, parts, cx);
+    // A guess that the packet names itself has lost its inherited bindings above, and stays.
+    for filter in replacements.keys() {
+        obsolete.extend(imported::remove_guess(filter, parts.subscriptions));
     }
-    if options.retain_handling == 0 || options.retain_handling == 1 && previous.is_none() {
-        // The live messages count from the binding on.
-        parts.scans.get_or_insert_default();
-        plan.scan_afterwards(filter.into());
-    }
+    plan.push(Step::Batch(CallBatch::binding(wanted)));
+    plan.push(Step::Batch(CallBatch::unbinding(obsolete)));
 }
 
-/// Returns the QoS that is granted. A message can pass to another member, so that is at most 1.
+/// Returns the subscription as granted. A message can pass to another member, so its QoS is at
+/// most 1.
 fn add_shared<B: Broker>(
     filter: &str,
     options: Options,
-    reason_at: usize,
     plan: &mut RequestPlan,
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
-) -> u8 {
+) -> Share {
     let qos = options.qos.min(1);
     let share = Share { filter: filter.into(), options: Options { qos, ..options } };
     if parts.session.remove_share(filter) {
@@ -291,27 +340,23 @@ fn add_shared<B: Broker>(
             cx.broker.topology().queue(&cx.client.vhost, &topic::shared_queue(filter)).cloned();
         queue.into_iter().for_each(|queue| plan.push(Step::Clear { filter: filter.into(), queue }));
     }
-    join(&share, qos == 0 && !parts.session.is_durable(), Some(reason_at), plan, cx);
-    parts.session.add_share(share);
-    qos
+    parts.session.add_share(share.clone());
+    share
 }
 
-/// Plans to remove the inherited bindings of a filter, and those with these options.
-fn unbind<B: Broker>(
+/// Returns the bindings of a filter with these options, and takes its inherited ones.
+fn take_bindings<B: Broker>(
     filter: &str,
     options: Option<Options>,
     queue: &Arc<str>,
-    plan: &mut RequestPlan,
     parts: &mut Parts<'_>,
     cx: &Turn<'_, B>,
-) {
+) -> Vec<BindingSpec> {
     let is_durable = parts.session.is_durable();
     let own =
         options.map(|it| bindings(filter, is_durable.then_some(it), queue, cx.client, cx.hub));
     let inherited = parts.subscriptions.inherited.extract_if(.., |(known, _)| **known == *filter);
-    for spec in own.into_iter().flatten().chain(inherited.map(|(_, spec)| spec)) {
-        plan.push(Step::Call(Call::Command(Command::Unbind(spec))));
-    }
+    own.into_iter().flatten().chain(inherited.map(|(_, spec)| spec)).collect()
 }
 
 /// Returns the steps that give the session a queue and a consumer that suits this QoS.
@@ -328,6 +373,16 @@ fn prepare_queue<B: Broker>(
         let steps = [Step::Cancel { share: None }, Step::Consume { queue, share, no_ack }];
         return if must_ack { steps.into() } else { Vec::new() };
     }
+    create_queue(queue, is_durable, no_ack, cx)
+}
+
+/// Returns the steps that declare and consume the queue of a session.
+pub(super) fn create_queue<B: Broker>(
+    queue: Arc<str>,
+    is_durable: bool,
+    no_ack: bool,
+    cx: &Turn<'_, B>,
+) -> Vec<Step> {
     let mut declare = durable_queue(&queue, cx);
     if is_durable {
         // The next connection gets messages only once the previous one has returned its own.
@@ -335,24 +390,13 @@ fn prepare_queue<B: Broker>(
     } else {
         (declare.exclusive_owner, declare.arguments) = (Some(cx.client.id), Table::new());
     }
-    let steps = [Step::Call(Call::DeclareQueue(declare)), Step::Consume { queue, share, no_ack }];
+    let consume = Step::Consume { queue, share: None, no_ack };
+    let steps = [Step::Call(Call::DeclareQueue(declare)), consume];
     steps.into_iter().chain(is_durable.then_some(Step::Save)).collect()
 }
 
 fn durable_queue<B: Broker>(name: &Arc<str>, cx: &Turn<'_, B>) -> QueueDeclare {
-    let settings = &cx.hub.settings;
-    let usual = if cx.broker.process().is_some() { QueueKind::Quorum } else { QueueKind::Classic };
-    let kind = settings.durable_queue_type.unwrap_or(usual);
-    let mut arguments = Table::new();
-    // The worker deletes the queue when its session ends; this is the longest that can take.
-    let expires_ms = u64::from(settings.max_session_expiry_s.max(1)) * 1000;
-    if expires_ms <= TTL_MS_MAX {
-        arguments.insert("x-expires", expires_ms as i64);
-    }
-    arguments.insert("x-queue-type", kind.name());
-    if kind == QueueKind::Quorum {
-        arguments.insert("x-delivery-limit", -1_i64);
-    }
+    let arguments = QueueTerms::new(&cx.hub.settings, cx.broker.process().is_some()).arguments();
     QueueDeclare {
         vhost: cx.client.vhost.clone(),
         name: Arc::clone(name),
@@ -379,13 +423,7 @@ fn bindings(
         arguments.insert(FILTER, filter);
     }
     if let Some(options) = options {
-        let mut table = Table::new();
-        table.insert("id", i64::from(options.id));
-        table.insert("no-local", options.no_local);
-        table.insert("qos", i64::from(options.qos));
-        table.insert("retain-as-published", options.retain_as_published);
-        table.insert("retain-handling", i64::from(options.retain_handling));
-        arguments.insert(OPTIONS, Value::Table(table));
+        arguments.insert(OPTIONS, Value::Table(options_table(options)));
     }
     let spec = |key| BindingSpec {
         vhost: client.vhost.clone(),
@@ -397,8 +435,25 @@ fn bindings(
     topic::binding_keys(filter).into_iter().map(spec).collect()
 }
 
+pub(super) fn options_table(options: Options) -> Table {
+    let mut table = Table::new();
+    table.insert("id", i64::from(options.id));
+    table.insert("no-local", options.no_local);
+    table.insert("qos", i64::from(options.qos));
+    table.insert("retain-as-published", options.retain_as_published);
+    table.insert("retain-handling", i64::from(options.retain_handling));
+    table
+}
+
+/// Returns the filter of a session's binding, and its QoS if the binding stores it.
+pub(crate) fn subscription_of(key: &[u8], arguments: &Table) -> (String, Option<u8>) {
+    let filter = arguments.get(FILTER).and_then(Value::as_str);
+    let qos = arguments.get(OPTIONS).map(|_| options_of(arguments).qos);
+    (filter.map_or_else(|| topic::filter_of_key(key), str::to_owned), qos)
+}
+
 /// Reads the options in a binding's arguments. Without them it has QoS 1, like its queue.
-fn options_of(arguments: &Table) -> Options {
+pub(super) fn options_of(arguments: &Table) -> Options {
     let get = |name| arguments.get(OPTIONS)?.as_table()?.get(name);
     let number = |name, max: i64| get(name)?.as_i64().filter(|n| (0..=max).contains(n));
     let flag = |name| get(name).and_then(Value::as_bool).unwrap_or(false);

@@ -109,6 +109,7 @@ impl Subscriptions {
                 grant.get_or_insert_with(Grant::default).add(*options);
             }
         }
+        super::imported::extend_grant(&self.inherited, message, is_own, &mut grant);
         grant.or_else(|| {
             let mut filters = self.exact.iter().chain(&self.patterns);
             let is_explained = filters.any(|(filter, _)| is_explained_by(filter, message));
@@ -132,7 +133,7 @@ impl Grant {
     }
 
     #[inline]
-    fn add(&mut self, options: Options) {
+    pub(super) fn add(&mut self, options: Options) {
         self.qos = self.qos.max(options.qos);
         self.keeps_retain |= options.retain_as_published;
         self.ids.extend((options.id > 0).then_some(options.id));

@@ -19,6 +19,8 @@ pub(crate) struct Usage {
 pub(crate) struct Index {
     /// The token of this process.
     token: u64,
+    /// The limit on the expiry of sessions, in seconds. It is set while the store is empty.
+    pub(crate) expiry_s_max: Option<u32>,
     usage: [Usage; Kind::ALL.len()],
     /// The wills that this process must publish.
     pub(crate) wills: Agenda,
@@ -76,7 +78,9 @@ impl Index {
         match value {
             Value::Will(will) => will.due_at.filter(|_| will.owner.token == self.token),
             Value::Retained(message) => Some(message.expires_at?.plus(grace_ms)),
-            Value::Session(session) => Some(session.ends_at()?.plus(grace_ms)),
+            Value::Session(session) => {
+                Some(session.ends_within(self.expiry_s_max.unwrap_or(u32::MAX))?.plus(grace_ms))
+            }
             Value::Qos2(_) => None,
         }
     }

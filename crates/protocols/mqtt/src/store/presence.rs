@@ -79,6 +79,20 @@ impl Presences {
         }
     }
 
+    /// Makes the holder of a client id check its entries.
+    pub(super) fn wake(&self, id: &str) {
+        if let Some(holder) = self.0.get(id).and_then(|presence| presence.holder.as_ref()) {
+            holder.waker.wake_by_ref();
+        }
+    }
+
+    /// Takes the id from its holder.
+    pub(super) fn evict(&mut self, id: &str) {
+        if let Some(evicted) = self.0.get_mut(id).and_then(|presence| presence.holder.take()) {
+            evicted.waker.wake();
+        }
+    }
+
     pub(super) fn wake_all(&self) {
         self.0.values().flat_map(|it| &it.holder).for_each(|it| it.waker.wake_by_ref());
     }

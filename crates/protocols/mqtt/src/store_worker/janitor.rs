@@ -10,6 +10,7 @@ use leveret_frontend::contract::{Broker, Call};
 use leveret_model::{ChannelKey, QueueMeta, Timestamp};
 use tracing::warn;
 
+use crate::durable_queues::{qos0_queue, without_former_limit};
 use crate::hub::{Hub, SharedStore};
 use crate::limits::{DUTIES_PER_TURN, POLL_MS};
 use crate::store::entry::{Entry, Kind, Owner, SessionState, Stamp, Value};
@@ -92,14 +93,23 @@ impl Janitor {
     ) {
         let Some((stamp, value)) = self.expired(kind, key, now) else { return };
         if let Value::Session(session) = &*value {
-            let queue = session.queue.and_then(|id| broker.topology().queue_by_id(id).cloned());
+            let topology = broker.topology();
+            if let Some(freed) =
+                without_former_limit(session, &self.vhost, &topology, &hub.settings)
+            {
+                self.store.lock().write_after(kind, key, stamp, Some(Value::Session(freed)));
+                return;
+            }
+            let own = session.queue.and_then(|id| topology.queue_by_id(id));
+            let queue = own.or_else(|| topology.queue(&self.vhost, &qos0_queue(key))).cloned();
+            drop(topology);
             // The session stays until its queue is gone, which would otherwise revive it.
             if let Some(queue) = queue {
                 self.delete_if_unused(queue, broker);
                 let retry_at = now.plus(POLL_MS);
                 return self.store.lock().index.expiries.add(retry_at, kind, Arc::clone(key));
             }
-            if session.queue.is_some() && session.expiry_s == hub.settings.max_session_expiry_s {
+            if session.queue.is_some() && session.expiry_s >= hub.settings.max_session_expiry_s {
                 warn!(
                     vhost = &*self.vhost,
                     client_id = &**key,

@@ -136,3 +136,50 @@ fn will_above_the_maximum_message_size_is_refused() {
         assert_eq!(world.ask(client, &with_will(0, 0))[0][3], reason);
     }
 }
+
+#[test]
+fn connection_is_closed_once_another_node_has_adopted_its_will_or_session() {
+    let will = [NO_PROPERTIES, &text("w"), &text("gone")].concat();
+    for connect in [
+        connect_packet("a", CLEAN | 0x0C, NO_PROPERTIES, &will),
+        connect_packet("a", 0, PERSISTENT, &[]),
+    ] {
+        let mut world = world();
+        let ((client, ..), bystander) = (world.try_connect(&connect), world.clean("b"));
+        world.while_cut_off(|world| world.pass(5_000));
+        assert_eq!(world.packets(client), [disconnect(0x80)]);
+        assert!(world.is_closed(client) && !world.is_closed(bystander));
+    }
+}
+
+#[test]
+fn filters_of_one_packet_are_bound_and_unbound_together() {
+    let mut world = world();
+    let (client, ..) = world.resume("a");
+    world.subscribe(client, "first", 1);
+    let filters = ["a", "b", "c", "d", "e", "f"].map(text);
+    let subscriptions = filters.clone().map(|filter| [filter, vec![1]].concat());
+    for (first, filters, n_bindings) in [(0x82, subscriptions, 7), (0xA2, filters, 1)] {
+        world.node.defer = true;
+        world.send(client, &packet(first, &[&[0, 1, 0], &filters.concat()]));
+        for n_calls in [crate::limits::CHANGES_IN_FLIGHT_MAX, 2] {
+            assert_eq!((world.node.n_deferred(), world.packets(client).len()), (n_calls, 0));
+            world.node.answer_calls(n_calls);
+            world.send(client, &[]);
+        }
+        assert_eq!((world.packets(client).len(), world.n_bindings_to(QUEUE)), (1, n_bindings));
+    }
+}
+
+#[test]
+fn filter_that_a_packet_repeats_keeps_its_last_options() {
+    let mut world = world();
+    let (client, ..) = world.resume("a");
+    world.subscribe(client, "t", 1);
+    world.ask(client, &packet(0x82, &[&[0, 1, 0], &text("t"), &[0], &text("t"), &[1]]));
+    world.drop_socket(client);
+    let sender = world.clean("b");
+    world.send(sender, &publish(0x32, "t", 9, "m"));
+    assert_eq!(world.resume("a").2, [publish(0x32, "t", 1, "m")]);
+    assert_eq!(world.n_bindings_to(QUEUE), 1);
+}

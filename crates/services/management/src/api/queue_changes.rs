@@ -21,7 +21,7 @@ use leveret_model::{BrokerError, Permission, QueueKind, QueueMeta};
 use request::ChangeRequest;
 
 /// The feature level that has the command.
-const FEATURE_LEVEL: u8 = 3;
+pub(super) const FEATURE_LEVEL: u8 = 3;
 
 pub(super) async fn patch(request: Request) -> ApiResult {
     let [vhost, name] = request.path();

@@ -2,6 +2,7 @@
 //! queue has a leader.
 
 use super::{App, failed, failed_with, ok, ok_with};
+use crate::api::queue_changes::FEATURE_LEVEL;
 use crate::api::{ApiResult, Request};
 use crate::filter::{FILTERING, Filter};
 use leveret_api::{CriticalQueue, HealthCheck};
@@ -59,7 +60,7 @@ fn needs_majority(kind: QueueKind) -> bool {
 }
 
 /// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority,
-/// and while such a queue is being restored.
+/// and while such a queue is being restored or the queue of an MQTT session is to become one.
 pub(in crate::api) async fn quorum_critical(request: Request) -> ApiResult {
     check_with_current_metadata(&request.app, quorum_failure).await
 }
@@ -105,11 +106,26 @@ fn quorum_failure(app: &App, own: &MemberView, members: &[MemberView]) -> Option
         let no_queues = HealthCheck { queues: Some(Vec::new()), ..HealthCheck::default() };
         return Some(failed_with(reason, no_queues));
     }
+    // This comes first, so that a queue that is converted meanwhile is seen by the next check.
+    if let Some(failure) = unconverted_sessions(app) {
+        return Some(failure);
+    }
     let critical =
         queues(app, |queue, view| needs_majority(queue.kind) && view.needs_for_majority(&own.name));
     let reason =
         "There are quorum queues that would lose their quorum if the target node is shut down";
     failure_for(reason, &critical).or_else(|| restoring(app, needs_majority))
+}
+
+/// Fails with the queues of MQTT sessions that the broker has yet to make quorum queues.
+fn unconverted_sessions(app: &App) -> Option<ApiResult> {
+    let mqtt = crate::mqtt::view(app).filter(|_| app.cluster.feature_level() >= FEATURE_LEVEL)?;
+    let waiting: Vec<_> = app.read(|topology| {
+        let all = topology.vhosts().flat_map(|vhost| vhost.queues());
+        let waiting = all.filter(|queue| mqtt.awaits_conversion(queue, topology));
+        waiting.take(LISTED_MAX).cloned().collect()
+    });
+    failure_for("There are MQTT sessions whose queues are not replicated yet", &waiting)
 }
 
 fn mirror_failure(app: &App, own: &MemberView, _: &[MemberView]) -> Option<ApiResult> {
