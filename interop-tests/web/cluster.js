@@ -48,14 +48,14 @@ class Node {
   #process;
   #exited;
 
-  constructor(number, folder, seeds, [amqpPort, managementPort]) {
+  constructor(number, folder, seeds, [amqpPort, managementPort], environment) {
     this.name = `rabbit@n${number}`;
     this.url = `http://127.0.0.1:${managementPort}/`;
     this.#amqpPort = amqpPort;
     this.#process = spawn(process.env.LEVERET_BIN, [
       'serve', '--node-name', this.name, '--data-dir', path.join(folder, `n${number}`), '--cluster-listen', seeds[number - 1],
       '--amqp-listen', `127.0.0.1:${amqpPort}`, '--management-listen', `127.0.0.1:${managementPort}`, '--prometheus-listen', '127.0.0.1:0',
-    ], { env: { LEVERET_CLUSTER_SEEDS: seeds.join(), LEVERET_CLUSTER_SECRET: 'what all nodes know' }, stdio: ['ignore', 'ignore', 'pipe'] });
+    ], { env: { ...environment, LEVERET_CLUSTER_SEEDS: seeds.join(), LEVERET_CLUSTER_SECRET: 'what all nodes know' }, stdio: ['ignore', 'ignore', 'pipe'] });
     this.log = text(this.#process.stderr);
     this.#exited = once(this.#process, 'exit');
   }
@@ -95,15 +95,16 @@ class Node {
 /**
  * Runs `body` with a new cluster, once any of its nodes may fail. A failure prints their logs.
  * @param {(nodes: Node[]) => Promise<void>} body
+ * @param {Record<string, string>[]} [environments] the further variables of each node
  */
-async function withCluster(body) {
+async function withCluster(body, environments = []) {
   const folder = await fs.mkdtemp(path.join(os.tmpdir(), 'leveret-cluster-'));
   const ports = (count) => Promise.all(Array.from({ length: count }, freePort));
   const seeds = (await ports(3)).map((port) => `127.0.0.1:${port}`);
   const nodes = [];
   const killAll = () => Promise.all(nodes.map((node) => node.kill()));
   try {
-    for (const number of [1, 2, 3]) nodes.push(new Node(number, folder, seeds, await ports(2)));
+    for (const number of [1, 2, 3]) nodes.push(new Node(number, folder, seeds, await ports(2), environments[number - 1]));
     for (const check of ['is-in-service', 'node-is-quorum-critical']) {
       for (const node of nodes) await until(`${node.name} passes ${check}`, () => node.api('GET', `health/checks/${check}`));
     }
@@ -118,4 +119,4 @@ async function withCluster(body) {
   }
 }
 
-module.exports = { until, withCluster };
+module.exports = { freePort, until, withCluster };

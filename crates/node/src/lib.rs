@@ -111,7 +111,7 @@ pub use renamed::{CopiesError, Load, OldCopy, Sealed, SlowWork, Taken, Untold};
 pub use replication::Scrub;
 pub use state::{ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, LinkWatch, Membership};
 #[doc(hidden)]
-pub use stats::DropSpan;
+pub use stats::{DropSpan, TailSelector};
 pub use stats::{Span, Spans, Step, distribution};
 #[doc(hidden)]
 pub use views::{ChangeDesk, HolderDesk, SessionDesk};

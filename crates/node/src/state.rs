@@ -90,7 +90,7 @@ pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
 pub(crate) use self::queues::{
-    Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts,
+    Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, is_state_stream,
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::received::unpack_received;

@@ -26,6 +26,7 @@ use self::former_clients::FormerClients;
 use self::publishers::PublisherTable;
 use self::spans::SpanTable;
 use self::stages::StageTimes;
+pub use self::tails::TailSelector;
 use self::tails::Tails;
 use crate::state::{DropSamples, NodeState};
 

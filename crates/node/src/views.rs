@@ -30,7 +30,9 @@ use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
 use self::traffic::TrafficView;
 use crate::auth::Authenticator;
-use crate::state::{ConnectionHandle, DeliveredByKind, NodeState, Peers, add_delivered};
+use crate::state::{
+    ConnectionHandle, DeliveredByKind, NodeState, Peers, add_delivered, is_state_stream,
+};
 use crate::stats::{Counters, Stats};
 
 pub use self::admin::Peeked;
@@ -84,7 +86,7 @@ impl NodeViews {
             let is_led = self.peers.leads(cell.id);
             let queue = cell.queue.lock();
             add_delivered(&mut delivered, &queue);
-            if is_led {
+            if is_led && !is_state_stream(&queue) {
                 for spec in queue.consumers().map(|consumer| consumer.spec) {
                     if self.peers.is_foreign(spec.id.0) {
                         let protocol = self.stats.deliveries().remote_protocol(spec);
@@ -233,16 +235,19 @@ impl Registry for NodeViews {
             add_delivered(&mut totals.delivered, &cell.queue.lock());
         }
         for cell in cells {
-            let (counts, oldest) = {
+            let (counts, oldest, is_internal) = {
                 let queue = cell.queue.lock();
                 add_delivered(&mut totals.delivered, &queue);
-                (queue.counts(), queue.oldest_ready())
+                (queue.counts(), queue.oldest_ready(), is_state_stream(&queue))
             };
             if !self.peers.leads(cell.id) {
                 continue;
             }
-            totals.oldest_ready = totals.oldest_ready.into_iter().chain(oldest).min();
             totals.queues += 1;
+            if is_internal {
+                continue;
+            }
+            totals.oldest_ready = totals.oldest_ready.into_iter().chain(oldest).min();
             totals.consumers += u64::from(counts.consumers);
             totals.ready += counts.ready;
             totals.unacked += counts.unacked;

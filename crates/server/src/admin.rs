@@ -6,5 +6,6 @@ mod changes;
 pub(crate) mod control;
 mod holders;
 pub(crate) mod internal_client;
+pub(crate) mod mqtt_view;
 pub(crate) mod process_view;
 mod workbench;

@@ -21,7 +21,7 @@ use leveret_ctl::migrate::MigrateArgs;
 use leveret_ctl::plugins::PluginsArgs;
 use leveret_ctl::timeline::{HistoryArgs, TimelineArgs};
 use leveret_ctl::top::TopArgs;
-use leveret_ctl::verbs::{CtlArgs, ExchangeArgs, MessageArgs, QueueArgs};
+use leveret_ctl::verbs::{CtlArgs, ExchangeArgs, MessageArgs, MqttArgs, QueueArgs};
 use leveret_doctor::DoctorArgs;
 use leveret_perf::PerfArgs;
 use std::path::PathBuf;
@@ -58,6 +58,7 @@ pub(crate) enum Command {
     Queue(QueueArgs),
     Exchange(ExchangeArgs),
     Message(MessageArgs),
+    Mqtt(MqttArgs),
     Cluster(ClusterArgs),
     Ctl(CtlArgs),
     Admin(AdminArgs),

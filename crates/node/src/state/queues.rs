@@ -284,8 +284,16 @@ fn persistence(meta: &QueueMeta, clustered: bool) -> Option<Persistence> {
     (meta.settings.durable || clustered && meta.exclusive_owner.is_none()).then_some(which)
 }
 
+/// Returns whether a queue holds the broker's own state, which counts in no total of messages.
+pub(crate) fn is_state_stream(queue: &Queue) -> bool {
+    **queue.name() == *leveret_engine::names::MQTT_STORE
+}
+
 /// Adds a queue's delivery counters to `sum`.
 pub(crate) fn add_delivered(sum: &mut DeliveredByKind, queue: &Queue) {
+    if is_state_stream(queue) {
+        return;
+    }
     for (kind, delivered) in queue.deliveries_by_kind() {
         sum[kind as usize].add(&delivered);
     }

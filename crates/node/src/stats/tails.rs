@@ -5,6 +5,7 @@
 //! routed without the route cache. A tail never makes a publisher wait for its watcher: it counts
 //! the messages for which it has no room.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,9 +43,18 @@ pub(crate) struct Tails {
     all: Mutex<Vec<Tail>>,
 }
 
+/// Narrows the tail of an exchange to some of its messages, before the limits apply.
+pub struct TailSelector {
+    /// The watchers with the same name share a tail.
+    pub name: Arc<str>,
+    /// Returns the routing key to show for a message, or `None` to leave it out.
+    pub select: Box<dyn Fn(Record<'_>) -> Option<String> + Send>,
+}
+
 struct Tail {
     id: u64,
     target: Target,
+    selector: Option<TailSelector>,
     polled_at: Timestamp,
     n_seen: u64,
     /// The latest copies, each with the number of messages that were seen before it.
@@ -90,16 +100,13 @@ impl Tails {
         now: Timestamp,
     ) -> bool {
         let mut is_watched = false;
+        let message = LazyCell::new(message);
         for tail in self.all.lock().iter_mut().filter(|it| it.target.vhost == *vhost.name()) {
             if let Object::Exchange(name) = &tail.target.object
                 && vhost.passed(routed).any(|exchange| exchange.name == *name)
             {
                 is_watched = true;
-                let copy_one = |_| {
-                    let (block, source) = message();
-                    copy(&block.record(0), source, now)
-                };
-                tail.offer(1, copy_one, now);
+                tail.offer_one(&message, now);
             }
         }
         is_watched
@@ -110,12 +117,17 @@ impl Tails {
     pub(crate) fn poll(
         &self,
         target: &Target,
+        selector: Option<TailSelector>,
         from: Option<TailPosition>,
         new_id: u64,
         now: Timestamp,
     ) -> Result<(TailPage, bool), TooManyTails> {
         let mut all = self.all.lock();
-        if let Some(tail) = all.iter_mut().find(|it| it.target == *target) {
+        let name = selector.as_ref().map(|selector| &selector.name);
+        let is_same = |tail: &Tail| {
+            tail.target == *target && tail.selector.as_ref().map(|own| &own.name) == name
+        };
+        if let Some(tail) = all.iter_mut().find(|tail| is_same(tail)) {
             tail.polled_at = now;
             return Ok((tail.page(from), false));
         }
@@ -126,7 +138,7 @@ impl Tails {
             return Err(TooManyTails { scope: "node", max: NODE_TAILS_MAX });
         }
         let (target, kept) = (target.clone(), VecDeque::new());
-        let tail = Tail { id: new_id, target, polled_at: now, n_seen: 0, kept };
+        let tail = Tail { id: new_id, target, selector, polled_at: now, n_seen: 0, kept };
         let page = tail.page(from);
         all.push(tail);
         self.set_switches(&all);
@@ -163,6 +175,30 @@ impl Tails {
 }
 
 impl Tail {
+    /// Offers the only message of a block, unless the selector leaves it out.
+    fn offer_one(
+        &mut self,
+        message: &LazyCell<(Block, Source), impl FnOnce() -> (Block, Source)>,
+        now: Timestamp,
+    ) {
+        let shown_key = match &self.selector {
+            Some(selector) => match (selector.select)(message.0.record(0)) {
+                None => return,
+                key => key,
+            },
+            None => None,
+        };
+        let copy_one = |_| {
+            let (block, source) = &**message;
+            let mut tailed = copy(&block.record(0), source.clone(), now);
+            if let Some(key) = &shown_key {
+                tailed.message.routing_key = key[..key.floor_char_boundary(PART_BYTES_MAX)].into();
+            }
+            tailed
+        };
+        self.offer(1, copy_one, now);
+    }
+
     /// Counts `n` messages, and copies as many as fit. A copy stays for at least a second.
     fn offer(&mut self, n: u32, copy: impl Fn(u32) -> TailedMessage, now: Timestamp) {
         for at in 0..n {
@@ -227,7 +263,7 @@ mod tests {
     }
 
     fn poll(tails: &Tails, from: Option<TailPosition>, now: Timestamp) -> TailPage {
-        tails.poll(&queue("/", 1), from, now.0, now).unwrap().0
+        tails.poll(&queue("/", 1), None, from, now.0, now).unwrap().0
     }
 
     /// Offers `n` messages whose body and properties both are `bytes`.
@@ -288,7 +324,7 @@ mod tests {
     fn tails_are_limited_per_vhost_and_node() {
         let tails = Tails::default();
         let refusal = |vhost: usize, id: usize| {
-            let polled = tails.poll(&queue(&vhost.to_string(), id as u64), None, 0, NOW);
+            let polled = tails.poll(&queue(&vhost.to_string(), id as u64), None, None, 0, NOW);
             polled.err().map(|it| it.scope)
         };
         assert!((0..NODE_TAILS_MAX).all(|n| refusal(n / VHOST_TAILS_MAX, n).is_none()));

@@ -14,7 +14,7 @@ use leveret_engine::{ChannelKey, QueueId, Timestamp};
 use leveret_frontend::{ChannelInfo, FlowsInfo};
 
 use crate::state::{ConnectionHandle, NodeState};
-use crate::stats::{Counted, Sender, Stats};
+use crate::stats::{Counted, Sender, Stats, TailSelector};
 
 /// The traffic that enters through this node, as the management API reads it.
 pub(super) struct TrafficView {
@@ -25,6 +25,23 @@ pub(super) struct TrafficView {
 impl TrafficView {
     pub(super) fn new(state: &Arc<NodeState>, stats: &Arc<Stats>) -> Self {
         Self { state: Arc::clone(state), stats: Arc::clone(stats) }
+    }
+
+    /// Like [`Traffic::tail`], for the messages that a selector admits.
+    pub(super) fn poll_tail(
+        &self,
+        target: &Target,
+        selector: Option<TailSelector>,
+        from: Option<TailPosition>,
+        now: Timestamp,
+    ) -> Result<TailPage, TooManyTails> {
+        let new_id = self.state.random_seed();
+        let (page, is_new) = self.stats.tails().poll(target, selector, from, new_id, now)?;
+        if let (true, Object::Exchange(name)) = (is_new, &target.object) {
+            // A cached route would bypass the tail. No route through it is cached from now on.
+            self.state.topology().write().invalidate_routes(&target.vhost, name);
+        }
+        Ok(page)
     }
 
     /// Returns one row for each publisher and exchange from which messages reach `exchange`.
@@ -168,13 +185,7 @@ impl Traffic for TrafficView {
         from: Option<TailPosition>,
         now: Timestamp,
     ) -> Result<TailPage, TooManyTails> {
-        let (page, is_new) =
-            self.stats.tails().poll(target, from, self.state.random_seed(), now)?;
-        if let (true, Object::Exchange(name)) = (is_new, &target.object) {
-            // A cached route would bypass the tail. No route through it is cached from now on.
-            self.state.topology().write().invalidate_routes(&target.vhost, name);
-        }
-        Ok(page)
+        self.poll_tail(target, None, from, now)
     }
 
     fn sweep(&self, now: Timestamp) {

@@ -12,7 +12,10 @@ const TASKS: [(&str, &[&str]); 5] = [
     ("Run a broker", &["serve", "config"]),
     (
         "Operate a running broker",
-        &["top", "timeline", "history", "queue", "exchange", "message", "cluster", "ctl", "admin"],
+        &[
+            "top", "timeline", "history", "queue", "exchange", "message", "mqtt", "cluster", "ctl",
+            "admin",
+        ],
     ),
     ("Back up and recover", &["backup", "restore", "check", "repair"]),
     ("Switch from RabbitMQ", &["doctor", "migrate"]),

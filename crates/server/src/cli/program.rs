@@ -34,7 +34,8 @@ use tracing::{info, warn};
 
 /// Runs the command given by the process arguments and returns its exit code: 0 on success, 1 on
 /// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl`,
-/// `leveret queue`, `leveret exchange` and `leveret message` also use rabbitmqctl's exit codes.
+/// `leveret queue`, `leveret exchange`, `leveret message` and `leveret mqtt` also use rabbitmqctl's
+/// exit codes.
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
@@ -54,6 +55,7 @@ pub fn run() -> ExitCode {
         Command::Queue(options) => verbs::run(options.into_ctl(), local_host()),
         Command::Exchange(options) => verbs::run(options.into_ctl(), local_host()),
         Command::Message(options) => verbs::run(options.into_ctl(), local_host()),
+        Command::Mqtt(options) => verbs::run(options.into_ctl(), local_host()),
         Command::Doctor(options) => Ok(leveret_doctor::run(&options, doctor_host())),
         Command::Migrate(options) => leveret_doctor::refuse_as_source(options.source())
             .and_then(|()| migrate::run(options, local_host())),
@@ -77,8 +79,8 @@ pub fn run() -> ExitCode {
     })
 }
 
-/// Prints the requested help or the usage error. For `ctl`, `queue`, `exchange`, `message` and
-/// `plugins`, a usage error has rabbitmqctl's exit code.
+/// Prints the requested help or the usage error. For `ctl`, `queue`, `exchange`, `message`, `mqtt`
+/// and `plugins`, a usage error has rabbitmqctl's exit code.
 fn show_usage(mut error: clap::Error) -> ExitCode {
     let first_word = std::env::args_os().nth(1);
     cli::help::rank_suggestions(&mut error, first_word.as_deref());
@@ -87,7 +89,7 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let for_ctl = first_word.is_some_and(|word| {
-        matches!(word.to_str(), Some("ctl" | "queue" | "exchange" | "message" | "plugins"))
+        matches!(word.to_str(), Some("ctl" | "queue" | "exchange" | "message" | "mqtt" | "plugins"))
     });
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }

@@ -30,7 +30,7 @@ fn page() -> String {
     }
     for command in subcommands(&root) {
         match command.get_name() {
-            "queue" | "exchange" | "message" => short_names_section(&mut page, command),
+            "queue" | "exchange" | "message" | "mqtt" => short_names_section(&mut page, command),
             _ => section(&mut page, command, &root, &[]),
         }
     }

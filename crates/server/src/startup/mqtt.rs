@@ -1,6 +1,8 @@
 //! Sets up MQTT: its settings, its listeners, and the task of its worker.
 
 use super::Server;
+use super::services::{ListenerKind, Role};
+use crate::admin::mqtt_view::NodeMqtt;
 use crate::clock::Clock;
 use crate::config::ByteSize;
 use crate::config::mqtt::{ClientIdFrom, DurableQueueType, Mqtt};
@@ -15,6 +17,7 @@ use crate::storage::budget::total_memory;
 use crate::storage::objects::store_limit;
 use leveret_config::Config;
 use leveret_engine::{QueueKind, User};
+use leveret_management::State;
 use leveret_node::{ClientSession, Node};
 use leveret_protocol_mqtt::{Connection, Hub, Settings, StoreWorker};
 use std::future::poll_fn;
@@ -41,6 +44,19 @@ impl Server {
             hub
         });
         Arc::clone(hub)
+    }
+
+    /// Lets the management API and the metrics show MQTT.
+    pub(super) fn attach_mqtt_view(&mut self, config: &Config, state: &State) {
+        let is_mqtt = |kind: ListenerKind| matches!(kind.role(), Role::Mqtt(_));
+        let has_listener = ListenerKind::configured(config).any(|(kind, _)| is_mqtt(kind));
+        let view = NodeMqtt {
+            hub: has_listener.then(|| self.mqtt_hub(config)),
+            node: Arc::clone(&self.node),
+            clock: Arc::clone(&self.clock),
+            exchange: config.mqtt.exchange.as_str().into(),
+        };
+        leveret_management::mqtt::attach(state, Arc::new(view));
     }
 }
 

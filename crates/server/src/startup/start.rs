@@ -146,6 +146,7 @@ impl Server {
         server.start_timers(&state, alarms);
 
         // Serve peers, clients and local commands.
+        server.attach_mqtt_view(&config, &state);
         server.serve_peers(&state, &history);
         server.serve_listeners(&config, bound, &state)?;
         server.links.start(&server.raft.consensus, server.maintenance.listeners());

@@ -15,6 +15,7 @@ mod links;
 mod maintenance;
 mod messages;
 mod missing;
+mod mqtt;
 mod node;
 mod parameters;
 mod pauses;

@@ -36,6 +36,8 @@ mod memory;
 #[doc(hidden)]
 pub mod memory_budget;
 mod metrics;
+#[doc(hidden)]
+pub mod mqtt;
 mod renamed;
 mod samples;
 #[doc(hidden)]

@@ -17,6 +17,7 @@ mod global;
 mod leveret;
 mod links;
 mod memory_budget;
+mod mqtt;
 mod node;
 mod objects;
 mod replication;
@@ -185,6 +186,7 @@ fn render(state: &State, selection: &Selection) -> String {
         leveret::collect(state, &totals, &mut scrape);
         memory_budget::collect(state, &mut scrape);
         cluster::collect(state, &mut scrape);
+        mqtt::collect(state, &mut scrape);
     }
     scrape.finish()
 }

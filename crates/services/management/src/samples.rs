@@ -11,6 +11,7 @@ pub(crate) use history::{History, Range};
 use crate::counters::{self, Lengths};
 use crate::history::{Archive, Scope, Timeline};
 use crate::memory_budget::BudgetSlot;
+use crate::mqtt::MqttSlot;
 use crate::sort;
 use leveret_api::Details;
 use leveret_model::view::{LinkId, LinkState};
@@ -77,6 +78,7 @@ pub struct Samples {
     /// The links that no node reported in their last listing, with the first time of that state.
     pub(crate) unreported_links: Mutex<HashMap<LinkId, (LinkState, Timestamp)>>,
     pub(crate) memory_budget: BudgetSlot,
+    pub(crate) mqtt: MqttSlot,
 }
 
 #[derive(Default)]
@@ -350,7 +352,9 @@ fn read_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
         for queue in queues {
             let id = queue.id;
             let Some(stats) = registry.queue_figures(id) else { continue };
-            lengths.add(&stats.counts);
+            if !queue.is_state_stream() {
+                lengths.add(&stats.counts);
+            }
             rows.push(Row {
                 delivers_at_once: stats.delivers_at_once,
                 queue: Some(queue),

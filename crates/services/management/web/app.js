@@ -1,6 +1,6 @@
 // The frame of the page: who is logged in, where one is, and what is asked anew every few seconds.
 
-import { get, loggedIn, logOut, missingNodes } from "./api.js";
+import { find, get, loggedIn, logOut, missingNodes } from "./api.js";
 import { bytes, h, plural } from "./dom.js";
 import * as overview from "./overview.js";
 import * as queues from "./queues.js";
@@ -16,13 +16,15 @@ import * as node from "./node.js";
 import * as channel from "./channel.js";
 import * as definitions from "./definitions.js";
 import * as missing from "./missing.js";
+import * as mqtt from "./mqtt.js";
+import * as mqttClient from "./mqtt-client.js";
 import * as user from "./user.js";
 import * as vhost from "./vhost.js";
 import * as workbench from "./workbench.js";
 import { loginPage } from "./login.js";
 import { loadPermissions } from "./permitted.js";
 import { currentRoute, href, remember } from "./route.js";
-import { may, selectedVhost, selectVhost, session } from "./session.js";
+import { foldedQueues, may, selectedVhost, selectVhost, session } from "./session.js";
 import { resumeSignOn, signOut } from "./sign-on.js";
 import { storedTokens } from "./tokens.js";
 
@@ -33,7 +35,7 @@ const STALE_MS = 10000;
 
 const places = [
   ["", "Overview"], ["timeline", "Timeline"], ["queues", "Queues"], ["exchanges", "Exchanges"], ["topology", "Topology"], ["connections", "Connections"], ["channels", "Channels"],
-  ["messages", "Missing messages"],
+  ["mqtt", "MQTT"], ["messages", "Missing messages"],
   ["users", "Users", "administrator"], ["vhosts", "Virtual hosts"], ["policies", "Policies"], ["links", "Links", "monitoring"], ["definitions", "Definitions", "administrator"], ["nodes", "Nodes", "monitoring"],
 ];
 
@@ -42,13 +44,15 @@ const views = new Map(Object.entries({
   "": [overview.view], queues: [queues.view, queues.view, queue.view, workbench.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
   timeline: [timeline.view],
   connections: [clients.connections, clients.connection], channels: [clients.channels, channel.view], users: [people.users, user.view], vhosts: [people.vhosts, vhost.view],
-  messages: [missing.view],
+  messages: [missing.view], mqtt: [mqtt.view, mqtt.view, mqttClient.view],
   policies: [rules.policies, rules.policies, rules.policies], links: [links.view, links.view, links.view], definitions: [definitions.view], nodes: [node.list, node.one],
 }));
 
 // The sections whose first name is a virtual host, and all whose first page follows the selector.
-const IN_VHOST = ["queues", "exchanges", "policies", "links"];
+const IN_VHOST = ["queues", "exchanges", "policies", "links", "mqtt"];
 const SCOPED = [...IN_VHOST, "", "timeline", "topology", "connections", "channels", "messages", "definitions"];
+
+const isOffered = (section) => section !== "mqtt" || session.mqtt.enabled;
 
 const notFound = () => ({ node: h("div", {}, h("h1", {}, "Page not found"), h("p", {}, h("a", { href: "#/" }, "Go to the overview"))), update: async () => {} });
 
@@ -110,8 +114,13 @@ function showVhosts() {
   if (selector.value !== selected) selector.value = selected;
 }
 
+async function loadMqtt() {
+  // A load balancer may pass the request to a node of an older release.
+  session.mqtt = await find("leveret/mqtt") ?? session.mqtt;
+}
+
 async function loadVhosts() {
-  const [all] = await Promise.all([get("vhosts?columns=name,default_queue_type"), loadPermissions(session.name)]);
+  const [all] = await Promise.all([get("vhosts?columns=name,default_queue_type"), loadPermissions(session.name), session.mqtt.enabled && loadMqtt()]);
   session.vhosts = all.map(({ name }) => name);
   session.queueTypes = new Map(all.map(({ name, default_queue_type: type }) => [name, type]));
 }
@@ -119,7 +128,7 @@ async function loadVhosts() {
 function frame(who) {
   Object.assign(session, { name: who.name, tags: who.tags });
   watches = may("monitoring");
-  const link = ([place, name, needed]) => may(needed) && h("a", { href: `#/${place}`, "data-place": place }, name, (counts[place] = h("span", { class: "soft number" })));
+  const link = ([place, name, needed]) => may(needed) && isOffered(place) && h("a", { href: `#/${place}`, "data-place": place }, name, (counts[place] = h("span", { class: "soft number" })));
   // Where one sees why.
   health = watches ? h("a", { class: "health", href: "#/nodes" }) : h("span", { class: "health" });
   const toggle = () => theme(document.documentElement.dataset.theme === "dark" ? "light" : "dark");
@@ -134,7 +143,7 @@ function frame(who) {
 
 function show() {
   const { section, names, query } = currentRoute();
-  const view = views.get(section)?.[names.length] ?? notFound;
+  const view = (isOffered(section) && views.get(section)?.[names.length]) || notFound;
   if (view === views.get(section)?.[0] && SCOPED.includes(section)) {
     selectVhost(names[0] ?? query.get("vhost") ?? selectedVhost());
     if (names.length === 0) remember({ vhost: selectedVhost() });
@@ -177,7 +186,9 @@ async function refresh() {
     current.node.classList.remove("stale");
     cluster.textContent = overview.cluster_name;
     showVhosts();
-    const totals = scopeTotals ?? overview.object_totals ?? {};
+    const totals = { ...scopeTotals ?? overview.object_totals };
+    const folded = foldedQueues(scope);
+    totals.queues &&= Math.max(0, totals.queues - folded.sessions - folded.stores);
     for (const name of ["queues", "exchanges", "connections", "channels"]) if (counts[name]) counts[name].textContent = totals[name] ?? "";
     warn(missingNodes.size ? [...found, `The figures are incomplete: ${[...missingNodes].join(", ")} did not respond.`] : found);
     feel(found.length === 0, found.length === 0 ? "no alarms" : found.length === 1 ? "1 alarm" : `${found.length} alarms`);
@@ -253,7 +264,9 @@ function wrong(node) {
 
 async function start() {
   try {
-    frame(await get("whoami"));
+    const who = await get("whoami");
+    await loadMqtt();
+    frame(who);
     await loadVhosts();
     if (!session.vhosts.includes(selectedVhost())) selectVhost(null);
     show();

@@ -6,9 +6,10 @@ import { consumersOf, prefetch } from "./channel.js";
 import { dataRates, range } from "./chart.js";
 import { box, bytes, danger, duration, facts, h, number, pairs, rate, table, tag } from "./dom.js";
 import { dateTime } from "./message.js";
+import { clientResource, subscriptionLines } from "./mqtt-client.js";
 import { withhold } from "./permitted.js";
 import { channelLink, clientLink, paged, queueLink } from "./queues.js";
-import { describe, heading } from "./route.js";
+import { describe, heading, linkTo } from "./route.js";
 import { may, session } from "./session.js";
 
 const state = (name) => tag(name ?? "", name === "running" ? "good" : name === "blocked" || name === "blocking" ? "bad" : "warn");
@@ -54,23 +55,32 @@ export function connection([name]) {
     const { capabilities, ...client } = c.client_properties ?? {};
     const hasSessions = c.container_id !== undefined;
     if (hasSessions) sessions.show(c.vhost, await get(`connections/${path(name)}/sessions`));
+    const isMqtt = c.protocol.includes("MQTT");
+    lanes.hidden = isMqtt;
     if (!lanes.firstChild) lanes.append(hasSessions ? sessions.node : channelBox);
     title.replaceChildren(heading(c.user_provided_name || name, c.vhost));
     close.hidden = !may("administrator") && c.user !== session.name;
     traffic.update(c);
     about.replaceChildren(facts([
       ["Addresses", name], ["User", c.user], ["Node", c.node], ["State", connectionState(c)], ["Protocol", c.protocol], ["SASL mechanism", c.auth_mechanism],
-      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", dateTime(c.connected_at)], [hasSessions ? "Idle timeout" : "Heartbeat", c.timeout ? `${c.timeout} s` : "disabled"],
-      ["Frame max", `${number(c.frame_max)} bytes`], ["Channel limit", number(c.channel_max)], ["From client", bytes(c.recv_oct)], ["To client", bytes(c.send_oct)],
-      hasSessions ? ["Container ID", c.container_id] : ["Consumes from", await consumed(channels)],
+      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", dateTime(c.connected_at)], [isMqtt ? "Keep alive" : hasSessions ? "Idle timeout" : "Heartbeat", c.timeout ? `${c.timeout} s` : "disabled"],
+      ...(isMqtt ? [] : [["Frame max", `${number(c.frame_max)} bytes`], ["Channel limit", number(c.channel_max)]]), ["From client", bytes(c.recv_oct)], ["To client", bytes(c.send_oct)],
+      ...(isMqtt ? await mqttFacts(c) : [hasSessions ? ["Container ID", c.container_id] : ["Consumes from", await consumed(channels)]]),
     ]));
     library.replaceChildren(facts([
       ["Client properties", pairs(client)],
-      ...(hasSessions ? [] : [["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name))]]),
+      ...(hasSessions || isMqtt ? [] : [["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name))]]),
     ]));
     list.show(channels);
   }
   return { node, update };
+}
+
+// The session of an MQTT connection. It is unknown without access to its virtual host, and on a node without MQTT.
+async function mqttFacts({ vhost, client_properties: { client_id: id } = {} }) {
+  const client = id === undefined || /^\.\.?$/.test(id) ? null : await find(clientResource(vhost, id));
+  if (!client) return [];
+  return [["MQTT session", linkTo(id, "mqtt", vhost, id)], ["Subscriptions", client.subscription_count ? subscriptionLines(client, 20) : "none"]];
 }
 
 // The queues from which the first channels consume, each once.

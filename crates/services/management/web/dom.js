@@ -122,7 +122,7 @@ export function pager(size, changed) {
     after.disabled = answer.page >= answer.page_count;
     return answer;
   }
-  return { node, fetch };
+  return { node, fetch, rewind: () => { page = 1; } };
 }
 
 // A form. Fields: { name, label, type, value, options, wide, placeholder, json }; an option is a value, or a value and its text.

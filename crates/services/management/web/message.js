@@ -114,7 +114,7 @@ export function readPayload(message) {
  * @param {Message} message
  * @returns {HTMLElement}
  */
-function payloadView(message) {
+export function payloadView(message) {
   const { text, isBase64, nBytes } = readPayload(message);
   const isWhole = nBytes === message.payload_bytes;
   const decoded = message.amqp10?.body;

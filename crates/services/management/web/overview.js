@@ -2,13 +2,13 @@
 
 import { get } from "./api.js";
 import { lengths, range, rates } from "./chart.js";
-import { box, h, number, rate, stat, table, tag } from "./dom.js";
+import { box, h, number, plural, rate, stat, table, tag } from "./dom.js";
 import { linkProblems } from "./link-problems.js";
 import { messageSearch, recentDrops } from "./missing.js";
 import { pastOf } from "./past.js";
 import { nobodyConsumes, queueLink, queueRate, stateTag } from "./queues.js";
 import { heading } from "./route.js";
-import { scoped, selectedVhost } from "./session.js";
+import { foldedQueues, scoped, selectedVhost, withoutMqtt } from "./session.js";
 import { stuckPanel } from "./stuck.js";
 import { recentEvents } from "./timeline.js";
 import { vhostWithSamples } from "./vhost.js";
@@ -50,20 +50,21 @@ export function view() {
     { title: "Bound to", cell: (l) => l.ip_address },
     { title: "Port", number: true, cell: (l) => l.port },
   ], { empty: "This requires the monitoring tag." });
+  const sessions = h("a", { class: "link", href: "#/mqtt?sort=messages_ready", hidden: true });
   const drops = recentDrops();
   const listening = h("section", { class: "box flush" }, listeners.node);
   // What is wrong now comes first, then the present figures, then the past.
   const node = h("div", {},
     h("div", { class: "head" }, heading("Overview", vhost), version, h("span", { class: "grow" }), messageSearch()), stats, links.node, stuck.node,
     h("div", { class: "row" }, waiting.node, traffic.node),
-    box("Longest queues", h("div", { class: "box flush" }, longest.node)),
+    box(["Longest queues", sessions], h("div", { class: "box flush" }, longest.node)),
     drops.node, recent.node,
     h("div", { class: "row" }, odd.node, h("section", { class: "box" }, h("h2", {}, "Listening ports"), listening)));
   async function updateFigures() {
     const [cluster, one, page, connections, past] = await Promise.all([
       get(vhost === null ? `overview?${range()}` : "overview"),
       vhost === null ? null : vhostWithSamples(vhost),
-      get(`${scoped("queues")}?page=1&page_size=8&sort=messages&sort_reverse=true&columns=name,vhost,type,state,messages_details.rate,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate`),
+      get(`${scoped("queues")}?${withoutMqtt()}&page=1&page_size=8&sort=messages&sort_reverse=true&columns=name,vhost,type,state,messages_details.rate,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate`),
       vhost === null ? null : get(`${scoped("connections")}?page=1&page_size=1&columns=name`),
       pastOf({ vhost }),
     ]);
@@ -78,7 +79,10 @@ export function view() {
       // Who sees only some connections is not told of all consumers.
       objects.consumers === undefined ? "" : stat("Consumers", number(objects.consumers), sorted("consumers")));
     for (const chart of [waiting, traffic, odd]) chart.update(all, past);
-    longest.show(page.items);
+    const nFolded = foldedQueues(vhost).sessions;
+    sessions.hidden = nFolded === 0;
+    sessions.textContent = nFolded ? `MQTT sessions: ${plural(nFolded, "queue")}` : "";
+    longest.show(page.items, nFolded ? "No other queues." : undefined);
     listeners.show(cluster.listeners ?? []);
   }
   async function update() {

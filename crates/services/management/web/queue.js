@@ -16,9 +16,9 @@ import { mayEver, permitted, withhold } from "./permitted.js";
 import { publishForm } from "./publish.js";
 import { publishersBox } from "./publishers.js";
 import { queueChanges } from "./queue-edit.js";
-import { features, stateTag, underReplicated } from "./queues.js";
+import { features, MQTT_STORE, mqttClientOf, stateTag, underReplicated } from "./queues.js";
 import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
-import { may } from "./session.js";
+import { may, session } from "./session.js";
 import { holdersBox } from "./stuck.js";
 import { tailBox } from "./tail.js";
 
@@ -31,6 +31,7 @@ const MODES = [[LOOK, "Peek (keep in queue)"], ["ack_requeue_false", "Acknowledg
 
 export function view([vhost, name], _query, refresh) {
   const here = `queues/${path(vhost, name)}`;
+  const isStore = name === MQTT_STORE;
   const head = h("span");
   const stats = h("div", { class: "stats" });
   const about = h("div");
@@ -55,6 +56,7 @@ export function view([vhost, name], _query, refresh) {
   }, async () => { await ask("DELETE", `${here}/contents`); refresh(); return "Queue purged."; });
   const remove = danger("Delete", async () => {
     const { messages, consumers } = await counts();
+    if (isStore) return `Delete ${full}? That deletes all its retained MQTT messages and wills, and disconnects its MQTT clients.`;
     return `Delete ${full}? It has ${amount(messages, "message")} and ${amount(consumers, "consumer")}.`;
   }, async () => { await ask("DELETE", here); location.hash = "#/queues"; return `Deleted ${full}.`; });
   const moving = may("policymaker") ? move(vhost, name, refresh) : h("div");
@@ -65,21 +67,21 @@ export function view([vhost, name], _query, refresh) {
   withhold(browse, tail, getting, purge, remove, publish, moving, bind);
   async function offerActions({ exclusive, type }) {
     const [can, { write: publishes }] = await Promise.all([permitted(vhost, "queue", name), permitted(vhost, "exchange", "")]);
-    const reads = can.read && !exclusive;
+    const reads = can.read && !exclusive && !isStore;
     // The broker lets every reader remove messages, but a read-only user is not invited to.
     const removes = reads && type !== "stream" && (can.write || can.configure);
     browse.hidden = tail.hidden = getting.hidden = !reads;
     for (const option of getting.querySelector("[name=ackmode]").options) option.hidden = option.disabled = option.value !== LOOK && !removes;
     purge.hidden = !removes;
     remove.hidden = !can.configure || exclusive;
-    publish.hidden = !publishes;
+    publish.hidden = !publishes || isStore;
     moving.hidden = !reads || type === "stream" || !publishes;
-    bind.hidden = !can.write || exclusive || !mayEver("read", vhost);
+    bind.hidden = !can.write || exclusive || isStore || !mayEver("read", vhost);
   }
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
       h("span", { class: "buttons" }, browse, holders.button, purge, remove)),
-    stats, links.node, findings, holders.urgent, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
+    mqttNote(vhost, name), stats, links.node, findings, holders.urgent, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
     holders.usual, box("Consumers", h("div", { class: "box flush" }, consumers.node)), federation.node,
     tail, getting, publish, moving,
     box("Bindings", bindings.node), bind, box("Details", about), changes.editor, changes.former);
@@ -92,11 +94,11 @@ export function view([vhost, name], _query, refresh) {
     // A queue that is down has no figures.
     const figure = (label, value, format = number) => stat(label, value === undefined ? "–" : format(value));
     stats.replaceChildren(
-      figure("Ready", queue.messages_ready), figure("Unacked", queue.messages_unacknowledged),
+      figure(isStore ? "Records" : "Ready", queue.messages_ready), figure("Unacked", queue.messages_unacknowledged),
       queue.messages_delayed > (queue.messages_deferred ?? 0) ? figure("Delayed", queue.messages_delayed - (queue.messages_deferred ?? 0)) : "",
       queue.messages_deferred > 0 ? figure("Deferred", queue.messages_deferred) : "", queue.messages_dlx > 0 ? figure("Pending dead letters", queue.messages_dlx) : "",
       figure("Total", queue.messages), figure("Consumers", queue.consumers), figure("Message body bytes", queue.message_bytes, bytes), figure("Memory", queue.memory, bytes));
-    findings.replaceChildren(...(explanation?.findings ?? []).filter(({ cause }) => !(isStream && cause === "no_consumer"))
+    findings.replaceChildren(...(explanation?.findings ?? []).filter(({ cause }) => !((isStream || mqttClientOf(name) !== undefined) && cause === "no_consumer"))
       .map(({ problem, advice }) => h("div", { class: "cause" }, problem, " ", h("span", { class: "soft" }, withCommands(advice)))));
     const route = deadLetterRoute(queue);
     about.replaceChildren(facts([
@@ -116,6 +118,13 @@ export function view([vhost, name], _query, refresh) {
     await Promise.all([holders.update(queue), changes.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };
+}
+
+// Says what a queue of MQTT is for.
+function mqttNote(vhost, name) {
+  const clientId = mqttClientOf(name);
+  if (name === MQTT_STORE) return h("p", {}, "The broker keeps the MQTT sessions, wills and retained messages of this virtual host in this stream. Its records wait for no consumer.");
+  return clientId !== undefined && session.mqtt.enabled ? h("p", {}, "This queue belongs to the MQTT session ", linkTo(clientId, "mqtt", vhost, clientId), ".") : null;
 }
 
 // The broker's advice has its commands between backticks.

@@ -1,18 +1,18 @@
 // All queues, a page at a time: searched and sorted by the broker, so that ten thousand are as quick as ten.
 
 import { find, get, path, request } from "./api.js";
-import { fold, form, h, number, rate, table, tag, tell } from "./dom.js";
+import { fold, form, h, number, plural, rate, table, tag, tell } from "./dom.js";
 import { guide } from "./guided.js";
 import { mayEver } from "./permitted.js";
 import { describe, heading, linkTo, remember } from "./route.js";
-import { scoped, selectedVhost, session, vhostField } from "./session.js";
+import { foldedQueues, scoped, selectedVhost, session, vhostField, withoutMqtt } from "./session.js";
 import { queueArguments } from "./settings.js";
 
 const SIZE = 50;
 const COLUMNS = "name,vhost,type,durable,auto_delete,exclusive,policy,operator_policy,effective_policy_definition,state,node,slave_nodes,synchronised_slave_nodes,members,online,leveret_replicas,messages,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate,arguments";
 
-// A search, pages and sorting around a list of the API; `columns` are those of the table.
-export function paged(title, resource, columns, wanted, { empty, extra, query = new URLSearchParams() } = {}) {
+// A search, pages and sorting around a list of the API; `columns` are those of the table. `narrow` returns a further query parameter.
+export function paged(title, resource, columns, wanted, { empty, extra, above, narrow, query = new URLSearchParams() } = {}) {
   const state = { page: Math.max(1, parseInt(query.get("page"), 10) || 1), name: query.get("name") ?? "", regex: query.get("regex") === "true", sort: query.get("sort") ?? "", reverse: query.get("reverse") === "true" };
   let total = 0;
   let latest = 0;
@@ -36,7 +36,7 @@ export function paged(title, resource, columns, wanted, { empty, extra, query = 
   const after = h("button", { type: "button", onclick: () => turn(state.page + 1) }, "Next");
   const turn = (page) => { state.page = Math.max(1, page); keep(); tell(update); };
   const node = h("div", {},
-    h("div", { class: "head" }, heading(title, selectedVhost()), count, h("span", { class: "grow" }), h("label", { class: "check soft" }, regex, "Regex"), search),
+    h("div", { class: "head" }, heading(title, selectedVhost()), count, h("span", { class: "grow" }), h("label", { class: "check soft" }, regex, "Regex"), search), above,
     h("div", { class: "box flush" }, list.node, h("div", { class: "pages" }, at, before, after)), extra);
   async function update() {
     const mine = latest += 1;
@@ -44,7 +44,7 @@ export function paged(title, resource, columns, wanted, { empty, extra, query = 
     if (wanted) asked.set("columns", wanted);
     if (state.name) { asked.set("name", state.name); asked.set("use_regex", state.regex); }
     if (state.sort) { asked.set("sort", state.sort); asked.set("sort_reverse", state.reverse); }
-    const answer = await get(`${scoped(resource)}?${asked}`).catch((error) => {
+    const answer = await get(`${scoped(resource)}?${asked}${narrow ? `&${narrow()}` : ""}`).catch((error) => {
       // The list has become shorter than the page that was looked at.
       if (state.page > 1 && error.status === 400) return null;
       throw error;
@@ -63,8 +63,13 @@ export function paged(title, resource, columns, wanted, { empty, extra, query = 
   return { node, update };
 }
 
-// Messages wait and nobody takes them. Those of a stream are there to stay.
-export const nobodyConsumes = (queue) => queue.messages_ready > 0 && queue.consumers === 0 && queue.type !== "stream";
+export const MQTT_STORE = "amq.mqtt.store";
+
+// The client id of the MQTT session that a queue belongs to, if any.
+export const mqttClientOf = (name) => /^mqtt-subscription-(.*)qos[01]$/s.exec(name)?.[1];
+
+// Messages wait and nobody takes them. Those of a stream are there to stay, and those of an MQTT session wait for its client.
+export const nobodyConsumes = (queue) => queue.messages_ready > 0 && queue.consumers === 0 && queue.type !== "stream" && mqttClientOf(queue.name) === undefined;
 
 // A client by the name that it has given itself, with its address below.
 export function clientLink(name, given, section = "connections") {
@@ -104,7 +109,7 @@ export function features(object) {
   if (object.durable) found.push(tag("durable"));
   if (object.exclusive) found.push(tag("exclusive"));
   if (object.auto_delete) found.push(tag("auto-delete"));
-  if (object.internal) found.push(tag("internal"));
+  if (object.internal || object.name === MQTT_STORE) found.push(tag("internal"));
   if (object.policy) found.push(tag(object.policy, "good"));
   if (object.operator_policy) found.push(tag(object.operator_policy, "warn"));
   const args = object.arguments ?? {};
@@ -148,5 +153,21 @@ export function view(_names, query, refresh) {
   const defaultType = () => (durable.checked && !autoDelete.checked ? session.queueTypes.get(vhost.value) : "classic");
   guide(add, "arguments", () => queueArguments(type.value || defaultType()));
   const extra = mayEver("configure") ? fold("Add a queue", add) : null;
-  return paged("Queues", "queues", columns, COLUMNS, { query, empty: `No queues yet.${extra ? " Declare one from a client, or add one below." : ""}`, extra });
+  const mqtt = mqttFold(query, refresh);
+  const empty = `No queues yet.${extra ? " Declare one from a client, or add one below." : ""}`;
+  const list = paged("Queues", "queues", columns, COLUMNS, { query, empty, extra, above: mqtt.node, narrow: mqtt.narrow });
+  return { node: list.node, update: () => list.update().then(mqtt.update) };
+}
+
+// One line that stands for the queues of MQTT sessions and for the MQTT store.
+function mqttFold(query, refresh) {
+  const link = h("a", { class: "link", href: "#/mqtt" });
+  const listed = h("input", { type: "checkbox", checked: query.get("mqtt") === "true", onchange: () => { remember({ mqtt: listed.checked }); refresh(); } });
+  const node = h("div", { class: "box line", hidden: true }, link, h("span", { class: "grow" }), h("label", { class: "check soft" }, listed, "List MQTT's queues"));
+  function update() {
+    const { sessions, stores } = foldedQueues(selectedVhost());
+    node.hidden = sessions + stores === 0;
+    link.textContent = `MQTT sessions: ${plural(sessions, "queue")}`;
+  }
+  return { node, update, narrow: () => (listed.checked ? "" : withoutMqtt()) };
 }

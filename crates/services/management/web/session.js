@@ -5,10 +5,22 @@ import { path } from "./api.js";
 const VHOST_KEY = "leveret-vhost";
 
 /**
- * `queueTypes` holds the default queue type of each virtual host.
- * @type {{ name: string, tags: string[], vhosts: string[], queueTypes: Map<string, string> }}
+ * `queueTypes` holds the default queue type of each virtual host, and `mqtt` the response of /api/leveret/mqtt.
+ * @type {{ name: string, tags: string[], vhosts: string[], queueTypes: Map<string, string>, mqtt: { enabled: boolean, exchange: string, vhosts: Record<string, any>[] } }}
  */
-export const session = { name: "", tags: [], vhosts: [], queueTypes: new Map() };
+export const session = { name: "", tags: [], vhosts: [], queueTypes: new Map(), mqtt: { enabled: false, exchange: "", vhosts: [] } };
+
+/**
+ * @param {string | null} vhost null for all
+ * @returns {{ sessions: number, stores: number }} the queues that the MQTT page stands for, and that lists leave out
+ */
+export function foldedQueues(vhost) {
+  const chosen = session.mqtt.vhosts.filter((it) => vhost === null || it.vhost === vhost);
+  return { sessions: chosen.reduce((sum, it) => sum + it.session_queues, 0), stores: chosen.filter((it) => it.has_store).length };
+}
+
+/** @returns {string} the query parameter that leaves those queues out of a list */
+export const withoutMqtt = () => `leveret_without_mqtt=${session.mqtt.enabled}`;
 
 /**
  * @param {string} [tag]

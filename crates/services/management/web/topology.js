@@ -3,11 +3,11 @@
 
 import { get, path } from "./api.js";
 import { drawDeadLetterRoutes, ROUTE_COLUMNS } from "./dead-letters.js";
-import { box, h, number, rate, tell } from "./dom.js";
+import { box, h, number, plural, rate, tell } from "./dom.js";
 import { draw } from "./drawing.js";
 import { nobodyConsumes } from "./queues.js";
 import { exchangeLabel, heading, href, remember } from "./route.js";
-import { defaultVhost, selectedVhost } from "./session.js";
+import { defaultVhost, foldedQueues, selectedVhost, session, withoutMqtt } from "./session.js";
 
 // Queues in one drawing, and exchanges that lead to them.
 const QUEUES = 30;
@@ -70,12 +70,14 @@ export function view(_names, query) {
     const mine = latest += 1;
     const asked = new URLSearchParams({ page: 1, page_size: QUEUES, sort: "message_stats.publish_details.rate", sort_reverse: true, columns: `${COLUMNS},${ROUTE_COLUMNS}` });
     if (state.name) asked.set("name", state.name);
-    const { items: shown, total_count: total } = await get(`queues/${path(state.vhost)}?${asked}`);
+    const { items: shown, total_count: total } = await get(`queues/${path(state.vhost)}?${asked}&${withoutMqtt()}`);
     await drawDeadLetterRoutes(deadLetters, state.vhost, shown.toSorted((a, b) => a.name.localeCompare(b.name)), () => mine === latest);
     if (mine !== latest) return undefined;
     count.textContent = shown.length < total ? `${number(shown.length)} of ${number(total)} queues` : "";
-    if (shown.length === 0) return area.replaceChildren(h("p", { class: "empty" }, total ? "No matching queues." : "No queues yet."));
+    const fleet = state.name ? [] : sessionBoxes(state.vhost);
+    if (shown.length + fleet.length === 0) return area.replaceChildren(h("p", { class: "empty" }, total ? "No matching queues." : "No queues yet."));
     const arrows = (await Promise.all(shown.map(async (queue) => arrowsTo(queue, await leading("queue", queue.name))))).flat();
+    arrows.push(...fleet.map(({ id }) => ({ from: `exchange/${session.mqtt.exchange}`, to: id, text: "subscriptions" })));
     const exchanges = await exchangesBefore(arrows);
     const about = new Map((await get(`exchanges/${path(state.vhost)}?columns=name,type,message_stats`)).map((exchange) => [exchange.name, exchange]));
     if (mine !== latest) return undefined;
@@ -83,7 +85,7 @@ export function view(_names, query) {
     const led = new Map(arrows.toReversed().map(({ from, to }) => [to, exchanges.indexOf(from.slice("exchange/".length))]));
     const beside = ({ name }) => led.get(`queue/${name}`) ?? exchanges.length;
     const sorted = [...shown].sort((a, b) => beside(a) - beside(b) || a.name.localeCompare(b.name));
-    draw(area, `Topology of ${state.vhost}`, [exchanges.map((name) => exchangeBox(state.vhost, name, about.get(name))), sorted.map((queue) => queueBox(state.vhost, queue))], arrows);
+    draw(area, `Topology of ${state.vhost}`, [exchanges.map((name) => exchangeBox(state.vhost, name, about.get(name))), [...fleet, ...sorted.map((queue) => queueBox(state.vhost, queue))]], arrows);
   }
 
   // The exchanges that lead to what is drawn, and those that lead to them; adds the arrows between exchanges.
@@ -98,6 +100,12 @@ export function view(_names, query) {
     return found;
   }
   return { node, update };
+}
+
+// One box for the queues of all MQTT sessions, if there are any.
+function sessionBoxes(vhost) {
+  const { sessions } = foldedQueues(vhost);
+  return sessions ? [{ id: "mqtt", name: "MQTT sessions", note: plural(sessions, "queue"), href: href("mqtt", vhost), kind: "" }] : [];
 }
 
 // One arrow from each exchange, whatever the number of its keys.

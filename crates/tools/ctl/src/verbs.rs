@@ -12,6 +12,7 @@
 //! | `replicas`, `cluster_status` | queue replicas, cluster status |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `missing` | `leveret message`: searching a vhost, recent drops, the route test |
+//! | `mqtt` | `leveret mqtt`: clients, sessions, retained messages and live views |
 //! | `traffic` | top publishers and live tails |
 //! | `sessions` | the sessions and links of an AMQP 1.0 connection |
 //! | `deliveries` | stuck consumers, unacknowledged messages, pausing a queue |
@@ -47,6 +48,7 @@ mod memory;
 mod message_filter;
 mod messages;
 mod missing;
+mod mqtt;
 mod node;
 mod password;
 mod policies;
@@ -71,6 +73,8 @@ pub use eval::EVAL_FUNCTIONS;
 pub use exchange::ExchangeArgs;
 #[doc(hidden)]
 pub use missing::MessageArgs;
+#[doc(hidden)]
+pub use mqtt::MqttArgs;
 #[doc(hidden)]
 pub use queue::QueueArgs;
 
@@ -208,6 +212,8 @@ enum Verb {
     Workbench(workbench::WorkbenchVerb),
     #[command(flatten)]
     Missing(missing::MissingVerb),
+    #[command(flatten)]
+    Mqtt(mqtt::MqttVerb),
 }
 
 impl Verb {
@@ -220,6 +226,7 @@ impl Verb {
             // It applies the timeout itself, to show the matches so far.
             Self::Missing(verb) => matches!(verb, missing::MissingVerb::FindMessage(_)),
             Self::Traffic(verb) => verb.is_tail(),
+            Self::Mqtt(verb) => verb.is_tail(),
             Self::Change(verb) => verb.has_pattern(),
             Self::Resource(verb) => {
                 matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
@@ -232,6 +239,9 @@ impl Verb {
     /// Returns whether `--formatter json` prints an object if the verb has no other output. The
     /// output of the verbs for messages may be empty, such as an export of no messages.
     fn confirms_in_json(&self) -> bool {
+        if let Self::Mqtt(verb) = self {
+            return !verb.is_tail();
+        }
         !matches!(self, Self::Message(_) | Self::Traffic(_) | Self::Redrive(_) | Self::Workbench(_))
     }
 
@@ -360,6 +370,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Redrive(verb) => verb.run(&args.options).await,
                 Verb::Workbench(verb) => verb.run(&args.options).await,
                 Verb::Missing(verb) => verb.run(&args.options).await,
+                Verb::Mqtt(verb) => verb.run(&args.options).await,
             };
             if result.is_ok()
                 && args.options.is_json()

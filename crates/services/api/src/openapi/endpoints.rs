@@ -27,7 +27,7 @@ enum NodeEntry {
 /// The title of a section, and its endpoints.
 type Section = (&'static str, fn() -> Vec<Endpoint>);
 
-pub(super) const SECTIONS: [Section; 11] = [
+pub(super) const SECTIONS: [Section; 12] = [
     ("Cluster and nodes", nodes),
     ("Connections, channels and consumers", clients),
     ("Virtual hosts", vhosts),
@@ -39,6 +39,7 @@ pub(super) const SECTIONS: [Section; 11] = [
     ("Health checks", health),
     ("leveret only", leveret),
     ("leveret only: publishers and tails", traffic),
+    ("leveret only: MQTT", mqtt),
 ];
 
 #[rustfmt::skip]
@@ -212,11 +213,11 @@ fn exchanges() -> Vec<Endpoint> {
 #[rustfmt::skip]
 fn queues() -> Vec<Endpoint> {
     vec![
-        get("/queues", Management, list::<Queue>(),
+        get("/queues", Management, list::<Queue>().query::<QueueListParameters>(),
             "Lists queues."),
-        get("/queues/detailed", Management, list::<Queue>(),
+        get("/queues/detailed", Management, list::<Queue>().query::<QueueListParameters>(),
             "The same as `/api/queues`."),
-        get("/queues/{vhost}", Management, list::<Queue>(),
+        get("/queues/{vhost}", Management, list::<Queue>().query::<QueueListParameters>(),
             "Lists the queues in a vhost."),
         get("/queues/{vhost}/{name}", Management, object::<Queue>(),
             "Gets a queue."),
@@ -284,7 +285,7 @@ fn users() -> Vec<Endpoint> {
             "Creates or updates a user."),
         delete("/users/{user}", Administrator, no_content(),
             "Deletes a user."),
-        get("/users/{user}/queues", Administrator, list::<Queue>(),
+        get("/users/{user}/queues", Administrator, list::<Queue>().query::<QueueListParameters>(),
             "Lists the queues that a user declared."),
         get("/users/{user}/permissions", Administrator, list::<Permission>(),
             "Lists a user's permissions."),
@@ -579,5 +580,32 @@ fn leveret() -> Vec<Endpoint> {
             "Your own permissions on one name. `kind` is `q` for a queue or `e` for an exchange."),
         post("/leveret/authenticate", Administrator, no_content().takes::<AuthenticateRequest>(),
             "[Checks a user's password](#check-a-password)."),
+    ]
+}
+
+#[rustfmt::skip]
+fn mqtt() -> Vec<Endpoint> {
+    vec![
+        get("/leveret/mqtt", Management, returns::<MqttOverview>(),
+            "Whether this node serves [MQTT](mqtt.md#monitoring), and the totals of each vhost."),
+        get("/leveret/mqtt/{vhost}/clients", Management,
+            returns::<MqttClientPage>().query::<MqttClientParameters>(),
+            "Lists connected clients and offline sessions."),
+        get("/leveret/mqtt/{vhost}/clients/{client_id}", Management, returns::<MqttClient>(),
+            "Gets one, with all subscriptions and the message of its will."),
+        delete("/leveret/mqtt/{vhost}/clients/{client_id}", Management, no_content(),
+            "Deletes a session with its messages, and disconnects its client."),
+        get("/leveret/mqtt/{vhost}/retained", Management,
+            returns::<MqttRetainedPage>().query::<MqttRetainedParameters>(),
+            "Lists retained messages."),
+        delete("/leveret/mqtt/{vhost}/retained/{filter}", Management, returns::<MqttDeleted>(),
+            "Deletes the retained messages that match a filter."),
+        get("/leveret/mqtt/{vhost}/topics", Management,
+            returns::<MqttTopicPage>().query::<MqttRetainedParameters>(),
+            "Lists one level of the tree of retained topics."),
+        get("/leveret/mqtt/{vhost}/tail", Management,
+            returns::<TailPage>().query::<MqttTailParameters>().query::<TailParameters>(),
+            "Polls the [live tail](publishers.md#live-tail) of a filter. A message's `routing_key` \
+             is its topic."),
     ]
 }

@@ -10,7 +10,7 @@ use crate::history::Scope;
 use crate::json;
 use crate::list::{ListQuery, Row, Rows, write_json};
 use crate::samples::Subject;
-use leveret_api::{DeleteParameters, Details, NumberOrWord, Object, Queue};
+use leveret_api::{DeleteParameters, Details, NumberOrWord, Object, Queue, QueueListParameters};
 use leveret_model::auth::Resource;
 use leveret_model::command::{Command, QueueDeclare};
 use leveret_model::names::strip;
@@ -198,11 +198,15 @@ async fn reply_list(
     request: Request,
     select: impl FnOnce(&Topology, &Caller) -> Vec<Arc<QueueMeta>> + Send + 'static,
 ) -> ApiResult {
+    let QueueListParameters { leveret_without_mqtt } = request.parse_query()?;
     let Request { app, caller, head, query, .. } = request;
     let peers = app.gather(&caller, &head.with_query(query.peer_query())).await;
     let missing = peers.missing.clone();
     let rows = move |query: &ListQuery| {
         let mut queues = app.read(|topology| select(topology, &caller));
+        if leveret_without_mqtt.as_deref() == Some("true") {
+            queues.retain(|queue| !crate::mqtt::owns(queue));
+        }
         queues.retain(|queue| match app.cluster.leader(queue.id) {
             LeaderView::Here => true,
             LeaderView::There(node) => missing.contains(&node),

@@ -94,7 +94,8 @@ fn row(vhost: &Vhost, node: &str) -> Row {
         cluster_state: [(node.to_owned(), "running".to_owned())].into(),
         ..api::Vhost::default()
     };
-    (info.name.clone(), value, vhost.queues().map(|queue| queue.id).collect())
+    let counted = vhost.queues().filter(|queue| !queue.is_state_stream());
+    (info.name.clone(), value, counted.map(|queue| queue.id).collect())
 }
 
 pub(super) fn metadata(vhost: &Vhost) -> api::VhostMetadata {

@@ -1,5 +1,5 @@
-//! The queues in which messages wait for too long. Streams, delays and parked dead letters keep
-//! their messages on purpose, and are left out.
+//! The queues in which messages wait for too long. Streams, delays, parked dead letters and offline
+//! MQTT sessions keep their messages on purpose, and are left out.
 
 use super::age_seconds;
 use super::collector::labels;
@@ -7,7 +7,7 @@ use super::definition::Kind;
 use super::scrape::Scrape;
 use crate::State;
 use crate::caller::read;
-use crate::sort;
+use crate::{mqtt, sort};
 use leveret_model::exchange::ExchangeKind;
 use leveret_model::topology::Vhost;
 use leveret_model::view::{QueueMetrics, Totals};
@@ -19,7 +19,8 @@ use std::sync::Arc;
 /// The age in seconds from which a queue is reported.
 const AGE_MIN: u64 = 60;
 
-/// The most queues that are reported per vhost. Those with the oldest messages come first.
+/// The most queues that are reported per vhost. Those with the oldest messages come first, and
+/// those of MQTT sessions last, because a fleet would take every place.
 const QUEUES_MAX: usize = 10;
 
 pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
@@ -46,7 +47,7 @@ fn oldest<'a>(state: &State, queues: &'a [Arc<QueueMeta>]) -> Vec<(&'a QueueMeta
     for queue in queues.iter().filter(|it| it.kind != QueueKind::Stream && !it.is_backing_queue()) {
         let Some(metrics) = state.registry.queue_figures(queue.id) else { continue };
         let age = age_seconds(metrics.oldest_ready, now);
-        if age < AGE_MIN {
+        if age < AGE_MIN || mqtt::owns(queue) && metrics.counts.consumers == 0 {
             continue;
         }
         if !has_had_consumer(&metrics) {
@@ -59,7 +60,7 @@ fn oldest<'a>(state: &State, queues: &'a [Arc<QueueMeta>]) -> Vec<(&'a QueueMeta
         }
         found.push((&**queue, age));
     }
-    sort::by_key(&mut found, |(_, age)| Reverse(*age));
+    sort::by_key(&mut found, |(queue, age)| (mqtt::owns(queue), Reverse(*age)));
     found.truncate(QUEUES_MAX);
     found
 }

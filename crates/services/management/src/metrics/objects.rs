@@ -302,6 +302,7 @@ fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
     let mut metas: Vec<(Arc<QueueMeta>, bool)> = read(&*state.registry, |topology| {
         let vhosts = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
         let queues = vhosts.flat_map(|vhost| vhost.queues());
+        let queues = queues.filter(|queue| !queue.is_state_stream());
         queues.map(|queue| (Arc::clone(queue), topology.pause_of(queue).is_some())).collect()
     });
     // Matching can be slow, so it runs without the topology lock.

@@ -35,6 +35,7 @@ impl Peaks {
                 return self.reading.totals = figures(&row.values, before, self.elapsed_ms);
             }
             (Subject::Vhost(vhost), _) => (&mut self.reading.vhosts, vhost, None),
+            (_, Some(queue)) if queue.is_state_stream() => return,
             (_, Some(queue)) => (&mut self.reading.queues, &queue.vhost, Some(&queue.name)),
             _ => return,
         };

@@ -133,6 +133,19 @@ async fn backlog_metric_names_queues_but_not_streams_delays_or_parked_dead_lette
         names
     };
     assert_eq!(named().await, ["jobs", "work"]);
+    let devices = Vec::from_iter((0..12).map(|n| format!("mqtt-subscription-{n}qos1")));
+    for name in &devices {
+        expect(&fake, "PUT", &format!("/api/queues/%2F/{name}"), None, 201).await;
+        age(name);
+        let id = fake.queue_id(name);
+        fake.metrics.lock().unwrap().get_mut(&id).unwrap().counts.consumers = 0;
+    }
+    assert_eq!(named().await, ["jobs", "work"], "offline devices");
+    for id in devices.iter().map(|name| fake.queue_id(name)) {
+        fake.metrics.lock().unwrap().get_mut(&id).unwrap().counts.consumers = 1;
+    }
+    let with_stuck_devices = named().await;
+    assert_eq!([&with_stuck_devices[0], &with_stuck_devices[9]], ["jobs", "work"]);
     for name in (0..20).map(|n| format!("more{n}")) {
         expect(&fake, "PUT", &format!("/api/queues/%2F/{name}"), None, 201).await;
         age(&name);

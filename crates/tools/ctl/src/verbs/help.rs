@@ -135,6 +135,17 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
         &["list_exchanges", "list_bindings", "list_exchange_publishers", "tail_exchange"],
     ),
     (
+        "MQTT",
+        &[
+            "list_mqtt_clients",
+            "show_mqtt_client",
+            "delete_mqtt_session",
+            "list_mqtt_retained",
+            "delete_mqtt_retained",
+            "tail_mqtt",
+        ],
+    ),
+    (
         "Connections",
         &[
             "list_connections",

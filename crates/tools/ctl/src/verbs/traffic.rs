@@ -70,6 +70,13 @@ pub(super) struct PublishersArgs {
 pub(super) struct TailArgs {
     /// Name of the queue or exchange.
     name: String,
+    #[command(flatten)]
+    limits: TailLimits,
+}
+
+// The end of a tail. A doc comment would replace the help of the verbs that flatten it.
+#[derive(Debug, Args)]
+pub(super) struct TailLimits {
     /// Stop after this many messages.
     #[arg(long, value_name = "N")]
     count: Option<usize>,
@@ -120,14 +127,25 @@ impl PublishersArgs {
 impl TailArgs {
     async fn run(&self, options: &Options, kind: &str) -> anyhow::Result<()> {
         let path = format!("{}/tail", resource(options, kind, &self.name));
-        let first: TailPage = options.target.read(&path).await?;
-        options.print_info(&format!("Watching {kind} {} ...", self.name));
-        note_missing(&first.missing_nodes);
-        let follow = follow(options.clone(), &path, first, self.count.unwrap_or(usize::MAX));
-        match self.duration.map(Duration::from_secs) {
-            Some(limit) => tokio::time::timeout(limit, follow).await.unwrap_or(Ok(())),
-            None => follow.await,
-        }
+        watch(options, &format!("{kind} {}", self.name), &path, &TAIL_COLUMNS, &self.limits).await
+    }
+}
+
+/// Starts the tail at `path`, and prints these columns of its messages.
+pub(super) async fn watch(
+    options: &Options,
+    subject: &str,
+    path: &str,
+    columns: &[&str],
+    limits: &TailLimits,
+) -> anyhow::Result<()> {
+    let first: TailPage = options.target.read(path).await?;
+    options.print_info(&format!("Watching {subject} ..."));
+    note_missing(&first.missing_nodes);
+    let follow = follow(options.clone(), path, columns, first, limits.count.unwrap_or(usize::MAX));
+    match limits.duration.map(Duration::from_secs) {
+        Some(limit) => tokio::time::timeout(limit, follow).await.unwrap_or(Ok(())),
+        None => follow.await,
     }
 }
 
@@ -135,19 +153,21 @@ impl TailArgs {
 async fn follow(
     mut options: Options,
     path: &str,
+    columns: &[&str],
     mut last: TailPage,
     mut n_left: usize,
 ) -> anyhow::Result<()> {
+    let separator = if path.contains('?') { '&' } else { '?' };
     while n_left > 0 && !is_closed() {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let poll = format!("{path}?cursor={}", path_segment(&last.cursor));
+        let poll = format!("{path}{separator}cursor={}", path_segment(&last.cursor));
         let mut page: TailPage = options.target.read(&poll).await?;
         page.messages.truncate(n_left);
         n_left -= page.messages.len();
         if options.is_json() {
             page.messages.iter().for_each(|message| print_json(&to_json(message).to_string()));
         } else if !page.messages.is_empty() {
-            options.print_table(&Table::from_json(&to_json(&page.messages), &TAIL_COLUMNS));
+            options.print_table(&Table::from_json(&to_json(&page.messages), columns));
             options.no_table_headers = true;
         }
         if page.skipped > 0 {

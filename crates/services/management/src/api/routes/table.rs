@@ -9,6 +9,7 @@ use super::{
 };
 use crate::api::links::{federation, shovels};
 use crate::api::missing::{drops, route_test, search};
+use crate::api::mqtt::{self, retained};
 use crate::api::queue_changes::{self, former};
 use crate::api::traffic::{flows, publishers, tail};
 use crate::api::{
@@ -26,7 +27,18 @@ use leveret_api::{
 /// Returns all routes below `/api`.
 pub(crate) fn routes() -> impl Iterator<Item = Route> {
     let sections = [
-        nodes, clients, vhosts, exchanges, queues, users, policies, links, health, leveret, traffic,
+        nodes,
+        clients,
+        vhosts,
+        exchanges,
+        queues,
+        users,
+        policies,
+        links,
+        health,
+        leveret,
+        traffic,
+        mqtt_routes,
     ];
     sections.into_iter().flat_map(|section| section())
 }
@@ -345,5 +357,19 @@ fn leveret() -> Vec<Route> {
         get("/leveret/permitted", permitted::list, Management),
         get("/leveret/permitted/{vhost}/{kind}/{name}", permitted::one, Management),
         post("/leveret/authenticate", users::authenticate, Administrator),
+    ]
+}
+
+#[rustfmt::skip]
+fn mqtt_routes() -> Vec<Route> {
+    vec![
+        get("/leveret/mqtt", mqtt::overview, Management),
+        get("/leveret/mqtt/{vhost}/clients", mqtt::clients::list, Management),
+        get("/leveret/mqtt/{vhost}/clients/{client_id}", mqtt::clients::one, Management),
+        delete("/leveret/mqtt/{vhost}/clients/{client_id}", mqtt::clients::delete, Management),
+        get("/leveret/mqtt/{vhost}/retained", retained::list, Management),
+        delete("/leveret/mqtt/{vhost}/retained/{filter}", retained::delete, Management),
+        get("/leveret/mqtt/{vhost}/topics", retained::tree, Management),
+        get("/leveret/mqtt/{vhost}/tail", mqtt::tail, Management),
     ]
 }

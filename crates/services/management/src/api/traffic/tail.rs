@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_api::{Message, TailPage, TailParameters, TailedMessage, read, to_json};
 use leveret_model::auth::Resource;
-use leveret_model::view::traffic::{self as view, TailPosition, Target};
+use leveret_model::view::traffic::{self as view, TailPosition, Target, TooManyTails};
 use leveret_model::{Exchange, Permission};
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(in crate::api) async fn of_queue(request: Request) -> ApiResult {
     let query: TailParameters = request.parse_query()?;
     let Request { app, caller, head, .. } = &request;
     let queue = messages::find_readable(app, caller, &vhost, &name).await?;
-    reply(poll(app, caller, head, &queue_target(&queue), &query).await?)
+    reply(poll_target(app, caller, head, &queue_target(&queue), &query).await?)
 }
 
 pub(in crate::api) async fn of_exchange(request: Request) -> ApiResult {
@@ -42,7 +42,7 @@ pub(in crate::api) async fn of_exchange(request: Request) -> ApiResult {
     }
     let (user, resource) = (caller.user(), Resource::Exchange(&exchange.name));
     caller.authorize(|| app.read(|it| it.check(user, &vhost, Permission::Read, resource))).await?;
-    let mut page = poll(app, caller, head, &exchange_target(&exchange), &query).await?;
+    let mut page = poll_target(app, caller, head, &exchange_target(&exchange), &query).await?;
     // Only the node that has authenticated the user can ask an external backend.
     if !head.local_only {
         page.messages = readable(app, caller, &exchange, page.messages).await;
@@ -69,19 +69,30 @@ async fn readable(
     allowed
 }
 
-async fn poll(
+async fn poll_target(
     app: &App,
     caller: &Caller,
     head: &RequestHead,
     target: &Target,
     query: &TailParameters,
 ) -> Result<TailPage, ApiError> {
+    let traffic = traffic(app)?;
+    poll(app, caller, head, query, |from| traffic.tail(target, from, app.propose.now())).await
+}
+
+/// Polls a tail on all nodes. `poll_own` does so on this one.
+pub(in crate::api) async fn poll(
+    app: &App,
+    caller: &Caller,
+    head: &RequestHead,
+    query: &TailParameters,
+    poll_own: impl FnOnce(Option<TailPosition>) -> Result<view::TailPage, TooManyTails>,
+) -> Result<TailPage, ApiError> {
     let encoding = messages::encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     let mut cursor = decode(query.cursor.as_deref().unwrap_or_default())?;
     let node = app.node.name();
     let from = cursor.get(node).map(|&(tail, n_seen)| TailPosition { tail, n_seen });
-    let own = traffic(app)?.tail(target, from, app.propose.now());
-    let own = own.map_err(|error| ApiError::unavailable(error.to_string()))?;
+    let own = poll_own(from).map_err(|error| ApiError::unavailable(error.to_string()))?;
     let mut peers = app.gather(caller, head).await;
     // A missing node continues from its old position when it is back.
     cursor.retain(|name, _| peers.missing.iter().any(|missing| **missing == **name));

@@ -1,0 +1,148 @@
+//! [`NodeMqtt`]: MQTT's stores and live views, for the management API and the metrics.
+
+use crate::clock::Clock;
+use leveret_api::{MqttProperty, MqttSubscription};
+use leveret_engine::topology::Vhost;
+use leveret_engine::view::traffic::{Object, TailPage, TailPosition, Target, TooManyTails};
+use leveret_engine::view::{BoxFuture, Registry as _};
+use leveret_engine::{QueueMeta, Topology};
+use leveret_management::mqtt::{
+    MqttStore, MqttView, StoreTotals, StoredMessage, StoredSession, StoredWill,
+};
+use leveret_node::{Node, TailSelector};
+use leveret_protocol_mqtt::Hub;
+use leveret_protocol_mqtt::inspect::{self, Inspector};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+pub(crate) struct NodeMqtt {
+    pub(crate) node: Arc<Node>,
+    pub(crate) clock: Arc<Clock>,
+    /// `None` without an MQTT listener.
+    pub(crate) hub: Option<Arc<Hub>>,
+    pub(crate) exchange: Arc<str>,
+}
+
+impl MqttView for NodeMqtt {
+    fn is_enabled(&self) -> bool {
+        self.hub.is_some()
+    }
+
+    fn exchange(&self) -> &str {
+        &self.exchange
+    }
+
+    fn store(&self, vhost: &str) -> Option<Arc<dyn MqttStore>> {
+        let hub = self.hub.as_ref()?;
+        let mut inspector = None;
+        self.node.with_topology(&mut |topology| {
+            inspector = topology.vhost(vhost).map(|vhost| hub.inspect(vhost.name(), topology));
+        });
+        Some(Arc::new(VhostStore { inspector: inspector?, clock: Arc::clone(&self.clock) }))
+    }
+
+    fn subscriptions(&self, vhost: &Vhost, queue: &Arc<str>) -> Vec<MqttSubscription> {
+        inspect::subscriptions(vhost, &self.exchange, queue).into_iter().map(subscription).collect()
+    }
+
+    fn awaits_conversion(&self, queue: &QueueMeta, topology: &Topology) -> bool {
+        self.hub.as_ref().is_some_and(|hub| hub.awaits_conversion(queue, topology))
+    }
+
+    fn topic_key(&self, topic: &str) -> Vec<u8> {
+        inspect::topic_key(topic)
+    }
+
+    fn filter_keys(&self, filter: &str) -> Result<Vec<Vec<u8>>, String> {
+        inspect::filter_keys(filter)
+    }
+
+    fn tail(
+        &self,
+        vhost: &str,
+        filter: &str,
+        from: Option<TailPosition>,
+    ) -> Result<TailPage, TooManyTails> {
+        let exchange = Arc::clone(&self.exchange);
+        let target =
+            Target { vhost: vhost.into(), object: Object::Exchange(Arc::clone(&exchange)) };
+        let own_filter = filter.to_owned();
+        let selector = TailSelector {
+            name: filter.into(),
+            select: Box::new(move |record| inspect::matching_topic(&own_filter, &exchange, record)),
+        };
+        self.node.browser().tail_selected(&target, selector, from, self.clock.now())
+    }
+}
+
+struct VhostStore {
+    inspector: Inspector,
+    clock: Arc<Clock>,
+}
+
+impl MqttStore for VhostStore {
+    fn is_loaded(&self) -> bool {
+        self.inspector.is_loaded()
+    }
+
+    fn synchronise(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.inspector.synchronise())
+    }
+
+    fn totals(&self) -> StoreTotals {
+        let inspect::Totals { n_retained, retained_bytes, n_wills } = self.inspector.totals();
+        StoreTotals { n_retained, retained_bytes, n_wills }
+    }
+
+    fn sessions(&self) -> Vec<StoredSession> {
+        self.inspector.sessions().into_iter().map(session).collect()
+    }
+
+    fn session(&self, client_id: &str) -> Option<StoredSession> {
+        self.inspector.session(client_id).map(session)
+    }
+
+    fn will(&self, client_id: &str) -> Option<StoredWill> {
+        let will = self.inspector.will(client_id)?;
+        let message = message(will.message);
+        Some(StoredWill { message, delay_s: will.delay_s, due_at: will.due_at })
+    }
+
+    fn retained(&self, topic: &str) -> Option<StoredMessage> {
+        self.inspector.retained(topic).map(message)
+    }
+
+    fn visit_retained(
+        &self,
+        filter: &str,
+        from: &str,
+        visit: &mut dyn FnMut(&Arc<str>) -> ControlFlow<()>,
+    ) {
+        self.inspector.visit_retained(filter, from, self.clock.now(), visit);
+    }
+
+    fn delete_retained(&self, topics: &[Arc<str>]) -> u64 {
+        self.inspector.delete_retained(topics, self.clock.now())
+    }
+
+    fn end_session(&self, client_id: &str) {
+        self.inspector.end_session(client_id, self.clock.now());
+    }
+}
+
+fn subscription(found: inspect::Subscription) -> MqttSubscription {
+    MqttSubscription { filter: found.filter, qos: found.qos, queue: found.queue.to_string() }
+}
+
+fn session(found: inspect::Session) -> StoredSession {
+    let inspect::Session { client_id, disconnected_at, expiry_s, ends_at, shares } = found;
+    let shares = shares.into_iter().map(subscription).collect();
+    StoredSession { client_id, disconnected_at, expiry_s, ends_at, shares }
+}
+
+fn message(found: inspect::Message) -> StoredMessage {
+    let inspect::Message { topic, qos, retain, payload, stored_at, expires_at, properties } = found;
+    let properties = properties.into_iter().map(|(name, value)| MqttProperty { name, value });
+    let properties = properties.collect();
+    StoredMessage { topic, qos, retain, payload, stored_at, expires_at, properties }
+}
