@@ -20,6 +20,9 @@ pub(crate) fn of_queue(name: &str, kind: QueueKind, arguments: &Table) -> Behavi
         all = all.with(Behaviour::NumbersMessages);
         all = all.with(Behaviour::SchedulesMessages).with(Behaviour::LocksDeliveries);
     }
+    if name.starts_with(MQTT_QUEUE_PREFIX) {
+        all = all.with(Behaviour::KeepsOrder);
+    }
     if arguments.get(DEAD_LETTER_EXPIRED.name()) == Some(&Value::Bool(false)) {
         all = all.with(Behaviour::DropsExpired);
     }
@@ -61,6 +64,7 @@ mod tests {
             ("q", QueueKind::Quorum, flag("x-service-bus", false), &[]),
             ("q", QueueKind::Classic, flag("x-service-bus", true), &[]),
             ("q", QueueKind::Quorum, flag("x-dead-letter-expired", false), &[DropsExpired]),
+            ("mqtt-subscription-aqos1", QueueKind::Quorum, Table::new(), &[KeepsOrder]),
             ("amq.mqtt.store", QueueKind::Stream, Table::new(), &[Compacts]),
             ("amq.mqtt.store2", QueueKind::Stream, Table::new(), &[]),
         ] {

@@ -45,6 +45,8 @@ pub struct Block {
     holes: u32,
     /// The lowest and highest priority among the records; (0, 0) if empty.
     priorities: (u8, u8),
+    /// Whether a record, or a block from which records were copied, has a send id.
+    may_have_send_ids: bool,
 }
 
 impl Block {
@@ -59,6 +61,7 @@ impl Block {
             persistent: 0,
             holes: 0,
             priorities: (0, 0),
+            may_have_send_ids: false,
         }
     }
 
@@ -78,6 +81,7 @@ impl Block {
         self.persistent = 0;
         self.holes = 0;
         self.priorities = (0, 0);
+        self.may_have_send_ids = false;
     }
 
     /// Appends a record. The caller starts a new block once this one [is full](Self::is_full).
@@ -96,6 +100,7 @@ impl Block {
         self.bytes.extend_from_slice(new.properties);
         if !sections.is_empty() {
             self.bytes.extend_from_slice(sections.as_bytes());
+            self.may_have_send_ids |= sections.has_send_id();
         }
         match new.body {
             Body::Inline(body) => self.bytes.extend_from_slice(body),
@@ -257,6 +262,14 @@ impl Block {
     #[inline]
     pub fn any_expires(&self) -> bool {
         self.expiring > 0
+    }
+
+    /// Returns `false` only if no record has a [`SendId`](crate::record::send_id::SendId).
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn may_have_send_ids(&self) -> bool {
+        self.may_have_send_ids
     }
 
     /// Whether any record is persistent.
@@ -462,6 +475,7 @@ impl Block {
 
     /// Updates the summary fields for the records that [`Self::append_from`] is about to copy.
     fn note_summary(&mut self, other: &Self, range: &Range<u32>) {
+        self.may_have_send_ids |= other.may_have_send_ids;
         let (low, high) = other.priorities;
         self.note_priority(low);
         self.priorities.1 = self.priorities.1.max(high);
@@ -487,6 +501,7 @@ impl Block {
     /// Copies records one by one, because their shared bodies must be renumbered or they get
     /// the section `arrival`.
     fn append_each(&mut self, other: &Self, range: Range<u32>, arrival: &[u8]) {
+        self.may_have_send_ids |= other.may_have_send_ids;
         for at in range {
             let record = other.record(at);
             self.note_priority(record.priority());
@@ -547,6 +562,7 @@ impl Block {
             }
             let (expires, persistent) = (record.expires_at().is_some(), record.persistent());
             let (priority, counted) = (record.priority(), record.counted_len());
+            block.may_have_send_ids |= record.has_send_id();
             block.note_priority(priority);
             block.expiring += u32::from(expires);
             block.persistent += u32::from(persistent);

@@ -16,6 +16,8 @@
 mod keys;
 #[doc(hidden)]
 pub mod sections;
+#[doc(hidden)]
+pub mod send_id;
 
 use crate::time::Timestamp;
 use bytes::Bytes;
@@ -223,6 +225,12 @@ impl<'a> Record<'a> {
     #[must_use]
     pub fn sections(&self) -> Sections<'a> {
         Sections::trusted(self.rest.get(self.metadata_end()..self.body_start()).unwrap_or_default())
+    }
+
+    /// Whether the record has a [`send_id::SendId`].
+    #[inline]
+    pub(crate) fn has_send_id(&self) -> bool {
+        self.sections().has_send_id()
     }
 
     /// Returns the offset of the sections in the record's bytes.

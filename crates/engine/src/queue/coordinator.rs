@@ -39,6 +39,7 @@ use crate::queue::features::groups::sessions::Sessions;
 use crate::queue::features::limits::Backlog;
 use crate::queue::features::lookups::Lookups;
 use crate::queue::features::parked::Parked;
+use crate::queue::features::seen::Seen;
 use crate::queue::features::stream::Segments;
 use crate::queue::features::throttle::LetterFlow;
 use crate::queue::features::{expiry, steps};
@@ -77,8 +78,7 @@ pub struct Queue {
     lookups: Lookups,
     groups: Groups,
     carryover: Carryover,
-    /// `None` unless deduplication is enabled.
-    dedup: Option<Box<DeduplicationWindow>>,
+    seen: Seen,
     /// `None` unless the queue is a stream.
     stream: Option<Box<Segments>>,
     stats: QueueStats,
@@ -149,7 +149,7 @@ impl Queue {
             parked: Parked::default(),
             groups,
             carryover: Carryover::default(),
-            dedup,
+            seen: Seen::new(dedup),
             stream,
             stats: QueueStats::default(),
             discards: Discards::default(),
@@ -221,7 +221,7 @@ impl Queue {
         fx: &mut Effects,
     ) {
         self.lookups.configure(settings);
-        if let Some(seen) = &mut self.dedup {
+        if let Some(seen) = self.seen.window_mut() {
             seen.set_key_source(key_source(settings));
             seen.set_ttl(settings.deduplication.as_ref().and_then(|window| window.ttl));
         }
@@ -418,10 +418,13 @@ impl Queue {
 
     #[inline(always)]
     fn observed_messages(&mut self) -> (&mut Messages, Observers<'_>) {
-        let Self { messages, groups, parked, dedup, requeue_order, latency, log, settings, .. } =
+        let keeps_order = self.behaviours.has(Behaviour::KeepsOrder);
+        let Self { messages, groups, parked, seen, requeue_order, latency, log, settings, .. } =
             self;
-        let dedup = dedup.as_deref_mut();
-        (messages, Observers { groups, parked, dedup, requeue_order, latency, log, settings })
+        let dedup = seen.window_mut();
+        let observers =
+            Observers { groups, parked, dedup, requeue_order, keeps_order, latency, log, settings };
+        (messages, observers)
     }
 
     #[inline]

@@ -11,6 +11,8 @@ pub(super) mod limits;
 pub(super) mod lookups;
 pub mod parked;
 pub(super) mod priorities;
+pub(crate) mod repeats;
+pub(super) mod seen;
 pub(super) mod steps;
 pub mod stream;
 pub(super) mod throttle;

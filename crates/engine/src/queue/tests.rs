@@ -28,6 +28,7 @@ mod property;
 mod released;
 mod released_level_1;
 mod released_level_2;
+mod repeats;
 mod rules;
 mod samples;
 mod sections;

@@ -215,7 +215,7 @@ impl Channel {
             return Ok(self.publisher.publish(&message, &mut context)?);
         }
         let invalid = |error| ErrorReply::new(ReplyCode::FRAME_ERROR, &format!("{error}"));
-        context.broker.set_sections(Sections::parse(packed.sections()).map_err(invalid)?);
+        context.broker.set_sections(Sections::parse(packed.sections()).map_err(invalid)?.carried());
         let published = self.publisher.publish(&message, &mut context);
         context.broker.set_sections(Sections::NONE);
         Ok(published?)

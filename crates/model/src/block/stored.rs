@@ -166,6 +166,7 @@ impl Block {
             self.note_priority(record.priority());
             self.expiring += u32::from(record.expires_at().is_some());
             self.persistent += u32::from(record.persistent());
+            self.may_have_send_ids |= record.has_send_id();
             if record.is_shared() {
                 // Bodies are numbered in the order of their records.
                 shared.push((base + at - 4, self.bodies.len() as u32));

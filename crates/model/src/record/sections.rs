@@ -25,6 +25,8 @@ pub struct SectionKind(pub u8);
 impl SectionKind {
     /// The time at which the message arrived in its queue.
     pub const ARRIVAL: Self = Self(1);
+    /// The [`SendId`](super::send_id::SendId) of the message's publish to this queue.
+    pub const SEND_ID: Self = Self(2);
     /// Kinds from this one on belong to the message, and follow it into other queues. Lower kinds
     /// describe its stay in one queue.
     pub const FIRST_CARRIED: Self = Self(16);
@@ -122,6 +124,18 @@ impl<'a> Sections<'a> {
     #[inline]
     pub fn carried(self) -> Self {
         self.starting_at(SectionKind::FIRST_CARRIED)
+    }
+
+    /// Returns the sections that a publisher may give: the send id, and those that are carried.
+    #[must_use]
+    #[inline]
+    pub fn published(self) -> Self {
+        self.starting_at(SectionKind::SEND_ID)
+    }
+
+    #[inline]
+    pub(crate) fn has_send_id(self) -> bool {
+        self.get(SectionKind::SEND_ID).is_some()
     }
 
     /// Returns these sections with `added` instead of any other of its kind.

@@ -17,6 +17,9 @@ pub enum Behaviour {
     Forwards,
     /// A record of this stream may declare all records before an offset obsolete.
     Compacts,
+    /// A requeued message returns to its position, also in a quorum queue, and a new single active
+    /// consumer waits until its predecessor's messages are settled or back.
+    KeepsOrder,
 }
 
 /// A set of behaviours.

@@ -322,7 +322,7 @@ impl<P: Protocol> ClientSession<P> {
         now: Timestamp,
     ) {
         self.turn(now, |connection, broker, out| {
-            broker.set_sections(sections);
+            broker.set_sections(sections.carried());
             connection.put(channel, put, now, broker, out);
             broker.set_sections(Sections::NONE);
         });

@@ -372,7 +372,7 @@ impl Queue {
         if self.is_stream() {
             return self.readers().into_iter().for_each(|mut readers| readers.wake_all(fx));
         }
-        if self.replica.holds_deliveries() {
+        if self.replica.holds_deliveries() || self.awaits_predecessor() {
             return;
         }
         let Some(mut consumers) = self.consumers.take() else { return };
@@ -395,6 +395,13 @@ impl Queue {
         if self.disk.reads_ahead() {
             paging::read_ahead(&mut self.messages, &self.groups, fx);
         }
+    }
+
+    /// Whether a delivery could pass a message that may still return from another consumer.
+    #[inline]
+    fn awaits_predecessor(&self) -> bool {
+        let awaits = |all: &Consumers| all.awaits_predecessor(self.messages.unacked().n);
+        self.behaviours.has(Behaviour::KeepsOrder) && self.consumers.as_deref().is_some_and(awaits)
     }
 
     /// Continues the deliveries that expired messages at the head have held up.

@@ -104,7 +104,7 @@ impl Queue {
         let n = n_in(&ranges);
         if n > 0 {
             self.stats.acked += n;
-            self.emit_all(self.dedup.as_ref().and_then(|seen| seen.expiry_op(&ranges, now)), fx);
+            self.emit_all(self.seen.window().and_then(|seen| seen.expiry_op(&ranges, now)), fx);
             self.emit(QueueOp::Ack(ranges.into()), fx);
             // The look-ahead may not have reached these messages.
             self.groups.block_until_durable();

@@ -93,7 +93,7 @@ impl Queue {
             sessions.states = SessionStates::default();
         }
         self.throttle_letters(before.letter_flow.is_throttled());
-        if let Some((own, before)) = self.dedup.as_mut().zip(before.dedup) {
+        if let Some((own, before)) = self.seen.window_mut().zip(before.seen.window()) {
             own.set_key_source(before.key_source());
         }
         (self.replica, self.consumer_left) = (before.replica.emptied(), before.consumer_left);
@@ -117,7 +117,8 @@ impl Queue {
         }
         self.last_used = now;
         self.review_backlog();
-        let keys = self.dedup.as_mut().and_then(|seen| seen.take_unremembered(&self.identity.name));
+        let keys =
+            self.seen.window_mut().and_then(|seen| seen.take_unremembered(&self.identity.name));
         self.emit_all(keys, fx);
         self.take_over_schedules(now);
         self.park_undelayed(now, fx);

@@ -7,6 +7,8 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::Consumer;
 use crate::queue::delivery::peek;
 use crate::queue::effects::{Budget, Delivery, Effects};
+use crate::queue::features::deduplication::DeduplicationWindow;
+use crate::queue::features::repeats::Repeats;
 use crate::queue::features::stream;
 use crate::queue::stats::{Discarded, QueueCounts, QueueResidence, QueueStats};
 use crate::queue::storage::level::Level;
@@ -312,8 +314,8 @@ impl Queue {
     /// Returns the bytes of memory used by the messages and their index structures.
     #[must_use]
     pub fn memory(&self) -> usize {
-        let seen = self.dedup.as_ref().map_or(0, |seen| seen.memory());
-
+        let repeats = self.seen.repeats().map_or(0, Repeats::memory);
+        let seen = repeats + self.seen.window().map_or(0, DeduplicationWindow::memory);
         let levels: usize = self.messages.iter().map(Level::memory).sum();
         levels + seen + self.parked.memory() + self.groups.memory() + self.messages.reason_bytes()
     }

@@ -138,7 +138,7 @@ impl Queue {
     /// key outlives its message.
     #[must_use]
     pub fn window_complete_from(&self) -> Option<OpIndex> {
-        self.dedup.as_ref()?.complete_from()
+        self.seen.window()?.complete_from()
     }
 
     /// Writes the deduplication window to the log again, for a follower that has only the ops after
@@ -146,7 +146,7 @@ impl Queue {
     /// window is complete when [`Self::window_complete_from`] exceeds `after`.
     pub fn repeat_window(&mut self, after: OpIndex, fx: &mut Effects) {
         if self.replica.is_leader() {
-            let op = self.dedup.as_mut().and_then(|seen| seen.repeat_op(after, &self.log));
+            let op = self.seen.window_mut().and_then(|seen| seen.repeat_op(after, &self.log));
             self.emit_all(op, fx);
         }
     }
@@ -156,7 +156,7 @@ impl Queue {
     #[doc(hidden)]
     pub fn apply_op(&mut self, index: OpIndex, op: QueueOp) {
         self.log.follow(index, &op);
-        if let Some(seen) = &mut self.dedup {
+        if let Some(seen) = self.seen.window_mut() {
             seen.note_replicated(&op);
         }
         self.execute(index, op);
@@ -212,6 +212,11 @@ impl Queue {
         match op {
             QueueOp::Publish { first, at, block } => {
                 self.stats.published += u64::from(block.len() - block.holes());
+                if block.may_have_send_ids() {
+                    // They prove the feature level, and an older checkpoint would lose them.
+                    self.raise_format(QueueFormat::V2);
+                    self.seen.repeats_mut().remember(index, &block, at);
+                }
                 if block.any_persistent() {
                     footprint = DiskFootprint::Log;
                     self.log.count_write();
@@ -264,7 +269,7 @@ impl Queue {
             }
             QueueOp::Remember(keys) => {
                 footprint = DiskFootprint::Log;
-                if let Some(seen) = &mut self.dedup {
+                if let Some(seen) = self.seen.window_mut() {
                     seen.remember_all(index, &keys);
                 }
             }

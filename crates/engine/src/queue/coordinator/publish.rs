@@ -14,6 +14,7 @@ use crate::queue::effects::{
 };
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
+use crate::queue::features::repeats::Verdict;
 use crate::queue::features::{delays, lookups, priorities, stream};
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause, Visibility};
 use crate::settings::Overflow;
@@ -86,7 +87,56 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if self.dedup.is_some() {
+        if batch.block.may_have_send_ids() {
+            return self.publish_without_repeats(batch, attempt, now, fx);
+        }
+        self.publish_new(batch, attempt, now, fx);
+    }
+
+    /// Publishes the messages of a batch that their senders have not sent before.
+    fn publish_without_repeats(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let (block, confirms) = (&batch.block, &batch.confirms);
+        let mut at = 0;
+        while at < block.len() {
+            let repeats = self.seen.repeats_mut();
+            match repeats.judge(block, at, now) {
+                Verdict::New(n) if n == block.len() => {
+                    return self.publish_new(batch, attempt, now, fx);
+                }
+                Verdict::New(n) => {
+                    self.publish_new(part_of_batch(block, confirms, at..at + n), attempt, now, fx);
+                    at += n;
+                }
+                Verdict::Repeat => {
+                    // A recovered replica does not know which op that was, nor if it is committed.
+                    let last = self.log.last().filter(|_| self.replica.is_replicated());
+                    let original = last.unwrap_or_else(|| repeats.last_op());
+                    self.drop_duplicate(block, at, confirms, original, fx);
+                    at += 1;
+                }
+                Verdict::Outdated => {
+                    self.refuse_records(block, at..at + 1, confirms, fx);
+                    at += 1;
+                }
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn publish_new(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if self.seen.window().is_some() {
             let PublishBatch { block, confirms } = batch;
             return self.publish_deduplicated(&block, &confirms, attempt, now, fx);
         }
@@ -126,26 +176,35 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let mut at = 0;
-        while let Some(seen) = self.dedup.as_mut().filter(|_| at < block.len()) {
+        while let Some(seen) = self.seen.window_mut().filter(|_| at < block.len()) {
             let n = seen.n_unseen(&self.identity.name, block, at, &self.messages, now);
             if n == 0 {
-                // A duplicate is confirmed once the original message is durable.
-                let is_durable = self.replica.confirms_when_durable(&self.settings);
-                let original = if is_durable { seen.last_op() } else { OpIndex::default() };
-                let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
-                self.log.confirm_after(original, answers, fx);
-                self.discards.counts_mut().duplicates += 1;
-                self.report_drop(DropCause::Duplicate, 1, fx);
-                self.copy_dropped(DropCause::Duplicate, block, at..at + 1, |_| true);
+                let original = seen.last_op();
+                self.drop_duplicate(block, at, confirms, original, fx);
                 at += 1;
                 continue;
             }
-            let mut part =
-                PublishBatch { confirms: part_of(confirms, at..at + n), ..PublishBatch::default() };
-            part.block.append_from(block, at..at + n);
-            self.publish_unique(part, attempt, now, fx);
+            self.publish_unique(part_of_batch(block, confirms, at..at + n), attempt, now, fx);
             at += n;
         }
+    }
+
+    /// Drops record `at`, and confirms it once the op `original` has made its first copy durable.
+    fn drop_duplicate(
+        &mut self,
+        block: &Block,
+        at: u32,
+        confirms: &[ConfirmRun],
+        original: OpIndex,
+        fx: &mut Effects,
+    ) {
+        let is_durable = self.replica.confirms_when_durable(&self.settings);
+        let original = if is_durable { original } else { OpIndex::default() };
+        let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
+        self.log.confirm_after(original, answers, fx);
+        self.discards.counts_mut().duplicates += 1;
+        self.report_drop(DropCause::Duplicate, 1, fx);
+        self.copy_dropped(DropCause::Duplicate, block, at..at + 1, |_| true);
     }
 
     /// Publishes a batch that contains no duplicates.
@@ -377,8 +436,8 @@ impl Queue {
             self.latency.on_published(first, now);
         }
         let keys = self
-            .dedup
-            .as_ref()
+            .seen
+            .window()
             .and_then(|seen| seen.keys_op(&self.identity.name, first, &block, now));
         let delays = if self.schedules_messages() && self.format >= QueueFormat::V2 {
             block = lookups::stamped(&block, now);
@@ -398,4 +457,10 @@ impl Queue {
             self.emit_all(delays, fx);
         }
     }
+}
+
+fn part_of_batch(block: &Block, confirms: &[ConfirmRun], records: Range<u32>) -> PublishBatch {
+    let mut part = Block::new();
+    part.append_from(block, records.clone());
+    PublishBatch { block: part, confirms: part_of(confirms, records) }
 }

@@ -55,7 +55,7 @@ impl Queue {
     #[must_use]
     pub fn checkpoint_cost(&self) -> u64 {
         let states = self.groups.sessions().map(|sessions| &sessions.states);
-        let cost = entry_cost(&self.messages, self.dedup.as_deref(), states);
+        let cost = entry_cost(&self.messages, self.seen.window(), self.seen.repeats(), states);
         self.disk.checkpoint_cost(cost, self.n_messages())
     }
 
@@ -84,10 +84,11 @@ impl Queue {
     #[must_use]
     pub fn snapshot_state(&self) -> Vec<u8> {
         let mut state = Vec::with_capacity(usize::try_from(self.checkpoint_cost()).unwrap_or(0));
-        let (dedup, segments) = (self.dedup.as_deref(), self.stream.as_deref());
+        let (dedup, segments) = (self.seen.window(), self.stream.as_deref());
         let (last, format) = (self.last_op().unwrap_or_default(), self.format);
         let session_states = self.groups.sessions().map(|sessions| &sessions.states);
-        StateSources { dedup, segments, session_states, last, format }
+        let repeats = self.seen.repeats();
+        StateSources { dedup, repeats, segments, session_states, last, format }
             .write_snapshot(&self.messages, &mut state);
         state
     }
@@ -138,8 +139,13 @@ impl Queue {
                 self.raise_format(QueueFormat::V2);
             }
         }
-        let Self { messages, parked, dedup, settings, .. } = self;
-        let segments = recovery.install(messages, parked, dedup.as_deref_mut(), settings, now);
+        let repeats = recovery.take_repeats();
+        if !repeats.is_empty() {
+            self.raise_format(QueueFormat::V2);
+            *self.seen.repeats_mut() = repeats;
+        }
+        let Self { messages, parked, seen, settings, .. } = self;
+        let segments = recovery.install(messages, parked, seen.window_mut(), settings, now);
         self.stream = segments.map(Box::new);
         self.review_backlog();
         self.truncate(now, fx);
@@ -330,10 +336,11 @@ impl Queue {
     pub(super) fn pager(&mut self) -> Pager<'_> {
         let (n_messages, may_grow) = (self.n_messages(), !self.replica.is_replicated());
         let (last, format) = (self.last_op().unwrap_or_default(), self.format);
-        let Self { messages, disk, parked, consumers, groups, settings, dedup, stream, .. } = self;
+        let Self { messages, disk, parked, consumers, groups, settings, seen, stream, .. } = self;
         let session_states = groups.sessions().map(|sessions| &sessions.states);
-        let (dedup, segments) = (dedup.as_deref(), stream.as_deref());
-        let sources = StateSources { dedup, segments, session_states, last, format };
+        let (dedup, segments) = (seen.window(), stream.as_deref());
+        let repeats = seen.repeats();
+        let sources = StateSources { dedup, repeats, segments, session_states, last, format };
         let checkpointer =
             Checkpointer { messages, disk, sources, n_messages, may_grow, detached: None };
         Pager { checkpointer, parked, consumers: consumers.as_deref(), groups, settings }

@@ -463,6 +463,14 @@ impl Consumers {
         Some(self.get(self.active?)?.spec.id)
     }
 
+    /// Whether some of the queue's `n_unacked` messages belong to a predecessor of the single
+    /// active consumer. A cancelled one may hold them, or a client that the queue knows by a claim.
+    pub(in crate::queue) fn awaits_predecessor(&self, n_unacked: u64) -> bool {
+        let Some(active) = self.active.and_then(|key| self.get(key)) else { return false };
+        let has_cancelled = self.n_with_cancelled() > self.len();
+        (has_cancelled || !active.was_served) && n_unacked > u64::from(active.unacked())
+    }
+
     pub(in crate::queue) fn may_be_served(&self, key: u32) -> bool {
         !self.single_active || self.active == Some(key)
     }

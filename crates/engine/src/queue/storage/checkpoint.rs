@@ -35,6 +35,7 @@ use crate::ids::Seq;
 use crate::queue::Queue;
 use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
 use crate::queue::features::groups::sessions::states::SessionStates;
+use crate::queue::features::repeats::Repeats;
 use crate::queue::features::stream;
 use crate::queue::features::stream::Segments;
 use crate::queue::storage::legacy;
@@ -169,6 +170,7 @@ pub(in crate::queue) struct Checkpointer<'a> {
 #[derive(Clone, Copy)]
 pub(in crate::queue) struct StateSources<'a> {
     pub(in crate::queue) dedup: Option<&'a DeduplicationWindow>,
+    pub(in crate::queue) repeats: Option<&'a Repeats>,
     pub(in crate::queue) segments: Option<&'a Segments>,
     pub(in crate::queue) session_states: Option<&'a SessionStates>,
     /// The last op.
@@ -229,7 +231,8 @@ impl Checkpointer<'_> {
     }
 
     fn entry_cost(&self) -> u64 {
-        entry_cost(self.messages, self.sources.dedup, self.sources.session_states)
+        let StateSources { dedup, repeats, session_states, .. } = self.sources;
+        entry_cost(self.messages, dedup, repeats, session_states)
     }
 }
 
@@ -250,6 +253,7 @@ impl StateSources<'_> {
         });
         let parts = Parts {
             amended: amended.collect(),
+            repeats: self.repeats.cloned().unwrap_or_default(),
             inherited_failures: inherited.collect(),
             session_states: self.session_states.cloned().unwrap_or_default(),
             reasons: messages.reasons().map(|(at, reason)| (at, reason.clone())).collect(),

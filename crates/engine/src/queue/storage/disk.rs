@@ -16,6 +16,7 @@ use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::sessions::states::SessionStates;
+use crate::queue::features::repeats::Repeats;
 use crate::queue::positions;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -200,9 +201,10 @@ pub(in crate::queue) fn waiting_parts(level: &Level, range: SeqRange) -> Vec<(Ra
 pub(in crate::queue) fn entry_cost(
     messages: &Messages,
     dedup: Option<&DeduplicationWindow>,
+    repeats: Option<&Repeats>,
     session_states: Option<&SessionStates>,
 ) -> u64 {
-    let n_keys = dedup.map_or(0, DeduplicationWindow::n_keys);
+    let n_keys = dedup.map_or(0, DeduplicationWindow::n_keys) + repeats.map_or(0, Repeats::len);
     let n_entries = messages
         .iter()
         .map(|level| level.n_slots() + level.marks.as_ref().map_or(0, |marks| marks.n_durable()));

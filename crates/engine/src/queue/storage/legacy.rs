@@ -49,8 +49,15 @@ pub(crate) struct FoldedParts {
 /// Converts parts for a checkpoint of [`CHECKPOINT_VERSION`].
 pub(crate) fn fold(parts: &Parts) -> FoldedParts {
     // Inherited failures have no older form. They stay part of the return counts.
-    // Amended headers and session states do not exist below feature level 2.
-    let Parts { reasons, segments, inherited_failures: _, amended: _, session_states: _ } = parts;
+    // Amended headers, session states and send ids do not exist below feature level 2.
+    let Parts {
+        reasons,
+        segments,
+        inherited_failures: _,
+        amended: _,
+        session_states: _,
+        repeats: _,
+    } = parts;
     FoldedParts {
         counts: segments.as_ref().map(counts_of),
         keys: reasons.iter().flat_map(|(at, reason)| keys_of(*at, reason)).collect(),

@@ -21,6 +21,7 @@ use crate::queue::Queue;
 use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
 use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::parked::Parked;
+use crate::queue::features::repeats::Repeats;
 use crate::queue::features::stream::{Batch, Segments};
 use crate::queue::positions;
 use crate::seq::RangeSet;
@@ -54,6 +55,7 @@ pub struct Recovery {
     /// The format of the blocks that replayed publishes are merged into.
     format: QueueFormat,
     session_states: SessionStates,
+    repeats: Repeats,
 }
 
 #[derive(Debug)]
@@ -91,7 +93,9 @@ impl Recovery {
     /// If it is corrupt or has an unknown version.
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
         let State { last, levels, seen, parts } = read_state(state)?;
-        let Parts { reasons, segments, inherited_failures, amended, session_states } = parts;
+        let Parts { reasons, segments, inherited_failures, amended, session_states, repeats } =
+            parts;
+        self.repeats = repeats;
         self.session_states = session_states;
         for (at, headers) in amended {
             let marks = self.level(at.level()).level.marks.get_or_insert_default();
@@ -240,6 +244,10 @@ impl Recovery {
         std::mem::take(&mut self.session_states)
     }
 
+    pub(in crate::queue) fn take_repeats(&mut self) -> Repeats {
+        std::mem::take(&mut self.repeats)
+    }
+
     /// Installs the recovered state in the empty parts of a queue. Returns a stream's segments.
     pub(in crate::queue) fn install(
         self,
@@ -276,6 +284,9 @@ impl Recovery {
     }
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Arc<Block>) {
+        if block.may_have_send_ids() && index > self.checkpoint_op {
+            self.repeats.remember(OpIndex::default(), block, at);
+        }
         self.batches.extend(Batch::of(first, at, block));
         let (format, recovered) = (self.format, self.level(first.level()));
         let all = first.index()..first.index() + u64::from(block.len());

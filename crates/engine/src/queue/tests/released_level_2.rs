@@ -163,6 +163,7 @@ fn every_checkpoint_part_keeps_its_released_bytes() {
         inherited_failures: vec![(Seq(2), 1), (POSITION, 70_000)],
         amended: vec![(POSITION, HEADERS.into())],
         session_states,
+        repeats: Default::default(),
     };
     let samples = [("none", Parts::default()), ("all", all)];
     let encode = |(name, parts): &(&str, Parts)| {

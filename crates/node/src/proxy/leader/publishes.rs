@@ -211,10 +211,10 @@ fn publish_numbered(
 }
 
 /// Returns how many records from `at` are certain to stay consecutive in their ops. A priority
-/// queue reorders records, and a deduplicating queue does not report which ones it dropped.
+/// queue reorders records, and no queue reports which ones it has dropped as duplicates.
 fn contiguous_len(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
     let (low, high) = block.priorities();
-    if settings.deduplication.is_some() {
+    if settings.deduplication.is_some() || block.may_have_send_ids() {
         1
     } else if settings.max_priority.is_some() && low != high {
         let priority = block.priority(at);

@@ -7,11 +7,13 @@
 //!   inherited failures: their number, each: position, failures
 //!   amended headers: their number, each as in the amend op
 //!   session states: their number, each as in the session state op
+//!   send ids: their number, each: sender, key, term, serial, time of its last use
 //! ```
 
 use crate::annotation::Reason;
 use crate::ids::Seq;
 use crate::queue::features::groups::sessions::states::SessionStates;
+use crate::queue::features::repeats::Repeats;
 use crate::queue::storage::ops::encode::{
     read_amended, read_message_reason, write_amended, write_message_reason,
 };
@@ -23,6 +25,8 @@ const SEGMENTS: u8 = 2;
 const INHERITED_FAILURES: u8 = 3;
 const AMENDED: u8 = 4;
 const SESSION_STATES: u8 = 5;
+/// From feature level 3 on, like the send ids themselves.
+const SEND_IDS: u8 = 6;
 
 /// The decoded parts of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +40,7 @@ pub(crate) struct Parts {
     /// The headers that consumers have merged into messages.
     pub(crate) amended: Vec<(Seq, Box<[u8]>)>,
     pub(crate) session_states: SessionStates,
+    pub(crate) repeats: Repeats,
 }
 
 /// The segments of a stream. Chunks cannot serve for them, because they merge batches across
@@ -60,13 +65,14 @@ pub(crate) struct StoredSegment {
 
 impl Parts {
     pub(in crate::queue) fn write(&self, out: &mut Vec<u8>) {
-        let Self { reasons, segments, inherited_failures, amended, session_states } = self;
+        let Self { reasons, segments, inherited_failures, amended, session_states, repeats } = self;
         let has = [
             !reasons.is_empty(),
             segments.is_some(),
             !inherited_failures.is_empty(),
             !amended.is_empty(),
             !session_states.is_empty(),
+            !repeats.is_empty(),
         ];
         put_varint(out, has.into_iter().map(u64::from).sum());
         if !reasons.is_empty() {
@@ -95,6 +101,10 @@ impl Parts {
             out.push(SESSION_STATES);
             session_states.write(out);
         }
+        if !repeats.is_empty() {
+            out.push(SEND_IDS);
+            repeats.write(out);
+        }
     }
 
     pub(in crate::queue) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
@@ -118,6 +128,7 @@ impl Parts {
                     parts.amended = amended.collect::<Result<_, _>>()?;
                 }
                 SESSION_STATES => parts.session_states = SessionStates::read(reader)?,
+                SEND_IDS => parts.repeats = Repeats::read(reader)?,
                 _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
             }
         }

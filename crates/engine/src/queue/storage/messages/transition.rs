@@ -88,6 +88,8 @@ pub(in crate::queue) struct Observers<'a> {
     pub(in crate::queue) parked: &'a mut Parked,
     pub(in crate::queue) dedup: Option<&'a mut DeduplicationWindow>,
     pub(in crate::queue) requeue_order: &'a mut RequeueOrder,
+    /// Whether a requeued message returns to its position in every kind of queue.
+    pub(in crate::queue) keeps_order: bool,
     pub(in crate::queue) latency: &'a mut LatencySampler,
     pub(in crate::queue) log: &'a OpLog,
     pub(in crate::queue) settings: &'a QueueSettings,
@@ -176,7 +178,9 @@ impl Messages {
         }
         if parts.groups.is_enabled() {
             parts.groups.release(range);
-        } else if parts.settings.quorum_consumers && matches!(cause, Return::Requeued | Return::Due)
+        } else if parts.settings.quorum_consumers
+            && !parts.keeps_order
+            && matches!(cause, Return::Requeued | Return::Due)
         {
             parts.requeue_order.push(range);
         }

@@ -28,6 +28,10 @@ impl Elision {
         let mut elision = Self::default();
         for logged in ops {
             match &logged.op {
+                // Its ids outlast its messages.
+                QueueOp::Publish { block, .. } if block.may_have_send_ids() => {
+                    return Self::default();
+                }
                 QueueOp::Publish { first, .. } => elision.published(*first),
                 QueueOp::Ack(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
                 QueueOp::Purge(ranges) => ranges.iter().for_each(|range| elision.done(*range)),

@@ -1,0 +1,169 @@
+//! Messages that their sender repeats, and the order of a queue that keeps it.
+
+use super::disk::Disk;
+use super::support::{self, Bench, spec};
+use crate::limits::{SEND_ID_MS, SEND_IDS_MAX};
+use crate::queue::Settlement;
+use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
+use crate::record::sections::Sections;
+use crate::record::send_id::SendId;
+use crate::record::{Body, NewRecord};
+use crate::settings::{EffectiveSettings, Overflow, QueueSettings};
+use ConfirmOutcome::{Accepted, Rejected};
+use leveret_model::behaviour::Behaviour;
+
+const LOG: LogMode =
+    LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
+
+fn id(key: u64) -> SendId {
+    SendId { sender: 7, term: 1, serial: key, key, finished_below: 0 }
+}
+
+fn batch(ids: &[SendId]) -> PublishBatch {
+    let mut batch = PublishBatch::default();
+    for id in ids {
+        let mut section = Vec::new();
+        id.write_section(&mut section);
+        let record = NewRecord {
+            address: b"\x00\x01q",
+            properties: b"\0\0",
+            persistent: true,
+            priority: 0,
+            expires_at: None,
+            body: Body::Inline(&id.key.to_le_bytes()),
+        };
+        batch.block.push_with(&record, Sections::parse(&section).unwrap());
+    }
+    let n = batch.block.len();
+    let run = ConfirmRun { first_record: 0, n, channel: support::channel(9), first_tag: 1 };
+    batch.confirms.push(run);
+    batch
+}
+
+fn durable() -> Bench {
+    let mut bench = Bench::new(QueueSettings { durable: true, ..QueueSettings::default() });
+    bench.queue.set_log(LOG, bench.now, &mut bench.fx);
+    bench
+}
+
+/// Returns the outcomes of the confirms that are sent at once, in the order of the messages.
+fn send(bench: &mut Bench, ids: &[SendId]) -> Vec<ConfirmOutcome> {
+    bench.queue.publish(batch(ids), bench.now, &mut bench.fx);
+    let mut answers = bench.confirms();
+    answers.sort_by_key(|(tag, _)| *tag);
+    answers.into_iter().map(|(_, outcome)| outcome).collect()
+}
+
+#[test]
+fn repeat_is_confirmed_and_dropped_also_after_its_message_has_left() {
+    let mut bench = Bench::new(QueueSettings::default());
+    assert_eq!(send(&mut bench, &[id(1), id(2), id(1), id(3)]), [Accepted; 4]);
+    assert_eq!(bench.queue.purge(&mut bench.fx), 3);
+    let other_sender = SendId { sender: 8, ..id(2) };
+    assert_eq!(send(&mut bench, &[SendId { term: 2, ..id(2) }, other_sender]), [Accepted; 2]);
+    assert_eq!((bench.ready(), bench.queue.discarded().duplicates), (1, 2));
+}
+
+#[test]
+fn repeat_is_not_confirmed_before_its_message_is_durable() {
+    let mut bench = durable();
+    assert_eq!(send(&mut bench, &[id(1), id(1)]), []);
+    bench.queue.mark_durable(OpIndex(1), bench.now, &mut bench.fx);
+    assert_eq!(bench.confirms(), [(1, Accepted), (2, Accepted)]);
+}
+
+#[test]
+fn refused_message_is_new_when_it_comes_again() {
+    let overflow = Overflow::RejectPublish;
+    let mut bench =
+        Bench::new(QueueSettings { max_length: Some(1), overflow, ..Default::default() });
+    assert_eq!(send(&mut bench, &[id(1), id(2)]), [Accepted, Rejected]);
+    bench.queue.purge(&mut bench.fx);
+    assert_eq!(send(&mut bench, &[id(1), id(2)]), [Accepted; 2]);
+    assert_eq!(bench.get(), Some(2));
+}
+
+#[test]
+fn finished_ids_are_forgotten_and_their_term_is_then_refused() {
+    let mut bench = Bench::new(QueueSettings::default());
+    send(&mut bench, &[id(1), id(2), SendId { finished_below: 2, ..id(3) }]);
+    send(&mut bench, &[id(1), id(2)]);
+    assert_eq!(bench.ready(), 4, "only the first is forgotten");
+    send(&mut bench, &[SendId { term: 2, serial: 1, finished_below: 1, ..id(4) }]);
+    assert_eq!(send(&mut bench, &[id(2), id(5)]), [Rejected; 2]);
+    assert_eq!(bench.ready(), 5);
+}
+
+#[test]
+fn ids_are_bounded_in_number_and_age() {
+    let mut bench = Bench::new(QueueSettings::default());
+    let most = SEND_IDS_MAX as u64;
+    send(&mut bench, &Vec::from_iter((1..=most + 1).map(id)));
+    send(&mut bench, &[id(2), id(1)]);
+    assert_eq!(bench.queue.purge(&mut bench.fx), most + 2, "only the oldest is forgotten");
+
+    bench.tick(SEND_ID_MS - 1);
+    send(&mut bench, &[id(10)]);
+    bench.tick(1);
+    send(&mut bench, &[id(most + 2)]);
+    send(&mut bench, &[id(10), id(11)]);
+    assert_eq!(bench.ready(), 2, "the repeat has kept its id");
+    assert!(bench.queue.memory() < 100_000);
+}
+
+#[test]
+fn ids_survive_a_crash_after_their_messages_have_left() {
+    for has_checkpoint in [false, true] {
+        let (mut bench, mut disk) = (durable(), Disk::default());
+        send(&mut bench, &[id(1)]);
+        bench.queue.purge(&mut bench.fx);
+        disk.emitted(bench.queue.take_ops());
+        if has_checkpoint {
+            disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
+        }
+        disk.seal();
+        bench.fx = Effects::default();
+        let settings = bench.queue.settings().clone();
+        bench.queue = disk.recover(settings, Persistence::All, bench.now, &mut bench.fx);
+        assert_eq!(send(&mut bench, &[id(1), id(2)]), [Accepted]);
+        assert_eq!(bench.ready(), 1);
+    }
+}
+
+#[test]
+fn follower_knows_the_ids_when_it_takes_over() {
+    let (mut leader, mut follower) = (durable(), durable());
+    follower.queue.step_down(&mut follower.fx);
+    send(&mut leader, &[id(1)]);
+    for emitted in leader.queue.take_ops() {
+        follower.queue.apply_op(emitted.index, emitted.op);
+    }
+    follower.queue.become_leader(OpIndex(1), follower.now, &mut follower.fx);
+    send(&mut follower, &[id(1)]);
+    assert_eq!(follower.queue.discarded().duplicates, 1);
+}
+
+#[test]
+fn successor_gets_the_messages_of_a_single_active_consumer_first_and_in_order() {
+    let settings = QueueSettings {
+        quorum_consumers: true,
+        single_active_consumer: true,
+        ..Default::default()
+    };
+    let mut bench = Bench::new(settings.clone());
+    let behaviours = Behaviour::KeepsOrder.into();
+    let effective = EffectiveSettings { behaviours, ..settings.into() };
+    bench.queue.configure(effective, bench.now, &mut bench.fx);
+    bench.consume(spec(1));
+    bench.consume(spec(2));
+    bench.publish(0..4);
+    assert_eq!(bench.take_numbers(1).len(), 4);
+    bench.cancel(1);
+    bench.publish(4..5);
+    bench.settle(1, 2, 2, Settlement::Requeue);
+    assert!(bench.take(2).is_empty());
+    bench.settle(1, 0, 2, Settlement::Requeue);
+    let order: Vec<_> = bench.take(2).iter().flat_map(support::numbers).collect();
+    assert_eq!(order, [0, 1, 2, 3, 4]);
+}
