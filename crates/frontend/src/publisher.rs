@@ -60,6 +60,13 @@ pub trait PublishHooks {
         None
     }
 
+    /// Reports a message that reached no queue, and returns whether the protocol keeps it for later
+    /// subscribers. It then does not count as dropped.
+    #[doc(hidden)]
+    fn keeps_unrouted(&mut self) -> bool {
+        false
+    }
+
     /// Returns the token of the channel's direct reply-to consumer, if it has one.
     fn reply_token(&self) -> Option<&str> {
         None
@@ -345,16 +352,17 @@ impl Publisher {
         context: &mut PublishContext<'_, B, H>,
     ) {
         let mandatory = message.mandatory && !(screening.is_duplicate && context.hooks.is_link());
-        if targets.is_empty() {
+        let is_unroutable = targets.is_empty() && !context.hooks.keeps_unrouted();
+        if is_unroutable {
             context.stats.record_unroutable(context.client, mandatory);
         }
         if context.hooks.is_transactional() {
             let staged = Staged::Routed { targets, mandatory, only_delayed: false, screening };
             return context.hooks.stage(record, staged);
         }
-        if targets.is_empty() && mandatory {
+        if is_unroutable && mandatory {
             context.hooks.return_message(message.address, record);
-        } else if targets.is_empty() {
+        } else if is_unroutable {
             let ((exchange, _), cause) = (message.names(), screening.drop_cause());
             context.broker.dropped_message(&context.client.vhost, exchange, record, cause);
         }

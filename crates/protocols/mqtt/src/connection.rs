@@ -1,10 +1,13 @@
 //! One MQTT client: its input, timers and events, which it passes to its `Conversation`.
 
 mod backlog;
+mod call_batch;
+pub(crate) mod completed;
 mod consuming;
 mod conversation;
 mod deliveries;
 mod framer;
+mod imported;
 mod in_flight;
 mod login;
 mod opening;
@@ -12,6 +15,7 @@ mod plan;
 mod publishes;
 mod retained;
 mod saves;
+mod send_ids;
 mod session;
 mod subscribe;
 mod subscriptions;
@@ -32,6 +36,7 @@ use leveret_model::{ConnectionId, Delivery, Table, Timestamp, Topology};
 use self::conversation::{Conversation, Phase};
 use self::framer::{Cut, Framer, WholePacket};
 use self::session::WillFate;
+pub(crate) use self::subscribe::subscription_of;
 use self::turn::{Flow, Turn};
 use crate::codec::cursor::Cursor;
 use crate::codec::encode::put_disconnect;

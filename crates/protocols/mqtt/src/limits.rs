@@ -16,6 +16,20 @@ pub(crate) const FILTER_BYTES_MAX: usize = 1024;
 /// The QoS 2 messages awaiting PUBREL from which a session needs room in `max_session_bytes`.
 pub(crate) const QOS2_UNCHECKED_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
+/// The runs in the labels of a session's packet ids, beyond which the labels are replaced. A new
+/// message then waits for the answers to earlier ones, and for a write to the store.
+pub(crate) const LABEL_RUNS_MAX: usize = if cfg!(test) { 4 } else { 64 };
+
+/// The same limit for a resent message, which may then arrive twice.
+pub(crate) const LABEL_RUNS_MAX_IN_RESENDS: usize = if cfg!(test) { 8 } else { 4096 };
+
+/// The completed QoS 2 deliveries that a session remembers. An older one arrives twice if its queue
+/// loses the acknowledgement. All are part of every write of the session's QoS 2 state.
+pub(crate) const COMPLETED_MAX: usize = if cfg!(test) { 4 } else { 256 };
+
+/// The same limit as the time before the last completion, in milliseconds.
+pub(crate) const COMPLETED_MS: u64 = 1_000;
+
 /// The delay of a will whose session ends with its connection, in seconds. The specification allows
 /// none, but Mosquitto's clients expect it.
 pub(crate) const SESSIONLESS_WILL_DELAY_S_MAX: u32 = 60;
@@ -72,6 +86,9 @@ pub(crate) const LATE_RETAINED_MS: u64 = 250;
 /// retained message can follow a newer live one.
 pub(crate) const LIVE_TOPICS_MAX: usize = 65_536;
 
+/// The entries that an operator's search copies at a time, which bounds how long it locks the store.
+pub(crate) const INSPECTED_PER_STEP: usize = 512;
+
 /// The entries of one write to a store's stream.
 pub(crate) const BATCH_ENTRIES_MAX: usize = 4096;
 
@@ -92,6 +109,12 @@ pub(crate) const POLL_MS: u64 = 1_000;
 /// How long an ended session stays, in milliseconds, so that a last-moment reconnect on another
 /// node is known before its queue is deleted.
 pub(crate) const EXPIRY_GRACE_MS: u64 = 2_000;
+
+/// The topology changes that a connection or the worker has under way. They share a commit.
+pub(crate) const CHANGES_IN_FLIGHT_MAX: usize = if cfg!(test) { 4 } else { 256 };
+
+/// The pause before a worker tries again to change a session's queue, in milliseconds.
+pub(crate) const CHANGE_RETRY_MS: u64 = 5_000;
 
 /// The wills and expiries that a worker handles per vhost and turn.
 pub(crate) const DUTIES_PER_TURN: usize = 256;

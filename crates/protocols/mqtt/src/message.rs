@@ -9,9 +9,11 @@
 
 pub(crate) mod inbound;
 pub(crate) mod outbound;
+pub(crate) mod will_ids;
 
 use bytes::BufMut;
 use leveret_model::record::sections::{SectionKind, Sections};
+use leveret_model::record::send_id::SendId;
 
 use crate::codec::cursor::Cursor;
 use crate::codec::encode::put_binary;
@@ -57,11 +59,12 @@ struct Section<'a> {
 
 impl<'a> Section<'a> {
     /// Encodes the section into `out`, with the properties that reach subscribers. A user property
-    /// with the `reserved` name is left out.
+    /// with the `reserved` name is left out. The section of the `send_id` precedes it.
     #[inline]
     fn encode<'o>(
         &self,
         reserved: Option<&str>,
+        send_id: Option<SendId>,
         out: &'o mut Vec<u8>,
     ) -> Result<Sections<'o>, Fault> {
         let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
@@ -72,6 +75,8 @@ impl<'a> Section<'a> {
             | bit(self.marks.publisher.is_some(), PUBLISHER)
             | bit(self.topic.is_some(), TOPIC);
         out.clear();
+        send_id.into_iter().for_each(|id| id.write_section(out));
+        let start = out.len();
         out.extend_from_slice(&[SectionKind::MQTT.0, SECTION_VERSION, 0, 0, flags]);
         if let Some(version) = self.marks.version {
             out.put_u64(version);
@@ -86,8 +91,8 @@ impl<'a> Section<'a> {
         }
         let too_large =
             || Fault::new(Reason::PACKET_TOO_LARGE, "the topic and properties exceed 64 KiB");
-        let len = u16::try_from(out.len() - 4).map_err(|_| too_large())?;
-        out[2..4].copy_from_slice(&len.to_le_bytes());
+        let len = u16::try_from(out.len() - start - 4).map_err(|_| too_large())?;
+        out[start + 2..start + 4].copy_from_slice(&len.to_le_bytes());
         Sections::parse(out).map_err(|_| too_large())
     }
 
@@ -134,7 +139,10 @@ mod tests {
         let copy = Section { qos: 1, marks: Marks { is_copy: true, ..marks }, ..least };
         let samples = [("least", least), ("whole", whole), ("copy", copy)];
         let encoded = samples.map(|(name, section)| {
-            (name.to_owned(), section.encode(None, &mut Vec::new()).unwrap().as_bytes().to_vec())
+            (
+                name.to_owned(),
+                section.encode(None, None, &mut Vec::new()).unwrap().as_bytes().to_vec(),
+            )
         });
         let golden = Golden::check("0.3.0-sections.hex", &encoded);
         for (name, section) in samples {

@@ -10,7 +10,9 @@
 
 pub(crate) mod entry;
 pub(crate) mod index;
+mod inspection;
 pub(crate) mod journal;
+pub(crate) mod labels;
 mod presence;
 
 use std::collections::BTreeMap;
@@ -128,6 +130,20 @@ impl Store {
         self.n_retained_changes
     }
 
+    /// Returns the keys of a table that sort after `key`, including deleted ones.
+    pub(crate) fn keys_after(&self, kind: Kind, key: &str) -> impl Iterator<Item = &Arc<str>> {
+        let range = (Bound::Excluded(key), Bound::Unbounded);
+        self.tables[kind as usize].range::<str, _>(range).map(|(key, _)| key)
+    }
+
+    /// Returns whether another process has changed the entry with the stamp `own` as the entry of a
+    /// lost process. An entry that is forgotten was deleted long ago.
+    pub(crate) fn is_adopted(&self, kind: Kind, key: &str, own: Stamp) -> bool {
+        self.tables[kind as usize].get(key).is_none_or(|slot| {
+            slot.stamp.writer != self.token && slot.stamp.version < own.version + NEW_STAMP_STEP
+        })
+    }
+
     /// Returns the entries that belong to a process.
     pub(crate) fn owned_by(&self, owner: Owner) -> Vec<Entry> {
         let kinds = [Kind::Session, Kind::Will, Kind::Qos2].into_iter();
@@ -215,6 +231,8 @@ impl Store {
     pub(crate) fn apply(&mut self, entry: Entry, offset: u64, now: Timestamp) {
         if entry.kind == Kind::Session {
             self.presences.note_claim(&entry.key, entry.stamp);
+        } else if entry.kind == Kind::Will && entry.stamp.writer != self.token {
+            self.presences.wake(&entry.key);
         }
         // A client's write that is not in the stream yet is the later one, whatever the clocks say,
         // unless it has waited for longer than they can differ.
@@ -277,6 +295,7 @@ impl Store {
             for (key, slot) in table.extract_if(.., |_, slot| is_obsolete(slot)) {
                 slot.value.iter().for_each(|value| self.index.remove(kind, &key, value));
                 self.tombstone_bytes -= slot.tombstone_bytes(kind, &key);
+                self.presences.wake(&key);
                 n += 1;
             }
         }

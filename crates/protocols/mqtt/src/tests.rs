@@ -1,8 +1,10 @@
 //! Conversations with a fake node, in MQTT 5.
 
+mod exactly_once;
 mod faults;
 #[path = "../../../engine/src/queue/tests/golden.rs"]
 pub(crate) mod golden;
+mod imported;
 mod limits;
 mod messages;
 mod operators;
@@ -12,6 +14,7 @@ mod released;
 mod samples;
 mod sessions;
 mod timeouts;
+mod upkeep;
 
 use leveret_model::ConnectionId;
 

@@ -94,6 +94,7 @@ impl Conversation {
         matches!(self.phase, Phase::New | Phase::Running)
             && self.plan.is_none()
             && self.exchanges.as_deref().is_none_or(|it| n_unanswered(it) < UNANSWERED_MAX)
+            && self.exchanges.as_deref().is_none_or(|all| !all.publishes.is_waiting(&all.saves))
     }
 
     /// Returns whether [`Self::advance`] has work without a further event.
@@ -197,7 +198,7 @@ impl Conversation {
             (Some(AckKind::Complete), is_known)
         } else {
             self.deliveries.note_answer(cx.broker);
-            match self.deliveries.in_flight.on_ack(kind, id, why)? {
+            match self.deliveries.in_flight.on_ack(kind, id, why, cx.now)? {
                 Progress::None => return Ok(()),
                 Progress::Settled(tag, how) => {
                     self.deliveries.settle(tag, how, cx);
@@ -338,11 +339,14 @@ impl Conversation {
         for filter in scans {
             self.scans.get_or_insert_default().start(filter, session, cx);
         }
-        if let Some(Qos2State { received, released, reserved, .. }) = resumed {
+        if let Some(state) = resumed {
             let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
-            it.publishes.restore(&received);
-            released.iter().for_each(|each| it.saves.reply_after(0, AckKind::Release, each.id));
-            self.deliveries.in_flight.restore(released, reserved);
+            it.publishes.restore(&state, session, cx.broker);
+            state
+                .released
+                .iter()
+                .for_each(|each| it.saves.reply_after(0, AckKind::Release, each.id));
+            self.deliveries.in_flight.restore(state);
         }
         fault.map_or(Ok(()), Err)
     }
@@ -350,7 +354,7 @@ impl Conversation {
     #[inline]
     fn collect<B>(&mut self, cx: &mut Turn<'_, B>) {
         if let (Some(it), Some(session)) = (self.exchanges.as_deref_mut(), &self.session) {
-            it.publishes.collect(session, &mut it.saves, cx.client);
+            it.publishes.collect(session, &mut it.saves, cx.version, cx.client);
         }
     }
 
@@ -361,7 +365,9 @@ impl Conversation {
             return Ok(());
         };
         let Exchanges { publishes, saves } = it;
-        saves.advance(session, cx.now, || qos2_state(Some(publishes), &self.deliveries));
+        saves.advance(session, cx.now, || {
+            qos2_state(Some(publishes), &self.deliveries, false, cx.broker)
+        });
         self.deliveries.in_flight.note_saved(saves.last_complete());
         publishes.answer(saves, cx.version, cx.out)?;
         while let Some((kind, id)) = saves.pop_reply() {
@@ -436,7 +442,7 @@ impl Conversation {
         let was_running = !matches!(self.phase, Phase::New | Phase::Opening);
         self.phase = Phase::Closed;
         let publishes = self.exchanges.as_ref().map(|it| &it.publishes);
-        let qos2 = was_running.then(|| qos2_state(publishes, &self.deliveries));
+        let qos2 = was_running.then(|| qos2_state(publishes, &self.deliveries, true, cx.broker));
         self.deliveries.close(cx);
         self.exchanges.iter_mut().for_each(|it| it.publishes.producer.close(cx.client, cx.broker));
         if let Some(session) = self.session.take() {
@@ -488,8 +494,17 @@ impl Exchanges {
     }
 }
 
-fn qos2_state(publishes: Option<&Publishes>, deliveries: &Deliveries) -> Qos2State {
+fn qos2_state(
+    publishes: Option<&Publishes>,
+    deliveries: &Deliveries,
+    has_ended: bool,
+    broker: &impl Broker,
+) -> Qos2State {
     let received = publishes.map(Publishes::stored).unwrap_or_default();
     let (released, reserved) = (deliveries.in_flight.released(), deliveries.in_flight.reserved());
-    Qos2State { owner: None, received, released, reserved }
+    let labels = publishes.and_then(|publishes| publishes.labels(has_ended));
+    // Labels prove the feature level too, of which this node may not have learned yet.
+    let is_extended = labels.is_some() || broker.supports_send_ids();
+    let completed = if is_extended { deliveries.in_flight.completed() } else { Vec::new() };
+    Qos2State { owner: None, received, released, reserved, labels, completed }
 }

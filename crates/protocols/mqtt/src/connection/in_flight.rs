@@ -9,12 +9,13 @@
 
 use foldhash::HashMap;
 use leveret_frontend::subscriber::{WindowSlot, WindowSlots};
-use leveret_model::{Seq, Settlement};
+use leveret_model::{Seq, Settlement, Timestamp};
 
+use super::completed::RecentlyCompleted;
 use super::saves::SaveNumber;
 use crate::codec::AckKind;
 use crate::fault::{Fault, Reason};
-use crate::store::entry::Released;
+use crate::store::entry::{Completed, Qos2State, Released};
 
 /// The ids from 1 to this one belong to the session's queue, and the others to shared queues.
 const OWN_IDS: u16 = 32_768;
@@ -48,7 +49,8 @@ struct Reservations {
     /// The ids that need a PUBREL, because their messages are gone.
     abandoned: Vec<u16>,
     /// The messages that the client received before this connection, and that may still be queued.
-    received_earlier: Vec<Released>,
+    received_earlier: Vec<Completed>,
+    completed: RecentlyCompleted,
 }
 
 struct Reservation {
@@ -86,6 +88,10 @@ struct InFlightMessage {
 }
 
 impl InFlightMessage {
+    fn as_completed(&self) -> Completed {
+        Completed { position: self.place.position.0, digest: self.digest }
+    }
+
     fn completing(position: u64, digest: u32) -> Self {
         let place = Place { tag: 0, position: Seq(position) };
         Self { stage: Stage::AwaitsComplete, place, digest }
@@ -225,6 +231,7 @@ impl InFlight {
         kind: AckKind,
         id: u16,
         why: Reason,
+        now: Timestamp,
     ) -> Result<Progress, Fault> {
         let Some(sent) = self.by_id.get_mut(&id) else {
             let is_received = kind == AckKind::Received && !why.is_error();
@@ -240,7 +247,12 @@ impl InFlight {
                 Progress::Settled(sent.place.tag, Settlement::Reject)
             }
             (AckKind::Ack, Stage::AwaitsAck) => Progress::Settled(sent.place.tag, Settlement::Ack),
-            (AckKind::Complete, Stage::AwaitsComplete) => Progress::Completed,
+            (AckKind::Complete, Stage::AwaitsComplete) => {
+                if let Some(all) = &mut self.reservations {
+                    all.completed.add(sent.as_completed(), now);
+                }
+                Progress::Completed
+            }
             (AckKind::Received, Stage::AwaitsReceived) => {
                 sent.stage = Stage::Saving;
                 return Ok(Progress::Received);
@@ -275,7 +287,12 @@ impl InFlight {
         all
     }
 
-    pub(super) fn restore(&mut self, released: Vec<Released>, reserved: Vec<Released>) {
+    pub(super) fn completed(&self) -> Vec<Completed> {
+        self.reservations.iter().flat_map(|all| all.completed.iter()).collect()
+    }
+
+    pub(super) fn restore(&mut self, state: Qos2State) {
+        let Qos2State { released, reserved, completed, .. } = state;
         for Released { id, position, digest } in &released {
             self.by_id.insert(*id, InFlightMessage::completing(*position, *digest));
         }
@@ -285,19 +302,27 @@ impl InFlight {
             all.by_id
                 .insert(message.id, Reservation { message, save: Some(0), is_inherited: true });
         }
-        if !released.is_empty() {
-            self.reservations.get_or_insert_default().received_earlier = released;
+        if !released.is_empty() || !completed.is_empty() {
+            let all = self.reservations.get_or_insert_default();
+            all.completed.restore(&completed);
+            all.received_earlier = completed;
+            all.received_earlier.extend(self.by_id.values().map(InFlightMessage::as_completed));
         }
     }
 
-    /// Returns whether an earlier connection has delivered this message. A queue can reuse a
-    /// position after a crash, so the digest must agree too.
+    /// Returns whether the client has received this redelivered message, on this connection or an
+    /// earlier one. A queue can reuse a position after a crash, so the digest must agree too.
     #[inline]
     pub(super) fn take_received(&mut self, position: Seq, digest: impl Fn() -> u32) -> bool {
-        let is_same = |it: &Released| it.position == position.0 && it.digest == digest();
+        let is_same = |known: Completed| known.position == position.0 && known.digest == digest();
         let Some(all) = &mut self.reservations else { return false };
-        let at = all.received_earlier.iter().position(is_same);
-        at.map(|at| all.received_earlier.swap_remove(at)).is_some()
+        if let Some(at) = all.received_earlier.iter().copied().position(is_same) {
+            all.received_earlier.swap_remove(at);
+            return true;
+        }
+        let released =
+            self.by_id.get(&id_of(position)).filter(|sent| sent.stage == Stage::AwaitsComplete);
+        all.completed.iter().chain(released.map(InFlightMessage::as_completed)).any(is_same)
     }
 
     /// Describes the window to the subscriber. A requeued QoS 2 message would arrive twice.
@@ -319,4 +344,29 @@ impl InFlight {
 fn id_of(position: Seq) -> u16 {
     let spread = position.index() + u64::from(position.level()) * IDS_PER_PRIORITY;
     (spread % u64::from(OWN_IDS)) as u16 + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn completed_message_is_recognised_by_this_connection_and_the_next() {
+        let (mut first, position) = (InFlight::default(), Seq(4));
+        let message = Released { id: id_of(position), position: position.0, digest: 9 };
+        first.reserve(message, false);
+        first.insert(message.id, 2, Place { tag: 1, position }, message.digest);
+        assert!(!first.take_received(position, || 9), "the client may not have it yet");
+        first.on_ack(AckKind::Received, message.id, Reason::SUCCESS, Timestamp(0)).unwrap();
+        first.release(message.id);
+        assert!(first.take_received(position, || 9));
+        first.on_ack(AckKind::Complete, message.id, Reason::SUCCESS, Timestamp(0)).unwrap();
+
+        let mut next = InFlight::default();
+        next.restore(Qos2State { completed: first.completed(), ..Qos2State::default() });
+        for mut connection in [first, next] {
+            assert!(!connection.take_received(position, || 8), "the position is reused");
+            assert!(connection.take_received(position, || 9));
+        }
+    }
 }

@@ -1,17 +1,20 @@
 //! The messages that a client publishes, and their acknowledgements. Hot path.
 //!
 //! A QoS 2 message is routed at its PUBLISH. Its packet id is saved only after its queues have
-//! confirmed it, so a crash between the two repeats the message and never loses it.
+//! confirmed it, so a crash between the two never loses it. The queues recognise it by its
+//! [send id](super::send_ids) when the client then sends it again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ClientState, Confirmation, Output, check_body_size};
+use leveret_model::record::send_id::SendId;
 use leveret_model::{ChannelKey, Confirm};
 use tracing::warn;
 
 use super::saves::{SaveNumber, Saves};
+use super::send_ids::{Answers, SendIds};
 use super::session::MqttSession;
 use super::turn::{Flow, Turn};
 use crate::codec::encode::put_ack;
@@ -20,6 +23,8 @@ use crate::fault::{Fault, Reason};
 use crate::limits::QOS2_UNCHECKED_MAX;
 use crate::message::inbound::Producer;
 use crate::message::{Marks, digest};
+use crate::store::entry::Qos2State;
+use crate::store::labels::Labels;
 
 pub(super) struct Publishes {
     pub(super) producer: Producer,
@@ -34,6 +39,8 @@ pub(super) struct Publishes {
     /// The QoS 2 messages that await PUBREL, by packet id.
     received: BTreeMap<u16, Received>,
     n_unconfirmed_qos2: usize,
+    /// Absent until a persistent session publishes with QoS 2, and below feature level 3.
+    send_ids: Option<Box<SendIds>>,
     has_warned: bool,
 }
 
@@ -73,19 +80,41 @@ impl Publishes {
             confirmed_upto: 0,
             received: BTreeMap::new(),
             n_unconfirmed_qos2: 0,
+            send_ids: None,
             has_warned: false,
         }
     }
 
-    pub(super) fn restore(&mut self, received: &[(u16, u32)]) {
+    pub(super) fn restore(
+        &mut self,
+        state: &Qos2State,
+        session: &MqttSession,
+        broker: &mut impl Broker,
+    ) {
+        let resume = |labels| Box::new(SendIds::resume(labels, session, broker));
+        self.send_ids = state.labels.clone().map(resume);
         let stored = |digest| Received { digest, is_confirmed: true, is_resent: false };
-        self.received.extend(received.iter().map(|(id, digest)| (*id, stored(*digest))));
+        self.received.extend(state.received.iter().map(|(id, digest)| (*id, stored(*digest))));
     }
 
     /// Returns the QoS 2 messages that must not be routed again.
     pub(super) fn stored(&self) -> Vec<(u16, u32)> {
         let stored = self.received.iter().filter(|(_, it)| it.is_confirmed);
         stored.map(|(id, it)| (*id, it.digest)).collect()
+    }
+
+    pub(super) fn labels(&self, has_ended: bool) -> Option<Labels> {
+        self.send_ids.as_ref().map(|ids| ids.labels(has_ended && !self.has_unconfirmed_qos2()))
+    }
+
+    /// Returns whether a QoS 2 message waits for its send id, and so all further input does.
+    #[inline]
+    pub(super) fn is_waiting(&self, saves: &Saves) -> bool {
+        self.send_ids.as_ref().is_some_and(|ids| ids.is_waiting(self.answers(), saves))
+    }
+
+    fn answers(&self) -> Answers {
+        Answers { n_sent: self.n_answered, n_open: self.unanswered.len() as u64 }
     }
 
     pub(super) fn n_unanswered(&self) -> usize {
@@ -129,8 +158,17 @@ impl Publishes {
         let Publish { id, message: Message { qos, topic, payload, retain, .. }, .. } = *publish;
         let digest = if qos == 2 { digest(topic.as_bytes(), payload) } else { 0 };
         let is_repeat = qos == 2 && self.is_repeat(publish, digest)?;
-        let routed =
-            if is_repeat { Ok(Reason::SUCCESS) } else { self.route(&publish.message, parts, cx) };
+        let mut send_id = None;
+        if qos == 2 && !is_repeat && parts.session.is_durable() && self.has_send_ids(cx.broker) {
+            send_id = self.send_id(publish, digest, parts, cx.broker);
+            if send_id.is_none() {
+                return Ok(Flow::Repeat);
+            }
+        }
+        let routed = match is_repeat {
+            true => Ok(Reason::SUCCESS),
+            false => self.route(&publish.message, send_id, parts, cx),
+        };
         let reason = match routed {
             Ok(reason) => reason,
             Err(_) if cx.must_repeat_checks() => return Ok(Flow::Repeat),
@@ -149,10 +187,42 @@ impl Publishes {
             self.n_unconfirmed_qos2 += 1;
             self.received.insert(id, Received { digest, is_confirmed: false, is_resent: false });
         }
-        let save = if retain && is_new { parts.saves.request() } else { 0 };
+        let mut save = if retain && is_new { parts.saves.request() } else { 0 };
+        if let Some(ids) = self.send_ids.as_mut().filter(|_| qos == 2 && reason.is_error()) {
+            // A refusal frees the packet id, under which an earlier attempt may have been routed.
+            ids.free(id);
+            save = parts.saves.note_qos2_change(parts.session);
+        }
         let (is_confirmed, is_skipped) = (false, !is_new);
         self.unanswered.push_back(Unanswered { id, qos, reason, is_confirmed, is_skipped, save });
         Ok(Flow::Done)
+    }
+
+    /// Stored labels prove the feature level, of which this node may not have learned yet.
+    fn has_send_ids(&self, broker: &impl Broker) -> bool {
+        self.send_ids.is_some() || broker.supports_send_ids()
+    }
+
+    /// Returns the send id of a QoS 2 message, or `None` if it must wait for that.
+    fn send_id(
+        &mut self,
+        publish: &Publish<'_>,
+        digest: u32,
+        parts: &mut Context<'_>,
+        broker: &mut impl Broker,
+    ) -> Option<SendId> {
+        let answers = self.answers();
+        let start = || Box::new(SendIds::start(parts.session, parts.saves, broker));
+        let ids = self.send_ids.get_or_insert_with(start);
+        ids.limit_runs(publish.is_dup, answers, parts.session, parts.saves);
+        if ids.is_waiting(answers, parts.saves) {
+            return None;
+        }
+        if self.received.contains_key(&publish.id) {
+            // The client has given up another message with this packet id.
+            ids.free(publish.id);
+        }
+        Some(ids.of(publish, digest, answers))
     }
 
     /// Another message with a known packet id comes from a client that has lost its state.
@@ -170,6 +240,7 @@ impl Publishes {
     fn route<B: Broker>(
         &mut self,
         message: &Message<'_>,
+        send_id: Option<SendId>,
         parts: &Context<'_>,
         cx: &mut Turn<'_, B>,
     ) -> Result<Reason, Fault> {
@@ -191,8 +262,13 @@ impl Publishes {
         };
         let publisher = parts.is_marked.then(|| parts.session.client_id().as_bytes());
         let marks = Marks { version: stamp.map(|it| it.version), is_copy: false, publisher };
-        let reason =
-            self.producer.publish(message, parts.session.client_id(), marks, cx.origin())?;
+        let reason = self.producer.publish(
+            message,
+            parts.session.client_id(),
+            marks,
+            send_id,
+            cx.origin(),
+        )?;
         if let Some(stamp) = stamp {
             store.lock().retain(message, stamp, cx.now);
         }
@@ -221,7 +297,13 @@ impl Publishes {
 
     /// Handles a PUBREL, and returns whether its packet id was known.
     pub(super) fn release(&mut self, id: u16) -> bool {
-        self.received.remove(&id).is_some()
+        let is_known = self.received.remove(&id).is_some();
+        let answers = self.answers();
+        if let Some(ids) = self.send_ids.as_mut().filter(|_| is_known) {
+            ids.note_release(answers);
+            ids.free(id);
+        }
+        is_known
     }
 
     #[inline]
@@ -235,9 +317,10 @@ impl Publishes {
         &mut self,
         session: &MqttSession,
         saves: &mut Saves,
+        version: Version,
         client: &mut ClientState,
     ) {
-        let Self { producer, unanswered, received, n_unconfirmed_qos2, .. } = self;
+        let Self { producer, unanswered, received, n_unconfirmed_qos2, send_ids, .. } = self;
         let (n_answered, upto) = (self.n_answered, &mut self.confirmed_upto);
         producer.take_confirms(client, |confirmation| {
             let (tags, is_stored) = match confirmation {
@@ -262,6 +345,15 @@ impl Publishes {
                 }
                 if !is_stored && is_first {
                     received.remove(&id);
+                    // Only in MQTT 5 does a refusal end the message. Earlier clients resend it.
+                    match send_ids {
+                        Some(ids) if version == Version::V5 => {
+                            ids.free(id);
+                            publish.save = saves.note_qos2_change(session);
+                        }
+                        Some(ids) => ids.note_refusal(),
+                        None => {}
+                    }
                     let repeats =
                         unanswered.range_mut(at..).filter(|it| it.is_skipped && it.id == id);
                     repeats.for_each(|it| it.reason = Reason::QUOTA_EXCEEDED);

@@ -14,6 +14,7 @@ use leveret_frontend::{
 };
 use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::record::sections::Sections;
+use leveret_model::record::send_id::SendId;
 use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
 
@@ -63,10 +64,11 @@ impl Producer {
         message: &Message<'_>,
         client_id: &str,
         marks: Marks<'_>,
+        send_id: Option<SendId>,
         Origin { settings, client, broker, now, assembled }: Origin<'_, B>,
     ) -> Result<Reason, Fault> {
         let client_id = settings.set_client_id_annotation.then_some(client_id);
-        let added = Added { client_id, expiry_ms: expiry_ms(message), now };
+        let added = Added { client_id, expiry_ms: expiry_ms(message), send_id, now };
         let record = self.composer.compose(settings, message, added, marks)?;
         let shared = (message.payload.len() >= BODY_BY_REFERENCE)
             .then(|| assembly::share(message.payload, assembled));
@@ -75,11 +77,13 @@ impl Producer {
         let converted = leveret_frontend::Message { address, mandatory: false, properties, body };
         let n_unroutable = client.counters.messages.drop_unroutable;
         broker.set_sections(sections);
-        let (stats, hooks) = (&mut self.stats, Hooks(keys));
+        let hooks = Hooks { keys, is_retained: marks.version.is_some(), is_unrouted: false };
+        let stats = &mut self.stats;
         let mut context = PublishContext { client, stats, broker, hooks, now };
         let publisher = if message.qos == 0 { &mut self.plain } else { &mut self.confirming };
         publisher.publish(&converted, &mut context)?;
-        let is_routed = context.client.counters.messages.drop_unroutable == n_unroutable;
+        let is_dropped = context.client.counters.messages.drop_unroutable > n_unroutable;
+        let is_routed = !is_dropped && !context.hooks.is_unrouted;
         Ok(if is_routed { Reason::SUCCESS } else { Reason::NO_MATCHING_SUBSCRIBERS })
     }
 
@@ -129,7 +133,13 @@ pub(crate) fn expiry_ms(message: &Message<'_>) -> Option<u64> {
     Some((u64::from(seconds) * 1000).min(TTL_MS_MAX))
 }
 
-struct Hooks<'a>(Option<TopicKeys<'a>>);
+struct Hooks<'a> {
+    keys: Option<TopicKeys<'a>>,
+    /// Whether the message changes the retained message of its topic.
+    is_retained: bool,
+    /// Whether it has reached no queue.
+    is_unrouted: bool,
+}
 
 impl PublishHooks for Hooks<'_> {
     fn return_message(&mut self, _address: &[u8], _record: &NewRecord<'_>) {
@@ -143,7 +153,12 @@ impl PublishHooks for Hooks<'_> {
 
     #[inline]
     fn topic_keys(&self) -> Option<TopicKeys<'_>> {
-        self.0
+        self.keys
+    }
+
+    fn keeps_unrouted(&mut self) -> bool {
+        self.is_unrouted = true;
+        self.is_retained
     }
 }
 
@@ -157,12 +172,13 @@ pub(crate) struct Composer {
     section: Vec<u8>,
 }
 
-/// The values that the broker adds to a message's properties.
+/// The values that the broker adds to a message.
 #[derive(Clone, Copy)]
 struct Added<'a> {
     /// The publisher's client id, if it becomes a header.
     client_id: Option<&'a str>,
     expiry_ms: Option<u64>,
+    send_id: Option<SendId>,
     now: Timestamp,
 }
 
@@ -183,7 +199,8 @@ impl Composer {
     ) -> Result<(), Fault> {
         let marks = Marks { version: Some(version), is_copy: true, publisher: None };
         let StoredMessage { expires_at, payload, .. } = stored;
-        let added = Added { client_id: None, expiry_ms: expires_at.map(|at| at.since(now)), now };
+        let expiry_ms = expires_at.map(|at| at.since(now));
+        let added = Added { client_id: None, expiry_ms, send_id: None, now };
         let Composed { address, properties, sections, .. } =
             self.compose(settings, &stored.view(topic), added, marks)?;
         let (persistent, expires_at, body) = (stored.qos > 0, *expires_at, body_of(payload));
@@ -218,7 +235,7 @@ impl Composer {
             properties: message.properties,
         };
         let reserved = settings.set_client_id_annotation.then_some(CLIENT_ID);
-        let sections = section.encode(reserved, &mut self.section)?;
+        let sections = section.encode(reserved, added.send_id, &mut self.section)?;
         let properties: &[u8] = match (message.properties.0, added.client_id) {
             ([], None) if message.qos == 0 => &TRANSIENT,
             ([], None) => &PERSISTENT,
@@ -244,7 +261,7 @@ pub(crate) fn body_of(payload: &Bytes) -> Body<'_> {
 fn convert<'o>(
     message: &Message<'_>,
     settings: &Settings,
-    Added { client_id, expiry_ms, now }: Added<'_>,
+    Added { client_id, expiry_ms, now, .. }: Added<'_>,
     headers: &mut Vec<u8>,
     out: &'o mut Vec<u8>,
 ) -> &'o [u8] {

@@ -1,6 +1,8 @@
 //! The entries of a store, and the records of its stream. This is a stored format: postcard
 //! encodes by position, so append variants and never change fields.
 
+mod format;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +10,7 @@ use leveret_frontend::NodeProcess;
 use leveret_model::{QueueId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::labels::Labels;
 use crate::codec::properties::Properties;
 use crate::codec::{Message, Options};
 
@@ -59,7 +62,8 @@ impl Owner {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "format::StoredValue")]
 pub(crate) enum Value {
     Retained(StoredMessage),
     Session(SessionRecord),
@@ -95,7 +99,8 @@ impl StoredMessage {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SessionRecord {
     pub(crate) state: SessionState,
-    /// How long it lasts without a connection, in seconds; `u32::MAX` means forever.
+    /// How long its client wants it to last without a connection, in seconds; `u32::MAX` means
+    /// forever. The configured limit applies to it whenever it is read.
     pub(crate) expiry_s: u32,
     /// Its durable queue, once it has one.
     pub(crate) queue: Option<QueueId>,
@@ -109,9 +114,11 @@ pub(crate) enum SessionState {
 }
 
 impl SessionRecord {
-    pub(crate) fn ends_at(&self) -> Option<Timestamp> {
+    /// Returns when the session ends under the limit `expiry_s_max`.
+    pub(crate) fn ends_within(&self, expiry_s_max: u32) -> Option<Timestamp> {
         let SessionState::DisconnectedAt(at) = self.state else { return None };
-        (self.expiry_s < u32::MAX).then(|| at.plus(u64::from(self.expiry_s) * 1000))
+        let expiry_s = self.expiry_s.min(expiry_s_max);
+        (expiry_s < u32::MAX).then(|| at.plus(u64::from(expiry_s) * 1000))
     }
 }
 
@@ -155,6 +162,18 @@ pub(crate) struct Qos2State {
     pub(crate) released: Vec<Released>,
     /// The deliveries that the client may have received, and that await PUBREC.
     pub(crate) reserved: Vec<Released>,
+    /// The labels of the client's packet ids. Like `completed`, [`format`] stores them.
+    #[serde(skip)]
+    pub(crate) labels: Option<Labels>,
+    /// The last deliveries that the client has completed.
+    #[serde(skip)]
+    pub(crate) completed: Vec<Completed>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Completed {
+    pub(crate) position: u64,
+    pub(crate) digest: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -185,7 +204,10 @@ impl Value {
             }
             Self::Qos2(state) => {
                 let n_deliveries = state.released.len() + state.reserved.len();
-                size_of_val(&*state.received) + n_deliveries * size_of::<Released>()
+                size_of_val(&*state.received)
+                    + n_deliveries * size_of::<Released>()
+                    + size_of_val(&*state.completed)
+                    + state.labels.as_ref().map_or(0, Labels::bytes)
             }
         };
         (ENTRY_OVERHEAD + key.len() + content) as u64

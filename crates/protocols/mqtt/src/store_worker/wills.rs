@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ClientState, Confirmation, Peer};
+use leveret_model::record::send_id::SendId;
 use leveret_model::{ChannelKey, Confirm, Timestamp, User};
 use tracing::warn;
 
@@ -13,6 +14,7 @@ use crate::hub::SharedStore;
 use crate::limits::{DUTIES_PER_TURN, WILL_RETRY_MS, WILL_RETRY_MS_MAX};
 use crate::message::Marks;
 use crate::message::inbound::{Origin, Producer};
+use crate::message::will_ids::WillIds;
 use crate::settings::Settings;
 use crate::store::entry::{Kind, Stamp, Value, Will};
 use crate::store::journal::Ticket;
@@ -22,6 +24,7 @@ pub(super) struct Wills {
     /// An operator: the permission of a will's client was checked before it was stored.
     client: ClientState,
     producer: Producer,
+    ids: WillIds,
     n_confirmable: u64,
     /// The client id and stamp of each will that awaits its confirm, by tag.
     unconfirmed: BTreeMap<u64, (Arc<str>, Stamp)>,
@@ -35,7 +38,7 @@ impl Wills {
         client.vhost = vhost;
         client.set_user(Arc::new(User::operator()));
         let (producer, unconfirmed) = (Producer::new(key), BTreeMap::new());
-        Self { store, client, producer, n_confirmable: 0, unconfirmed, sync: None }
+        Self { store, client, producer, ids: WillIds::default(), n_confirmable: 0, unconfirmed, sync: None }
     }
 
     pub(super) fn on_confirm(&mut self, confirm: &Confirm) {
@@ -79,9 +82,12 @@ impl Wills {
         now: Timestamp,
         broker: &mut impl Broker,
     ) {
-        for _ in 0..DUTIES_PER_TURN {
+        for n_published in 0..DUTIES_PER_TURN {
             let mut store = self.store.lock();
             let Some((kind, client_id)) = store.index.wills.pop_due(until) else { break };
+            if n_published == 0 {
+                self.ids.forget_finished(&store);
+            }
             let Some((stamp, value)) = store.get(kind, &client_id) else { continue };
             let Value::Will(will) = &*value else { continue };
             // A retry may find the will of a later connection.
@@ -89,7 +95,9 @@ impl Wills {
                 continue;
             }
             drop(store);
-            if !self.publish(Will::client_id(&client_id), will, settings, now, broker) {
+            let send_id =
+                if will.message.qos > 0 { self.ids.of(&client_id, stamp, broker) } else { None };
+            if !self.publish(Will::client_id(&client_id), will, send_id, settings, now, broker) {
                 retry(&self.store, client_id, stamp, now);
             } else if will.message.qos > 0 {
                 self.n_confirmable += 1;
@@ -105,6 +113,7 @@ impl Wills {
         &mut self,
         client_id: &str,
         will: &Will,
+        send_id: Option<SendId>,
         settings: &Settings,
         now: Timestamp,
         broker: &mut impl Broker,
@@ -123,7 +132,7 @@ impl Wills {
         });
         let marks = Marks { version: stamp.map(|it| it.version), ..Marks::default() };
         let origin = Origin { settings, client: &mut self.client, broker, now, assembled: None };
-        if let Err(fault) = self.producer.publish(&message, client_id, marks, origin) {
+        if let Err(fault) = self.producer.publish(&message, client_id, marks, send_id, origin) {
             warn!(vhost = &*vhost, client_id, reason = &*fault.text, "cannot publish an MQTT will");
             return false;
         }
@@ -154,8 +163,8 @@ impl Wills {
     }
 }
 
-/// Schedules a refused will again. The pause doubles, because each attempt also repeats the will
-/// in the queues that accept it.
+/// Schedules a refused will again. The pause doubles, because below feature level 3 each attempt
+/// also repeats the will in the queues that accept it.
 fn retry(store: &SharedStore, client_id: Arc<str>, stamp: Stamp, now: Timestamp) {
     let mut store = store.lock();
     let entry = store.get(Kind::Will, &client_id).filter(|(current, _)| *current == stamp);

@@ -81,6 +81,7 @@ fn values() -> Vec<Value> {
         received: vec![(300, digest)],
         released: vec![Released { id: 1, position: 1 << 40, digest }],
         reserved: vec![Released { id: 2, position: 3, digest: 4 }],
+        ..Qos2State::default()
     };
     samples![
         Value::Retained(_) => [Value::Retained(message())],

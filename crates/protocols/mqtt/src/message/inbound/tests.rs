@@ -34,7 +34,7 @@ fn from_mqtt(settings: &Settings, given: &[u8]) -> Block {
     let properties = properties::Properties(given);
     let message = Message { topic: "t", qos: 0, retain: false, properties, payload: b"m" };
     let client_id = settings.set_client_id_annotation.then_some("device");
-    let added = Added { client_id, expiry_ms: None, now: NOW };
+    let added = Added { client_id, expiry_ms: None, send_id: None, now: NOW };
     let mut composer = Composer::default();
     let record = composer.compose(settings, &message, added, Marks::default()).unwrap();
     block_of(record.address, record.properties, b"m", record.sections)

@@ -1,0 +1,185 @@
+//! QoS 2 messages and wills that are sent again, and packet ids that are used again.
+
+use leveret_frontend::contract::Broker;
+use leveret_model::Timestamp;
+
+use super::*;
+use crate::connection::completed::RecentlyCompleted;
+use crate::limits::{COMPLETED_MAX, COMPLETED_MS, LABEL_RUNS_MAX, LABEL_RUNS_MAX_IN_RESENDS};
+use crate::store::entry::{Completed, Kind, Qos2State, Value};
+
+const NEW: u8 = 0x34;
+const RESENT: u8 = 0x3C;
+
+impl World {
+    fn n_ready(&self, client_id: &str) -> u64 {
+        let name = crate::topic::session_queue(client_id);
+        self.node.contents().iter().find(|(known, ..)| **known == *name).unwrap().1
+    }
+
+    fn qos2_state(&self, client_id: &str) -> Qos2State {
+        let store = self.hub.store(&"/".into(), &self.node.topology());
+        let (_, value) = store.lock().get(Kind::Qos2, client_id).unwrap();
+        let Value::Qos2(state) = &*value else { panic!("{value:?}") };
+        state.clone()
+    }
+
+    fn leave_subscription(&mut self, client_id: &str, filter: &str) {
+        let (client, ..) = self.resume(client_id);
+        self.subscribe(client, filter, 2);
+        self.drop_socket(client);
+    }
+
+    /// Publishes a message with QoS 2, and completes the exchange.
+    fn exchange(&mut self, client: ConnectionId, first: u8, id: u16) {
+        assert_eq!(self.ask(client, &publish(first, "t", id, "same")), [ack(0x50, id)]);
+        assert_eq!(self.ask(client, &ack(0x62, id)), [ack(0x70, id)]);
+    }
+
+    /// Connects with MQTT 3.1.1 and a persistent session.
+    fn resume_3(&mut self, client_id: &str) -> ConnectionId {
+        let connect = packet(0x10, &[&text("MQTT"), &[4, 0, 0, 0], &text(client_id)]);
+        self.try_connect(&connect).0
+    }
+}
+
+/// Returns a world in which the session `full` refuses messages to `t`, and `free` takes two.
+fn world_with_a_full_session() -> World {
+    let mut world = world();
+    let overflow = ("overflow".into(), "reject-publish".into());
+    world.set_policy(vec![("max-length".into(), 2_i64.into()), overflow]);
+    world.leave_subscription("full", "t");
+    let filler = world.clean("filler");
+    (1..=2).for_each(|id| world.send(filler, &publish(0x32, "t", id, "earlier")));
+    world.leave_subscription("free", "t");
+    world
+}
+
+fn publish_3(first: u8) -> Vec<u8> {
+    packet(first, &[&text("t"), &[0, 1], b"m"])
+}
+
+#[test]
+fn message_that_one_session_refuses_reaches_the_others_once() {
+    for (supports_send_ids, n_copies) in [(true, 1), (false, 2)] {
+        let mut world = world_with_a_full_session();
+        world.node.supports_send_ids = supports_send_ids;
+        for first in [NEW, RESENT, RESENT] {
+            let client = world.resume_3("publisher");
+            assert_eq!(world.ask(client, &publish_3(first)), NOTHING);
+            assert!(world.is_closed(client));
+            world.crash();
+        }
+        assert_eq!(world.n_ready("free"), n_copies);
+        world.set_policy(vec![("max-length".into(), 9_i64.into())]);
+        let client = world.resume_3("publisher");
+        assert_eq!(world.ask(client, &publish_3(RESENT)), [ack(0x50, 1)]);
+        assert_eq!(world.n_ready("full"), 3);
+        assert_eq!(world.qos2_state("publisher").labels.is_some(), supports_send_ids);
+    }
+}
+
+#[test]
+fn resend_is_recognised_after_a_new_message_has_passed_it() {
+    let mut world = world_with_a_full_session();
+    world.leave_subscription("free", "u");
+    let client = world.resume_3("publisher");
+    world.send(client, &publish_3(NEW));
+    let client = world.resume_3("publisher");
+    world.send(client, &packet(NEW, &[&text("u"), &[0, 2], b"early"]));
+    world.send(client, &publish_3(RESENT));
+    world.set_policy(vec![("max-length".into(), 9_i64.into())]);
+    let client = world.resume_3("publisher");
+    world.send(client, &publish_3(RESENT));
+    assert_eq!(world.n_ready("free"), 2);
+    assert!(!world.qos2_state("publisher").labels.unwrap().is_settled);
+}
+
+#[test]
+fn connection_that_ends_in_order_leaves_no_message_to_recognise() {
+    let mut world = world();
+    world.leave_subscription("subscriber", "t");
+    let (client, ..) = world.resume("publisher");
+    world.exchange(client, NEW, 1);
+    assert!(!world.qos2_state("publisher").labels.unwrap().is_settled);
+    world.drop_socket(client);
+    assert!(world.qos2_state("publisher").labels.unwrap().is_settled);
+}
+
+#[test]
+fn refusal_in_mqtt_5_frees_the_packet_id() {
+    let mut world = world_with_a_full_session();
+    let (client, ..) = world.resume("publisher");
+    assert_eq!(world.ask(client, &publish(NEW, "t", 1, "m")), [[0x50, 3, 0, 1, 0x97]]);
+    world.crash();
+    let (client, ..) = world.resume("publisher");
+    world.send(client, &publish(RESENT, "t", 1, "m"));
+    assert_eq!(world.n_ready("free"), 2);
+}
+
+#[test]
+fn equal_message_under_a_completed_id_is_new_even_with_the_dup_flag() {
+    let mut world = world();
+    world.leave_subscription("subscriber", "t");
+    for _ in 0..3 {
+        let (client, ..) = world.resume("publisher");
+        (0..3).for_each(|_| world.exchange(client, RESENT, 1));
+        world.crash();
+    }
+    let clean = world.clean("publisher");
+    world.drop_socket(clean);
+    let (client, ..) = world.resume("publisher");
+    world.exchange(client, RESENT, 1);
+    assert_eq!(world.n_ready("subscriber"), 10);
+}
+
+#[test]
+fn labels_of_scattered_packet_ids_are_bounded() {
+    for (first, most) in [(NEW, LABEL_RUNS_MAX), (RESENT, LABEL_RUNS_MAX_IN_RESENDS)] {
+        let mut world = world();
+        world.leave_subscription("subscriber", "t");
+        let (client, ..) = world.resume("publisher");
+        let mut n_runs = Vec::new();
+        for number in 0..20 {
+            world.exchange(client, first, 10 + number % 10 * 10);
+            n_runs.push(world.qos2_state("publisher").labels.unwrap().n_runs());
+        }
+        assert_eq!(n_runs.into_iter().max(), Some(most + 1));
+        assert_eq!(world.n_ready("subscriber"), 20);
+    }
+}
+
+#[test]
+fn retried_will_reaches_the_other_sessions_once() {
+    let mut world = world_with_a_full_session();
+    let will = [NO_PROPERTIES, &text("t"), &text("gone")].concat();
+    let (client, ..) = world.try_connect(&connect_packet("a", CLEAN | 0x0C, NO_PROPERTIES, &will));
+    world.drop_socket(client);
+    world.pass(20_000);
+    world.set_policy(vec![("max-length".into(), 9_i64.into())]);
+    world.pass(20_000);
+    assert_eq!([world.n_ready("free"), world.n_ready("full")], [1, 3]);
+}
+
+#[test]
+fn completed_delivery_is_stored_with_the_session() {
+    let mut world = world();
+    let (client, ..) = world.resume("subscriber");
+    world.subscribe(client, "t", 2);
+    let sender = world.clean("sender");
+    world.exchange(sender, NEW, 1);
+    world.send(client, &ack(0x50, 1));
+    world.send(client, &ack(0x70, 1));
+    world.crash();
+    let digest = crate::message::digest(b"t", b"same");
+    assert_eq!(world.qos2_state("subscriber").completed, [Completed { position: 0, digest }]);
+}
+
+#[test]
+fn completed_deliveries_are_bounded_in_number_and_age() {
+    let (mut recent, most) = (RecentlyCompleted::default(), COMPLETED_MAX as u64);
+    (0..=most).for_each(|position| recent.add(Completed { position, digest: 0 }, Timestamp(5)));
+    assert!(recent.iter().map(|delivery| delivery.position).eq(1..=most));
+    recent.add(Completed { position: 99, digest: 0 }, Timestamp(6 + COMPLETED_MS));
+    assert_eq!(recent.iter().count(), 1);
+}
