@@ -8,6 +8,7 @@ mod damage;
 mod dead_letters;
 mod deduplication;
 mod deleting;
+mod devices;
 mod disk_alarm;
 mod losses;
 mod majority;
