@@ -86,7 +86,7 @@ pub(crate) const LATE_RETAINED_MS: u64 = 250;
 /// retained message can follow a newer live one.
 pub(crate) const LIVE_TOPICS_MAX: usize = 65_536;
 
-/// The entries that an operator's search copies at a time, which bounds how long it locks the store.
+/// The entries that an operator's search copies under the store's lock at a time.
 pub(crate) const INSPECTED_PER_STEP: usize = 512;
 
 /// The entries of one write to a store's stream.

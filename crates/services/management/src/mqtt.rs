@@ -47,7 +47,7 @@ pub trait MqttView: Send + Sync {
     ) -> Result<TailPage, TooManyTails>;
 }
 
-/// This node's copy of a vhost's sessions, wills and retained messages. No method locks it for long.
+/// This node's copy of a vhost's sessions, wills and retained messages. No method locks it long.
 pub trait MqttStore: Send + Sync {
     /// Returns whether this node has read the store since it started.
     fn is_loaded(&self) -> bool;
