@@ -16,19 +16,23 @@
 //! |---|---|
 //! | `codec` | packets and their properties |
 //! | `topic` | topic names, filters and routing keys |
+//! | `durable_queues` | the type and expiry of the queues of persistent sessions |
 //! | `message` | converts messages to records and back |
 //! | `store` | the state of one vhost |
 //! | `hub` | the stores and settings that a node's connections share |
 //! | `store_worker` | replicates the stores, publishes wills and ends sessions |
 //! | `connection` | one client |
+//! | `inspect` | the reads and removals of operators |
 
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod codec;
 mod connection;
+mod durable_queues;
 mod fault;
 mod hub;
+pub mod inspect;
 mod limits;
 mod message;
 mod settings;
