@@ -1,4 +1,4 @@
-//! The identity that a sender gives a message, by which a queue recognises it when it is sent again.
+//! The identity that a sender gives a message, by which a queue recognises a repeat.
 //!
 //! ```text
 //! section: sender | term | serial | key | finished_below, each a little-endian u64

@@ -27,7 +27,7 @@ pub(super) enum Role {
     },
     /// Publishes retained numbers from 1 on.
     Counter(Ids),
-    /// Publishes equal messages under the lowest free packet id, so only its reuse tells them apart.
+    /// Publishes equal messages, each under the lowest free packet id.
     Repeater,
 }
 
