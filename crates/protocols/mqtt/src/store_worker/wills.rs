@@ -38,7 +38,15 @@ impl Wills {
         client.vhost = vhost;
         client.set_user(Arc::new(User::operator()));
         let (producer, unconfirmed) = (Producer::new(key), BTreeMap::new());
-        Self { store, client, producer, ids: WillIds::default(), n_confirmable: 0, unconfirmed, sync: None }
+        Self {
+            store,
+            client,
+            producer,
+            ids: WillIds::default(),
+            n_confirmable: 0,
+            unconfirmed,
+            sync: None,
+        }
     }
 
     pub(super) fn on_confirm(&mut self, confirm: &Confirm) {
