@@ -27,7 +27,7 @@ function mergePatch(before, after) {
 /** @returns {{ type: string, args: Record<string, any> }} the values of the form for a queue */
 function editable(queue) {
   const args = Object.fromEntries(Object.entries(queue.arguments).filter(([key]) => key !== QUEUE_TYPE));
-  return { type: queue.type === "classic" && "ha-mode" in queue.effective_policy_definition ? "mirrored" : queue.type, args };
+  return { type: queue.type === "classic" && "ha-mode" in (queue.effective_policy_definition ?? {}) ? "mirrored" : queue.type, args };
 }
 
 const removal = ({ removed, total, dead_lettered: isDeadLettered }) =>
