@@ -56,10 +56,6 @@ impl QueueTerms {
         declared_expiry_ms(queue).unwrap_or(u64::MAX) < self.expires_ms.unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn expires_too_late(self, queue: &QueueMeta) -> bool {
-        declared_expiry_ms(queue).unwrap_or(u64::MAX) > self.expires_ms.unwrap_or(u64::MAX)
-    }
-
     /// Returns whether a queue should become a quorum queue. A mirrored one has its replicas.
     pub(crate) fn lacks_replicas(self, queue: &QueueMeta) -> bool {
         let policies = [&queue.policy, &queue.operator_policy].into_iter().flatten();

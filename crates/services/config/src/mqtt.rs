@@ -66,7 +66,7 @@ pub struct Mqtt {
     pub topic_alias_maximum: u16,
     /// Maximum time in seconds for which a session outlasts its connection; 4294967295 is forever.
     pub max_session_expiry_interval_seconds: u32,
-    /// Type of new queues for persistent sessions and shared subscriptions: `classic`, `quorum`, or
+    /// Type of the queues for persistent sessions and shared subscriptions: `classic`, `quorum`, or
     /// `auto`, which is `quorum` in a cluster and `classic` on a standalone broker.
     pub durable_queue_type: DurableQueueType,
     /// Maximum size in bytes of a CONNECT packet.

@@ -2,10 +2,10 @@
 //! place and whether or not their clients are connected. Below feature level 3 it can only keep a
 //! queue from expiring too early, by declaring it again and again.
 //!
-//! Every node does this; of two equal changes the second fails. A process shortens the expiry of a
-//! queue only once, so nodes with different settings agree on the longest.
+//! Every node does this; of two equal changes the second fails. An expiry is never shortened: that
+//! would delete an imported session that its owner had meant to last longer.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use leveret_frontend::Answer;
@@ -33,7 +33,6 @@ pub(super) struct Upkeep {
     batch: Batch,
     /// The queues that had a task, with the time at which they are examined again.
     resting: BTreeMap<QueueId, Timestamp>,
-    shortened: BTreeSet<QueueId>,
     n_failures: u64,
 }
 
@@ -46,7 +45,6 @@ struct Goal {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Task {
     Lengthen,
-    Shorten,
     Convert,
     Renew,
 }
@@ -69,7 +67,6 @@ impl Upkeep {
             due: VecDeque::new(),
             batch: Batch::default(),
             resting: BTreeMap::new(),
-            shortened: BTreeSet::new(),
             n_failures: 0,
         }
     }
@@ -124,7 +121,6 @@ impl Upkeep {
             return;
         }
         let topology = broker.topology();
-        self.shortened.retain(|id| topology.queue_by_id(*id).is_some());
         for vhost in topology.vhosts() {
             if self.held.contains_key(vhost.name()) {
                 self.searched = Some((goal, 0));
@@ -133,7 +129,7 @@ impl Upkeep {
             let (mut of_expiry, mut others) = (Vec::new(), Vec::new());
             for queue in vhost.queues().filter(|queue| is_durable_queue(queue)) {
                 match self.task(queue, goal).filter(|_| !self.resting.contains_key(&queue.id)) {
-                    Some(Task::Lengthen | Task::Shorten) => of_expiry.push(queue.id),
+                    Some(Task::Lengthen) => of_expiry.push(queue.id),
                     Some(Task::Convert | Task::Renew) => others.push(queue.id),
                     None => {}
                 }
@@ -153,12 +149,8 @@ impl Upkeep {
     fn task(&self, queue: &QueueMeta, Goal { terms, can_change }: Goal) -> Option<Task> {
         if terms.expires_too_early(queue) {
             Some(if can_change { Task::Lengthen } else { Task::Renew })
-        } else if !can_change {
-            None
-        } else if terms.expires_too_late(queue) && !self.shortened.contains(&queue.id) {
-            Some(Task::Shorten)
         } else {
-            terms.lacks_replicas(queue).then_some(Task::Convert)
+            (can_change && terms.lacks_replicas(queue)).then_some(Task::Convert)
         }
     }
 
@@ -168,9 +160,7 @@ impl Upkeep {
         let Some(task) = self.task(queue, goal) else { return };
         let change = |change| Call::ChangeQueue(Box::new(change));
         let call = match task {
-            Task::Lengthen | Task::Shorten => {
-                goal.terms.expiry_change(queue, &topology, now).map(change)
-            }
+            Task::Lengthen => goal.terms.expiry_change(queue, &topology, now).map(change),
             Task::Convert => goal.terms.conversion(queue, &topology, now).map(change),
             Task::Renew => {
                 let user = User::operator().name;
@@ -199,9 +189,6 @@ impl Upkeep {
     fn finish_batch(&mut self) {
         let Batch { tasks, has_failed, .. } = std::mem::take(&mut self.batch);
         for (id, task) in tasks.into_iter().filter(|_| !has_failed) {
-            if task == Task::Shorten {
-                self.shortened.insert(id);
-            }
             if task != Task::Renew {
                 // The next search looks for its next task.
                 self.resting.insert(id, Timestamp(0));

@@ -58,12 +58,12 @@ fn raised_limit_reaches_a_session_whose_record_has_the_former_limit() {
 }
 
 #[test]
-fn lowered_limit_reaches_offline_and_imported_sessions() {
+fn lowered_limit_ends_an_offline_session_and_spares_an_imported_one() {
     let mut world = sleeping(3600, "t");
     world.import("mqtt-subscription-importedqos1", 3_600_000, &["t"]);
     world.restart_with(with_expiry(10));
     world.pass(20_000);
-    assert!(!world.has_queue(QUEUE) && !world.has_queue("mqtt-subscription-importedqos1"));
+    assert!(!world.has_queue(QUEUE) && world.has_queue("mqtt-subscription-importedqos1"));
 }
 
 #[test]
