@@ -15,6 +15,17 @@ use crate::topic;
 /// The packet type of CONNECT, which is the upper half of a packet's first byte.
 pub(crate) const CONNECT: u8 = 1;
 
+/// The bit that Mosquitto's bridges set in the protocol level.
+const BRIDGE: u8 = 0x80;
+
+/// The protocol that a CONNECT announces.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Dialect {
+    pub(crate) version: Version,
+    /// Whether the client is a bridge that cannot state the options of its subscriptions.
+    pub(crate) is_bridge: bool,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
     V31,
@@ -31,6 +42,18 @@ pub(crate) enum Packet<'a> {
     Unsubscribe { id: u16, filters: Vec<&'a str> },
     Ping,
     Disconnect { reason: Reason, session_expiry_s: Option<u32> },
+}
+
+impl Packet<'_> {
+    /// Gives the subscriptions of a bridge the options that keep its own messages from coming back
+    /// and the retain flag from being lost.
+    pub(crate) fn imply_bridge_options(&mut self) {
+        let Self::Subscribe { filters, .. } = self else { return };
+        for (filter, options) in filters {
+            options.no_local = topic::shared_filter(filter).is_none();
+            options.retain_as_published = true;
+        }
+    }
 }
 
 /// The packets of the QoS flows, by their first byte.
@@ -97,14 +120,19 @@ pub(crate) fn frame(input: &[u8]) -> Result<Option<Frame>, Fault> {
     if input.first().is_some_and(|first| first >> 4 == 0) {
         return Err(Fault::malformed("packet type 0 is reserved"));
     }
-    let length = cursor::varint(input.get(1..).unwrap_or_default())?;
+    let length = cursor::padded_varint(input.get(1..).unwrap_or_default())?;
     Ok(length.map(|(value, n)| Frame { header_len: 1 + n, len: 1 + n + value as usize }))
 }
 
 /// Decodes the protocol name and level of a CONNECT, and leaves `body` behind them.
-pub(crate) fn decode_version(first: u8, body: &mut Cursor<'_>) -> Result<Version, Fault> {
-    // Mosquitto's bridges set the highest bit of the level.
-    match (body.binary()?, body.u8()? & 0x7F) {
+pub(crate) fn decode_dialect(first: u8, body: &mut Cursor<'_>) -> Result<Dialect, Fault> {
+    let (name, level) = (body.binary()?, body.u8()?);
+    let version = version_of(first, name, level & !BRIDGE)?;
+    Ok(Dialect { version, is_bridge: level & BRIDGE != 0 && version != Version::V5 })
+}
+
+fn version_of(first: u8, name: &[u8], level: u8) -> Result<Version, Fault> {
+    match (name, level) {
         (b"MQIsdp", 3) => Ok(Version::V31),
         (b"MQTT", _) if first & 0x0F != 0 => Err(Fault::malformed("invalid packet flags")),
         (b"MQTT", 4) => Ok(Version::V311),
@@ -122,9 +150,9 @@ pub(crate) fn decode_connect(version: Version, mut body: Cursor<'_>) -> Result<C
     let has = |bit: u8| flags & bit != 0;
     let (will_qos, has_will, has_password, has_user) =
         (flags >> 3 & 3, has(0x04), has(0x40), has(0x80));
-    if has(0x01) && version != Version::V31
-        || will_qos == 3
-        || !has_will && has(0x38)
+    let has_meaningless_bits = has(0x01) || !has_will && has(0x38);
+    if has_meaningless_bits && version == Version::V5
+        || has_will && will_qos == 3
         || has_password && !has_user && version != Version::V5
     {
         return Err(Fault::malformed("invalid connect flags"));
@@ -148,8 +176,8 @@ pub(crate) fn decode_connect(version: Version, mut body: Cursor<'_>) -> Result<C
 #[inline]
 pub(crate) fn decode(version: Version, first: u8, body: &[u8]) -> Result<Packet<'_>, Fault> {
     let body = Cursor(body);
-    // MQTT 3.1 sets DUP on every repeated packet.
-    match if version == Version::V31 && first >> 4 != 3 { first & !0x08 } else { first } {
+    let first = first & !ignored_flags(version, first);
+    match first {
         0x30..0x40 => decode_publish(version, first, body).map(Packet::Publish),
         0x40 => decode_ack(version, AckKind::Ack, body),
         0x50 => decode_ack(version, AckKind::Received, body),
@@ -163,6 +191,31 @@ pub(crate) fn decode(version: Version, first: u8, body: &[u8]) -> Result<Packet<
     }
 }
 
+/// Returns the flags of a packet that are not checked.
+// rabbitmq: devices before MQTT 5 get away with flags that have no meaning
+#[inline]
+fn ignored_flags(version: Version, first: u8) -> u8 {
+    match (version, first & 0xF0) {
+        (Version::V5, _) => 0,
+        (_, 0x30) if first & 0x06 == 0 => encode::DUP,
+        (_, 0x30) => 0,
+        // PUBACK, PINGREQ and DISCONNECT.
+        (_, 0x40 | 0xC0 | 0xE0) => 0x0F,
+        // SUBSCRIBE and UNSUBSCRIBE.
+        (_, 0x80 | 0xA0) => encode::DUP | encode::RETAIN,
+        // MQTT 3.1 sets DUP on every repeated packet.
+        (Version::V31, _) => encode::DUP,
+        (Version::V311, _) => 0,
+    }
+}
+
+/// Reads the packet id of an exchange that keeps no state under it.
+// rabbitmq: accepts 0, to which the counters of some devices wrap
+#[inline]
+fn read_echoed_id(version: Version, body: &mut Cursor<'_>) -> Result<u16, Fault> {
+    if version == Version::V5 { body.packet_id() } else { body.u16() }
+}
+
 #[inline]
 fn decode_publish(version: Version, first: u8, mut body: Cursor<'_>) -> Result<Publish<'_>, Fault> {
     let (qos, is_dup, retain) = (first >> 1 & 3, first & 0x08 != 0, first & 1 != 0);
@@ -170,7 +223,11 @@ fn decode_publish(version: Version, first: u8, mut body: Cursor<'_>) -> Result<P
         return Err(Fault::malformed("invalid publish flags"));
     }
     let topic = body.name()?;
-    let id = if qos > 0 { body.packet_id()? } else { 0 };
+    let id = match qos {
+        0 => 0,
+        1 => read_echoed_id(version, &mut body)?,
+        _ => body.packet_id()?,
+    };
     let properties = read_properties(version, &mut body, Ids::PUBLISH)?;
     if !topic.is_empty() || !properties.contains(properties::TOPIC_ALIAS) {
         topic::check_name(topic)?;
@@ -180,7 +237,8 @@ fn decode_publish(version: Version, first: u8, mut body: Cursor<'_>) -> Result<P
 
 #[inline]
 fn decode_ack(version: Version, kind: AckKind, mut body: Cursor<'_>) -> Result<Packet<'_>, Fault> {
-    let id = body.packet_id()?;
+    let id =
+        if kind == AckKind::Ack { read_echoed_id(version, &mut body)? } else { body.packet_id()? };
     let (reason, _) = read_reason(version, &mut body, Ids::ACK)?;
     match (kind, reason.0) {
         (_, 0)
@@ -194,11 +252,13 @@ fn decode_ack(version: Version, kind: AckKind, mut body: Cursor<'_>) -> Result<P
 }
 
 fn decode_subscribe(version: Version, mut body: Cursor<'_>) -> Result<Packet<'_>, Fault> {
-    let id = body.packet_id()?;
+    let id = read_echoed_id(version, &mut body)?;
     let properties = read_properties(version, &mut body, Ids::SUBSCRIBE)?;
     let subscription_id = properties.number(properties::SUBSCRIPTION_ID).unwrap_or(0);
     let filters = read_list(body, |body| {
         let (filter, bits) = (topic::check_filter(body.name()?)?, body.u8()?);
+        // Before MQTT 5 the other bits are reserved.
+        let bits = if version == Version::V5 { bits } else { bits & 3 };
         let options = Options {
             qos: bits & 3,
             no_local: bits & 0x04 != 0,
@@ -206,7 +266,7 @@ fn decode_subscribe(version: Version, mut body: Cursor<'_>) -> Result<Packet<'_>
             retain_handling: bits >> 4,
             id: subscription_id,
         };
-        if options.qos == 3 || options.retain_handling > 2 || bits > 3 && version != Version::V5 {
+        if options.qos == 3 || options.retain_handling > 2 {
             return Err(Fault::malformed("invalid subscription options"));
         }
         if options.no_local && topic::shared_filter(filter).is_some() {
@@ -218,7 +278,7 @@ fn decode_subscribe(version: Version, mut body: Cursor<'_>) -> Result<Packet<'_>
 }
 
 fn decode_unsubscribe(version: Version, mut body: Cursor<'_>) -> Result<Packet<'_>, Fault> {
-    let id = body.packet_id()?;
+    let id = read_echoed_id(version, &mut body)?;
     read_properties(version, &mut body, Ids::USER)?;
     let filters = read_list(body, |body| topic::check_filter(body.name()?))?;
     Ok(Packet::Unsubscribe { id, filters })

@@ -54,6 +54,7 @@ pub struct Connection {
     core: ConnectionCore,
     operations: Operations,
     version: Version,
+    is_bridge: bool,
     is_web: bool,
     /// The only client id that the client's certificate allows.
     certified_id: Option<Box<str>>,
@@ -132,9 +133,7 @@ impl Connection {
             };
             self.is_in_small_packet = false;
             let flow = match is_new {
-                true => {
-                    self.connect(packet.first(), packet.body(), broker, out).map(|()| Flow::Done)?
-                }
+                true => self.connect(&packet, broker, out).map(|()| Flow::Done)?,
                 false => self.handle(&packet, broker, out)?,
             };
             if flow == Flow::Done {
@@ -149,13 +148,15 @@ impl Connection {
 
     fn connect<B: Broker>(
         &mut self,
-        first: u8,
-        body: &[u8],
+        whole: &WholePacket<'_>,
         broker: &mut B,
         out: &mut Output,
     ) -> Result<(), Fault> {
-        let mut body = Cursor(body);
-        self.version = codec::decode_version(first, &mut body)?;
+        let mut body = Cursor(whole.body());
+        let dialect = codec::decode_dialect(whole.first(), &mut body)?;
+        self.version = dialect.version;
+        self.is_bridge = dialect.is_bridge;
+        whole.check_length(self.version)?;
         let connect = codec::decode_connect(self.version, body)?;
         // spec: 3.1.2.10, one and a half times the keep alive
         let timeouts = IdleTimeouts {
@@ -185,7 +186,11 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) -> Result<Flow, Fault> {
-        let packet = codec::decode(self.version, whole.first(), whole.body())?;
+        whole.check_length(self.version)?;
+        let mut packet = codec::decode(self.version, whole.first(), whole.body())?;
+        if self.is_bridge {
+            packet.imply_bridge_options();
+        }
         let (conversation, mut cx) = self.split(broker, out);
         cx.assembled = whole.assembled.as_ref();
         conversation.handle(packet, &mut cx)
@@ -268,6 +273,7 @@ impl Protocol for Connection {
             core: ConnectionCore::new(now),
             operations: Operations::default(),
             version: Version::V311,
+            is_bridge: false,
             is_web: false,
             certified_id: None,
             now,

@@ -1,7 +1,7 @@
 //! The state that the MQTT connections of a node share with each other and with its worker.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use leveret_frontend::contract::Broker;
@@ -22,6 +22,8 @@ pub struct Hub {
     pub(crate) token: u64,
     pub(crate) bell: Arc<Bell>,
     stores: Mutex<BTreeMap<Arc<str>, SharedStore>>,
+    /// Tells whether the node has reached feature level 3.
+    is_at_level_3: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl Hub {
@@ -29,7 +31,16 @@ impl Hub {
     #[must_use]
     pub fn new(settings: Settings, token: u64) -> Arc<Self> {
         let (bell, stores) = Default::default();
-        Arc::new(Self { settings, token, bell, stores })
+        Arc::new(Self { settings, token, bell, stores, is_at_level_3: OnceLock::new() })
+    }
+
+    /// Lets the stores use the formats of feature level 3 while `is_reached` says so.
+    pub fn watch_level_3(&self, is_reached: impl Fn() -> bool + Send + Sync + 'static) {
+        self.is_at_level_3.get_or_init(|| Box::new(is_reached));
+    }
+
+    pub(crate) fn replicates_replays(&self) -> bool {
+        self.is_at_level_3.get().is_some_and(|is_reached| is_reached())
     }
 
     /// Returns whether all writes to the stores are durable.

@@ -4,7 +4,7 @@
 /// The separators in a topic or filter, as in Mosquitto. Each level is a node of the routing trie.
 pub(crate) const TOPIC_SEPARATORS_MAX: usize = 200;
 
-/// The subscriptions of one session. A delivery is compared with each of its wildcard filters.
+/// The subscriptions of one session. They are a sorted list, which each new one shifts.
 pub(crate) const SESSION_SUBSCRIPTIONS_MAX: usize = if cfg!(test) { 8 } else { 16_384 };
 
 /// The shared subscriptions of one session. Each has a queue, and all are in the session's entry.
@@ -55,22 +55,23 @@ pub(crate) const BACKED_UP_BYTES: usize = 64 * 1024;
 /// its members, in milliseconds. It bounds the work for a message that is too large for all.
 pub(crate) const OVERSIZED_RETRY_MS: u64 = 5_000;
 
-/// The retained messages that one step copies to a subscriber's queue.
-pub(crate) const COPIES_PER_STEP: usize = 256;
+/// The bytes of the retained messages that one step takes for a subscriber, as the store counts
+/// them. The last message may exceed it.
+pub(crate) const RETAINED_BYTES_PER_STEP: u64 = 256 * 1024;
 
-/// The same limit in bytes. The last message may exceed it.
-pub(crate) const COPY_BYTES_PER_STEP: u64 = 1024 * 1024;
+/// The topics that such a step compares with filters, which bounds how long it locks the store.
+pub(crate) const TOPICS_PER_STEP: usize = 512;
 
-/// The topics that such a step compares with the filter, which bounds how long it locks the store.
-pub(crate) const TOPICS_PER_STEP: usize = 4096;
+/// The longest pause before a further step while the socket is full, in milliseconds.
+pub(crate) const RETAINED_PAUSE_MS_MAX: u64 = 128;
 
 /// The time after a subscription at which a connection looks again for retained messages, in
 /// milliseconds. A publisher may have routed one before the binding, and stored it afterwards.
 pub(crate) const LATE_RETAINED_MS: u64 = 250;
 
-/// The topics whose live messages a connection remembers while it sends retained ones. Beyond it, a
-/// retained message can follow a newer live one.
-pub(crate) const LIVE_TOPICS_MAX: usize = 65_536;
+/// The topics whose live messages a connection remembers while it sends retained ones. Beyond it,
+/// messages that are retained later are sent only live.
+pub(crate) const LIVE_TOPICS_MAX: usize = if cfg!(test) { 16 } else { 65_536 };
 
 /// The entries of one write to a store's stream.
 pub(crate) const BATCH_ENTRIES_MAX: usize = 4096;

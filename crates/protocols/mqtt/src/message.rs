@@ -37,7 +37,7 @@ const CORRELATION_ID: &str = "x-correlation-id";
 pub(crate) struct Marks<'a> {
     /// The version in the store, if the message is retained.
     pub(crate) version: Option<u64>,
-    /// Whether it is a retained message that is sent because of a new subscription.
+    /// Whether it is a retained message that 0.3.0 has queued for a new subscription.
     pub(crate) is_copy: bool,
     /// The publisher's client id, if it has a subscription with No Local.
     pub(crate) publisher: Option<&'a [u8]>,

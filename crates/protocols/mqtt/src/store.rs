@@ -12,9 +12,9 @@ pub(crate) mod entry;
 pub(crate) mod index;
 pub(crate) mod journal;
 mod presence;
+pub(crate) mod replay;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use leveret_model::{QueueId, Timestamp};
@@ -23,6 +23,7 @@ use self::entry::{Entry, Kind, Owner, Stamp, StoredMessage, Value};
 use self::index::Index;
 use self::journal::{Journal, Ticket};
 use self::presence::Presences;
+use self::replay::Replay;
 use crate::codec::Message;
 use crate::fault::{Fault, Reason};
 use crate::hub::Bell;
@@ -51,6 +52,8 @@ pub(crate) struct Store {
     is_retired: bool,
     /// How often local writes were given up. The connections that made them must not go on.
     n_discards: u64,
+    /// The replays that cannot be replicated yet, by client id.
+    local_replays: BTreeMap<Arc<str>, Replay>,
     pub(crate) index: Index,
     pub(crate) journal: Journal,
     pub(crate) presences: Presences,
@@ -87,6 +90,7 @@ impl Store {
             stream,
             is_retired,
             n_discards: 0,
+            local_replays: BTreeMap::new(),
             index,
             journal,
             presences,
@@ -118,10 +122,9 @@ impl Store {
         Some((slot.stamp, slot.value.clone()?))
     }
 
-    /// Returns the retained messages from a topic on, including deleted ones.
-    pub(crate) fn retained_from(&self, from: &str) -> impl Iterator<Item = (&Arc<str>, &Slot)> {
-        self.tables[Kind::Retained as usize]
-            .range::<str, _>((Bound::Included(from), Bound::Unbounded))
+    /// Returns the retained messages by topic, including deleted ones.
+    pub(crate) fn retained(&self) -> &BTreeMap<Arc<str>, Slot> {
+        &self.tables[Kind::Retained as usize]
     }
 
     pub(crate) fn n_retained_changes(&self) -> u64 {
@@ -348,6 +351,9 @@ impl Store {
             self.n_retained_changes += 1;
         } else {
             self.presences.note_change(&key);
+        }
+        if kind == Kind::Session && (value.is_none() || stamp.writer != self.token) {
+            self.local_replays.remove(&key);
         }
         self.tombstone_bytes -= slot.tombstone_bytes(kind, &key);
         let change = self.n_retained_changes;

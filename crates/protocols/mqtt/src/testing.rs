@@ -57,8 +57,11 @@ impl World {
     /// Creates a broker without clients.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
+        Self::with_hub(Hub::new(settings, 1))
+    }
+
+    pub(crate) fn with_hub(hub: Arc<Hub>) -> Self {
         let node = FakeNode::new(Timestamp(1_000_000));
-        let hub = Hub::new(settings, 1);
         Self {
             worker: worker(&hub, node.now),
             worker_socket: Socket::default(),
@@ -111,6 +114,16 @@ impl World {
     #[cfg(test)]
     pub(crate) fn connection(&mut self, id: ConnectionId) -> &mut Connection {
         &mut self.clients.get_mut(&id).unwrap().connection
+    }
+
+    /// Lets a test call a connection with an output of its own.
+    #[cfg(test)]
+    pub(crate) fn drive(
+        &mut self,
+        id: ConnectionId,
+        work: impl FnOnce(&mut Connection, &mut FakeNode),
+    ) {
+        work(&mut self.clients.get_mut(&id).unwrap().connection, &mut self.node);
     }
 
     /// Opens a socket.
@@ -189,6 +202,7 @@ impl World {
 }
 
 fn worker(hub: &Arc<Hub>, now: Timestamp) -> StoreWorker {
+    hub.watch_level_3(|| true);
     let mut worker = StoreWorker::new(WORKER, Arc::default(), Peer::default(), now);
     worker.serve(Arc::clone(hub));
     worker

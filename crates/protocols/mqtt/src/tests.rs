@@ -1,13 +1,16 @@
 //! Conversations with a fake node, in MQTT 5.
 
+mod devices;
 mod faults;
 #[path = "../../../engine/src/queue/tests/golden.rs"]
 pub(crate) mod golden;
 mod limits;
+mod matching;
 mod messages;
 mod operators;
 mod partitions;
 mod released;
+mod retained;
 #[path = "../../../engine/src/queue/tests/samples.rs"]
 mod samples;
 mod sessions;

@@ -4,6 +4,8 @@
 //! contains dots, so such a topic has a second key with dots and slashes swapped, which reaches
 //! only MQTT subscribers. Bindings may thus match too much, and deliveries are matched again.
 
+pub(crate) mod tree;
+
 use std::sync::Arc;
 
 use leveret_model::limits::NAME_BYTES_MAX;
@@ -62,9 +64,14 @@ pub(crate) fn shared_filter(filter: &str) -> Option<&str> {
 // spec: 4.7
 #[inline]
 pub(crate) fn matches(filter: &[u8], topic: &[u8]) -> bool {
+    !hides(filter, topic) && matches_levels(filter, topic)
+}
+
+/// Like [`matches`], without the exception for `$`, which the exchange does not know.
+#[inline]
+pub(crate) fn matches_levels(filter: &[u8], topic: &[u8]) -> bool {
     let is_separator = |byte: &u8| *byte == b'/';
-    !hides(filter, topic)
-        && match_levels(filter.split(is_separator), topic.split(is_separator), b"+")
+    filter == topic || match_levels(filter.split(is_separator), topic.split(is_separator), b"+")
 }
 
 /// Returns whether a filter matches the routing key of a message from another protocol.
@@ -73,13 +80,29 @@ pub(crate) fn matches_key(filter: &[u8], key: &[u8]) -> bool {
     !hides(filter, key) && match_levels(words, key.split(|byte| *byte == b'.'), b"*")
 }
 
-/// Returns whether a filter's bindings route a topic, which the filter itself need not match.
-pub(crate) fn is_routed_by(filter: &[u8], topic: &[u8]) -> bool {
-    let by = |separators: &[u8]| {
-        let is_separator = |byte: &u8| separators.contains(byte);
-        match_levels(filter.split(is_separator), topic.split(is_separator), b"*")
+/// Returns the binding keys of a filter, written as filters. They match the topics that the
+/// exchange routes by those keys, which the filter itself need not match.
+pub(crate) fn binding_filters(filter: &Arc<str>) -> SmallVec<[Arc<str>; 2]> {
+    if is_plain(filter) {
+        return SmallVec::from_iter([Arc::clone(filter)]);
+    }
+    let as_filter = |key: Arc<[u8]>| {
+        let swapped: Vec<_> = swap_separators(&key).collect();
+        let text = String::from_utf8_lossy(&swapped);
+        let levels = text.split('/').map(|level| if level == "*" { "+" } else { level });
+        levels.collect::<Vec<_>>().join("/").into()
     };
-    filter.len() > NAME_BYTES_MAX || by(b"/.") || by(b"/")
+    binding_keys(filter).into_iter().map(as_filter).collect()
+}
+
+/// Writes a key as a topic with one level for each word, and the reverse.
+#[inline]
+pub(crate) fn swap_separators(key: &[u8]) -> impl Iterator<Item = u8> {
+    key.iter().map(|byte| match byte {
+        b'.' => b'/',
+        b'/' => b'.',
+        other => *other,
+    })
 }
 
 /// Returns whether a filter's binding key determines it.

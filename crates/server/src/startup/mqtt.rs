@@ -13,6 +13,7 @@ use crate::net::websocket::upgrade::Subprotocols;
 use crate::random::random;
 use crate::storage::budget::total_memory;
 use crate::storage::objects::store_limit;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::{QueueKind, User};
 use leveret_node::{ClientSession, Node};
@@ -36,6 +37,10 @@ impl Server {
         let hub = self.mqtt.get_or_insert_with(|| {
             let memory = total_memory(config, resources::memory_total());
             let hub = Hub::new(settings(&config.mqtt, memory), u64::from_le_bytes(random()));
+            let node = Arc::downgrade(&self.node);
+            hub.watch_level_3(move || {
+                node.upgrade().is_some_and(|node| node.feature_level() >= FeatureLevel::V3)
+            });
             let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
             self.background.spawn(run_worker(node, clock, Arc::clone(&hub)));
             hub

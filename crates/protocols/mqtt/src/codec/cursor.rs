@@ -1,5 +1,6 @@
 //! Reads the data types of a packet. Hot path.
 
+use super::encode::varint_len;
 use crate::fault::Fault;
 
 /// The unread part of a packet.
@@ -37,7 +38,10 @@ impl<'a> Cursor<'a> {
 
     #[inline]
     pub(crate) fn varint(&mut self) -> Result<u32, Fault> {
-        let (value, len) = varint(self.0)?.ok_or_else(truncated)?;
+        let (value, len) = padded_varint(self.0)?.ok_or_else(truncated)?;
+        if len > varint_len(value as usize) {
+            return Err(Fault::malformed("invalid variable byte integer"));
+        }
         self.take(len).map(|_| value)
     }
 
@@ -68,14 +72,14 @@ impl<'a> Cursor<'a> {
 }
 
 /// Returns the value and the length of the variable byte integer at the start of `bytes`, or `None`
-/// if it is incomplete.
+/// if it is incomplete. It may be longer than its value needs, as MQTT 3.1.1 allows.
 #[inline]
-pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Fault> {
+pub(super) fn padded_varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Fault> {
     let mut value = 0;
     for (at, byte) in bytes.iter().enumerate() {
         value |= u32::from(byte & 0x7F) << (7 * at);
         match (at, byte) {
-            (1.., 0) | (3, 0x80..) => {
+            (3, 0x80..) => {
                 return Err(Fault::malformed("invalid variable byte integer"));
             }
             (_, ..0x80) => return Ok(Some((value, at + 1))),

@@ -7,6 +7,9 @@ use crate::fault::Reason;
 
 pub(crate) const PINGRESP: [u8; 2] = [0xD0, 0];
 pub(crate) const PUBLISH: u8 = 0x30;
+/// Flags of a PUBLISH.
+pub(crate) const DUP: u8 = 0x08;
+pub(crate) const RETAIN: u8 = 0x01;
 pub(crate) const SUBACK: u8 = 0x90;
 pub(crate) const UNSUBACK: u8 = 0xB0;
 

@@ -197,7 +197,9 @@ impl Conversation {
             (Some(AckKind::Complete), is_known)
         } else {
             self.deliveries.note_answer(cx.broker);
-            match self.deliveries.in_flight.on_ack(kind, id, why)? {
+            let progress = self.deliveries.in_flight.on_ack(kind, id, why)?;
+            self.scans.iter_mut().for_each(|scans| scans.note_answer(id));
+            match progress {
                 Progress::None => return Ok(()),
                 Progress::Settled(tag, how) => {
                     self.deliveries.settle(tag, how, cx);
@@ -252,6 +254,11 @@ impl Conversation {
         if counts.is_some() || self.deliveries.backlog.deadline().is_some_and(|at| at <= cx.now) {
             self.limit_backlog(counts, cx);
         }
+        // Its writes must precede the save that the answer to a PUBREC waits for.
+        if let (Some(scans), Some(session)) = (&mut self.scans, &self.session) {
+            scans.advance(session, &self.subscriptions, self.deliveries.window(), cx);
+            self.scans.take_if(|scans| scans.is_finished());
+        }
         self.collect(cx);
         self.acknowledge(cx)?;
         let (exchange, counters) = (&*cx.hub.settings.exchange, &mut cx.client.counters.messages);
@@ -270,10 +277,6 @@ impl Conversation {
             self.acknowledge(cx)?;
         }
         self.deliveries.flush_settles(cx);
-        if let (Some(scans), Some(session)) = (&mut self.scans, &self.session) {
-            scans.advance(session, self.deliveries.is_drained() && cx.out.is_empty(), cx)?;
-            self.scans.take_if(|scans| scans.is_finished() && self.plan.is_none());
-        }
         Ok(())
     }
 
@@ -331,12 +334,16 @@ impl Conversation {
         if !plan.advance(answer, &mut parts, cx).inspect_err(|_| plan.refuse(cx.out))? {
             return Ok(());
         }
-        let Outcome { reply, scans, resumed, fault } = std::mem::take(&mut plan.outcome);
+        let Outcome { reply, scans, mut resumed, fault } = std::mem::take(&mut plan.outcome);
         cx.out.buf().extend_from_slice(&reply);
+        if self.phase == Phase::Opening {
+            let (slot, window) = (&mut self.scans, self.deliveries.window());
+            Scans::resume(slot, session, &self.subscriptions, &mut resumed, window, cx);
+        }
         (self.plan, self.phase) = (None, Phase::Running);
         self.deliveries.start(session.is_durable());
         for filter in scans {
-            self.scans.get_or_insert_default().start(filter, session, cx);
+            Scans::of(&mut self.scans, session, cx.hub).start(&filter, cx.now);
         }
         if let Some(Qos2State { received, released, reserved, .. }) = resumed {
             let it = Exchanges::of(&mut self.exchanges, cx.client, self.body_bytes_max);
@@ -409,7 +416,8 @@ impl Conversation {
         cx: &mut Turn<'_, B>,
     ) {
         cx.core.set_end(end);
-        (self.opening, self.plan, self.scans) = (None, None, None);
+        (self.opening, self.plan) = (None, None);
+        self.suspend_scans(cx);
         self.collect(cx);
         if self.must_drain() {
             self.deliveries.pause(cx);
@@ -422,6 +430,7 @@ impl Conversation {
     /// Handles the loss of the transport.
     pub(super) fn abort<B: Broker>(&mut self, cx: &mut Turn<'_, B>) {
         cx.core.note_closed(cx.client);
+        self.suspend_scans(cx);
         self.collect(cx);
         let fate = match self.phase {
             Phase::Draining(_, fate) => fate,
@@ -429,6 +438,12 @@ impl Conversation {
             Phase::New | Phase::Opening | Phase::Closed => WillFate::Discard,
         };
         self.release(fate, cx);
+    }
+
+    fn suspend_scans<B>(&mut self, cx: &Turn<'_, B>) {
+        if let (Some(mut scans), Some(session)) = (self.scans.take(), &self.session) {
+            scans.suspend(session, cx);
+        }
     }
 
     fn release<B: Broker>(&mut self, fate: WillFate, cx: &mut Turn<'_, B>) {

@@ -16,7 +16,7 @@ use tracing::warn;
 use super::backlog::Backlog;
 use super::consuming::{Consuming, Source, Sources, TaggedRun};
 use super::in_flight::{InFlight, Place};
-use super::retained::Scans;
+use super::retained::{NO_TAG, Scans, Window};
 use super::subscriptions::{Grant, Subscriptions};
 use super::turn::Turn;
 use crate::codec::Version;
@@ -126,6 +126,15 @@ impl Deliveries {
 
     pub(super) fn is_window_full(&self) -> bool {
         self.in_flight.len() >= self.window
+    }
+
+    pub(super) fn window(&mut self) -> Window<'_> {
+        Window {
+            in_flight: &mut self.in_flight,
+            size: self.window,
+            is_contended: !self.waiting.is_empty(),
+            packet_bytes_max: self.packet_bytes_max,
+        }
     }
 
     pub(super) fn is_own_no_ack(&self) -> bool {
@@ -257,6 +266,13 @@ impl Deliveries {
             _ => self.in_flight.shared_id(),
         };
         let Some(id) = id else { return Sent::Later };
+        if to.scans.is_some()
+            && is_own
+            && grant.is_some()
+            && !Scans::admit_live(message, source.no_ack, &self.window(), to)
+        {
+            return Sent::Later;
+        }
         let digest = if qos == 2 { digest() } else { 0 };
         let reservation = Released { id, position: place.position.0, digest };
         if qos == 2 && self.is_durable && !self.in_flight.reserve(reservation, is_redelivered) {
@@ -265,8 +281,7 @@ impl Deliveries {
         if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
             return Sent::Finished(Fate::Skipped { queue: source.queue });
         }
-        let is_current = !is_own || to.scans.as_mut().is_none_or(|scans| scans.admits(message));
-        let Some(grant) = grant.filter(|_| is_current) else { return Sent::Finished(Fate::Done) };
+        let Some(grant) = grant else { return Sent::Finished(Fate::Done) };
         let marks = message.marks;
         let header = Header {
             qos,
@@ -357,6 +372,10 @@ impl Deliveries {
     /// Applies the client's settlement of a delivery.
     #[inline]
     pub(super) fn settle<B: Broker>(&mut self, tag: u64, how: Settlement, cx: &mut Turn<'_, B>) {
+        if tag == NO_TAG {
+            cx.client.counters.messages.ack += u64::from(how == Settlement::Ack);
+            return;
+        }
         let Some(consuming) = &mut self.consuming else { unreachable!("there was a delivery") };
         if consuming.subscriber.is_oldest(tag) {
             consuming.progress_at = cx.now;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use leveret_frontend::assembly;
 use leveret_frontend::memory::IncompleteInput;
 
-use crate::codec::{self, Frame};
+use crate::codec::{self, Frame, Version};
 use crate::fault::{Fault, Reason};
 use crate::limits::COLLECTED_BYTES_MIN;
 
@@ -42,6 +42,16 @@ impl WholePacket<'_> {
     #[inline]
     pub(super) fn body(&self) -> &[u8] {
         &self.bytes()[self.frame.header_len..]
+    }
+
+    /// Fails if the remaining length has more bytes than it needs, which MQTT 5 forbids.
+    #[inline]
+    pub(super) fn check_length(&self, version: Version) -> Result<(), Fault> {
+        let header_len = self.frame.header_len;
+        if version == Version::V5 && header_len > 2 && self.bytes()[header_len - 1] == 0 {
+            return Err(Fault::malformed("invalid variable byte integer"));
+        }
+        Ok(())
     }
 
     #[inline]

@@ -16,8 +16,12 @@ use crate::codec::AckKind;
 use crate::fault::{Fault, Reason};
 use crate::store::entry::Released;
 
-/// The ids from 1 to this one belong to the session's queue, and the others to shared queues.
+/// The ids from 1 to this one belong to the session's queue, and the others to shared queues and
+/// retained messages.
 const OWN_IDS: u16 = 32_768;
+
+/// The number of those others.
+pub(super) const SPARE_IDS: usize = (u16::MAX - OWN_IDS) as usize;
 
 /// The distance between the ids of equal positions in successive priorities.
 const IDS_PER_PRIORITY: u64 = 1_021;

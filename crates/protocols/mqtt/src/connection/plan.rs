@@ -37,6 +37,8 @@ pub(super) enum Step {
     Cancel { share: Option<Arc<str>> },
     /// Makes the session's entry durable.
     Save,
+    /// Makes the retained messages that follow a SUBACK outlast the connection.
+    PromiseRetained,
     /// Takes over the QoS 2 state, and makes the will durable.
     Resume { is_present: bool, will: Option<Box<Will>> },
 }
@@ -187,7 +189,7 @@ impl RequestPlan {
     fn start<B: Broker>(
         &mut self,
         step: Step,
-        Parts { session, deliveries, .. }: &mut Parts<'_>,
+        Parts { session, deliveries, scans, .. }: &mut Parts<'_>,
         cx: &mut Turn<'_, B>,
     ) -> Result<(Option<Awaited>, Option<Answer>), Fault> {
         Ok(match step {
@@ -229,6 +231,11 @@ impl RequestPlan {
             Step::Save => {
                 session.save();
                 (Some(Awaited::Store(session.sync())), None)
+            }
+            Step::PromiseRetained => {
+                let scans = scans.as_mut().filter(|_| !self.outcome.scans.is_empty());
+                let ticket = scans.and_then(|scans| scans.promise(session, cx.hub, cx.now));
+                (ticket.map(Awaited::Store), None)
             }
             Step::Resume { is_present, will } => {
                 let (resumed, ticket) = session.resume(is_present, will.map(|it| *it), cx.now);

@@ -1,173 +1,330 @@
-//! Sends the retained messages of new subscriptions, by copying them to the session's queue. A step
-//! is bounded, and the next one follows once its copies have been sent.
+//! Sends the retained messages of new subscriptions straight from the store, as the client's window
+//! and socket have room. They never enter the session's queue.
+//!
+//! A retained message precedes every live one of its topic that is newer: the live message waits
+//! for it, or pulls it ahead if its consumer cannot wait. A persistent session has its progress in
+//! the store, and its next connection goes on from there.
 
-use std::collections::VecDeque;
+mod outbox;
+mod progress;
+mod search;
+
 use std::sync::Arc;
 
-use foldhash::HashMap;
 use leveret_frontend::contract::Broker;
 use leveret_model::Timestamp;
 
+use self::outbox::Outbox;
+pub(super) use self::outbox::{NO_TAG, Window};
+use self::progress::Progress;
+use self::search::Searches;
+use super::deliveries::Recipient;
 use super::session::MqttSession;
+use super::subscriptions::Subscriptions;
 use super::turn::Turn;
-use crate::fault::Fault;
+use crate::codec::Options;
+use crate::hub::{Hub, SharedStore};
 use crate::limits::{
-    COPIES_PER_STEP, COPY_BYTES_PER_STEP, LATE_RETAINED_MS, LIVE_TOPICS_MAX, POLL_MS,
-    TOPICS_PER_STEP,
+    BACKED_UP_BYTES, LATE_RETAINED_MS, RETAINED_BYTES_PER_STEP, RETAINED_PAUSE_MS_MAX,
 };
-use crate::message::inbound::Composer;
 use crate::message::outbound::Stored;
-use crate::store::Store;
-use crate::store::entry::Value;
+use crate::store::entry::{Qos2State, Released, StoredMessage, Value};
 use crate::store::journal::Ticket;
-use crate::topic;
+use crate::store::replay::Replay;
 
-#[derive(Default)]
+/// The retained messages that a client has yet to get or to acknowledge.
 pub(super) struct Scans {
-    ready: VecDeque<Scan>,
-    /// The second passes, each with the time at which it is due.
-    late: VecDeque<(Timestamp, Scan)>,
-    /// The ticket that the second passes wait for, and when it was issued.
-    sync: Option<(Ticket, Timestamp)>,
-    composer: Composer,
-    /// The copies that are still in the queue.
-    n_queued: usize,
-    /// When to look whether the queue has dropped them.
-    check_at: Timestamp,
-    /// The latest version of each retained message that was delivered live.
-    live: HashMap<Box<[u8]>, u64>,
+    store: SharedStore,
+    searches: Searches,
+    outbox: Outbox,
+    progress: Progress,
+    /// When the second passes are due.
+    late_at: Option<Timestamp>,
+    /// The ticket that they wait for in a cluster.
+    late_sync: Option<Ticket>,
+    /// Whether a step is possible without a further event.
+    can_step: bool,
+    /// When to look at a full socket again, and the length of the pause until then.
+    retry_at: Option<Timestamp>,
+    pause_ms: u64,
 }
-
-struct Scan {
-    filter: Arc<str>,
-    /// The next topic to examine.
-    from: Arc<str>,
-    /// For a second pass, the store's changes that the first one has covered.
-    since: Option<u64>,
-}
-
-/// A retained message with its topic and version.
-type Found = (Arc<str>, Arc<Value>, u64);
 
 impl Scans {
-    pub(super) fn start<B: Broker>(
-        &mut self,
-        filter: Arc<str>,
+    /// Returns the scans of a connection, and creates them for its first.
+    pub(super) fn of<'a>(
+        slot: &'a mut Option<Box<Self>>,
         session: &MqttSession,
-        cx: &Turn<'_, B>,
-    ) {
-        self.cancel(&filter);
-        let from: Arc<str> = topic::literal_prefix(&filter).into();
-        let since = Some(session.store().lock().n_retained_changes());
-        let scan = Scan { filter: Arc::clone(&filter), from: Arc::clone(&from), since };
-        self.late.push_back((cx.now.plus(LATE_RETAINED_MS), scan));
-        self.ready.push_back(Scan { filter, from, since: None });
+        hub: &Hub,
+    ) -> &'a mut Self {
+        slot.get_or_insert_with(|| {
+            Box::new(Self {
+                store: Arc::clone(session.store()),
+                searches: Searches::default(),
+                outbox: Outbox::new(hub.settings.set_client_id_annotation),
+                progress: Progress::default(),
+                late_at: None,
+                late_sync: None,
+                can_step: false,
+                retry_at: None,
+                pause_ms: 0,
+            })
+        })
+    }
+
+    /// Notes a subscription before its binding exists, so that no live message can pass unseen.
+    pub(super) fn announce(&mut self, filter: Arc<str>) {
+        let n_changes = self.store.lock().n_retained_changes();
+        self.searches.announce(filter, "".into(), n_changes);
+    }
+
+    /// Stores the scans of a persistent session, unless they will find nothing. The SUBACK waits
+    /// for the ticket.
+    pub(super) fn promise(
+        &mut self,
+        session: &MqttSession,
+        hub: &Hub,
+        now: Timestamp,
+    ) -> Option<Ticket> {
+        if !session.is_durable() || !self.searches.may_find_any(&self.store.lock()) {
+            return None;
+        }
+        self.save(session, hub, now);
+        self.progress.is_replicated().then(|| session.sync())
+    }
+
+    /// Starts an announced scan, after the SUBACK.
+    pub(super) fn start(&mut self, filter: &str, now: Timestamp) {
+        self.searches.start(filter);
+        self.late_at = Some(now.plus(LATE_RETAINED_MS));
+        self.late_sync = None;
     }
 
     pub(super) fn cancel(&mut self, filter: &str) {
-        self.ready.retain(|scan| *scan.filter != *filter);
-        self.late.retain(|(_, scan)| *scan.filter != *filter);
+        self.searches.cancel(filter);
+        self.progress.note_change();
+    }
+
+    /// Takes over the retained messages that the session's previous connection has left. `qos2` is
+    /// the state that it has left, and gains the packet ids that must be released.
+    pub(super) fn resume<B>(
+        slot: &mut Option<Box<Self>>,
+        session: &MqttSession,
+        subscriptions: &Subscriptions,
+        qos2: &mut Option<Qos2State>,
+        mut window: Window<'_>,
+        cx: &Turn<'_, B>,
+    ) {
+        let Some(replay) = session.store().lock().replay(session.client_id()) else { return };
+        let this = Self::of(slot, session, cx.hub);
+        if session.queue() == Some(replay.queue) {
+            let store = this.store.lock();
+            for scan in replay.scans.into_iter().filter(|scan| subscriptions.contains(&scan.filter))
+            {
+                let n_changes = store.n_retained_changes();
+                this.searches.announce(Arc::clone(&scan.filter), scan.from, n_changes);
+                this.searches.start(&scan.filter);
+                this.late_at = Some(cx.now);
+            }
+            for delivery in replay.unanswered {
+                let (id, qos) = (delivery.id, delivery.qos);
+                let mut released = qos2.iter().flat_map(|state| &state.released);
+                if released.any(|known| known.id == id) {
+                    continue;
+                }
+                let found = search::find_one(&store, &delivery.topic, cx.now);
+                let is_resent = found.is_some_and(|found| {
+                    this.outbox.push_again(delivery, &found, &mut window, cx.version, cx.now)
+                });
+                // The client may hold the id of a message that is gone.
+                if !is_resent && qos == 2 {
+                    let gone = Released { id, position: u64::MAX, digest: 0 };
+                    qos2.get_or_insert_default().released.push(gone);
+                }
+            }
+        }
+        this.save(session, cx.hub, cx.now);
+    }
+
+    /// Stores the progress of a connection that ends.
+    pub(super) fn suspend<B>(&mut self, session: &MqttSession, cx: &Turn<'_, B>) {
+        if session.is_durable() && self.progress.has_changed() {
+            self.save(session, cx.hub, cx.now);
+        }
+    }
+
+    /// Notes a PUBACK or PUBREC.
+    pub(super) fn note_answer(&mut self, id: u16) {
+        match self.outbox.remove(id) {
+            Some(2) => self.progress.note_qos2_change(),
+            Some(_) => self.progress.note_change(),
+            None => {}
+        }
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        self.ready.is_empty() && self.late.is_empty() && self.n_queued == 0
+        self.searches.is_empty() && self.outbox.is_empty() && !self.progress.is_stored()
     }
 
     pub(super) fn can_step(&self) -> bool {
-        !self.ready.is_empty() && self.n_queued == 0
+        self.can_step
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        let late = self.late.front().filter(|_| self.sync.is_none()).map(|(at, _)| *at);
-        late.into_iter().chain((self.n_queued > 0).then_some(self.check_at)).min()
+        let late_at = self.late_at.filter(|_| self.late_sync.is_none());
+        late_at.into_iter().chain(self.retry_at).min()
     }
 
-    /// Notes a message that leaves the session's queue. Returns `false` for a copy that a live
-    /// message has overtaken.
-    pub(super) fn admits(&mut self, message: &Stored<'_>) -> bool {
-        let Some(version) = message.marks.version else { return true };
-        if message.marks.is_copy {
-            self.n_queued = self.n_queued.saturating_sub(1);
-            return self.live.get(message.topic).is_none_or(|live| *live <= version);
+    /// Returns whether a message of the session's queue may be sent now. One that `cannot_wait`
+    /// always may, because the retained message that must precede it is sent first.
+    pub(super) fn admit_live(
+        message: &Stored<'_>,
+        cannot_wait: bool,
+        window: &Window<'_>,
+        to: &mut Recipient<'_>,
+    ) -> bool {
+        let Some(this) = to.scans.as_deref_mut() else { return true };
+        let Ok(topic) = str::from_utf8(message.topic) else { return true };
+        if !cannot_wait && this.outbox.has_unsent(topic) {
+            return false;
         }
-        if let Some(live) = self.live.get_mut(message.topic) {
-            *live = version.max(*live);
-        } else if self.live.len() < LIVE_TOPICS_MAX {
-            self.live.insert(message.topic.into(), version);
+        let version = message.marks.version;
+        let older = this.searches.find_older(topic, version, to.subscriptions, &this.store, to.now);
+        if let Some(found) = &older {
+            if !cannot_wait {
+                return false;
+            }
+            if let Some(packet) = this.outbox.encode_at_most_once(found, window, to.version, to.now)
+            {
+                packet.write(to.out, to.counters);
+            }
         }
+        this.searches.note_live(topic, version, older.is_some(), &this.store);
         true
     }
 
-    /// Does one step if it is due. `is_drained` tells whether the client awaits no delivery.
+    /// Does one bounded step.
     pub(super) fn advance<B: Broker>(
         &mut self,
         session: &MqttSession,
-        is_drained: bool,
+        subscriptions: &Subscriptions,
+        mut window: Window<'_>,
         cx: &mut Turn<'_, B>,
-    ) -> Result<(), Fault> {
-        self.start_late_passes(session, cx.broker.process().is_some(), cx.now);
-        if self.n_queued > 0 && cx.now >= self.check_at {
-            self.check_at = cx.now.plus(POLL_MS);
-            // A length limit, an expiry or a purge has removed the copies.
-            if is_drained {
-                self.n_queued = 0;
+    ) {
+        self.start_second_passes(session, &window, cx);
+        let has_socket_room = cx.out.len() < BACKED_UP_BYTES;
+        let mut is_window_full = false;
+        if has_socket_room && !self.outbox.has_any_unsent() && self.searches.has_ready() {
+            is_window_full = !self.take(subscriptions, &mut window, cx);
+        }
+        let is_done = !self.searches.has_unfinished() && self.outbox.is_empty();
+        if session.is_durable() && self.progress.is_due(is_done, cx.now) {
+            // A client discards a QoS 2 message whose id it still holds, so the id is stored first.
+            let must_wait = self.progress.has_qos2_changed() && self.outbox.has_any_unsent();
+            self.save(session, cx.hub, cx.now);
+            if must_wait && self.progress.is_replicated() {
+                self.outbox.awaited.get_or_insert_with(|| session.sync());
             }
         }
-        let Some(queue) = session.queue().filter(|_| self.can_step()) else { return Ok(()) };
-        let found = self.find(&session.store().lock(), cx.now);
-        (self.n_queued, self.check_at) = (found.len(), cx.now.plus(POLL_MS));
-        for (topic, value, version) in found {
-            if let Value::Retained(message) = &*value {
-                self.composer.copy((&topic, message, version), queue, cx.origin())?;
-            }
+        self.outbox.awaited.take_if(|ticket| session.is_done(*ticket));
+        let start = cx.out.total();
+        self.outbox.send(&window, cx.out, &mut cx.client.counters.messages);
+        cx.out.mark_deliveries(start);
+        let has_more = match self.outbox.has_any_unsent() {
+            true => self.outbox.can_send(&window),
+            false => self.searches.has_ready() && !is_window_full,
+        };
+        self.can_step = has_more && has_socket_room;
+        // No event tells of room in the socket.
+        if !has_more || has_socket_room {
+            self.retry_at = None;
+            self.pause_ms = 0;
+        } else if self.retry_at.is_none_or(|at| at <= cx.now) {
+            self.pause_ms = (2 * self.pause_ms).clamp(1, RETAINED_PAUSE_MS_MAX);
+            self.retry_at = Some(cx.now.plus(self.pause_ms));
         }
-        Ok(())
     }
 
-    fn start_late_passes(&mut self, session: &MqttSession, is_clustered: bool, now: Timestamp) {
-        if !is_clustered {
-            self.sync = Some((Ticket::default(), now));
-        }
-        if let Some((_, issued_at)) = self.sync.take_if(|(ticket, _)| session.is_done(*ticket)) {
-            let n_changes = Some(session.store().lock().n_retained_changes());
-            while let Some((_, scan)) = self.late.pop_front_if(|(at, _)| *at <= issued_at) {
-                self.ready.extend((scan.since != n_changes).then_some(scan));
+    /// Moves the next messages from the store to the outbox. Returns `false` if the window is full.
+    fn take<B>(
+        &mut self,
+        subscriptions: &Subscriptions,
+        window: &mut Window<'_>,
+        cx: &Turn<'_, B>,
+    ) -> bool {
+        let mut n_free = window.n_free(self.outbox.n_with_id());
+        let (mut taken, mut bytes, mut has_room) = (Vec::new(), 0, true);
+        self.searches.step(&self.store.lock(), subscriptions, cx.now, |found| {
+            let needs_id = found.qos() > 0;
+            has_room = !needs_id || n_free > 0;
+            let is_taken = has_room && bytes < RETAINED_BYTES_PER_STEP;
+            if is_taken {
+                n_free -= usize::from(needs_id);
+                bytes += found.value.bytes(&found.topic);
+                taken.push(found);
+            }
+            is_taken
+        });
+        self.progress.note_change();
+        for found in taken {
+            self.outbox.push(&found, window, cx.version, cx.now);
+            if found.qos() == 2 {
+                self.progress.note_qos2_change();
             }
         }
-        if self.sync.is_none() && self.late.front().is_some_and(|(at, _)| *at <= now) {
-            self.sync = Some((session.sync(), now));
+        has_room
+    }
+
+    /// A second pass waits until the client has caught up with its queue, in which most of the
+    /// changed messages are.
+    fn start_second_passes<B: Broker>(
+        &mut self,
+        session: &MqttSession,
+        window: &Window<'_>,
+        cx: &Turn<'_, B>,
+    ) {
+        if self.late_at.is_none_or(|at| at > cx.now) {
+            return;
+        }
+        if cx.broker.process().is_some() {
+            let ticket = *self.late_sync.get_or_insert_with(|| session.sync());
+            if !session.is_done(ticket) {
+                return;
+            }
+        }
+        self.late_sync = None;
+        if self.searches.has_unfinished() || window.is_behind() || !cx.out.is_empty() {
+            self.late_at = Some(cx.now.plus(LATE_RETAINED_MS));
+        } else {
+            self.late_at = None;
+            self.searches.start_second_passes(self.store.lock().n_retained_changes());
         }
     }
 
-    fn find(&mut self, store: &Store, now: Timestamp) -> Vec<Found> {
-        let (mut found, mut n_examined, mut bytes) = (Vec::new(), 0, 0);
-        while let Some(scan) = self.ready.front_mut() {
-            let (filter, from) = (Arc::clone(&scan.filter), Arc::clone(&scan.from));
-            let prefix = topic::literal_prefix(&filter);
-            let n_max = if filter.contains(['+', '#']) { usize::MAX } else { 1 };
-            let all = store.retained_from(&from).take_while(|(name, _)| name.starts_with(prefix));
-            for (name, slot) in all.take(n_max) {
-                n_examined += 1;
-                if n_examined > TOPICS_PER_STEP
-                    || found.len() == COPIES_PER_STEP
-                    || bytes >= COPY_BYTES_PER_STEP
-                {
-                    scan.from = Arc::clone(name);
-                    return found;
-                }
-                if let Some(value) = &slot.value
-                    && matches!(&**value, Value::Retained(it) if it.expires_at.is_none_or(|at| at > now))
-                    && scan.since.is_none_or(|since| slot.change > since)
-                    && topic::matches(filter.as_bytes(), name.as_bytes())
-                {
-                    bytes += value.bytes(name);
-                    // In a second pass, the live message with the same version overtakes the copy.
-                    let version = slot.stamp.version - u64::from(scan.since.is_some());
-                    found.push((Arc::clone(name), Arc::clone(value), version));
-                }
-            }
-            self.ready.pop_front();
+    fn save(&mut self, session: &MqttSession, hub: &Hub, now: Timestamp) {
+        let (unanswered, scans) = (self.outbox.unanswered(), self.searches.positions());
+        let is_needed = !unanswered.is_empty() || !scans.is_empty();
+        let queue = session.queue().filter(|_| is_needed);
+        let replay = queue.map(|queue| Replay { queue, unanswered, scans });
+        self.progress.save(replay, session, hub, now);
+    }
+}
+
+/// A retained message, with the options of the subscription that has found it.
+struct Found {
+    topic: Arc<str>,
+    value: Arc<Value>,
+    options: Options,
+}
+
+impl Found {
+    fn message(&self) -> &StoredMessage {
+        match &*self.value {
+            Value::Retained(message) => message,
+            _ => unreachable!("the entry is a retained message"),
         }
-        found
+    }
+
+    fn qos(&self) -> u8 {
+        self.message().qos.min(self.options.qos)
     }
 }

@@ -371,7 +371,7 @@ pub(super) fn check_will(
 }
 
 fn check_room(store: &Store, is_new: bool, settings: &Settings) -> Result<(), Fault> {
-    let kinds = [Kind::Session, Kind::Will, Kind::Qos2].into_iter();
+    let kinds = [Kind::Session, Kind::Will, Kind::Qos2, Kind::Replay].into_iter();
     if is_new && store.index.usage(Kind::Session).n >= settings.max_sessions {
         return Err(Fault::limit("mqtt.max_sessions"));
     }

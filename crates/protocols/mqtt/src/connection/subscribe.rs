@@ -14,6 +14,7 @@ use leveret_model::{
 use tracing::warn;
 
 use super::plan::{Parts, RequestPlan, Step};
+use super::retained::Scans;
 use super::subscriptions::{Subscriptions, footprint};
 use super::turn::Turn;
 use crate::codec::Options;
@@ -81,6 +82,7 @@ pub(super) fn subscribe<B: Broker>(
     if let Some(qos) = own_qos {
         plan.prepend(prepare_queue(own_queue, qos, parts, cx));
     }
+    plan.push(Step::PromiseRetained);
     let failures = vec![Reason::UNSPECIFIED; reasons.len()];
     let [reply, refusal] =
         [reasons, failures].map(|it| subscription_ack(cx.version, SUBACK, id, &it));
@@ -266,7 +268,7 @@ fn add<B: Broker>(
     }
     if options.retain_handling == 0 || options.retain_handling == 1 && previous.is_none() {
         // The live messages count from the binding on.
-        parts.scans.get_or_insert_default();
+        Scans::of(parts.scans, parts.session, cx.hub).announce(filter.into());
         plan.scan_afterwards(filter.into());
     }
 }

@@ -6,28 +6,37 @@ use leveret_frontend::ClientState;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::objects::{ObjectCharge, ObjectRefusal};
 use leveret_model::BindingSpec;
+use smallvec::SmallVec;
 
 use crate::codec::Options;
 use crate::limits::{SUBSCRIPTION_BYTES, UNCOUNTED_SUBSCRIPTION_BYTES};
 use crate::message::outbound::{Route, Stored, SubscriptionIds};
 use crate::topic;
+use crate::topic::tree::TopicTree;
 
 #[derive(Default)]
 pub(super) struct Subscriptions {
-    /// The filters that match one topic or routing key, sorted.
-    exact: Vec<(Box<str>, Options)>,
-    /// The others, sorted.
-    patterns: Vec<(Box<str>, Options)>,
+    /// Each subscription under its [binding filters](topic::binding_filters), sorted by those and
+    /// then by its own. A search thus finds the bindings that have routed a message.
+    tree: Vec<(Arc<str>, Subscription)>,
+    n_subscriptions: u32,
     /// The highest QoS since the connection began, if it has had a subscription.
     qos_max: Option<u8>,
     has_no_local: bool,
-    /// The estimated memory of both lists with their bindings.
+    /// The estimated memory of the subscriptions with their bindings.
     n_bytes: u32,
     /// Those bytes and the shared subscriptions, beyond the uncounted part.
     charge: ObjectCharge,
     /// The bindings of a resumed session that leveret would not create for their filters.
     pub(super) inherited: Vec<(Arc<str>, BindingSpec)>,
 }
+
+pub(super) struct Subscription {
+    pub(super) filter: Arc<str>,
+    pub(super) options: Options,
+}
+
+type Selection<'a> = SmallVec<[&'a Subscription; 4]>;
 
 /// The combined options of the subscriptions that a message matches.
 #[derive(Default)]
@@ -39,7 +48,7 @@ pub(super) struct Grant {
 
 impl Subscriptions {
     pub(super) fn len(&self) -> usize {
-        self.exact.len() + self.patterns.len()
+        self.n_subscriptions as usize
     }
 
     pub(super) fn has_no_local(&self) -> bool {
@@ -47,7 +56,19 @@ impl Subscriptions {
     }
 
     pub(super) fn contains(&self, filter: &str) -> bool {
-        find(if is_exact(filter) { &self.exact } else { &self.patterns }, filter.as_bytes()).is_ok()
+        self.get(filter).is_some()
+    }
+
+    pub(super) fn get(&self, filter: &str) -> Option<Options> {
+        let names = topic::binding_filters(&filter.into());
+        self.find(&names[0], filter).ok().map(|at| self.tree[at].1.options)
+    }
+
+    /// Returns the subscriptions whose filters match a topic.
+    pub(super) fn matching(&self, topic: &str) -> Selection<'_> {
+        let mut all = self.routing(topic.as_bytes(), &words_of_topic(topic.as_bytes()));
+        all.retain(|subscription| topic::matches(subscription.filter.as_bytes(), topic.as_bytes()));
+        all
     }
 
     /// Makes room for the subscriptions and `further_bytes`, or frees what they do not need.
@@ -75,50 +96,74 @@ impl Subscriptions {
     pub(super) fn insert(&mut self, filter: &str, options: Options) -> Option<Options> {
         self.qos_max = self.qos_max.max(Some(options.qos));
         self.has_no_local |= options.no_local;
-        let list = self.list(filter);
-        match find(list, filter.as_bytes()) {
-            Ok(at) => Some(std::mem::replace(&mut list[at].1, options)),
-            Err(at) => {
-                // Most clients have very few subscriptions.
-                if list.len() < 4 {
-                    list.reserve_exact(1);
+        let filter: Arc<str> = filter.into();
+        let mut previous = None;
+        for name in topic::binding_filters(&filter) {
+            match self.find(&name, &filter) {
+                Ok(at) => previous = Some(std::mem::replace(&mut self.tree[at].1.options, options)),
+                Err(at) => {
+                    // Most clients have very few subscriptions.
+                    if self.tree.len() < 4 {
+                        self.tree.reserve_exact(1);
+                    }
+                    let subscription = Subscription { filter: Arc::clone(&filter), options };
+                    self.tree.insert(at, (name, subscription));
                 }
-                list.insert(at, (filter.into(), options));
-                self.n_bytes = self.n_bytes.saturating_add(footprint(filter) as u32);
-                None
             }
         }
+        if previous.is_none() {
+            self.n_subscriptions += 1;
+            self.n_bytes = self.n_bytes.saturating_add(footprint(&filter) as u32);
+        }
+        previous
     }
 
     pub(super) fn remove(&mut self, filter: &str) -> Option<Options> {
-        let list = self.list(filter);
-        let (_, options) = list.remove(find(list, filter.as_bytes()).ok()?);
+        let mut options = None;
+        for name in topic::binding_filters(&filter.into()) {
+            let at = self.find(&name, filter).ok()?;
+            options = Some(self.tree.remove(at).1.options);
+        }
+        self.n_subscriptions -= 1;
         self.n_bytes = self.n_bytes.saturating_sub(footprint(filter) as u32);
-        Some(options)
+        options
     }
 
     /// Returns how a message of the session's queue is delivered, or `None` if it is not.
     #[inline]
     pub(super) fn grant(&self, message: &Stored<'_>, client_id: &str) -> Option<Grant> {
         let is_own = message.marks.publisher == Some(client_id.as_bytes());
-        let exact = find(&self.exact, message.topic).ok().map(|at| &self.exact[at]);
-        let patterns = self.patterns.iter().filter(|(filter, _)| matches(filter, message));
+        let routing = self.routing(message.topic, &words_of(message));
         let mut grant = None;
-        for (_, options) in exact.into_iter().chain(patterns) {
-            if !(is_own && options.no_local) {
+        for Subscription { filter, options } in &routing {
+            if matches(filter, message) && !(is_own && options.no_local) {
                 grant.get_or_insert_with(Grant::default).add(*options);
             }
         }
         grant.or_else(|| {
-            let mut filters = self.exact.iter().chain(&self.patterns);
-            let is_explained = filters.any(|(filter, _)| is_explained_by(filter, message));
+            let is_explained = message.route != Route::Other && !routing.is_empty();
             // An operator has bound the queue, or the client has unsubscribed since.
             (!is_explained).then(|| Grant { qos: self.qos_max.unwrap_or(2), ..Grant::default() })
         })
     }
 
-    fn list(&mut self, filter: &str) -> &mut Vec<(Box<str>, Options)> {
-        if is_exact(filter) { &mut self.exact } else { &mut self.patterns }
+    /// Returns the subscriptions whose bindings route a message by its levels or its words.
+    #[inline]
+    fn routing(&self, levels: &[u8], words: &Words) -> Selection<'_> {
+        let mut all = Selection::new();
+        self.tree.visit_filters(levels, |subscription| all.push(subscription));
+        if !words.is_empty() {
+            self.tree.visit_filters(words, |subscription| all.push(subscription));
+        }
+        if all.len() > 1 {
+            all.sort_unstable_by(|a, b| a.filter.cmp(&b.filter));
+            all.dedup_by(|a, b| a.filter == b.filter);
+        }
+        all
+    }
+
+    fn find(&self, name: &str, filter: &str) -> Result<usize, usize> {
+        self.tree.binary_search_by(|(known, entry)| (&**known, &*entry.filter).cmp(&(name, filter)))
     }
 }
 
@@ -141,6 +186,9 @@ impl Grant {
 
 #[inline]
 fn matches(filter: &str, message: &Stored<'_>) -> bool {
+    if filter.as_bytes() == message.topic {
+        return true;
+    }
     match message.route {
         Route::Topic => topic::matches(filter.as_bytes(), message.topic),
         Route::Key | Route::Other => {
@@ -151,20 +199,36 @@ fn matches(filter: &str, message: &Stored<'_>) -> bool {
 
 /// Returns whether the filter's binding may have routed the message to the queue.
 fn is_explained_by(filter: &str, message: &Stored<'_>) -> bool {
-    message.route != Route::Other && topic::is_routed_by(filter.as_bytes(), message.topic)
+    let words = words_of(message);
+    let routes = |name: &Arc<str>| {
+        topic::matches_levels(name.as_bytes(), message.topic)
+            || !words.is_empty() && topic::matches_levels(name.as_bytes(), &words)
+    };
+    message.route != Route::Other && topic::binding_filters(&filter.into()).iter().any(routes)
+}
+
+/// A routing key as a topic with one level for each word. Empty if that is the message's topic.
+type Words = SmallVec<[u8; 256]>;
+
+#[inline]
+fn words_of(message: &Stored<'_>) -> Words {
+    if message.route == Route::Topic {
+        return words_of_topic(message.topic);
+    }
+    let words = || topic::swap_separators(message.record.routing_key());
+    if words().eq(message.topic.iter().copied()) { Words::new() } else { words().collect() }
+}
+
+#[inline]
+fn words_of_topic(topic: &[u8]) -> Words {
+    if !topic.contains(&b'.') {
+        return Words::new();
+    }
+    topic.iter().map(|byte| if *byte == b'.' { b'/' } else { *byte }).collect()
 }
 
 /// Returns the estimated memory of a subscription. Its binding and the routing index hold the
 /// filter again.
 pub(super) fn footprint(filter: &str) -> usize {
     SUBSCRIPTION_BYTES + 4 * filter.len()
-}
-
-fn is_exact(filter: &str) -> bool {
-    !filter.contains(['+', '#', '.', '*'])
-}
-
-#[inline]
-fn find(list: &[(Box<str>, Options)], filter: &[u8]) -> Result<usize, usize> {
-    list.binary_search_by(|(known, _)| known.as_bytes().cmp(filter))
 }

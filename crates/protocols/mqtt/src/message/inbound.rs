@@ -14,7 +14,7 @@ use leveret_frontend::{
 };
 use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::record::sections::Sections;
-use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
+use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, Timestamp};
 use smallvec::SmallVec;
 
 use super::{CLIENT_ID, CORRELATION_ID, Marks, Section};
@@ -23,7 +23,6 @@ use crate::codec::cursor::printable;
 use crate::codec::properties::{self, Value};
 use crate::fault::{Fault, Reason};
 use crate::settings::Settings;
-use crate::store::entry::StoredMessage;
 use crate::topic;
 
 /// The encoded properties of a message that has only a delivery mode.
@@ -174,25 +173,6 @@ struct Composed<'a> {
 }
 
 impl Composer {
-    /// Appends a retained message to a session's queue.
-    pub(crate) fn copy<B: Broker>(
-        &mut self,
-        (topic, stored, version): (&str, &StoredMessage, u64),
-        queue: QueueId,
-        Origin { settings, broker, now, .. }: Origin<'_, B>,
-    ) -> Result<(), Fault> {
-        let marks = Marks { version: Some(version), is_copy: true, publisher: None };
-        let StoredMessage { expires_at, payload, .. } = stored;
-        let added = Added { client_id: None, expiry_ms: expires_at.map(|at| at.since(now)), now };
-        let Composed { address, properties, sections, .. } =
-            self.compose(settings, &stored.view(topic), added, marks)?;
-        let (persistent, expires_at, body) = (stored.qos > 0, *expires_at, body_of(payload));
-        let record = NewRecord { address, properties, persistent, priority: 0, expires_at, body };
-        broker.set_sections(sections);
-        broker.publish(queue, &record, None);
-        Ok(())
-    }
-
     #[inline]
     fn compose(
         &mut self,

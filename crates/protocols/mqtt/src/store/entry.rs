@@ -8,6 +8,7 @@ use leveret_frontend::NodeProcess;
 use leveret_model::{QueueId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::replay::Replay;
 use crate::codec::properties::Properties;
 use crate::codec::{Message, Options};
 
@@ -21,10 +22,13 @@ pub(crate) enum Kind {
     Session,
     Will,
     Qos2,
+    /// From feature level 3.
+    Replay,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 4] = [Self::Retained, Self::Session, Self::Will, Self::Qos2];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Retained, Self::Session, Self::Will, Self::Qos2, Self::Replay];
 }
 
 /// Orders the writes of one key. The greatest stamp wins, in whatever order they arrive.
@@ -65,6 +69,8 @@ pub(crate) enum Value {
     Session(SessionRecord),
     Will(Will),
     Qos2(Qos2State),
+    /// From feature level 3.
+    Replay(Replay),
 }
 
 /// A message without its topic.
@@ -170,7 +176,7 @@ impl Value {
             Self::Session(SessionRecord { state: SessionState::Connected(owner), .. })
             | Self::Will(Will { owner, .. }) => Some(*owner),
             Self::Qos2(state) => state.owner,
-            Self::Retained(_) | Self::Session(_) => None,
+            Self::Retained(_) | Self::Session(_) | Self::Replay(_) => None,
         }
     }
 
@@ -183,6 +189,7 @@ impl Value {
             Self::Session(session) => {
                 session.shares.iter().map(|it| size_of::<Share>() + it.filter.len()).sum()
             }
+            Self::Replay(replay) => replay.bytes(),
             Self::Qos2(state) => {
                 let n_deliveries = state.released.len() + state.reserved.len();
                 size_of_val(&*state.received) + n_deliveries * size_of::<Released>()

@@ -77,7 +77,7 @@ impl Index {
             Value::Will(will) => will.due_at.filter(|_| will.owner.token == self.token),
             Value::Retained(message) => Some(message.expires_at?.plus(grace_ms)),
             Value::Session(session) => Some(session.ends_at()?.plus(grace_ms)),
-            Value::Qos2(_) => None,
+            Value::Qos2(_) | Value::Replay(_) => None,
         }
     }
 

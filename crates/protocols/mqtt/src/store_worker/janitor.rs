@@ -76,7 +76,9 @@ impl Janitor {
                     will.due_at = Some(due_at.max(agreed_at));
                 }
                 Some(Value::Qos2(state)) => state.owner = None,
-                Some(Value::Retained(_)) | None => unreachable!("such an entry has no owner"),
+                Some(Value::Retained(_) | Value::Replay(_)) | None => {
+                    unreachable!("such an entry has no owner")
+                }
             }
             store.write_after(kind, &key, stamp, value);
         }
@@ -116,6 +118,9 @@ impl Janitor {
             store.write_after(Kind::Qos2, key, known, None);
         }
         store.write_after(kind, key, stamp, None);
+        if kind == Kind::Session && store.get(kind, key).is_none() {
+            store.end_replay(key);
+        }
     }
 
     fn expired(&self, kind: Kind, key: &str, now: Timestamp) -> Option<(Stamp, Arc<Value>)> {

@@ -5,7 +5,7 @@ use leveret_model::command::TopicPermissionSpec;
 use leveret_model::{BindingSpec, Command, Destination, Table};
 
 use super::*;
-use crate::limits::{COPIES_PER_STEP, TOPICS_PER_STEP};
+use crate::limits::TOPICS_PER_STEP;
 
 #[test]
 fn dots_and_stars_are_ordinary_characters() {
@@ -77,7 +77,7 @@ fn wildcard_finds_all_retained_messages_in_steps() {
     let all: Vec<_> = (0..2 * TOPICS_PER_STEP).map(|n| publish(0x31, &topic(n), 0, "m")).collect();
     world.send(client, &all.concat());
     let (_, found) = world.subscribe(client, "r/+/x", 0);
-    assert!(found.len() > COPIES_PER_STEP && found.iter().eq(all.iter().step_by(8)));
+    assert!(found.iter().eq(all.iter().step_by(8)));
 }
 
 #[test]

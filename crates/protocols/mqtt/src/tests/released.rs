@@ -14,6 +14,7 @@ use crate::store::entry::{
     Entry, Kind, LogRecord, Owner, Qos2State, Released, SessionRecord, SessionState, Share, Stamp,
     StoredMessage, Value, Will,
 };
+use crate::store::replay::Replay;
 
 const AT: Timestamp = Timestamp(1_700_000_000_123);
 const STAMP: Stamp = Stamp { version: AT.0 << 16, writer: 300 };
@@ -55,7 +56,8 @@ fn entries() -> impl Iterator<Item = Entry> {
         Value::Will(_) => Kind::Will,
         _ => Kind::Qos2,
     };
-    let kinds = variants![Kind::Retained, Kind::Session, Kind::Will, Kind::Qos2];
+    let kinds =
+        variants![Kind::Retained, Kind::Session, Kind::Will, Kind::Qos2; unreleased: Kind::Replay];
     let stored = values().into_iter().map(move |value| entry(kind_of(&value), Some(value)));
     stored.chain(kinds.into_iter().map(move |kind| entry(kind, None)))
 }
@@ -86,7 +88,10 @@ fn values() -> Vec<Value> {
         Value::Retained(_) => [Value::Retained(message())],
         Value::Session(_) => sessions().map(Value::Session),
         Value::Will(_) => [Value::Will(will)],
-        Value::Qos2(_) => [Value::Qos2(qos2)],
+        Value::Qos2(_) => [Value::Qos2(qos2)];
+        unreleased:
+        Value::Replay(_) =>
+            [Value::Replay(Replay { queue: QueueId(5), unanswered: vec![], scans: vec![] })],
     ]
 }
 
