@@ -1,5 +1,5 @@
-//! The retained messages that a persistent session has yet to get, as an entry of the store. This is
-//! a stored format, from feature level 3 on. Below that level the entry stays on its node.
+//! The retained messages that a persistent session has yet to get, as an entry of the store. This
+//! is a stored format, from feature level 3 on. Below that level the entry stays on its node.
 
 use std::sync::Arc;
 

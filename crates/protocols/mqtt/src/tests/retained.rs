@@ -4,9 +4,9 @@ use leveret_frontend::Output;
 use leveret_frontend::contract::{Broker, Protocol};
 
 use super::*;
-use crate::Hub;
 use crate::limits::{BACKED_UP_BYTES, LIVE_TOPICS_MAX, RETAINED_BYTES_PER_STEP};
 use crate::store::entry::{Entry, Kind, Stamp, StoredMessage, Value};
+use crate::{CLIENT_ID_HEADER, Hub, Settings};
 
 /// The window of [`settings`].
 const WINDOW: usize = 16;
@@ -213,4 +213,23 @@ fn progress_ends_with_its_session() {
         }
         assert_eq!(world.n_replays(), 0);
     }
+}
+
+#[test]
+fn retained_message_has_its_properties_and_respects_the_maximum_packet_size() {
+    let mut world = World::new(Settings { set_client_id_annotation: true, ..settings() });
+    let sender = world.clean("sender");
+    let content_type = [&[0x03][..], &text("t")].concat();
+    let claimed_id = [&[0x26][..], &text(CLIENT_ID_HEADER), &text("other")].concat();
+    let message = |properties: &[&[u8]]| {
+        let properties = properties.concat();
+        packet(0x31, &[&text("small"), &[properties.len() as u8], &properties, b"m"])
+    };
+    world.send(sender, &message(&[&[0x02, 0, 0, 0, 60], &claimed_id, &content_type]));
+    world.send(sender, &publish(0x33, "large", 1, &"x".repeat(100)));
+    world.pass(10_000);
+    let at_most_100_bytes = [5, 0x27, 0, 0, 0, 100];
+    let (client, ..) = world.try_connect(&connect_packet("a", CLEAN, &at_most_100_bytes, &[]));
+    let packets = world.ask(client, &packet(0x82, &[&[0, 1, 2, 0x0B, 7], &text("#"), &[1]]));
+    assert_eq!(packets[1..], [message(&[&[0x0B, 7], &[0x02, 0, 0, 0, 50], &content_type])]);
 }

@@ -34,7 +34,7 @@ pub(crate) trait TopicTree {
     /// Visits the topics from `from` on that match a filter, in order. Each topic that is examined
     /// costs one of `budget`.
     ///
-    /// Returns the topic at which to continue, if the budget has run out or `visit` has declined it.
+    /// Returns the topic at which to continue, if the budget has run out or `visit` declines it.
     fn visit_topics(
         &self,
         filter: &str,
