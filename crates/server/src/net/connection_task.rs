@@ -227,17 +227,19 @@ pub(crate) async fn serve_host<P: Protocol, S: Transport>(
 }
 
 /// Like [`serve_protocol`]. `configure` gives the protocol its own settings before any input.
+/// The session opens at once, so the future must be run.
 pub(crate) fn serve_arrival<P: Protocol + Send + 'static>(
     Arrival { stream, input, peer, context, at }: Arrival,
     configure: impl FnOnce(&mut P) + Send + 'static,
 ) -> BoxFuture<'static, ()> {
+    // An idle connection keeps the whole future, so that holds neither the arguments nor `finish`.
+    let span = connection_log::span(&peer);
+    let mut task = Task::open(stream, &peer, &context, &span, at);
+    configure(task.session.protocol_mut());
+    (task.has_pending_frames, task.pending) = (!input.is_empty(), input);
     Box::pin(async move {
-        let span = connection_log::span(&peer);
-        let mut task = Task::open(stream, &peer, &context, &span, at);
-        configure(task.session.protocol_mut());
-        (task.has_pending_frames, task.pending) = (!input.is_empty(), input);
         let end = task.run(&peer, &span).await;
-        task.finish(&end, &span).await;
+        Box::pin(task.finish(&end, &span)).await;
         span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
     })
 }
