@@ -1,5 +1,6 @@
 """Brokers with MQTT listeners, and a paho client that waits for its answers."""
 import queue
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 TIMEOUT_S = 30
+MOSQUITTO = shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/sbin:/usr/local/sbin:/opt/homebrew/sbin")
 
 
 class MqttBroker(Broker):

@@ -33,7 +33,7 @@ struct Need {
     brew: &'static str,
 }
 
-const NEEDS: [Need; 17] = [
+const NEEDS: [Need; 18] = [
     Need {
         name: "a C compiler",
         why: "the allocator and the TLS primitives are C",
@@ -105,6 +105,15 @@ const NEEDS: [Need; 17] = [
         apt: "chromium",
         dnf: "chromium",
         brew: "--cask chromium",
+    },
+    Need {
+        name: "Mosquitto",
+        why: "the interop tests of an MQTT bridge",
+        scope: Scope::Test,
+        present: has_mosquitto,
+        apt: "mosquitto",
+        dnf: "mosquitto",
+        brew: "mosquitto",
     },
     Need {
         name: "dpkg-shlibdeps",
@@ -195,7 +204,7 @@ const NEEDS: [Need; 17] = [
 ];
 
 /// Debian packages that start a system service of the same name. The tests run their own servers.
-const SERVICES: [&str; 3] = ["haproxy", "prometheus", "slapd"];
+const SERVICES: [&str; 4] = ["haproxy", "mosquitto", "prometheus", "slapd"];
 
 /// Installs missing tools where possible.
 ///
@@ -333,6 +342,13 @@ fn has_browser() -> bool {
     let usual = ["chromium", "chromium-browser", "google-chrome"];
     let mut all = named.as_deref().into_iter().chain(usual);
     all.any(|program| process::output_of(program, &["--version"]).is_some())
+}
+
+/// Looks in the same places as `interop-tests/mqtt/clients.py`. The program has no `--version`.
+fn has_mosquitto() -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let usual = ["/usr/sbin", "/usr/local/sbin", "/opt/homebrew/sbin"].map(Into::into);
+    std::env::split_paths(&path).chain(usual).any(|folder| folder.join("mosquitto").exists())
 }
 
 fn has_docker() -> bool {
