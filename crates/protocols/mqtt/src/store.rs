@@ -14,9 +14,9 @@ mod inspection;
 pub(crate) mod journal;
 pub(crate) mod labels;
 mod presence;
+pub(crate) mod replay;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use leveret_model::{QueueId, Timestamp};
@@ -25,6 +25,7 @@ use self::entry::{Entry, Kind, Owner, Stamp, StoredMessage, Value};
 use self::index::Index;
 use self::journal::{Journal, Ticket};
 use self::presence::Presences;
+use self::replay::Replay;
 use crate::codec::Message;
 use crate::fault::{Fault, Reason};
 use crate::hub::Bell;
@@ -44,6 +45,8 @@ pub(crate) struct Store {
     tables: [BTreeMap<Arc<str>, Slot>; Kind::ALL.len()],
     /// The greatest version that this process has issued.
     clock: u64,
+    /// That version when another process last took over a client of this one.
+    clock_at_takeover: u64,
     /// The number of changes to retained messages.
     n_retained_changes: u64,
     /// The memory of the deleted retained messages.
@@ -53,6 +56,8 @@ pub(crate) struct Store {
     is_retired: bool,
     /// How often local writes were given up. The connections that made them must not go on.
     n_discards: u64,
+    /// The replays that cannot be replicated yet, by client id.
+    local_replays: BTreeMap<Arc<str>, Replay>,
     pub(crate) index: Index,
     pub(crate) journal: Journal,
     pub(crate) presences: Presences,
@@ -84,11 +89,13 @@ impl Store {
             token,
             tables,
             clock,
+            clock_at_takeover: 0,
             n_retained_changes,
             tombstone_bytes,
             stream,
             is_retired,
             n_discards: 0,
+            local_replays: BTreeMap::new(),
             index,
             journal,
             presences,
@@ -120,10 +127,9 @@ impl Store {
         Some((slot.stamp, slot.value.clone()?))
     }
 
-    /// Returns the retained messages from a topic on, including deleted ones.
-    pub(crate) fn retained_from(&self, from: &str) -> impl Iterator<Item = (&Arc<str>, &Slot)> {
-        self.tables[Kind::Retained as usize]
-            .range::<str, _>((Bound::Included(from), Bound::Unbounded))
+    /// Returns the retained messages by topic, including deleted ones.
+    pub(crate) fn retained(&self) -> &BTreeMap<Arc<str>, Slot> {
+        &self.tables[Kind::Retained as usize]
     }
 
     pub(crate) fn n_retained_changes(&self) -> u64 {
@@ -231,15 +237,21 @@ impl Store {
     pub(crate) fn apply(&mut self, entry: Entry, offset: u64, now: Timestamp) {
         if entry.kind == Kind::Session {
             self.presences.note_claim(&entry.key, entry.stamp);
+            let known = self.tables[Kind::Session as usize].get(&entry.key).map(|slot| slot.stamp);
+            let is_replaced = |own: Stamp| own.writer == self.token && own < entry.stamp;
+            if entry.stamp.writer != self.token && known.is_some_and(is_replaced) {
+                self.clock_at_takeover = self.clock;
+            }
         } else if entry.kind == Kind::Will && entry.stamp.writer != self.token {
             self.presences.wake(&entry.key);
         }
         // A client's write that is not in the stream yet is the later one, whatever the clocks say,
-        // unless it has waited for longer than they can differ.
+        // unless it has waited for longer than they can differ, or its client may have moved on.
         if let Some(slot) = self.tables[entry.kind as usize].get_mut(&entry.key)
             && slot.is_published_here
             && slot.offset == UNLOGGED
             && slot.stamp < entry.stamp
+            && slot.stamp.version > self.clock_at_takeover
             && slot.is_recent(now)
         {
             slot.key_offset = offset;
@@ -367,6 +379,9 @@ impl Store {
             self.n_retained_changes += 1;
         } else {
             self.presences.note_change(&key);
+        }
+        if kind == Kind::Session && (value.is_none() || stamp.writer != self.token) {
+            self.local_replays.remove(&key);
         }
         self.tombstone_bytes -= slot.tombstone_bytes(kind, &key);
         let change = self.n_retained_changes;

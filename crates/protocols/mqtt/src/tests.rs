@@ -1,15 +1,18 @@
 //! Conversations with a fake node, in MQTT 5.
 
+mod devices;
 mod exactly_once;
 mod faults;
 #[path = "../../../engine/src/queue/tests/golden.rs"]
 pub(crate) mod golden;
 mod imported;
 mod limits;
+mod matching;
 mod messages;
 mod operators;
 mod partitions;
 mod released;
+mod retained;
 #[path = "../../../engine/src/queue/tests/samples.rs"]
 mod samples;
 mod sessions;

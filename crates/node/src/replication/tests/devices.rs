@@ -2,7 +2,7 @@
 //!
 //! Persistent sessions publish with QoS 2, and reconnect to any node. After the faults, each
 //! subscriber must have every message in order, with QoS 2 exactly once. No connected device's will
-//! may be out, each must still have one, and all nodes must have the same retained values.
+//! may be out, each must still have one, and all nodes must have the latest retained values.
 //!
 //! `LEVERET_SEED` and `LEVERET_SEEDS` select the runs, as in [`super::simulation`].
 
@@ -151,8 +151,8 @@ fn check_retained(fleet: &mut Fleet) {
     for counter in fleet.devices.iter().filter(|device| matches!(device.role, Role::Counter(_))) {
         let values: Vec<_> =
             readers.iter().map(|reader| reader.payloads(&counter.topic())).collect();
-        let is_one_value = values.iter().all(|value| value.len() == 1 && *value == values[0]);
-        assert!(is_one_value, "the nodes have retained {values:?} for {}", counter.name);
+        let is_latest = values.iter().all(|value| *value == [counter.n_published]);
+        assert!(is_latest, "{} has reached {}: {values:?}", counter.name, counter.n_published);
     }
 }
 

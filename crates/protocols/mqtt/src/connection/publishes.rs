@@ -13,6 +13,7 @@ use leveret_model::record::send_id::SendId;
 use leveret_model::{ChannelKey, Confirm};
 use tracing::warn;
 
+use super::claim_check::ClaimCheck;
 use super::saves::{SaveNumber, Saves};
 use super::send_ids::{Answers, SendIds};
 use super::session::MqttSession;
@@ -41,6 +42,7 @@ pub(super) struct Publishes {
     n_unconfirmed_qos2: usize,
     /// Absent until a persistent session publishes with QoS 2, and below feature level 3.
     send_ids: Option<Box<SendIds>>,
+    claim_check: ClaimCheck,
     has_warned: bool,
 }
 
@@ -81,6 +83,7 @@ impl Publishes {
             received: BTreeMap::new(),
             n_unconfirmed_qos2: 0,
             send_ids: None,
+            claim_check: ClaimCheck::default(),
             has_warned: false,
         }
     }
@@ -107,10 +110,11 @@ impl Publishes {
         self.send_ids.as_ref().map(|ids| ids.labels(has_ended && !self.has_unconfirmed_qos2()))
     }
 
-    /// Returns whether a QoS 2 message waits for its send id, and so all further input does.
+    /// Returns whether a message waits for the store, and so all further input does.
     #[inline]
     pub(super) fn is_waiting(&self, saves: &Saves) -> bool {
-        self.send_ids.as_ref().is_some_and(|ids| ids.is_waiting(self.answers(), saves))
+        self.claim_check.is_waiting(saves)
+            || self.send_ids.as_ref().is_some_and(|ids| ids.is_waiting(self.answers(), saves))
     }
 
     fn answers(&self) -> Answers {
@@ -156,6 +160,12 @@ impl Publishes {
         cx: &mut Turn<'_, B>,
     ) -> Result<Flow, Fault> {
         let Publish { id, message: Message { qos, topic, payload, retain, .. }, .. } = *publish;
+        if retain && cx.broker.process().is_some() {
+            let (check, connected_at) = (&mut self.claim_check, cx.core.connected_at());
+            if !check.pass(parts.session, parts.saves, cx.client.id, connected_at, cx.now)? {
+                return Ok(Flow::Repeat);
+            }
+        }
         let digest = if qos == 2 { digest(topic.as_bytes(), payload) } else { 0 };
         let is_repeat = qos == 2 && self.is_repeat(publish, digest)?;
         let mut send_id = None;

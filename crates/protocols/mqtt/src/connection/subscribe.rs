@@ -16,6 +16,7 @@ use tracing::warn;
 use super::call_batch::CallBatch;
 use super::imported;
 use super::plan::{Parts, RequestPlan, Step};
+use super::retained::Scans;
 use super::subscriptions::{Subscriptions, footprint};
 use super::turn::Turn;
 use crate::codec::Options;
@@ -86,8 +87,8 @@ pub(super) fn subscribe<B: Broker>(
             joins.retain(|earlier: &Join| earlier.share.filter != share.filter);
             joins.push(Join { share, no_ack, reason_at: Some(reason_at) });
         } else {
-            let first =
-                Replacement { before: add(filter, options, &mut plan, parts), after: options };
+            let before = add(filter, options, &mut plan, parts, cx.hub);
+            let first = Replacement { before, after: options };
             replacements.entry(filter).or_insert(first).after = options;
             own_qos = own_qos.max(Some(options.qos));
             reasons.push(Reason(options.qos));
@@ -105,6 +106,7 @@ pub(super) fn subscribe<B: Broker>(
     if let Some(qos) = own_qos {
         plan.prepend(prepare_queue(own_queue, qos, parts, cx));
     }
+    plan.push(Step::PromiseRetained);
     let failures = vec![Reason::UNSPECIFIED; reasons.len()];
     let [reply, refusal] =
         [reasons, failures].map(|it| subscription_ack(cx.version, SUBACK, id, &it));
@@ -286,11 +288,12 @@ fn add(
     options: Options,
     plan: &mut RequestPlan,
     parts: &mut Parts<'_>,
+    hub: &Hub,
 ) -> Option<Options> {
     let previous = parts.subscriptions.insert(filter, options);
     if options.retain_handling == 0 || options.retain_handling == 1 && previous.is_none() {
         // The live messages count from the binding on.
-        parts.scans.get_or_insert_default();
+        Scans::of(parts.scans, parts.session, hub).announce(filter.into());
         plan.scan_afterwards(filter.into());
     }
     previous

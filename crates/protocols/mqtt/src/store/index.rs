@@ -81,7 +81,7 @@ impl Index {
             Value::Session(session) => {
                 Some(session.ends_within(self.expiry_s_max.unwrap_or(u32::MAX))?.plus(grace_ms))
             }
-            Value::Qos2(_) => None,
+            Value::Qos2(_) | Value::Replay(_) => None,
         }
     }
 

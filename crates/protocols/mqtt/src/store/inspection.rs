@@ -32,6 +32,7 @@ impl Store {
     pub(crate) fn end_session(&mut self, client_id: &Arc<str>, now: Timestamp) {
         self.presences.evict(client_id);
         self.delete(Kind::Qos2, client_id, now);
+        self.end_replay(client_id);
         // The deletion also evicts a connection on another node, which may have no entry.
         if !self.delete(Kind::Session, client_id, now) && self.stream.is_some() {
             let stamp = self.new_stamp(Kind::Session, client_id, now);

@@ -55,6 +55,10 @@ impl Service {
         // Every process of a machine has the same seed, which a real one does not.
         (0..number * 1_000).for_each(|_| _ = node.state().random_bytes());
         let hub = Hub::new(Settings { prefetch: 32, ..testing::settings() }, number);
+        let weak = Arc::downgrade(node);
+        hub.watch_level_3(move || {
+            weak.upgrade().is_some_and(|node| node.feature_level() >= leveret_cluster::metadata::FeatureLevel::V3)
+        });
         let mut session: ClientSession<StoreWorker> =
             node.open_internal_session(&Arc::new(User::operator()), now);
         session.protocol_mut().serve(Arc::clone(&hub));

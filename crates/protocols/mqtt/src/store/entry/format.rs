@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Completed, Labels, Qos2State, SessionRecord, StoredMessage, Value, Will};
+use super::{Completed, Labels, Qos2State, Replay, SessionRecord, StoredMessage, Value, Will};
 
 #[derive(Deserialize)]
 pub(super) enum StoredValue {
@@ -12,6 +12,7 @@ pub(super) enum StoredValue {
     Will(Will),
     Qos2(Qos2State),
     Qos2Extended(Qos2State, Option<Labels>, Vec<Completed>),
+    Replay(Replay),
 }
 
 /// The same variants in the same order.
@@ -22,6 +23,7 @@ enum BorrowedValue<'a> {
     Will(&'a Will),
     Qos2(&'a Qos2State),
     Qos2Extended(&'a Qos2State, &'a Option<Labels>, &'a [Completed]),
+    Replay(&'a Replay),
 }
 
 impl From<StoredValue> for Value {
@@ -30,6 +32,7 @@ impl From<StoredValue> for Value {
             StoredValue::Retained(message) => Self::Retained(message),
             StoredValue::Session(session) => Self::Session(session),
             StoredValue::Will(will) => Self::Will(will),
+            StoredValue::Replay(replay) => Self::Replay(replay),
             StoredValue::Qos2(state) => Self::Qos2(state),
             StoredValue::Qos2Extended(state, labels, completed) => {
                 Self::Qos2(Qos2State { labels, completed, ..state })
@@ -44,6 +47,7 @@ impl Serialize for Value {
             Self::Retained(message) => BorrowedValue::Retained(message),
             Self::Session(session) => BorrowedValue::Session(session),
             Self::Will(will) => BorrowedValue::Will(will),
+            Self::Replay(replay) => BorrowedValue::Replay(replay),
             Self::Qos2(state) if state.labels.is_none() && state.completed.is_empty() => {
                 BorrowedValue::Qos2(state)
             }
