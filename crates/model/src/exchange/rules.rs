@@ -5,6 +5,7 @@
 //! A destination gets a message once if any rule without an action matches, and once more for each
 //! matching rule with an action.
 
+mod candidates;
 mod copy;
 mod index;
 mod reader;
@@ -38,6 +39,9 @@ pub const NO_SESSION_REASON: &str = "Session id is null";
 /// The name of the rule with which a subscription starts.
 pub const DEFAULT_RULE: &str = "$Default";
 
+/// The application property in which the copy of a rule with an action has the rule's name.
+const RULE_NAME: &str = "RuleName";
+
 /// The most destinations of one topic.
 pub const SUBSCRIPTIONS_PER_TOPIC_MAX: usize = 2000;
 
@@ -66,6 +70,13 @@ const CORRELATION_PROPERTIES: &str = "x-correlation-properties";
 /// The only key of a table that stands for a timestamp, which exported definitions would turn into
 /// a number.
 const TIMESTAMP: &str = "timestamp";
+
+/// The only key of a table that stands for a duration in a [`Rule`]. A binding has the plain
+/// milliseconds, which is all that evaluation needs.
+const DURATION: &str = "duration";
+
+/// Ends the name of the argument that lists which values of another argument are durations.
+const DURATIONS_SUFFIX: &str = "-durations";
 
 /// The arguments with the text and with the parameters.
 const SQL_FILTER: [&str; 2] = ["x-sql-filter", "x-sql-filter-parameters"];
@@ -214,6 +225,8 @@ impl Rule {
         let action = self.action.as_ref().map(Sql::compile_action).transpose();
         let action = action.map_err(|error| format!("invalid action: {error}"))?;
         let action = action.filter(|action| action.fields().next().is_some());
+        let name_field = Field::Application(Name::any_case(RULE_NAME));
+        let action = action.map(|own| own.starting_with(name_field, Operand::Text(&self.name)));
         Ok(Compiled { test, action, is_sql: self.is_sql() })
     }
 }
@@ -298,6 +311,20 @@ impl<'a> RuleInput<'a> {
     }
 }
 
+/// Returns the parameter or the correlated value that stands for a duration.
+#[doc(hidden)]
+#[must_use]
+pub fn duration_value(ms: i64) -> Value {
+    Value::Table(Table(vec![(DURATION.into(), Value::Long(ms))]))
+}
+
+/// Reverses [`duration_value`].
+#[doc(hidden)]
+#[must_use]
+pub fn duration_ms(value: &Value) -> Option<i64> {
+    value.as_table()?.get(DURATION)?.as_i64()
+}
+
 /// Whether a topic with these arguments drops duplicates.
 #[must_use]
 pub fn deduplicates(arguments: &Table) -> bool {
@@ -315,7 +342,8 @@ fn typed<'a, T>(
 }
 
 fn table(arguments: &Table, name: &str) -> Result<Option<Table>, String> {
-    typed(arguments, name, "a table", |value| value.as_table().map(restored))
+    let durations = arguments.get(&format!("{name}{DURATIONS_SUFFIX}")).and_then(Value::as_table);
+    typed(arguments, name, "a table", |value| Some(restored(value.as_table()?, durations)))
 }
 
 /// Returns a table of values as a binding stores it.
@@ -325,17 +353,26 @@ fn stored(values: &Table) -> Value {
         if let Value::Timestamp(seconds) = *value {
             let seconds = Value::Long(seconds.cast_signed());
             *value = Value::Table(Table(vec![(TIMESTAMP.into(), seconds)]));
+        } else if let Some(ms) = duration_ms(value) {
+            *value = Value::Long(ms);
         }
     }
     Value::Table(values)
 }
 
 /// Reverses [`stored`].
-fn restored(values: &Table) -> Table {
+fn restored(values: &Table, durations: Option<&Table>) -> Table {
     let mut values = values.clone();
-    for (_, value) in &mut values.0 {
+    for (name, value) in &mut values.0 {
         if let Some(seconds) = value.as_table().and_then(|it| it.get(TIMESTAMP)?.as_i64()) {
             *value = Value::Timestamp(seconds.cast_unsigned());
+        } else if duration_ms(value).is_some() {
+            // Nodes of every version must agree that such a table is not a simple value.
+            *value = Value::Table(Table::new());
+        } else if let Some(ms) = value.as_i64()
+            && durations.is_some_and(|names| names.contains_key(name))
+        {
+            *value = duration_value(ms);
         }
     }
     values
@@ -344,6 +381,13 @@ fn restored(values: &Table) -> Table {
 fn insert_unless_empty(arguments: &mut Table, name: &str, table: &Table) {
     if !table.is_empty() {
         arguments.insert(name, stored(table));
+    }
+    let mut durations = Table::new();
+    for (key, _) in table.iter().filter(|(_, value)| duration_ms(value).is_some()) {
+        durations.insert(key, Value::Bool(true));
+    }
+    if !durations.is_empty() {
+        arguments.insert(format!("{name}{DURATIONS_SUFFIX}"), Value::Table(durations));
     }
 }
 
@@ -360,6 +404,6 @@ fn operand(value: &Value) -> Operand<'_> {
             str::from_utf8(bytes).map_or(Operand::Binary(bytes), Operand::Text)
         }
         Value::ByteArray(bytes) => Operand::Binary(bytes),
-        other => other.as_i64().map_or(Operand::Other, Operand::Int),
+        other => other.as_i64().or_else(|| duration_ms(other)).map_or(Operand::Other, Operand::Int),
     }
 }

@@ -5,13 +5,17 @@ mod copy;
 mod tests;
 
 use crate::stored_form;
-use leveret_amqp10::{Head, Outbound, Value};
+use leveret_amqp10::{Described, Head, Outbound, Value};
 use leveret_expression::{Change, Fault, Field, Message, Value as Operand};
 use leveret_model::exchange::rules::{RuleCopy, RuleInput, RuleMessage, RuleReader};
 
 const PARTITION_KEY: &str = "x-opt-partition-key";
 const SCHEDULED_TIME: &str = "x-opt-scheduled-enqueue-time";
 const DEAD_LETTER_SOURCE: &str = "x-last-death-queue";
+
+/// .NET counts time in ticks of 100 ns, from the year 1.
+const TICKS_PER_MS: i64 = 10_000;
+const UNIX_EPOCH_IN_DOTNET_MS: i64 = 62_135_596_800_000;
 
 /// Shows rules the AMQP 1.0 form of each message.
 #[derive(Debug)]
@@ -82,9 +86,24 @@ fn operand(value: Value<'_>) -> Operand<'_> {
         Value::Uuid(uuid) => Operand::Uuid(uuid),
         Value::String(text) | Value::Symbol(text) => Operand::Text(text),
         Value::Binary(bytes) => Operand::Binary(bytes),
+        Value::Described(described) => dotnet_operand(described).unwrap_or(Operand::Other),
         _ => (value.as_i64().map(Operand::Int))
             .or_else(|| value.as_u64().map(Operand::Uint))
             .or_else(|| value.as_f64().map(Operand::Float))
             .unwrap_or(Operand::Other),
+    }
+}
+
+/// Reads a `TimeSpan`, a `DateTimeOffset` or a `Uri` as the Service Bus SDKs encode them.
+fn dotnet_operand(described: Described<'_>) -> Option<Operand<'_>> {
+    let value = described.value();
+    let ms = || value.as_i64().map(|ticks| ticks / TICKS_PER_MS);
+    match described.descriptor().as_text()? {
+        "com.microsoft:timespan" => ms().map(Operand::Int),
+        "com.microsoft:datetime-offset" => {
+            Some(Operand::Timestamp(ms()? - UNIX_EPOCH_IN_DOTNET_MS))
+        }
+        "com.microsoft:uri" => value.as_text().map(Operand::Text),
+        _ => None,
     }
 }

@@ -30,6 +30,13 @@ impl Action {
         Ok(Self { statements: Parser::new(text, Syntax::Rule, parameters)?.statements()?.into() })
     }
 
+    /// Returns the action with a first statement that sets `field` to `value`.
+    #[must_use]
+    pub fn starting_with(self, field: Field<'static>, value: Value<'_>) -> Self {
+        let first = (field, Some(Node::constant(value)));
+        Self { statements: std::iter::once(first).chain(self.statements).collect() }
+    }
+
     /// Returns the changes in the order to apply them, or the first fault. Each statement sees the
     /// changes of the earlier ones.
     pub fn evaluate(

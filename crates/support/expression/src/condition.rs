@@ -82,6 +82,24 @@ impl Condition {
         }
     }
 
+    /// Returns the values that a correlation filter requires of a message. If one differs, the
+    /// filter is false without a fault. A rule's SQL filter has none.
+    pub fn required_values(&self) -> impl Iterator<Item = (&Field<'static>, Value<'_>)> {
+        let tests = match &self.root {
+            Node::All(tests) if self.syntax == Syntax::Stream => &**tests,
+            _ => &[],
+        };
+        tests.iter().filter_map(|test| {
+            let Node::Compare(left, Comparison::Equal, right) = test else { return None };
+            match (&**left, &**right) {
+                (Node::Read(Reference::Field(field)), Node::Constant(value)) => {
+                    Some((field, value.as_value()))
+                }
+                _ => None,
+            }
+        })
+    }
+
     /// Returns the memory that the condition holds, without the allocator's overhead.
     pub fn size_bytes(&self) -> usize {
         size_of::<Self>() - size_of::<Node>() + self.root.size_bytes()

@@ -1,12 +1,15 @@
-//! Evaluates a tree for one message, in three-valued logic with null as the unknown value.
+//! Evaluates a tree for one message, in three-valued logic.
+//!
+//! In a stream filter, null is unknown. In a rule, as in Azure, only an absent application property
+//! is unknown: null is a value that compares as in C#, and an unset system property is null.
 
-use std::cmp::Ordering;
+use std::borrow::Cow;
 
 use crate::error::Fault;
 use crate::field::{Field, Name};
 use crate::like::Pattern;
 use crate::limits::MAX_RESULT_BYTES;
-use crate::operators::{Arithmetic, order};
+use crate::operators::{Arithmetic, Comparison};
 use crate::tree::{Node, Reference, Syntax};
 use crate::value::Value;
 
@@ -31,6 +34,7 @@ pub struct Context {
 
 /// The result of a node.
 pub(crate) enum Operand<'a> {
+    Unknown,
     Borrowed(Value<'a>),
     Joined(String),
 }
@@ -38,9 +42,14 @@ pub(crate) enum Operand<'a> {
 impl Operand<'_> {
     pub(crate) fn value(&self) -> Value<'_> {
         match self {
+            Self::Unknown => Value::Null,
             Self::Borrowed(value) => *value,
             Self::Joined(text) => Value::Text(text),
         }
+    }
+
+    fn is_text(&self) -> bool {
+        self.value().text().is_some()
     }
 }
 
@@ -60,19 +69,19 @@ impl<'a> Evaluator<'a> {
         self.first_fault
     }
 
-    /// Returns the node's value. A fault is recorded, and makes the value null.
+    /// Returns the node's value. A fault is recorded, and makes the value unknown.
     pub(crate) fn operand(&mut self, node: &'a Node) -> Operand<'a> {
         let result = match node {
             Node::Constant(value) => Ok(Operand::Borrowed(value.as_value())),
             Node::Read(reference) => {
-                self.read(reference).map(|value| Operand::Borrowed(value.unwrap_or(Value::Null)))
+                self.read(reference).map(|value| value.map_or(Operand::Unknown, Operand::Borrowed))
             }
             Node::Now => Ok(Operand::Borrowed(Value::Timestamp(self.context.now_ms))),
             Node::NewId => Ok(Operand::Borrowed(self.new_id())),
             Node::Calculate(first, steps) => self.calculate(first, steps),
-            _ => Ok(Operand::Borrowed(self.truth(node).map_or(Value::Null, Value::Bool))),
+            _ => Ok(self.truth(node).map(Value::Bool).map_or(Operand::Unknown, Operand::Borrowed)),
         };
-        self.record(result).unwrap_or(Operand::Borrowed(Value::Null))
+        self.record(result).unwrap_or(Operand::Unknown)
     }
 
     /// Returns the node's truth, or `None` if that is unknown.
@@ -81,7 +90,7 @@ impl<'a> Evaluator<'a> {
             Node::All(nodes) => return self.find(nodes, false),
             Node::Any(nodes) => return self.find(nodes, true),
             Node::Not(inner) => Ok(!self.truth(inner)?),
-            Node::IsNull(inner) => Ok(self.known(inner).is_none()),
+            Node::IsNull(inner) => Ok(self.operand(inner).value() == Value::Null),
             Node::Exists(reference) => self.read(reference).map(|value| value.is_some()),
             Node::Compare(left, comparison, right) => {
                 comparison.apply(self.known(left)?.value(), self.known(right)?.value(), self.syntax)
@@ -89,13 +98,14 @@ impl<'a> Evaluator<'a> {
             Node::In(subject, list) => {
                 let subject = self.known(subject)?;
                 Ok(list.iter().any(|item| {
-                    order(subject.value(), self.operand(item).value()) == Ok(Some(Ordering::Equal))
+                    let Some(item) = self.known(item) else { return false };
+                    Comparison::Equal.apply(subject.value(), item.value(), self.syntax) == Ok(true)
                 }))
             }
-            Node::Like(subject, pattern) => like(&self.known(subject)?, pattern),
+            Node::Like(subject, pattern) => like(&self.known(subject)?, pattern, self.syntax),
             Node::ComputedLike { subject, pattern, escape } => {
                 let subject = self.known(subject)?;
-                like(&subject, &self.pattern(pattern, escape.as_deref())?)
+                like(&subject, &self.pattern(pattern, escape.as_deref())?, self.syntax)
             }
             Node::StartsWith(field, text) => {
                 Ok(self.message.get(field)?.bytes()?.starts_with(text.as_bytes()))
@@ -104,7 +114,7 @@ impl<'a> Evaluator<'a> {
                 Ok(self.message.get(field)?.bytes()?.ends_with(text.as_bytes()))
             }
             Node::Constant(_) | Node::Read(_) | Node::Now | Node::NewId | Node::Calculate(..) => {
-                match self.known(node)?.value() {
+                match self.not_null(node)?.value() {
                     Value::Bool(truth) => Ok(truth),
                     _ => Err(Fault::Types),
                 }
@@ -127,6 +137,15 @@ impl<'a> Evaluator<'a> {
     }
 
     fn known(&mut self, node: &'a Node) -> Option<Operand<'a>> {
+        match self.syntax {
+            Syntax::Stream => self.not_null(node),
+            Syntax::Rule => {
+                Some(self.operand(node)).filter(|operand| !matches!(operand, Operand::Unknown))
+            }
+        }
+    }
+
+    fn not_null(&mut self, node: &'a Node) -> Option<Operand<'a>> {
         Some(self.operand(node)).filter(|operand| !matches!(operand.value(), Value::Null))
     }
 
@@ -137,8 +156,9 @@ impl<'a> Evaluator<'a> {
                 let priority = message.get(&Field::Priority).filter(|value| *value != Value::Null);
                 priority.or(Some(DEFAULT_PRIORITY))
             }
-            Reference::Field(field) => message.get(field),
-            Reference::Computed(name) => match self.known(name) {
+            Reference::Field(field @ Field::Application(_)) => message.get(field),
+            Reference::Field(field) => message.get(field).or(Some(Value::Null)),
+            Reference::Computed(name) => match self.not_null(name) {
                 Some(name) => {
                     let name = name.value().text().ok_or(Fault::Types)?;
                     message.get(&Field::Application(Name::any_case(name)))
@@ -153,13 +173,13 @@ impl<'a> Evaluator<'a> {
         first: &'a Node,
         steps: &'a [(Arithmetic, Node)],
     ) -> Result<Operand<'a>, Fault> {
-        let unknown = Ok(Operand::Borrowed(Value::Null));
+        let unknown = Ok(Operand::Unknown);
         let Some(mut left) = self.known(first) else { return unknown };
         for (operator, right) in steps {
             let Some(right) = self.known(right) else { return unknown };
             let may_join = self.syntax == Syntax::Rule && *operator == Arithmetic::Add;
-            left = if may_join && let Some(tail) = right.value().text() {
-                join(left, tail)?
+            left = if may_join && (left.is_text() || right.is_text()) {
+                join(left, right.value())?
             } else {
                 Operand::Borrowed(operator.apply(left.value(), right.value(), self.syntax)?)
             };
@@ -168,11 +188,11 @@ impl<'a> Evaluator<'a> {
     }
 
     fn pattern(&mut self, text: &'a Node, escape: Option<&'a Node>) -> Option<Pattern> {
-        let text = self.known(text)?;
+        let text = self.not_null(text)?;
         let text = self.record(text.value().text().ok_or(Fault::Types))?;
         let pattern = match escape {
             Some(escape) => {
-                let escape = self.known(escape)?;
+                let escape = self.not_null(escape)?;
                 Pattern::new(text, Some(self.record(escape.value().text().ok_or(Fault::Types))?))
             }
             None => Pattern::new(text, None),
@@ -195,17 +215,28 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-fn like(subject: &Operand<'_>, pattern: &Pattern) -> Result<bool, Fault> {
-    subject.value().text().map(|text| pattern.matches(text)).ok_or(Fault::Types)
+fn like(subject: &Operand<'_>, pattern: &Pattern, syntax: Syntax) -> Result<bool, Fault> {
+    let text = match (subject.value(), syntax) {
+        (Value::Null, _) => return Ok(false),
+        (value, Syntax::Stream) => value.text().map(Cow::Borrowed),
+        (value, Syntax::Rule) => value.to_text(),
+    };
+    text.map(|text| pattern.matches(&text)).ok_or(Fault::Types)
 }
 
-fn join(head: Operand<'_>, tail: &str) -> Result<Operand<'static>, Fault> {
-    if head.value().heap_bytes() + tail.len() > MAX_RESULT_BYTES {
+fn join(head: Operand<'_>, tail: Value<'_>) -> Result<Operand<'static>, Fault> {
+    let tail = text_to_join(tail)?;
+    let head = match head {
+        Operand::Joined(text) => Cow::Owned(text),
+        Operand::Borrowed(value) => text_to_join(value)?,
+        Operand::Unknown => return Ok(Operand::Unknown),
+    };
+    if head.len() + tail.len() > MAX_RESULT_BYTES {
         return Err(Fault::TooLong);
     }
-    let head = match head {
-        Operand::Joined(text) => text,
-        Operand::Borrowed(value) => value.text().ok_or(Fault::Types)?.to_owned(),
-    };
-    Ok(Operand::Joined(head + tail))
+    Ok(Operand::Joined(head.into_owned() + &tail))
+}
+
+fn text_to_join(value: Value<'_>) -> Result<Cow<'_, str>, Fault> {
+    if value == Value::Null { Ok("".into()) } else { value.to_text().ok_or(Fault::Types) }
 }

@@ -33,7 +33,7 @@
 //! An [`Error`] is the user's fault, and its text is meant for the user.
 //! A [`Fault`] arises from one message, and makes the operation's result unknown.
 //! Each operation takes time linear in its operands, and [`limits`] bounds the rest.
-//! A condition allocates only to join strings and for a `LIKE` pattern that is not a constant.
+//! A condition allocates only to build strings and for a `LIKE` pattern that is not a constant.
 //! The parsed forms have no stored format: store the text and parse it again.
 //!
 //! Rules differ from stream filters in more than spelling:
@@ -46,6 +46,9 @@
 //! | an integer result beyond 64 bits | becomes a float | a fault |
 //! | `%` with a float, `+` with strings | a fault | allowed |
 //! | comparison of unlike types | false, and `<>` is true | a fault |
+//! | null, and an absent system property | unknown | a value that equals only null |
+//! | a UUID and a string | compared as bytes | the string is read as a UUID |
+//! | `LIKE` on a number, a boolean or a UUID, and `+` of one with a string | a fault | its text |
 //!
 //! This crate is internal.
 

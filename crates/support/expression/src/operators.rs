@@ -1,4 +1,4 @@
-//! Comparison and arithmetic of two values that are not null.
+//! Comparison and arithmetic of two known values. Only a rule counts null as known.
 
 use std::cmp::Ordering;
 
@@ -24,8 +24,16 @@ impl Comparison {
         syntax: Syntax,
     ) -> Result<bool, Fault> {
         let is_ordered = !matches!(self, Self::Equal | Self::NotEqual);
-        let order = match left {
-            Value::Bool(_) if is_ordered => Err(Fault::Types),
+        let order = match (left, right) {
+            (Value::Null, Value::Null) if !is_ordered => Ok(Some(Ordering::Equal)),
+            (Value::Null, _) | (_, Value::Null) => Ok(None),
+            (Value::Bool(_), _) if is_ordered => Err(Fault::Types),
+            (Value::Uuid(_), _) if syntax == Syntax::Rule => {
+                order(left, right.parse_uuid().unwrap_or(right))
+            }
+            (_, Value::Uuid(_)) if syntax == Syntax::Rule => {
+                order(left.parse_uuid().unwrap_or(left), right)
+            }
             _ => order(left, right),
         };
         let order = match syntax {
@@ -44,7 +52,7 @@ impl Comparison {
 }
 
 /// Orders values of like types. The result is `None` if one is not a number (NaN).
-pub(crate) fn order(left: Value<'_>, right: Value<'_>) -> Result<Option<Ordering>, Fault> {
+fn order(left: Value<'_>, right: Value<'_>) -> Result<Option<Ordering>, Fault> {
     if let (Some(left), Some(right)) = (left.bytes(), right.bytes()) {
         return Ok(Some(left.cmp(right)));
     }
@@ -73,6 +81,9 @@ impl Arithmetic {
         right: Value<'_>,
         syntax: Syntax,
     ) -> Result<Value<'static>, Fault> {
+        if left == Value::Null || right == Value::Null {
+            return Ok(Value::Null);
+        }
         let (x, y) = left.float().zip(right.float()).ok_or(Fault::Types)?;
         if y == 0.0 && matches!(self, Self::Divide | Self::Remainder) {
             return Err(Fault::DivisionByZero);

@@ -81,8 +81,8 @@ fn both_syntaxes_share_precedence_and_three_valued_logic() {
     ];
     let falsehoods = ["gone AND FALSE | n IN (1, 2) | 'a' LIKE 'a%a' | n IS NULL | 'ab' LIKE 'a'"];
     let unknowns = [
-        "gone | n | gone = gone | nothing <> 1 | gone AND yes | gone OR FALSE | gone + 1 = 1",
-        "gone IN (1) | gone LIKE '%' | n LIKE '7' | raw LIKE '%' | +region = 'eu' | yes + 1 = 2",
+        "gone | n | gone = gone | gone AND yes | gone OR FALSE | gone + 1 = 1",
+        "gone IN (1) | gone LIKE '%' | raw LIKE '%' | +region = 'eu' | yes + 1 = 2",
         "n / 0 = 0 | n % 0 = 0 | price / 0.0 = 0 | 1.0E308 * 10 > 0 | region + 1 = 1",
     ];
     check_truths(Condition::stream_sql, [&truths, &falsehoods, &unknowns]);
@@ -99,7 +99,10 @@ fn stream_filter_follows_its_own_rules() {
         "n / 2 = 3.5 | huge * huge > huge | huge / 1 = huge | huge < INF | -INF < n | NAN <> NAN",
     ];
     let falsehoods = ["n = '7' | n < 'a' | yes > FALSE | list = list | NAN = NAN | NAN < 1"];
-    let unknowns = ["price % 2 = 0.5 | region + 'x' = 'eux' | p.to = 'x'"];
+    let unknowns = [
+        "price % 2 = 0.5 | region + 'x' = 'eux' | p.to = 'x' | p.to <> 'x' | p.to NOT IN ('x')",
+        "nothing <> 1 | n LIKE '7' | p.message_id LIKE '1%' | p.to LIKE '%'",
+    ];
     check_truths(Condition::stream_sql, [&truths, &falsehoods, &unknowns]);
 }
 
@@ -112,9 +115,37 @@ fn rule_follows_its_own_rules() {
         "n / 2 = 3 | price % 2 = 0.5 | sys.EnqueuedTimeUtc + @span = 5000 | p(gone) IS NULL",
         "'eu-1' LIKE region + '%' | 'a%' LIKE 'a!%' ESCAPE '' + '!' | region LIKE @region",
     ];
-    let falsehoods = ["1=0 | EXISTS(gone) | EXISTS(sys.To) | region = 'EU'"];
-    let unknowns = ["n = NULL | n <> '7' | yes > false | region LIKE gone | region + gone = ''"];
+    let falsehoods = ["1=0 | EXISTS(gone) | region = 'EU'"];
+    let unknowns = ["n <> '7' | yes > false | region LIKE gone | region + gone = ''"];
     check_truths(rule, [&truths, &falsehoods, &unknowns]);
+}
+
+#[test]
+fn null_and_unset_system_properties_are_values_in_a_rule() {
+    let truths = [
+        "sys.To <> 'x' | sys.To NOT IN ('x', 'y') | sys.To NOT LIKE '%' | sys.To = NULL",
+        "sys.To IS NULL | EXISTS(sys.To) | nothing <> 1 | n <> NULL | nothing IN (1, NULL)",
+        "sys.To = sys.ReplyTo | sys.To + 'x' = 'x' | nothing + 1 = NULL | nothing NOT IN (gone)",
+    ];
+    let falsehoods = ["sys.To = 'x' | n = NULL | sys.TimeToLive < 5 | NULL <= NULL | yes > NULL"];
+    let unknowns = ["gone = NULL | gone <> sys.To | gone NOT IN (NULL) | nothing | gone + 1 <> 1"];
+    check_truths(rule, [&truths, &falsehoods, &unknowns]);
+}
+
+#[test]
+fn rule_converts_between_text_and_other_values() {
+    let truths = [
+        "sys.MessageId = '11111111-1111-1111-1111-111111111111' | sys.MessageId <> 'no UUID'",
+        "'{11111111-1111-1111-1111-111111111111}' = sys.MessageId | sys.MessageId LIKE '%1-1%'",
+        "sys.MessageId IN ('x', '11111111111111111111111111111111') | n LIKE '7' | yes LIKE 'True'",
+        "price LIKE '2.5' | region + n = 'eu7' | n + 1 + region + 1 = '8eu1'",
+    ];
+    let falsehoods = [
+        "sys.MessageId <> '11111111-1111-1111-1111-111111111111' | n LIKE '8%'",
+        "sys.MessageId = '11111111-1111-1111-1111-11111111111A'",
+        "sys.MessageId = '1111111-11111-1111-1111-111111111111'",
+    ];
+    check_truths(rule, [&truths, &falsehoods, &["list LIKE '%' | region + list = 'eu'"]]);
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! The scalar values of fields, constants and results.
 
+use std::borrow::Cow;
+use std::hash::Hasher;
+
 /// A borrowed scalar. All numbers and timestamps compare by value, and text, binary and UUIDs
 /// compare by their bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -27,6 +30,51 @@ pub enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
+    /// Returns the text that a rule sees where it needs one, spelled as in .NET.
+    pub fn to_text(self) -> Option<Cow<'a, str>> {
+        Some(match self {
+            Self::Text(_) | Self::Binary(_) => self.text()?.into(),
+            Self::Bool(true) => "True".into(),
+            Self::Bool(false) => "False".into(),
+            Self::Int(n) => n.to_string().into(),
+            Self::Uint(n) => n.to_string().into(),
+            Self::Float(x) => x.to_string().into(),
+            Self::Uuid(uuid) => {
+                let hex = format!("{:032x}", u128::from_be_bytes(uuid));
+                [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into()
+            }
+            Self::Null | Self::Timestamp(_) | Self::Other => return None,
+        })
+    }
+
+    /// Feeds a hasher so that values which are equal in a correlation filter have the same hash.
+    pub fn hash_for_equality(self, hasher: &mut impl Hasher) {
+        if let Some(bytes) = self.bytes() {
+            hasher.write(bytes);
+        } else if let Some(number) = self.float() {
+            // The addition turns -0 into 0.
+            hasher.write_u64((number + 0.0).to_bits());
+        } else if let Self::Bool(truth) = self {
+            hasher.write_u8(truth.into());
+        }
+    }
+
+    /// Returns the UUID that a text spells in any case, with or without hyphens and brackets.
+    pub(crate) fn parse_uuid(self) -> Option<Self> {
+        let text = self.text()?.trim();
+        let inside = |open, close| text.strip_prefix(open)?.strip_suffix(close);
+        let text = inside('{', '}').or_else(|| inside('(', ')')).unwrap_or(text);
+        let group_lengths = || text.split('-').map(str::len);
+        if !group_lengths().eq([8, 4, 4, 4, 12]) && !group_lengths().eq([32]) {
+            return None;
+        }
+        let mut bits = 0_u128;
+        for digit in text.chars().filter(|c| *c != '-') {
+            bits = bits << 4 | u128::from(digit.to_digit(16)?);
+        }
+        Some(Self::Uuid(bits.to_be_bytes()))
+    }
+
     pub(crate) fn integer(self) -> Option<i128> {
         match self {
             Self::Int(n) | Self::Timestamp(n) => Some(n.into()),

@@ -1,5 +1,6 @@
 //! The rules of one topic, and their evaluation for a message.
 
+use super::candidates::Candidates;
 use super::{
     Compiled, RULES_PER_TOPIC_MAX, Rule, RuleCopy, RuleMessage, SQL_RULES_PER_TOPIC_MAX,
     SUBSCRIPTIONS_PER_TOPIC_MAX, Test,
@@ -9,7 +10,7 @@ use crate::slab::Slab;
 use crate::time::Timestamp;
 use foldhash::HashMap;
 use leveret_codec::Table;
-use leveret_expression::{Action, Context, Fault};
+use leveret_expression::{Action, Condition, Context, Fault};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of a rule that is only in `RuleIndex::always`.
@@ -21,6 +22,8 @@ pub(crate) struct RuleIndex {
     /// The destinations of the rules that match everything and change nothing.
     always: TargetSet,
     evaluated: Slab<Entry>,
+    /// Boxed, so that the indexes of other exchange types stay small.
+    candidates: Box<Candidates>,
     /// The number of rules of each destination.
     destinations: HashMap<Target, u32>,
     n_rules: usize,
@@ -58,7 +61,9 @@ impl RuleIndex {
         let entry = Entry { name, target, rule };
         self.n_sql += usize::from(entry.rule.is_sql);
         self.bytes += entry.bytes();
-        self.evaluated.insert(entry)
+        let number = self.evaluated.insert(entry);
+        self.candidates.add(number, self.evaluated.get(number).and_then(Entry::condition));
+        number
     }
 
     pub(crate) fn remove(&mut self, number: u32, target: Target) {
@@ -71,6 +76,7 @@ impl RuleIndex {
         if let Some(entry) = self.evaluated.remove(number) {
             self.n_sql -= usize::from(entry.rule.is_sql);
             self.bytes -= entry.bytes();
+            self.candidates.remove(number, entry.condition());
         } else {
             assert_eq!(number, ALWAYS, "a rule is removed once");
             self.always.remove(target);
@@ -125,7 +131,8 @@ impl RuleIndex {
             || Context { now_ms, random: u128::from(random()) << 64 | u128::from(random()) };
 
         let (mut matched, mut undecided) = (Matched::default(), BTreeMap::new());
-        for (_, entry) in self.evaluated.iter() {
+        for number in self.candidates.of(message) {
+            let Some(entry) = self.evaluated.get(number) else { unreachable!("it is filed") };
             let is_match = match &entry.rule.test {
                 Test::Constant(truth) => Ok(*truth),
                 Test::Condition(condition) => condition.evaluate(message, context()),
@@ -153,11 +160,15 @@ impl RuleIndex {
 }
 
 impl Entry {
+    fn condition(&self) -> Option<&Condition> {
+        match &self.rule.test {
+            Test::Constant(_) => None,
+            Test::Condition(condition) => Some(condition),
+        }
+    }
+
     fn bytes(&self) -> u64 {
-        let test = match &self.rule.test {
-            Test::Constant(_) => 0,
-            Test::Condition(condition) => condition.size_bytes(),
-        };
+        let test = self.condition().map_or(0, Condition::size_bytes);
         let action = self.rule.action.as_ref().map_or(0, Action::size_bytes);
         (size_of::<Self>() + self.name.len() + test + action) as u64
     }

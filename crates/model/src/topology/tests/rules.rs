@@ -5,7 +5,7 @@ use crate::behaviour::Behaviour;
 use crate::command::{ArgumentsSpec, TopologyCommand};
 use crate::exchange::rules::{
     Correlation, Filter, RULES_PER_TOPIC_MAX, Rule, SQL_RULES_PER_TOPIC_MAX,
-    SUBSCRIPTIONS_PER_TOPIC_MAX, Sql, TYPE,
+    SUBSCRIPTIONS_PER_TOPIC_MAX, Sql, TYPE, duration_value,
 };
 use leveret_codec::PropertiesWriter;
 
@@ -195,4 +195,17 @@ fn timestamp_in_a_rule_is_stored_in_a_form_that_json_keeps() {
     let wanted = table(&[("at", Value::Table(table(&[("timestamp", Value::Long(7))])))]);
     assert_eq!(arguments.get("x-correlation-properties"), Some(&Value::Table(wanted)));
     assert_eq!(Rule::from_binding(b"r", &arguments), Ok(rule));
+}
+
+#[test]
+fn duration_in_a_rule_is_stored_as_plain_milliseconds() {
+    let parameters = table(&[("@n", Value::Long(1)), ("@span", duration_value(5))]);
+    let filter = Filter::Sql(Sql { expression: "a = @span + @n".into(), parameters });
+    let rule = Rule { name: "r".into(), filter: filter.clone(), action: None };
+    let arguments = rule.arguments();
+    let plain = table(&[("@n", Value::Long(1)), ("@span", Value::Long(5))]);
+    assert_eq!(arguments.get("x-sql-filter-parameters"), Some(&Value::Table(plain)));
+    assert_eq!(Rule::from_binding(b"r", &arguments), Ok(rule));
+    let topology = with_rules([bind("s", "r", filter, None)]);
+    assert_eq!([6, 5].map(|a| publish(&topology, a).queues().len()), [1, 0]);
 }

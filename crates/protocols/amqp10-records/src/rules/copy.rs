@@ -191,18 +191,7 @@ fn wire_value<'a>(value: Operand<'a>, old: Value<'_>) -> Value<'a> {
 
 /// Converts a result for a system property that is text.
 fn text_of(value: Operand<'_>) -> Result<Option<Cow<'_, str>>, Fault> {
-    Ok(Some(match value {
-        Operand::Null => return Ok(None),
-        Operand::Text(text) => text.into(),
-        Operand::Binary(bytes) => str::from_utf8(bytes).map_err(|_| Fault::Types)?.into(),
-        Operand::Int(n) => n.to_string().into(),
-        Operand::Uint(n) => n.to_string().into(),
-        Operand::Uuid(uuid) => {
-            let hex = format!("{:032x}", u128::from_be_bytes(uuid));
-            [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into()
-        }
-        _ => return Err(Fault::Types),
-    }))
+    if value == Operand::Null { Ok(None) } else { value.to_text().map(Some).ok_or(Fault::Types) }
 }
 
 /// Converts milliseconds, or a text such as `1.02:30:00` with optional days.

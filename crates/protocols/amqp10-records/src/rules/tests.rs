@@ -193,7 +193,12 @@ fn action_keeps_what_only_amqp_0_9_1_can_express() {
     let properties = writer.to_bytes().unwrap();
     let routed = publish(&topology, &(properties.clone(), Vec::new()));
     let ([], [copy]) = (routed.queues(), routed.copies()) else { panic!("{routed:?}") };
-    let wanted = [("n", Value::Byte(1)), ("nested", nested), ("size", "large".into())];
+    let wanted = [
+        ("n", Value::Byte(1)),
+        ("nested", nested),
+        ("RuleName", "a".into()),
+        ("size", "large".into()),
+    ];
     assert_eq!(headers(copy), table(&wanted));
     let changed = Properties::new(&copy.properties);
     assert_eq!((changed.type_(), changed.expiration()), (Some(&b"t"[..]), Some(&b"120000"[..])));
@@ -273,4 +278,39 @@ fn clone_of_a_topology_keeps_the_reader() {
     let topology = with_rules([bind("s", "r", sql("sys.Label = 'order'"), None)]);
     let clone = topology.deferred_clone()();
     assert_eq!(publish(&clone, &order("order", 1)).queues().len(), 1);
+}
+
+#[test]
+fn copy_has_the_name_of_its_rule_unless_the_action_replaces_it() {
+    let topology = with_rules([
+        bind("s", "large", Filter::True, Some("SET seen = 1")),
+        bind("s", "urgent", Filter::True, Some("SET RuleName = rulename + '-' + amount")),
+    ]);
+    let routed = publish(&topology, &order("order", 5));
+    let names = routed.copies().iter().map(|copy| headers(copy).get("RuleName").cloned());
+    assert_eq!(Vec::from_iter(names), [Some("large".into()), Some("urgent-5".into())]);
+}
+
+#[test]
+fn filter_reads_the_time_spans_and_times_of_dotnet() {
+    let application = amqp::MapBuf::new(|map| {
+        for (key, descriptor, ticks) in [
+            ("span", "com.microsoft:timespan", 20_000),
+            ("at", "com.microsoft:datetime-offset", 621_355_968_000_030_000),
+        ] {
+            map.string(key);
+            map.described_by(amqp::Value::Symbol(descriptor), |out| {
+                out.value(amqp::Value::Long(ticks));
+            });
+        }
+    });
+    let mut sent = Vec::new();
+    amqp::Head { application_properties: application.view(), ..Default::default() }
+        .encode(&mut sent);
+    amqp::put_data(&mut sent, b"body");
+    let (message, mut inbound) = (amqp::Message::decode(&sent).unwrap(), amqp::Inbound::default());
+    let converted = inbound.convert(&message, &amqp::InboundOptions::default()).unwrap();
+    let stored = (converted.properties.to_vec(), converted.encoded_section.to_vec());
+    let topology = with_rules([bind("s", "r", sql("at - span = sys.EnqueuedTimeUtc"), None)]);
+    assert_eq!(publish(&topology, &stored).queues().len(), 1);
 }
