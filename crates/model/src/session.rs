@@ -10,6 +10,7 @@ use crate::limits::{
     QUEUE_SESSION_STATE_BYTES_MAX, QUEUE_SESSION_STATES_MAX, SESSION_ID_BYTES_MAX,
     SESSION_STATE_BYTES_MAX,
 };
+use crate::time::Timestamp;
 use leveret_codec::{Properties, Table, Value};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -107,6 +108,16 @@ pub enum SessionCall {
         /// The number of ids to pass over.
         skip: u32,
         /// The most ids to return, up to [`SESSION_PAGE_MAX`](crate::limits::SESSION_PAGE_MAX).
+        top: u32,
+    },
+    /// Lists the sessions whose state was set after a time, sorted by id. A state that the leader
+    /// has inherited counts as set when it took over. From feature level 3 on.
+    ListUpdated {
+        /// The time.
+        after: Timestamp,
+        /// As in [`Self::List`].
+        skip: u32,
+        /// As in [`Self::List`].
         top: u32,
     },
 }

@@ -9,6 +9,8 @@ use super::routing::Body;
 use super::{Frame, PeerFrame};
 use crate::metadata::FeatureLevel;
 use crate::replication::ReplicaMessage;
+use leveret_model::queue::lookup::Lookup;
+use leveret_model::session::SessionCall;
 
 /// The oldest protocol version that this build speaks, and the only one of leveret 0.1.0.
 pub const VERSION: u16 = 3;
@@ -78,7 +80,11 @@ impl PeerFrame {
                 ProxyMessage::Call(
                     ProxyCall::HoldDeliveries { .. }
                     | ProxyCall::RequestMemory
-                    | ProxyCall::GrantMemory,
+                    | ProxyCall::GrantMemory
+                    | ProxyCall::Lookup {
+                        lookup: Lookup::Session(SessionCall::ListUpdated { .. }),
+                        ..
+                    },
                 ) => VERSION_6,
                 ProxyMessage::Call(_) | ProxyMessage::Notice(_) => VERSION_5,
             },

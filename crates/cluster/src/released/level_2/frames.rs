@@ -157,7 +157,9 @@ fn lookups() -> Vec<Lookup> {
     let of_sessions = samples![
         S::GetState { .. } => [S::GetState { owner }],
         S::SetState { .. } => [None, Some(vec![0, 255])].map(|state| S::SetState { owner, state }),
-        S::List { .. } => [S::List { skip: 1, top: 300 }],
+        S::List { .. } => [S::List { skip: 1, top: 300 }];
+        unreleased: S::ListUpdated { .. } =>
+            [S::ListUpdated { after: Timestamp(9), skip: 1, top: 300 }],
     ];
     samples![
         L::Peek { .. } => [L::Peek { from: 1, n: 300, session: Some("s".into()) }],

@@ -116,6 +116,7 @@ impl Queue {
             self.mark_all_redelivered();
         }
         self.last_used = now;
+        self.inherit_session_states(now);
         self.review_backlog();
         let keys = self.dedup.as_mut().and_then(|seen| seen.take_unremembered(&self.identity.name));
         self.emit_all(keys, fx);

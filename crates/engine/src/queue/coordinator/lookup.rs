@@ -45,6 +45,17 @@ impl Queue {
     pub fn n_scheduled(&self) -> u64 {
         self.parked.delayed().n - self.n_deferred()
     }
+
+    /// Returns the queue's last use, for which a publish does not count. `None` while it may have
+    /// consumers, is paused, or has messages that are scheduled, delivered or on their way out.
+    #[must_use]
+    pub fn unused_since(&self) -> Option<Timestamp> {
+        let counts = self.counts();
+        let is_settled = self.replica.is_serving() && self.replica.knows_consumers();
+        let is_used = counts.consumers > 0 || counts.unacked > 0 || self.replica.is_paused();
+        let has_work = self.n_scheduled() > 0 || self.owes_dead_letters();
+        (is_settled && !is_used && !has_work).then_some(self.last_used)
+    }
 }
 
 /// Lookups.
@@ -61,7 +72,7 @@ impl Queue {
         } else if !self.replica.is_serving() {
             return Ok(Progress::Waiting);
         }
-        if !is_peek {
+        if !is_peek || is_numbered {
             self.last_used = now;
         }
         match lookup {
@@ -76,7 +87,7 @@ impl Queue {
                 let locate = |id: &u64| self.scheduled(*id, now).first().map_or(*id, |at| at + 1);
                 answer(Found::Numbers(ids.iter().map(locate).collect()))
             })),
-            Lookup::Session(call) => Ok(self.step_session_call(call, fx)?),
+            Lookup::Session(call) => Ok(self.step_session_call(call, now, fx)?),
             Lookup::Cancel(numbers) => Ok(self.cancel_scheduled(numbers, now, fx)),
             Lookup::Lock { numbers, holder, session } => {
                 self.lock_deferred(numbers, *holder, session.as_deref(), now, fx)

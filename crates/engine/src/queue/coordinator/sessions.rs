@@ -9,6 +9,7 @@ use crate::queue::effects::{Effects, PublishBatch};
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::groups::sessions::Sessions;
 use crate::queue::features::groups::sessions::states::StateChange;
+use crate::queue::features::groups::sessions::updates::StateUpdates;
 use crate::queue::lookup::{Found, Progress};
 use crate::queue::storage::messages::transition::Transition;
 use crate::queue::storage::ops::QueueOp;
@@ -45,6 +46,7 @@ impl Queue {
     pub(super) fn step_session_call(
         &mut self,
         call: &SessionCall,
+        now: Timestamp,
         fx: &mut Effects,
     ) -> Result<Progress, SessionError> {
         let sessions = self.groups.sessions().ok_or(SessionError::NotRequired)?;
@@ -52,6 +54,10 @@ impl Queue {
             SessionCall::GetState { owner } => (*owner, None),
             SessionCall::SetState { owner, state } => (*owner, Some(state.as_deref())),
             SessionCall::List { skip, top } => return Ok(self.list_sessions(*skip, *top, fx)),
+            SessionCall::ListUpdated { after, skip, top } => {
+                let ids = sessions.updates.list(&sessions.states, *after, *skip, *top);
+                return Ok(answer(SessionAnswer::Ids(ids)));
+            }
         };
         let Some(id) = sessions.of(owner) else {
             // The call may have overtaken the consumer on its way to a new leader.
@@ -66,10 +72,18 @@ impl Queue {
         };
         let change = StateChange { id: id.clone(), state: state.map(Into::into) };
         sessions.states.admit(&change)?;
+        self.groups.expect_sessions().updates.record(&change, now);
         self.emit(QueueOp::SessionState(Box::new(change)), fx);
         let Some(op) = self.log.last() else { return Ok(answer(SessionAnswer::Stored)) };
         self.groups.expect_sessions().last_state_op = op;
         Ok(Progress::Changed(op))
+    }
+
+    /// Notes that the states of the sessions come from another leader or from the disk.
+    pub(super) fn inherit_session_states(&mut self, now: Timestamp) {
+        if let Some(sessions) = self.groups.sessions_mut() {
+            sessions.updates = StateUpdates::inherited_at(now);
+        }
     }
 
     fn list_sessions(&mut self, skip: u32, top: u32, fx: &mut Effects) -> Progress {

@@ -131,6 +131,7 @@ impl Queue {
     ) {
         self.disk.note_recovered();
         self.set_log(log, now, fx);
+        self.inherit_session_states(now);
         if let Some(sessions) = self.groups.sessions_mut() {
             sessions.states = recovery.take_session_states();
             if !sessions.states.is_empty() {

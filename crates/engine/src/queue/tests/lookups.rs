@@ -471,3 +471,24 @@ fn lookups_are_bounded_in_numbers_and_bytes() {
     assert_eq!(it.lock(&[2; LOOKUP_MESSAGES_MAX as usize + 1], 7).err(), too_many);
     assert_eq!(it.look_up(Lookup::Cancel(vec![1; LOOKUP_NUMBERS_MAX + 1])).err(), too_many);
 }
+
+#[test]
+fn peek_is_a_use_and_a_consumer_or_a_scheduled_message_is_a_lasting_one() {
+    let mut fixture = Fixture::new(|_| {});
+    let created = fixture.bench.now;
+    fixture.bench.tick(10);
+    fixture.publish(0..1);
+    assert_eq!(fixture.bench.queue.unused_since(), Some(created));
+    fixture.peek(1, 1);
+    assert_eq!(fixture.bench.queue.unused_since(), Some(fixture.bench.now));
+    fixture.offer(1, &[Some(1000)], None);
+    fixture.sync();
+    assert_eq!(fixture.bench.queue.unused_since(), None);
+
+    let mut fixture = Fixture::new(|_| {});
+    fixture.bench.consume(spec(1));
+    assert_eq!(fixture.bench.queue.unused_since(), None);
+    fixture.bench.tick(10);
+    fixture.bench.cancel(1);
+    assert_eq!(fixture.bench.queue.unused_since(), Some(fixture.bench.now));
+}

@@ -344,3 +344,24 @@ fn new_leader_restores_owners_before_it_grants_and_refuses_a_second_owner() {
     let refused = new.queue.resume(rival, Resumed::default(), new.now, &mut new.fx);
     assert!(matches!(refused, Err(BrokerError::ExclusiveUse(_))));
 }
+
+#[test]
+fn sessions_are_listed_by_the_time_of_their_state() {
+    let mut bench = bench();
+    let start = bench.now;
+    for (owner, id) in [(1, "old"), (2, "new"), (3, "cleared")] {
+        bench.accept(owner, Named(id));
+        bench.set_state(owner, Some(b"state"));
+        bench.tick(10);
+    }
+    bench.set_state(3, None);
+    bench.send(["stateless"]);
+    let listed = |bench: &mut Bench, after, skip, ids: &[&str]| {
+        let ids = SessionAnswer::Ids(ids.iter().map(|id| (*id).into()).collect());
+        let progress = bench.ask(SessionCall::ListUpdated { after, skip, top: 9 });
+        assert_eq!(progress, Progress::Answered(Ok(Found::Session(ids))));
+    };
+    listed(&mut bench, start, 0, &["new"]);
+    listed(&mut bench, Timestamp(0), 1, &["old"]);
+    listed(&mut bench, start.plus(10), 0, &[]);
+}

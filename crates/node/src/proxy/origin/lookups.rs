@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, Incarnation};
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::ProxyCall;
 use leveret_engine::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::session::SessionCall;
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp};
 use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
@@ -137,7 +139,15 @@ impl Lookups {
                 self.advance(open, epoch, progress, now);
             }
             Leads::There(node) if peers.is_reachable(node) => {
-                let lookup = open.lookup.step().clone();
+                let lookup = match open.lookup.step() {
+                    // An older leader can only list all sessions, which includes the wanted ones.
+                    &Lookup::Session(SessionCall::ListUpdated { skip, top, .. })
+                        if !peers.is_cluster_at(FeatureLevel::V3) =>
+                    {
+                        Lookup::Session(SessionCall::List { skip, top })
+                    }
+                    lookup => lookup.clone(),
+                };
                 // It must be in the table before the response can arrive.
                 self.wait(open, now.plus(RESEND_MS));
                 peers.send_frame(node, ProxyCall::Lookup { id, queue, lookup, awaits });

@@ -9,6 +9,7 @@
 
 mod index;
 pub(in crate::queue) mod states;
+pub(in crate::queue) mod updates;
 
 use super::index::ranks_of;
 use super::{Run, fetch_for_scan, run_of};
@@ -28,11 +29,13 @@ use index::SessionIndex;
 pub(super) use index::Standing;
 use states::SessionStates;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use updates::StateUpdates;
 
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Sessions {
     index: SessionIndex,
     pub(in crate::queue) states: SessionStates,
+    pub(in crate::queue) updates: StateUpdates,
     /// The last op that this leader has emitted for a state.
     pub(in crate::queue) last_state_op: OpIndex,
     /// The answer to each consumer whose claim is decided.
@@ -253,7 +256,7 @@ impl Sessions {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.index.memory() + self.states.memory()
+        self.index.memory() + self.states.memory() + self.updates.memory()
     }
 }
 
