@@ -64,8 +64,8 @@ def test_subscriptions_and_rules_are_listed_and_updated(bus):
 
 
 def test_unsupported_properties_are_refused(bus):
-    with pytest.raises(HttpResponseError, match="AutoDeleteOnIdle can only be unlimited"):
-        bus.admin.create_queue(bus.name, auto_delete_on_idle=timedelta(hours=1))
+    with pytest.raises(HttpResponseError, match="AutoDeleteOnIdle must be at least 5 minutes"):
+        bus.admin.create_queue(bus.name, auto_delete_on_idle=timedelta(minutes=1))
     with pytest.raises(HttpResponseError, match="Status can only be Active"):
         bus.admin.update_queue(bus.admin.create_queue(bus.name), status="Disabled")
     with pytest.raises(HttpResponseError, match="at most 65536 bytes"):

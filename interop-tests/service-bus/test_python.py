@@ -135,7 +135,7 @@ def test_a_deferred_message_is_received_only_by_its_number(bus):
         receiver.abandon_message(early)
         receiver.dead_letter_message(hopeless, reason="GaveUp")
         (early,) = receiver.receive_deferred_messages(early.sequence_number)
-        assert (str(early), early.delivery_count) == ("early", 1)
+        assert (str(early), early.delivery_count) == ("early", 2)
         receiver.complete_message(early)
         with pytest.raises(exceptions.MessageNotFoundError):
             receiver.receive_deferred_messages(early.sequence_number)
@@ -166,7 +166,7 @@ def test_rules_select_and_an_action_changes_only_its_copy(bus):
     parcels = [("light", "eu", 1), ("neither", "us", 1), ("heavy", "us", 30), ("faulty", "us", "many")]
     bus.send(*(ServiceBusMessage(body, subject="sale", application_properties={"zone": zone, "kg": kg}) for body, zone, kg in parcels))
     some = [(str(it), it.application_properties) for it in bus.peek(f"{bus.name}/Subscriptions/some")]
-    assert some == [("light", {b"zone": b"eu", b"kg": 1}), ("heavy", {b"kg": 32})]
+    assert some == [("light", {b"zone": b"eu", b"kg": 1}), ("heavy", {b"kg": 32, b"RuleName": b"heavy"})]
     assert [it.application_properties[b"kg"] for it in bus.peek(f"{bus.name}/Subscriptions/all")] == [1, 1, 30, b"many"]
     with bus.client.get_subscription_receiver(bus.name, "some", sub_queue="deadletter") as receiver:
         assert [(str(it), it.dead_letter_reason) for it in take(receiver, 1)] == [("faulty", "FilterEvaluationError")]
@@ -233,7 +233,8 @@ def test_an_ordinary_queue_refuses_what_it_cannot_do(bus):
 
 
 def test_a_missing_entity_is_not_found(bus):
-    with pytest.raises(exceptions.MessagingEntityNotFoundError):
+    # The SDK makes this of any refused token, also of Azure's 404.
+    with pytest.raises(exceptions.ServiceBusAuthenticationError):
         bus.send("lost")
 
 

@@ -89,6 +89,12 @@ pub trait Registry: Send + Sync {
     fn n_deferred(&self, _id: QueueId) -> u64 {
         0
     }
+    /// Returns when a queue was last received from, peeked at or declared. `None` while it has a
+    /// consumer or pending work, and on a node that does not lead it.
+    #[doc(hidden)]
+    fn unused_since(&self, _id: QueueId) -> Option<Timestamp> {
+        None
+    }
     /// Returns the login counters per protocol, since startup or the last reset.
     fn login_counts(&self) -> Vec<LoginCounts>;
     /// Returns this node's client connections, in no particular order.
@@ -338,6 +344,16 @@ pub trait Proposer: Send + Sync {
         &self,
         message: AdminPublish,
     ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>>;
+    /// Like [`Self::publish`], for several messages of one user and vhost that have extension
+    /// sections. The outcome is the worst of theirs. The default refuses them.
+    #[doc(hidden)]
+    fn publish_extended(
+        &self,
+        _messages: Vec<(AdminPublish, SectionsBuf)>,
+    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>> {
+        let text = "this broker cannot store extension sections".to_owned();
+        Box::pin(std::future::ready(Err(AdminError { code: 406, text })))
+    }
     /// Gets messages with a user's permissions.
     fn get(&self, wanted: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>>;
     /// Returns messages of a queue that this node leads, without changing the queue. The caller

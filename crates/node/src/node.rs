@@ -748,6 +748,7 @@ impl Registry for Node {
         fn queue_residence(id: QueueId) -> Option<QueueResidence>;
         fn delayed(id: QueueId, n: usize) -> Vec<DelayedMessageView>;
         fn n_deferred(id: QueueId) -> u64;
+        fn unused_since(id: QueueId) -> Option<Timestamp>;
         fn login_counts() -> Vec<LoginCounts>;
         fn connections() -> Vec<ConnectionView>;
         fn channels() -> Vec<ChannelView>;

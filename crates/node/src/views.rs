@@ -151,6 +151,10 @@ impl Registry for NodeViews {
         self.state.queues().get(id).map_or(0, |cell| cell.queue.lock().n_deferred())
     }
 
+    fn unused_since(&self, id: QueueId) -> Option<Timestamp> {
+        self.state.queues().get(id).and_then(|cell| cell.queue.lock().unused_since())
+    }
+
     fn login_counts(&self) -> Vec<LoginCounts> {
         self.auth.login_counts()
     }

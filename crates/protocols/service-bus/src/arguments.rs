@@ -1,8 +1,9 @@
 //! Converts between a [`Description`] and the arguments of queues and exchanges.
 
-use crate::{Description, dead_letter_queue};
+use crate::description::AUTO_DELETE;
+use crate::{Description, Times, dead_letter_queue, duration};
 use leveret_model::exchange::rules::{DEAD_LETTER_FAULTS, DEDUPLICATION};
-use leveret_model::{DeadLetterTarget, Exchange, QueueMeta, Table, Value, Vhost};
+use leveret_model::{DeadLetterTarget, Exchange, QueueMeta, Table, Timestamp, Value, Vhost};
 use std::collections::BTreeMap;
 
 const SERVICE_BUS: &str = "x-service-bus";
@@ -14,8 +15,12 @@ const DEAD_LETTER_EXPIRED: &str = "x-dead-letter-expired";
 const REQUIRES_SESSION: &str = "x-requires-session";
 const DUPLICATE_WINDOW: &str = "x-cache-ttl";
 
-/// The table of the properties without effect.
+/// The table of the properties that no queue acts on.
 const NOTES: &str = "x-service-bus-notes";
+
+/// The entity's times, in milliseconds since the Unix epoch.
+const CREATED: &str = "x-service-bus-created";
+const UPDATED: &str = "x-service-bus-updated";
 
 /// The entity's own `DefaultMessageTimeToLive`, or -1 for none, where `x-message-ttl` is not that:
 /// on a topic, and on a subscription whose topic has a shorter one.
@@ -25,7 +30,7 @@ const OWN_TTL: &str = "x-service-bus-ttl";
 pub(crate) const INCOMPLETE: &str = "x-service-bus-incomplete";
 
 /// The arguments that follow from the properties that an update can change. It keeps all others.
-const MANAGED: [&str; 15] = [
+const MANAGED: [&str; 16] = [
     LOCK_DURATION,
     DELIVERY_LIMIT,
     MESSAGE_TTL,
@@ -39,6 +44,7 @@ const MANAGED: [&str; 15] = [
     "x-forward-exchange",
     "x-forward-routing-key",
     NOTES,
+    UPDATED,
     OWN_TTL,
     INCOMPLETE,
 ];
@@ -84,6 +90,10 @@ impl Description {
             duplicate_window_ms: number(arguments, DUPLICATE_WINDOW)
                 .unwrap_or(default.duplicate_window_ms),
             notes: BTreeMap::from_iter(notes),
+            times: Times {
+                created: number(arguments, CREATED).map(Timestamp),
+                updated: number(arguments, UPDATED).map(Timestamp),
+            },
             ..default
         }
     }
@@ -129,6 +139,11 @@ impl Description {
         {
             put_dead_letter_route(&mut arguments, name);
         }
+        // It expires by itself if a crash interrupts the deletion of its idle owner.
+        if let Some(period) = self.notes.get(AUTO_DELETE) {
+            let notes = Table(vec![(AUTO_DELETE.into(), period.as_str().into())]);
+            arguments.insert(NOTES, Value::Table(notes));
+        }
         arguments
     }
 
@@ -168,6 +183,11 @@ impl Description {
             let notes = self.notes.iter().map(|(name, text)| (name.clone(), text.as_str().into()));
             arguments.insert(NOTES, Value::Table(Table(notes.collect())));
         }
+        for (name, time) in [(CREATED, self.times.created), (UPDATED, self.times.updated)] {
+            if let Some(Timestamp(ms)) = time {
+                arguments.insert(name, long(ms));
+            }
+        }
     }
 }
 
@@ -185,6 +205,11 @@ pub(crate) fn updated(old: &Table, new: &Table) -> Table {
 
 pub(crate) fn is_service_bus(queue: &QueueMeta) -> bool {
     flag(&queue.arguments, SERVICE_BUS) == Some(true)
+}
+
+/// Returns the `AutoDeleteOnIdle` of a queue, a subscription or a dead-letter queue.
+pub(crate) fn idle_ms(queue: &QueueMeta) -> Option<u64> {
+    duration::parse(queue.arguments.get(NOTES)?.as_table()?.get(AUTO_DELETE)?.as_str()?)
 }
 
 /// Returns the name of the queue or the topic that a queue forwards to.

@@ -1,6 +1,7 @@
 //! The properties of a queue, a topic or a subscription, with Azure's names, defaults and ranges.
 
 use crate::{Error, duration, path_of};
+use leveret_model::Timestamp;
 use leveret_model::limits::TTL_MS_MAX;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -8,6 +9,10 @@ use std::ops::RangeInclusive;
 const LOCK_DURATION_MS: RangeInclusive<u64> = 5000..=300_000;
 const DUPLICATE_WINDOW_MS: RangeInclusive<u64> = 20_000..=7 * 86_400_000;
 const USER_METADATA_CHARS_MAX: usize = 1024;
+const IDLE_MS_MIN: u64 = 300_000;
+
+/// The property after which an unused entity is deleted. It is kept among the notes.
+pub(crate) const AUTO_DELETE: &str = "AutoDeleteOnIdle";
 
 /// The longest duration of .NET, which stands for "never".
 const NEVER: &str = "P10675199DT2H48M5.4775807S";
@@ -134,8 +139,27 @@ pub struct Description {
     pub forward_to: Option<String>,
     /// `ForwardDeadLetteredMessagesTo`.
     pub forward_dead_letters_to: Option<String>,
-    /// The properties without effect that differ from their defaults, kept to be read back.
+    /// The properties that no queue acts on and that differ from their defaults.
     pub notes: BTreeMap<String, String>,
+    /// `CreatedAt` and `UpdatedAt`. An update keeps the entity's own `CreatedAt`.
+    pub times: Times,
+}
+
+/// When an entity was created and updated. One that was declared in another way has neither time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Times {
+    /// `CreatedAt`.
+    pub created: Option<Timestamp>,
+    /// `UpdatedAt`.
+    pub updated: Option<Timestamp>,
+}
+
+impl Times {
+    /// Returns the times of a description that is written at `now`.
+    #[must_use]
+    pub fn at(now: Timestamp) -> Self {
+        Self { created: Some(now), updated: Some(now) }
+    }
 }
 
 impl Default for Description {
@@ -152,6 +176,7 @@ impl Default for Description {
             forward_to: None,
             forward_dead_letters_to: None,
             notes: BTreeMap::new(),
+            times: Times::default(),
         }
     }
 }
@@ -176,6 +201,11 @@ impl Description {
         let text = value.trim();
         if text.is_empty() || READ_ONLY.contains(&name) {
             return Ok(());
+        }
+        if name == "AuthorizationRules" {
+            let text = "AuthorizationRules are not supported; configure a key for a user who has \
+                        the permissions, or issue tokens for the entity.";
+            return Err(Error::Unsupported(text.into()));
         }
         if !kind.properties().contains(&name) {
             let text = format!("The property '{name:.100}' is not supported for this entity.");
@@ -202,7 +232,10 @@ impl Description {
             "ForwardDeadLetteredMessagesTo" => {
                 self.forward_dead_letters_to = Some(path_of(text).into());
             }
-            "AutoDeleteOnIdle" if finite()?.is_some() => return Err(only("unlimited")),
+            AUTO_DELETE => match finite()? {
+                Some(ms) => self.note(name, duration::format(ms)),
+                None => _ = self.notes.remove(name),
+            },
             "UserMetadata" => self.note(name, value.into()),
             "MaxSizeInMegabytes" | "MaxMessageSizeInKilobytes" => {
                 self.note(name, count()?.to_string());
@@ -240,12 +273,18 @@ impl Description {
             "DuplicateDetectionHistoryTimeWindow must be from 20 seconds to 7 days."
         } else if self.requires_session && self.forward_to.is_some() {
             "An entity that requires sessions cannot have ForwardTo."
+        } else if self.idle_ms().is_some_and(|ms| ms < IDLE_MS_MIN) {
+            "AutoDeleteOnIdle must be at least 5 minutes."
         } else if metadata > USER_METADATA_CHARS_MAX {
             "UserMetadata must have at most 1024 characters."
         } else {
             return Ok(());
         };
         Err(Error::Invalid(broken.into()))
+    }
+
+    fn idle_ms(&self) -> Option<u64> {
+        duration::parse(self.notes.get(AUTO_DELETE)?)
     }
 
     fn get(&self, name: &str) -> Option<String> {
@@ -264,7 +303,7 @@ impl Description {
             "DuplicateDetectionHistoryTimeWindow" => duration::format(self.duplicate_window_ms),
             "ForwardTo" => self.forward_to.clone()?,
             "ForwardDeadLetteredMessagesTo" => self.forward_dead_letters_to.clone()?,
-            "AutoDeleteOnIdle" => NEVER.into(),
+            AUTO_DELETE => self.idle_ms().map_or_else(|| NEVER.into(), duration::format),
             _ => {
                 let noted = self.notes.get(name).map(String::as_str);
                 noted.or_else(|| value_in(&NOTES, name)).or_else(|| value_in(&FIXED, name))?.into()

@@ -37,6 +37,17 @@ pub fn format(ms: u64) -> String {
     text
 }
 
+/// Like [`parse`], with an optional minus sign.
+pub(crate) fn parse_signed(text: &str) -> Option<i64> {
+    let (sign, text) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
+    i64::try_from(parse(text)?).ok().map(|ms| sign * ms)
+}
+
+/// Reverses [`parse_signed`].
+pub(crate) fn format_signed(ms: i64) -> String {
+    format!("{}{}", if ms < 0 { "-" } else { "" }, format(ms.unsigned_abs()))
+}
+
 /// Adds up numbers that are each followed by a unit, in the order of `units`.
 fn sum(mut text: &str, units: &[(char, u64)]) -> Option<u64> {
     let mut total: u64 = 0;

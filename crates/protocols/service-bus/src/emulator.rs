@@ -1,9 +1,11 @@
 //! Reads the `Config.json` of Microsoft's emulator.
 //!
-//! As there, the file may have comments and the case of its keys is ignored. Unlike there, an
-//! unknown key is an error, because a misspelt filter would match every message.
+//! As there, the file may have comments and the case of its keys is ignored. It may also have
+//! trailing commas. Unlike there, an unknown key is an error, because a misspelt filter would match
+//! every message.
 
 use std::collections::BTreeSet;
+use std::io::Read as _;
 
 use leveret_model::{Table, Value};
 use serde_json::Value as Json;
@@ -30,8 +32,11 @@ pub struct Declaration {
 /// # Errors
 /// Says what is wrong, and in which entity.
 pub fn read(text: &str) -> Result<Vec<Declaration>, String> {
-    let stripped = json_comments::StripComments::new(text.as_bytes());
-    let root: Json = serde_json::from_reader(stripped).map_err(|error| error.to_string())?;
+    let mut plain = Vec::new();
+    let stripped = json_comments::StripComments::new(text.as_bytes()).read_to_end(&mut plain);
+    stripped.map_err(|_| "a comment or a string is malformed or does not end")?;
+    blank_trailing_commas(&mut plain);
+    let root: Json = serde_json::from_slice(&plain).map_err(|error| error.to_string())?;
     let config = field(&root, "UserConfig").ok_or("the file has no `UserConfig`")?;
     let [namespace] = list(field(config, "Namespaces"), "Namespaces")? else {
         return Err("`Namespaces` must have exactly one entry".to_owned());
@@ -56,6 +61,30 @@ pub fn read(text: &str) -> Result<Vec<Declaration>, String> {
         return Err(format!("{:?} is declared twice; names ignore case", second.name));
     }
     Ok(all)
+}
+
+/// Replaces each comma before a closing bracket with a space, so that errors keep their positions.
+fn blank_trailing_commas(json: &mut [u8]) {
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut last_comma = None;
+    for at in 0..json.len() {
+        match json[at] {
+            _ if is_escaped => is_escaped = false,
+            b'\\' if is_in_string => is_escaped = true,
+            b'"' => {
+                is_in_string = !is_in_string;
+                last_comma = None;
+            }
+            byte if is_in_string || byte.is_ascii_whitespace() => {}
+            b',' => last_comma = Some(at),
+            b'}' | b']' => {
+                if let Some(comma) = last_comma.take() {
+                    json[comma] = b' ';
+                }
+            }
+            _ => last_comma = None,
+        }
+    }
 }
 
 fn entity(kind: Kind, topic: &str, object: &Json) -> Result<Declaration, String> {
@@ -221,6 +250,16 @@ mod tests {
         let [queue] = &all.unwrap()[..] else { panic!("not one queue") };
         assert_eq!((queue.kind, &*queue.name), (Kind::Queue, "q"));
         assert_eq!(queue.description.max_delivery_count, 3);
+    }
+
+    #[test]
+    fn trailing_commas_are_ignored_outside_strings() {
+        let all = file(
+            r#""Queues": [{"Name": "q", "Properties": {"UserMetadata": "\",}\\", /* 1 */ },}, // 2
+               ],"#,
+        );
+        assert_eq!(all.unwrap()[0].description.notes["UserMetadata"], "\",}\\");
+        assert!(file(r#""Queues": [{"Name": "q"},,]"#).unwrap_err().contains("line 1"));
     }
 
     #[test]

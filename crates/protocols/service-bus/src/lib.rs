@@ -14,6 +14,7 @@
 //! | verify a token | [`SasKeys`] |
 //! | read entities | [`read`], [`Description`] |
 //! | change entities | [`Planner`] |
+//! | find the entities with `AutoDeleteOnIdle` | [`idle`] |
 //! | read and write the XML of the administration API | [`atom`] |
 //! | read a `Config.json` | [`emulator`] |
 
@@ -27,6 +28,7 @@ mod description;
 pub mod duration;
 pub mod emulator;
 mod error;
+pub mod idle;
 mod names;
 mod plan;
 pub mod read;
@@ -35,7 +37,7 @@ mod tests;
 mod token;
 
 pub use address::{Address, Entity, SubQueue, path_of};
-pub use description::{Description, Kind};
+pub use description::{Description, Kind, Times};
 pub use error::Error;
 pub use leveret_model::exchange::rules::{
     CORRELATED, Correlation, DEFAULT_RULE, Filter, Rule, Sql,

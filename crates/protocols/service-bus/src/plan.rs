@@ -6,6 +6,7 @@
 mod forwarding;
 
 use crate::arguments::{INCOMPLETE, is_service_bus, updated};
+use crate::names::DEAD_LETTERS;
 use crate::{Description, Error, Rule, dead_letter_queue, names, read, subscription_queue};
 use leveret_model::command::ArgumentsSpec;
 use leveret_model::exchange::rules::{
@@ -246,6 +247,22 @@ impl Planner<'_> {
         name: &str,
     ) -> Result<EntityPlan, Error> {
         self.replace_rule((topic, subscription, name), &[])
+    }
+
+    /// Deletes the queues that a plan had `created` when one of its commands was refused. Those of
+    /// an entity that another node has completed meanwhile stay.
+    #[must_use]
+    pub fn roll_back(&self, created: &[Arc<QueueMeta>]) -> EntityPlan {
+        let mut plan = EntityPlan::default();
+        for queue in created.iter().rev() {
+            let owner = queue.name.strip_suffix(DEAD_LETTERS).unwrap_or(&queue.name);
+            let owner = self.vhost.queue(owner).filter(|owner| is_service_bus(owner));
+            if !owner.is_some_and(|owner| read::is_complete(owner)) {
+                let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+                self.push(&mut plan, Command::DeleteQueue { vhost, name, id: Some(queue.id) });
+            }
+        }
+        plan
     }
 
     fn subscription(&self, topic: &str, name: &str) -> Result<(&Exchange, &QueueMeta), Error> {

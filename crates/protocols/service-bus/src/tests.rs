@@ -4,6 +4,7 @@ use super::*;
 use leveret_model::command::VhostSpec;
 use leveret_model::exchange::rules::SUBSCRIPTIONS_PER_TOPIC_MAX;
 use leveret_model::{Command, Permission, Timestamp, Topology, TopologyConfig, Vhost};
+use std::sync::Arc;
 
 type Change<'a> = &'a dyn Fn(Planner<'_>) -> Result<EntityPlan, Error>;
 
@@ -148,6 +149,7 @@ fn properties_are_read_back_and_can_be_sent_again() {
             ("ForwardTo", "sb://host/t"),
             ("ForwardDeadLetteredMessagesTo", "q"),
             ("MaxSizeInMegabytes", "2048"),
+            ("AutoDeleteOnIdle", "P427D"),
             ("UserMetadata", "<mine>"),
             ("MessageCount", "7"),
         ],
@@ -173,7 +175,6 @@ fn properties_are_read_back_and_can_be_sent_again() {
 fn unsupported_and_invalid_properties_are_refused() {
     for (name, value) in [
         ("Status", "Disabled"),
-        ("AutoDeleteOnIdle", "PT5M"),
         ("AuthorizationRules", "any"),
         ("DeadLetteringOnFilterEvaluationExceptions", "true"),
     ] {
@@ -185,6 +186,7 @@ fn unsupported_and_invalid_properties_are_refused() {
         ("LockDuration", "PT4S"),
         ("LockDuration", "PT301S"),
         ("MaxDeliveryCount", "0"),
+        ("AutoDeleteOnIdle", "PT4M"),
         ("DefaultMessageTimeToLive", "PT0S"),
         ("RequiresSession", "true"),
         ("RequiresDuplicateDetection", "true"),
@@ -304,4 +306,40 @@ fn subscription_beyond_the_limit_is_refused() {
     }
     let result = bus.plan(&|it| it.create_subscription("t", "more", &default, &[]));
     assert_eq!(result, Err(Error::Limit("A topic can have at most 2000 subscriptions.".into())));
+}
+
+#[test]
+fn update_keeps_the_time_of_creation() {
+    let mut bus = Bus::new();
+    let at = |ms| Description { times: Times::at(Timestamp(ms)), ..Description::default() };
+    bus.run(&|planner| planner.create_queue("q", &at(1)));
+    bus.run(&|planner| planner.create_topic("t", &at(1)));
+    bus.run(&|planner| planner.create_subscription("t", "s", &at(1), &[]));
+    bus.run(&|planner| planner.update_queue("q", &at(2)));
+    bus.run(&|planner| planner.update_topic("t", &at(2)));
+    bus.run(&|planner| planner.update_subscription("t", "s", &at(2)));
+    let topic = Description::of_topic(read::topic(bus.vhost(), "t").unwrap());
+    let wanted = Times { created: Some(Timestamp(1)), updated: Some(Timestamp(2)) };
+    for description in [bus.describe("q"), topic, bus.describe("t/Subscriptions/s")] {
+        assert_eq!(description.times, wanted);
+    }
+}
+
+#[test]
+fn neither_end_of_a_forwarding_expires() {
+    let mut bus = Bus::with_entities();
+    let idle = described(Kind::Queue, &[("AutoDeleteOnIdle", "PT5M")]);
+    let forwarding = Description { forward_to: Some("target".into()), ..idle.clone() };
+    for (name, description) in [("alone", &idle), ("target", &idle), ("source", &forwarding)] {
+        bus.run(&|planner| planner.create_queue(name, description));
+    }
+    let expiring = idle::expiring(bus.vhost());
+    assert_eq!(Vec::from_iter(expiring.iter().map(|entity| &*entity.queue.name)), ["alone"]);
+}
+
+#[test]
+fn rollback_spares_an_entity_that_is_complete() {
+    let bus = Bus::with_entities();
+    let letters = [Arc::clone(bus.vhost().queue("q/$DeadLetterQueue").unwrap())];
+    assert_eq!(bus.plan(&|planner| Ok(planner.roll_back(&letters))).unwrap().commands, []);
 }

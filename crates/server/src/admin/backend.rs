@@ -226,6 +226,13 @@ impl Proposer for AdminBackend {
         Box::pin(internal_client::publish(&self.node, &self.clock, message))
     }
 
+    fn publish_extended(
+        &self,
+        messages: Vec<(AdminPublish, SectionsBuf)>,
+    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>> {
+        Box::pin(internal_client::publish_extended(&self.node, &self.clock, messages))
+    }
+
     fn get(&self, wanted: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
         Box::pin(internal_client::get(&self.node, &self.clock, wanted))
     }

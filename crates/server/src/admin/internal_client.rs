@@ -7,6 +7,7 @@ pub(crate) mod memory_wait;
 pub(crate) mod session;
 
 use crate::clock::Clock;
+use bytes::BytesMut;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::Settlement;
 use leveret_engine::auth::User;
@@ -15,7 +16,7 @@ use leveret_engine::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
     PutMessage,
 };
-use leveret_frontend::internal::{FetchedMessage, Publish, Request};
+use leveret_frontend::internal::{FetchedMessage, PackedMessage, Publish, Request};
 use leveret_frontend::{Confirmation, Put, encode_address};
 use leveret_management::fetch_bytes_max;
 use leveret_node::Node;
@@ -65,6 +66,54 @@ pub(crate) async fn publish(
     with_timeout(REQUEST_TIMEOUT, work).await
 }
 
+/// Publishes mandatory messages of one user and vhost with their extension sections, and waits for
+/// all their confirms or the first refusal.
+pub(crate) async fn publish_extended(
+    node: &Arc<Node>,
+    clock: &Arc<Clock>,
+    messages: Vec<(AdminPublish, SectionsBuf)>,
+) -> Result<AdminPublishOutcome, AdminError> {
+    let Some((first, _)) = messages.first() else { return Ok(AdminPublishOutcome::Routed) };
+    let work = async {
+        check_sections(node, messages.iter().map(|(_, sections)| sections))?;
+        let mut session =
+            InternalSession::open(node, clock, &first.user, &first.vhost, true).await?;
+        session.wait_for_memory(messages.iter().map(|(message, _)| message.body.len()).sum()).await;
+        for (message, sections) in &messages {
+            session.submit(Request::Forward { message: pack(message, sections), mandatory: true });
+        }
+        let mut unconfirmed: Vec<u64> = (1..=messages.len() as u64).collect();
+        while !unconfirmed.is_empty() {
+            match session.next_confirm().await? {
+                Confirmation::Nack { .. } => return Ok(AdminPublishOutcome::Rejected),
+                ack => unconfirmed.retain(|tag| !ack.covers(*tag)),
+            }
+        }
+        let was_returned = session.was_returned();
+        Ok(if was_returned { AdminPublishOutcome::Unroutable } else { AdminPublishOutcome::Routed })
+    };
+    with_timeout(REQUEST_TIMEOUT, work).await
+}
+
+fn pack(message: &AdminPublish, sections: &SectionsBuf) -> PackedMessage {
+    let address = encode_address(message.exchange.as_bytes(), message.routing_key.as_bytes());
+    let head: [&[u8]; 3] = [sections.view().as_bytes(), &address, &message.properties];
+    let mut bytes = BytesMut::from(&head.concat()[..]);
+    bytes.extend_from_slice(&message.body);
+    PackedMessage::new(bytes, head.map(<[u8]>::len))
+}
+
+fn check_sections<'a>(
+    node: &Node,
+    mut all: impl Iterator<Item = &'a SectionsBuf>,
+) -> Result<(), AdminError> {
+    if node.feature_level() < FeatureLevel::V2 && all.any(|sections| !sections.view().is_empty()) {
+        let text = "extension sections need feature level 2; upgrade every node".to_owned();
+        return Err(AdminError { code: 406, text });
+    }
+    Ok(())
+}
+
 /// Stores messages unchanged in a queue, bypassing exchanges, and waits for all their confirms.
 pub(crate) async fn put(
     node: &Arc<Node>,
@@ -79,11 +128,7 @@ pub(crate) async fn put(
         if !messages.is_empty() {
             node.browser().check_disk_alarm().map_err(|error| refused(error.to_string()))?;
         }
-        let has_sections = messages.iter().any(|(_, sections)| !sections.view().is_empty());
-        if has_sections && node.feature_level() < FeatureLevel::V2 {
-            let text = "extension sections need feature level 2; upgrade every node";
-            return Err(refused(text.to_owned()));
-        }
+        check_sections(node, messages.iter().map(|(_, sections)| sections))?;
         let operator = Arc::new(User::operator());
         let mut session = InternalSession::open(node, clock, &operator, vhost, true).await?;
         session.wait_for_memory(messages.iter().map(|(put, _)| put.body.len()).sum()).await;

@@ -11,7 +11,7 @@ use super::http;
 use super::port_sharing::{Arrival, SecondaryProtocol};
 use super::tls::Certificates;
 
-const METHODS: &[&[u8]] = &[b"GET /", b"PUT /", b"DELETE /"];
+const METHODS: &[&[u8]] = &[b"GET /", b"PUT /", b"POST /", b"DELETE /"];
 
 /// The start of a TLS handshake record.
 const CLIENT_HELLO: &[&[u8]] = &[b"\x16\x03"];

@@ -8,7 +8,9 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::view::AMQP_0_9_1;
 use leveret_management::State;
-use leveret_management::service_bus::{Keys, import_entities, service_bus_router};
+use leveret_management::service_bus::{
+    Keys, delete_idle_entities, import_entities, service_bus_router,
+};
 use leveret_node::Node;
 use leveret_service_bus::emulator::{self, Declaration};
 use leveret_service_bus::{EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, SasKey, SasKeys};
@@ -48,6 +50,13 @@ pub(super) fn screened(all: Arc<SasKeys>, node: &Node, clock: &Arc<Clock>) -> Ke
         screen: Arc::new(move |login, is_valid| {
             authenticator.screen_signature(AMQP_0_9_1, login, is_valid, clock.now())
         }),
+    }
+}
+
+/// Starts the deletion of idle entities, if Service Bus is on.
+pub(super) fn watch_idle_entities(config: &Config, state: &State, background: &mut JoinSet<()>) {
+    if keys(config).is_some() {
+        background.spawn(delete_idle_entities(state.clone()));
     }
 }
 

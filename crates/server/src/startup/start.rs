@@ -3,7 +3,7 @@
 
 use super::listeners::{self, BoundListener};
 use super::recovery::{self, RecoveredNode};
-use super::service_bus::Entities;
+use super::service_bus::{self, Entities};
 use super::services::Listener;
 use super::settings::limit;
 use super::{Live, Protocol, Server, ServerInfo, StartError, definitions, timers};
@@ -133,6 +133,7 @@ impl Server {
         if let Some(entities) = entities {
             entities.import((&server.node, &state), &mut server.background).await?;
         }
+        service_bus::watch_idle_entities(&config, &state, &mut server.background);
         server.links.stop_if_restored().await.map_err(|error| {
             let reason = format!("cannot stop the links of the restored backup: {error}");
             StartError::Agreement(leveret_cluster::OpenError::Kept(reason))

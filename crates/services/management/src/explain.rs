@@ -66,6 +66,8 @@ pub(crate) struct LeaderFacts {
     pub(crate) flow: QueueFlow,
     pub(crate) log: ReplicaLogView,
     pub(crate) troubles: Troubles,
+    /// How many of the delayed messages are deferred.
+    pub(crate) n_deferred: u64,
     /// Whether the node throttles its publishers, because its disk falls behind.
     pub(crate) is_throttling: bool,
 }
@@ -92,6 +94,7 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
         if let Some(leader) = leader {
             replicas::replication(facts, leader, &mut findings);
             consumers::limits(&facts.settings, &leader.flow, &mut findings);
+            consumers::parked(&facts.settings, leader, &mut findings);
             findings.extend(troubles::of_consumers(&leader.troubles, leader.flow.counts.ready));
             findings.extend(troubles::dead_letters(
                 &facts.settings,

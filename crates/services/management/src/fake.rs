@@ -15,6 +15,7 @@ use leveret_model::auth::{
 };
 use leveret_model::command::Outcome;
 use leveret_model::drops::{DropCause, DropTotal};
+use leveret_model::record::sections::SectionsBuf;
 use leveret_model::timeline::Inbox;
 use leveret_model::topology::{Topology, TopologyConfig, default_commands};
 use leveret_model::view::{
@@ -37,6 +38,8 @@ use tower::ServiceExt as _;
 pub(crate) struct Fake {
     pub(crate) topology: Mutex<Topology>,
     pub(crate) metrics: Mutex<HashMap<QueueId, QueueMetrics>>,
+    /// Whether the queues have leaders that report figures.
+    pub(crate) has_figures: Mutex<bool>,
     pub(crate) connections: Mutex<Vec<ConnectionView>>,
     pub(crate) channels: Mutex<Vec<ChannelView>>,
     pub(crate) consumers: Mutex<Vec<ConsumerView>>,
@@ -69,6 +72,7 @@ impl Fake {
         Arc::new(Self {
             topology: Mutex::new(topology),
             metrics: Mutex::default(),
+            has_figures: Mutex::new(true),
             connections: Mutex::default(),
             channels: Mutex::default(),
             consumers: Mutex::default(),
@@ -186,7 +190,12 @@ impl Registry for Fake {
     }
 
     fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics> {
-        Some(self.metrics.lock().unwrap().get(&id).cloned().unwrap_or_default())
+        let figures = self.metrics.lock().unwrap().get(&id).cloned().unwrap_or_default();
+        self.has_figures.lock().unwrap().then_some(figures)
+    }
+
+    fn unused_since(&self, _id: QueueId) -> Option<Timestamp> {
+        Some(Timestamp(0))
     }
 
     /// Returns a log with a follower on node 2, which lacks the ready messages.
@@ -359,7 +368,8 @@ impl NodeView for Fake {
 impl Proposer for Fake {
     fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError> {
         let Credentials::Password(password) = login.proof else {
-            return Err(AuthError::InvalidCredentials);
+            let user = self.topology.lock().unwrap().user(login.user).cloned();
+            return user.ok_or(AuthError::InvalidCredentials);
         };
         let peer = PeerAddress { loopback: login.loopback };
         self.topology.lock().unwrap().authenticate(login.user, password, peer)
@@ -460,6 +470,14 @@ impl Proposer for Fake {
         };
         self.published.lock().unwrap().push(message);
         Box::pin(async move { outcome })
+    }
+
+    fn publish_extended(
+        &self,
+        messages: Vec<(AdminPublish, SectionsBuf)>,
+    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>> {
+        self.published.lock().unwrap().extend(messages.into_iter().map(|(message, _)| message));
+        Box::pin(async { Ok(AdminPublishOutcome::Routed) })
     }
 
     /// Returns the published messages whose routing key is the queue's name.

@@ -67,6 +67,7 @@ const FILES: &[(&str, &str, &str)] = &files![
     ("/web/publish.js", SCRIPT, "publish.js"),
     ("/web/publishers.js", SCRIPT, "publishers.js"),
     ("/web/queue-edit.js", SCRIPT, "queue-edit.js"),
+    ("/web/queue-entity.js", SCRIPT, "queue-entity.js"),
     ("/web/queue.js", SCRIPT, "queue.js"),
     ("/web/queues.js", SCRIPT, "queues.js"),
     ("/web/replay.js", SCRIPT, "replay.js"),

@@ -16,6 +16,7 @@ import { mayEver, permitted, withhold } from "./permitted.js";
 import { publishForm } from "./publish.js";
 import { publishersBox } from "./publishers.js";
 import { queueChanges } from "./queue-edit.js";
+import { entityBox, isEntity } from "./queue-entity.js";
 import { features, stateTag, underReplicated } from "./queues.js";
 import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
 import { may } from "./session.js";
@@ -45,6 +46,7 @@ export function view([vhost, name], _query, refresh) {
   const findings = h("div");
   const holders = holdersBox(vhost, name, refresh);
   const changes = queueChanges(vhost, name, refresh);
+  const entity = entityBox(vhost, name);
   const full = describe("queue", name, vhost);
   const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,messages_deferred,consumers`);
   const amount = (count, noun) => (count === undefined ? `an unknown number of ${noun}s` : plural(count, noun));
@@ -79,7 +81,7 @@ export function view([vhost, name], _query, refresh) {
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
       h("span", { class: "buttons" }, browse, holders.button, purge, remove)),
-    stats, links.node, findings, holders.urgent, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
+    stats, links.node, findings, holders.urgent, entity.node, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
     holders.usual, box("Consumers", h("div", { class: "box flush" }, consumers.node)), federation.node,
     tail, getting, publish, moving,
     box("Bindings", bindings.node), bind, box("Details", about), changes.editor, changes.former);
@@ -93,7 +95,7 @@ export function view([vhost, name], _query, refresh) {
     const figure = (label, value, format = number) => stat(label, value === undefined ? "–" : format(value));
     stats.replaceChildren(
       figure("Ready", queue.messages_ready), figure("Unacked", queue.messages_unacknowledged),
-      queue.messages_delayed > (queue.messages_deferred ?? 0) ? figure("Delayed", queue.messages_delayed - (queue.messages_deferred ?? 0)) : "",
+      queue.messages_delayed > (queue.messages_deferred ?? 0) ? figure(isEntity(queue) ? "Scheduled" : "Delayed", queue.messages_delayed - (queue.messages_deferred ?? 0)) : "",
       queue.messages_deferred > 0 ? figure("Deferred", queue.messages_deferred) : "", queue.messages_dlx > 0 ? figure("Pending dead letters", queue.messages_dlx) : "",
       figure("Total", queue.messages), figure("Consumers", queue.consumers), figure("Message body bytes", queue.message_bytes, bytes), figure("Memory", queue.memory, bytes));
     findings.replaceChildren(...(explanation?.findings ?? []).filter(({ cause }) => !(isStream && cause === "no_consumer"))
@@ -105,7 +107,7 @@ export function view([vhost, name], _query, refresh) {
       ["Policy", queue.policy ? linkTo(queue.policy, "policies", vhost, queue.policy) : "none"], ["Operator policy", queue.operator_policy || "none"],
       ["Effective policy definition", pairs(queue.effective_policy_definition)],
       ["Dead letter exchange", route ? [exchangeLink(vhost, route.exchange), route.key === undefined ? "" : ` with routing key ${route.key}`] : "none"],
-      ...(queue.delivery_limit === undefined ? [] : [["Delivery limit", queue.delivery_limit]]),
+      ...(queue.delivery_limit === undefined || isEntity(queue) ? [] : [["Delivery limit", queue.delivery_limit]]),
       ...(queue.consumers > 0 ? [["Consumer capacity", `${Math.round(100 * queue.consumer_capacity)}%`]] : []),
       ...(queue.owner_pid_details ? [["Exclusive owner", linkTo(queue.owner_pid_details.name, "connections", queue.owner_pid_details.name)]] : []),
     ]));
@@ -113,7 +115,7 @@ export function view([vhost, name], _query, refresh) {
     const past = await pendingPast;
     waiting.update(queue, past);
     traffic.update(queue, past);
-    await Promise.all([holders.update(queue), changes.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
+    await Promise.all([holders.update(queue), changes.update(queue), entity.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };
 }

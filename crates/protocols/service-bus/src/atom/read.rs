@@ -1,5 +1,6 @@
 //! Reads the entry of a `PUT` request. Namespaces are ignored, since the SDKs differ in them.
 
+use leveret_model::exchange::rules::duration_value;
 use leveret_model::{Table, Value};
 use roxmltree::{Document, Node, ParsingOptions};
 use time::OffsetDateTime;
@@ -7,6 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::{
     CORRELATED, Correlation, Description, Error, Filter, Kind, Rule, Sql, check_property_name,
+    duration,
 };
 
 /// The most elements of a request. It also bounds the depth to which the parser recurses.
@@ -121,8 +123,8 @@ fn pairs(list: Option<Node<'_, '_>>) -> Result<Table, Error> {
         let (kind, text) = (type_of(node), text(node));
         let value = typed(kind, &text).ok_or_else(|| {
             Error::Invalid(format!(
-                "The value of '{key}' must be a valid string, int, long, double, boolean or \
-                 dateTime; it is the {kind} '{text}'."
+                "The value of '{key}' must be a valid string, int, long, double, boolean, \
+                 dateTime or duration; it is the {kind} '{text}'."
             ))
         })?;
         table.insert(key, value);
@@ -137,6 +139,7 @@ fn typed(kind: &str, text: &str) -> Option<Value> {
         "int" | "long" => word.parse().ok().map(Value::Long),
         "double" => word.parse().ok().map(Value::Double),
         "boolean" => word.to_ascii_lowercase().parse().ok().map(Value::Bool),
+        "duration" => duration::parse_signed(word).map(duration_value),
         "dateTime" => {
             let in_utc = |_| OffsetDateTime::parse(&format!("{word}Z"), &Rfc3339);
             let time = OffsetDateTime::parse(word, &Rfc3339).or_else(in_utc).ok()?;

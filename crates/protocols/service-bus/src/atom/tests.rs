@@ -1,6 +1,7 @@
 //! Tests of the documents of the administration API.
 
 use leveret_model::Value;
+use leveret_model::exchange::rules::duration_value;
 
 use super::*;
 use crate::{Correlation, Description, Error, Filter, Kind, Rule, Sql};
@@ -35,6 +36,8 @@ fn a_written_rule_is_read_back() {
     correlation.properties.insert("time", Value::Timestamp(1_700_000_000));
     let mut sql = Sql::new("a < @b");
     sql.parameters.insert("@b", Value::Long(7));
+    sql.parameters.insert("@back", duration_value(-1500));
+    correlation.properties.insert("span", duration_value(93_780_000));
     for filter in [Filter::True, Filter::False, Filter::Sql(sql), Filter::Correlation(correlation)]
     {
         for action in [None, Some(Sql::new("SET a = 1"))] {
@@ -66,7 +69,7 @@ fn a_filter_that_is_not_understood_is_refused() {
         r#"<Filter type="Other"/>"#,
         r#"<Filter type="CorrelationFilter"><Subject>a</Subject></Filter>"#,
         r#"<Filter type="CorrelationFilter"><Properties><P><Key>a</Key>
-           <Value type="x:duration">PT1S</Value></P></Properties></Filter>"#,
+           <Value type="x:duration">1 s</Value></P></Properties></Filter>"#,
     ] {
         let result = read(&entry(format!("<RuleDescription>{filter}</RuleDescription>")));
         assert!(matches!(result, Err(Error::Invalid(_))), "{result:?}");

@@ -3,11 +3,12 @@
 
 use std::fmt::{Display, Write as _};
 
-use leveret_model::{Table, Value};
+use leveret_model::exchange::rules::duration_ms;
+use leveret_model::{Table, Timestamp, Value};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::{CORRELATED, Description, Filter, Kind, Rule, Sql};
+use crate::{CORRELATED, Description, Filter, Kind, Rule, Sql, duration};
 
 const ATOM: &str = r#" xmlns="http://www.w3.org/2005/Atom""#;
 
@@ -93,7 +94,7 @@ pub fn error(status: u16, detail: &str) -> String {
     })
 }
 
-/// Describes a queue or a subscription. Counts that are unknown are left out.
+/// Describes a queue or a subscription. The answer to a change may lack the counts.
 #[must_use]
 pub fn queue(kind: Kind, description: &Description, counts: Option<Counts>) -> String {
     let tag = if kind == Kind::Queue { "QueueDescription" } else { "SubscriptionDescription" };
@@ -165,20 +166,27 @@ pub fn rule(rule: &Rule) -> String {
 
 /// Returns the XML Schema type of a value, and its text.
 fn typed(value: &Value) -> (&'static str, String) {
+    if let Some(ms) = duration_ms(value) {
+        return ("duration", duration::format_signed(ms));
+    }
     match value {
         Value::Bool(flag) => ("boolean", flag.to_string()),
         Value::Float(number) => ("double", number.to_string()),
         Value::Double(number) => ("double", number.to_string()),
         Value::Timestamp(seconds) => {
-            let time = i64::try_from(*seconds).map(OffsetDateTime::from_unix_timestamp);
-            let text = time.ok().and_then(|time| time.ok()?.format(&Rfc3339).ok());
-            ("dateTime", text.unwrap_or_else(|| NO_TIME.to_owned()))
+            ("dateTime", time_text(seconds.checked_mul(1000).map(Timestamp)))
         }
         _ => match value.as_i64() {
             Some(n) => (if i32::try_from(n).is_ok() { "int" } else { "long" }, n.to_string()),
             None => ("string", String::from_utf8_lossy(value.as_bytes().unwrap_or(b"")).into()),
         },
     }
+}
+
+fn time_text(time: Option<Timestamp>) -> String {
+    let nanoseconds = time.map(|Timestamp(ms)| i128::from(ms) * 1_000_000);
+    let time = nanoseconds.and_then(|ns| OffsetDateTime::from_unix_timestamp_nanos(ns).ok());
+    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| NO_TIME.to_owned())
 }
 
 #[derive(Default)]
@@ -227,9 +235,9 @@ impl Xml {
         for (name, value) in &properties {
             self.leaf(name, value);
         }
-        for name in ["CreatedAt", "UpdatedAt", "AccessedAt"] {
-            self.leaf(name, NO_TIME);
-        }
+        self.leaf("CreatedAt", time_text(description.times.created));
+        self.leaf("UpdatedAt", time_text(description.times.updated));
+        self.leaf("AccessedAt", NO_TIME);
         if properties.iter().all(|(name, _)| *name != "EntityAvailabilityStatus") {
             self.leaf("EntityAvailabilityStatus", "Available");
         }

@@ -117,7 +117,8 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
             let log = app.registry.replica_log(queue.id, app.propose.now()).unwrap_or_default();
             let troubles = app.propose.holders().and_then(|it| it.troubles(queue.id));
             let (troubles, is_throttling) = (troubles.unwrap_or_default(), backlogs.is_throttling);
-            Leader::Here(Box::new(LeaderFacts { flow, log, troubles, is_throttling }))
+            let n_deferred = app.registry.n_deferred(queue.id);
+            Leader::Here(Box::new(LeaderFacts { flow, log, troubles, n_deferred, is_throttling }))
         }),
         LeaderView::There(name) if !members.iter().any(|it| it.name == name && it.connected) => {
             Leader::Unreachable(name)

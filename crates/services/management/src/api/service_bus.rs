@@ -1,4 +1,5 @@
-//! The administration API of Azure Service Bus, and the import of an emulator's `Config.json`.
+//! The HTTP API of Azure Service Bus, the import of an emulator's `Config.json`, and the deletion
+//! of idle entities.
 //!
 //! The API has no route of the management API: the server offers it on the AMQP ports. A caller
 //! shows a shared access signature, and has the permissions of that key's user.
@@ -8,30 +9,37 @@ mod changes;
 mod counts;
 mod documents;
 mod failure;
+mod idle;
 mod import;
 mod resource;
+mod rest_message;
+mod send;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Query, Request};
-use axum::http::header::{CONTENT_TYPE, HOST, IF_MATCH};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, IF_MATCH};
 use axum::http::{Method, StatusCode};
 use axum::middleware::{from_fn, map_response};
 use axum::response::{IntoResponse, Response};
-use leveret_service_bus::atom;
+use leveret_service_bus::Times;
+use leveret_service_bus::atom::{self, Content};
 
 use self::caller::KeyHolder;
-use self::documents::{Documents, Page};
+use self::documents::{Detail, Documents, Page};
 use self::failure::Failure;
 use self::resource::Resource;
 use super::App;
 use crate::{State, audit};
 
 pub use caller::Keys;
+pub use idle::delete_idle_entities;
 pub use import::{ImportError, import_entities};
 
-/// The largest request body.
+/// The largest description of an entity or a rule.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns the router of the administration API. `scheme` is that of the URLs in its responses.
@@ -57,15 +65,26 @@ async fn answer(
 ) -> Result<Response, Failure> {
     let (parts, body) = request.into_parts();
     let path = resource::decode(parts.uri.path())?;
+    // With a token, the path names an entity.
+    if parts.method == Method::GET
+        && path == "/health"
+        && !parts.headers.contains_key(AUTHORIZATION)
+    {
+        return Ok(health(app));
+    }
     let holder = KeyHolder::authenticate(app, keys, &parts, &path).await?;
+    if parts.method == Method::POST {
+        send::send(app, &holder, &path, &parts.headers, body).await?;
+        return Ok(StatusCode::CREATED.into_response());
+    }
     let resource = Resource::parse(&path)?;
     let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
-    let documents = Documents { app, vhost: holder.vhost(), origin: format!("{scheme}://{host}") };
+    let documents = Documents { app, vhost: holder.vhost(), scheme, host };
     match parts.method {
         Method::GET => {
             let Query(page) = Query::<Page>::try_from_uri(&parts.uri)
                 .map_err(|error| Failure::bad_request(error.body_text()))?;
-            Ok(xml(StatusCode::OK, documents.get(&resource, page).await?))
+            Ok(xml(StatusCode::OK, documents.get(&resource, page, Detail::WithCounts).await?))
         }
         Method::PUT => {
             let too_large = |_| {
@@ -73,21 +92,33 @@ async fn answer(
                 Failure::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
             };
             let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(too_large)?;
-            let content = atom::read(&leveret_text::decode_text(&body))?;
+            let mut content = atom::read(&leveret_text::decode_text(&body))?;
+            if let Content::Entity { description, .. } = &mut content {
+                description.times = Times::at(app.propose.now());
+            }
             holder.check_forwarding(&content)?;
             let is_update = parts.headers.contains_key(IF_MATCH);
             holder
                 .carry_out(|planner| changes::put(planner, &resource, &content, is_update))
                 .await?;
             let status = if is_update { StatusCode::OK } else { StatusCode::CREATED };
-            Ok(xml(status, documents.get(&resource, Page::default()).await?))
+            Ok(xml(status, documents.get(&resource, Page::default(), Detail::CountsIfKnown).await?))
         }
         Method::DELETE => {
             holder.carry_out(|planner| changes::delete(planner, &resource)).await?;
             Ok(StatusCode::OK.into_response())
         }
-        _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, PUT or DELETE.")),
+        _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, PUT, POST or DELETE.")),
     }
+}
+
+/// Answers as Microsoft's emulator does, for the Testcontainers modules that wait for it.
+fn health(app: &App) -> Response {
+    let (status, body) = match app.cluster.isolation() {
+        None => (StatusCode::OK, r#"{"status":"healthy"}"#),
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, r#"{"status":"unhealthy"}"#),
+    };
+    (status, [(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 fn xml(status: StatusCode, body: String) -> Response {

@@ -1,11 +1,11 @@
 //! Findings about a queue's consumers and limits, which need no cluster.
 
-use super::{Cause, Finding, count};
+use super::{Cause, Finding, LeaderFacts, count};
 use leveret_model::session;
 use leveret_model::view::{ConsumerFlow, ConsumerState, GroupFlow, QueueFlow};
 use leveret_model::{Overflow, QueueSettings};
 
-/// Adds the findings about length limits and parked messages.
+/// Adds the findings about length limits and waiting dead letters.
 pub(super) fn limits(settings: &QueueSettings, flow: &QueueFlow, findings: &mut Vec<Finding>) {
     if flow.is_full {
         let limits = [(settings.max_length, "message"), (settings.max_length_bytes, "byte")];
@@ -26,17 +26,30 @@ pub(super) fn limits(settings: &QueueSettings, flow: &QueueFlow, findings: &mut 
             "Check that the dead-letter exchange routes them to queues that are up and have room.",
         ));
     }
-    if flow.counts.delayed > 0 {
+}
+
+/// Adds the findings about deferred and delayed messages.
+pub(super) fn parked(settings: &QueueSettings, leader: &LeaderFacts, findings: &mut Vec<Finding>) {
+    if leader.n_deferred > 0 {
+        findings.push(Cause::MessagesDelayed.finding(
+            format!("Receivers have deferred {}.", count(leader.n_deferred, "message")),
+            "A deferred message never becomes ready. Have the application receive it by its \
+             sequence number, or list them with `leveret ctl browse QUEUE --delayed` and remove \
+             them with `delete_messages`.",
+        ));
+    }
+    let n_delayed = leader.flow.counts.delayed.saturating_sub(leader.n_deferred);
+    if n_delayed > 0 {
         let advice = if settings.delays_for.is_some() {
             "Wait until they are due, or remove one with `leveret ctl cancel_delayed`."
         } else {
             "Wait for the delay to end, or list them with `leveret ctl browse QUEUE --delayed` and \
              remove them with `delete_messages` or `purge_queue`."
         };
-        findings.push(Cause::MessagesDelayed.finding(
-            format!("A delay holds back {}.", count(flow.counts.delayed, "message")),
-            advice,
-        ));
+        findings.push(
+            Cause::MessagesDelayed
+                .finding(format!("A delay holds back {}.", count(n_delayed, "message")), advice),
+        );
     }
 }
 

@@ -171,6 +171,17 @@ fn length_limit_and_parked_messages_are_reported() {
 }
 
 #[test]
+fn deferred_messages_are_not_said_to_wait_for_a_delay() {
+    let mut facts = healthy();
+    leader(&mut facts).flow.counts.delayed = 2;
+    leader(&mut facts).n_deferred = 2;
+    let deferred = (Cause::MessagesDelayed, "deferred 2 messages");
+    assert_finds(&facts, &[deferred]);
+    leader(&mut facts).flow.counts.delayed = 3;
+    assert_finds(&facts, &[(Cause::MessagesDelayed, "holds back 1 message."), deferred]);
+}
+
+#[test]
 fn alarm_names_its_node_on_any_node() {
     let alarms = vec![PeerAlarm { node: "c".into(), alarm: Alarm::Disk }];
     let facts = Facts { alarms, leader: Leader::Peer, ..healthy() };

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use leveret_model::AuthError;
-use leveret_model::auth::{Credentials, LoginError, LoginProtocol, LoginRequest};
+use leveret_model::auth::{Credentials, LoginError, LoginProtocol, LoginRequest, Resource, User};
+use leveret_model::command::Outcome;
+use leveret_model::{AuthError, Permission};
 use leveret_service_bus::atom::Content;
 use leveret_service_bus::{EntityPlan, Error, Grant, Planner, SasKeys};
 
@@ -84,6 +85,27 @@ impl<'a> KeyHolder<'a> {
         &self.grant.vhost
     }
 
+    pub(super) fn user(&self) -> &Arc<User> {
+        self.caller.user()
+    }
+
+    /// Checks that the request's token covers an entity.
+    pub(super) fn check_covers(&self, entity: &str) -> Result<(), Failure> {
+        if self.grant.covers(entity) { Ok(()) } else { Err(not_covered(entity)) }
+    }
+
+    /// Checks that the user may publish to an exchange.
+    pub(super) async fn check_write(&self, exchange: &str) -> Result<(), Failure> {
+        let resource = Resource::Exchange(exchange);
+        let permitted = || {
+            self.app.read(|topology| {
+                topology.check(self.user(), self.vhost(), Permission::Write, resource)
+            })
+        };
+        let checked = self.caller.authorize(permitted).await;
+        checked.map_err(|error| Failure::unauthorized(error.explain()))
+    }
+
     /// Checks that a token covers each entity to which `content` forwards.
     pub(super) fn check_forwarding(&self, content: &Content) -> Result<(), Failure> {
         let Content::Entity { description, .. } = content else { return Ok(()) };
@@ -103,7 +125,14 @@ impl<'a> KeyHolder<'a> {
         let plan = changes::plan(app, self.vhost(), caller.name(), plan)?;
         let permitted = || app.read(|it| plan.authorise(it, caller.user(), self.vhost()));
         caller.authorize(permitted).await?;
-        changes::execute(app, plan).await
+        match changes::execute(app, self.vhost(), caller.name(), plan).await? {
+            // Another node has created it since it was planned.
+            Outcome::QueueDeclared { created: false, .. }
+            | Outcome::ExchangeDeclared { created: false } => {
+                Err(Failure::new(StatusCode::CONFLICT, "The messaging entity already exists."))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

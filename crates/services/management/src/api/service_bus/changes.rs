@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use leveret_model::BrokerError;
+use leveret_model::command::Outcome;
 use leveret_service_bus::atom::Content;
 use leveret_service_bus::{EntityPlan, Error, Kind, Planner, Rule, read};
 use tokio::sync::{Mutex, MutexGuard};
@@ -77,10 +79,33 @@ pub(super) fn plan<T>(
     })
 }
 
-/// Proposes a plan's commands in order, and stops at the first that fails.
-pub(super) async fn execute(state: &State, plan: EntityPlan) -> Result<(), Failure> {
-    for command in plan.commands {
-        state.propose.propose_command(command).await?;
+/// Proposes a plan's commands in order, and returns the outcome of the last. If one is refused, the
+/// queues that the earlier ones have created are deleted.
+pub(super) async fn execute(
+    state: &State,
+    vhost: &str,
+    user: &Arc<str>,
+    steps: EntityPlan,
+) -> Result<Outcome, Failure> {
+    let (mut last, mut created) = (Outcome::Done, Vec::new());
+    for command in steps.commands {
+        last = match state.propose.propose_command(command).await.map_err(Failure::from) {
+            Ok(outcome) => outcome,
+            // The command may still be committed, and its queue then needs the earlier ones.
+            Err(failure) if failure.status == StatusCode::SERVICE_UNAVAILABLE => {
+                return Err(failure);
+            }
+            Err(refusal) => {
+                let undo = plan(state, vhost, user, |planner| Ok(planner.roll_back(&created)))?;
+                for command in undo.commands {
+                    state.propose.propose_command(command).await?;
+                }
+                return Err(refusal);
+            }
+        };
+        if let Outcome::QueueDeclared { created: true, queue } = &last {
+            created.push(Arc::clone(queue));
+        }
     }
-    Ok(())
+    Ok(last)
 }

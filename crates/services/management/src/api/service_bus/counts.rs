@@ -23,14 +23,15 @@ pub(super) async fn of(
     let n_deferred = own.messages_deferred.unwrap_or(0);
     Some(Counts {
         active: own.messages_ready? + own.messages_unacknowledged? + n_deferred,
-        scheduled: own.messages_delayed?.saturating_sub(n_deferred),
-        in_transfer: own.messages_dlx?,
+        scheduled: own.messages_delayed.unwrap_or(0).saturating_sub(n_deferred),
+        in_transfer: own.messages_dlx.unwrap_or(0),
         dead: dead.as_ref().map_or(Some(0), |it| it.messages)?,
         bytes: own.message_bytes? + dead.map_or(Some(0), |it| it.message_bytes)?,
     })
 }
 
-async fn figures(app: &App, queue: &QueueMeta) -> Option<Queue> {
+/// Returns a queue as its leader shows it in the management API.
+pub(super) async fn figures(app: &App, queue: &QueueMeta) -> Option<Queue> {
     let Some(node) = queues::remote_leader(app, queue) else {
         return Some(queues::to_api(app, queue, &ListQuery::default()));
     };

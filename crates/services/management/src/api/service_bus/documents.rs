@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use leveret_model::topology::Vhost;
 use leveret_model::{BrokerError, Exchange, QueueMeta};
 use leveret_service_bus::atom::{self, Entry};
@@ -41,6 +42,15 @@ impl Page {
     }
 }
 
+/// What a response does about counts that no leader reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// It fails, because the SDKs would read missing counts as zero.
+    WithCounts,
+    /// It leaves them out, because the change that it reports has been made.
+    CountsIfKnown,
+}
+
 /// What the topology knows of an entry.
 struct Found {
     path: String,
@@ -57,12 +67,19 @@ enum Subject {
 pub(super) struct Documents<'a> {
     pub(super) app: &'a App,
     pub(super) vhost: &'a Arc<str>,
-    /// The scheme and the host of the request.
-    pub(super) origin: String,
+    /// The scheme of the request.
+    pub(super) scheme: &'a str,
+    /// The host of the request, with its port.
+    pub(super) host: &'a str,
 }
 
 impl Documents<'_> {
-    pub(super) async fn get(&self, resource: &Resource<'_>, page: Page) -> Result<String, Failure> {
+    pub(super) async fn get(
+        &self,
+        resource: &Resource<'_>,
+        page: Page,
+        detail: Detail,
+    ) -> Result<String, Failure> {
         let (list, found) = self.app.read(|topology| {
             let missing = || BrokerError::VhostNotFound(Arc::clone(self.vhost));
             let vhost = topology.vhost(self.vhost).ok_or_else(missing)?;
@@ -73,8 +90,13 @@ impl Documents<'_> {
         for Found { path, title, subject } in found.into_iter().take(page.len()) {
             let content = match subject {
                 Subject::Complete(content) => content,
-                Subject::Queue(kind, description, queue, dead_letters) => {
+                Subject::Queue(kind, mut description, queue, dead_letters) => {
                     let counts = counts::of(self.app, &queue, dead_letters.as_deref()).await;
+                    if counts.is_none() && detail == Detail::WithCounts {
+                        let text = format!("The leader of '{path}' cannot report its counts.");
+                        return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, text));
+                    }
+                    self.qualify_targets(&mut description);
                     atom::queue(kind, &description, counts)
                 }
             };
@@ -87,7 +109,15 @@ impl Documents<'_> {
     }
 
     fn url(&self, path: &str) -> String {
-        format!("{}/{}", self.origin, utf8_percent_encode(path, ESCAPED))
+        format!("{}://{}/{}", self.scheme, self.host, utf8_percent_encode(path, ESCAPED))
+    }
+
+    /// Turns the targets of forwarding into URIs, as Azure shows them.
+    fn qualify_targets(&self, description: &mut Description) {
+        let targets = [&mut description.forward_to, &mut description.forward_dead_letters_to];
+        for target in targets.into_iter().flatten() {
+            *target = format!("sb://{}/{target}", self.host);
+        }
     }
 }
 

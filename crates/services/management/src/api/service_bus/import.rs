@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use leveret_service_bus::emulator::Declaration;
 use leveret_service_bus::{
-    DEFAULT_RULE, Description, EntityPlan, Error, Kind, Planner, Rule, path_of, read,
+    DEFAULT_RULE, Description, EntityPlan, Error, Kind, Planner, Rule, Times, path_of, read,
 };
 
 use super::changes;
@@ -15,7 +15,7 @@ use crate::State;
 
 /// The user to whom events attribute the changes.
 // rabbitmq: the name for an import of definitions at the start
-const USER: &str = "rmq-internal";
+pub(super) const USER: &str = "rmq-internal";
 
 /// Why an import has stopped.
 #[derive(Debug)]
@@ -36,12 +36,16 @@ pub async fn import_entities(
     entities: &[Declaration],
 ) -> Result<(), ImportError> {
     let import = Import { state, vhost, user: USER.into() };
-    for entity in entities {
+    let mut entities = entities.to_vec();
+    for entity in &mut entities {
+        entity.description.times = Times::at(state.propose.now());
+    }
+    for entity in &entities {
         import.step(entity, |planner| create(planner, entity)).await?;
         import.step(entity, |planner| stop_old_forwarding(planner, entity)).await?;
     }
     // Only now do all targets of forwarding exist, and no former target can close a cycle.
-    for entity in entities {
+    for entity in &entities {
         import.step(entity, |planner| update(planner, entity, &entity.description)).await?;
         for rule in &entity.rules {
             import.step(entity, |planner| put_rule(planner, entity, rule)).await?;
@@ -70,7 +74,10 @@ impl Import<'_> {
             ImportError { text: format!("{topic}{:?}: {detail}", entity.name), is_transient }
         };
         match changes::plan(self.state, self.vhost, &self.user, plan).map_err(failed)? {
-            Some(plan) => changes::execute(self.state, plan).await.map_err(failed),
+            Some(plan) => {
+                let executed = changes::execute(self.state, self.vhost, &self.user, plan).await;
+                executed.map(drop).map_err(failed)
+            }
             None => Ok(()),
         }
     }
@@ -114,6 +121,7 @@ fn stop_old_forwarding(
         target
             .take_if(|it| !wanted.as_ref().is_some_and(|to| path_of(to).eq_ignore_ascii_case(it)));
     }
+    now.times = wanted.times;
     update(planner, entity, &now)
 }
 

@@ -1,0 +1,204 @@
+//! Tests of the HTTP API of Service Bus through its router, and of the deletion of idle entities.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::Request;
+use leveret_amqp10::{Outbound, Value};
+use leveret_amqp10_records::stored_form;
+use leveret_model::{Command, Timestamp};
+use leveret_service_bus::{SasKey, SasKeys};
+use serde_json::json;
+
+use super::idle::IdleWatch;
+use super::rest_message::{self, BATCH_MESSAGES_MAX};
+use super::send::SEND_BYTES_MAX;
+use super::{Keys, service_bus_router};
+use crate::Client;
+use crate::fake::{Fake, Reply, send};
+
+const IDLE: &str = "<AutoDeleteOnIdle>PT5M</AutoDeleteOnIdle>";
+const IDLE_MS: u64 = 300_000;
+const BATCH: (&str, &str) = ("Content-Type", "application/vnd.microsoft.servicebus.json");
+
+struct Bus {
+    fake: Arc<Fake>,
+    /// The path for which requests have a token, if they have one.
+    scope: Option<&'static str>,
+}
+
+impl Bus {
+    fn new() -> Self {
+        Self { fake: Fake::new(), scope: Some("") }
+    }
+
+    async fn ask(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Reply {
+        let key = SasKey::new("k", "secret", "guest", "/");
+        let mut request = Request::builder().method(method).uri(path).header("Host", "bus:1");
+        if let Some(scope) = self.scope {
+            let token = key.sign(&format!("sb://bus/{scope}"), u32::MAX.into());
+            request = request.header("Authorization", token);
+        }
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.extension(Client::Network("127.0.0.1:9".parse().unwrap()));
+        let keys = Keys { all: Arc::new(SasKeys::new(vec![key])), screen: Arc::new(|_, _| Ok(())) };
+        let router = service_bus_router(self.fake.state(), keys, "http");
+        send(router, request.body(Body::from(body.to_owned())).unwrap()).await
+    }
+
+    async fn create(&self, kind: &str, path: &str, properties: &str) -> u16 {
+        let tag = format!("{kind}Description");
+        let entry = format!("<entry><content><{tag}>{properties}</{tag}></content></entry>");
+        self.ask("PUT", path, &[], &entry).await.status.as_u16()
+    }
+
+    async fn post(&self, path: &str, headers: &[(&str, &str)], body: &str) -> u16 {
+        self.ask("POST", path, headers, body).await.status.as_u16()
+    }
+
+    fn queues(&self) -> Vec<String> {
+        let topology = self.fake.topology.lock().unwrap();
+        let queues = topology.vhost("/").unwrap().queues();
+        let mut names = Vec::from_iter(queues.map(|queue| queue.name.to_string()));
+        names.sort();
+        names
+    }
+
+    async fn sweep(&self, watch: &mut IdleWatch, now_ms: u64) {
+        watch.sweep(&Arc::new(self.fake.state()), Timestamp(now_ms)).await;
+    }
+}
+
+#[tokio::test]
+async fn entity_shows_its_times_and_its_target_as_a_uri() {
+    let bus = Bus::new();
+    assert_eq!(bus.create("Queue", "/target", "").await, 201);
+    assert_eq!(bus.create("Queue", "/q", "<ForwardTo>target</ForwardTo>").await, 201);
+    let shown = bus.ask("GET", "/q", &[], "").await.body;
+    for wanted in ["<ForwardTo>sb://bus:1/target<", "<CreatedAt>1970-01-12T13:46:40Z<"] {
+        assert!(shown.as_str().unwrap().contains(wanted), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn counts_that_no_leader_reports_fail_a_read_but_not_a_change() {
+    let bus = Bus::new();
+    *bus.fake.has_figures.lock().unwrap() = false;
+    assert_eq!(bus.create("Queue", "/q", "").await, 201);
+    for path in ["/q", "/$Resources/queues"] {
+        assert_eq!(bus.ask("GET", path, &[], "").await.status, 503);
+    }
+}
+
+#[tokio::test]
+async fn refused_creation_leaves_no_queue() {
+    let bus = Bus::new();
+    bus.fake.call("PUT", "/api/vhost-limits/%2F/max-queues", Some(json!({"value": 1}))).await;
+    assert_eq!(bus.create("Topic", "/t", "").await, 201);
+    assert_eq!(bus.create("Queue", "/q", "").await, 400);
+    assert_eq!(bus.create("Subscription", "/t/Subscriptions/s", "").await, 400);
+    assert_eq!(bus.queues(), [""; 0]);
+}
+
+#[tokio::test]
+async fn health_needs_no_token_and_hides_no_entity() {
+    let mut bus = Bus::new();
+    assert_eq!(bus.ask("GET", "/health", &[], "").await.status, 404);
+    bus.scope = None;
+    assert_eq!(bus.ask("GET", "/health", &[], "").await.body, json!({"status": "healthy"}));
+    assert_eq!(bus.ask("GET", "/other", &[], "").await.status, 401);
+}
+
+#[tokio::test]
+async fn send_takes_a_valid_request_whole_and_any_other_not_at_all() {
+    let bus = Bus::new();
+    bus.create("Queue", "/q", "").await;
+    bus.create("Queue", "/sessions", "<RequiresSession>true</RequiresSession>").await;
+    let batch = |n| format!("[{}]", vec![r#"{"Body": "a"}"#; n].join(","));
+    let scheduled = ("BrokerProperties", r#"{"ScheduledEnqueueTimeUtc": "soon"}"#);
+    let expired = ("BrokerProperties", r#"{"TimeToLive": -1}"#);
+    assert_eq!(bus.post("/none/messages", &[], "").await, 410);
+    assert_eq!(bus.post("/q", &[], "").await, 405);
+    assert_eq!(bus.post("/q/$DeadLetterQueue/messages", &[], "").await, 400);
+    assert_eq!(bus.post("/sessions/messages", &[], "").await, 400);
+    assert_eq!(bus.post("/q/messages", &[scheduled], "").await, 400);
+    assert_eq!(bus.post("/q/messages", &[expired], "").await, 400);
+    assert_eq!(bus.post("/q/messages", &[BATCH], r#"[{"Body": "a"}, {"Body": 1}]"#).await, 400);
+    assert_eq!(bus.post("/q/messages", &[BATCH], &batch(BATCH_MESSAGES_MAX + 1)).await, 400);
+    assert_eq!(bus.post("/q/messages", &[], &"a".repeat(SEND_BYTES_MAX + 1)).await, 413);
+    assert!(bus.fake.published.lock().unwrap().is_empty());
+
+    assert_eq!(bus.post("/Q/messages", &[], &"a".repeat(SEND_BYTES_MAX)).await, 201);
+    assert_eq!(bus.post("/q/messages", &[BATCH], &batch(BATCH_MESSAGES_MAX)).await, 201);
+    let published = bus.fake.published.lock().unwrap();
+    assert_eq!(published.len(), 1 + BATCH_MESSAGES_MAX);
+    assert!(published.iter().all(|message| &*message.routing_key == "q"));
+}
+
+#[tokio::test]
+async fn token_of_an_entity_called_messages_does_not_send_to_its_parent() {
+    let mut bus = Bus::new();
+    for path in ["/a", "/b", "/b/messages"] {
+        bus.create("Queue", path, "").await;
+    }
+    bus.scope = Some("a/messages");
+    assert_eq!(bus.post("/a/messages", &[], "").await, 201);
+    assert_eq!(bus.post("/b/messages", &[], "").await, 401);
+    bus.scope = Some("b/messages");
+    assert_eq!(bus.post("/b/messages", &[], "").await, 401);
+}
+
+#[test]
+fn headers_of_a_send_become_typed_properties() {
+    let request = Request::post("/")
+        .header("BrokerProperties", r#"{"Label": "order", "TimeToLive": 1.5, "State": "Active"}"#)
+        .header("Authorization", "secret")
+        .header("Amount", "5")
+        .header("Code", r#""5""#)
+        .header("Region", "eu");
+    let messages = rest_message::read(request.headers_ref().unwrap(), b"body").unwrap();
+    let [message] = &messages[..] else { panic!("not one message") };
+    let stored = stored_form(&message.properties, &message.body, message.sections.view());
+    let mut outbound = Outbound::default();
+    let head = outbound.head(&stored);
+    assert_eq!((head.properties.subject, head.header.ttl), (Some("order"), Some(1500)));
+    assert!(head.header.durable);
+    let wanted =
+        [("amount", Value::Long(5)), ("code", Value::String("5")), ("region", Value::String("eu"))];
+    assert_eq!(Vec::from_iter(head.application_properties.named()), wanted);
+}
+
+#[tokio::test]
+async fn idle_entity_goes_with_its_dead_letter_queue_and_a_use_postpones_that() {
+    let (bus, mut watch) = (Bus::new(), IdleWatch::default());
+    bus.create("Topic", "/t", IDLE).await;
+    bus.create("Subscription", "/t/Subscriptions/s", IDLE).await;
+    for path in ["/idle", "/letters", "/sent"] {
+        bus.create("Queue", path, IDLE).await;
+    }
+    bus.fake.fill("letters/$DeadLetterQueue", 1, 1);
+    bus.sweep(&mut watch, 0).await;
+    bus.fake.fill("sent", 1, 1);
+    bus.fake.fill("t/Subscriptions/s", 1, 1);
+    bus.sweep(&mut watch, IDLE_MS - 1).await;
+    assert_eq!(bus.queues().len(), 8);
+    bus.sweep(&mut watch, IDLE_MS).await;
+    let left = ["letters", "letters/$DeadLetterQueue", "sent", "sent/$DeadLetterQueue"];
+    assert_eq!(bus.queues(), left);
+    bus.sweep(&mut watch, 2 * IDLE_MS).await;
+    assert_eq!(bus.queues(), left[..2]);
+}
+
+#[tokio::test]
+async fn dead_letter_queue_expires_after_an_interrupted_deletion() {
+    let (bus, mut watch) = (Bus::new(), IdleWatch::default());
+    bus.create("Queue", "/q", IDLE).await;
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
+    bus.fake.topology.lock().unwrap().apply_command(&delete.into()).unwrap();
+    bus.sweep(&mut watch, 0).await;
+    assert_eq!(bus.queues(), ["q/$DeadLetterQueue"]);
+    bus.sweep(&mut watch, IDLE_MS).await;
+    assert_eq!(bus.queues(), [""; 0]);
+}
