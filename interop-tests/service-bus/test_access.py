@@ -7,7 +7,6 @@ from azure.core.exceptions import (
 )
 from azure.servicebus import ServiceBusMessage
 from azure.servicebus.exceptions import (
-    MessagingEntityNotFoundError,
     ServiceBusAuthenticationError,
     ServiceBusAuthorizationError,
 )
@@ -61,7 +60,7 @@ def test_a_key_sees_only_its_vhost(bus):
     curl(bus.broker.http, "vhosts/tenant", "PUT", {})
     curl(bus.broker.http, "permissions/tenant/guest", "PUT", {"configure": ".*", "write": ".*", "read": ".*"})
     bus.admin.create_queue(bus.name)
-    with pytest.raises(MessagingEntityNotFoundError):
+    with pytest.raises(ServiceBusAuthenticationError):
         send_with(key_of("tenant"), bus)
     with bus.broker.admin(key_of("tenant")) as admin:
         with pytest.raises(ResourceNotFoundError):

@@ -31,6 +31,9 @@ type Basic<'a> = leveret_codec::PropertiesWriter<'a>;
 /// The `type` of a record whose body is encoded sections.
 pub const ENCODED_TYPE: &[u8] = b"amqp-1.0";
 
+/// The `app_id` that stands for an empty `group-id` where an empty one would mean none.
+pub const EMPTY_GROUP_ID: &str = "\0";
+
 /// The delivery mode of a durable message.
 const PERSISTENT: u8 = 2;
 

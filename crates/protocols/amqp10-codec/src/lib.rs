@@ -14,7 +14,7 @@
 //! | write a frame | `put` of each performative and SASL frame; [`put_heartbeat`] |
 //! | send a message | [`Delivery`], which splits a payload into transfers |
 //! | report an error | [`Error`], [`condition`], [`DecodeError::condition`] |
-//! | read a message | [`Message::decode`], [`split_batch`] |
+//! | read a message | [`Message::decode`], [`split_batch`]; [`repair_message`] for a lax sender |
 //! | write a message | [`Head::encode`], then [`put_data`] or [`put_value`] |
 //! | message to record | [`Inbound::convert`] |
 //! | record to message | [`Outbound::convert`]; [`Outbound::head`] for filters |
@@ -63,6 +63,7 @@ mod frame;
 mod message;
 mod outcome;
 mod performative;
+mod repair;
 mod sasl;
 mod terminus;
 #[cfg(any(test, feature = "testing"))]
@@ -78,7 +79,7 @@ pub use convert::inbound::{
 pub use convert::outbound::{Additions, Outbound, Payload, Stored};
 pub use convert::section::{SECTION_BYTES_MAX, SECTION_KIND, SECTION_VERSION};
 pub use convert::values::{Style, to_field_value, to_table, write_field_value, write_table};
-pub use convert::{ENCODED_TYPE, mqtt};
+pub use convert::{EMPTY_GROUP_ID, ENCODED_TYPE, mqtt};
 pub use delivery::{DELIVERY_TAG_BYTES_MAX, Delivery};
 pub use error::DecodeError;
 pub use frame::{
@@ -93,6 +94,7 @@ pub use performative::{
     Attach, Begin, Close, Detach, Disposition, End, Flow, Open, Performative, ReceiverSettleMode,
     Role, SenderSettleMode, Transfer,
 };
+pub use repair::repair_message;
 pub use sasl::{Sasl, SaslChallenge, SaslInit, SaslMechanisms, SaslOutcome, SaslResponse};
 pub use terminus::{AnyTarget, Coordinator, Source, Target};
 pub use types::compound::{Array, Described, Items, List, Map, MapBuf};

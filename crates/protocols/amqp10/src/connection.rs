@@ -22,7 +22,7 @@ use leveret_model::{Command, Confirm, ConnectionId, Delivery, Timestamp, Topolog
 use crate::fault::{Fault, Handled};
 use crate::handshake::{Handshake, Refusal};
 use crate::late_login::LateLogin;
-use crate::limits::CLOSE_WAIT_MS;
+use crate::limits::{CLOSE_WAIT_MS, OPEN_REQUESTS_MAX};
 use crate::responder::{Responder, Wake};
 use crate::sessions::Sessions;
 use crate::settings::{Settings, Transport};
@@ -170,6 +170,7 @@ impl Control {
                 shared.undecided.is_none()
                     && !self.late_login.as_ref().is_some_and(|login| login.is_running())
                     && !self.sessions.is_waiting()
+                    && !self.has_too_many_requests(shared)
                     && !shared.core.alarm.is_blocked()
                     && !shared.client.has_too_many_unconfirmed()
             }
@@ -177,6 +178,13 @@ impl Control {
             Phase::Closing(_) | Phase::Refused(_) => true,
             Phase::Leaving | Phase::Closed => false,
         }
+    }
+
+    #[inline]
+    fn has_too_many_requests(&self, shared: &Shared) -> bool {
+        let Some(bus) = &shared.bus else { return false };
+        let n_waiting = self.responder.as_ref().map_or(0, |responder| responder.n_waiting());
+        bus.inbox.len() + n_waiting >= OPEN_REQUESTS_MAX
     }
 
     /// Processes input as far as possible, and returns the number of bytes consumed.
@@ -237,6 +245,10 @@ impl Control {
             return self.on_close(&Close::decode(frame.body)?.0, cx);
         }
         self.sessions.on_frame(frame, cx)?;
+        // Input then stops only for requests whose answer is an event, which resumes it.
+        if self.has_too_many_requests(cx.shared) {
+            self.flush(cx)?;
+        }
         if cx.shared.undecided.is_some() { self.sessions.poll_undecided(cx) } else { Ok(()) }
     }
 

@@ -37,6 +37,8 @@ pub(crate) struct Fault {
     pub(crate) scope: Scope,
     pub(crate) condition: &'static str,
     pub(crate) description: String,
+    /// A reason that the log gets, and the client must not.
+    pub(crate) detail: Option<&'static str>,
 }
 
 /// The endpoint that a fault ends.
@@ -52,7 +54,7 @@ impl Fault {
     pub(crate) fn link(condition: &'static str, description: impl Into<String>) -> Box<Self> {
         let mut description = description.into();
         description.truncate(description.floor_char_boundary(DESCRIPTION_BYTES_MAX));
-        Box::new(Self { scope: Scope::Link, condition, description })
+        Box::new(Self { scope: Scope::Link, condition, description, detail: None })
     }
 
     pub(crate) fn session(condition: &'static str, description: impl Into<String>) -> Box<Self> {
@@ -80,7 +82,8 @@ impl Fault {
     pub(crate) fn to_reply(&self) -> ErrorReply {
         let known = CODES.iter().find(|(_, condition)| *condition == self.condition);
         let code = known.map_or(ReplyCode::PRECONDITION_FAILED, |(code, _)| *code);
-        ErrorReply { code, text: format!("{} - {}", self.condition, self.description) }
+        let detail = self.detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
+        ErrorReply { code, text: format!("{} - {}{detail}", self.condition, self.description) }
     }
 
     pub(crate) fn to_end(&self) -> ConnectionEnd {

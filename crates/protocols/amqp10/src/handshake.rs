@@ -15,6 +15,7 @@ use leveret_frontend::subscriber::Role;
 use leveret_frontend::{Answer, ConnectionEnd, ConnectionState, Mechanism, Output};
 
 use crate::fault::{Fault, Handled};
+use crate::key_login;
 use crate::limits::{IDLE_TIMEOUT_MS_MIN, INITIAL_FRAME_MAX};
 use crate::shared::{Context, Shared};
 
@@ -22,6 +23,8 @@ const ANONYMOUS: &str = "ANONYMOUS";
 /// The name that some Service Bus SDKs use for `ANONYMOUS`.
 const TOKEN_FOLLOWS: &str = "MSSBCBS";
 const CAPABILITIES: &[&str] = &["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"];
+/// A Service Bus sender needs an address. Without the relay, Qpid JMS attaches one for each.
+const SERVICE_BUS_CAPABILITIES: &[&str] = &["LINK_PAIR_V1_0"];
 
 /// The step that a handshake waits for.
 #[derive(Debug)]
@@ -103,7 +106,7 @@ impl Handshake {
                 };
             }
             (Self::SaslInit | Self::SaslResponse, FrameKind::Sasl) => {
-                self.on_sasl(Sasl::decode(frame.body).map_err(invalid)?, cx.shared, cx.out)?;
+                self.on_sasl(Sasl::decode(frame.body).map_err(invalid)?, cx)?;
             }
             _ => return Err(invalid("a frame has the wrong type")),
         }
@@ -140,12 +143,12 @@ impl Handshake {
         Ok(())
     }
 
-    fn on_sasl(
+    fn on_sasl<B: Broker>(
         &mut self,
         sasl: Sasl<'_>,
-        shared: &mut Shared,
-        out: &mut Output,
+        cx: &mut Context<'_, B>,
     ) -> Result<(), Refusal> {
+        let (shared, out) = (&mut *cx.shared, &mut *cx.out);
         let response = match (&self, sasl) {
             (Self::SaslInit, Sasl::Init(init)) => {
                 let offered = mechanisms(shared).into_iter().find(|it| *it == init.mechanism);
@@ -174,7 +177,12 @@ impl Handshake {
             }
         };
         let malformed = || refuse_login("", "the SASL response is invalid", out);
-        *self = Self::Claimed(login.ok_or_else(malformed)?);
+        let mut login = login.ok_or_else(malformed)?;
+        if Mechanism::parse(shared.core.mechanism) == Some(Mechanism::Plain) {
+            login = key_login::screen(&login, response.unwrap_or_default(), cx)
+                .map_err(|reason| refuse_login(login.user(), &reason, cx.out))?;
+        }
+        *self = Self::Claimed(login);
         Ok(())
     }
 
@@ -243,12 +251,15 @@ fn on_open<B: Broker>(open: &Open<'_>, cx: &mut Context<'_, B>) -> Handled<Arc<s
         return Err(Fault::connection(NOT_ALLOWED, text));
     }
     let frame_max = open.max_frame_size.min(cx.shared.frame_max());
-    let Shared { terms, settings, consumers, .. } = &mut *cx.shared;
+    let Shared { terms, settings, consumers, bus, .. } = &mut *cx.shared;
     (terms.frame_max, terms.idle_ms) = (frame_max, idle_ms);
     open.container_id.clone_into(&mut terms.container_id);
     terms.client_properties = to_table(open.properties);
     if leveret_model::link::is_client(&terms.client_properties) {
         consumers.set_role(Role::Link);
+    }
+    if let Some((_, vhost)) = bus.as_ref().and_then(|bus| bus.tokens.owner()) {
+        return Ok(Arc::clone(vhost));
     }
     let named = open.hostname.and_then(|name| name.strip_prefix("vhost:"));
     Ok(named.map_or_else(|| Arc::clone(&settings.default_vhost), Arc::from))
@@ -263,13 +274,14 @@ fn put_open(shared: &Shared, out: &mut Output) {
             value.as_str().into_iter().for_each(|text| map.entry(key, text));
         }
     });
+    let capabilities = if shared.bus.is_some() { SERVICE_BUS_CAPABILITIES } else { CAPABILITIES };
     let open = Open {
         container_id: &config.cluster_name,
         max_frame_size: shared.frame_max(),
         channel_max: shared.sessions_max() - 1,
         // spec: half of the real timeout
         idle_time_out: Some(u32::from(config.heartbeat) * 500).filter(|ms| *ms > 0),
-        offered_capabilities: Symbols::new(CAPABILITIES),
+        offered_capabilities: Symbols::new(capabilities),
         properties: properties.view(),
         ..Open::default()
     };

@@ -13,7 +13,7 @@ use leveret_frontend::connection::{Login, LoginCredentials, LoginFailure, LoginP
 use leveret_frontend::contract::Broker;
 use leveret_model::Timestamp;
 
-use crate::dialect::service_bus::{ServiceBus, is_token_link};
+use crate::dialect::service_bus::is_token_link;
 use crate::fault::{Fault, Handled, explanation};
 use crate::limits::{ANONYMOUS_BYTES_MAX, ANONYMOUS_FRAMES_MAX};
 use crate::link::address_of;
@@ -63,10 +63,7 @@ impl LateLogin {
         if !is_token_link(address_of(&Attach::decode(frame.body)?.0)) {
             return self.claim_anonymous(cx);
         }
-        let terms = &mut cx.shared.terms;
-        (terms.dialect, terms.nonce) =
-            (&ServiceBus, u128::from_le_bytes(cx.broker.random()) as u32);
-        cx.shared.bus = Some(Box::default());
+        cx.select_service_bus();
         Ok(())
     }
 

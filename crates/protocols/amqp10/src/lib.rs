@@ -9,6 +9,7 @@
 //! | `connection` | implements `Protocol`: input, timers and the phases of a connection |
 //! | `handshake` | the protocol headers, SASL and `open` |
 //! | `late_login` | the login by a Service Bus token, which follows `open` |
+//! | `key_login` | the login by a Service Bus key as a password |
 //! | `sessions`, `session` | pass frames and events to their session and link, and end those |
 //! | `channel` | a session's windows and unsettled deliveries |
 //! | `link` | a link from its attach to its detach, in either direction |
@@ -27,6 +28,7 @@ mod dialect;
 mod fault;
 mod handshake;
 mod job;
+mod key_login;
 mod late_login;
 mod limits;
 mod link;

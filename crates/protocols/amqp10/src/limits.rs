@@ -62,7 +62,19 @@ pub(crate) const STREAM_START_MS: u64 = 25;
 /// The requests of a management link that have no response on the wire. It is the link's credit.
 pub(crate) const REQUESTS_MAX: u32 = 8;
 
-/// The size of such a request; a larger one detaches the link.
+/// The requests to `$cbs` and `$management` that a connection works on. At this number it is not
+/// read until one is answered.
+pub(crate) const OPEN_REQUESTS_MAX: usize = 128;
+
+/// The credit of a link for such requests, which the session window keeps from running out. The
+/// asynchronous Python SDK sends a request several times if it has waited for credit.
+pub(crate) const RESPONDER_CREDIT: u32 = 4 * INCOMING_WINDOW;
+
+/// The size of a batch that a Service Bus sender is told, as in Azure's premium tier. The SDKs fill
+/// their batches up to it. A larger one is still accepted.
+pub(crate) const BATCH_BYTES_ADVERTISED: u64 = 1024 * 1024;
+
+/// The size of a management request; a larger one detaches the link.
 pub(crate) const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 /// The bytes of an `attach` frame, parts of which its link keeps; a larger one is refused.

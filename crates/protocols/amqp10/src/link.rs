@@ -29,8 +29,8 @@ use leveret_model::session::SessionNotice;
 use leveret_model::{ChannelKey, QueueId, QueueMeta};
 
 use crate::channel::Channel;
-use crate::dialect::service_bus::is_token_link;
 use crate::dialect::service_bus::locks::Locking;
+use crate::dialect::service_bus::{destination_of, is_token_link};
 use crate::fault::{Fault, Handled};
 use crate::job::Wake;
 use crate::limits::{ATTACH_BYTES_MAX, LINK_BYTES};
@@ -57,6 +57,10 @@ pub(crate) struct Identity {
     pub(crate) handle: u32,
     pub(crate) name: String,
     pub(crate) address: Option<String>,
+    /// The address of the client's end, if it receives.
+    reply_address: Option<String>,
+    /// The entity to which a Service Bus client sends via `address`.
+    destination: Option<String>,
     /// The queue that is deleted with the link.
     temporary_queue: Option<Arc<QueueMeta>>,
     /// `None` if the link is refused for its size or for lack of memory. Empty until the login.
@@ -89,6 +93,13 @@ struct Credit {
     echo: bool,
 }
 
+impl Identity {
+    /// Returns whether a request's `reply-to` names this link, by its target or by its name.
+    pub(crate) fn is_named(&self, reply_to: &str) -> bool {
+        self.reply_address.as_deref() == Some(reply_to) || self.name == reply_to
+    }
+}
+
 impl Link {
     /// Plans a link, which [`Self::wake`] must then start, or refuses it. `frame` encodes `attach`.
     pub(crate) fn new<B: Broker>(
@@ -102,6 +113,8 @@ impl Link {
             handle: attach.handle,
             name: String::new(),
             address: None,
+            reply_address: None,
+            destination: None,
             temporary_queue: None,
             charge: None,
             // The link, its plan and the statistics each copy names, addresses and filters.
@@ -132,6 +145,10 @@ impl Link {
         charge.grow_for(bytes, &cx.shared.client, &*cx.broker)?;
         identity.charge = Some(charge);
         attach.name.clone_into(&mut identity.name);
+        if let (Role::Receiver, Some(AnyTarget::Node(target))) = (attach.role, attach.target) {
+            identity.reply_address = target.address.map(str::to_owned);
+        }
+        identity.destination = destination_of(attach).map(str::to_owned);
         Attaching::plan(attach, frame, identity.key, cx)
     }
 
@@ -235,6 +252,9 @@ impl Link {
         };
         if !is_token_link(address) {
             bus.tokens.check(address.unwrap_or_default(), now)?;
+            if let Some(destination) = &self.identity.destination {
+                bus.tokens.check(destination, now)?;
+            }
         }
         if let Some((locking, _)) = self.locking()
             && let Some(at) = locking.check(now)?
@@ -262,6 +282,10 @@ impl Link {
             State::Attaching(attaching) => attaching.is_consumer(),
             _ => self.feed().is_some(),
         }
+    }
+
+    pub(crate) fn carries_responses(&self) -> bool {
+        matches!(&self.state, State::Outgoing(outgoing) if outgoing.carries_responses())
     }
 
     pub(crate) fn incoming(&mut self) -> Option<&mut Incoming> {

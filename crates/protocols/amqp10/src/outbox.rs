@@ -20,7 +20,7 @@ use leveret_service_bus::read;
 
 use crate::dialect::Dialect as _;
 use crate::dialect::service_bus::condition::entity_not_found;
-use crate::dialect::service_bus::{Place, PlaceKind, ServiceBus};
+use crate::dialect::service_bus::{Place, PlaceKind, ServiceBus, arrival};
 use crate::fault::{Fault, Handled};
 use crate::link::publish_converted;
 use crate::shared::{Context, Shared};
@@ -65,8 +65,9 @@ impl<T> Outbox<T> {
         // The first message is checked as it is published.
         let mut n_scheduled = 0;
         for payload in messages.clone().skip(1) {
+            let payload = arrival::normalize(payload);
             let (_, scheduled) =
-                prepare(payload, &self.place, &mut cx.shared.inbound, cx.broker, cx.now)?;
+                prepare(&payload, &self.place, &mut cx.shared.inbound, cx.broker, cx.now)?;
             n_scheduled += usize::from(scheduled.is_some());
         }
         if n_scheduled > 0 {
@@ -101,7 +102,8 @@ impl<T> Outbox<T> {
         cx: &mut Context<'_, B>,
     ) -> Handled<Option<u64>> {
         let Shared { client, inbound, .. } = &mut *cx.shared;
-        let (converted, scheduled) = prepare(payload, &self.place, inbound, cx.broker, cx.now)?;
+        let payload = arrival::normalize(payload);
+        let (converted, scheduled) = prepare(&payload, &self.place, inbound, cx.broker, cx.now)?;
         if is_first && scheduled.is_some() {
             admit_scheduled(1, &self.place, client, &*cx.broker)?;
         }
@@ -158,8 +160,13 @@ fn prepare<'a>(
     now: Timestamp,
 ) -> Handled<(Converted<'a>, Option<(u64, SectionsBuf)>)> {
     let message = Message::decode(payload)?;
-    let options =
-        InboundOptions { force_durable: true, allow_any_annotation: true, ..Default::default() };
+    let options = InboundOptions {
+        force_durable: true,
+        allow_any_annotation: true,
+        ttl_ms: arrival::long_ttl_ms(&message.head),
+        marks_empty_group: place.may_have_sessions,
+        ..InboundOptions::default()
+    };
     let converted = inbound.convert(&message, &options);
     let converted = converted.map_err(|it| Fault::link(it.condition(), it.to_string()))?;
     // Further routing keys would reach queues that the token does not cover.

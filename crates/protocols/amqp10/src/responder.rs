@@ -17,6 +17,7 @@ mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_amqp10::Message;
 use leveret_amqp10::condition::UNAUTHORIZED_ACCESS;
 use leveret_frontend::connection::Operations;
 use leveret_frontend::contract::Broker;
@@ -33,7 +34,7 @@ use crate::shared::Context;
 
 #[derive(Debug, Default)]
 pub(crate) struct Responder {
-    /// By the serial of their key. The credit of their links limits them.
+    /// By the serial of their key. See `OPEN_REQUESTS_MAX`.
     tasks: BTreeMap<u32, Task>,
     /// The tasks whose publishes have new responses.
     confirmed: BTreeSet<u32>,
@@ -66,6 +67,11 @@ pub(crate) enum Wake {
 impl Responder {
     pub(crate) fn owns(&self, key: ChannelKey) -> bool {
         self.tasks.contains_key(&key.incarnation)
+    }
+
+    /// Returns the number of requests that wait for the node or for a backend.
+    pub(crate) fn n_waiting(&self) -> usize {
+        self.tasks.len()
     }
 
     /// Starts the requests that have arrived, and continues those whose messages are stored.
@@ -130,7 +136,7 @@ impl Responder {
         sessions: &mut Sessions,
         cx: &mut Context<'_, B>,
     ) {
-        let waits = |task: &&Task| matches!(task.state, State::Started(Wait::Login));
+        let waits = |task: &&Task| matches!(task.state, State::Started(Wait::Login { .. }));
         for key in Vec::from_iter(self.tasks.values().filter(waits).map(|task| task.key)) {
             self.wake(key, Wake::LoggedIn(result.clone()), sessions, cx);
         }
@@ -180,7 +186,9 @@ impl Responder {
             cx.log(key.number - 1, "put-token", fault);
         }
         self.stats.flush();
-        sessions.respond(request.link, response::encode(&request, &result), cx.shared);
+        let asked = Message::decode(&request.payload).unwrap_or_default().head.properties;
+        let response = response::encode(&request.node, asked.message_id, &result);
+        sessions.respond(request.link, asked.reply_to, &response, cx);
     }
 
     fn operation<'a, 'c, B>(

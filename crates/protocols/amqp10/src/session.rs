@@ -27,8 +27,8 @@ use crate::dialect::service_bus::settlement;
 use crate::fault::{Fault, Handled, Scope};
 use crate::job::Wake;
 use crate::limits::{REFUSED_LINKS_MAX, SESSION_BYTES, UNLOCKED_KEPT_MAX};
-use crate::link::{Ending, Link, QueueFeed, State, Wire, delete_temporary};
-use crate::shared::{Context, Shared, Terms, Undecided};
+use crate::link::{Ending, Identity, Link, QueueFeed, State, Wire, delete_temporary};
+use crate::shared::{Context, Terms, Undecided};
 
 #[derive(Debug)]
 pub(crate) struct Amqp10Session {
@@ -226,6 +226,7 @@ impl Amqp10Session {
                 .put(out.buf(), channel);
             }
         };
+        let mut first_fault = None;
         for (id, Sent { handle, tag }) in runs.iter().flat_map(deliveries_of) {
             let Some(feed) = self.links.get_mut(&handle).and_then(|it| it.outgoing()?.queue())
             else {
@@ -243,7 +244,15 @@ impl Amqp10Session {
             if result.is_err() && feed.credit.subscriber.is_unacked(tag) {
                 self.channel.restore(id, Sent { handle, tag });
             }
+            first_fault = first_fault.or_else(|| result.clone().err());
             answer((id as u32, None), result, cx.out);
+        }
+        // A client that has settled gets no answer. A released message returns either way.
+        if let Some(fault) = first_fault
+            && disposition.settled
+            && outcome != DeliveryState::Released
+        {
+            cx.log(channel, "disposition", &fault);
         }
         if runs.is_empty() {
             answer((disposition.first, disposition.last), Err(lock_lost()), cx.out);
@@ -430,11 +439,7 @@ impl Amqp10Session {
     /// Passes the responses of a link's requests to the link that the dialect pairs with it.
     fn forward_responses<B: Broker>(&mut self, handle: u32, cx: &mut Context<'_, B>) -> Handled {
         let Some(own) = self.links.get(&handle).map(|it| &it.identity) else { return Ok(()) };
-        let is_pair = |link: &Link| {
-            matches!(&link.state, State::Outgoing(it) if it.carries_responses())
-                && cx.shared.terms.dialect.pairs(own, &link.identity)
-        };
-        let pair_handle = self.links.iter().find(|(_, link)| is_pair(link)).map(|(at, _)| *at);
+        let pair_handle = self.find_reply_link(|link| cx.shared.terms.dialect.pairs(own, link));
         let (mut requests, mut pair) = (None, None);
         for (at, link) in &mut self.links {
             match &mut link.state {
@@ -444,10 +449,7 @@ impl Amqp10Session {
             }
         }
         let Some(requests) = requests else { return Ok(()) };
-        let Some((pair_handle, pair)) = pair else {
-            let text = "a management request needs a receiver that is paired with its sender";
-            return Err(Fault::session(PRECONDITION_FAILED, text));
-        };
+        let (pair_handle, pair) = pair.ok_or_else(|| unpaired().ending(Scope::Session))?;
         let wire = &mut Wire { channel: &mut self.channel, terms: &cx.shared.terms, out: cx.out };
         while let Some(taken) = requests.responses.pop_front_if(|it| pair.respond(it, wire)) {
             // Only an idle link takes a response, so it holds no other.
@@ -503,12 +505,29 @@ impl Amqp10Session {
         Some((link.outgoing()?.queue()?, &mut self.channel.stats))
     }
 
-    /// Passes the responder's response to the link of its request, unless that has ended.
-    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
-        let Some(handle) = self.handle_of(link) else { return };
-        if let Some(requests) = self.links.get_mut(&handle).and_then(|it| it.incoming()?.requests())
-        {
-            requests.on_response(response, shared);
+    pub(crate) fn identity(&self, link: ChannelKey) -> Option<&Identity> {
+        Some(&self.links.get(&self.handle_of(link)?)?.identity)
+    }
+
+    /// Returns the handle of the first link for responses that `is_wanted`.
+    pub(crate) fn find_reply_link(&self, is_wanted: impl Fn(&Identity) -> bool) -> Option<u32> {
+        let mut links = self.links.values().filter(|link| link.carries_responses());
+        links.find(|link| is_wanted(&link.identity)).map(|link| link.identity.handle)
+    }
+
+    /// Detaches a link whose responses no other link takes, unless it has ended.
+    pub(crate) fn detach_unpaired<B: Broker>(
+        &mut self,
+        link: ChannelKey,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        self.handle_of(link).map_or(Ok(()), |handle| self.fail_link(handle, unpaired(), cx))
+    }
+
+    /// Passes a response to a link that [`Self::find_reply_link`] has returned.
+    pub(crate) fn respond<B>(&mut self, handle: u32, response: &[u8], cx: &mut Context<'_, B>) {
+        if let Some(link) = self.links.get_mut(&handle).and_then(Link::outgoing) {
+            link.send_response(response, &mut self.channel, cx.shared, cx.out);
             self.marked.insert(handle);
         }
     }
@@ -684,6 +703,11 @@ fn without_details(outcome: DeliveryState<'_>) -> DeliveryState<'_> {
         }
         other => other,
     }
+}
+
+fn unpaired() -> Box<Fault> {
+    let text = "a management request needs a receiver that is paired with its sender";
+    Fault::link(PRECONDITION_FAILED, text)
 }
 
 #[cold]

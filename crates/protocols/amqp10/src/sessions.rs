@@ -13,6 +13,7 @@ use leveret_frontend::{Answer, ChannelStats, ClientState, Output, Unstored};
 use leveret_model::{ChannelKey, Confirm, Delivery, Timestamp};
 
 use crate::channel::Channel;
+use crate::dialect::Dialect;
 use crate::fault::{Fault, Handled, Scope};
 use crate::limits::DELETED_DETACH_MS;
 use crate::link::QueueFeed;
@@ -32,6 +33,13 @@ pub(crate) struct Sessions {
     confirmed: BTreeSet<u16>,
     /// The events of deleted queues that are put off, each with its time, the earliest first.
     postponed: VecDeque<(Timestamp, ChannelKey, Event)>,
+}
+
+/// The link that carries a response.
+#[derive(Clone, Copy)]
+struct ReplyLink {
+    channel: u16,
+    handle: u32,
 }
 
 impl Sessions {
@@ -314,12 +322,47 @@ impl Sessions {
         self.by_channel.values_mut().find_map(|session| session.find_feed(&is_wanted))
     }
 
-    /// Passes the responder's response to the link of its request, unless that has ended.
-    pub(crate) fn respond(&mut self, link: ChannelKey, response: Vec<u8>, shared: &mut Shared) {
-        if let Some(session) = channel_of(link).and_then(|it| self.by_channel.get_mut(&it)) {
-            session.respond(link, response, shared);
-            self.marked.insert(session.channel.number);
+    /// Sends the responder's response to a request that has arrived on `link`.
+    pub(crate) fn respond<B: Broker>(
+        &mut self,
+        link: ChannelKey,
+        reply_to: Option<&str>,
+        response: &[u8],
+        cx: &mut Context<'_, B>,
+    ) {
+        let found = self.find_reply_link(link, reply_to, cx.shared.terms.dialect);
+        if let Some(ReplyLink { channel, handle }) = found
+            && let Some(session) = self.by_channel.get_mut(&channel)
+        {
+            session.respond(handle, response, cx);
+            self.marked.insert(channel);
+        } else if let Some(channel) = self.open_channel(link) {
+            let ended =
+                self.with_session(channel, cx, |session, cx| session.detach_unpaired(link, cx));
+            assert!(ended.is_ok(), "a missing reply link ends only the link of the request");
         }
+    }
+
+    /// Chooses among the links that the dialect pairs with that of a request: the one that
+    /// `reply_to` names, or else any. In both cases the request's own session comes first.
+    fn find_reply_link(
+        &self,
+        link: ChannelKey,
+        reply_to: Option<&str>,
+        dialect: &dyn Dialect,
+    ) -> Option<ReplyLink> {
+        let own_session = &**self.by_channel.get(&channel_of(link)?)?;
+        let requests = own_session.identity(link)?;
+        let find = |name: Option<&str>| {
+            std::iter::once(own_session).chain(self.iter()).find_map(|session| {
+                let handle = session.find_reply_link(|responses| {
+                    dialect.pairs(requests, responses)
+                        && name.is_none_or(|name| responses.is_named(name))
+                })?;
+                Some(ReplyLink { channel: session.channel.number, handle })
+            })
+        };
+        find(reply_to).or_else(|| find(None))
     }
 
     /// Detaches the Service Bus links whose token or session lock has expired.

@@ -13,7 +13,7 @@ use leveret_frontend::{
 };
 use leveret_model::{ChannelKey, Timestamp};
 
-use crate::dialect::service_bus::Bus;
+use crate::dialect::service_bus::{Bus, ServiceBus};
 use crate::dialect::{Dialect, Environment, RabbitMq};
 use crate::fault::Fault;
 use crate::limits::{FRAME_MAX_CEILING, UNCOUNTED_REPLY_BYTES};
@@ -180,6 +180,13 @@ impl<B: Broker> Context<'_, B> {
             *undecided = Some(Box::new(Undecided { link, receipt, payload: payload.into() }));
         }
         undecided.is_some()
+    }
+
+    /// Switches the connection to the dialect of Service Bus.
+    pub(crate) fn select_service_bus(&mut self) -> &mut Bus {
+        self.shared.terms.dialect = &ServiceBus;
+        self.shared.terms.nonce = u128::from_le_bytes(self.broker.random()) as u32;
+        self.shared.bus.insert(Box::default())
     }
 
     /// Lets the dialect plan with a view of the topology.

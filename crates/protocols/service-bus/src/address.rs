@@ -93,6 +93,27 @@ impl<'a> Address<'a> {
         found.ok_or_else(|| Error::NotFound(self.path()))
     }
 
+    /// Fails if the audience of a token is the URI of an entity that does not exist, and is not the
+    /// leading segments of any other.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`].
+    pub fn check_audience(audience: &'a str, vhost: &Vhost) -> Result<(), Error> {
+        let path = path_of(audience);
+        // Without a scheme, a host looks like a segment. A link's address is never escaped.
+        let is_comparable = audience.contains("://") && !path.contains('%');
+        let address = Self::parse(audience).ok().filter(|_| is_comparable);
+        let Some(Err(error)) = address.map(|address| address.resolve(vhost)) else { return Ok(()) };
+        let is_below = |name: &str| {
+            name.split_at_checked(path.len()).is_some_and(|(start, rest)| {
+                start.eq_ignore_ascii_case(path) && rest.starts_with('/')
+            })
+        };
+        let is_prefix = vhost.queues().any(|queue| is_below(&queue.name))
+            || vhost.exchanges().any(|exchange| is_below(&exchange.name));
+        if is_prefix { Ok(()) } else { Err(error) }
+    }
+
     fn main_path(&self) -> String {
         let of_topic = |name| subscription_queue(self.entity, name);
         self.subscription.map_or_else(|| self.entity.to_owned(), of_topic)

@@ -78,6 +78,13 @@ impl SasKey {
         Self { name: name.into(), user: user.into(), vhost: vhost.into(), secret }
     }
 
+    /// Whether this is the key's secret. The comparison takes constant time.
+    #[must_use]
+    pub fn has_secret(&self, secret: &[u8]) -> bool {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), PREFIX.as_bytes());
+        hmac::verify(&self.secret, PREFIX.as_bytes(), tag.as_ref()).is_ok()
+    }
+
     /// Returns a token, as a client makes it.
     #[must_use]
     pub fn sign(&self, resource_uri: &str, expires_at_s: u64) -> String {
@@ -108,6 +115,11 @@ impl SasKeys {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the keys with a name.
+    pub fn named<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a SasKey> {
+        self.0.iter().filter(move |key| *key.name == *name)
     }
 
     /// Returns the name of the key that a token claims, if it is a shared access signature.

@@ -7,7 +7,8 @@ use super::section::{self, FRAMING_BYTES};
 use super::to_basic::ToBasic;
 use super::values::digits;
 use super::{
-    ANNOTATION_PREFIX, Basic, CC_ANNOTATION, ENCODED_TYPE, PERSISTENT, from_basic, release,
+    ANNOTATION_PREFIX, Basic, CC_ANNOTATION, EMPTY_GROUP_ID, ENCODED_TYPE, PERSISTENT, from_basic,
+    release,
 };
 use crate::message::{EncodedHead, data_head_bytes};
 use crate::{BodyKind, List, Map, Message, SECTION_BYTES_MAX, Value, Writer, condition};
@@ -29,6 +30,10 @@ pub struct InboundOptions {
     pub allow_any_annotation: bool,
     /// The maximum size of the section's content; [`SECTION_BYTES_MAX`] by default.
     pub section_bytes_max: usize,
+    /// Replaces the header's `ttl`, which ends at 49 days, if the message has one.
+    pub ttl_ms: Option<u64>,
+    /// Stores an empty `group-id` as [`EMPTY_GROUP_ID`].
+    pub marks_empty_group: bool,
 }
 
 impl Default for InboundOptions {
@@ -37,6 +42,8 @@ impl Default for InboundOptions {
             force_durable: false,
             allow_any_annotation: false,
             section_bytes_max: SECTION_BYTES_MAX,
+            ttl_ms: None,
+            marks_empty_group: false,
         }
     }
 }
@@ -159,10 +166,13 @@ impl Inbound {
         let is_data = message.body.kind() == BodyKind::Data;
         let derived = self.to_basic.convert(head);
         let mut ttl = [0; 20];
+        let ttl_ms = head.header.ttl.map(|ms| options.ttl_ms.unwrap_or_else(|| ms.into()));
+        let is_group_marked = options.marks_empty_group && head.properties.group_id == Some("");
         let basic = Basic {
             delivery_mode: (head.header.durable || options.force_durable).then_some(PERSISTENT),
             priority: head.header.priority,
-            expiration: head.header.ttl.map(|ms| digits(ms.into(), &mut ttl)),
+            expiration: ttl_ms.map(|ms| digits(ms, &mut ttl)),
+            app_id: if is_group_marked { Some(EMPTY_GROUP_ID.as_bytes()) } else { derived.app_id },
             type_: if is_data { derived.type_ } else { Some(ENCODED_TYPE) },
             ..derived
         };
@@ -187,6 +197,7 @@ impl Inbound {
             derived.type_.is_none()
         };
         if is_body_restored
+            && !is_group_marked
             && is_head_restored(message, &derived, &mut self.section, &mut self.address)
         {
             self.section.clear();

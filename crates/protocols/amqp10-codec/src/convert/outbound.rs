@@ -7,12 +7,13 @@ use super::section::Section;
 use super::to_basic::ToBasic;
 use super::values::{string_or_binary, ttl};
 use super::{
-    Basic, ENCODED_TYPE, EXCHANGE_ANNOTATION, MESSAGE_ID_HEADER, PERSISTENT,
+    Basic, EMPTY_GROUP_ID, ENCODED_TYPE, EXCHANGE_ANNOTATION, MESSAGE_ID_HEADER, PERSISTENT,
     ROUTING_KEY_ANNOTATION, from_basic, mqtt, release,
 };
+use crate::composite::{Field, take_descriptor};
 use crate::message::{ANNOTATIONS, DELIVERY_ANNOTATIONS, EncodedHead, decode_tail, put_entries};
 use crate::types::code;
-use crate::{Head, Header, Value, Writer, put_data_head};
+use crate::{Head, Header, Map, MapBuf, Value, Writer, put_data_head, repair};
 
 /// The parts of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,6 +42,8 @@ pub struct Additions<'a> {
     pub first_acquirer: bool,
     /// Leaves out the annotations `x-exchange` and `x-routing-key`.
     pub omit_route: bool,
+    /// Leaves out the annotations whose values are lists, maps or arrays.
+    pub omit_compound: bool,
     /// The delivery annotations.
     pub delivery_annotations: &'a [(&'a str, Value<'a>)],
     /// Message annotations to add or replace.
@@ -190,7 +193,10 @@ impl Outbound {
             let before = self.to_basic.convert(&sent);
             // The type of an encoded body hides that of the annotations.
             let type_ = if matches!(shape, Shape::Encoded) { before.type_ } else { basic.type_ };
-            let now = Basic { type_, ..basic };
+            let is_group_marked = sent.properties.group_id == Some("")
+                && basic.app_id == Some(EMPTY_GROUP_ID.as_bytes());
+            let app_id = if is_group_marked { before.app_id } else { basic.app_id };
+            let now = Basic { type_, app_id, ..basic };
             let edits = Edits::new(&sent, &before, &now);
             put_annotations(out, stored, additions, false, |map, seen| {
                 edits.write_annotations(map, seen);
@@ -248,6 +254,7 @@ fn put_annotations<'a>(
             _ => map.binary(name),
         }
     };
+    let start = out.len();
     put_entries(out, ANNOTATIONS, |map| {
         if has_none && additions.annotations.is_empty() {
             if !additions.omit_route {
@@ -266,4 +273,21 @@ fn put_annotations<'a>(
         }
         fill(map, &mut seen);
     });
+    if additions.omit_compound && !has_none {
+        remove_compound(out, start);
+    }
+}
+
+/// Removes the lists, maps and arrays from the annotations that end `out` from `start` on.
+fn remove_compound(out: &mut Vec<u8>, start: usize) {
+    let is_compound = |value: Value<'_>| {
+        matches!(value.undescribed(), Value::List(_) | Value::Map(_) | Value::Array(_))
+    };
+    let mut rest = &out[start..];
+    let written = take_descriptor(&mut rest).and_then(|_| Map::take(&mut rest)).unwrap_or_default();
+    if written.iter().any(|(_, value)| is_compound(value)) {
+        let written = MapBuf::from(written);
+        out.truncate(start);
+        repair::put_annotations(out, written.view(), |_, value| !is_compound(value));
+    }
 }

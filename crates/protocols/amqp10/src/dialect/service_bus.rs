@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `terminus` | plans a link to an entity |
+//! | `arrival` | reads a message as the SDKs send it |
 //! | `message` | adds the broker's annotations to a message |
 //! | `settlement` | the effects of settlements |
 //! | `tokens` | the shared access signatures of a connection |
@@ -10,6 +11,7 @@
 //!
 //! `crate::responder` answers the requests to `$cbs` and `$management`.
 
+pub(crate) mod arrival;
 pub(crate) mod condition;
 pub(crate) mod locks;
 pub(crate) mod message;
@@ -32,7 +34,7 @@ use super::{Dialect, Environment, History, LinkPlan, SettlementPlan, TagBuffer};
 use crate::fault::{Fault, Handled};
 use crate::link::Identity;
 
-pub(crate) use terminus::is_token_link;
+pub(crate) use terminus::{destination_of, is_token_link};
 
 #[derive(Debug)]
 pub(crate) struct ServiceBus;
@@ -77,6 +79,8 @@ pub(crate) struct Place {
     pub(crate) kind: PlaceKind,
     /// Whether it holds a scheduled message until that is due.
     pub(crate) can_schedule: bool,
+    /// Whether it has sessions, or passes its messages on to entities that may.
+    pub(crate) may_have_sessions: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +147,7 @@ impl Dialect for ServiceBus {
         MapBuf::default()
     }
 
-    /// Not every SDK names its reply link in a request.
+    /// Not every SDK names its reply link in a request, so `reply-to` only chooses among these.
     fn pairs(&self, requests: &Identity, responses: &Identity) -> bool {
         requests.address == responses.address
     }

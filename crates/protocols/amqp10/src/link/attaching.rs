@@ -23,7 +23,7 @@ use crate::dialect::service_bus::locks::Locking;
 use crate::dialect::{LinkPlan, Node, Purpose};
 use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake, missing_queue};
-use crate::limits::{REQUEST_BYTES_MAX, RESPONDER_REQUEST_BYTES_MAX};
+use crate::limits::{BATCH_BYTES_ADVERTISED, REQUEST_BYTES_MAX, RESPONDER_REQUEST_BYTES_MAX};
 use crate::shared::Context;
 
 const OUTCOMES: &[&str] =
@@ -170,8 +170,15 @@ impl Answer<'_> {
         let Attach { name, handle, snd_settle_mode, source, target, .. } = self.attach;
         let Some(AnyTarget::Node(target)) = target else { unreachable!("the plan needs a target") };
         self.set_address(target.address, target.dynamic, None, cx);
+        let properties = MapBuf::new(|map| {
+            if matches!(destination, Destination::Entity(_)) {
+                let batch_bytes = bytes_max.min(BATCH_BYTES_ADVERTISED);
+                map.entry("com.microsoft:max-message-batch-size", batch_bytes);
+            }
+        });
         let answer = Attach {
             role: Role::Receiver,
+            properties: properties.view(),
             target: Some(Target { address: self.identity.address.as_deref(), ..target }.into()),
             max_message_size: Some(bytes_max),
             ..Attach { name, handle, snd_settle_mode, source, ..Attach::default() }
@@ -192,7 +199,7 @@ impl Answer<'_> {
         let plan = if let Feed::Queue(queue) = &feed { Some(&queue.plan) } else { None };
         // rabbitmq: `mixed` becomes `unsettled`, and responses are always settled
         let is_settled = self.attach.snd_settle_mode == SenderSettleMode::Settled || plan.is_none();
-        let grant = plan.and_then(|it| it.locking.as_ref()?.grant());
+        let grant = plan.and_then(|it| it.locking.as_ref()?.grant(source.filter));
         let filter = grant.as_ref().map(|(filter, _)| filter).or_else(|| Some(&plan?.filter));
         let source = Source {
             address: self.identity.address.as_deref(),

@@ -7,7 +7,7 @@ use leveret_amqp10::condition::{
     INVALID_FIELD, MESSAGE_SIZE_EXCEEDED, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED,
     TRANSFER_LIMIT_EXCEEDED,
 };
-use leveret_amqp10::{Attach, BATCH_FORMAT, Flow, SenderSettleMode, Transfer};
+use leveret_amqp10::{Attach, BATCH_FORMAT, DeliveryState, Flow, SenderSettleMode, Transfer};
 use leveret_frontend::Publisher;
 use leveret_frontend::contract::Broker;
 use leveret_model::view::sessions::{IncomingLinkView, LinkState};
@@ -19,8 +19,13 @@ use super::{Credit, Identity};
 use crate::channel::Channel;
 use crate::fault::{Fault, Handled};
 use crate::job::Wake;
-use crate::limits::{ALARM_GRACE_BYTES, PARTIAL_BYTES_MAX, PUBLISHER_CREDIT, REQUESTS_MAX};
+use crate::limits::{
+    ALARM_GRACE_BYTES, PARTIAL_BYTES_MAX, PUBLISHER_CREDIT, REQUESTS_MAX, RESPONDER_CREDIT,
+};
 use crate::shared::{Context, Receipt, Shared};
+
+/// The descriptor of the state of a transfer that belongs to a transaction.
+const TRANSACTIONAL_STATE: u64 = 0x34;
 
 #[derive(Debug)]
 pub(crate) struct Incoming {
@@ -77,6 +82,11 @@ impl Incoming {
         }
         if transfer.aborted {
             return Ok(());
+        }
+        if let Some(DeliveryState::Other(state)) = transfer.state
+            && state.is(TRANSACTIONAL_STATE, "amqp:transactional-state:list")
+        {
+            return Err(Fault::link(NOT_IMPLEMENTED, "transactions are not supported"));
         }
         if transfer.delivery_id.is_some_and(|id| id != receipt.delivery_id) {
             return Err(Fault::link(INVALID_FIELD, "a delivery begins before the last has ended"));
@@ -210,6 +220,9 @@ impl Incoming {
             Destination::Entity(sending) => {
                 sending.flush(channel, cx);
                 credit_of(&sending.outbox.publisher)
+            }
+            Destination::Node(requests) if requests.is_for_responder() => {
+                (RESPONDER_CREDIT, RESPONDER_CREDIT)
             }
             Destination::Node(requests) => {
                 (REQUESTS_MAX, REQUESTS_MAX.saturating_sub(requests.n_unanswered()))

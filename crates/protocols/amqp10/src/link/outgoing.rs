@@ -5,9 +5,9 @@
 
 use leveret_amqp10::condition::{MESSAGE_SIZE_EXCEEDED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Flow, MapBuf, Outbound, Writer};
-use leveret_frontend::ClientState;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{CreditEvent, Recipient};
+use leveret_frontend::{ClientState, Output};
 use leveret_model::drops::DropCause;
 use leveret_model::view::sessions::{LinkState, OutgoingLinkView};
 use leveret_model::{Block, ChannelKey, ConsumerNotice, Delivery, NewRecord, Record, Timestamp};
@@ -191,6 +191,20 @@ impl Outgoing {
             self.sender.send(Parts::of_bytes(message), wire);
         }
         is_ready
+    }
+
+    /// Sends a response of the responder, or holds it until the link has credit.
+    pub(crate) fn send_response(
+        &mut self,
+        message: &[u8],
+        channel: &mut Channel,
+        shared: &mut Shared,
+        out: &mut Output,
+    ) {
+        let held_before = self.sender.held_bytes();
+        self.sender
+            .send(Parts::of_bytes(message), &mut Wire { channel, terms: &shared.terms, out });
+        shared.held_reply_bytes += self.sender.held_bytes() - held_before;
     }
 
     /// Sends the messages and the flow that are due, and updates the queue's credit. Returns

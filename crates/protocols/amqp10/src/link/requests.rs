@@ -14,7 +14,7 @@ use leveret_model::ChannelKey;
 
 use super::publishing::put_outcome;
 use crate::channel::Channel;
-use crate::dialect::service_bus::Request;
+use crate::dialect::service_bus::{Request, arrival};
 use crate::dialect::{Completed, Node, Operation, Respond};
 use crate::fault::{Fault, Handled};
 use crate::job::{Job, Wake};
@@ -27,8 +27,6 @@ pub(crate) struct Requests {
     node: Node,
     waiting: VecDeque<WaitingRequest>,
     running: Option<(Box<Job>, Respond)>,
-    /// The number of requests that the responder has not answered.
-    n_at_responder: usize,
     /// The responses that their link has not taken.
     pub(crate) responses: VecDeque<Vec<u8>>,
 }
@@ -41,19 +39,18 @@ struct WaitingRequest {
 impl Requests {
     pub(super) fn new(key: ChannelKey, handle: u32, node: Node) -> Self {
         let (waiting, responses) = Default::default();
-        Self { key, handle, node, waiting, running: None, n_at_responder: 0, responses }
+        Self { key, handle, node, waiting, running: None, responses }
     }
 
     pub(super) fn n_unanswered(&self) -> u32 {
-        let n_started = usize::from(self.running.is_some()) + self.n_at_responder;
+        let n_started = usize::from(self.running.is_some());
         (self.waiting.len() + n_started + self.responses.len()) as u32
     }
 
-    /// Takes the responder's response to one of the link's requests.
-    pub(crate) fn on_response(&mut self, response: Vec<u8>, shared: &mut Shared) {
-        assert!(self.n_at_responder > 0, "the responder answers a request twice");
-        self.n_at_responder -= 1;
-        self.hold(response, shared);
+    /// Returns whether the responder takes the requests. Credit does not limit them: the
+    /// connection is not read while it has too many.
+    pub(super) fn is_for_responder(&self) -> bool {
+        matches!(self.node, Node::Responder(_))
     }
 
     fn hold(&mut self, response: Vec<u8>, shared: &mut Shared) {
@@ -88,9 +85,8 @@ impl Requests {
             put_outcome(receipt.delivery_id, 1, DeliveryState::Accepted, channel.number, cx.out);
         }
         if let (Node::Responder(node), Some(bus)) = (&self.node, &mut cx.shared.bus) {
-            let (node, payload) = (node.clone(), payload.to_vec());
+            let (node, payload) = (node.clone(), arrival::normalize(payload).into_owned());
             bus.inbox.push(Request { link: self.key, node, payload, _charge: charge });
-            self.n_at_responder += 1;
             return Ok(());
         }
         self.waiting.push_back(WaitingRequest { payload: payload.to_vec(), _charge: charge });

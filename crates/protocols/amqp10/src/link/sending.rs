@@ -46,6 +46,10 @@ impl Sending {
         if cx.hold_if_undecided(self.key, receipt, payload) {
             return Ok(());
         }
+        // A pre-settled message ends its link, which is logged. Some SDKs hide a rejection's text.
+        if !receipt.is_settled {
+            cx.log(channel.number, "transfer", &fault);
+        }
         reject(receipt, fault, channel.number, cx.out)
     }
 

@@ -16,7 +16,7 @@ use leveret_model::limits::LOOKUP_NUMBERS_MAX;
 use leveret_model::queue::lookup::{self, Found, FoundMessage, Lookup};
 use leveret_model::session::{SessionAnswer, SessionCall, SessionError, SessionId};
 use leveret_model::{ChannelKey, Command, ConsumerId, Permission, QueueId, Timestamp};
-use leveret_service_bus::read;
+use leveret_service_bus::{Address, read};
 
 use super::Wake;
 use super::locks::{DeferredLock, Locks};
@@ -26,9 +26,11 @@ use crate::dialect::Environment;
 use crate::dialect::service_bus::condition::{
     ARGUMENT_ERROR, SERVER_BUSY, entity_not_found, lock_lost,
 };
-use crate::dialect::service_bus::locks::LockToken;
+use crate::dialect::service_bus::locks::{LockToken, shown_session_id, stored_session_id};
 use crate::dialect::service_bus::message::{self, Facts, timestamp};
-use crate::dialect::service_bus::{Place, PlaceKind, Request, RequestNode, settlement, tokens};
+use crate::dialect::service_bus::{
+    Place, PlaceKind, Request, RequestNode, arrival, settlement, tokens,
+};
 use crate::fault::{Fault, Handled};
 use crate::link::stored;
 use crate::outbox::{Outbox, cannot_schedule, due_of};
@@ -58,7 +60,7 @@ pub(super) enum Wait {
     /// The result of a command, which these follow.
     Applied(VecDeque<Command>),
     /// The login of the token's user.
-    Login,
+    Login { audience: String },
 }
 
 /// The use of the results of a request's lookups.
@@ -128,8 +130,9 @@ impl<B: Broker> Operation<'_, '_, B> {
                 result?;
                 self.apply(rest)
             }
-            (Wait::Login, Wake::LoggedIn(result)) => {
-                result.map(|()| Step::Done(Reply::TokenAccepted))
+            (Wait::Login { audience }, Wake::LoggedIn(result)) => {
+                result?;
+                self.answer_token(&audience)
             }
             _ => Err(unexpected()),
         }
@@ -146,8 +149,20 @@ impl<B: Broker> Operation<'_, '_, B> {
         };
         let grant = tokens::verify(keys, token, &shared.client.peer, self.cx.broker, self.cx.now)?;
         bus.tokens.put(&grant, audience, &shared.client, self.cx.broker)?;
-        let is_logged_in = shared.client.user.is_some();
-        Ok(if is_logged_in { Step::Done(Reply::TokenAccepted) } else { Step::Wait(Wait::Login) })
+        if shared.client.user.is_none() {
+            return Ok(Step::Wait(Wait::Login { audience: audience.to_owned() }));
+        }
+        self.answer_token(audience)
+    }
+
+    /// Answers a valid token once its user is logged in. Some SDKs recognise a missing entity only
+    /// here. The token is kept either way.
+    fn answer_token(&mut self, audience: &str) -> Handled<Step> {
+        self.cx.plan(|env| {
+            let vhost = env.topology.vhost(env.access.vhost_name());
+            vhost.map_or(Ok(()), |vhost| Address::check_audience(audience, vhost))
+        })?;
+        Ok(Step::Done(Reply::TokenAccepted))
     }
 
     /// Returns the queue of a place, if the user may read it.
@@ -271,7 +286,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         let queue = self.readable(place)?;
         let from = field(body, "from-sequence-number", Value::as_i64)?.max(1).cast_unsigned();
         let n = field(body, "message-count", Value::as_u64)?.try_into().unwrap_or(u32::MAX);
-        let lookup = Lookup::Peek { from, n, session: session_id(body).map(Box::from) };
+        let lookup = Lookup::Peek { from, n, session: session_id(place, body).map(Box::from) };
         self.look_up([Some((queue, lookup))], Then::Relay)
     }
 
@@ -289,8 +304,10 @@ impl<B: Broker> Operation<'_, '_, B> {
         }
         self.check_alarm()?;
         let messages = items(body, "messages", |entry| entry.as_map()?.get("message")?.as_bytes())?;
-        let has_time =
-            |payload: &&[u8]| Message::decode(payload).is_ok_and(|it| due_of(&it).is_some());
+        let has_time = |payload: &&[u8]| {
+            Message::decode(&arrival::normalize(payload))
+                .is_ok_and(|message| due_of(&message).is_some())
+        };
         if !messages.iter().all(has_time) {
             return Err(Fault::link(ARGUMENT_ERROR, "A message is invalid, or has no due time."));
         }
@@ -346,7 +363,8 @@ impl<B: Broker> Operation<'_, '_, B> {
         };
         let has_sessions = self.cx.plan(needs_session);
         let owner = has_sessions.then(|| self.with_session(queue, body, |_, owner, _| Ok(owner)));
-        let (owner, session) = (owner.transpose()?, session_id(body).filter(|_| has_sessions));
+        let (owner, session) =
+            (owner.transpose()?, session_id(place, body).filter(|_| has_sessions));
         // The SDKs send 0 for receive-and-delete.
         let keeps_locks = body.get("receiver-settle-mode").and_then(Value::as_u64) != Some(0);
         let holder = u128::from_le_bytes(self.cx.broker.random()) as u64;
@@ -416,7 +434,7 @@ impl<B: Broker> Operation<'_, '_, B> {
     ) -> Handled<T> {
         let (id, now) = (field(body, "session-id", Value::as_text)?, self.cx.now);
         let is_held = |lock: &SessionLock| {
-            lock.id().is_some_and(|own| **own == *id) && !lock.has_expired(now)
+            lock.id().is_some_and(|own| shown_session_id(own) == id) && !lock.has_expired(now)
         };
         let found = self.sessions.find_feed(|_, feed| {
             let lock = feed.plan.locking.as_ref().and_then(|it| it.session.as_ref());
@@ -532,7 +550,7 @@ fn list_ids(ids: &[SessionId], skip: u32) -> Reply {
     Reply::Body(MapBuf::new(|map| {
         map.string_entry("skip", Value::Int(skip.saturating_add(ids.len() as u32).cast_signed()));
         map.string("sessions-ids");
-        map.array(|array| ids.iter().for_each(|id| array.string(id)));
+        map.array(|array| ids.iter().for_each(|id| array.string(shown_session_id(id))));
     }))
 }
 
@@ -559,8 +577,9 @@ fn named_messages<'a, T>(
     Ok(all)
 }
 
-fn session_id(body: Map<'_>) -> Option<&str> {
-    body.get("session-id").and_then(Value::as_text)
+fn session_id<'a>(place: &Place, body: Map<'a>) -> Option<&'a str> {
+    let id = body.get("session-id")?.as_text()?;
+    Some(if place.may_have_sessions { stored_session_id(id) } else { id })
 }
 
 fn session_state(body: Map<'_>) -> Handled<Option<Vec<u8>>> {

@@ -3,13 +3,13 @@
 use leveret_amqp10::condition::{
     NOT_FOUND, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS,
 };
-use leveret_amqp10::{Head, Map, MapBuf, Message, Properties, Value, Writer, put_value};
+use leveret_amqp10::{Head, Map, MapBuf, Properties, Value, Writer, put_value};
 
+use crate::dialect::service_bus::RequestNode;
 use crate::dialect::service_bus::condition::{
     ARGUMENT_ERROR, ENTITY_EXISTS, MESSAGE_LOCK_LOST, MESSAGE_NOT_FOUND, SERVER_BUSY,
     SESSION_LOCK_LOST,
 };
-use crate::dialect::service_bus::{Request, RequestNode};
 use crate::fault::{Fault, Handled};
 
 /// The result of a request that has succeeded.
@@ -54,7 +54,11 @@ pub(super) fn items<'a, T>(
     field(fields, key, |value| value.as_items()?.map(read).collect())
 }
 
-pub(super) fn encode(request: &Request, result: &Handled<Reply>) -> Vec<u8> {
+pub(super) fn encode(
+    node: &RequestNode,
+    correlation_id: Value<'_>,
+    result: &Handled<Reply>,
+) -> Vec<u8> {
     let (status, description) = match result {
         Ok(Reply::Body(_)) => (200, "OK"),
         Ok(Reply::TokenAccepted) => (202, "Accepted"),
@@ -62,7 +66,7 @@ pub(super) fn encode(request: &Request, result: &Handled<Reply>) -> Vec<u8> {
         Err(fault) => (status_of(fault), fault.description.as_str()),
     };
     // The SDKs depend on the difference between these names.
-    let [status_key, description_key, condition_key] = match request.node {
+    let [status_key, description_key, condition_key] = match node {
         RequestNode::Tokens => ["status-code", "status-description", "error-condition"],
         RequestNode::Entity(_) => ["statusCode", "statusDescription", "errorCondition"],
     };
@@ -73,8 +77,7 @@ pub(super) fn encode(request: &Request, result: &Handled<Reply>) -> Vec<u8> {
             map.string_entry(condition_key, Value::Symbol(fault.condition));
         }
     });
-    let asked = Message::decode(&request.payload).map(|it| it.head.properties.message_id);
-    let properties = Properties { correlation_id: asked.unwrap_or_default(), ..Default::default() };
+    let properties = Properties { correlation_id, ..Default::default() };
     let mut response = Vec::new();
     Head { properties, application_properties: fields.view(), ..Head::default() }
         .encode(&mut response);

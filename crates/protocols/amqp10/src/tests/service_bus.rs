@@ -1,5 +1,8 @@
 //! Tests of the dialect of Service Bus.
 
+mod links;
+mod messages;
+
 use std::sync::Arc;
 
 use leveret_amqp10::{BATCH_FORMAT, Begin, Detach, MapBuf, Source, put_value};
@@ -346,7 +349,9 @@ fn unsent_responses_at_the_limit_detach_the_link_of_a_request() {
     let n_fitting = UNSENT_REPLY_BYTES_MAX.div_ceil(id.len()) as u32;
     (0..n_fitting).for_each(|n| assert!(send(n).is_empty()));
     assert_eq!(send(n_fitting), ["detach amqp:resource-limit-exceeded"]);
-    assert!(send(n_fitting.next_multiple_of(REQUESTS_MAX)).is_empty());
+    world.put(Detach { handle: MANAGEMENT + 1, ..Detach::default() });
+    attach_pair(&mut world, MANAGEMENT, "q/$management");
+    assert_eq!(complete(&mut world, &[]), ["200"], "the responses have ended with their link");
 }
 
 #[test]

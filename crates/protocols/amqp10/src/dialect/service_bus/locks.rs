@@ -1,6 +1,6 @@
 //! Lock tokens, and the locks of a receiving link: those of its messages, or that of its session.
 
-use leveret_amqp10::{MapBuf, Value};
+use leveret_amqp10::{EMPTY_GROUP_ID, Map, MapBuf, Value};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::{SessionEvent, SessionLock};
 use leveret_model::session::{SessionError, SessionNotice};
@@ -17,6 +17,16 @@ const UNTIMED_LOCK_MS: u64 = 60_000;
 
 /// The Unix epoch in .NET's ticks, which count 100 ns from the year 1.
 const EPOCH_TICKS: u64 = 621_355_968_000_000_000;
+
+/// Returns the id by which a queue knows a client's session. To a queue, an empty one means none.
+pub(crate) fn stored_session_id(id: &str) -> &str {
+    if id.is_empty() { EMPTY_GROUP_ID } else { id }
+}
+
+/// The inverse of [`stored_session_id`].
+pub(crate) fn shown_session_id(id: &str) -> &str {
+    if id == EMPTY_GROUP_ID { "" } else { id }
+}
 
 /// Names a locked message. It is valid only on its connection, and is no secret.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,12 +118,20 @@ impl Locking {
     }
 
     /// Returns the filter and the properties of the attach that grants the session, if it has one.
-    pub(crate) fn grant(&self) -> Option<(MapBuf, MapBuf)> {
+    /// The id has the descriptor that it has in the client's filter: Go needs one, Python none.
+    pub(crate) fn grant(&self, asked: Map<'_>) -> Option<(MapBuf, MapBuf)> {
         let session = self.session.as_ref()?;
         let (id, until) = (session.id()?, session.locked_until()?);
         let ticks = until.0.saturating_mul(10_000).saturating_add(EPOCH_TICKS);
         let ticks = Value::Long(i64::try_from(ticks).unwrap_or(i64::MAX));
-        let filter = MapBuf::new(|map| map.entry(SESSION_FILTER, &**id));
+        let id = shown_session_id(id);
+        let filter = MapBuf::new(|map| {
+            map.symbol(SESSION_FILTER);
+            match asked.get(SESSION_FILTER).and_then(Value::as_described) {
+                Some(described) => map.described_by(described.descriptor(), |out| out.string(id)),
+                None => map.string(id),
+            }
+        });
         Some((filter, MapBuf::new(|map| map.entry("com.microsoft:locked-until-utc", ticks))))
     }
 }

@@ -55,9 +55,12 @@ pub(crate) fn encode<'a>(
     let token = facts.lock.map(|(token, _)| ("x-opt-lock-token", Value::Uuid(token.to_uuid())));
     let id = default_id(facts);
     let additions = Additions {
-        delivery_count: facts.n_failed,
+        // The delivery that has deferred a message counts, but not towards the queue's limit.
+        delivery_count: facts.n_failed.saturating_add((facts.state == State::Deferred).into()),
         first_acquirer: false,
         omit_route: true,
+        // The .NET SDKs fail to convert them, and Python fails to send them again.
+        omit_compound: true,
         delivery_annotations: token.as_slice(),
         annotations: &annotations,
         application_properties: &cause_of_death(stored.properties),

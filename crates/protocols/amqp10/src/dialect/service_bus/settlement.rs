@@ -70,7 +70,7 @@ fn dead_letter(
     Ok(SettlementPlan {
         reason,
         headers: headers(changes)?,
-        ..SettlementPlan::plain(Settlement::RejectFailed)
+        ..SettlementPlan::plain(Settlement::Reject)
     })
 }
 
@@ -123,9 +123,7 @@ pub(crate) fn for_deferred(settlement: &SettlementPlan) -> lookup::DeferredSettl
     match settlement.how {
         Settlement::Ack => lookup::DeferredSettlement::Complete,
         Settlement::RequeueFailed => lookup::DeferredSettlement::Abandon,
-        Settlement::RejectFailed => {
-            lookup::DeferredSettlement::DeadLetter(settlement.reason.clone())
-        }
+        Settlement::Reject => lookup::DeferredSettlement::DeadLetter(settlement.reason.clone()),
         _ => lookup::DeferredSettlement::Release,
     }
 }

@@ -10,12 +10,21 @@ use leveret_model::{BrokerError, QueueKind, QueueMeta};
 use leveret_service_bus::{Address, Entity, SubQueue, path_of};
 
 use super::condition::ARGUMENT_ERROR;
-use super::locks::{Locking, SESSION_FILTER};
+use super::locks::{Locking, SESSION_FILTER, stored_session_id};
 use super::{Place, PlaceKind, RequestNode};
 use crate::dialect::{Consumption, Environment, LinkPlan, Node, Purpose};
 use crate::fault::{Fault, Handled};
 use crate::job::{NewConsumer, Op};
 use crate::limits::{SESSION_WAIT_MS_DEFAULT, SESSION_WAIT_MS_MAX};
+
+/// The link property with the real destination of a sender that is attached to a via-entity.
+const DESTINATION: &str = "com.microsoft:transfer-destination-address";
+
+/// Returns the address to which a link sends via its own.
+pub(crate) fn destination_of<'a>(attach: &Attach<'a>) -> Option<&'a str> {
+    let address = attach.properties.get(DESTINATION).filter(|_| attach.role == Role::Sender)?;
+    address.as_text().filter(|address| !address.is_empty())
+}
 
 /// Returns whether a link is one of the pair that carries tokens.
 pub(crate) fn is_token_link(address: Option<&str>) -> bool {
@@ -31,12 +40,15 @@ pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPl
         return Ok(to_request_node(attach.role, RequestNode::Tokens));
     }
     let text = text.ok_or_else(|| Fault::link(ARGUMENT_ERROR, "A link needs an address."))?;
-    let Some(bus) = env.bus else { unreachable!("the dialect has its state") };
-    bus.tokens.check(text, env.now)?;
-    let (address, vhost) = (Address::parse(text)?, env.access.vhost_name());
-    let missing = || BrokerError::VhostNotFound(Arc::clone(vhost));
-    let entity = address.resolve(env.topology.vhost(vhost).ok_or_else(missing)?)?;
+    let (address, entity) = resolve(text, env)?;
     let place = place_of(&entity, &address);
+    if let Some(destination) = destination_of(attach) {
+        return send_via(&place, destination, address.is_management, env);
+    }
+    if attach.properties.get(DESTINATION).is_some_and(|to| !to.is_null() && to.as_text().is_none())
+    {
+        return Err(Fault::link(ARGUMENT_ERROR, "A transfer destination is a string."));
+    }
     match (attach.role, entity) {
         _ if address.is_management => Ok(to_request_node(attach.role, RequestNode::Entity(place))),
         (Role::Sender, _) => {
@@ -55,6 +67,38 @@ pub(super) fn plan(attach: &Attach<'_>, env: &Environment<'_>) -> Handled<LinkPl
             Err(not_allowed(&place.name, "is a topic; receive from one of its subscriptions"))
         }
     }
+}
+
+/// Looks up the entity of an address for which the connection has a token.
+fn resolve<'a>(text: &'a str, env: &Environment<'_>) -> Handled<(Address<'a>, Entity)> {
+    let Some(bus) = env.bus else { unreachable!("the dialect has its state") };
+    bus.tokens.check(text, env.now)?;
+    let (address, vhost) = (Address::parse(text)?, env.access.vhost_name());
+    let missing = || BrokerError::VhostNotFound(Arc::clone(vhost));
+    let entity = address.resolve(env.topology.vhost(vhost).ok_or_else(missing)?)?;
+    Ok((address, entity))
+}
+
+/// Plans a link whose messages, or requests to schedule some, go straight to `destination`. The
+/// client needs the right to send to both entities.
+fn send_via(
+    via: &Place,
+    destination: &str,
+    is_management: bool,
+    env: &Environment<'_>,
+) -> Handled<LinkPlan> {
+    let (address, entity) = resolve(destination, env)?;
+    let place = place_of(&entity, &address);
+    let ops = vec![
+        Op::CheckWrite(via.target()?.0.to_owned()),
+        Op::CheckWrite(place.target()?.0.to_owned()),
+    ];
+    let purpose = if is_management {
+        Purpose::Requests(Node::Responder(RequestNode::Entity(place)))
+    } else {
+        Purpose::Send(place)
+    };
+    Ok(LinkPlan { ops, purpose })
 }
 
 impl Place {
@@ -78,7 +122,12 @@ fn place_of(entity: &Entity, address: &Address<'_>) -> Place {
         Entity::Topic(topic) => (&topic.name, PlaceKind::Topic, topic.has_rules()),
         Entity::EmptyQueue(queue) => (&queue.name, PlaceKind::Empty, false),
     };
-    Place { name: Arc::clone(name), kind, can_schedule }
+    let may_have_sessions = match entity {
+        Entity::Queue(queue) => queue.requires_session() || queue.forward_target().is_some(),
+        Entity::Topic(topic) => topic.has_rules(),
+        Entity::EmptyQueue(_) => false,
+    };
+    Place { name: Arc::clone(name), kind, can_schedule, may_have_sessions }
 }
 
 fn to_request_node(role: Role, node: RequestNode) -> LinkPlan {
@@ -105,7 +154,8 @@ fn receive_from(
     let locking = match (wanted.map(Value::undescribed), queue.requires_session()) {
         (None, false) => Locking::default(),
         (Some(id), true) if id.is_null() || id.as_text().is_some() => {
-            let session = SessionLock::request(&mut arguments, id.as_text())?;
+            let session =
+                SessionLock::request(&mut arguments, id.as_text().map(stored_session_id))?;
             let wait_ms = attach.properties.get("com.microsoft:timeout").and_then(Value::as_u64);
             let wait_ms = wait_ms.filter(|ms| *ms > 0).unwrap_or(SESSION_WAIT_MS_DEFAULT);
             Locking::of_session(session, env.now.plus(wait_ms.min(SESSION_WAIT_MS_MAX)))

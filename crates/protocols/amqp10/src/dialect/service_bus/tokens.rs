@@ -8,7 +8,7 @@ use leveret_frontend::contract::Broker;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::{ClientState, Peer};
 use leveret_model::Timestamp;
-use leveret_service_bus::{Grant, SasKeys, path_of};
+use leveret_service_bus::{Grant, SasKey, SasKeys, TokenError, path_of};
 
 use crate::fault::{Fault, Handled};
 use crate::limits::{TOKEN_BYTES_MAX, TOKEN_ENTRY_BYTES, TOKENS_MAX};
@@ -17,6 +17,8 @@ use crate::limits::{TOKEN_BYTES_MAX, TOKEN_ENTRY_BYTES, TOKENS_MAX};
 pub(crate) struct Tokens {
     /// The user and the vhost.
     owner: Option<(Arc<str>, Arc<str>)>,
+    /// Whether the client has logged in with a key itself, which covers every path.
+    has_key: bool,
     /// The expiry of each token, by its scope in lower case.
     grants: BTreeMap<String, Timestamp>,
     expiries: BTreeSet<(Timestamp, String)>,
@@ -28,6 +30,12 @@ pub(crate) struct Tokens {
 impl Tokens {
     pub(crate) fn owner(&self) -> Option<&(Arc<str>, Arc<str>)> {
         self.owner.as_ref()
+    }
+
+    /// Records the key with which the client logs in.
+    pub(crate) fn put_key(&mut self, key: &SasKey) {
+        self.owner = Some((Arc::clone(&key.user), Arc::clone(&key.vhost)));
+        self.has_key = true;
     }
 
     /// Adds a token for `audience`, or replaces the one with the same scope.
@@ -69,6 +77,9 @@ impl Tokens {
     /// Fails unless an unexpired token is for an address, or for some of its leading segments.
     /// Every link is checked at each expiry, so this does not visit all tokens.
     pub(crate) fn check(&self, address: &str, now: Timestamp) -> Handled {
+        if self.has_key {
+            return Ok(());
+        }
         let path = path_of(address).to_ascii_lowercase();
         let ends = path.match_indices('/').map(|(at, _)| at).chain([0, path.len()]);
         if ends.filter_map(|end| self.grants.get(&path[..end])).any(|expiry| now < *expiry) {
@@ -109,7 +120,17 @@ pub(crate) fn verify(
     }
     let screen =
         |key: &str, is_valid| broker.screen_signature(&peer.log_in(key, &[]), is_valid, now);
-    keys.authenticate(token, now, screen).map_err(|error| refused(error.to_string()))
+    keys.authenticate(token, now, screen).map_err(|error| {
+        let mut fault = refused(error.to_string());
+        if error == TokenError::InvalidSignature {
+            let name = SasKeys::claimed_key(token).unwrap_or_default();
+            fault.detail = Some(match keys.named(&name).next() {
+                Some(_) => "the client's SharedAccessKey differs from the configured one",
+                None => "no key in service_bus.keys has the client's SharedAccessKeyName",
+            });
+        }
+        fault
+    })
 }
 
 fn footprint(scope: &str) -> usize {

@@ -1,0 +1,173 @@
+//! The messages that the SDKs send, and the form in which they get them back.
+
+use leveret_amqp10::{Header, Writer};
+
+use super::*;
+
+const DAY_MS: u64 = 86_400_000;
+const SESSION_FILTER: &str = "com.microsoft:session-filter";
+
+/// Returns a world whose client has sent a message to `q`, which has accepted it.
+fn with_message(payload: &[u8]) -> World {
+    let mut world = with_token();
+    world.attach(&sender(TO_QUEUE, Some("q")));
+    world.transfer(transfer(TO_QUEUE, 0), payload);
+    assert_eq!(answers(&mut world), ["0..=0 accepted"]);
+    world
+}
+
+/// Takes the received frames, and returns the only one with a message.
+fn only_message(world: &mut World) -> Vec<u8> {
+    let frames = world.take_frames().into_iter().map(|(_, frame)| frame);
+    let mut messages: Vec<_> = frames.filter(|frame| message_in(frame).is_some()).collect();
+    assert_eq!(messages.len(), 1);
+    messages.remove(0)
+}
+
+fn receive(world: &mut World) -> Vec<u8> {
+    world.attach(&receiver(FROM_QUEUE, "q"));
+    world.put(credit(FROM_QUEUE, 1));
+    only_message(world)
+}
+
+fn with_subject() -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let properties = Properties { subject: Some("s"), ..Properties::default() };
+    Head { properties, ..Head::default() }.encode(&mut bytes);
+    bytes
+}
+
+#[test]
+fn missing_body_arrives_as_null() {
+    let (null_data, footer) = (b"\x00\x53\x75\x40", b"\x00\x53\x78\xc1\x01\x00");
+    for tail in [&[][..], null_data, footer] {
+        let frame = receive(&mut with_message(&[&with_subject(), tail].concat()));
+        let message = message_in(&frame).unwrap();
+        assert_eq!(message.head.properties.subject, Some("s"));
+        assert_eq!(message.body.value(), Some(Value::Null));
+    }
+}
+
+#[test]
+fn delivery_annotations_may_follow_the_body() {
+    let mut payload = message(&Head::default(), b"a");
+    let annotations = MapBuf::new(|map| map.entry("x-opt-lock-token", Value::Uuid([1; 16])));
+    Head { delivery_annotations: annotations.view(), ..Head::default() }.encode(&mut payload);
+    let frame = receive(&mut with_message(&payload));
+    assert_eq!(message_in(&frame).unwrap().body.only_data(), Some(&b"a"[..]));
+}
+
+#[test]
+fn other_misplaced_sections_are_still_refused() {
+    let mut world = with_token();
+    world.attach(&sender(TO_QUEUE, Some("q")));
+    world.transfer(
+        transfer(TO_QUEUE, 0),
+        &[message(&Head::default(), b"a"), with_subject()].concat(),
+    );
+    assert_eq!(answers(&mut world), ["0..=0 rejected amqp:decode-error"]);
+}
+
+#[test]
+fn copy_has_no_history_and_receiver_gets_no_compound_annotations() {
+    let annotations = MapBuf::new(|map| {
+        map.entry("x-forward-count", 4_i64);
+        map.entry("x-last-death-reason", "expired");
+        map.entry("x-own", "kept");
+        map.symbol("x-list");
+        map.list(|list| list.int(1));
+    });
+    let payload = message(&Head { annotations: annotations.view(), ..Head::default() }, b"a");
+    let frame = receive(&mut with_message(&payload));
+    let head = message_in(&frame).unwrap().head;
+    let names = head.annotations.named().map(|(name, _)| name);
+    assert_eq!(Vec::from_iter(names.filter(|name| !name.starts_with("x-opt-"))), ["x-own"]);
+    assert!(head.application_properties.is_empty());
+}
+
+#[test]
+fn time_to_live_may_exceed_the_header() {
+    let long_ms = 90 * DAY_MS;
+    for (header_ms, lifetime_ms, expected_ms) in [
+        (u32::MAX, long_ms, long_ms),
+        (long_ms as u32, long_ms, long_ms),
+        (5000, long_ms, 5000),
+        (u32::MAX, 9000 * DAY_MS, leveret_model::limits::TTL_MS_MAX),
+    ] {
+        let header = Header { ttl: Some(header_ms), ..Header::default() };
+        let properties = Properties {
+            creation_time: Some(7),
+            absolute_expiry_time: Some(7 + lifetime_ms.cast_signed()),
+            ..Properties::default()
+        };
+        let mut world =
+            with_message(&message(&Head { header, properties, ..Head::default() }, b""));
+        world.node.now = world.node.now.plus(expected_ms - 2);
+        world.pass(1);
+        assert_eq!(counts(&world), (1, 0));
+        world.pass(2000);
+        assert_eq!(counts(&world), (0, 0));
+    }
+}
+
+#[test]
+fn deferred_message_counts_its_delivery() {
+    let mut world = with_locks(1);
+    let deferral = leveret_amqp10::Modified { undeliverable_here: true, ..Default::default() };
+    world.put(outcome(1, DeliveryState::Modified(deferral)));
+    attach_pair(&mut world, MANAGEMENT, "q/$management");
+    let page = MapBuf::new(|map| {
+        map.string_entry("from-sequence-number", 1_i64);
+        map.string_entry("message-count", 1);
+    });
+    manage(&mut world, "peek-message", &page);
+    let frame = only_message(&mut world);
+    let body = message_in(&frame).unwrap().body.value().and_then(Value::as_map).unwrap();
+    let entry = body.get("messages").and_then(Value::as_items).unwrap().next().unwrap();
+    let peeked = entry.as_map().unwrap().get("message").and_then(Value::as_bytes).unwrap();
+    assert_eq!(Message::decode(peeked).unwrap().head.header.delivery_count, 1);
+}
+
+/// Sends a message of a session, accepts a session with the filter's value that `ask` writes, and
+/// returns the granted filter.
+fn accept_session(id: &str, ask: impl FnOnce(&mut Writer<'_>)) -> MapBuf {
+    let mut world = with_token();
+    let description = Description { requires_session: true, ..Description::default() };
+    create(&mut world, |planner| planner.create_queue("s", &description).unwrap());
+    world.attach(&sender(TO_QUEUE, Some("s")));
+    let properties = Properties { group_id: Some(id), ..Properties::default() };
+    world.transfer(transfer(TO_QUEUE, 0), &message(&Head { properties, ..Head::default() }, b""));
+    assert_eq!(answers(&mut world), ["0..=0 accepted"]);
+    let filter = MapBuf::new(|map| {
+        map.symbol(SESSION_FILTER);
+        ask(map);
+    });
+    let source = Some(Source { address: Some("s"), filter: filter.view(), ..Source::default() });
+    world.put(Attach { source, ..receiver(FROM_QUEUE, "") });
+    let frames = world.take_frames();
+    let granted = Attach::decode(&frames[0].1).unwrap().0.source.unwrap().filter;
+    world.put(credit(FROM_QUEUE, 1));
+    let frame = only_message(&mut world);
+    assert_eq!(message_in(&frame).unwrap().head.properties.group_id, Some(id));
+    granted.into()
+}
+
+#[test]
+fn session_filter_is_answered_as_it_was_described() {
+    const CODE: u64 = 0x13_7000_000c;
+    for wanted in [Value::String("a"), Value::Null] {
+        let granted = accept_session("a", |out| out.described(CODE, |out| out.value(wanted)));
+        let described = granted.view().get(SESSION_FILTER).and_then(Value::as_described).unwrap();
+        assert_eq!((described.descriptor(), described.value()), (CODE.into(), "a".into()));
+        let granted = accept_session("a", |out| out.value(wanted));
+        assert_eq!(granted.view().get(SESSION_FILTER), Some("a".into()));
+    }
+}
+
+#[test]
+fn session_id_may_be_empty() {
+    for wanted in [Value::String(""), Value::Null] {
+        let granted = accept_session("", |out| out.value(wanted));
+        assert_eq!(granted.view().get(SESSION_FILTER), Some("".into()));
+    }
+}
