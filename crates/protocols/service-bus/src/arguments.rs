@@ -18,6 +18,9 @@ const DUPLICATE_WINDOW: &str = "x-cache-ttl";
 /// The table of the properties that no queue acts on.
 const NOTES: &str = "x-service-bus-notes";
 
+/// The `DuplicateDetectionHistoryTimeWindow` of an entity that detects no duplicates.
+const UNUSED_WINDOW: &str = "x-service-bus-window";
+
 /// The entity's times, in milliseconds since the Unix epoch.
 const CREATED: &str = "x-service-bus-created";
 const UPDATED: &str = "x-service-bus-updated";
@@ -30,7 +33,7 @@ const OWN_TTL: &str = "x-service-bus-ttl";
 pub(crate) const INCOMPLETE: &str = "x-service-bus-incomplete";
 
 /// The arguments that follow from the properties that an update can change. It keeps all others.
-const MANAGED: [&str; 16] = [
+const MANAGED: [&str; 17] = [
     LOCK_DURATION,
     DELIVERY_LIMIT,
     MESSAGE_TTL,
@@ -45,6 +48,7 @@ const MANAGED: [&str; 16] = [
     "x-forward-routing-key",
     NOTES,
     UPDATED,
+    UNUSED_WINDOW,
     OWN_TTL,
     INCOMPLETE,
 ];
@@ -88,6 +92,7 @@ impl Description {
             default_ttl_ms: number(arguments, ttl),
             detects_duplicates: flag(arguments, DEDUPLICATION).unwrap_or(false),
             duplicate_window_ms: number(arguments, DUPLICATE_WINDOW)
+                .or_else(|| number(arguments, UNUSED_WINDOW))
                 .unwrap_or(default.duplicate_window_ms),
             notes: BTreeMap::from_iter(notes),
             times: Times {
@@ -178,6 +183,8 @@ impl Description {
             arguments.insert(DEDUPLICATION, Value::Bool(true));
             arguments.insert("x-deduplication-property", "message_id");
             arguments.insert(DUPLICATE_WINDOW, long(self.duplicate_window_ms));
+        } else if self.duplicate_window_ms != Self::default().duplicate_window_ms {
+            arguments.insert(UNUSED_WINDOW, long(self.duplicate_window_ms));
         }
         if !self.notes.is_empty() {
             let notes = self.notes.iter().map(|(name, text)| (name.clone(), text.as_str().into()));

@@ -343,3 +343,13 @@ fn rollback_spares_an_entity_that_is_complete() {
     let letters = [Arc::clone(bus.vhost().queue("q/$DeadLetterQueue").unwrap())];
     assert_eq!(bus.plan(&|planner| Ok(planner.roll_back(&letters))).unwrap().commands, []);
 }
+
+#[test]
+fn window_is_read_back_without_duplicate_detection() {
+    let mut bus = Bus::with_entities();
+    let wanted = Description { duplicate_window_ms: 720_000, ..Description::default() };
+    bus.run(&|planner| planner.update_queue("q", &wanted));
+    bus.run(&|planner| planner.update_topic("t", &wanted));
+    assert_eq!(bus.describe("q"), wanted);
+    assert_eq!(Description::of_topic(read::topic(bus.vhost(), "t").unwrap()), wanted);
+}
