@@ -2,8 +2,8 @@
 
 mod backlog;
 mod call_batch;
-pub(crate) mod completed;
 mod claim_check;
+pub(crate) mod completed;
 mod consuming;
 mod conversation;
 mod deliveries;

@@ -17,6 +17,7 @@ mod presence;
 pub(crate) mod replay;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use leveret_model::{QueueId, Timestamp};

@@ -502,7 +502,13 @@ impl<B: Broker> Operation<'_, '_, B> {
         let queue = self.readable(place)?;
         let number = |key| field(body, key, |value| u32::try_from(value.as_u64()?).ok());
         let (skip, top) = (number("skip")?, number("top")?);
-        let lookup = Lookup::Session(SessionCall::List { skip, top });
+        let after = body.get("last-updated-time").and_then(Value::as_timestamp);
+        let after = after.map(|ms| Timestamp(ms.max(0).cast_unsigned()));
+        // The end of the year 9999 asks for all sessions.
+        let lookup = Lookup::Session(match after.filter(|after| *after < lookup::DEFERRED) {
+            Some(after) => SessionCall::ListUpdated { after, skip, top },
+            None => SessionCall::List { skip, top },
+        });
         self.look_up([Some((queue, lookup))], Then::ListSessions { skip })
     }
 

@@ -41,7 +41,9 @@ impl ClaimCheck {
             return Ok(false);
         }
         // The message that has waited passes however long that took, so a slow store stops nothing.
-        if self.pending.take().is_some() || now.since(self.started_at.unwrap_or(connected_at)) < VALID_MS {
+        if self.pending.take().is_some()
+            || now.since(self.started_at.unwrap_or(connected_at)) < VALID_MS
+        {
             return session.check_claim(connection).map(|()| true);
         }
         self.started_at = Some(now);

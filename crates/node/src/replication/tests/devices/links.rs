@@ -57,7 +57,9 @@ impl Service {
         let hub = Hub::new(Settings { prefetch: 32, ..testing::settings() }, number);
         let weak = Arc::downgrade(node);
         hub.watch_level_3(move || {
-            weak.upgrade().is_some_and(|node| node.feature_level() >= leveret_cluster::metadata::FeatureLevel::V3)
+            weak.upgrade().is_some_and(|node| {
+                node.feature_level() >= leveret_cluster::metadata::FeatureLevel::V3
+            })
         });
         let mut session: ClientSession<StoreWorker> =
             node.open_internal_session(&Arc::new(User::operator()), now);
