@@ -87,6 +87,9 @@ pub(crate) const LATE_RETAINED_MS: u64 = 250;
 /// messages that are retained later are sent only live.
 pub(crate) const LIVE_TOPICS_MAX: usize = if cfg!(test) { 16 } else { 65_536 };
 
+/// The bytes of those topics.
+pub(crate) const LIVE_TOPIC_BYTES_MAX: usize = if cfg!(test) { 1024 } else { 2 * 1024 * 1024 };
+
 /// The entries that an operator's search copies under the store's lock at a time.
 pub(crate) const INSPECTED_PER_STEP: usize = 512;
 

@@ -199,14 +199,17 @@ impl Conversation {
         } else {
             self.deliveries.note_answer(cx.broker);
             let progress = self.deliveries.in_flight.on_ack(kind, id, why, cx.now)?;
-            self.scans.iter_mut().for_each(|scans| scans.note_answer(id));
             match progress {
                 Progress::None => return Ok(()),
                 Progress::Settled(tag, how) => {
+                    self.scans.iter_mut().for_each(|scans| scans.note_settled(id));
                     self.deliveries.settle(tag, how, cx);
                     return Ok(());
                 }
-                Progress::Received => (Some(AckKind::Release), true),
+                Progress::Received => {
+                    self.scans.iter_mut().for_each(|scans| scans.note_received(id));
+                    (Some(AckKind::Release), true)
+                }
                 Progress::ReleasedBefore => (Some(AckKind::Release), false),
                 Progress::Completed => (None, true),
             }
@@ -381,6 +384,7 @@ impl Conversation {
             if kind == AckKind::Release
                 && let Some(tag) = self.deliveries.in_flight.release(id)
             {
+                self.scans.iter_mut().for_each(|scans| scans.note_settled(id));
                 self.deliveries.settle(tag, Settlement::Ack, cx);
             }
             put_ack(cx.out.buf(), cx.version, kind, id, Reason::SUCCESS);

@@ -12,7 +12,7 @@ use leveret_model::{
 };
 
 use super::call_batch::CallBatch;
-use super::plan::{RequestPlan, Step};
+use super::plan::{Parts, RequestPlan, Step};
 use super::subscribe::{self, FILTER, OPTIONS, options_of};
 use super::subscriptions::{Grant, Subscriptions};
 use crate::codec::Options;
@@ -56,7 +56,8 @@ pub(super) fn extend_grant(
 
 /// Removes the subscription that was guessed from the binding key of `filter`, if it differs from
 /// it, and returns its bindings.
-pub(super) fn remove_guess(filter: &str, subscriptions: &mut Subscriptions) -> Vec<BindingSpec> {
+pub(super) fn remove_guess(filter: &str, parts: &mut Parts<'_>) -> Vec<BindingSpec> {
+    let Parts { subscriptions, scans, .. } = parts;
     if subscriptions.inherited.is_empty() {
         return Vec::new();
     }
@@ -67,6 +68,7 @@ pub(super) fn remove_guess(filter: &str, subscriptions: &mut Subscriptions) -> V
     let specs: Vec<_> = removed.map(|(_, spec)| spec).collect();
     if !specs.is_empty() {
         subscriptions.remove(&guess);
+        scans.iter_mut().for_each(|scans| scans.cancel(&guess));
     }
     specs
 }

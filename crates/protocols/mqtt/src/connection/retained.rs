@@ -11,6 +11,7 @@ mod search;
 
 use std::sync::Arc;
 
+use leveret_frontend::Access;
 use leveret_frontend::contract::Broker;
 use leveret_model::Timestamp;
 
@@ -20,6 +21,7 @@ use self::progress::Progress;
 use self::search::Searches;
 use super::deliveries::Recipient;
 use super::session::MqttSession;
+use super::subscribe::check_topic;
 use super::subscriptions::Subscriptions;
 use super::turn::Turn;
 use crate::codec::Options;
@@ -106,7 +108,7 @@ impl Scans {
 
     /// Takes over the retained messages that the session's previous connection has left. `qos2` is
     /// the state that it has left, and gains the packet ids that must be released.
-    pub(super) fn resume<B>(
+    pub(super) fn resume<B: Broker>(
         slot: &mut Option<Box<Self>>,
         session: &MqttSession,
         subscriptions: &Subscriptions,
@@ -117,6 +119,13 @@ impl Scans {
         let Some(replay) = session.store().lock().replay(session.client_id()) else { return };
         let this = Self::of(slot, session, cx.hub);
         if session.queue() == Some(replay.queue) {
+            // The CONNECT has checked the subscriptions, but a delivery can outlast its own.
+            let topology = cx.broker.topology();
+            let access = Access::new(cx.client, &topology);
+            let may_read = |topic: &str| {
+                !subscriptions.matching(topic).is_empty()
+                    || check_topic(topic, &access, cx.hub).is_ok()
+            };
             let store = this.store.lock();
             for scan in replay.scans.into_iter().filter(|scan| subscriptions.contains(&scan.filter))
             {
@@ -132,7 +141,7 @@ impl Scans {
                     continue;
                 }
                 let found = search::find_one(&store, &delivery.topic, cx.now);
-                let is_resent = found.is_some_and(|found| {
+                let is_resent = found.filter(|found| may_read(&found.topic)).is_some_and(|found| {
                     this.outbox.push_again(delivery, &found, &mut window, cx.version, cx.now)
                 });
                 // The client may hold the id of a message that is gone.
@@ -152,8 +161,14 @@ impl Scans {
         }
     }
 
-    /// Notes a PUBACK or PUBREC.
-    pub(super) fn note_answer(&mut self, id: u16) {
+    /// Notes a PUBREC. The replay keeps the packet id until the session's QoS 2 state has it, so
+    /// that a crash finds it in at least one of them.
+    pub(super) fn note_received(&mut self, id: u16) {
+        self.outbox.count_as_sent(id);
+    }
+
+    /// Notes a PUBACK, a refusal, or that a PUBREL is sent.
+    pub(super) fn note_settled(&mut self, id: u16) {
         match self.outbox.remove(id) {
             Some(2) => self.progress.note_qos2_change(),
             Some(_) => self.progress.note_change(),
@@ -285,14 +300,15 @@ impl Scans {
         if self.late_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        if cx.broker.process().is_some() {
+        let is_behind = self.searches.has_unfinished() || window.is_behind() || !cx.out.is_empty();
+        if cx.broker.process().is_some() && (self.late_sync.is_some() || !is_behind) {
             let ticket = *self.late_sync.get_or_insert_with(|| session.sync());
             if !session.is_done(ticket) {
                 return;
             }
         }
         self.late_sync = None;
-        if self.searches.has_unfinished() || window.is_behind() || !cx.out.is_empty() {
+        if is_behind {
             self.late_at = Some(cx.now.plus(LATE_RETAINED_MS));
         } else {
             self.late_at = None;

@@ -126,7 +126,7 @@ pub(super) fn unsubscribe<B: Broker>(
     let n_shares = parts.session.shares().len();
     let mut obsolete = Vec::new();
     for &filter in filters {
-        let (mut existed, guessed) = (true, imported::remove_guess(filter, parts.subscriptions));
+        let (mut existed, guessed) = (true, imported::remove_guess(filter, parts));
         if parts.session.remove_share(filter) {
             plan.push(Step::Cancel { share: Some(filter.into()) });
         } else if let Some(options) = parts.subscriptions.remove(filter) {
@@ -235,7 +235,7 @@ pub(super) fn check(
     check_topic(filter, &access, hub)
 }
 
-fn check_topic(filter: &str, access: &Access<'_>, hub: &Hub) -> Result<(), BrokerError> {
+pub(super) fn check_topic(filter: &str, access: &Access<'_>, hub: &Hub) -> Result<(), BrokerError> {
     let key: Vec<_> = topic::key(filter.as_bytes()).collect();
     access.check_exchange(Permission::Read, &hub.settings.exchange)?;
     access.check_topic_key(Permission::Read, &hub.settings.exchange, &key)?;
@@ -317,7 +317,7 @@ fn rebind<B: Broker>(
     }
     // A guess that the packet names itself has lost its inherited bindings above, and stays.
     for filter in replacements.keys() {
-        obsolete.extend(imported::remove_guess(filter, parts.subscriptions));
+        obsolete.extend(imported::remove_guess(filter, parts));
     }
     plan.push(Step::Batch(CallBatch::binding(wanted)));
     plan.push(Step::Batch(CallBatch::unbinding(obsolete)));

@@ -2,9 +2,13 @@
 
 use leveret_frontend::Output;
 use leveret_frontend::contract::{Broker, Protocol};
+use leveret_model::Command;
+use leveret_model::command::TopicPermissionSpec;
 
 use super::*;
-use crate::limits::{BACKED_UP_BYTES, LIVE_TOPICS_MAX, RETAINED_BYTES_PER_STEP};
+use crate::limits::{
+    BACKED_UP_BYTES, LIVE_TOPIC_BYTES_MAX, LIVE_TOPICS_MAX, RETAINED_BYTES_PER_STEP,
+};
 use crate::store::entry::{Entry, Kind, Stamp, StoredMessage, Value};
 use crate::{CLIENT_ID_HEADER, Hub, Settings};
 
@@ -126,7 +130,9 @@ fn full_socket_pauses_retained_messages_and_a_live_one_pulls_its_own_ahead() {
 fn message_that_is_stored_late_is_sent_unless_a_live_one_may_have_overtaken_it() {
     let others = |n: usize| (0..n).map(topic).collect::<Vec<_>>();
     let beyond_the_limit = [others(LIVE_TOPICS_MAX), vec!["t".into()]].concat();
-    for (live, is_sent) in [(others(1), true), (vec!["t".into()], false), (beyond_the_limit, false)]
+    let too_long = vec!["l".repeat(LIVE_TOPIC_BYTES_MAX + 1)];
+    for (live, is_sent) in
+        [(others(1), true), (vec!["t".into()], false), (beyond_the_limit, false), (too_long, false)]
     {
         let mut world = world();
         let client = world.clean("a");
@@ -193,6 +199,21 @@ fn qos_2_message_is_resent_or_released_after_a_crash_but_never_repeated() {
     world.send(client, &ack(0x50, FIRST_ID + 1));
     (0..3).for_each(|n| world.send(client, &ack(0x70, FIRST_ID + n)));
     world.crash();
+    assert_eq!(world.resume("a").2, NOTHING);
+}
+
+#[test]
+fn unanswered_message_is_not_resent_without_the_permission_to_read_it() {
+    let mut world = world();
+    world.retain_many(1, 1, "m");
+    let (client, ..) = world.resume("a");
+    assert_eq!(world.subscribe(client, "#", 1).1.len(), 1);
+    world.send(client, &packet(0xA2, &[&[0, 1, 0], &text("#")]));
+    world.drop_socket(client);
+    let (user, vhost, exchange) = ("guest".into(), "/".into(), "amq.topic".into());
+    let (write, read) = (".*".into(), "^other".into());
+    let spec = TopicPermissionSpec { user, vhost, exchange, write, read };
+    world.node.apply(&Command::SetTopicPermission(spec)).unwrap();
     assert_eq!(world.resume("a").2, NOTHING);
 }
 

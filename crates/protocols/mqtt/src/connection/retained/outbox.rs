@@ -49,7 +49,7 @@ impl Window<'_> {
 
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// The messages with QoS 1 or 2 that await their PUBACK or PUBREC.
+    /// The messages with QoS 1 or 2 that await their PUBACK or their PUBREL.
     sent: VecDeque<RetainedDelivery>,
     unsent: VecDeque<Packet>,
     /// The number of those that have their place in the window.
@@ -169,15 +169,20 @@ impl Outbox {
         }
     }
 
+    /// Skips the resending of a message that the client has got on its previous connection.
+    pub(super) fn count_as_sent(&mut self, id: u16) {
+        let at = self.unsent.iter().position(|packet| packet.delivery.id == id && id != 0);
+        if let Some(packet) = at.and_then(|at| self.unsent.remove(at)) {
+            self.n_unsent_with_id -= 1;
+            self.sent.push_back(packet.delivery);
+        }
+    }
+
     /// Removes the message with this packet id, and returns its QoS.
     pub(super) fn remove(&mut self, id: u16) -> Option<u8> {
-        if let Some(at) = self.sent.iter().position(|delivery| delivery.id == id) {
-            return self.sent.remove(at).map(|delivery| delivery.qos);
-        }
-        // The client answers a delivery of its previous connection.
-        let at = self.unsent.iter().position(|packet| packet.delivery.id == id && id != 0)?;
-        self.n_unsent_with_id -= 1;
-        self.unsent.remove(at).map(|packet| packet.delivery.qos)
+        self.count_as_sent(id);
+        let at = self.sent.iter().position(|delivery| delivery.id == id)?;
+        self.sent.remove(at).map(|delivery| delivery.qos)
     }
 
     fn enqueue(&mut self, packet: Packet, window: &mut Window<'_>) {

@@ -14,7 +14,7 @@ use super::Found;
 use crate::codec::Options;
 use crate::connection::subscriptions::Subscriptions;
 use crate::hub::SharedStore;
-use crate::limits::{LIVE_TOPICS_MAX, TOPICS_PER_STEP};
+use crate::limits::{LIVE_TOPIC_BYTES_MAX, LIVE_TOPICS_MAX, TOPICS_PER_STEP};
 use crate::store::entry::Value;
 use crate::store::replay::ScanPosition;
 use crate::store::{Slot, Store};
@@ -30,6 +30,8 @@ pub(super) struct Searches {
     /// The number of searches so far.
     n_searches: u64,
     live: HashMap<Box<str>, Live>,
+    /// The bytes of its topics.
+    live_bytes: usize,
     /// `n_searches` when `live` last had no room.
     n_searches_at_overflow: u64,
 }
@@ -219,12 +221,15 @@ impl Searches {
         store: &SharedStore,
     ) {
         let mut live = Live { n_searches: self.n_searches, version: version.unwrap_or(u64::MAX) };
+        let has_room = self.live.len() < LIVE_TOPICS_MAX
+            && self.live_bytes + topic.len() <= LIVE_TOPIC_BYTES_MAX;
         if let Some(known) = self.live.get_mut(topic) {
             if known.n_searches == live.n_searches {
                 live.version = live.version.max(known.version);
             }
             *known = live;
-        } else if has_pulled || self.live.len() < LIVE_TOPICS_MAX && !self.is_empty() {
+        } else if has_pulled || has_room && !self.is_empty() {
+            self.live_bytes += topic.len();
             self.live.insert(topic.into(), live);
         } else if self.n_searches_at_overflow != self.n_searches {
             self.n_searches_at_overflow = self.n_searches;
