@@ -17,18 +17,13 @@ pub(crate) fn screen<B: Broker>(
     let Some(keys) = cx.shared.settings.service_bus.clone() else { return Ok(claimed.clone()) };
     let name = claimed.user();
     let secret = response.rsplit(|byte| *byte == 0).next().unwrap_or_default();
-    let key = keys.named(name).find(|key| key.has_secret(secret));
-    // A user's own login counts its failure under the same name, so guesses share one limit.
-    let may_be_user = keys.named(name).next().is_none()
-        || keys.named(name).any(|key| *key.user == *name)
-        || cx.broker.topology().user(name).is_some();
-    if key.is_none() && may_be_user {
+    // A user may have the name of a key. Its login counts a failure under that name too, so guesses
+    // share one limit.
+    let Some(key) = keys.named(name).find(|key| key.has_secret(secret)) else {
         return Ok(claimed.clone());
-    }
+    };
     let attempt = cx.shared.client.peer.log_in(name, &[]);
-    let screened = cx.broker.screen_signature(&attempt, key.is_some(), cx.now);
-    screened.map_err(|error| error.to_string())?;
-    let key = key.ok_or("the password is not the Service Bus key of this name")?;
+    cx.broker.screen_signature(&attempt, true, cx.now).map_err(|error| error.to_string())?;
     cx.select_service_bus().tokens.put_key(key);
     Ok(LoginCredentials::verified(&key.user))
 }

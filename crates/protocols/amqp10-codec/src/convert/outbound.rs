@@ -42,8 +42,8 @@ pub struct Additions<'a> {
     pub first_acquirer: bool,
     /// Leaves out the annotations `x-exchange` and `x-routing-key`.
     pub omit_route: bool,
-    /// Leaves out the annotations whose values are lists, maps or arrays.
-    pub omit_compound: bool,
+    /// Leaves out the annotations `x-opt-deaths` and `x-death`.
+    pub omit_deaths: bool,
     /// The delivery annotations.
     pub delivery_annotations: &'a [(&'a str, Value<'a>)],
     /// Message annotations to add or replace.
@@ -273,21 +273,19 @@ fn put_annotations<'a>(
         }
         fill(map, &mut seen);
     });
-    if additions.omit_compound && !has_none {
-        remove_compound(out, start);
+    if additions.omit_deaths && !has_none {
+        remove_deaths(out, start);
     }
 }
 
-/// Removes the lists, maps and arrays from the annotations that end `out` from `start` on.
-fn remove_compound(out: &mut Vec<u8>, start: usize) {
-    let is_compound = |value: Value<'_>| {
-        matches!(value.undescribed(), Value::List(_) | Value::Map(_) | Value::Array(_))
-    };
+/// Removes the death history from the annotations that end `out` from `start` on.
+fn remove_deaths(out: &mut Vec<u8>, start: usize) {
+    let is_history = |key: Value<'_>| matches!(key.as_text(), Some("x-opt-deaths" | "x-death"));
     let mut rest = &out[start..];
     let written = take_descriptor(&mut rest).and_then(|_| Map::take(&mut rest)).unwrap_or_default();
-    if written.iter().any(|(_, value)| is_compound(value)) {
+    if written.iter().any(|(key, _)| is_history(key)) {
         let written = MapBuf::from(written);
         out.truncate(start);
-        repair::put_annotations(out, written.view(), |_, value| !is_compound(value));
+        repair::put_annotations(out, written.view(), |key, _| !is_history(key));
     }
 }

@@ -321,7 +321,7 @@ fn additions_replace_fields_with_and_without_a_section() {
         delivery_count: 2,
         first_acquirer: true,
         omit_route: true,
-        omit_compound: false,
+        omit_deaths: false,
         delivery_annotations: &[("x-token", UUID)],
         annotations: &[("x-a", Value::Int(2))],
         application_properties: &[("a", Value::Int(2))],

@@ -60,7 +60,7 @@ pub(crate) fn encode<'a>(
         first_acquirer: false,
         omit_route: true,
         // The .NET SDKs fail to convert them, and Python fails to send them again.
-        omit_compound: true,
+        omit_deaths: true,
         delivery_annotations: token.as_slice(),
         annotations: &annotations,
         application_properties: &cause_of_death(stored.properties),

@@ -36,7 +36,6 @@ fn key_is_a_password_with_the_permissions_of_its_user() {
 fn key_as_a_password_is_under_the_lockout() {
     let mut world = with_shop_key();
     assert_eq!(log_in(&mut world, b"\0shop\0wrong"), ["outcome 1"]);
-    assert_eq!(world.node.n_invalid_signatures.get(), 1);
     let mut world = with_shop_key();
     world.node.is_locked_out = true;
     assert_eq!(log_in(&mut world, b"\0shop\0secret"), ["outcome 1"]);

@@ -69,7 +69,7 @@ fn other_misplaced_sections_are_still_refused() {
 }
 
 #[test]
-fn copy_has_no_history_and_receiver_gets_no_compound_annotations() {
+fn copy_has_no_history_and_keeps_the_annotations_of_its_sender() {
     let annotations = MapBuf::new(|map| {
         map.entry("x-forward-count", 4_i64);
         map.entry("x-last-death-reason", "expired");
@@ -81,7 +81,9 @@ fn copy_has_no_history_and_receiver_gets_no_compound_annotations() {
     let frame = receive(&mut with_message(&payload));
     let head = message_in(&frame).unwrap().head;
     let names = head.annotations.named().map(|(name, _)| name);
-    assert_eq!(Vec::from_iter(names.filter(|name| !name.starts_with("x-opt-"))), ["x-own"]);
+    let mut own = Vec::from_iter(names.filter(|name| !name.starts_with("x-opt-")));
+    own.sort_unstable();
+    assert_eq!(own, ["x-list", "x-own"]);
     assert!(head.application_properties.is_empty());
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_model::view::DeleteConditions;
-use leveret_model::{BrokerError, Command, QueueId, QueueMeta, Timestamp};
+use leveret_model::{BrokerError, QueueId, QueueMeta, Timestamp};
 use leveret_service_bus::idle::{self, Expiring, Role};
 use tracing::{info, warn};
 
@@ -103,16 +103,19 @@ async fn delete(app: &App, activity: &Activity) -> Result<(), BrokerError> {
     if Activity::of(app, entity).await.as_ref() != Some(activity) {
         return Ok(());
     }
-    let is_empty = app.registry.queue_figures(*id).is_some_and(|queue| queue.counts.ready == 0);
+    let figures = app.registry.queue_figures(*id);
+    let is_empty = figures.is_some_and(|queue| queue.counts.ready + queue.counts.delayed == 0);
     let if_empty = is_empty && *role != Role::Subscription;
     let user = Arc::from(USER);
     let only = DeleteConditions { if_unused: true, if_empty };
     let n_messages = app.propose.delete_queue(vhost, name, only, &user).await?;
     info!(%vhost, %name, n_messages, "Service Bus entity deleted after its AutoDeleteOnIdle");
-    if let Some(letters) = dead_letters {
-        let (vhost, name) = (Arc::clone(vhost), Arc::clone(&letters.name));
-        let command = Command::DeleteQueue { vhost, name, id: Some(letters.id) };
-        app.propose.propose(command.by(&user)).await?;
+    // Meanwhile a dead letter may have arrived, or another node may have created the entity again.
+    if let Some(letters) = dead_letters
+        && app.read(|topology| topology.queue(vhost, name).is_none())
+    {
+        let only = DeleteConditions { if_unused: true, if_empty: true };
+        app.propose.delete_queue(vhost, &letters.name, only, &user).await?;
     }
     Ok(())
 }

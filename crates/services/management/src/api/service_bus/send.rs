@@ -1,8 +1,9 @@
 //! The REST send: `POST /ENTITY/messages`, with one message or a batch.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::{HeaderMap, StatusCode};
 use leveret_model::view::{AdminError, AdminPublish, AdminPublishOutcome};
 use leveret_service_bus::{Address, Entity, Error, SubQueue};
@@ -15,6 +16,9 @@ use crate::budget::MemoryBudget;
 
 /// The largest body of a send, as in Azure's premium tier.
 pub(super) const SEND_BYTES_MAX: usize = 1024 * 1024;
+
+/// How long a send may hold its memory while its body arrives.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many times its body a send holds in memory: as received, parsed, converted and packed.
 const COPIES_OF_BODY: usize = 4;
@@ -42,10 +46,7 @@ pub(super) async fn send(
     let bytes = announced.unwrap_or(SEND_BYTES_MAX).min(SEND_BYTES_MAX);
     let reserved = SENT.reserve(COPIES_OF_BODY * bytes).await;
     let _reservation = reserved.map_err(|error| Failure::new(error.status(), error.reason()))?;
-    let body = axum::body::to_bytes(body, SEND_BYTES_MAX).await.map_err(|_| {
-        let detail = format!("A request can have at most {SEND_BYTES_MAX} bytes.");
-        Failure::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
-    })?;
+    let body = read(body, UPLOAD_TIMEOUT).await?;
 
     let mut messages = Vec::new();
     for message in rest_message::read(headers, &body)? {
@@ -109,4 +110,49 @@ fn refused(error: AdminError) -> Failure {
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     Failure::new(status, error.text)
+}
+
+async fn read(body: Body, timeout: Duration) -> Result<Bytes, Failure> {
+    match tokio::time::timeout(timeout, axum::body::to_bytes(body, SEND_BYTES_MAX)).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Err(_)) => {
+            let detail = format!("A request can have at most {SEND_BYTES_MAX} bytes.");
+            Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, detail))
+        }
+        Err(_) => {
+            Err(Failure::new(StatusCode::REQUEST_TIMEOUT, "The body has not arrived in time."))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    use axum::response::IntoResponse as _;
+    use http_body::Frame;
+
+    use super::*;
+
+    struct Stalled;
+
+    impl http_body::Body for Stalled {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+            Poll::Pending
+        }
+    }
+
+    #[tokio::test]
+    async fn stalled_upload_is_answered() {
+        let result = read(Body::new(Stalled), Duration::from_millis(1)).await;
+        assert_eq!(result.into_response().status(), StatusCode::REQUEST_TIMEOUT);
+    }
 }
