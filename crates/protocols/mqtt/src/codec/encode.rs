@@ -68,6 +68,14 @@ pub(crate) fn connack(version: Version, is_session_present: bool, properties: &[
 /// Appends a CONNACK that refuses the client, if its version has one for this reason.
 pub(crate) fn put_refusal(out: &mut impl BufMut, version: Version, reason: Reason) {
     if version == Version::V5 {
+        let reason = match reason {
+            // These codes exist only for a DISCONNECT.
+            Reason::SHUTTING_DOWN
+            | Reason::TAKEN_OVER
+            | Reason::ADMINISTRATIVE_ACTION
+            | Reason::MAXIMUM_CONNECT_TIME => Reason::UNAVAILABLE,
+            _ => reason,
+        };
         out.put_slice(&[0x20, 3, 0, reason.0, 0]);
     } else if let Some(code) = reason.return_code() {
         out.put_slice(&[0x20, 2, 0, code]);
@@ -100,4 +108,18 @@ pub(crate) fn packet(first: u8, body: &[u8]) -> Vec<u8> {
     put_varint(&mut packet, body.len());
     packet.extend_from_slice(body);
     packet
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connack_has_no_code_of_a_disconnect() {
+        for (reason, code) in [(Reason::TAKEN_OVER, 0x88), (Reason::NOT_AUTHORIZED, 0x87)] {
+            let mut out = Vec::new();
+            put_refusal(&mut out, Version::V5, reason);
+            assert_eq!(out, [0x20, 3, 0, code, 0]);
+        }
+    }
 }

@@ -266,7 +266,7 @@ impl RequestPlan {
             }
             Step::PromiseRetained => {
                 let scans = scans.as_mut().filter(|_| !self.outcome.scans.is_empty());
-                let ticket = scans.and_then(|scans| scans.promise(session, cx.hub, cx.now));
+                let ticket = scans.and_then(|scans| scans.promise(session, cx));
                 (ticket.map(Awaited::Store), None)
             }
             Step::Resume { is_present, will } => {

@@ -79,19 +79,23 @@ impl Scans {
         self.searches.announce(filter, "".into(), n_changes);
     }
 
-    /// Stores the scans of a persistent session, unless they will find nothing. The SUBACK waits
-    /// for the ticket.
-    pub(super) fn promise(
+    /// Prepares the scans, unless they will find nothing. The SUBACK waits for the ticket, after
+    /// which those of a persistent session are stored, and a cluster node has read every earlier
+    /// change: no live message would correct a value that is deleted already.
+    pub(super) fn promise<B: Broker>(
         &mut self,
         session: &MqttSession,
-        hub: &Hub,
-        now: Timestamp,
+        cx: &Turn<'_, B>,
     ) -> Option<Ticket> {
-        if !session.is_durable() || !self.searches.may_find_any(&self.store.lock()) {
+        let is_clustered = cx.broker.process().is_some();
+        let may_wait = session.is_durable() || is_clustered;
+        if !may_wait || !self.searches.may_find_any(&self.store.lock()) {
             return None;
         }
-        self.save(session, hub, now);
-        self.progress.is_replicated().then(|| session.sync())
+        if session.is_durable() {
+            self.save(session, cx.hub, cx.now);
+        }
+        (is_clustered || self.progress.is_replicated()).then(|| session.sync())
     }
 
     /// Starts an announced scan, after the SUBACK.
