@@ -4,9 +4,11 @@
 use crate::amqp10_views::Peer;
 use boon::{Compiler, Schemas};
 use leveret_api::{self as api, read, read_list, to_json};
-use leveret_tests::{Broker, Client, Management, TIMEOUT, eventually};
+use leveret_tests::{Broker, Client, Management, Options, TIMEOUT, eventually, free_address};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::net::TcpStream;
 
 /// The operations that this test does not see succeed, each with the reason.
 const NOT_EXERCISED: [(&str, &str); 4] = [
@@ -15,6 +17,8 @@ const NOT_EXERCISED: [(&str, &str); 4] = [
     ("POST /api/leveret/queues/{vhost}/{name}/leader", "needs a cluster"),
     ("POST /api/leveret/queues/{vhost}/{name}/promote", "needs a cluster"),
 ];
+
+const MQTT_ROUTES: &str = "/api/leveret/mqtt/";
 
 /// The lists that have no item on this broker.
 const EMPTY_LISTS: [&str; 1] = ["/api/auth/attempts/{node}/source"];
@@ -138,6 +142,7 @@ fn every_operation_matches_the_openapi_document() {
     for place in ["{node}", "nodes/{name}", "node/{name}", "reset/{name}"] {
         checker.set(place, &node);
     }
+    inspect_mqtt(&mut checker);
     create_users(&mut checker);
     create_topology(&mut checker);
     create_links(&mut checker, &broker);
@@ -154,6 +159,29 @@ fn every_operation_matches_the_openapi_document() {
     left.retain(|operation| !checker.exercised.contains(operation));
     let named = NOT_EXERCISED.map(|(operation, _)| operation.to_owned());
     assert_eq!(BTreeSet::from_iter(left), named.into(), "exercise or name each operation");
+}
+
+/// Uses a broker of its own, whose client `q` has a will, a subscription and a retained message.
+fn inspect_mqtt(checker: &mut Checker) {
+    let address = free_address();
+    let broker = Broker::with(&Options::default().set("LEVERET_MQTT_LISTEN", address.to_string()));
+    let other = std::mem::replace(&mut checker.api, Management(broker.management()));
+    let connect = b"\x10\x21\0\x04MQTT\x04\xC4\0\0\0\x01q\0\x01w\0\x01m\0\x05guest\0\x05guest";
+    let (subscribe, publish) = (b"\x82\x06\0\x01\0\x01q\x01", b"\x31\x04\0\x01qm");
+    let mut device = TcpStream::connect(address).unwrap();
+    device.write_all(&[&connect[..], subscribe, publish].concat()).unwrap();
+    eventually("the message is retained", TIMEOUT, || {
+        let page = checker.call("GET /api/leveret/mqtt/{vhost}/retained");
+        page.to_string().contains(r#""topic":"q""#).then_some(())
+    });
+    checker.call("GET /api/leveret/mqtt");
+    for method in ["GET", "DELETE"] {
+        let prefix = format!("{method} {MQTT_ROUTES}");
+        for operation in checker.operations().iter().filter(|it| it.starts_with(&prefix)) {
+            checker.call(operation);
+        }
+    }
+    checker.api = other;
 }
 
 fn create_users(checker: &mut Checker) {
@@ -339,8 +367,9 @@ fn connect(broker: &Broker, checker: &mut Checker) -> Client {
 fn read_all(checker: &mut Checker) {
     for operation in checker.operations() {
         let Some(route) = operation.strip_prefix("GET ") else { continue };
-        // `list_sessions` has read that route, which needs a connection of another protocol.
+        // `list_sessions` and `inspect_mqtt` have read the routes that need another protocol.
         if route.ends_with("/sessions")
+            || route.starts_with(MQTT_ROUTES)
             || NOT_EXERCISED.iter().any(|(named, _)| *named == operation)
         {
             continue;
