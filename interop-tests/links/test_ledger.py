@@ -113,10 +113,11 @@ def test_a_blocked_destination_loses_nothing_whether_it_recovers_or_is_killed(br
         check(flows)
 
 
-def test_the_ledger_detects_the_losses_of_a_link_without_acks(brokers, kinds):
+def test_the_ledger_detects_the_losses_of_a_link_without_acks(brokers):
     # A link keeps its messages when its destination fails, so the broker that runs it has to die.
+    # It acknowledges on delivery, so only messages on their way to the destination can be lost.
     local, remote = brokers.leveret(), brokers.leveret()
-    routes = cluster_routes([local], remote, kinds, Replication.MIRRORED)
+    routes = cluster_routes([local], remote, [Kind.PUSH], Replication.MIRRORED)
     with flowing(routes, {"ack-mode": "no-ack"}) as flows:
         kill_in_flight(local, flows)
         local.start()
