@@ -16,9 +16,13 @@ pub(crate) fn screen<B: Broker>(
 ) -> Result<LoginCredentials, String> {
     let Some(keys) = cx.shared.settings.service_bus.clone() else { return Ok(claimed.clone()) };
     let name = claimed.user();
+    // An internal user may have a key's secret as its password, and keeps plain AMQP 1.0.
+    if cx.broker.topology().user(name).is_some() {
+        return Ok(claimed.clone());
+    }
     let secret = response.rsplit(|byte| *byte == 0).next().unwrap_or_default();
-    // A user may have the name of a key. Its login counts a failure under that name too, so guesses
-    // share one limit.
+    // A user of another backend may have the name of a key. Its login counts a failure under that
+    // name too, so guesses share one limit.
     let Some(key) = keys.named(name).find(|key| key.has_secret(secret)) else {
         return Ok(claimed.clone());
     };
