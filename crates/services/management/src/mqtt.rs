@@ -9,6 +9,7 @@ use leveret_model::view::traffic::{TailPage, TailPosition, TooManyTails};
 use leveret_model::view::{BoxFuture, ConnectionView, family};
 use leveret_model::{QueueMeta, Timestamp, Topology};
 use std::ops::ControlFlow;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
 /// The ends of the names of a session's queues. Only RabbitMQ creates the second.
@@ -120,8 +121,9 @@ pub struct StoredMessage {
 }
 
 /// Holds the view. It is part of `Samples`, because the released [`State`] cannot get a field.
+/// `Samples` is unwind safe, and the view is set only once.
 #[derive(Default)]
-pub(crate) struct MqttSlot(OnceLock<Arc<dyn MqttView>>);
+pub(crate) struct MqttSlot(AssertUnwindSafe<OnceLock<Arc<dyn MqttView>>>);
 
 /// Makes the routers of `state` and of its clones show MQTT. Only the first call has an effect.
 pub fn attach(state: &State, view: Arc<dyn MqttView>) {
