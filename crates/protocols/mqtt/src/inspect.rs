@@ -305,11 +305,7 @@ pub fn filter_keys(filter: &str) -> Result<Vec<Vec<u8>>, String> {
     if filter.len() > FILTER_BYTES_MAX {
         return Err(format!("a filter has at most {FILTER_BYTES_MAX} bytes"));
     }
-    let mut keys = vec![topic_key(filter)];
-    // The binding of a long filter is wider than the filter.
-    keys.extend(topic::binding_keys(filter).first().map(|key| key.to_vec()));
-    keys.dedup();
-    Ok(keys)
+    Ok(topic::read_permission_keys(filter))
 }
 
 /// Returns the topic of a message that passes the exchange, if a subscriber to the filter gets it.

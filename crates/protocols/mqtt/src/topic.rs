@@ -165,6 +165,15 @@ pub(crate) fn binding_keys(filter: &str) -> SmallVec<[Arc<[u8]>; 2]> {
     keys
 }
 
+/// Returns the keys for which a subscription to a filter needs the topic permission to read.
+pub(crate) fn read_permission_keys(filter: &str) -> Vec<Vec<u8>> {
+    let mut keys: Vec<Vec<u8>> = vec![key(filter.as_bytes()).collect()];
+    // The binding of a long filter is wider than the filter.
+    keys.extend(binding_keys(filter).first().map(|bound| bound.to_vec()));
+    keys.dedup();
+    keys
+}
+
 /// Replaces the words of a binding key that exceed AMQP's limit with `#`.
 fn shorten(mut key: Vec<u8>) -> Arc<[u8]> {
     if key.len() > NAME_BYTES_MAX {

@@ -236,14 +236,11 @@ pub(super) fn check(
 }
 
 pub(super) fn check_topic(filter: &str, access: &Access<'_>, hub: &Hub) -> Result<(), BrokerError> {
-    let key: Vec<_> = topic::key(filter.as_bytes()).collect();
     access.check_exchange(Permission::Read, &hub.settings.exchange)?;
-    access.check_topic_key(Permission::Read, &hub.settings.exchange, &key)?;
-    // The binding of a long filter is wider than the filter.
-    match topic::binding_keys(filter).first().filter(|bound| ***bound != *key) {
-        Some(bound) => access.check_topic_key(Permission::Read, &hub.settings.exchange, bound),
-        None => Ok(()),
+    for key in topic::read_permission_keys(filter) {
+        access.check_topic_key(Permission::Read, &hub.settings.exchange, &key)?;
     }
+    Ok(())
 }
 
 /// Applies the limits to a subscription. `room` is that of the vhost.
