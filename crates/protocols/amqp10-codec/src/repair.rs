@@ -9,8 +9,8 @@ use crate::types::decode::{take_value, taken};
 use crate::{Map, Message, Value, put_value};
 
 /// Returns a message without the annotations whose names are `is_unwanted`, and with two faults
-/// mended: a missing body becomes a null value, and delivery annotations are dropped wherever they
-/// are. A message with any other fault still fails to decode.
+/// repaired: a missing body becomes a null value, and delivery annotations are dropped wherever
+/// they are. A message with any other fault still fails to decode.
 #[must_use]
 pub fn repair_message(payload: &[u8], is_unwanted: fn(&str) -> bool) -> Cow<'_, [u8]> {
     let is_clean = Message::decode(payload)

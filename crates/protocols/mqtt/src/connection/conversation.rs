@@ -426,7 +426,8 @@ impl Conversation {
         cx: &mut Turn<'_, B>,
     ) {
         cx.core.set_end(end);
-        (self.opening, self.plan) = (None, None);
+        self.opening = None;
+        self.plan = None;
         self.suspend_scans(cx);
         self.collect(cx);
         if self.must_drain() {

@@ -168,7 +168,8 @@ impl Device {
 
     fn on_connected(&mut self, is_present: bool) {
         assert!(is_present || !self.has_session, "{} has lost its session", self.name);
-        (self.is_connected, self.has_session) = (true, true);
+        self.is_connected = true;
+        self.has_session = true;
         if let (Role::Subscriber { filter, qos }, false) = (self.role, self.is_subscribed) {
             self.output.extend(packet(0x82, &[&[0, 1], &text(filter), &[qos]]));
         }
