@@ -50,7 +50,7 @@ pub use coordinator::Queue;
 pub use coordinator::repair::{IfAbsent, LiveChunk, Restored};
 pub use delivery::settle::{Settle, Settlement};
 #[doc(hidden)]
-pub use leveret_model::queue::lookup;
+pub use leveret_model::queue::{lookup, membership, tracking};
 
 /// A read-only view of a consumer, for management.
 #[derive(Clone, Copy, Debug)]

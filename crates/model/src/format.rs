@@ -9,4 +9,6 @@ pub enum QueueFormat {
     Legacy,
     /// Feature level 2: the reason op, checkpoint parts and the extension sections of records.
     V2,
+    /// Feature level 3: the stored offsets and publisher sequences of streams.
+    V3,
 }

@@ -31,6 +31,23 @@ pub const STREAM_SCAN_RECORDS: u32 = 4096;
 /// them.
 pub const STREAM_FILTER_VALUES_MAX: usize = 255;
 
+/// The maximum length of the name of a stream's publisher, stored offset or group, in bytes.
+#[doc(hidden)]
+pub const STREAM_REFERENCE_BYTES_MAX: usize = 255;
+
+/// The most stored offsets of a stream. Every checkpoint repeats them. A new one is refused.
+#[doc(hidden)]
+pub const STREAM_OFFSETS_MAX: usize = 10_000;
+
+/// The most publisher references of a stream. Every checkpoint repeats them. A new one is refused.
+#[doc(hidden)]
+pub const STREAM_PUBLISHERS_MAX: usize = 10_000;
+
+/// The milliseconds in which a member of a stream's group must take up or give up its turn. It is
+/// cancelled after that.
+#[doc(hidden)]
+pub const GROUP_HANDOVER_MS: u64 = 60_000;
+
 /// The bounds RabbitMQ sets for the Bloom filter of a stream chunk.
 pub const STREAM_FILTER_BYTES: std::ops::RangeInclusive<u64> = 16..=255;
 

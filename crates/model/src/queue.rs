@@ -4,12 +4,14 @@ mod batch;
 pub mod credit;
 mod flow;
 pub mod lookup;
+pub mod membership;
 mod ops;
 pub mod return_headers;
 mod settle;
 mod spec;
 mod stats;
 mod stream;
+pub mod tracking;
 
 pub use crate::death::DropReason;
 pub use batch::{

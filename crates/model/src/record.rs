@@ -18,6 +18,8 @@ mod keys;
 pub mod sections;
 #[doc(hidden)]
 pub mod send_id;
+#[doc(hidden)]
+pub mod sequence;
 
 use crate::time::Timestamp;
 use bytes::Bytes;

@@ -6,11 +6,11 @@ use crate::time::Timestamp;
 
 /// The number of ready messages above which a queue with busy consumers asks for backpressure. It
 /// is a few milliseconds of consumer work, and fits in the CPU cache if messages are small.
-pub(super) const BACKLOG_RECORDS: u64 = 64 * 1024;
+const BACKLOG_RECORDS: u64 = 64 * 1024;
 
 /// The same threshold in body bytes. A socket read holds few large messages, so throttling earlier
 /// would leave consumers idle.
-pub(super) const BACKLOG_BYTES: u64 = 64 * 1024 * 1024;
+const BACKLOG_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Consumers count as busy for this many milliseconds after they last finished a message.
 const PROGRESS_MS: u64 = 20;

@@ -14,11 +14,13 @@ mod log;
 mod lookup;
 mod operator;
 mod publish;
+mod readers;
 pub(super) mod repair;
 mod sessions;
 mod settle;
 mod shortage;
 mod storage;
+mod streams;
 
 use crate::drops::DropDetail;
 use crate::exchange::deduplication::KeySource;
@@ -40,7 +42,7 @@ use crate::queue::features::limits::Backlog;
 use crate::queue::features::lookups::Lookups;
 use crate::queue::features::parked::Parked;
 use crate::queue::features::seen::Seen;
-use crate::queue::features::stream::Segments;
+use crate::queue::features::stream::Stream;
 use crate::queue::features::throttle::LetterFlow;
 use crate::queue::features::{expiry, steps};
 use crate::queue::identity::Identity;
@@ -80,7 +82,7 @@ pub struct Queue {
     carryover: Carryover,
     seen: Seen,
     /// `None` unless the queue is a stream.
-    stream: Option<Box<Segments>>,
+    stream: Option<Box<Stream>>,
     stats: QueueStats,
     discards: Discards,
     latency: LatencySampler,
@@ -259,7 +261,7 @@ impl Queue {
         self.expire(now, fx);
     }
 
-    /// Runs the timers that are due: stream retention, parked messages, resting consumers, the
+    /// Runs the timers that are due: stream retention and handovers, parked messages, resting consumers, the
     /// next step of a length limit, message TTL, freed message groups, a held-back auto-delete and
     /// `x-expires`.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
@@ -267,6 +269,7 @@ impl Queue {
             return;
         }
         self.truncate(now, fx);
+        self.end_late_handovers(now, fx);
         self.release_due(now, fx);
         self.prune_lookups();
         self.review_rests(now, fx);
@@ -293,7 +296,7 @@ impl Queue {
             return None;
         }
         if self.is_stream() {
-            return self.stream.as_ref()?.deadline(self.settings.stream.as_ref()?);
+            return self.stream_deadline();
         }
         let is_blocked = self.wants_letter_grant();
         if self.has_excess
@@ -356,6 +359,7 @@ impl Queue {
             consumers.give_all_credit_back();
             self.groups.sessions_mut().into_iter().for_each(Sessions::detach_all);
         }
+        self.stream.iter_mut().for_each(|stream| stream.groups = Default::default());
         self.log.set_mode(LogMode::Memory, fx);
         self.disk.clear_waiting();
         self.replica.set_delivery_enabled(false);

@@ -96,8 +96,8 @@ impl Op {
             // No released method amends a message.
             QueueOp::Amend { .. } => Self::Remember(Box::default()),
             QueueOp::Reason { at, reason } => Self::Remember(legacy::keys_of(at, &reason).into()),
-            // The released API has no sessions, so this is an op without effect.
-            QueueOp::SessionState(_) => Self::Remember(Box::default()),
+            // The released API has no sessions or references, so these are ops without effect.
+            QueueOp::SessionState(_) | QueueOp::Track(_) => Self::Remember(Box::default()),
         }
     }
 

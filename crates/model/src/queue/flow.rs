@@ -1,5 +1,6 @@
 //! The messages of credit mode, between a consumer's connection and its queue.
 
+use super::membership::MemberNotice;
 use crate::amendment::AmendError;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,7 @@ pub struct Report {
     pub is_drained: bool,
 }
 
-/// A queue's message to a consumer in credit mode. New variants are added at the end.
+/// A queue's message to a consumer in credit mode or in a group. New variants are added at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConsumerNotice {
     /// Answers a probe.
@@ -49,4 +50,6 @@ pub enum ConsumerNotice {
     Active(bool),
     /// One of its messages was settled without the headers and reason of its amendment.
     AmendRefused(AmendError),
+    /// Changes its standing in a group of a stream.
+    Member(MemberNotice),
 }

@@ -1,5 +1,6 @@
 //! Lookups: requests that name messages by their sequence numbers, as Service Bus clients do. They
-//! peek, cancel scheduled messages, and receive and settle deferred ones.
+//! peek, cancel scheduled messages, and receive and settle deferred ones. The calls about sessions
+//! and streams travel in the same way.
 //!
 //! Every lookup may be repeated, also on a later leader, so its sender needs no record of what has
 //! been executed. `Queue::look_up` does one bounded step, and an [`OpenLookup`] collects the
@@ -12,6 +13,7 @@ use crate::limits::{
     DELAY_MS_MAX, LOCK_BYTES_MAX, LOOKUP_MESSAGES_MAX, LOOKUP_NUMBERS_MAX, PEEK_BYTES_MAX,
     SESSION_STATE_BYTES_MAX,
 };
+use crate::queue::tracking::{StreamAnswer, StreamCall, StreamError, is_valid_reference};
 use crate::queue::{Delivery, OpIndex, ReturnCounts};
 use crate::record::Record;
 use crate::record::sections::{Section, SectionError, SectionKind, Sections, SectionsBuf};
@@ -144,19 +146,28 @@ pub enum Lookup {
     /// answer is [`Found::Done`], or [`Found::Numbers`] with the positions that the queue still
     /// has. It needs feature level 3.
     ConfirmRemoval(Vec<u64>),
+    /// A request to a stream. It needs feature level 3.
+    Stream(StreamCall),
 }
 
 impl Lookup {
     /// Whether the answer contains messages, or it or the request can be as large as one.
     #[must_use]
     pub fn reads_messages(&self) -> bool {
-        matches!(self, Self::Peek { .. } | Self::Lock { .. } | Self::Session(_))
+        matches!(
+            self,
+            Self::Peek { .. }
+                | Self::Lock { .. }
+                | Self::Session(_)
+                | Self::Stream(StreamCall::ListTracking)
+        )
     }
 
     /// Checks the limits.
     ///
     /// # Errors
-    /// [`LookupError::TooManyNumbers`] and [`SessionError::StateTooLarge`].
+    /// [`LookupError::TooManyNumbers`], [`SessionError::StateTooLarge`] and
+    /// [`StreamError::InvalidReference`].
     pub fn check(&self) -> Result<(), LookupError> {
         let fits = match self {
             Self::Session(SessionCall::SetState { state: Some(state), .. })
@@ -164,7 +175,10 @@ impl Lookup {
             {
                 return Err(SessionError::StateTooLarge.into());
             }
-            Self::Peek { .. } | Self::Session(_) => true,
+            Self::Stream(call) if call.reference().is_some_and(|it| !is_valid_reference(it)) => {
+                return Err(StreamError::InvalidReference.into());
+            }
+            Self::Peek { .. } | Self::Session(_) | Self::Stream(_) => true,
             Self::Lock { numbers, .. } => numbers.len() <= LOOKUP_MESSAGES_MAX as usize,
             Self::Locate(numbers)
             | Self::Cancel(numbers)
@@ -202,6 +216,8 @@ pub enum Found {
     Done,
     /// For [`Lookup::Session`]. A change is durable.
     Session(SessionAnswer),
+    /// For [`Lookup::Stream`].
+    Stream(StreamAnswer),
 }
 
 /// A copy of a message that stays in its queue.
@@ -315,6 +331,9 @@ pub enum LookupError {
     /// A call about sessions is refused.
     #[error(transparent)]
     Session(#[from] SessionError),
+    /// A call to a stream is refused.
+    #[error(transparent)]
+    Stream(#[from] StreamError),
 }
 
 /// The result of one step of a lookup.
@@ -335,6 +354,13 @@ pub enum Progress {
     },
     /// The queue waits for its disk or for its role. The lookup is to be repeated later.
     Waiting,
+    /// Like [`Self::Changed`], with another answer. From feature level 3 on.
+    Pending {
+        /// The op that must be durable.
+        op: OpIndex,
+        /// The answer after that.
+        found: Found,
+    },
 }
 
 /// A lookup between its steps, as its sender has it.
@@ -342,6 +368,8 @@ pub enum Progress {
 pub struct OpenLookup {
     lookup: Lookup,
     peeked: Vec<FoundMessage>,
+    /// The answer in the last [`Progress::Pending`].
+    pending: Option<Found>,
 }
 
 impl OpenLookup {
@@ -351,7 +379,7 @@ impl OpenLookup {
         if let Lookup::Peek { n, .. } = &mut lookup {
             *n = LOOKUP_MESSAGES_MAX.min(*n);
         }
-        Self { lookup, peeked: Vec::new() }
+        Self { lookup, peeked: Vec::new(), pending: None }
     }
 
     /// Returns the request for the next step.
@@ -369,6 +397,13 @@ impl OpenLookup {
             }
             (Progress::Answered(Ok(Found::Done)), Lookup::Session(_)) => {
                 return Some(Ok(Found::Session(SessionAnswer::Stored)));
+            }
+            (Progress::Answered(Ok(Found::Done)), _) if self.pending.is_some() => {
+                return self.pending.take().map(Ok);
+            }
+            (Progress::Pending { found, .. }, _) => {
+                self.pending = Some(found);
+                false
             }
             (Progress::Answered(result), _) => return Some(result),
             (Progress::Peeked { messages, next }, Lookup::Peek { from, n, .. }) => {

@@ -1,6 +1,7 @@
 //! The options with which a consumer reads a stream.
 // rabbitmq: streams
 
+use crate::record::{Record, sequence};
 use crate::time::Timestamp;
 use leveret_codec::Properties;
 use std::sync::Arc;
@@ -38,12 +39,13 @@ pub struct StreamFilter {
 }
 
 impl StreamFilter {
-    /// Returns whether a message with these properties passes the filter.
+    /// Returns whether a message passes the filter.
     #[doc(hidden)]
     #[inline]
-    pub fn wants(&self, properties: &[u8]) -> bool {
-        let headers = Properties::new(properties).headers();
-        let value = headers.and_then(|headers| headers.get(FILTER_VALUE)?.as_bytes());
+    pub fn wants(&self, record: &Record<'_>) -> bool {
+        let header =
+            || Properties::new(record.properties()).headers()?.get(FILTER_VALUE)?.as_bytes();
+        let value = sequence::filter_value(record.sections()).or_else(header);
         // rabbitmq: seen with 4.3
         let value = value.unwrap_or_default();
         self.unfiltered && value.is_empty() || self.values.iter().any(|wanted| wanted == value)

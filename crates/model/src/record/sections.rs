@@ -27,6 +27,12 @@ impl SectionKind {
     pub const ARRIVAL: Self = Self(1);
     /// The [`SendId`](super::send_id::SendId) of the message's publish to this queue.
     pub const SEND_ID: Self = Self(2);
+    /// The [`Sequence`](super::sequence::Sequence) of a message in a stream.
+    pub const SEQUENCE: Self = Self(3);
+    /// The filter value of a message in a stream, if that is not among its headers.
+    pub const FILTER_VALUE: Self = Self(4);
+    /// The bytes around the body with which a stream returns an entry as it was published.
+    pub const ENTRY: Self = Self(5);
     /// Kinds from this one on belong to the message, and follow it into other queues. Lower kinds
     /// describe its stay in one queue.
     pub const FIRST_CARRIED: Self = Self(16);
@@ -52,6 +58,21 @@ pub struct Section<'a> {
     pub version: u8,
     /// The content.
     pub content: &'a [u8],
+}
+
+impl Section<'_> {
+    /// Appends the encoded section.
+    ///
+    /// # Errors
+    /// The content is too long.
+    #[inline]
+    pub fn write(&self, out: &mut Vec<u8>) -> Result<(), SectionError> {
+        let len = u16::try_from(self.content.len()).map_err(|_| SectionError::TooLarge)?;
+        let [low, high] = len.to_le_bytes();
+        out.extend_from_slice(&[self.kind.0, self.version, low, high]);
+        out.extend_from_slice(self.content);
+        Ok(())
+    }
 }
 
 /// Why sections cannot be stored.
@@ -126,7 +147,7 @@ impl<'a> Sections<'a> {
         self.starting_at(SectionKind::FIRST_CARRIED)
     }
 
-    /// Returns the sections that a publisher may give: the send id, and those that are carried.
+    /// Returns the sections that a publisher may give: all but the arrival time.
     #[must_use]
     #[inline]
     pub fn published(self) -> Self {
@@ -179,11 +200,7 @@ impl SectionsBuf {
     /// Their kinds do not ascend, or they are too large.
     pub fn new(sections: &[Section<'_>]) -> Result<Self, SectionError> {
         let mut bytes = Vec::new();
-        for Section { kind, version, content } in sections {
-            let len = u16::try_from(content.len()).map_err(|_| SectionError::TooLarge)?;
-            bytes.extend([kind.0, *version].into_iter().chain(len.to_le_bytes()));
-            bytes.extend_from_slice(content);
-        }
+        sections.iter().try_for_each(|section| section.write(&mut bytes))?;
         Sections::parse(&bytes)?;
         Ok(Self(bytes))
     }

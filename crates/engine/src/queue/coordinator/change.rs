@@ -132,11 +132,14 @@ impl Queue {
 
     /// Returns the number of messages that the limits of `backlog` would remove.
     fn n_excess_under(&self, backlog: &Backlog<'_>, now: Timestamp) -> u64 {
-        if let Some((segments, retention)) =
+        if let Some((stream, retention)) =
             self.stream.as_ref().zip(backlog.settings.stream.as_ref())
         {
-            let (first, _) = self.offsets();
-            return segments.excess(retention, now).map_or(0, |end| end.saturating_sub(first));
+            let (first, next) = self.offsets();
+            return stream
+                .segments
+                .excess(retention, next, now)
+                .map_or(0, |end| end.saturating_sub(first));
         }
         let ceiling = backlog.ceiling().filter(|_| backlog.settings.overflow == Overflow::DropHead);
         let Some(ceiling) = ceiling else { return 0 };

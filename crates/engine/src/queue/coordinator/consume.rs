@@ -6,6 +6,7 @@ use crate::ids::ConsumerId;
 use crate::queue::delivery::assign::{Assignment, SCAN};
 use crate::queue::delivery::consumers::{Consumer, ConsumerSpec, Consumers, HandOver};
 use crate::queue::delivery::credit::ChannelCredit;
+use crate::queue::delivery::failover::Resumed;
 use crate::queue::delivery::{assign, in_order, resting, take};
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::expiry;
@@ -29,7 +30,8 @@ impl Queue {
     ///
     /// [`BrokerError::ExclusiveUse`] if the queue has an exclusive consumer, or if this consumer is
     /// exclusive and the queue has other consumers or uses single active consumer. Streams and
-    /// quorum queues never return this error.
+    /// quorum queues never return this error. [`BrokerError::Validation`] if it cannot join the
+    /// group of a stream.
     // rabbitmq: basic.consume, exclusive
     pub fn consume(
         &mut self,
@@ -37,24 +39,26 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Result<(), BrokerError> {
+        if self.is_stream() {
+            return self.add_reader(spec, Resumed::default(), now, fx).map(drop);
+        }
         let consumers = self.consumers.as_ref();
         let n = consumers.map_or(0, |consumers| consumers.len());
         let taken = consumers.is_some_and(|consumers| consumers.is_exclusive());
         let refused = spec.exclusive && (n > 0 || self.settings.single_active_consumer);
-        if (taken || refused) && !self.is_stream() && !self.settings.quorum_consumers {
+        if (taken || refused) && !self.settings.quorum_consumers {
             return Err(BrokerError::ExclusiveUse(ResourceName::queue(
                 &self.identity.vhost,
                 self.identity.name.clone(),
             )));
         }
         self.claim_session(&spec)?;
-        let reader = Reader::new(spec.read.from, &self.messages, self.stream.as_deref(), now);
         let single_active = self.settings.single_active_consumer && !self.requires_session();
         let consumers = self.consumers.get_or_insert_with(|| {
             Box::new(Consumers::new(single_active, self.settings.quorum_consumers))
         });
         let id = spec.id;
-        consumers.add(spec, reader);
+        consumers.add(spec, Reader::default());
         // The first consumer of a priority queue must receive everything published before it in
         // priority order.
         if n == 0 && self.settings.max_priority.is_some() {
@@ -83,6 +87,7 @@ impl Queue {
         let Some(key) = left else { return };
         let n_left = consumers.len();
         self.groups.sessions_mut().into_iter().for_each(|sessions| sessions.leave(consumer));
+        self.stream.iter_mut().for_each(|stream| stream.groups.leave(consumer, now));
         self.unassign(&[key]);
         self.consumers.iter_mut().for_each(|consumers| consumers.forget_if_done(key));
         self.consumers.take_if(|consumers| consumers.is_vacant());
@@ -93,6 +98,7 @@ impl Queue {
             }
         }
         self.review_rests(now, fx);
+        self.review_groups(now, fx);
         self.serve_after_change_of(consumer, now, fx);
         self.drop_excess(fx);
         self.expire(now, fx);
@@ -179,7 +185,7 @@ impl Queue {
         fx: &mut Effects,
     ) -> bool {
         if self.is_stream() {
-            return self.readers().is_some_and(|mut it| it.read(consumer, budget, out, fx));
+            return self.read(consumer, budget, now, out, fx);
         }
         let Some(consumers) = &self.consumers else { return false };
         let Some(key) = consumers.key(consumer) else { return false };

@@ -69,6 +69,11 @@ impl Queue {
         if self.consumers.as_ref().is_some_and(|consumers| consumers.watch.is_some()) {
             self.review_grants(&mut send);
         }
+        if let Some(stream) = &mut self.stream {
+            for (channel, member, notice) in stream.groups.take_notices() {
+                send(channel, member, ConsumerNotice::Member(notice));
+            }
+        }
     }
 }
 

@@ -291,13 +291,28 @@ impl Queue {
 
     /// Removes the segments that exceed the size or age limit.
     pub(super) fn truncate(&mut self, now: Timestamp, fx: &mut Effects) {
-        let (Some(segments), Some(settings), true) =
+        let (Some(stream), Some(settings), true) =
             (&self.stream, &self.settings.stream, self.replica.is_leader())
         else {
             return;
         };
+        let (_, next) = self.offsets();
+        if let Some(end) = stream.segments.excess(settings, next, now) {
+            self.drop_before(end, fx);
+            // No op does this for segments whose messages were gone already.
+            self.note_truncated(end);
+        }
+    }
+
+    /// Updates the segments of a stream that has no messages before `end` any more.
+    pub(super) fn note_truncated(&mut self, end: u64) {
+        let (_, next) = self.offsets();
+        self.stream.iter_mut().for_each(|stream| stream.segments.truncated(end, next));
+    }
+
+    /// Removes the messages of a stream before the offset `end`.
+    pub(super) fn drop_before(&mut self, end: u64, fx: &mut Effects) {
         let (first, _) = self.offsets();
-        let Some(end) = segments.excess(settings, now).filter(|end| *end > first) else { return };
         let mut ranges = Vec::new();
         push_seq_ranges(stream::LEVEL, first..end, &mut ranges);
         for range in ranges {

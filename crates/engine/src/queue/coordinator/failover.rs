@@ -48,6 +48,7 @@ impl Queue {
         self.send_dead_letters(fx);
         self.release_due(now, fx);
         self.expire(now, fx);
+        self.review_all_groups(now, fx);
         self.assign(now, fx);
         if self.replica.end_takeover() {
             self.drop_excess(fx);
@@ -91,6 +92,9 @@ impl Queue {
         (self.last_used, self.groups) = (before.last_used, before.groups);
         if let Some(sessions) = self.groups.sessions_mut() {
             sessions.states = SessionStates::default();
+        }
+        if let Some((own, before)) = self.stream.as_mut().zip(before.stream) {
+            own.groups = before.groups;
         }
         self.throttle_letters(before.letter_flow.is_throttled());
         if let Some((own, before)) = self.seen.window_mut().zip(before.seen.window()) {
@@ -163,6 +167,10 @@ impl Queue {
     pub fn set_consumer_wait(&mut self, wait: ConsumerWait, now: Timestamp, fx: &mut Effects) {
         let sessions = self.groups.sessions_mut().filter(|_| wait == ConsumerWait::None);
         let awaited_owners = sessions.is_some_and(|it| std::mem::take(&mut it.awaits_owners));
+        let stream = self.stream.as_mut().filter(|_| wait == ConsumerWait::None);
+        if stream.is_some_and(|it| std::mem::take(&mut it.groups.awaits_members)) {
+            self.review_all_groups(now, fx);
+        }
         if self.replica.replace_consumer_wait(wait) != wait || awaited_owners {
             // Clients that the outage kept away get the whole of `x-expires` to come back.
             self.last_used = now;
@@ -193,7 +201,15 @@ impl Queue {
         self.consumer_left = false;
         self.unassign_all();
         self.groups.sessions_mut().into_iter().for_each(Sessions::detach_all);
-        self.consumers.take().map(|all| failover::detach(&all, &self.settings)).unwrap_or_default()
+        let consumers = self.consumers.take();
+        let mut specs =
+            consumers.map_or_else(Vec::new, |all| failover::detach(&all, &self.settings));
+        if let Some(groups) = self.stream.as_mut().map(|it| std::mem::take(&mut it.groups)) {
+            for spec in &mut specs {
+                groups.standing(spec.id).into_iter().for_each(|it| it.write(&mut spec.arguments));
+            }
+        }
+        specs
     }
 
     /// Stops serving a consumer until [`Self::resume`]. Unknown consumers are ignored.
@@ -203,14 +219,15 @@ impl Queue {
             consumers.set_suspended(key, true);
             self.unassign(&[key]);
         }
-
+        self.stream.iter_mut().for_each(|stream| stream.groups.suspend(consumer));
+        self.review_groups(now, fx);
         self.review_rests(now, fx);
         self.assign(now, fx);
     }
 
     /// Adds a consumer that existed before, or resumes a suspended one. Returns the part of
     /// [`Resumed::held`] that was ready and now belongs to the consumer, so that it is not
-    /// delivered twice.
+    /// delivered twice. A stream replaces the consumer, which reads from the start in `spec`.
     ///
     /// # Errors
     ///
@@ -222,6 +239,9 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Result<Vec<SeqRange>, BrokerError> {
+        if self.is_stream() {
+            return self.add_reader(spec, resumed, now, fx);
+        }
         let wait = self.replica.replace_consumer_wait(ConsumerWait::HoldDeliveries);
         let id = spec.id;
         self.release_taken(Some(id), resumed.lost, now, fx);
@@ -359,7 +379,7 @@ impl Queue {
     /// Takes the ready part of `held` out of the queue as if the consumer had just taken it.
     fn adopt(&mut self, consumer: ConsumerId, resumed: Resumed<'_>) -> Vec<SeqRange> {
         let mut adopted = Vec::new();
-        let may_adopt = self.replica.is_leader() && !self.is_stream();
+        let may_adopt = self.replica.is_leader();
         for range in resumed.held.iter().filter(|_| may_adopt) {
             let reserved = self.claims.unreserve(*range);
             self.release_reserved(reserved);

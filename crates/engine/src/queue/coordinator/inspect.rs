@@ -86,7 +86,11 @@ impl Queue {
             counts: self.counts(),
             is_delivering: self.replica.is_serving(),
             is_full: self.backlog().is_full(),
-            consumers: consumers.map(|(consumer, active)| consumer.flow(active)).collect(),
+            consumers: consumers
+                .map(|(consumer, active)| {
+                    consumer.flow(active && self.holds_turn(consumer.spec.id))
+                })
+                .collect(),
             groups: self.groups.flow(),
         }
     }
@@ -97,7 +101,7 @@ impl Queue {
     /// Returns the consumers, oldest first.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerView<'_>> {
         let all = self.consumers.iter().flat_map(|consumers| consumers.iter());
-        all.map(|(consumer, active)| consumer.view(active))
+        all.map(|(consumer, active)| consumer.view(active && self.holds_turn(consumer.spec.id)))
     }
 
     /// Returns one consumer, unless it is unknown or cancelled.
@@ -106,7 +110,7 @@ impl Queue {
         let consumers = self.consumers.as_ref()?;
         let key = consumers.key(id)?;
         let consumer = consumers.get(key).filter(|consumer| !consumer.is_cancelled())?;
-        Some(consumer.view(consumers.may_be_served(key)))
+        Some(consumer.view(consumers.may_be_served(key) && self.holds_turn(id)))
     }
 
     /// Whether a consumer could receive a new message immediately.
@@ -308,7 +312,7 @@ impl Queue {
 
 /// Memory.
 impl Queue {
-    /// Returns how many messages are in memory and how many are persistent. Visits every block, and
+    /// Returns how many messages are in memory and how many are persistent. Visits the blocks in memory, and
     /// every message of a block that mixes persistent and transient messages.
     #[must_use]
     pub fn residence(&self) -> QueueResidence {
@@ -316,7 +320,7 @@ impl Queue {
         self.messages.iter().for_each(|level| level.add_residence(&mut sum));
         let first = self.messages.iter().find(|level| level.ready_head().is_some());
         sum.head_timestamp = first.and_then(Level::head_timestamp);
-        sum.segments = self.stream.as_ref().map_or(0, |segments| segments.count());
+        sum.segments = self.stream.as_ref().map_or(0, |stream| stream.segments.count());
         sum.disk_reads = self.disk.n_reads();
         sum.disk_writes = self.log.n_writes();
         sum
@@ -326,7 +330,9 @@ impl Queue {
     #[must_use]
     pub fn memory(&self) -> usize {
         let repeats = self.seen.repeats().map_or(0, Repeats::memory);
-        let seen = repeats + self.seen.window().map_or(0, DeduplicationWindow::memory);
+        let seen = repeats
+            + self.reference_memory()
+            + self.seen.window().map_or(0, DeduplicationWindow::memory);
         let levels: usize = self.messages.iter().map(Level::memory).sum();
         levels + seen + self.parked.memory() + self.groups.memory() + self.messages.reason_bytes()
     }

@@ -222,10 +222,10 @@ impl Queue {
                     footprint = DiskFootprint::Log;
                     self.log.count_write();
                 }
-                if let (Some(segments), Some(settings)) = (&mut self.stream, &self.settings.stream)
-                {
+                if let (Some(stream), Some(settings)) = (&mut self.stream, &self.settings.stream) {
                     let bytes = block.total_bytes() as u64;
-                    segments.appended(first.index(), bytes, at, settings.segment_bytes);
+                    stream.segments.appended(first.index(), bytes, at, settings);
+                    stream.references.note_published(&block);
                 }
                 let (format, shown) = (self.format, self.log.visibility());
                 return (self.messages.append(first, block, at, index, format, shown), footprint);
@@ -238,10 +238,8 @@ impl Queue {
             QueueOp::Drop { range, reason } => {
                 let n = self.finish(&[range], &mut footprint);
                 *self.discards.counts_mut().counter(reason) += n;
-                if let Some(segments) =
-                    self.stream.as_mut().filter(|_| reason == DropReason::Truncated)
-                {
-                    segments.truncated(range.end().index());
+                if reason == DropReason::Truncated {
+                    self.note_truncated(range.end().index());
                 }
             }
             QueueOp::Die { range, reason } => {
@@ -266,6 +264,13 @@ impl Queue {
                 footprint = DiskFootprint::Log;
                 if let Some(sessions) = self.groups.sessions_mut() {
                     sessions.states.apply(*change);
+                }
+            }
+            QueueOp::Track(change) => {
+                self.raise_format(QueueFormat::V3);
+                footprint = DiskFootprint::Log;
+                if let Some(stream) = &mut self.stream {
+                    stream.references.apply(*change);
                 }
             }
             QueueOp::Remember(keys) => {

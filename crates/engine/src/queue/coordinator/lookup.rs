@@ -68,6 +68,8 @@ impl Queue {
         let is_numbered = self.behaviours.has(Behaviour::NumbersMessages);
         if self.closed {
             return Err(LookupError::QueueDeleted);
+        } else if let Lookup::Stream(call) = lookup {
+            return Ok(self.step_stream_call(call, now, fx)?);
         } else if !is_numbered && !needs_no_numbers && (!is_peek || self.is_stream()) {
             return Err(LookupError::NotNumbered);
         } else if !self.replica.is_serving() {
@@ -90,6 +92,7 @@ impl Queue {
                 answer(Found::Numbers(ids.iter().map(locate).collect()))
             })),
             Lookup::Session(call) => Ok(self.step_session_call(call, now, fx)?),
+            Lookup::Stream(_) => unreachable!("it has been answered"),
             Lookup::ConfirmRemoval(positions) => Ok(self.confirm_removal(positions)),
             Lookup::Cancel(numbers) => Ok(self.cancel_scheduled(numbers, now, fx)),
             Lookup::Lock { numbers, holder, session } => {

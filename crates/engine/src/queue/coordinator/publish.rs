@@ -6,7 +6,7 @@ use crate::drops::DropCause;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::limits::SCHEDULED_MESSAGES_MAX;
-use crate::queue::backpressure::{BACKLOG_BYTES, BACKLOG_RECORDS, is_long};
+use crate::queue::backpressure::is_long;
 use crate::queue::deaths;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::{
@@ -15,7 +15,7 @@ use crate::queue::effects::{
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::features::repeats::Verdict;
-use crate::queue::features::{delays, lookups, priorities, stream};
+use crate::queue::features::{delays, lookups, priorities};
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause, Visibility};
 use crate::settings::Overflow;
 use crate::time::Timestamp;
@@ -68,7 +68,44 @@ impl Queue {
         if self.requires_session() {
             return self.publish_to_sessions(batch, attempt, now, fx);
         }
+        if self.stream.as_ref().is_some_and(|stream| stream.references.has_had_publishers()) {
+            return self.publish_in_sequence(batch, attempt, now, fx);
+        }
         self.publish_admitted(batch, attempt, now, fx);
+    }
+
+    /// Publishes the messages of a batch that continue the sequences of their publishers, or have
+    /// none.
+    fn publish_in_sequence(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let (block, confirms) = (&batch.block, &batch.confirms);
+        let mut at = 0;
+        while at < block.len() {
+            match self.expect_stream().references.judge(block, at) {
+                Verdict::New(n) if n == block.len() => {
+                    return self.publish_admitted(batch, attempt, now, fx);
+                }
+                Verdict::New(n) => {
+                    let part = part_of_batch(block, confirms, at..at + n);
+                    self.publish_admitted(part, attempt, now, fx);
+                    at += n;
+                }
+                Verdict::Repeat => {
+                    let original = self.log.last().unwrap_or_default();
+                    self.drop_duplicate(block, at, confirms, original, fx);
+                    at += 1;
+                }
+                Verdict::Outdated => {
+                    self.refuse_records(block, at..at + 1, confirms, fx);
+                    at += 1;
+                }
+            }
+        }
     }
 
     /// Refuses a batch for which the node has no room.
@@ -144,18 +181,12 @@ impl Queue {
     }
 
     /// Whether the backlog is long although consumers are making progress. A queue without active
-    /// consumption never asks for backpressure, because its job is to buffer.
+    /// consumption never asks for backpressure, because its job is to buffer. Nor does a stream.
     #[must_use]
     pub fn needs_backpressure(&mut self, now: Timestamp) -> bool {
-        let (is_long, finished) = if self.is_stream() {
-            let lag =
-                |all| stream::readers_lag(all, &self.messages, BACKLOG_RECORDS, BACKLOG_BYTES);
-            (self.consumers.as_deref().is_some_and(lag), self.stats.delivered)
-        } else {
-            (is_long(self.messages.ready(), self.groups.waiting()), self.stats.finished)
-        };
+        let is_long = !self.is_stream() && is_long(self.messages.ready(), self.groups.waiting());
         // The backlog of sessions may have no owner that could catch up.
-        is_long && !self.requires_session() && self.progress.observe(finished, now)
+        is_long && !self.requires_session() && self.progress.observe(self.stats.finished, now)
     }
 
     /// Returns whether a block should be published only once deliveries are no longer held: the

@@ -17,12 +17,10 @@ use std::ops::Range;
 impl Queue {
     /// Settles delivered messages. Positions that are not outstanding are ignored.
     pub fn settle(&mut self, settles: &[Settle], now: Timestamp, fx: &mut Effects) {
-        if !self.replica.is_leader() {
-            return;
-        }
         if self.is_stream() {
-            self.readers().into_iter().for_each(|mut readers| readers.settle(settles, fx));
-            self.consumers.take_if(|consumers| consumers.is_vacant());
+            return self.settle_reads(settles, now, fx);
+        }
+        if !self.replica.is_leader() {
             return;
         }
         let are_assigned = |all: &Consumers| settles.iter().any(|it| all.is_assigned_any(it.range));
@@ -48,9 +46,12 @@ impl Queue {
     /// Settles messages that an earlier leader delivered. Those that are ready here are
     /// acknowledged or rejected as requested; a requeue needs action only if it has a delay.
     pub fn settle_from_earlier_leader(&mut self, settle: &Settle, fx: &mut Effects) {
+        if self.is_stream() {
+            return self.settle_adopted_reads(settle);
+        }
         let Some(at) = self.messages.index_of(settle.range.first.level()) else { return };
         let range = positions(settle.range);
-        if self.is_stream() || !self.replica.is_leader() {
+        if !self.replica.is_leader() {
             return;
         }
         let level = &self.messages[at];
@@ -82,7 +83,9 @@ impl Queue {
     /// Settles messages that either this leader or an earlier one may have delivered. Outstanding
     /// messages are settled whichever consumer holds them, so that none stays outstanding forever.
     pub fn settle_from_any_leader(&mut self, settle: &Settle, now: Timestamp, fx: &mut Effects) {
-        self.settle_assigned(&[*settle], fx);
+        if !self.is_stream() {
+            self.settle_assigned(&[*settle], fx);
+        }
         self.settle(&[*settle], now, fx);
     }
 

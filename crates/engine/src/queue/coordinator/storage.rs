@@ -55,7 +55,13 @@ impl Queue {
     #[must_use]
     pub fn checkpoint_cost(&self) -> u64 {
         let states = self.groups.sessions().map(|sessions| &sessions.states);
-        let cost = entry_cost(&self.messages, self.seen.window(), self.seen.repeats(), states);
+        let cost = entry_cost(
+            &self.messages,
+            self.seen.window(),
+            self.seen.repeats(),
+            states,
+            self.stream.as_deref(),
+        );
         self.disk.checkpoint_cost(cost, self.n_messages())
     }
 
@@ -84,11 +90,11 @@ impl Queue {
     #[must_use]
     pub fn snapshot_state(&self) -> Vec<u8> {
         let mut state = Vec::with_capacity(usize::try_from(self.checkpoint_cost()).unwrap_or(0));
-        let (dedup, segments) = (self.seen.window(), self.stream.as_deref());
+        let (dedup, stream) = (self.seen.window(), self.stream.as_deref());
         let (last, format) = (self.last_op().unwrap_or_default(), self.format);
         let session_states = self.groups.sessions().map(|sessions| &sessions.states);
         let repeats = self.seen.repeats();
-        StateSources { dedup, repeats, segments, session_states, last, format }
+        StateSources { dedup, repeats, stream, session_states, last, format }
             .write_snapshot(&self.messages, &mut state);
         state
     }
@@ -145,9 +151,15 @@ impl Queue {
             self.raise_format(QueueFormat::V2);
             *self.seen.repeats_mut() = repeats;
         }
+        let references = recovery.take_references();
+        if !references.is_empty() {
+            self.raise_format(QueueFormat::V3);
+        }
         let Self { messages, parked, seen, settings, .. } = self;
         let segments = recovery.install(messages, parked, seen.window_mut(), settings, now);
-        self.stream = segments.map(Box::new);
+        if let Some((stream, segments)) = self.stream.as_mut().zip(segments) {
+            (stream.segments, stream.references) = (segments, references);
+        }
         self.review_backlog();
         self.truncate(now, fx);
         self.send_dead_letters(fx);
@@ -339,9 +351,9 @@ impl Queue {
         let (last, format) = (self.last_op().unwrap_or_default(), self.format);
         let Self { messages, disk, parked, consumers, groups, settings, seen, stream, .. } = self;
         let session_states = groups.sessions().map(|sessions| &sessions.states);
-        let (dedup, segments) = (seen.window(), stream.as_deref());
+        let (dedup, stream) = (seen.window(), stream.as_deref());
         let repeats = seen.repeats();
-        let sources = StateSources { dedup, repeats, segments, session_states, last, format };
+        let sources = StateSources { dedup, repeats, stream, session_states, last, format };
         let checkpointer =
             Checkpointer { messages, disk, sources, n_messages, may_grow, detached: None };
         Pager { checkpointer, parked, consumers: consumers.as_deref(), groups, settings }

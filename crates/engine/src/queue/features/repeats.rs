@@ -71,7 +71,8 @@ pub(in crate::queue) enum Verdict {
     New(u32),
     /// The first one repeats a message that the queue has accepted.
     Repeat,
-    /// The first one is of a term that has ended. Its id may be forgotten, so it is refused.
+    /// The first one is refused, because the queue cannot tell whether it is a repeat, or could
+    /// not for an earlier one.
     Outdated,
 }
 
@@ -113,6 +114,7 @@ impl Repeats {
         Verdict::New(block.len() - from)
     }
 
+    /// Whether the id is of a term that has ended, and so may be forgotten.
     fn is_outdated(&self, id: SendId) -> bool {
         let mut own = self.by_order.range(Order::first_of(id.sender)..=Order::last_of(id.sender));
         own.next_back().is_some_and(|latest| latest.term > id.term)

@@ -1,12 +1,15 @@
 //! Streams: non-destructive reads from a queue's log. Hot path.
 //!
 //! Each consumer reads from its own offset, and an ack only frees prefetch. Retention removes whole
-//! segments, oldest first.
+//! segments, oldest first. No reader slows a publisher down.
 //!
 //! *Invariant:* a reader sees only messages that survive a crash of this node, so an offset that a
 //! client has seen is never reused for another message.
 // rabbitmq: streams
 
+pub(in crate::queue) mod extent;
+pub(in crate::queue) mod groups;
+pub(crate) mod references;
 mod retention;
 
 use crate::block::Block;
@@ -22,6 +25,8 @@ use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::storage::paging::READ_AHEAD;
 use crate::time::Timestamp;
+use groups::ConsumerGroups;
+use references::References;
 use std::sync::Arc;
 
 pub use leveret_model::queue::{StreamFilter, StreamOffset, StreamRead};
@@ -29,6 +34,14 @@ pub(in crate::queue) use retention::{Batch, Segments};
 
 /// The priority level of all messages in a stream.
 pub(in crate::queue) const LEVEL: u8 = 0;
+
+/// The state of a stream besides its messages and consumers.
+#[derive(Debug, Default)]
+pub(in crate::queue) struct Stream {
+    pub(in crate::queue) segments: Segments,
+    pub(in crate::queue) references: References,
+    pub(in crate::queue) groups: ConsumerGroups,
+}
 
 /// A stream consumer's read position.
 #[derive(Debug, Default)]
@@ -38,8 +51,8 @@ pub(in crate::queue) struct Reader {
     /// Messages that arrived before this time are skipped, up to this position, which was the end
     /// of the stream when the consumer subscribed.
     since: Option<(Timestamp, u64)>,
-    /// Whether the reader has ever reached the end, and so is tailing rather than replaying.
-    follows: bool,
+    /// Whether it is a member of a group that may not read now.
+    pub(in crate::queue) is_held: bool,
 }
 
 impl Reader {
@@ -75,11 +88,11 @@ impl Reader {
         self.next
     }
 
-    /// Returns the number of readable positions that it has yet to examine.
+    /// Returns the number of readable positions that it has yet to examine; 0 while it is held.
     pub(in crate::queue) fn n_ahead(&self, messages: &Messages) -> u64 {
         let ahead =
             |level: &Level| Some(level.visible().saturating_sub(level.live_from(self.next)?));
-        messages.level(LEVEL).and_then(ahead).unwrap_or(0)
+        messages.level(LEVEL).filter(|_| !self.is_held).and_then(ahead).unwrap_or(0)
     }
 
     /// Returns how many leading records of a piece to skip, and how many after them, up to `n`, to
@@ -100,7 +113,7 @@ impl Reader {
             });
             !early
                 && !block.is_hole(*at)
-                && filter.is_none_or(|filter| filter.wants(block.record(*at).properties()))
+                && filter.is_none_or(|filter| filter.wants(&block.record(*at)))
         };
         let all = piece.first..piece.first + piece.n.min(STREAM_SCAN_RECORDS);
         let skipped = all.clone().take_while(|at| !wanted(at)).count() as u32;
@@ -226,10 +239,7 @@ impl Source<'_> {
             let next = level.live_from(reader.next)?;
             (next < level.visible()).then_some((level, next))
         });
-        let Some((level, next)) = found else {
-            reader.follows = true;
-            return ReadOutcome::End;
-        };
+        let Some((level, next)) = found else { return ReadOutcome::End };
 
         reader.next = next;
         if level.has_paged_out() {
@@ -251,7 +261,7 @@ impl Source<'_> {
         fx: &mut Effects,
     ) -> Option<u32> {
         let room = consumer.room();
-        let may = self.is_delivery_enabled && room > 0 && !consumer.is_cancelled();
+        let may = self.is_delivery_enabled && room > 0 && consumer.may_read();
         if !may || !matches!(self.advance_reader(&mut consumer.reader, fx), ReadOutcome::Message) {
             return None;
         }
@@ -283,26 +293,6 @@ pub(in crate::queue) fn offsets(messages: &Messages) -> (u64, u64) {
     (level.ready_head().map_or(next, |head| head.start), next)
 }
 
-/// Whether most tailing readers are more than `records` messages or `bytes` body bytes behind
-/// the end. A single slow or replaying reader must not throttle publishers for the others.
-pub(in crate::queue) fn readers_lag(
-    consumers: &Consumers,
-    messages: &Messages,
-    records: u64,
-    bytes: u64,
-) -> bool {
-    let (_, end) = offsets(messages);
-    let average = messages.ready().bytes / messages.ready().n.max(1);
-    let limit = records.min(bytes / average.max(1));
-    let following = consumers.all().map(|consumer| &consumer.reader);
-    let (mut all, mut behind) = (0, 0);
-    for reader in following.filter(|reader| reader.follows) {
-        all += 1;
-        behind += u32::from(end.saturating_sub(reader.next) > limit);
-    }
-    behind * 2 > all
-}
-
 /// Returns the next `n` slots of each reader.
 pub(in crate::queue) fn near_readers<'a>(
     messages: &Messages,
@@ -310,7 +300,7 @@ pub(in crate::queue) fn near_readers<'a>(
     n: usize,
 ) -> Vec<(usize, u64)> {
     let Some(at) = messages.index_of(LEVEL) else { return Vec::new() };
-    let slots = readers.flat_map(|consumer| {
+    let slots = readers.filter(|consumer| !consumer.reader.is_held).flat_map(|consumer| {
         let slots = messages[at].slots_from(consumer.reader.next);
         slots.take(n).map(move |slot| (at, slot.first()))
     });

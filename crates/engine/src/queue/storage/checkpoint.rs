@@ -37,7 +37,7 @@ use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
 use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::repeats::Repeats;
 use crate::queue::features::stream;
-use crate::queue::features::stream::Segments;
+use crate::queue::features::stream::Stream;
 use crate::queue::storage::legacy;
 use crate::queue::storage::legacy::FoldedParts;
 use crate::seq::RangeSet;
@@ -171,7 +171,7 @@ pub(in crate::queue) struct Checkpointer<'a> {
 pub(in crate::queue) struct StateSources<'a> {
     pub(in crate::queue) dedup: Option<&'a DeduplicationWindow>,
     pub(in crate::queue) repeats: Option<&'a Repeats>,
-    pub(in crate::queue) segments: Option<&'a Segments>,
+    pub(in crate::queue) stream: Option<&'a Stream>,
     pub(in crate::queue) session_states: Option<&'a SessionStates>,
     /// The last op.
     pub(in crate::queue) last: OpIndex,
@@ -231,8 +231,8 @@ impl Checkpointer<'_> {
     }
 
     fn entry_cost(&self) -> u64 {
-        let StateSources { dedup, repeats, session_states, .. } = self.sources;
-        entry_cost(self.messages, dedup, repeats, session_states)
+        let StateSources { dedup, repeats, session_states, stream, .. } = self.sources;
+        entry_cost(self.messages, dedup, repeats, session_states, stream)
     }
 }
 
@@ -257,11 +257,12 @@ impl StateSources<'_> {
             inherited_failures: inherited.collect(),
             session_states: self.session_states.cloned().unwrap_or_default(),
             reasons: messages.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
-            segments: self.segments.map(|segments| segments.stored(stream::offsets(messages).1)),
+            segments: self.stream.map(|it| it.segments.stored(stream::offsets(messages).1)),
+            references: self.stream.map(|it| it.references.clone()).unwrap_or_default(),
         };
         let (version, mut folded) = match self.format {
             QueueFormat::Legacy => (legacy::CHECKPOINT_VERSION, legacy::fold(&parts)),
-            QueueFormat::V2 => (VERSION, FoldedParts::default()),
+            QueueFormat::V2 | QueueFormat::V3 => (VERSION, FoldedParts::default()),
         };
         out.push(version);
         put_varint(out, self.last.0);

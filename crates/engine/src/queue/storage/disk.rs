@@ -17,6 +17,7 @@ use crate::queue::effects::Effects;
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::repeats::Repeats;
+use crate::queue::features::stream::Stream;
 use crate::queue::positions;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -203,12 +204,14 @@ pub(in crate::queue) fn entry_cost(
     dedup: Option<&DeduplicationWindow>,
     repeats: Option<&Repeats>,
     session_states: Option<&SessionStates>,
+    stream: Option<&Stream>,
 ) -> u64 {
     let n_keys = dedup.map_or(0, DeduplicationWindow::n_keys) + repeats.map_or(0, Repeats::len);
-    let n_entries = messages
-        .iter()
-        .map(|level| level.n_slots() + level.marks.as_ref().map_or(0, |marks| marks.n_durable()));
+    let n_entries = messages.iter().map(|level| {
+        level.n_warm_slots() + level.marks.as_ref().map_or(0, |marks| marks.n_durable())
+    });
     let keys_cost = n_keys as u64 * KEY_COST + messages.reason_bytes() as u64;
     let states_cost = session_states.map_or(0, SessionStates::memory) as u64;
-    keys_cost + states_cost + n_entries.sum::<usize>() as u64 * ENTRY_COST
+    let references_cost = stream.map_or(0, |stream| stream.references.memory()) as u64;
+    keys_cost + states_cost + references_cost + n_entries.sum::<usize>() as u64 * ENTRY_COST
 }

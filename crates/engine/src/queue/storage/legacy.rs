@@ -49,7 +49,7 @@ pub(crate) struct FoldedParts {
 /// Converts parts for a checkpoint of [`CHECKPOINT_VERSION`].
 pub(crate) fn fold(parts: &Parts) -> FoldedParts {
     // Inherited failures have no older form. They stay part of the return counts.
-    // Amended headers, session states and send ids do not exist below feature level 2.
+    // Amended headers, session states, send ids and references do not exist below feature level 2.
     let Parts {
         reasons,
         segments,
@@ -57,6 +57,7 @@ pub(crate) fn fold(parts: &Parts) -> FoldedParts {
         amended: _,
         session_states: _,
         repeats: _,
+        references: _,
     } = parts;
     FoldedParts {
         counts: segments.as_ref().map(counts_of),

@@ -10,6 +10,9 @@
 //! A position that is not done is *live*.
 
 mod chunks;
+mod cold;
+#[cfg(test)]
+pub(in crate::queue) mod counted;
 mod residence;
 mod restore;
 mod retime;
@@ -23,9 +26,13 @@ use crate::queue::storage::ops::{DiskFootprint, DropReason};
 use crate::queue::storage::slot::Slot;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+
+#[cfg(test)]
+use counted::SlotList;
+#[cfg(not(test))]
+type SlotList = std::collections::VecDeque<Slot>;
 
 /// A batch below this many bytes is copied into the tail block; a larger one is appended as its own
 /// block. At this size a copy costs about as much as the bookkeeping for one more block.
@@ -41,7 +48,7 @@ const IDLE_SLOTS: usize = 4;
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Level {
     pub(in crate::queue) priority: u8,
-    slots: VecDeque<Slot>,
+    slots: SlotList,
     /// The number of slots without a live record.
     dead: usize,
     /// The start of the ready tail: every position from here on is ready.
@@ -320,9 +327,7 @@ impl Level {
     /// Returns all live positions.
     pub(in crate::queue) fn live_ranges(&self) -> RangeSet {
         let mut live = RangeSet::new();
-        for slot in &self.slots {
-            slot.live_positions(&mut live);
-        }
+        self.slots.iter().for_each(|slot| slot.live_positions(&mut live));
         live
     }
 
@@ -494,6 +499,12 @@ impl Level {
         {
             if slot.is_live() {
                 let was_paged_out = slot.is_paged_out();
+                if let Some(disk) = &mut self.disk
+                    && was_paged_out
+                    && range.start < slot.end()
+                {
+                    disk.cold.remove(slot);
+                }
                 let done = slot.finish(range);
                 amount += done;
                 if done.n > 0 {
@@ -542,7 +553,7 @@ impl Level {
 
     /// Returns the bytes of memory used by the level's blocks and slots.
     pub(in crate::queue) fn memory(&self) -> usize {
-        let slots: usize = self.slots.iter().map(Slot::memory).sum();
-        slots + self.slots.capacity() * size_of::<Slot>()
+        let slots: usize = self.warm_slots().map(Slot::memory).sum();
+        slots + self.cold_memory() + self.slots.capacity() * size_of::<Slot>()
     }
 }

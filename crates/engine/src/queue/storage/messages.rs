@@ -153,7 +153,7 @@ impl Messages {
 
     /// Returns the blocks that are in memory.
     pub(in crate::queue) fn blocks(&self) -> impl Iterator<Item = &Block> {
-        let slots = self.levels.iter().flat_map(|level| level.slots());
+        let slots = self.levels.iter().flat_map(Level::warm_slots);
         slots.filter_map(|slot| slot.block.as_deref())
     }
 }

@@ -12,6 +12,7 @@ use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::features::groups::sessions::states::StateChange;
+use crate::queue::features::stream::references::TrackingChange;
 use crate::time::Timestamp;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -86,6 +87,8 @@ pub enum QueueOp {
     },
     /// Sets or clears the state of a session.
     SessionState(Box<StateChange>),
+    /// Changes a stored offset or a publisher reference of a stream.
+    Track(Box<TrackingChange>),
 }
 
 /// An op that a queue emitted, to be stored and replicated.

@@ -146,7 +146,7 @@ impl Pager<'_> {
     /// Does the work of [`Queue::replace_damaged_chunks`].
     pub(in crate::queue) fn replace_damaged_chunks(&mut self) -> Checkpoint {
         self.checkpointer.checkpoint_with(|level, number, chunks| {
-            let damaged = level.slots().filter(|slot| slot.awaits_replacement());
+            let damaged = level.warm_slots().filter(|slot| slot.awaits_replacement());
             for first in Vec::from_iter(damaged.map(Slot::first)) {
                 chunks.extend(level.rewrite(first, false, number));
             }
@@ -155,7 +155,7 @@ impl Pager<'_> {
 
     /// Returns the memory of the blocks that are in no chunk, in bytes.
     fn unflushed_memory(&self) -> usize {
-        let slots = self.checkpointer.messages.iter().flat_map(|level| level.slots());
+        let slots = self.checkpointer.messages.iter().flat_map(Level::warm_slots);
         slots.filter(|slot| slot.can_flush()).map(|slot| slot.memory()).sum()
     }
 
@@ -187,11 +187,12 @@ impl Pager<'_> {
         let near = self.near_head(ahead);
         let (mut all, mut found) = (Vec::new(), 0);
         let slots = self.checkpointer.messages.iter().enumerate().rev();
-        let slots = slots.flat_map(|(at, level)| level.slots().rev().map(move |slot| (at, slot)));
+        let slots =
+            slots.flat_map(|(at, level)| level.warm_slots().rev().map(move |slot| (at, slot)));
         // Stream readers are usually near the end, so a stream evicts its oldest blocks first.
         let mut slots: Box<dyn Iterator<Item = _>> = match self.checkpointer.messages.first() {
             Some(level) if self.settings.stream.is_some() => {
-                Box::new(level.slots().map(|slot| (0, slot)))
+                Box::new(level.warm_slots().map(|slot| (0, slot)))
             }
             _ => Box::new(slots),
         };

@@ -22,6 +22,7 @@ use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
 use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::parked::Parked;
 use crate::queue::features::repeats::Repeats;
+use crate::queue::features::stream::references::References;
 use crate::queue::features::stream::{Batch, Segments};
 use crate::queue::positions;
 use crate::seq::RangeSet;
@@ -56,6 +57,7 @@ pub struct Recovery {
     format: QueueFormat,
     session_states: SessionStates,
     repeats: Repeats,
+    references: References,
 }
 
 #[derive(Debug)]
@@ -93,9 +95,17 @@ impl Recovery {
     /// If it is corrupt or has an unknown version.
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
         let State { last, levels, seen, parts } = read_state(state)?;
-        let Parts { reasons, segments, inherited_failures, amended, session_states, repeats } =
-            parts;
+        let Parts {
+            reasons,
+            segments,
+            inherited_failures,
+            amended,
+            session_states,
+            repeats,
+            references,
+        } = parts;
         self.repeats = repeats;
+        self.references = references;
         self.session_states = session_states;
         for (at, headers) in amended {
             let marks = self.level(at.level()).level.marks.get_or_insert_default();
@@ -199,7 +209,8 @@ impl Recovery {
             QueueOp::SessionState(change) if index > self.checkpoint_op => {
                 self.session_states.apply(*change);
             }
-            QueueOp::Remember(_) | QueueOp::SessionState(_) => {}
+            QueueOp::Track(change) if index > self.checkpoint_op => self.references.apply(*change),
+            QueueOp::Remember(_) | QueueOp::SessionState(_) | QueueOp::Track(_) => {}
             QueueOp::Reason { at, reason } => {
                 if let Some(marks) = self.marks_for(index, SeqRange { first: at, n: 1 }) {
                     marks.annotations.set_reason(at.index(), *reason);
@@ -248,6 +259,10 @@ impl Recovery {
         std::mem::take(&mut self.repeats)
     }
 
+    pub(in crate::queue) fn take_references(&mut self) -> References {
+        std::mem::take(&mut self.references)
+    }
+
     /// Installs the recovered state in the empty parts of a queue. Returns a stream's segments.
     pub(in crate::queue) fn install(
         self,
@@ -284,8 +299,11 @@ impl Recovery {
     }
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Arc<Block>) {
-        if block.may_have_send_ids() && index > self.checkpoint_op {
-            self.repeats.remember(OpIndex::default(), block, at);
+        if index > self.checkpoint_op {
+            if block.may_have_send_ids() {
+                self.repeats.remember(OpIndex::default(), block, at);
+            }
+            self.references.note_published(block);
         }
         self.batches.extend(Batch::of(first, at, block));
         let (format, recovered) = (self.format, self.level(first.level()));

@@ -32,11 +32,13 @@ pub(in crate::queue) fn survey(levels: &mut [Level], settings: &QueueSettings) -
     let mut survey = DiskSurvey::default();
     // A stream is only truncated, so at most its first chunk is sparse.
     let rewrites = settings.stream.is_none();
-    for slot in levels.iter_mut().flat_map(|level| level.slots_mut()) {
-        survey.unflushed += slot.unflushed_bytes();
-        if rewrites {
-            survey.garbage += slot.survey();
-        }
+    for level in levels {
+        level.change_warm_slots(|slot| {
+            survey.unflushed += slot.unflushed_bytes();
+            if rewrites {
+                survey.garbage += slot.survey();
+            }
+        });
     }
     survey
 }
@@ -66,7 +68,7 @@ pub(in crate::queue) fn is_loading(levels: &[Level]) -> bool {
     let is_read = |slot: &Slot| {
         slot.is_fetched() && slot.chunk_ref.as_ref().is_some_and(|chunk| chunk.loading)
     };
-    levels.iter().flat_map(|level| level.slots()).any(is_read)
+    levels.iter().flat_map(Level::warm_slots).any(is_read)
 }
 
 /// Returns the level index and first position of the due slots that match `filter`, and
@@ -80,7 +82,7 @@ pub(super) fn due_chunks(
     let mut due = Vec::new();
     let mut left = if *budget == 0 { 0 } else { cost.max(*budget) };
     for (at, level) in levels.iter().enumerate() {
-        for slot in level.slots() {
+        for slot in level.warm_slots() {
             if left == 0 {
                 return due;
             }

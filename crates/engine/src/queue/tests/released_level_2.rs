@@ -10,6 +10,7 @@ use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::features::groups::sessions::states::{SessionStates, StateChange};
+use crate::queue::features::stream::references::{Action, TrackingChange};
 use crate::queue::lookup::{DEFERRED, Schedule};
 use crate::queue::storage::checkpoint::parts::{Parts, StoredSegment, StoredSegments};
 use crate::queue::storage::ops::encode::{read_ops, write_op};
@@ -90,6 +91,7 @@ fn ops() -> Vec<QueueOp> {
     let seen = SeenKey { at, key: *b"0123456789abcdef", until: AT };
     let reasons = [Reason::new(b"summary", b""), whole_reason()];
     let states: [Option<&[u8]>; 3] = [Some(&[0, 255]), Some(&[]), None];
+    let tracked = TrackingChange { reference: "r".into(), action: Action::DeleteOffset };
     samples![
         Op::Publish { .. } => [small_block(), large_block()].map(publish),
         Op::Ack(_) => [Op::Ack(ranges.into_iter().collect())],
@@ -101,7 +103,9 @@ fn ops() -> Vec<QueueOp> {
         Op::Purge(_) => [Op::Purge(Box::new(ranges))],
         Op::Reason { .. } => reasons.map(|reason| Op::Reason { at, reason: Box::new(reason) }),
         Op::Amend { .. } => [Op::Amend { at, headers: HEADERS.into() }],
-        Op::SessionState(_) => states.map(|it| Op::SessionState(session_state("sé", it).into())),
+        Op::SessionState(_) => states.map(|it| Op::SessionState(session_state("sé", it).into()));
+        unreleased:
+        Op::Track(_) => [Op::Track(Box::new(tracked))],
     ]
 }
 
@@ -164,6 +168,7 @@ fn every_checkpoint_part_keeps_its_released_bytes() {
         amended: vec![(POSITION, HEADERS.into())],
         session_states,
         repeats: Default::default(),
+        references: Default::default(),
     };
     let samples = [("none", Parts::default()), ("all", all)];
     let encode = |(name, parts): &(&str, Parts)| {

@@ -1,5 +1,10 @@
 //! Streams: independent readers, crash safety, paging, retention and filters.
 
+mod groups;
+mod length;
+mod random;
+mod tracking;
+
 use super::disk::Disk;
 use super::support::{ALL, Draft, batch, confirmed, drafts, numbers, queue, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
@@ -238,11 +243,10 @@ fn size_retention_removes_whole_segments() {
 }
 
 #[test]
-fn age_retention_keeps_the_open_segment() {
+fn age_retention_empties_a_quiet_stream() {
     let stream = StreamSettings { max_age: Some(5000), segment_bytes: 150, ..PLAIN };
     let mut bench = Bench::new(stream);
     bench.publish(0..10);
-    assert_eq!(bench.queue.next_deadline(), None, "the open segment never expires");
     bench.now = bench.now.plus(1000);
     bench.publish(10..20);
     let due = bench.queue.next_deadline().unwrap();
@@ -251,10 +255,30 @@ fn age_retention_keeps_the_open_segment() {
     assert_eq!(bench.queue.offsets(), (0, 20));
     bench.queue.tick(due, &mut bench.fx);
     assert_eq!(bench.queue.offsets(), (10, 20));
-    assert_eq!(bench.queue.next_deadline(), None);
     bench.sync();
     bench.restart();
     assert_eq!(bench.queue.offsets(), (10, 20));
+    assert_eq!(ageing(&mut bench), [(Timestamp(2000 + 5000), 20)]);
+    bench.checkpoint();
+    bench.restart();
+    assert_eq!((bench.queue.offsets(), bench.disk.chunks.len()), ((20, 20), 0));
+    bench.publish(20..21);
+    assert_eq!(bench.queue.next_deadline(), Some(bench.now.plus(5000)));
+}
+
+#[test]
+fn message_of_a_slow_stream_stays_between_one_and_two_maximum_ages() {
+    let mut bench = Bench::new(StreamSettings { max_age: Some(5000), ..PLAIN });
+    for id in 0..50 {
+        bench.now = bench.now.plus(1000);
+        bench.publish(id..id + 1);
+        if id % 7 == 0 {
+            bench.checkpoint();
+            bench.restart();
+        }
+        let n_kept = bench.queue.counts().ready;
+        assert!(n_kept >= (id + 1).min(5) && n_kept <= 10, "{n_kept} after {id}");
+    }
 }
 
 /// Publishes 12 batches of 2 messages, a second apart, to a stream with small segments. Makes a
@@ -311,7 +335,7 @@ fn checkpoint_merges_segments_beyond_the_limit() {
     bench.checkpoint();
     bench.restart();
     let offsets: Vec<_> = ageing(&mut bench).into_iter().map(|(_, first)| first).collect();
-    assert_eq!(offsets, (2..=n_full).step_by(2).collect::<Vec<_>>());
+    assert_eq!(offsets, (2..=n_full).step_by(2).chain([n_full + 1]).collect::<Vec<_>>());
 }
 
 #[test]
@@ -414,7 +438,7 @@ fn empty_filter_value_counts_as_missing() {
 }
 
 #[test]
-fn only_tailing_readers_cause_backpressure() {
+fn slow_reader_causes_no_backpressure() {
     let mut bench = Bench::new(PLAIN);
     bench.now = bench.now.plus(100);
     bench.consume(1, 10, StreamOffset::Next);
@@ -422,16 +446,8 @@ fn only_tailing_readers_cause_backpressure() {
         bench.publish(n * 1000..n * 1000 + 1000);
     }
     bench.sync();
-    assert!(!bench.queue.needs_backpressure(bench.now), "no message is consumed");
     assert_eq!(bench.take(1), same(0..10));
-    assert!(bench.queue.needs_backpressure(bench.now));
-    bench.consume(2, 10, StreamOffset::Next);
-    bench.consume(3, 10, StreamOffset::First);
-    assert_eq!(bench.take(3), same(0..10));
-    assert!(
-        !bench.queue.needs_backpressure(bench.now),
-        "half of the tailing readers are caught up"
-    );
+    assert!(!bench.queue.needs_backpressure(bench.now));
 }
 
 #[test]

@@ -249,7 +249,12 @@ impl Consumer {
 
     /// Whether this stream consumer has room and is not awake.
     pub(in crate::queue) fn is_idle_reader(&self) -> bool {
-        !self.awake && !self.cancelled && self.room() > 0
+        !self.awake && self.may_read() && self.room() > 0
+    }
+
+    /// Whether this stream consumer is served while it has room.
+    pub(in crate::queue) fn may_read(&self) -> bool {
+        !self.cancelled && !self.suspended && !self.reader.is_held
     }
 
     /// Records that the consumer read `n` messages of a stream.

@@ -1,5 +1,5 @@
-//! Stream retention: removes whole segments by size or age, oldest first, and never the open
-//! segment.
+//! Stream retention: removes whole segments by size or age, oldest first. The open segment is
+//! closed when it is full or spans the maximum age, and is removed only by age.
 //!
 //! Segments are derived from publishes. Checkpoints store them; see [`stored`].
 // rabbitmq: retention of streams
@@ -29,6 +29,8 @@ pub(in crate::queue) struct Segments {
     full: VecDeque<Segment>,
     /// The segment being filled.
     open: Segment,
+    /// The arrival time of the first message in the open segment.
+    opened_at: Timestamp,
     /// The total size of all segments.
     bytes: u64,
     /// The first position of the most recently published batch.
@@ -40,24 +42,30 @@ impl Segments {
         self.last_batch
     }
 
+    /// Returns the arrival time of the last message.
+    pub(super) fn last_at(&self) -> Timestamp {
+        self.open.last_at
+    }
+
     /// Returns the number of segments, including the open one.
     pub(in crate::queue) fn count(&self) -> u64 {
         self.full.len() as u64 + 1
     }
 
-    /// Accounts for appended messages, first closing the open segment if it is full.
+    /// Accounts for appended messages, first closing the open segment if it is full or old.
     pub(in crate::queue) fn appended(
         &mut self,
         first: u64,
         bytes: u64,
         at: Timestamp,
-        segment_bytes: u64,
+        settings: &StreamSettings,
     ) {
-        if self.open.bytes > 0 && self.open.bytes >= segment_bytes {
+        let is_old = settings.max_age.is_some_and(|age| at.since(self.opened_at) >= age);
+        if self.open.bytes > 0 && (self.open.bytes >= settings.segment_bytes || is_old) {
             self.full.push_back(std::mem::take(&mut self.open));
         }
         if self.open.bytes == 0 {
-            self.open.first = first;
+            (self.open.first, self.opened_at) = (first, at);
         }
         self.open.bytes += bytes;
         self.open.last_at = at;
@@ -70,33 +78,53 @@ impl Segments {
         self.full.get(at + 1).unwrap_or(&self.open).first
     }
 
-    /// Removes the full segments that end at or before position `end`.
-    pub(in crate::queue) fn truncated(&mut self, end: u64) {
+    /// Accounts for the removal of the messages before `end`, in a stream whose next position is
+    /// `next`. A segment that is cut keeps its share of the bytes.
+    pub(in crate::queue) fn truncated(&mut self, end: u64, next: u64) {
         while !self.full.is_empty() && self.end(0) <= end {
             self.bytes -= self.full.pop_front().map_or(0, |gone| gone.bytes);
         }
+        let oldest_end = if self.full.is_empty() { next } else { self.end(0) };
+        let oldest = self.full.front_mut().unwrap_or(&mut self.open);
+        if end >= oldest_end {
+            self.bytes -= std::mem::take(&mut oldest.bytes);
+        } else if end > oldest.first {
+            let (n_kept, n_all) = (oldest_end - end, oldest_end - oldest.first);
+            let kept =
+                (u128::from(oldest.bytes) * u128::from(n_kept)).div_ceil(n_all.into()) as u64;
+            self.bytes -= oldest.bytes - kept;
+            (oldest.first, oldest.bytes) = (end, kept);
+        }
     }
 
-    /// Returns the position up to which messages must be removed, if any.
+    /// Returns the position up to which messages must be removed, if any, in a stream whose next
+    /// position is `next`.
     pub(in crate::queue) fn excess(
         &self,
         settings: &StreamSettings,
+        next: u64,
         now: Timestamp,
     ) -> Option<u64> {
+        let is_too_old = |segment: &Segment| {
+            settings.max_age.is_some_and(|age| segment.last_at.plus(age) <= now)
+        };
         // rabbitmq: size is checked when a segment fills, before the next one has any messages
         let mut kept = self.bytes - self.open.bytes;
         let goes = |segment: &&Segment| {
             let too_much = settings.max_bytes.is_some_and(|max| kept > max);
-            let too_old = settings.max_age.is_some_and(|age| segment.last_at.plus(age) <= now);
             kept -= segment.bytes;
-            too_much || too_old
+            too_much || is_too_old(segment)
         };
         let n = self.full.iter().take_while(goes).count();
+        if n == self.full.len() && self.open.bytes > 0 && is_too_old(&self.open) {
+            return Some(next);
+        }
         n.checked_sub(1).map(|last| self.end(last))
     }
 
-    /// Returns the time at which the oldest full segment exceeds the maximum age.
+    /// Returns the time at which the oldest segment exceeds the maximum age.
     pub(in crate::queue) fn deadline(&self, settings: &StreamSettings) -> Option<Timestamp> {
-        Some(self.full.front()?.last_at.plus(settings.max_age?))
+        let oldest = self.full.front().unwrap_or(&self.open);
+        (oldest.bytes > 0).then_some(oldest.last_at.plus(settings.max_age?))
     }
 }

@@ -8,12 +8,14 @@
 //!   amended headers: their number, each as in the amend op
 //!   session states: their number, each as in the session state op
 //!   send ids: their number, each: sender, key, term, serial, time of its last use
+//!   references of a stream: see `features::stream::references`
 //! ```
 
 use crate::annotation::Reason;
 use crate::ids::Seq;
 use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::repeats::Repeats;
+use crate::queue::features::stream::references::References;
 use crate::queue::storage::ops::encode::{
     read_amended, read_message_reason, write_amended, write_message_reason,
 };
@@ -27,6 +29,8 @@ const AMENDED: u8 = 4;
 const SESSION_STATES: u8 = 5;
 /// From feature level 3 on, like the send ids themselves.
 const SEND_IDS: u8 = 6;
+/// From feature level 3 on.
+const REFERENCES: u8 = 7;
 
 /// The decoded parts of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +45,8 @@ pub(crate) struct Parts {
     pub(crate) amended: Vec<(Seq, Box<[u8]>)>,
     pub(crate) session_states: SessionStates,
     pub(crate) repeats: Repeats,
+    /// The stored offsets and publisher sequences of a stream.
+    pub(crate) references: References,
 }
 
 /// The segments of a stream. Chunks cannot serve for them, because they merge batches across
@@ -65,7 +71,15 @@ pub(crate) struct StoredSegment {
 
 impl Parts {
     pub(in crate::queue) fn write(&self, out: &mut Vec<u8>) {
-        let Self { reasons, segments, inherited_failures, amended, session_states, repeats } = self;
+        let Self {
+            reasons,
+            segments,
+            inherited_failures,
+            amended,
+            session_states,
+            repeats,
+            references,
+        } = self;
         let has = [
             !reasons.is_empty(),
             segments.is_some(),
@@ -73,6 +87,7 @@ impl Parts {
             !amended.is_empty(),
             !session_states.is_empty(),
             !repeats.is_empty(),
+            !references.is_empty(),
         ];
         put_varint(out, has.into_iter().map(u64::from).sum());
         if !reasons.is_empty() {
@@ -105,6 +120,10 @@ impl Parts {
             out.push(SEND_IDS);
             repeats.write(out);
         }
+        if !references.is_empty() {
+            out.push(REFERENCES);
+            references.write(out);
+        }
     }
 
     pub(in crate::queue) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
@@ -129,6 +148,7 @@ impl Parts {
                 }
                 SESSION_STATES => parts.session_states = SessionStates::read(reader)?,
                 SEND_IDS => parts.repeats = Repeats::read(reader)?,
+                REFERENCES => parts.references = References::read(reader)?,
                 _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
             }
         }

@@ -1,6 +1,7 @@
 //! A level's bookkeeping for checkpoints and paging: which slots are flushed to chunks, which are
 //! paged out, and which chunks are obsolete.
 
+use super::cold::ColdSlots;
 use super::{Level, Slot};
 use crate::format::QueueFormat;
 use crate::ids::Seq;
@@ -26,12 +27,14 @@ pub(super) struct LevelDisk {
     dropped: Vec<ChunkId>,
     /// Chunks that became obsolete while being written: (first position, checkpoint number).
     dead: Vec<(u64, u64)>,
+    pub(super) cold: ColdSlots,
 }
 
 impl LevelDisk {
     /// Counts one more paged-out slot.
-    pub(super) fn note_paged_out(&mut self) {
+    pub(super) fn note_paged_out(&mut self, slot: &mut Slot) {
         self.paged_out += 1;
+        self.cold.add(slot);
     }
 
     /// Marks the chunk of a slot as obsolete.
@@ -57,7 +60,7 @@ impl Level {
         chunks: &mut Vec<FlushedChunk>,
     ) {
         let wanted = |slot: &Slot| slot.can_flush() && wanted(slot);
-        let Some(first) = self.slots.iter().position(wanted) else { return };
+        let Some(first) = self.warm_indices().find(|at| wanted(&self.slots[*at])) else { return };
         let again = first.checked_sub(1).filter(|at| {
             if !may_grow {
                 return false;
@@ -140,7 +143,7 @@ impl Level {
 
     /// Forgets all locations in commit records.
     pub(in crate::queue) fn forget_commit_records(&mut self) {
-        self.slots.iter_mut().for_each(|slot| slot.logged_at = None);
+        self.change_warm_slots(|slot| slot.logged_at = None);
     }
 
     /// Makes transient messages persistent, with effect from the next checkpoint. Returns whether
@@ -214,7 +217,7 @@ impl Level {
     /// Returns the first slot with live persistent records that exist only in the commit log.
     pub(in crate::queue) fn first_unflushed(&self) -> Option<&Slot> {
         let only_ops = |slot: &&Slot| slot.chunk_ref.is_none() && slot.is_live();
-        self.slots.iter().filter(only_ops).find(|slot| slot.kind != Durability::Transient)
+        self.warm_slots().filter(only_ops).find(|slot| slot.kind != Durability::Transient)
     }
 
     /// Returns the op that published the oldest live record, or an earlier op.
@@ -237,7 +240,7 @@ impl Level {
     /// or the chunk was written as transient and its messages have become persistent.
     pub(in crate::queue) fn slots_differing_from_chunks(&self) -> impl Iterator<Item = &Slot> {
         let durable =
-            self.slots.iter().filter(|slot| slot.is_live() && slot.kind != Durability::Transient);
+            self.warm_slots().filter(|slot| slot.is_live() && slot.kind != Durability::Transient);
         durable.filter(|slot| {
             slot.chunk_ref
                 .as_ref()
@@ -272,10 +275,6 @@ impl Level {
         self.slots.get_mut(at)
     }
 
-    pub(in crate::queue) fn slots_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
-        self.slots.iter_mut()
-    }
-
     /// Returns the slots starting with the one that holds `position`.
     pub(in crate::queue) fn slots_from(&self, position: u64) -> impl Iterator<Item = &Slot> {
         let from = self.slot_index(position).unwrap_or(self.slots.len());
@@ -292,10 +291,6 @@ impl Level {
 
     pub(in crate::queue) fn slots(&self) -> impl DoubleEndedIterator<Item = &Slot> {
         self.slots.iter()
-    }
-
-    pub(in crate::queue) fn n_slots(&self) -> usize {
-        self.slots.len()
     }
 
     /// Requests loads for the paged-out blocks among `n` slots, starting with the one that holds
@@ -333,7 +328,7 @@ impl Level {
             return Some((slot.memory(), false));
         }
         let freed = slot.evict();
-        self.disk.get_or_insert_default().note_paged_out();
+        self.disk.get_or_insert_default().note_paged_out(slot);
         Some((freed, true))
     }
 
@@ -352,8 +347,10 @@ impl Level {
         data: &Bytes,
     ) -> Result<(), Corrupt> {
         if let Some(at) = self.slot_index(first) {
-            self.slots[at].load(self.priority, data)?;
-            self.disk.get_or_insert_default().paged_out -= 1;
+            let (slot, disk) = (&mut self.slots[at], self.disk.get_or_insert_default());
+            disk.cold.remove(slot);
+            slot.load(self.priority, data).inspect_err(|_| disk.cold.add(slot))?;
+            disk.paged_out -= 1;
         }
         Ok(())
     }
@@ -414,12 +411,11 @@ impl Level {
 
     /// Returns the amount of live messages that are paged out.
     pub(in crate::queue) fn paged_out_amount(&self) -> Amount {
-        let none = Amount::default();
         if !self.has_paged_out() {
-            return none;
+            return Amount::default();
         }
-        let paged_out = self.slots.iter().filter(|slot| slot.is_paged_out());
-        paged_out.fold(none, |sum, slot| sum + self.amount_of(slot))
+        let paged_out = self.warm_slots().filter(|slot| slot.is_paged_out());
+        paged_out.fold(self.cold_amount(), |sum, slot| sum + self.amount_of(slot))
     }
 
     fn amount_of(&self, slot: &Slot) -> Amount {

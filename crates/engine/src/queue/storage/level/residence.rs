@@ -10,7 +10,9 @@ impl Level {
     /// Adds this level's counts to `sum`.
     pub(in crate::queue) fn add_residence(&self, sum: &mut QueueResidence) {
         let mut parts = Vec::new();
-        for slot in self.slots.iter().filter(|slot| slot.is_live()) {
+        sum.persistent += self.cold_amount().n;
+        sum.persistent_bytes += self.cold_amount().bytes;
+        for slot in self.warm_slots().filter(|slot| slot.is_live()) {
             slot.live_parts(&slot.positions(), &mut parts);
             for part in parts.drain(..) {
                 let persistent = persistent(slot, &part);
@@ -22,9 +24,13 @@ impl Level {
                     sum.resident_bytes += resident.bytes;
                 }
             }
+            let mut rest = slot.positions();
+            while let Some(ready) = self.first_ready(rest.clone()).filter(|_| slot.block.is_some())
+            {
+                sum.ready_resident += ready.end - ready.start;
+                rest.start = ready.end;
+            }
         }
-        let ready = self.ready_ranges().flat_map(|range| self.pieces(range));
-        sum.ready_resident += ready.map(|piece| u64::from(piece.n)).sum::<u64>();
     }
 
     /// Returns the `timestamp` property of the first ready message, if it is in memory and has one.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 impl Level {
     /// Inserts a slot whose block is in a chunk. Returns `false` if it overlaps another slot.
-    pub(in crate::queue) fn restore_chunk(&mut self, slot: Slot) -> bool {
+    pub(in crate::queue) fn restore_chunk(&mut self, mut slot: Slot) -> bool {
         let at = self.slots.partition_point(|other| other.first < slot.first);
         let before = at.checked_sub(1).and_then(|before| self.slots.get(before));
         let after = self.slots.get(at);
@@ -22,7 +22,7 @@ impl Level {
         if fits {
             self.any_expires |=
                 slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.min_expiry > 0);
-            self.disk.get_or_insert_default().note_paged_out();
+            self.disk.get_or_insert_default().note_paged_out(&mut slot);
             self.slots.insert(at, slot);
         }
         fits

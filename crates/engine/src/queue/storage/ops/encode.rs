@@ -13,6 +13,7 @@
 //!   reason: level u8, position, then length and text of the summary and of the description
 //!   amend: level u8, position, then length and fields of a table
 //!   session state: length and text of the id, then 0 for none, or 1, length and bytes
+//!   track: see `features::stream::references`
 //!   publish chunk: time, the chunk
 //!   publish chunk with shared bodies: time, offset of the bodies in the commit record,
 //!     their length, the chunk without them
@@ -73,6 +74,8 @@ const REASON: u8 = 13;
 const AMEND: u8 = 14;
 /// From [`QueueFormat::V2`] on.
 const SESSION_STATE: u8 = 15;
+/// From [`QueueFormat::V3`] on.
+const TRACK: u8 = 16;
 
 /// Blocks of at least this many bytes are written in chunk format. Smaller ones are better merged
 /// with their neighbours first.
@@ -214,6 +217,10 @@ impl Writer<'_> {
             }
             QueueOp::SessionState(change) => {
                 self.head(SESSION_STATE, logged.index);
+                change.write(self.out);
+            }
+            QueueOp::Track(change) => {
+                self.head(TRACK, logged.index);
                 change.write(self.out);
             }
         }

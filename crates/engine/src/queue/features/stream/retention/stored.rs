@@ -68,14 +68,15 @@ impl Segments {
         let counts = marks.iter().flat_map(|marks| marks.all_returns());
         let stored = stored.unwrap_or_else(|| legacy::segments_in(counts));
         let mut end = segments.restore(first, stored);
+        segments.opened_at = level.arrived_at(segments.open.first).unwrap_or(now);
         for Batch { positions, bytes, at } in replayed {
             if positions.start >= end && positions.end <= next {
-                segments.estimate(level, end..positions.start, settings.segment_bytes, *at);
-                segments.appended(positions.start, *bytes, *at, settings.segment_bytes);
+                segments.estimate(level, end..positions.start, settings, *at);
+                segments.appended(positions.start, *bytes, *at, settings);
                 end = positions.end;
             }
         }
-        segments.estimate(level, end..next, settings.segment_bytes, now);
+        segments.estimate(level, end..next, settings, now);
         segments
     }
 
@@ -97,7 +98,13 @@ impl Segments {
     }
 
     /// Accounts for messages of which only the blocks are known, as one batch per block.
-    fn estimate(&mut self, level: &Level, range: Range<u64>, segment_bytes: u64, now: Timestamp) {
+    fn estimate(
+        &mut self,
+        level: &Level,
+        range: Range<u64>,
+        settings: &StreamSettings,
+        now: Timestamp,
+    ) {
         if range.is_empty() {
             return;
         }
@@ -112,7 +119,7 @@ impl Segments {
             let bytes = amount.bytes + amount.n * record::HEAD as u64;
             // A block's messages arrived no later than the next block's first.
             let last_at = slots.peek().map_or(now, |next| next.arrived_at());
-            self.appended(part.start, bytes, last_at, segment_bytes);
+            self.appended(part.start, bytes, last_at, settings);
         }
     }
 }

@@ -3,13 +3,14 @@
 use super::{
     ACK, AMEND, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
     PUBLISH_CHUNK_SHARED, PURGE, REASON, REMEMBER, REQUEUE, RETURN, RETURN_OTHER_QUEUE,
-    SESSION_STATE, VERSION,
+    SESSION_STATE, TRACK, VERSION,
 };
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::features::groups::sessions::states::StateChange;
+use crate::queue::features::stream::references::TrackingChange;
 use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
 use crate::queue::storage::legacy;
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause};
@@ -150,6 +151,7 @@ fn read_op(
             QueueOp::Amend { at, headers }
         }
         SESSION_STATE => QueueOp::SessionState(Box::new(StateChange::read(reader)?)),
+        TRACK => QueueOp::Track(Box::new(TrackingChange::read(reader)?)),
         DELAY => QueueOp::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
         RETURN => returned(reader, ReturnCause::Failure)?,
         REQUEUE => returned(reader, ReturnCause::Consumer)?,

@@ -3,7 +3,7 @@
 
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::storage::ops::{EmittedOp, QueueOp};
+use crate::queue::storage::ops::{DropReason, EmittedOp, QueueOp};
 use crate::seq::RangeSet;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -32,6 +32,8 @@ impl Elision {
                 QueueOp::Publish { block, .. } if block.may_have_send_ids() => {
                     return Self::default();
                 }
+                // So do the sequences in a stream.
+                QueueOp::Drop { reason: DropReason::Truncated, .. } => return Self::default(),
                 QueueOp::Publish { first, .. } => elision.published(*first),
                 QueueOp::Ack(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
                 QueueOp::Purge(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
@@ -41,6 +43,7 @@ impl Elision {
                 | QueueOp::Delay { .. }
                 | QueueOp::Remember(_)
                 | QueueOp::SessionState(_)
+                | QueueOp::Track(_)
                 | QueueOp::Reason { .. }
                 | QueueOp::Amend { .. } => {}
             }

@@ -149,6 +149,7 @@ fn read(bytes: &[u8], effect: &mut Effect) {
             | QueueOp::Delay { .. }
             | QueueOp::Remember(_)
             | QueueOp::SessionState(_)
+            | QueueOp::Track(_)
             | QueueOp::Reason { .. }
             | QueueOp::Amend { .. } => {}
         }

@@ -1,0 +1,270 @@
+//! Adds and serves the consumers of a stream, and passes the turns within their groups.
+
+use super::Queue;
+use crate::error::{BrokerError, ResourceName};
+use crate::format::QueueFormat;
+use crate::ids::{ConsumerId, SeqRange};
+use crate::queue::delivery::consumers::{ConsumerSpec, Consumers, HandOver};
+use crate::queue::delivery::failover;
+use crate::queue::delivery::failover::Resumed;
+use crate::queue::delivery::settle::Settle;
+use crate::queue::effects::{Budget, Delivery, Effects};
+use crate::queue::features::stream::references::{Action, StoredOffset};
+use crate::queue::features::stream::{Reader, StreamOffset};
+use crate::queue::membership::{Membership, Mode, Standing};
+use crate::queue::tracking::{Reference, Start, StreamError};
+use crate::time::Timestamp;
+
+#[doc(hidden)]
+impl Queue {
+    /// Serves no member of a group until all consumers are [known](Self::set_consumer_wait),
+    /// because one of an earlier leader may hold the turn.
+    pub fn await_group_members(&mut self) {
+        let Some(stream) = &mut self.stream else { return };
+        stream.groups.awaits_members = true;
+        for consumer in self.consumers.iter_mut().flat_map(|all| all.all_mut()) {
+            consumer.reader.is_held |= stream.groups.standing(consumer.spec.id).is_some();
+        }
+    }
+
+    /// Returns the unsettled deliveries of the members whose acks advance a stored offset. They
+    /// must resume with these.
+    #[must_use]
+    pub fn held_by_members(&self) -> Vec<(ConsumerId, Vec<SeqRange>)> {
+        self.stream.as_ref().map(|stream| stream.groups.held()).unwrap_or_default()
+    }
+}
+
+/// Consumers.
+impl Queue {
+    /// Adds a consumer of a stream, or replaces the one with its id. Returns the deliveries of
+    /// `resumed` that the stream now expects it to settle.
+    pub(super) fn add_reader(
+        &mut self,
+        spec: ConsumerSpec,
+        resumed: Resumed<'_>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<Vec<SeqRange>, BrokerError> {
+        let id = spec.id;
+        let membership = Membership::of(&spec.arguments);
+        membership.iter().try_for_each(|it| self.admit_member(it))?;
+        if let Some(consumers) = &mut self.consumers
+            && let Some(key) = consumers.key(id)
+        {
+            consumers.leave(key, HandOver::AtOnce);
+            consumers.note_settled(key, u32::MAX);
+        }
+        let mut reader = self.reader_from(spec.read.from, now);
+        let mut adopted = Vec::new();
+        if let Some(membership) = membership {
+            if membership.mode != Mode::Client {
+                adopted.extend_from_slice(resumed.held);
+            }
+            reader.is_held = true;
+            self.expect_stream().groups.join(&spec, membership, reader.next(), &adopted, now);
+        }
+        let (single_active, quorum) =
+            (self.settings.single_active_consumer, self.settings.quorum_consumers);
+        let consumers =
+            self.consumers.get_or_insert_with(|| Box::new(Consumers::new(single_active, quorum)));
+        consumers.add(spec, reader);
+        failover::restore(Some(consumers), id, &adopted, resumed);
+        self.review_groups(now, fx);
+        self.serve_after_change_of(id, now, fx);
+        Ok(adopted)
+    }
+
+    fn admit_member(&mut self, membership: &Membership) -> Result<(), BrokerError> {
+        let has_format = self.format >= QueueFormat::V3;
+        let stream = self.expect_stream();
+        let has_room = match membership.mode {
+            Mode::Client => Ok(()),
+            Mode::Acks { .. } => stream.references.admit_offset(&membership.group),
+        };
+        let reason = if !has_format {
+            StreamError::NeedsLevel3.to_string()
+        } else if !stream.groups.agrees_with(membership) {
+            "its members must all consume the super stream, or all only this stream".to_owned()
+        } else if let Err(error) = has_room {
+            error.to_string()
+        } else {
+            return Ok(());
+        };
+        let queue = ResourceName::queue(&self.identity.vhost, self.identity.name.clone());
+        let text = format!("cannot join group '{}' of {queue}: {reason}", membership.group);
+        Err(BrokerError::Validation(text.into()))
+    }
+
+    /// Does the work of [`Self::take`] in a stream.
+    pub(super) fn read(
+        &mut self,
+        id: ConsumerId,
+        budget: Budget,
+        now: Timestamp,
+        out: &mut Vec<Delivery>,
+        fx: &mut Effects,
+    ) -> bool {
+        let n_before = out.len();
+        let has_more = self.readers().is_some_and(|mut it| it.read(id, budget, out, fx));
+        let consumer = self.consumers.as_ref().and_then(|all| all.find(id));
+        if let Some((stream, consumer)) = self.stream.as_mut().zip(consumer) {
+            let unacked = if consumer.spec.no_ack { &[] } else { &out[n_before..] };
+            stream.groups.note_read(id, unacked, consumer.reader.next());
+        }
+        self.review_groups(now, fx);
+        has_more
+    }
+
+    /// Does the work of [`Self::settle`] in a stream.
+    pub(super) fn settle_reads(&mut self, settles: &[Settle], now: Timestamp, fx: &mut Effects) {
+        let groups = &mut self.expect_stream().groups;
+        settles.iter().for_each(|settle| _ = groups.settle(settle));
+        self.review_groups(now, fx);
+        if self.replica.is_leader() {
+            self.readers().into_iter().for_each(|mut readers| readers.settle(settles, fx));
+            self.consumers.take_if(|consumers| consumers.is_vacant());
+        }
+    }
+
+    /// Settles the deliveries that a member has from an earlier leader. The next tick reviews its
+    /// group.
+    pub(super) fn settle_adopted_reads(&mut self, settle: &Settle) {
+        let n_held = self.expect_stream().groups.settle(settle);
+        if let Some((consumers, id)) = self.consumers.as_mut().zip(settle.consumer)
+            && let Some(key) = consumers.key(id).filter(|_| n_held > 0)
+        {
+            consumers.note_settled(key, n_held as u32);
+        }
+        self.consumers.take_if(|consumers| consumers.is_vacant());
+    }
+
+    fn reader_from(&self, from: StreamOffset, now: Timestamp) -> Reader {
+        Reader::new(from, &self.messages, self.stream.as_ref().map(|it| &it.segments), now)
+    }
+}
+
+/// Groups.
+impl Queue {
+    /// Stores the progress of the groups that have changed, and passes their turns.
+    #[inline]
+    pub(super) fn review_groups(&mut self, now: Timestamp, fx: &mut Effects) {
+        while let Some(group) = self.stream.as_mut().and_then(|it| it.groups.pop_changed()) {
+            self.review_group(&group, now, fx);
+        }
+    }
+
+    /// Like [`Self::review_groups`], after a change that concerns them all.
+    pub(super) fn review_all_groups(&mut self, now: Timestamp, fx: &mut Effects) {
+        self.stream.iter_mut().for_each(|stream| stream.groups.mark_all_changed());
+        self.review_groups(now, fx);
+    }
+
+    fn review_group(&mut self, group: &Reference, now: Timestamp, fx: &mut Effects) {
+        let is_leader = self.replica.is_leader();
+        let is_enabled = self.replica.is_delivery_enabled();
+        let stream = self.expect_stream();
+        let may_decide = is_enabled && !stream.groups.awaits_members;
+        let stored = stream.references.offset(group).map(StoredOffset::next);
+        if let Some(next) = stream.groups.processed_upto(group)
+            && is_leader
+            && Some(next) > stored
+        {
+            self.emit_tracking(group, Action::StoreOffset(StoredOffset::before(next)), fx);
+        }
+        if may_decide && let Some((member, first)) = self.expect_stream().groups.decide(group, now)
+        {
+            self.start_at_stored_offset(group, member, first, now, fx);
+        }
+        for (id, may_read) in Vec::from_iter(self.expect_stream().groups.readers(group)) {
+            if let Some(consumer) = self.consumers.as_mut().and_then(|all| all.find_mut(id)) {
+                consumer.reader.is_held = !may_read;
+            }
+            if may_read {
+                self.serve_after_change_of(id, now, fx);
+            }
+        }
+    }
+
+    /// Starts a member after the offset of its group. If there is none, its start is stored, so
+    /// that a successor misses nothing.
+    fn start_at_stored_offset(
+        &mut self,
+        group: &Reference,
+        member: ConsumerId,
+        first: Start,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let stored = self.expect_stream().references.offset(group);
+        let start = stored.map_or(first, |offset| Start::Offset(offset.next()));
+        let from = match (self.extent().map(|extent| extent.resolve(start)), start) {
+            (Some(Ok(offset)), _) => StreamOffset::At(offset),
+            (_, Start::Time(time)) => StreamOffset::Since(time),
+            _ => unreachable!("only a time can need a block"),
+        };
+        let offset = StoredOffset::before(self.start_member(member, from, now));
+        if stored != Some(offset) {
+            self.emit_tracking(group, Action::StoreOffset(offset), fx);
+        }
+    }
+
+    /// Starts a member that has answered its activation. Any other is ignored.
+    pub(super) fn start_offered_member(
+        &mut self,
+        member: ConsumerId,
+        offset: u64,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let is_offered = self.expect_stream().groups.standing(member) == Some(Standing::Offered);
+        if is_offered && self.consumer(member).is_some() {
+            self.start_member(member, StreamOffset::At(offset), now);
+            self.review_groups(now, fx);
+        }
+    }
+
+    /// Moves the reader of a member, and returns its offset. The next review lets it read.
+    fn start_member(&mut self, id: ConsumerId, from: StreamOffset, now: Timestamp) -> u64 {
+        let mut reader = self.reader_from(from, now);
+        reader.is_held = true;
+        let offset = reader.next();
+        let Some(consumer) = self.consumers.as_mut().and_then(|all| all.find_mut(id)) else {
+            unreachable!("a member that is not cancelled is a consumer");
+        };
+        consumer.reader = reader;
+        self.expect_stream().groups.start(id, offset, now);
+        offset
+    }
+
+    /// Cancels the members that have not taken up or given up their turn in time.
+    pub(super) fn end_late_handovers(&mut self, now: Timestamp, fx: &mut Effects) {
+        self.review_groups(now, fx);
+        while let Some((_, id)) =
+            self.stream.as_ref().and_then(|it| it.groups.next_deadline()).filter(|it| it.0 <= now)
+        {
+            self.expect_stream().groups.remove(id);
+            if let Some(channel) = self.consumer(id).map(|consumer| consumer.spec.channel) {
+                fx.cancelled.push((channel.connection, channel, id));
+                self.cancel(id, HandOver::AtOnce, now, fx);
+            }
+            self.review_groups(now, fx);
+        }
+    }
+
+    /// Returns the next time at which retention or a group has work.
+    pub(super) fn stream_deadline(&self) -> Option<Timestamp> {
+        let stream = self.stream.as_ref()?;
+        if stream.groups.have_changed() {
+            return Some(self.last_used);
+        }
+        let handover = stream.groups.next_deadline().map(|(at, _)| at);
+        let retention = stream.segments.deadline(self.settings.stream.as_ref()?);
+        handover.into_iter().chain(retention).min()
+    }
+
+    /// Whether a consumer is no member of a group, or one that holds its turn.
+    pub(super) fn holds_turn(&self, id: ConsumerId) -> bool {
+        self.stream.as_ref().and_then(|it| it.groups.standing(id)) != Some(Standing::Waiting)
+    }
+}

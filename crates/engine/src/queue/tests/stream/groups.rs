@@ -1,0 +1,300 @@
+//! Consumer groups: turns, handovers, failovers, and the offsets that acks advance.
+
+use super::{Bench, PLAIN, same};
+use crate::error::BrokerError;
+use crate::ids::{ConsumerId, SeqRange};
+use crate::limits::{GROUP_HANDOVER_MS, STREAM_OFFSETS_MAX};
+use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
+use crate::queue::delivery::failover::{ConsumerWait, Resumed};
+use crate::queue::delivery::grant::ConsumerNotice;
+use crate::queue::features::stream::StreamOffset;
+use crate::queue::membership::MemberNotice::{Activate, Deactivate, Started, Stopped};
+use crate::queue::membership::{MemberNotice, Membership, Mode, Standing};
+use crate::queue::tests::support::spec;
+use crate::queue::tracking::{Start, StreamCall, StreamError};
+use crate::queue::{Settle, Settlement};
+use crate::time::Timestamp;
+
+pub(super) const ACKS: Mode = Mode::Acks { first: Start::First };
+
+/// Returns a new member of the group `g`, whose rank is its id.
+pub(super) fn member(id: u64, mode: Mode, partition: Option<u32>) -> ConsumerSpec {
+    let mut spec = spec(id);
+    let standing = Standing::Waiting;
+    Membership { group: "g".into(), partition, rank: id, mode, standing }
+        .write(&mut spec.arguments);
+    spec
+}
+
+pub(super) fn resuming(mut spec: ConsumerSpec, standing: Standing, next: u64) -> ConsumerSpec {
+    standing.write(&mut spec.arguments);
+    spec.read.from = StreamOffset::At(next);
+    spec
+}
+
+impl Bench {
+    pub(super) fn with_messages(n: u64) -> Self {
+        let mut bench = Self::at_level_3(PLAIN);
+        bench.publish(0..n);
+        bench.sync();
+        bench
+    }
+
+    pub(super) fn join(&mut self, spec: ConsumerSpec) -> Result<(), BrokerError> {
+        self.queue.consume(spec, self.now, &mut self.fx)
+    }
+
+    pub(super) fn resume(&mut self, spec: ConsumerSpec, held: &[SeqRange]) {
+        let resumed = Resumed { held, ..Resumed::default() };
+        self.queue.resume(spec, resumed, self.now, &mut self.fx).unwrap();
+    }
+
+    pub(super) fn cancel(&mut self, id: u64) {
+        self.queue.cancel(ConsumerId(id), HandOver::AtOnce, self.now, &mut self.fx);
+    }
+
+    pub(super) fn notices(&mut self) -> Vec<(u64, MemberNotice)> {
+        let mut all = Vec::new();
+        self.queue.take_notices(|_, id, notice| match notice {
+            ConsumerNotice::Member(notice) => all.push((id.0, notice)),
+            other => panic!("{other:?}"),
+        });
+        all
+    }
+
+    pub(super) fn start(&mut self, id: u64, start: Start) {
+        self.ask(StreamCall::StartReading { member: ConsumerId(id), start }).unwrap();
+    }
+
+    pub(super) fn release(&mut self, id: u64) {
+        self.ask(StreamCall::Release { member: ConsumerId(id) }).unwrap();
+    }
+
+    /// Replaces the leader with one that has its durable state, and waits for the members.
+    pub(super) fn fail_over(&mut self) {
+        self.restart();
+        self.queue.raise_format(crate::format::QueueFormat::V3);
+        self.queue.await_group_members();
+    }
+
+    pub(super) fn end_roll_call(&mut self) {
+        self.queue.set_consumer_wait(ConsumerWait::None, self.now, &mut self.fx);
+    }
+
+    pub(super) fn tick(&mut self, later: u64) {
+        self.now = self.now.plus(later);
+        self.queue.tick(self.now, &mut self.fx);
+    }
+}
+
+#[test]
+fn first_member_reads_from_its_answer_and_the_next_follows_when_it_leaves() {
+    let mut bench = Bench::with_messages(10);
+    [1, 2].into_iter().for_each(|id| bench.join(member(id, Mode::Client, None)).unwrap());
+    assert_eq!(bench.notices(), [(1, Activate)]);
+    bench.start(2, Start::First);
+    assert_eq!((bench.woken(), bench.take(1), bench.take(2)), (vec![], vec![], vec![]));
+    bench.start(1, Start::Offset(7));
+    bench.start(1, Start::First);
+    assert_eq!((bench.notices(), bench.woken()), (vec![(1, Started { offset: 7 })], vec![1]));
+    assert_eq!(bench.take(1), same(7..10));
+    assert_eq!(Vec::from_iter(bench.queue.consumers().map(|it| it.active)), [true, false]);
+    bench.cancel(1);
+    assert_eq!(bench.notices(), [(2, Activate)]);
+    assert_eq!(bench.offset("g"), None);
+}
+
+#[test]
+fn partition_moves_only_after_the_old_member_has_answered() {
+    let mut bench = Bench::with_messages(10);
+    bench.join(member(1, Mode::Client, Some(3))).unwrap();
+    bench.start(1, Start::First);
+    bench.notices();
+    bench.join(member(2, Mode::Client, Some(3))).unwrap();
+    assert_eq!((bench.notices(), bench.take(1)), (vec![(1, Deactivate)], vec![]));
+    bench.release(1);
+    assert_eq!(bench.notices(), [(1, Stopped), (2, Activate)]);
+    let groups = bench.queue.tracking(bench.now).unwrap().groups;
+    let standings = Vec::from_iter(groups[0].members.iter().map(|it| it.standing));
+    assert_eq!(standings, [Standing::Waiting, Standing::Offered]);
+}
+
+#[test]
+fn member_that_misses_the_deadline_of_a_handover_is_cancelled() {
+    for has_started in [false, true] {
+        let mut bench = Bench::with_messages(1);
+        bench.join(member(1, Mode::Client, Some(1))).unwrap();
+        if has_started {
+            bench.start(1, Start::First);
+            assert_eq!(bench.queue.next_deadline(), None);
+        }
+        bench.join(member(2, Mode::Client, Some(1))).unwrap();
+        bench.notices();
+        assert_eq!(bench.queue.next_deadline(), Some(bench.now.plus(GROUP_HANDOVER_MS)));
+        bench.tick(GROUP_HANDOVER_MS - 1);
+        assert!(bench.notices().is_empty() && bench.fx.cancelled.is_empty());
+        bench.tick(1);
+        assert_eq!(Vec::from_iter(bench.fx.cancelled.iter().map(|it| it.2)), [ConsumerId(1)]);
+        assert_eq!(bench.notices(), [(2, Activate)]);
+    }
+}
+
+#[test]
+fn member_is_refused_below_level_3_at_the_limit_or_if_it_disagrees_about_partitions() {
+    let text = |result: Result<(), BrokerError>| result.unwrap_err().to_string();
+    assert!(text(Bench::new(PLAIN).join(member(1, ACKS, None))).contains("feature level 3"));
+
+    let mut bench = Bench::with_messages(0);
+    for n in 0..STREAM_OFFSETS_MAX {
+        bench.ask(StreamCall::StoreOffset { reference: n.to_string().into(), offset: 0 }).unwrap();
+    }
+    assert!(text(bench.join(member(1, ACKS, None))).contains("stored offsets"));
+    bench.join(member(1, Mode::Client, None)).unwrap();
+    assert!(text(bench.join(member(2, Mode::Client, Some(0)))).contains("super stream"));
+    assert_eq!(bench.queue.counts().consumers, 1);
+}
+
+#[test]
+fn stored_offset_is_the_highest_below_which_all_is_settled() {
+    let mut bench = Bench::with_messages(10);
+    bench.join(member(1, ACKS, None)).unwrap();
+    assert_eq!((bench.notices(), bench.take(1)), (vec![(1, Started { offset: 0 })], same(0..10)));
+    bench.settle(1, 2, 3, Settlement::Ack);
+    assert_eq!(bench.offset("g"), None);
+    bench.settle(1, 0, 2, Settlement::Reject);
+    assert_eq!(bench.offset("g"), Some(4));
+
+    bench.restart();
+    bench.join(member(2, Mode::Acks { first: Start::Next }, None)).unwrap();
+    assert_eq!(bench.take(2), same(5..10));
+}
+
+#[test]
+fn no_ack_member_advances_the_offset_as_it_reads() {
+    let mut bench = Bench::with_messages(10);
+    bench.join(ConsumerSpec { no_ack: true, ..member(1, ACKS, None) }).unwrap();
+    assert_eq!(bench.take(1), same(0..10));
+    assert_eq!(bench.offset("g"), Some(9));
+}
+
+#[test]
+fn successor_gets_the_messages_since_the_first_start_although_none_was_acknowledged() {
+    let mut bench = Bench::with_messages(3);
+    let from_next = Mode::Acks { first: Start::Next };
+    bench.join(member(1, from_next, None)).unwrap();
+    bench.publish(3..6);
+    bench.sync();
+    bench.restart();
+    bench.join(member(2, from_next, None)).unwrap();
+    assert_eq!(bench.take(2), same(3..6));
+}
+
+#[test]
+fn first_start_by_time_skips_earlier_messages_of_a_paged_out_block() {
+    let mut bench = Bench::with_messages(3);
+    bench.now = Timestamp(2000);
+    bench.publish(3..6);
+    bench.page_out_all();
+    bench.join(member(1, Mode::Acks { first: Start::Time(Timestamp(1500)) }, None)).unwrap();
+    assert_eq!(bench.take(1), same(3..6));
+}
+
+#[test]
+fn successor_waits_for_the_settlements_of_a_cancelled_or_displaced_member() {
+    for is_cancelled in [false, true] {
+        let mut bench = Bench::with_messages(10);
+        bench.join(ConsumerSpec { prefetch: 4, ..member(1, ACKS, Some(1)) }).unwrap();
+        assert_eq!(bench.take(1), same(0..4));
+        if is_cancelled {
+            bench.cancel(1);
+        }
+        bench.join(member(2, ACKS, Some(1))).unwrap();
+        bench.settle(1, 0, 3, Settlement::Ack);
+        assert_eq!((bench.take(1), bench.take(2)), (vec![], vec![]));
+        bench.settle(1, 3, 1, Settlement::Ack);
+        assert_eq!((bench.take(1), bench.take(2)), (vec![], same(4..10)));
+    }
+}
+
+#[test]
+fn requeue_restarts_the_group_at_that_message() {
+    let mut bench = Bench::with_messages(5);
+    bench.join(member(1, ACKS, None)).unwrap();
+    bench.take(1);
+    bench.notices();
+    bench.settle(1, 2, 1, Settlement::Requeue);
+    bench.settle(1, 0, 2, Settlement::Ack);
+    assert_eq!((bench.notices(), bench.take(1)), (vec![(1, Deactivate)], vec![]));
+    bench.settle(1, 3, 2, Settlement::Ack);
+    assert_eq!(bench.notices(), [(1, Stopped), (1, Started { offset: 2 })]);
+    assert_eq!(bench.take(1), same(2..5));
+}
+
+#[test]
+fn offset_is_reset_only_while_the_group_has_no_members() {
+    let mut bench = Bench::with_messages(5);
+    let from_next = Mode::Acks { first: Start::Next };
+    bench.join(member(1, from_next, None)).unwrap();
+    let reset = || StreamCall::ResetOffset { reference: "g".into(), to: Start::First };
+    for call in [reset(), StreamCall::DeleteOffset { reference: "g".into() }] {
+        assert_eq!(bench.ask(call), Err(StreamError::GroupHasMembers));
+    }
+    bench.cancel(1);
+    bench.ask(reset()).unwrap();
+    bench.join(member(2, from_next, None)).unwrap();
+    assert_eq!(bench.take(2), same(0..5));
+}
+
+#[test]
+fn active_member_continues_on_the_next_leader_with_its_unsettled_messages() {
+    let mut bench = Bench::with_messages(10);
+    bench.join(ConsumerSpec { prefetch: 4, ..member(2, ACKS, None) }).unwrap();
+    bench.join(member(1, ACKS, None)).unwrap();
+    bench.take(2);
+    bench.sync();
+    bench.queue.step_down(&mut bench.fx);
+    bench.settle(2, 0, 1, Settlement::Ack);
+    let (_, held) = bench.queue.held_by_members().remove(0);
+    let [active, waiting] = bench.queue.detach_consumers().try_into().unwrap();
+
+    bench.fail_over();
+    bench.resume(waiting, &[]);
+    bench.resume(active, &held);
+    bench.consume(3, 1, StreamOffset::First);
+    assert_eq!((bench.take(1), bench.take(2), bench.take(3)), (vec![], vec![], same(0..1)));
+    bench.end_roll_call();
+    assert_eq!((bench.notices(), bench.take(1), bench.take(2)), (vec![], vec![], same(4..5)));
+    assert_eq!(bench.offset("g"), Some(0));
+
+    let settle = Settle { consumer: Some(ConsumerId(2)), range: held[0], how: Settlement::Ack };
+    bench.queue.settle_from_earlier_leader(&settle, &mut bench.fx);
+    assert!(bench.queue.next_deadline().is_some_and(|at| at <= bench.now));
+    bench.tick(0);
+    assert_eq!((bench.offset("g"), bench.take(2)), (Some(3), same(5..8)));
+}
+
+#[test]
+fn two_members_that_resume_as_active_both_yield() {
+    let mut bench = Bench::with_messages(10);
+    bench.fail_over();
+    for id in [1, 2] {
+        bench.resume(resuming(member(id, Mode::Client, None), Standing::Reading, 0), &[]);
+    }
+    bench.end_roll_call();
+    assert_eq!(bench.notices(), [(1, Deactivate), (2, Deactivate)]);
+    bench.release(1);
+    assert_eq!(bench.notices(), [(1, Stopped)]);
+    bench.release(2);
+    assert_eq!(bench.notices(), [(2, Stopped), (1, Activate)]);
+}
+
+#[test]
+fn unreachable_member_keeps_its_turn_but_gets_no_new_one() {
+    let mut bench = Bench::with_messages(10);
+    [1, 2, 3].into_iter().for_each(|id| bench.join(member(id, ACKS, None)).unwrap());
+    bench.notices();
+    [1, 2].into_iter().for_each(|id| bench.queue.suspend(ConsumerId(id), bench.now, &mut bench.fx));
+    assert_eq!((bench.notices(), bench.take(1), bench.take(3)), (vec![], vec![], vec![]));
+    bench.cancel(1);
+    assert_eq!(bench.notices(), [(3, Started { offset: 0 })]);
+}
