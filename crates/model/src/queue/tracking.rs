@@ -214,4 +214,9 @@ pub enum StreamError {
     GroupHasMembers,
     #[error("the broker keeps its own state in this stream")]
     Internal,
+    #[error(
+        "the vhost or the node has no room for a new reference; delete unused ones, or raise \
+         client_object_bytes"
+    )]
+    NoRoom,
 }

@@ -79,8 +79,11 @@ impl Queue {
         let has_format = self.format >= QueueFormat::V3;
         let stream = self.expect_stream();
         let has_room = match membership.mode {
-            Mode::Client => Ok(()),
-            Mode::Acks { .. } => stream.references.admit_offset(&membership.group),
+            Mode::Acks { .. } if membership.standing == Standing::Waiting => {
+                stream.admit_offset(&membership.group)
+            }
+            // A member that resumes with its turn was admitted by an earlier leader.
+            Mode::Acks { .. } | Mode::Client => Ok(()),
         };
         let reason = if !has_format {
             StreamError::NeedsLevel3.to_string()

@@ -14,7 +14,7 @@ use crate::queue::tracking::{
 use crate::time::Timestamp;
 use leveret_model::behaviour::Behaviour;
 
-/// Views, which any replica gives at once.
+/// Views, which any replica gives at once, and memory.
 #[doc(hidden)]
 impl Queue {
     /// Returns the extent of a stream.
@@ -48,6 +48,11 @@ impl Queue {
     #[must_use]
     pub fn reference_memory(&self) -> usize {
         self.stream.as_ref().map_or(0, |stream| stream.references.memory())
+    }
+
+    /// Sets whether a stream accepts new offsets, publishers and groups that store offsets.
+    pub fn set_reference_room(&mut self, has_room: bool) {
+        self.stream.iter_mut().for_each(|stream| stream.lacks_room = !has_room);
     }
 }
 
@@ -85,7 +90,8 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Result<Option<StreamAnswer>, StreamError> {
-        let Stream { references, groups, .. } = self.expect_stream();
+        let stream = &*self.expect_stream();
+        let Stream { references, groups, .. } = stream;
         let answer = match call {
             StreamCall::QuerySequence { reference } => {
                 StreamAnswer::Sequence(references.sequence(reference))
@@ -113,11 +119,11 @@ impl Queue {
                 self.track(reference, Action::DeleteOffset, fx)?
             }
             StreamCall::StoreOffset { reference, offset } => {
-                references.admit_offset(reference)?;
+                stream.admit_offset(reference)?;
                 self.track(reference, Action::StoreOffset(StoredOffset(Some(*offset))), fx)?
             }
             StreamCall::ResetOffset { reference, to } => {
-                references.admit_offset(reference)?;
+                stream.admit_offset(reference)?;
                 let Some(next) = self.resolve(*to, fx) else { return Ok(None) };
                 self.track(reference, Action::StoreOffset(StoredOffset::before(next)), fx)?;
                 StreamAnswer::Position(next)
@@ -165,7 +171,7 @@ impl Queue {
                 sequence: references.sequence(reference),
             });
         }
-        let number = references.admit_publisher()?;
+        let number = self.expect_stream().admit_publisher()?;
         self.track(reference, Action::AddPublisher(number), fx)?;
         Ok(StreamAnswer::Publisher { number, sequence: None })
     }

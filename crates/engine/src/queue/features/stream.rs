@@ -24,6 +24,8 @@ use crate::queue::storage::level::{Level, Piece};
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::storage::paging::READ_AHEAD;
+use crate::queue::tracking::StreamError;
+use crate::record::sequence::PublisherNumber;
 use crate::time::Timestamp;
 use groups::ConsumerGroups;
 use references::References;
@@ -41,6 +43,23 @@ pub(in crate::queue) struct Stream {
     pub(in crate::queue) segments: Segments,
     pub(in crate::queue) references: References,
     pub(in crate::queue) groups: ConsumerGroups,
+    /// Whether the node has no memory for new references.
+    pub(in crate::queue) lacks_room: bool,
+}
+
+impl Stream {
+    /// Checks that an offset may be stored. A group's members have paid for its memory.
+    pub(in crate::queue) fn admit_offset(&self, reference: &str) -> Result<(), StreamError> {
+        self.references.admit_offset(reference)?;
+        let is_known =
+            self.references.offset(reference).is_some() || self.groups.has_members(reference);
+        if self.lacks_room && !is_known { Err(StreamError::NoRoom) } else { Ok(()) }
+    }
+
+    /// Returns the number for a new publisher.
+    pub(in crate::queue) fn admit_publisher(&self) -> Result<PublisherNumber, StreamError> {
+        if self.lacks_room { Err(StreamError::NoRoom) } else { self.references.admit_publisher() }
+    }
 }
 
 /// A stream consumer's read position.

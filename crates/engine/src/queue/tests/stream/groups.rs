@@ -155,6 +155,22 @@ fn member_is_refused_below_level_3_at_the_limit_or_if_it_disagrees_about_partiti
 }
 
 #[test]
+fn only_new_references_are_refused_while_the_node_has_no_room() {
+    let mut bench = Bench::with_messages(3);
+    let store = |name: &str| StreamCall::StoreOffset { reference: name.into(), offset: 0 };
+    let declare = |name: &str| StreamCall::DeclarePublisher { reference: name.into() };
+    for has_room in [true, false] {
+        bench.queue.set_reference_room(has_room);
+        assert!(bench.ask(store("old")).is_ok() && bench.ask(declare("old")).is_ok());
+    }
+    assert_eq!(bench.ask(store("g")), Err(StreamError::NoRoom));
+    assert_eq!(bench.ask(declare("new")), Err(StreamError::NoRoom));
+    assert!(bench.join(member(1, ACKS, None)).is_err());
+    bench.resume(resuming(member(1, ACKS, None), Standing::Reading, 2), &[]);
+    assert_eq!(bench.offset("g"), Some(1));
+}
+
+#[test]
 fn stored_offset_is_the_highest_below_which_all_is_settled() {
     let mut bench = Bench::with_messages(10);
     bench.join(member(1, ACKS, None)).unwrap();
