@@ -15,6 +15,7 @@ mod peer_frames;
 mod proxy_headers;
 mod run;
 mod stomp;
+mod stream;
 mod terms;
 mod tokens;
 
@@ -28,7 +29,7 @@ use crate::run::Run;
 /// A target's name and entry point.
 type Target = (&'static str, fn(&Run));
 
-const TARGETS: [Target; 13] = [
+const TARGETS: [Target; 14] = [
     ("codec-streams", codec::fuzz_streams),
     ("codec-tables", codec::fuzz_tables),
     ("codec-properties", codec::fuzz_property_lists),
@@ -37,6 +38,7 @@ const TARGETS: [Target; 13] = [
     ("amqp10", amqp10::fuzz),
     ("mqtt", mqtt::fuzz),
     ("stomp", stomp::fuzz),
+    ("stream", stream::fuzz),
     ("peer-frames", peer_frames::fuzz),
     ("proxy-headers", proxy_headers::fuzz),
     ("tokens", tokens::fuzz),

@@ -29,6 +29,7 @@
 //! | [`mqtt`] | the section of MQTT |
 //! | [`service_bus`] | the section of Service Bus |
 //! | [`stomp`] | the section of STOMP |
+//! | [`stream`] | the section of the stream protocol |
 //! | `auth_backends` | the sections of the authentication backends |
 //! | `oauth2` | the section of OAuth 2 |
 //! | [`sign_on`] | the section of single sign-on |
@@ -97,6 +98,7 @@ pub mod shovels;
 pub mod sign_on;
 mod spelling;
 pub mod stomp;
+pub mod stream;
 mod table;
 pub mod tls;
 mod tls_section;

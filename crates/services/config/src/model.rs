@@ -19,6 +19,7 @@ use crate::service_bus::ServiceBus;
 use crate::shovels::ShovelSettings;
 use crate::sign_on::WebOAuth;
 use crate::stomp::Stomp;
+use crate::stream::Stream;
 use crate::tls_section::{ListenerTls, SanLogin, Verify};
 use crate::traces::Traces;
 use crate::values::{ByteSize, MemoryWatermark, Secret};
@@ -125,6 +126,8 @@ pub struct Config {
     pub stomp: Stomp,
     /// STOMP over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_stomp`.
     pub web_stomp: WebStomp,
+    /// The stream protocol, which is RabbitMQ's plugin `rabbitmq_stream`.
+    pub stream: Stream,
     /// MQTT, which is RabbitMQ's plugin `rabbitmq_mqtt`.
     pub mqtt: Mqtt,
     /// MQTT over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_mqtt`.
@@ -588,6 +591,7 @@ impl Default for Config {
             service_bus: ServiceBus::default(),
             stomp: Stomp::default(),
             web_stomp: WebStomp::default(),
+            stream: Stream::default(),
             mqtt: Mqtt::default(),
             web_mqtt: WebListener::default(),
         }

@@ -11,18 +11,23 @@ use super::files::Files;
 use std::collections::BTreeSet;
 
 /// Each protocol's section, which is its plugin's name after `rabbitmq_`, and its default port.
-pub(super) const SECTIONS: [(&str, u16); 5] = [
+pub(super) const SECTIONS: [(&str, u16); 6] = [
     ("mqtt", 1883),
     ("stomp", 61613),
+    ("stream", 5552),
     ("web_amqp", 15678),
     ("web_mqtt", 15675),
     ("web_stomp", 15674),
 ];
 
-/// Returns whether a plugin is a protocol, which runs only while it is enabled.
+/// The plugin with the HTTP routes of the stream protocol. Enabling it enables that protocol.
+pub const STREAM_MANAGEMENT: &str = "rabbitmq_stream_management";
+
+/// Returns whether a plugin is or enables a protocol, which runs only while it is enabled.
 #[must_use]
 pub fn opens_listener(plugin: &str) -> bool {
-    SECTIONS.iter().any(|(section, _)| plugin.strip_prefix("rabbitmq_") == Some(section))
+    plugin == STREAM_MANAGEMENT
+        || SECTIONS.iter().any(|(section, _)| plugin.strip_prefix("rabbitmq_") == Some(section))
 }
 use std::path::PathBuf;
 

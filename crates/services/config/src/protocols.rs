@@ -49,10 +49,17 @@ pub(super) fn validate(config: &Config) -> Result<Vec<String>, ConfigError> {
     let auth = &config.auth;
     let warnings = config.service_bus.validate(&auth.default_user, &auth.loopback_users)?;
     config.stomp.validate(&config.web_stomp.listener)?;
-    if !config.stomp.tls_listen.is_empty() {
+    config.stream.validate()?;
+    for (key, addresses) in [
+        ("stomp.tls_listen", &config.stomp.tls_listen),
+        ("stream.tls_listen", &config.stream.tls_listen),
+    ] {
+        if addresses.is_empty() {
+            continue;
+        }
         if amqp_tls.certfile().is_none() {
             let reason = "a TLS listener needs tls.certfile".to_owned();
-            return Err(ConfigError::Unusable { key: "stomp.tls_listen", reason });
+            return Err(ConfigError::Unusable { key, reason });
         }
         amqp_tls.validate()?;
     }

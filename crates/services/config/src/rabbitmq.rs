@@ -25,6 +25,7 @@ mod settings;
 mod shovels;
 mod sign_on;
 mod stomp;
+mod stream;
 mod terms;
 mod tls;
 mod websocket;

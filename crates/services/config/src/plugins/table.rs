@@ -22,7 +22,6 @@ impl Support {
     }
 }
 
-const STREAM: Support = Missing("use streams over AMQP 0-9-1 instead of the stream protocol");
 const DISCOVERY: Support = Missing("use classic, DNS or Kubernetes discovery, or cluster.seeds");
 const ADD_ON: Support = Unneeded("it only adds to another plugin; remove it from the list");
 const UNKNOWN: Support = Missing("Erlang plugins cannot be loaded; check whether clients need it");
@@ -67,9 +66,9 @@ const PLUGINS: [(&str, Support); 51] = [
     ("rabbitmq_shovel_management", BuiltIn),
     ("rabbitmq_shovel_prometheus", BuiltIn),
     ("rabbitmq_stomp", BuiltIn),
-    ("rabbitmq_stream", STREAM),
-    ("rabbitmq_stream_common", ADD_ON),
-    ("rabbitmq_stream_management", STREAM),
+    ("rabbitmq_stream", BuiltIn),
+    ("rabbitmq_stream_common", BuiltIn),
+    ("rabbitmq_stream_management", BuiltIn),
     ("rabbitmq_top", Unneeded("use `leveret top`")),
     ("rabbitmq_tracing", Unneeded("use `rabbitmqctl trace_on` and consume amq.rabbitmq.trace")),
     ("rabbitmq_trust_store", Missing("list the trusted CAs in ssl_options.cacertfile")),

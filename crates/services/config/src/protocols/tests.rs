@@ -209,3 +209,44 @@ fn tls_keys_of_web_amqp_open_its_listener() {
     assert_eq!([section.listen.concat(), section.tls_listen.concat()], ["", "*:7"]);
     assert_eq!(section.tls.keyfile, Some("/k".into()));
 }
+
+#[test]
+fn stream_protocol_is_off_until_a_plugin_or_an_address_opens_it() {
+    for (text, plugins, expected) in [
+        ("stream.advertised_host = a", "rabbitmq_management", ""),
+        ("", "rabbitmq_stream", "*:5552"),
+        ("", "rabbitmq_stream_management", "*:5552"),
+        ("stream.listeners.tcp = none", "rabbitmq_stream", ""),
+        ("stream.listeners.tcp.1 = 127.0.0.1:7", "none", "127.0.0.1:7"),
+    ] {
+        assert_eq!(load("stream.conf", text, plugins).unwrap().stream.listen.concat(), expected);
+    }
+}
+
+#[test]
+fn stream_keys_come_from_lines_terms_and_erlang_arguments() {
+    let lines = "stream.listeners.tcp.1 = 7\nstream.advertised_host = a\nstream.frame_max = 5000
+        stream.initial_credits = 1\nstream.max_connections = infinity";
+    let terms = r#"[{rabbitmq_stream,
+        [{tcp_listeners, [7]}, {advertised_host, <<"a">>}, {frame_max, 5000}]}]."#;
+    let loaded = load("keys.conf", lines, "none").unwrap().stream;
+    assert_eq!((loaded.advertised_host.as_str(), loaded.frame_max.0), ("a", 5000));
+    assert_eq!(loaded, load("keys.config", terms, "none").unwrap().stream);
+
+    let arguments = "-rabbitmq_stream advertised_host localhost advertised_port 8".to_owned();
+    let variables = vec![("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS".to_owned(), arguments)];
+    let merged = merge_layers(None, variables, &Flags::default(), None, &Files::default());
+    let loaded = merged.unwrap().validate(NO_PARTS).unwrap().config.stream;
+    assert_eq!((loaded.advertised_host.as_str(), loaded.advertised_port), ("localhost", 8));
+}
+
+#[test]
+fn stream_listener_refuses_settings_that_it_cannot_apply() {
+    for line in [
+        "stream.tcp_listen_options.ip = 10.0.0.1",
+        "stream.frame_max = 1",
+        "stream.listeners.ssl.1 = 8",
+    ] {
+        assert!(load("unusable-stream.conf", line, "rabbitmq_stream").is_err(), "{line}");
+    }
+}

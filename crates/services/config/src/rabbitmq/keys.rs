@@ -6,7 +6,7 @@ use super::definitions::{self, DefinitionsKeys};
 use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::websocket::{self, WebKeys};
-use super::{Translated, interceptors, mqtt, new_vhosts, sign_on, stomp};
+use super::{Translated, interceptors, mqtt, new_vhosts, sign_on, stomp, stream};
 use crate::spelling::matches_pattern;
 use crate::table::{leaf, parse_variable, put};
 use crate::values::level;
@@ -145,6 +145,7 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
         .chain(mqtt::common_keys())
         .chain(websocket::common_keys())
         .chain(stomp::keys())
+        .chain(stream::keys())
         .map(|pattern| filled(&pattern));
     let converted = CONVERTED.into_iter().chain(auth::KEYS).chain(oauth2::COMMON_KEYS);
     let converted = converted.chain(sign_on::COMMON_KEYS);
@@ -232,6 +233,9 @@ impl Translator {
         }
         let (table, known) = (&mut self.translated.table, &self.known);
         if self.web.add(table, known, words, value)? || stomp::add(table, known, words, value)? {
+            return Ok(true);
+        }
+        if stream::add(table, known, words, value)? {
             return Ok(true);
         }
         if mqtt::add(table, known, words, value)? || interceptors::add(table, words, value)? {

@@ -1,0 +1,59 @@
+//! The settings of a listener and of one connection.
+
+use std::sync::Arc;
+
+use leveret_codec::Table;
+use leveret_frontend::ConnectionConfig;
+use leveret_model::topology::super_streams::PARTITIONS_MAX;
+use leveret_model::view::streams::ErrorCounts;
+
+/// The settings that all connections of the stream protocol share.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The largest frame that a client may choose; 0 is unlimited.
+    pub frame_bytes_max: u32,
+    /// The largest frame before a vhost is open; `None` follows AMQP's setting.
+    pub initial_frame_bytes_max: Option<u32>,
+    /// The heartbeat interval that is proposed.
+    pub heartbeat_s: u16,
+    /// The most partitions of a new super stream.
+    pub partitions_max: usize,
+    /// The largest sub-entry batch after decompression.
+    pub batch_bytes_max: u32,
+    /// The node's counts of the response codes that report an error.
+    pub errors: Arc<ErrorCounts>,
+}
+
+/// RabbitMQ's defaults.
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            frame_bytes_max: 1024 * 1024,
+            initial_frame_bytes_max: None,
+            heartbeat_s: 60,
+            partitions_max: PARTITIONS_MAX,
+            batch_bytes_max: 64 * 1024 * 1024,
+            errors: Arc::default(),
+        }
+    }
+}
+
+/// The address to which a client opens its further connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Address {
+    /// A host name or an IP address.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+}
+
+/// The terms on which a connection runs.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    pub(crate) config: Arc<ConnectionConfig>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) address: Address,
+    pub(crate) client_properties: Table,
+    /// The negotiated size of a client's frame; 0 is unlimited.
+    pub(crate) frame_bytes_max: u32,
+}

@@ -1,0 +1,333 @@
+//! The subscriptions of a connection: their credit, their chunks and their turns in groups.
+//!
+//! Credit counts chunks. A subscription reads its stream only while it has credit, so the messages
+//! that wait here are at most those of one pass of deliveries.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use leveret_frontend::contract::{Broker, Event};
+use leveret_frontend::stream::{self, ReadRequest, ReaderEvent, StreamReader};
+use leveret_frontend::subscriber::Consumers;
+use leveret_frontend::{ChannelStats, ClientState, ConsumerInfo, Output};
+use leveret_model::queue::lookup::Found;
+use leveret_model::queue::tracking::{Start, StreamAnswer, StreamCall};
+use leveret_model::view::streams::{Activity, StreamConsumerView};
+use leveret_model::{ChannelKey, Delivery, StreamFilter};
+
+use crate::chunk::Chunk;
+use crate::command::Subscribe;
+use crate::context::{Context, Refusal};
+use crate::entry::EntryReader;
+use crate::frame::{Code, FrameWriter, Pairs, RequestId, key};
+use crate::handshake::to_table;
+
+/// The ticket of a subscription's request for the committed chunk id.
+const STATS_TICKET: u64 = u64::MAX;
+
+/// The subscriptions, by the ids that the client has given them.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    by_id: BTreeMap<u8, Subscription>,
+    /// Whether the client reads version 2 of Deliver.
+    pub(crate) sends_committed: bool,
+    /// The correlation id of the last ConsumerUpdate.
+    last_update: u32,
+    entries: EntryReader,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    id: u8,
+    key: ChannelKey,
+    reader: StreamReader,
+    stream: Arc<str>,
+    properties: Vec<(String, String)>,
+    /// Its Subscribe, until that is answered.
+    request: Option<RequestId>,
+    committed: Committed,
+    activity: Activity,
+    /// The correlation id of its unanswered ConsumerUpdate.
+    update: Option<u32>,
+    n_credits: u64,
+    /// The messages that wait for credit.
+    surplus: VecDeque<Delivery>,
+    last_chunk: Option<Chunk>,
+    n_consumed: u64,
+    next_offset: Option<u64>,
+}
+
+/// The committed chunk id, which clients use only to estimate their lag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Committed {
+    Unwanted,
+    Asked,
+    /// As it was when the subscription began.
+    Known(u64),
+}
+
+impl Subscriptions {
+    pub(crate) fn subscribe<B: Broker>(
+        &mut self,
+        request: RequestId,
+        fields: &Subscribe<'_>,
+        key: ChannelKey,
+        cx: &mut Context<'_, B>,
+    ) -> Result<(), Refusal> {
+        let (id, properties) = (fields.subscription, &fields.properties);
+        if self.by_id.contains_key(&id) {
+            return Err(Code::SubscriptionExists.into());
+        }
+        let group = group(properties)?;
+        let read = ReadRequest {
+            stream: fields.stream,
+            tag: &format!("stream.subid-{id}"),
+            from: fields.start,
+            filter: filter(properties),
+            group,
+            super_stream: property(properties, "super-stream"),
+            properties: to_table(properties),
+        };
+        let reader = StreamReader::subscribe(key, read, &mut cx.for_reader())?;
+        if self.sends_committed {
+            stream::ask(key, STATS_TICKET, reader.queue(), StreamCall::Stats, cx.broker);
+        }
+        let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+        let subscription = Subscription {
+            id,
+            key,
+            reader,
+            stream: fields.stream.into(),
+            properties: properties.iter().map(owned).collect(),
+            request: Some(request),
+            committed: if self.sends_committed { Committed::Asked } else { Committed::Unwanted },
+            activity: if group.is_some() { Activity::Waiting } else { Activity::Up },
+            update: None,
+            n_credits: fields.n_chunks.into(),
+            surplus: VecDeque::new(),
+            last_chunk: None,
+            n_consumed: 0,
+            next_offset: None,
+        };
+        self.by_id.insert(id, subscription);
+        Ok(())
+    }
+
+    /// Returns whether there was such a subscription.
+    pub(crate) fn unsubscribe<B: Broker>(&mut self, id: u8, cx: &mut Context<'_, B>) -> bool {
+        self.by_id.remove(&id).map(|subscription| subscription.close(cx)).is_some()
+    }
+
+    /// Ends the subscriptions of the selected streams.
+    pub(crate) fn close<B: Broker>(
+        &mut self,
+        is_selected: impl Fn(&str) -> bool,
+        cx: &mut Context<'_, B>,
+    ) {
+        for (_, subscription) in self.by_id.extract_if(.., |_, it| is_selected(&it.stream)) {
+            subscription.close(cx);
+        }
+    }
+
+    pub(crate) fn add_credit<B: Broker>(&mut self, id: u8, n_chunks: u16, cx: &mut Context<'_, B>) {
+        let Some(subscription) = self.by_id.get_mut(&id) else {
+            cx.count(Code::NoSubscription, 1);
+            FrameWriter::new(key::CREDIT | key::RESPONSE, cx.out).code(Code::NoSubscription).u8(id);
+            return;
+        };
+        subscription.n_credits += u64::from(n_chunks);
+        let start = cx.out.total();
+        subscription.put_chunks(&mut self.entries, cx.out);
+        cx.out.mark_deliveries(start);
+        subscription.update_reading(cx);
+    }
+
+    /// Returns whether the delivery has a subscription.
+    pub(crate) fn deliver(
+        &mut self,
+        delivery: &Delivery,
+        client: &mut ClientState,
+        stats: &mut ChannelStats,
+        out: &mut Output,
+    ) -> bool {
+        let mut all = self.by_id.values_mut();
+        let Some(subscription) = all.find(|it| it.reader.id() == delivery.consumer) else {
+            return false;
+        };
+        if subscription.reader.accept(delivery, client, stats) {
+            subscription.surplus.push_back(delivery.clone());
+            subscription.put_chunks(&mut self.entries, out);
+        }
+        true
+    }
+
+    /// Pauses the subscriptions whose credit a pass of deliveries has used up.
+    pub(crate) fn on_delivered<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+        self.entries.release();
+        self.by_id.values_mut().for_each(|subscription| subscription.update_reading(cx));
+    }
+
+    /// Applies the client's answer to a ConsumerUpdate, unless a later one has replaced that.
+    pub(crate) fn on_updated<B: Broker>(
+        &mut self,
+        correlation: u32,
+        start: Option<Start>,
+        cx: &mut Context<'_, B>,
+    ) {
+        let mut all = self.by_id.values_mut();
+        let Some(subscription) = all.find(|it| it.update == Some(correlation)) else { return };
+        subscription.update = None;
+        if subscription.activity == Activity::SingleActive {
+            subscription.reader.start(start, &mut cx.for_reader());
+        } else {
+            subscription.reader.release(&mut cx.for_reader());
+        }
+        subscription.update_reading(cx);
+    }
+
+    pub(crate) fn find(&self, key: ChannelKey) -> Option<u8> {
+        self.by_id.values().find(|subscription| subscription.key == key).map(|it| it.id)
+    }
+
+    /// Handles an event of a subscription. Returns its stream's name if it has ended.
+    pub(crate) fn on_event<B: Broker>(
+        &mut self,
+        id: u8,
+        event: Event,
+        cx: &mut Context<'_, B>,
+    ) -> Option<Arc<str>> {
+        let Some(subscription) = self.by_id.get_mut(&id) else { unreachable!("it was just found") };
+        let outcome = match event {
+            Event::Found { ticket: STATS_TICKET, result, .. } => {
+                subscription.committed = Committed::Known(match result {
+                    Ok(Found::Stream(StreamAnswer::Stats(stats))) => stats.last_batch,
+                    // The reader learns of the failure by itself.
+                    _ => 0,
+                });
+                None
+            }
+            event => subscription.reader.on_event(event, &mut cx.for_reader()),
+        };
+        match outcome {
+            None => {}
+            Some(ReaderEvent::Subscribed) => subscription.answer(Ok(()), cx),
+            Some(ReaderEvent::Refused(reply)) => {
+                subscription.answer(Err(reply.into()), cx);
+                self.unsubscribe(id, cx);
+                return None;
+            }
+            Some(event @ (ReaderEvent::Activated | ReaderEvent::Deactivated)) => {
+                self.last_update = self.last_update.wrapping_add(1);
+                subscription.put_update(
+                    matches!(event, ReaderEvent::Activated),
+                    self.last_update,
+                    cx.out,
+                );
+            }
+            Some(ReaderEvent::Cancelled) => return Some(Arc::clone(&subscription.stream)),
+        }
+        subscription.update_reading(cx);
+        None
+    }
+
+    pub(crate) fn streams(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.by_id.values().map(|subscription| &subscription.stream)
+    }
+
+    pub(crate) fn readers(&mut self) -> impl Iterator<Item = &mut StreamReader> {
+        self.by_id.values_mut().map(|subscription| &mut subscription.reader)
+    }
+
+    pub(crate) fn infos(&self, consumers: &Consumers) -> Vec<ConsumerInfo> {
+        let all = self.by_id.values();
+        all.flat_map(|it| it.reader.subscriber().info(consumers).consumers).collect()
+    }
+
+    pub(crate) fn views(&self) -> Vec<StreamConsumerView> {
+        let view = |subscription: &Subscription| StreamConsumerView {
+            subscription_id: subscription.id,
+            stream: subscription.reader.queue(),
+            credits: subscription.n_credits,
+            n_consumed: subscription.n_consumed,
+            next_offset: subscription.next_offset,
+            activity: subscription.activity,
+            properties: subscription.properties.clone(),
+        };
+        self.by_id.values().map(view).collect()
+    }
+}
+
+impl Subscription {
+    fn answer<B: Broker>(&mut self, result: Result<(), Refusal>, cx: &mut Context<'_, B>) {
+        let Some(request) = self.request.take() else { unreachable!("answered twice") };
+        match result {
+            Ok(()) => cx.respond(request, Code::Ok),
+            Err(refusal) => cx.refuse(request, refusal),
+        }
+    }
+
+    fn put_update(&mut self, is_active: bool, correlation: u32, out: &mut Output) {
+        debug_assert!(self.request.is_none(), "the response to Subscribe comes first");
+        self.activity = if is_active { Activity::SingleActive } else { Activity::Waiting };
+        self.update = Some(correlation);
+        self.surplus.clear();
+        FrameWriter::new(key::CONSUMER_UPDATE, out)
+            .u32(correlation)
+            .u8(self.id)
+            .u8(is_active.into());
+    }
+
+    /// Sends the surplus, as far as the credit lasts. Consecutive runs share a chunk.
+    fn put_chunks(&mut self, entries: &mut EntryReader, out: &mut Output) {
+        while let Some(run) = self.surplus.front_mut() {
+            let chunk = match &mut self.last_chunk {
+                Some(chunk) if chunk.is_continued_by(run, out) => chunk,
+                _ if self.n_credits == 0 => return,
+                last => {
+                    self.n_credits -= 1;
+                    let committed =
+                        if let Committed::Known(id) = self.committed { Some(id) } else { None };
+                    last.insert(Chunk::open(self.id, committed, run, out))
+                }
+            };
+            let n_before = run.n;
+            chunk.extend(run, entries, out);
+            self.n_consumed += u64::from(n_before - run.n);
+            self.next_offset = Some(run.first_seq.index());
+            if run.n == 0 {
+                self.surplus.pop_front();
+            }
+        }
+    }
+
+    fn update_reading<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+        let is_ready = self.request.is_none() && self.committed != Committed::Asked;
+        self.reader.set_reading(is_ready && self.n_credits > 0, &mut cx.for_reader());
+    }
+
+    fn close<B: Broker>(mut self, cx: &mut Context<'_, B>) {
+        if let Some(request) = self.request {
+            cx.respond(request, Code::StreamUnavailable);
+        }
+        self.reader.close(&mut cx.for_reader());
+    }
+}
+
+fn property<'a>(properties: &Pairs<'a>, name: &str) -> Option<&'a str> {
+    properties.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
+}
+
+fn group<'a>(properties: &Pairs<'a>) -> Result<Option<&'a str>, Refusal> {
+    if property(properties, "single-active-consumer") != Some("true") {
+        return Ok(None);
+    }
+    let missing = || Refusal::precondition("a single active consumer needs the property 'name'");
+    property(properties, "name").map(Some).ok_or_else(missing)
+}
+
+fn filter(properties: &Pairs<'_>) -> Option<StreamFilter> {
+    let values = properties.iter().filter(|(key, _)| key.starts_with("filter."));
+    let values: Vec<_> = values.map(|(_, value)| value.as_bytes().to_vec()).collect();
+    let unfiltered = property(properties, "match-unfiltered") == Some("true");
+    (!values.is_empty()).then_some(StreamFilter { values, unfiltered })
+}
