@@ -261,9 +261,9 @@ impl Queue {
         self.expire(now, fx);
     }
 
-    /// Runs the timers that are due: stream retention and handovers, parked messages, resting consumers, the
-    /// next step of a length limit, message TTL, freed message groups, a held-back auto-delete and
-    /// `x-expires`.
+    /// Runs the timers that are due: stream retention and handovers, parked messages, resting
+    /// consumers, the next step of a length limit, message TTL, freed message groups, a held-back
+    /// auto-delete and `x-expires`.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader() {
             return;

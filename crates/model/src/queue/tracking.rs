@@ -214,9 +214,6 @@ pub enum StreamError {
     GroupHasMembers,
     #[error("the broker keeps its own state in this stream")]
     Internal,
-    #[error(
-        "the vhost or the node has no room for a new reference; delete unused ones, or raise \
-         client_object_bytes"
-    )]
+    #[error("the vhost or the node has no memory for a new reference; delete unused ones")]
     NoRoom,
 }

@@ -312,8 +312,8 @@ impl Queue {
 
 /// Memory.
 impl Queue {
-    /// Returns how many messages are in memory and how many are persistent. Visits the blocks in memory, and
-    /// every message of a block that mixes persistent and transient messages.
+    /// Returns how many messages are in memory and how many are persistent. Visits the warm
+    /// blocks, and every message of a block that mixes persistent and transient messages.
     #[must_use]
     pub fn residence(&self) -> QueueResidence {
         let mut sum = QueueResidence::default();
