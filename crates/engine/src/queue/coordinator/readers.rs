@@ -165,9 +165,8 @@ impl Queue {
 
     fn review_group(&mut self, group: &Reference, now: Timestamp, fx: &mut Effects) {
         let is_leader = self.replica.is_leader();
-        let is_enabled = self.replica.is_delivery_enabled();
+        let may_decide = self.may_pass_turns();
         let stream = self.expect_stream();
-        let may_decide = is_enabled && !stream.groups.awaits_members;
         let stored = stream.references.offset(group).map(StoredOffset::next);
         if let Some(next) = stream.groups.processed_upto(group)
             && is_leader
@@ -187,6 +186,11 @@ impl Queue {
                 self.serve_after_change_of(id, now, fx);
             }
         }
+    }
+
+    fn may_pass_turns(&self) -> bool {
+        let awaits_members = self.stream.as_ref().is_some_and(|it| it.groups.awaits_members);
+        self.replica.is_delivery_enabled() && !awaits_members
     }
 
     /// Starts a member after the offset of its group. If there is none, its start is stored, so
@@ -246,12 +250,21 @@ impl Queue {
         while let Some((_, id)) =
             self.stream.as_ref().and_then(|it| it.groups.next_deadline()).filter(|it| it.0 <= now)
         {
-            self.expect_stream().groups.remove(id);
-            if let Some(channel) = self.consumer(id).map(|consumer| consumer.spec.channel) {
-                fx.cancelled.push((channel.connection, channel, id));
-                self.cancel(id, HandOver::AtOnce, now, fx);
+            if self.may_pass_turns() {
+                self.cancel_late_member(id, now, fx);
+            } else {
+                // The delay is the leader's.
+                self.expect_stream().groups.clear_deadline(id);
             }
             self.review_groups(now, fx);
+        }
+    }
+
+    fn cancel_late_member(&mut self, id: ConsumerId, now: Timestamp, fx: &mut Effects) {
+        self.expect_stream().groups.remove(id);
+        if let Some(channel) = self.consumer(id).map(|consumer| consumer.spec.channel) {
+            fx.cancelled.push((channel.connection, channel, id));
+            self.cancel(id, HandOver::AtOnce, now, fx);
         }
     }
 

@@ -138,11 +138,8 @@ impl ConsumerGroups {
         let Some(members) = self.by_name.get_mut(&name) else {
             unreachable!("a member has a group");
         };
-        for member in members.extract_if(.., |member| member.id == id) {
-            member
-                .deadline
-                .into_iter()
-                .for_each(|at| _ = self.handovers.deadlines.remove(&(at, id)));
+        for mut member in members.extract_if(.., |member| member.id == id) {
+            self.handovers.clear_deadline(&mut member);
         }
         if members.is_empty() {
             self.by_name.remove(&name);
@@ -211,10 +208,13 @@ impl ConsumerGroups {
         let is_requeue = matches!(settle.how, Settlement::Requeue | Settlement::RequeueFailed);
         let apply = |member: &mut Member, handovers: &mut Handovers| {
             let n_held = member.unacked.remove(positions(settle.range));
+            if n_held > 0 {
+                // A member that makes progress holds nothing up. The review sets a new deadline.
+                handovers.clear_deadline(member);
+            }
             if is_requeue && n_held > 0 {
                 member.next = member.next.min(settle.range.first.index());
                 if member.standing() == Standing::Reading {
-                    // The review sets the deadline.
                     handovers.notify(member, MemberNotice::Deactivate);
                 }
             }
@@ -315,6 +315,11 @@ impl ConsumerGroups {
         self.handovers.deadlines.first().copied()
     }
 
+    /// Removes a member's deadline, until the next [decision](Self::decide) sets a new one.
+    pub(in crate::queue) fn clear_deadline(&mut self, id: ConsumerId) {
+        self.change(id, |member, handovers| handovers.clear_deadline(member));
+    }
+
     /// Takes the notices that the node has yet to send.
     pub(in crate::queue) fn take_notices(&mut self) -> Vec<(ChannelKey, ConsumerId, MemberNotice)> {
         std::mem::take(&mut self.handovers.notices)
@@ -392,7 +397,13 @@ impl Handovers {
         if is_awaited {
             let deadline = *member.deadline.get_or_insert_with(|| now.plus(GROUP_HANDOVER_MS));
             self.deadlines.insert((deadline, member.id));
-        } else if let Some(deadline) = member.deadline.take() {
+        } else {
+            self.clear_deadline(member);
+        }
+    }
+
+    fn clear_deadline(&mut self, member: &mut Member) {
+        if let Some(deadline) = member.deadline.take() {
             self.deadlines.remove(&(deadline, member.id));
         }
     }

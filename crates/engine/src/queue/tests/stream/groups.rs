@@ -140,6 +140,32 @@ fn member_that_misses_the_deadline_of_a_handover_is_cancelled() {
 }
 
 #[test]
+fn member_that_keeps_settling_is_not_cancelled_in_a_handover() {
+    let mut bench = Bench::with_messages(3);
+    bench.join(member(1, ACKS, Some(1))).unwrap();
+    assert_eq!(bench.take(1), same(0..3));
+    bench.join(member(2, ACKS, Some(1))).unwrap();
+    bench.notices();
+    for offset in 0..3 {
+        bench.tick(GROUP_HANDOVER_MS - 1);
+        bench.settle(1, offset, 1, Settlement::Ack);
+    }
+    assert!(bench.fx.cancelled.is_empty());
+    assert_eq!(bench.notices(), [(1, Stopped), (2, Started { offset: 3 })]);
+}
+
+#[test]
+fn long_roll_call_cancels_no_member() {
+    let mut bench = Bench::with_messages(3);
+    bench.fail_over();
+    bench.resume(resuming(member(1, Mode::Client, None), Standing::Offered, 0), &[]);
+    bench.tick(2 * GROUP_HANDOVER_MS);
+    assert!(bench.fx.cancelled.is_empty());
+    bench.end_roll_call();
+    assert_eq!(bench.queue.next_deadline(), Some(bench.now.plus(GROUP_HANDOVER_MS)));
+}
+
+#[test]
 fn member_is_refused_below_level_3_at_the_limit_or_if_it_disagrees_about_partitions() {
     let text = |result: Result<(), BrokerError>| result.unwrap_err().to_string();
     assert!(text(Bench::new(PLAIN).join(member(1, ACKS, None))).contains("feature level 3"));
