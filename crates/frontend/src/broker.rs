@@ -22,6 +22,7 @@ use leveret_model::{
 use crate::client::ClientState;
 use crate::error::ChannelException;
 use crate::info::{ConnectionInfo, FlowsInfo};
+use crate::memory::MemoryBudget;
 use crate::objects::ObjectLedger;
 use crate::publisher::interceptors::Interceptors;
 use crate::renamed::ReleasedMethods;
@@ -192,8 +193,8 @@ pub trait Broker: ReleasedMethods {
     /// Returns whether messages may have extension sections, which is from feature level 2 on.
     fn supports_sections(&self) -> bool;
 
-    /// Returns whether messages may have a [`SendId`](leveret_model::record::send_id::SendId),
-    /// which is from feature level 3 on.
+    /// Returns whether messages may have a [`SendId`](leveret_model::record::send_id::SendId), and
+    /// streams sequences and stored offsets, which is from feature level 3 on.
     fn supports_send_ids(&self) -> bool;
 
     /// Returns whether queues can be changed in place, which is from feature level 3 on.
@@ -236,6 +237,9 @@ pub trait Broker: ReleasedMethods {
 
     /// Returns the totals of what the node's clients have created, if it counts that.
     fn object_ledger(&self) -> Option<&Arc<ObjectLedger>>;
+
+    /// Returns the node's budget for large messages, if it has one.
+    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>>;
 
     /// Returns the body bytes of a queue's ready messages, if this node has the queue.
     fn ready_bytes(&self, queue: QueueId) -> Option<u64>;

@@ -30,6 +30,8 @@
 //! | `StagedMessages` | transaction | publishes that wait for a commit |
 //! | `Subscriber` | channel | consumers, prefetch, settlements, timeouts and receipts |
 //! | `Declarer` | channel | declare, delete, purge, bind and unbind |
+//! | `stream::StreamPublisher` | channel | publishes to a stream, with deduplication |
+//! | `stream::StreamReader` | channel | reads a stream without acks, alone or in a group |
 //! | [`ChannelStats`] | channel | message counters by exchange and queue |
 
 #![forbid(unsafe_code)]
@@ -65,6 +67,8 @@ mod renamed;
 mod route_cache;
 mod small_map;
 mod stats;
+#[doc(hidden)]
+pub mod stream;
 #[doc(hidden)]
 pub mod subscriber;
 mod tag_runs;

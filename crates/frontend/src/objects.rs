@@ -8,7 +8,8 @@
 //!
 //! Session states and scheduled messages outlast their connections, so they have no charge. The
 //! node measures them in their queues, and [`admit_stored`] checks what is added. The client's node
-//! may have no replica, so the queue's leader checks too.
+//! may have no replica, so the queue's leader checks too. The stored offsets and publisher
+//! references of streams count with them.
 
 mod stored;
 #[cfg(test)]
@@ -180,6 +181,13 @@ impl ObjectLedger {
     ) -> Result<(), StoredRefusal> {
         let Some(queue) = topology.queue_by_id(queue) else { return Ok(()) };
         self.admit(&queue.vhost, bytes, self.bounds(Kind::Object, topology))
+    }
+
+    /// Returns whether the bounds leave room for more of what a queue stores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_stored_room(&self, queue: QueueId, topology: &Topology) -> bool {
+        self.admit_forwarded(queue, 0, topology).is_ok()
     }
 
     /// Returns the node's bound.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_model::view::sessions::SessionView;
+use leveret_model::view::streams::StreamClients;
 use leveret_model::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
 
 use crate::broker::{Broker, Event, Watchers};
@@ -126,6 +127,11 @@ pub trait Protocol: Sized {
     /// Returns the connection as an AMQP 1.0 container, if it is one. Its channels then stand for
     /// sessions or links, and are not listed.
     fn container(&self) -> Option<&dyn Container>;
+
+    /// Returns the publishers and consumers of a protocol that addresses only streams.
+    fn stream_clients(&self) -> StreamClients {
+        StreamClients::default()
+    }
 
     /// Returns a snapshot of the connection for the management API.
     fn info(&self) -> ConnectionInfo;

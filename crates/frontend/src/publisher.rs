@@ -556,7 +556,10 @@ impl<'a> CheckedProperties<'a> {
 /// Checks that `user-id`, if present, names the authenticated user or that the user is an
 /// impersonator.
 #[inline]
-fn check_user_id(summary: &Summary<'_>, client: &ClientState) -> Result<(), Box<PublishError>> {
+pub(crate) fn check_user_id(
+    summary: &Summary<'_>,
+    client: &ClientState,
+) -> Result<(), Box<PublishError>> {
     let Some(claimed) = summary.user_id else { return Ok(()) };
     let impersonates = client.user.as_ref().is_some_and(|user| user.may_impersonate());
     if claimed == client.user_name.as_bytes() || impersonates {

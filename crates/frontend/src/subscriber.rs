@@ -23,6 +23,7 @@ mod deadline;
 mod delivery_times;
 mod detached;
 mod locks;
+pub(crate) mod member;
 mod outstanding;
 mod prefetch;
 mod receipts;

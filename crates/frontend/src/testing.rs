@@ -67,6 +67,9 @@ pub struct FakeNode {
     /// The result of [`Broker::supports_queue_changes`].
     #[doc(hidden)]
     pub changes_queues: bool,
+    /// The result of [`Broker::memory_budget`].
+    #[doc(hidden)]
+    pub memory: Option<Arc<crate::memory::MemoryBudget>>,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
@@ -111,6 +114,7 @@ impl FakeNode {
             supports_send_ids: true,
             reserved_header: None,
             changes_queues: true,
+            memory: None,
             topology,
             version,
             queues: BTreeMap::new(),
@@ -189,6 +193,8 @@ impl FakeNode {
                 let mut queue = Queue::new(meta.id, vhost, name, meta.settings.clone(), now);
                 if meta.numbers_messages() {
                     queue.raise_format(QueueFormat::V2);
+                } else if queue.is_stream() {
+                    queue.raise_format(QueueFormat::V3);
                 }
                 self.queues.insert(meta.id, queue);
                 let settings = meta.effective_settings(DeliveryLimitRules::default());
@@ -288,6 +294,7 @@ impl FakeNode {
 
     fn look_up(&mut self, queue: QueueId, lookup: Lookup) -> Result<Found, LookupError> {
         self.flush();
+        lookup.check()?;
         let (now, mut open) = (self.now, OpenLookup::new(lookup));
         loop {
             let progress = self.with_queue(queue, |queue, fx| queue.look_up(open.step(), now, fx));
@@ -599,8 +606,8 @@ impl FakeNode {
                 Answer::Noted
             }
             Call::Command(command) => Answer::Applied(self.apply(&command)),
-            Call::ChangeQueue(change) => {
-                let applied = self.topology.apply_command(&(*change).into());
+            Call::Propose(command) => {
+                let applied = self.topology.apply_command(&command);
                 Answer::Applied(applied.map(|applied| {
                     applied.changes.into_iter().for_each(|change| self.apply_change(change));
                     applied.outcome

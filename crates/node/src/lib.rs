@@ -50,7 +50,7 @@
 //! # Lock order
 //!
 //! 1. `AssignmentBacklog::lock`, then the consumer lock, `ProxyTable::lock_consumers`. Both are
-//!    reentrant.
+//!    reentrant. The order of writes in `Lookups` is locked in their place.
 //! 2. The routing lock of one outbox, never two. A turn takes it when it ends.
 //! 3. The topology. Under it come either the transient registry and then the peer acknowledgements,
 //!    or the deduplication tracker and then one exchange. No queue is locked under any of these,
@@ -114,5 +114,5 @@ pub use state::{ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, LinkWa
 pub use stats::{DropSpan, TailSelector};
 pub use stats::{Span, Spans, Step, distribution};
 #[doc(hidden)]
-pub use views::{ChangeDesk, HolderDesk, SessionDesk};
+pub use views::{ChangeDesk, HolderDesk, SessionDesk, StreamDesk};
 pub use views::{Peeked, QueueBrowser};

@@ -9,6 +9,7 @@ mod clients;
 mod consensus;
 mod network;
 mod receiver;
+pub(crate) mod streams;
 mod world;
 
 pub(crate) use changes::{ChangeRequest, Edit, change_queue, set_number, set_type};

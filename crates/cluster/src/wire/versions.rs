@@ -9,7 +9,8 @@ use super::routing::Body;
 use super::{Frame, PeerFrame};
 use crate::metadata::FeatureLevel;
 use crate::replication::ReplicaMessage;
-use leveret_model::queue::lookup::Lookup;
+use leveret_model::ConsumerNotice;
+use leveret_model::queue::lookup::{Found, Lookup, LookupError, Progress};
 use leveret_model::session::SessionCall;
 
 /// The oldest protocol version that this build speaks, and the only one of leveret 0.1.0.
@@ -83,11 +84,22 @@ impl PeerFrame {
                     | ProxyCall::GrantMemory
                     | ProxyCall::Lookup {
                         lookup:
-                            Lookup::Session(SessionCall::ListUpdated { .. }) | Lookup::ConfirmRemoval(_),
+                            Lookup::Session(SessionCall::ListUpdated { .. })
+                            | Lookup::ConfirmRemoval(_)
+                            | Lookup::Stream(_),
                         ..
                     },
                 )
-                | ProxyMessage::Notice(ProxyNotice::Lock { .. }) => VERSION_6,
+                | ProxyMessage::Notice(
+                    ProxyNotice::Lock { .. }
+                    | ProxyNotice::Consumer { notice: ConsumerNotice::Member(_), .. }
+                    | ProxyNotice::Looked {
+                        progress:
+                            Progress::Pending { .. }
+                            | Progress::Answered(Ok(Found::Stream(_)) | Err(LookupError::Stream(_))),
+                        ..
+                    },
+                ) => VERSION_6,
                 ProxyMessage::Call(_) | ProxyMessage::Notice(_) => VERSION_5,
             },
             Self::Transfer(_) => VERSION_5,

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use leveret_model::command::{Outcome, QueueChange};
+use leveret_model::command::Outcome;
 use leveret_model::queue::lookup::Lookup;
 use leveret_model::{
     Amendment, BrokerError, ChannelCredit, Command, ConsumerId, ConsumerSpec, Delivery, Flow,
-    HandOver, QueueDeclare, QueueId, QueueMeta, Seq, SeqRange,
+    HandOver, QueueDeclare, QueueId, QueueMeta, Seq, SeqRange, TopologyCommand,
 };
 
 #[cfg(doc)]
@@ -154,10 +154,9 @@ pub enum Call {
         /// The lookup.
         lookup: Lookup,
     },
-    /// Changes a queue in place, on the broker's own behalf. It needs
-    /// [`supports_queue_changes`](super::Broker::supports_queue_changes). Answered by
-    /// [`Answer::Applied`].
-    ChangeQueue(Box<QueueChange>),
+    /// A change of the durable topology that is no [`Command`], such as that of a queue in place.
+    /// Answered by [`Answer::Applied`].
+    Propose(Box<TopologyCommand>),
     /// Renews or settles a lock of any connection. The result is one [`Event::Found`] with the
     /// ticket 0. Below feature level 3, the locks of other nodes count as lost.
     Lock(Box<LockRequest>),
@@ -170,7 +169,7 @@ pub enum Call {
 pub enum Answer {
     /// Answers [`Call::Open`] and [`Call::OpenChannel`].
     Opened(Result<(), BrokerError>),
-    /// Answers [`Call::Command`] and [`Call::ChangeQueue`].
+    /// Answers [`Call::Command`] and [`Call::Propose`].
     Applied(Result<Outcome, BrokerError>),
     /// Answers [`Call::DeclareQueue`].
     Declared(Result<Declared, BrokerError>),

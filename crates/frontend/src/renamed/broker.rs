@@ -18,6 +18,7 @@ use leveret_model::{
 use super::Call;
 #[cfg(doc)]
 use super::Event;
+use crate::memory::MemoryBudget;
 use crate::objects::ObjectLedger;
 use crate::publisher::interceptors::Interceptors;
 use crate::{
@@ -321,6 +322,11 @@ pub trait Broker {
         None
     }
 
+    #[doc(hidden)]
+    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>> {
+        None
+    }
+
     /// Returns the body bytes of a queue's ready messages, if this node has the queue.
     #[doc(hidden)]
     fn ready_bytes(&self, _queue: QueueId) -> Option<u64> {
@@ -418,6 +424,7 @@ macro_rules! forward_shared_methods {
             fn open_reply(&mut Self, channel: ChannelKey) -> Arc<str>;
             fn close_reply(&mut Self, channel: ChannelKey);
             fn object_ledger(&Self) -> Option<&Arc<ObjectLedger>>;
+            fn memory_budget(&Self) -> Option<&Arc<MemoryBudget>>;
             fn ready_bytes(&Self, queue: QueueId) -> Option<u64>;
             fn count_skipped(&mut Self, queue: QueueId, n: u64);
             fn random(&mut Self) -> [u8; 16];

@@ -40,6 +40,8 @@ pub struct Consumers {
     names_failures: bool,
     by_id: SmallMap<ConsumerId, Consumer>,
     deadline: DeliveryDeadline,
+    /// The connection's rank in the groups of streams, once it has joined one.
+    pub(super) rank: Option<u64>,
 }
 
 /// The connection's record of a consumer.
@@ -99,7 +101,15 @@ impl Consumers {
     #[must_use]
     pub fn new(config: Arc<ConnectionConfig>, role: Role) -> Self {
         let (by_id, deadline) = Default::default();
-        Self { config, role, hears_cancels: false, names_failures: false, by_id, deadline }
+        Self {
+            config,
+            role,
+            hears_cancels: false,
+            names_failures: false,
+            by_id,
+            deadline,
+            rank: None,
+        }
     }
 
     /// Changes the role, once the client has introduced itself.

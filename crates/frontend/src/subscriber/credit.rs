@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use leveret_model::queue::membership::MemberNotice;
 use leveret_model::{
     AmendError, Amendment, Annotation, BrokerError, ChannelKey, ConsumerId, ConsumerNotice,
     Delivery, Flow, Probe, QueueId, QueueKind, Reason, Record, Report, SeqRange, Settlement,
@@ -194,12 +195,17 @@ impl CreditSubscriber {
     pub fn on_notice(&mut self, notice: ConsumerNotice) -> Option<CreditEvent> {
         match notice {
             ConsumerNotice::Report(report) => self.on_report(report),
-            ConsumerNotice::Active(is_active) => {
-                let is_new = self.is_active.replace(is_active) != Some(is_active);
-                is_new.then_some(CreditEvent::Active(is_active))
-            }
+            ConsumerNotice::Active(is_active) => self.on_active(is_active),
+            ConsumerNotice::Member(MemberNotice::Started { .. }) => self.on_active(true),
+            ConsumerNotice::Member(MemberNotice::Stopped) => self.on_active(false),
+            ConsumerNotice::Member(MemberNotice::Activate | MemberNotice::Deactivate) => None,
             ConsumerNotice::AmendRefused(error) => Some(CreditEvent::ModificationRefused(error)),
         }
+    }
+
+    fn on_active(&mut self, is_active: bool) -> Option<CreditEvent> {
+        let is_new = self.is_active.replace(is_active) != Some(is_active);
+        is_new.then_some(CreditEvent::Active(is_active))
     }
 
     fn on_report(&mut self, report: Report) -> Option<CreditEvent> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
+use leveret_model::queue::membership::MEMBER_ARGUMENT;
 use leveret_model::{
     ArgumentError, BrokerError, CREDIT_ARGUMENT, ChannelKey, ConsumerSpec, QueueKind, QueueMeta,
     StreamRead, footprint, link, names,
@@ -10,7 +11,7 @@ use leveret_model::{
 
 use super::consumers::{Consumer, Consumers, Role};
 use super::prefetch::Prefetch;
-use super::{SubscribeContext, precondition_failed, receipts, session};
+use super::{SubscribeContext, member, precondition_failed, receipts, session};
 use crate::access::Access;
 use crate::broker::Broker;
 use crate::error::ErrorReply;
@@ -100,6 +101,7 @@ impl Subscription<'_> {
             arguments.insert(link::CONSUMER_ARGUMENT, true);
         }
         arguments.remove(CREDIT_ARGUMENT);
+        arguments.remove(MEMBER_ARGUMENT);
         let mut spec = ConsumerSpec {
             id: cx.broker.next_consumer_id(),
             channel,
@@ -116,6 +118,7 @@ impl Subscription<'_> {
         if has_credit {
             spec.arguments.insert(CREDIT_ARGUMENT, true);
         }
+        member::join(&mut spec, queue, cx)?;
         let consumer = Consumer {
             id: spec.id,
             channel: channel.number,

@@ -14,6 +14,7 @@ use leveret_model::{
 };
 
 use super::{FakeNode, Guard};
+use crate::memory::MemoryBudget;
 use crate::objects::ObjectLedger;
 use crate::{Answer, Broker, Call, Event, Tap, UnstoredCause, contract};
 
@@ -39,6 +40,10 @@ impl Broker for FakeNode {
 
     fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
         Some(&self.objects)
+    }
+
+    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>> {
+        self.memory.as_ref()
     }
 
     fn ready_bytes(&self, queue: QueueId) -> Option<u64> {

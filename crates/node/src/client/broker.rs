@@ -25,7 +25,7 @@ use leveret_engine::{
 };
 use leveret_frontend::Interceptors;
 use leveret_frontend::contract::{Broker, Call, Event};
-use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
+use leveret_frontend::memory::{MemoryBudget, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::objects::ObjectLedger;
 use leveret_frontend::{
     Answer, ChannelException, ClientState, ConnectionInfo, FlowsInfo, NodeProcess, Screening, Tap,
@@ -131,6 +131,10 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn object_ledger(&self) -> Option<&Arc<ObjectLedger>> {
         Some(self.services.state.objects())
+    }
+
+    fn memory_budget(&self) -> Option<&Arc<MemoryBudget>> {
+        Some(self.services.state.memory())
     }
 
     fn ready_bytes(&self, queue: QueueId) -> Option<u64> {

@@ -7,10 +7,11 @@
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::ProposalResult;
-use leveret_engine::command::{Outcome, QueueChange};
+use leveret_engine::command::Outcome;
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, Timestamp,
+    TopologyCommand,
 };
 use leveret_frontend::contract::Event;
 use leveret_frontend::{Answer, Counts, Declared};
@@ -114,19 +115,25 @@ impl ClientCommands {
         self.acks.answer_once_acked(last_sent, (client, channel), answer)
     }
 
-    /// Proposes a change of a queue that the broker itself wants.
-    pub(super) fn change_queue(
+    /// Proposes a command that concerns no transient topology. Only a creation is the user's: the
+    /// broker changes queues on its own behalf.
+    pub(super) fn propose_durable(
         &self,
         handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
-        change: QueueChange,
+        command: TopologyCommand,
         now: Timestamp,
     ) -> Option<Answer> {
+        let needs_actor = command.creation().is_some() && command.actor().is_none();
+        let command = match handle.details().filter(|_| needs_actor) {
+            Some(client) => command.by(&client.connection.user),
+            None => command,
+        };
         let handle = Arc::clone(handle);
         let later = Box::new(move |proposed: ProposalResult| {
             handle.mailbox.post(Event::Answer { channel, answer: Answer::Applied(proposed) });
         });
-        self.proposer.propose(change, now, later).map(Answer::Applied)
+        self.proposer.propose(command, now, later).map(Answer::Applied)
     }
 
     /// Deletes a queue for a client, unless `counts` violates `if_unused` or `if_empty`.

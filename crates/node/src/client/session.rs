@@ -287,13 +287,14 @@ impl<P: Protocol> ClientSession<P> {
                         n_released += subscriber.release(queue, id, cx)
                     }
                     Errand::EndLocks => subscriber.end_locks(cx),
-                    Errand::Sessions(_) => {}
+                    Errand::Sessions(_) | Errand::StreamClients(_) => {}
                 });
             });
             match errand {
                 Errand::Survey(_, answer) => answer(holders),
                 Errand::Release(.., answer) => answer(n_released),
                 Errand::EndLocks => {}
+                Errand::StreamClients(answer) => answer(self.connection.stream_clients()),
                 Errand::Sessions(answer) => {
                     answer(
                         self.connection.container().map(Container::sessions).unwrap_or_default(),

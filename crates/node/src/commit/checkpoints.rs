@@ -199,11 +199,12 @@ impl Checkpointer {
             let mut queue = cell.queue.lock();
             queue.set_memory_limits(limit, Limits::get().letter_bytes_min);
             let (mut memory_bytes, mut has_shared) = (queue.memory(), false);
-            // The states and the index of the sessions, which paging cannot free.
+            // The states and the index of sessions, or the references of a stream, which paging
+            // cannot free.
             let mut stored = if queue.requires_session() {
                 memory_bytes.saturating_sub(queue.block_memory())
             } else {
-                0
+                queue.reference_memory()
             };
             for body in queue.shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN) {
                 has_shared = true;
@@ -216,13 +217,17 @@ impl Checkpointer {
             }
             let usage = Usage { memory_bytes, n_obsolete_chunks: queue.n_obsolete_chunks() };
             let vhost = Arc::clone(queue.vhost());
-            let n_scheduled = queue.n_scheduled() as usize;
+            let (n_scheduled, is_stream) = (queue.n_scheduled() as usize, queue.is_stream());
             drop(queue);
             // The delayed messages of other queues are not scheduled ones.
             if n_scheduled > 0 && self.schedules_messages(&cell) {
                 stored += n_scheduled * SCHEDULED_BYTES;
             }
             objects.set_stored(id, &vhost, stored);
+            if is_stream {
+                let has_room = objects.has_stored_room(id, &self.state.topology().read());
+                cell.queue.lock().set_reference_room(has_room);
+            }
             (id, usage)
         };
         let total = queues.usage().update(due.into_iter().map(measure).collect());

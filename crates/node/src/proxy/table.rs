@@ -149,6 +149,16 @@ impl ProxyState {
         unacked.iter().for_each(|range| self.earlier.insert(range));
     }
 
+    /// Gives a member of a group the offsets that it holds from the local queue. Call it before
+    /// [`Self::inherit`].
+    pub(super) fn inherit_member(&self, id: ConsumerId, held: &[SeqRange]) {
+        let Some(member) = self.consumers.get(&id) else { return };
+        let mut unacked = RangeSet::new();
+        held.iter().for_each(|range| unacked.insert(row(*range)));
+        let n_settled: u64 = self.settled_early.iter().map(|range| unacked.remove(range)).sum();
+        member.inherit_held(&ranges_of(&unacked), n_settled > 0);
+    }
+
     /// Records a settlement that the local queue does not see.
     pub(super) fn note_forwarded(&mut self, settle: &Settle) {
         let is_proxied = settle.consumer.is_some_and(|id| self.consumers.contains_key(&id));
@@ -210,7 +220,9 @@ impl ProxyState {
     /// Records a settlement, and removes a cancelled consumer that has no unacked messages left.
     pub(super) fn note_settled(&mut self, settle: &Settle) {
         let Some(id) = settle.consumer else { return };
-        if self.consumers.get(&id).is_some_and(|consumer| consumer.settled(settle.range)) {
+        let Some(consumer) = self.consumers.get(&id) else { return };
+        consumer.note_settlement(settle.how);
+        if consumer.settled(settle.range) {
             self.consumers.remove(&id);
         }
     }

@@ -28,6 +28,7 @@ mod stalled;
 mod stored;
 mod streams;
 mod takeover;
+mod tracking;
 mod unreadable;
 
 use leveret_cluster::ids::{ConfigVersion, Epoch, NodeId, Position, ReplicaId};

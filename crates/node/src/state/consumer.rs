@@ -5,6 +5,7 @@
 
 mod credit;
 mod grant;
+mod member;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 
 use self::credit::CreditShare;
 use self::grant::RelayedGrant;
+use self::member::RelayedMember;
 use super::connections::ConnectionHandle;
 use super::peers::Peers;
 use super::ranges::{ranges_of, row};
@@ -68,6 +70,8 @@ struct Inbox {
     grant: Option<Box<RelayedGrant>>,
     /// The session that a leader has granted since the consumer came here.
     session: Option<SessionId>,
+    /// `Some` in a group of a stream.
+    member: Option<RelayedMember>,
     /// The next stream offset to deliver, once it is known.
     next: Option<u64>,
     /// Whether the consumer has received a delivery. This identifies a single active consumer.
@@ -109,10 +113,11 @@ impl Inbox {
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
     }
 
-    /// Returns the arguments with which a consumer resumes, as the owner of a granted session.
+    /// Returns the arguments with which a consumer resumes, in its session or its group.
     fn arguments(&self, spec: &ConsumerSpec) -> Table {
         let mut arguments = spec.arguments.clone();
         self.session.iter().for_each(|id| SessionClaim::Owned(id).write(&mut arguments));
+        self.member.iter().for_each(|member| member.standing.write(&mut arguments));
         arguments
     }
 
@@ -137,7 +142,8 @@ impl ProxyConsumer {
         };
         let share = spec.channel_credit.clone().map(|credit| CreditShare::new(credit, &spec, 0));
         let grant = spec.arguments.contains_key(CREDIT_ARGUMENT).then(Box::default);
-        let inbox = Inbox { share, grant, next, ..Inbox::default() };
+        let member = RelayedMember::of(&spec.arguments);
+        let inbox = Inbox { share, grant, member, next, ..Inbox::default() };
         Self { queue, queue_name, spec, handle, inbox: Mutex::new(inbox) }
     }
 
@@ -362,6 +368,9 @@ impl ProxyConsumer {
     /// Passes on a notice from the node `from`, unless it predates the consumer's last resume. A
     /// report waits for the deliveries that it covers.
     pub(crate) fn receive_notice(&self, from: NodeId, notice: ConsumerNotice, peers: &Peers) {
+        if let ConsumerNotice::Member(notice) = notice {
+            return self.receive_member_notice(from, notice, peers);
+        }
         let inbox = &mut *self.inbox.lock();
         let is_current = inbox.leader == Some(from) && inbox.unanswered.is_none();
         let Some(grant) = inbox.grant.as_mut().filter(|_| is_current) else { return };

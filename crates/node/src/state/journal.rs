@@ -487,6 +487,7 @@ pub(super) fn op_size(logged: &EmittedOp) -> usize {
             reason.summary().len() + reason.description().len() + OP_BYTES
         }
         QueueOp::SessionState(change) => change.bytes() + OP_BYTES,
+        QueueOp::Track(change) => change.bytes() + OP_BYTES,
         _ => OP_BYTES,
     }
 }

@@ -11,6 +11,7 @@ use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
 use leveret_engine::view::sessions::SessionView;
+use leveret_engine::view::streams::StreamClients;
 use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare, QueueId};
 use leveret_frontend::contract::Event;
 use leveret_frontend::subscriber::LockRequest;
@@ -66,6 +67,7 @@ pub(crate) enum Errand {
     Survey(Survey, Box<dyn FnOnce(Vec<HolderView>) + Send + Sync>),
     Release(QueueId, HolderId, Box<dyn FnOnce(u64) + Send + Sync>),
     Sessions(Box<dyn FnOnce(Vec<SessionView>) + Send + Sync>),
+    StreamClients(Box<dyn FnOnce(StreamClients) + Send + Sync>),
     /// The node's own request after it was fenced, which has no answer.
     EndLocks,
 }

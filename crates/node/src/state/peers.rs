@@ -338,7 +338,11 @@ impl Peers {
     /// Returns the newest format that queues may write and send.
     #[inline]
     pub(crate) fn queue_format(&self) -> QueueFormat {
-        if self.feature_level() >= FeatureLevel::V2 { QueueFormat::V2 } else { QueueFormat::Legacy }
+        match self.feature_level() {
+            level if level >= FeatureLevel::V3 => QueueFormat::V3,
+            FeatureLevel::V2 => QueueFormat::V2,
+            _ => QueueFormat::Legacy,
+        }
     }
 
     /// Returns a queue's epoch in the cluster metadata; 0 for a transient queue.

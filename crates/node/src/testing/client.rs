@@ -208,11 +208,16 @@ impl Client {
         }
     }
 
-    fn take_events(&mut self) {
+    /// Takes the new events as they are, for a caller that never [looks](Self::look).
+    pub(crate) fn events(&mut self) -> Vec<Event> {
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let mut events = std::mem::take(&mut self.mail.events);
         events.append(&mut self.own.events);
-        for event in events {
+        events
+    }
+
+    fn take_events(&mut self) {
+        for event in self.events() {
             match event {
                 Event::Settled(settled) => {
                     let tags = settled.first_tag..settled.first_tag + u64::from(settled.n);
@@ -262,6 +267,11 @@ impl Client {
     /// Takes all deliveries for the client's consumers.
     pub(crate) fn take(&mut self) -> Vec<Delivery> {
         self.look();
+        self.take_ready()
+    }
+
+    /// Like [`Self::take`], after [`Self::events`].
+    pub(crate) fn take_ready(&mut self) -> Vec<Delivery> {
         let mut taken = Vec::new();
         loop {
             let mut ready = std::mem::take(&mut self.mail.ready);

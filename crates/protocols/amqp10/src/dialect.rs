@@ -114,6 +114,8 @@ pub(crate) enum Route {
 pub(crate) struct Consumption {
     pub(crate) queue: Arc<str>,
     pub(crate) is_stream: bool,
+    /// Whether the queue is told of settlements, which a stream is only by the member of a group.
+    pub(crate) is_settling: bool,
     /// Only a stream has one, since messages that do not match are skipped.
     pub(crate) condition: Option<Condition>,
     /// The client's filters that are applied.

@@ -10,6 +10,7 @@ use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::declarer::{Binding, Step, TopologyReply, TopologyRequest};
 use leveret_frontend::subscriber::{CreditSubscriber, Subscription};
 use leveret_frontend::{Access, Answer, ChannelStats, Declarer, ErrorReply, REPLY_PREFIX};
+use leveret_model::queue::membership::GROUP_ARGUMENT;
 use leveret_model::{
     BrokerError, ChannelKey, Permission, QueueDeclare, QueueKind, QueueMeta, ResourceName,
 };
@@ -181,7 +182,7 @@ impl Job {
                 let subscription = Subscription {
                     queue: &new.queue,
                     tag: &self.handle.to_string(),
-                    no_ack: new.is_stream,
+                    no_ack: new.is_stream && !new.arguments.contains_key(GROUP_ARGUMENT),
                     exclusive: false,
                     arguments: new.arguments.clone(),
                 };

@@ -3,6 +3,8 @@
 use leveret_model::queue::lookup::{
     DEFER_MS, DeferredSettlement, Found, FoundMessage, Lookup, LookupError, Progress, State,
 };
+use leveret_model::queue::membership::MemberNotice;
+use leveret_model::queue::tracking::{StreamAnswer, StreamCall, StreamError};
 use leveret_model::session::{
     SessionAnswer, SessionCall, SessionClaim, SessionError, SessionNotice,
 };
@@ -170,6 +172,7 @@ fn lookups() -> Vec<Lookup> {
         L::Settle { .. } => deferred_settlements.into_iter().map(settle),
         L::Session(_) => of_sessions.into_iter().map(L::Session);
         unreleased: L::ConfirmRemoval(_) => [L::ConfirmRemoval(numbers())],
+        L::Stream(_) => [L::Stream(StreamCall::Stats)],
     ]
 }
 
@@ -213,7 +216,8 @@ fn consumer_notices() -> Vec<ConsumerNotice> {
     samples![
         N::Report(_) => [N::Report(Report { number: 1, available: 300, is_drained: true })],
         N::Active(_) => [N::Active(true)],
-        N::AmendRefused(_) => errors.into_iter().map(N::AmendRefused),
+        N::AmendRefused(_) => errors.into_iter().map(N::AmendRefused);
+        unreleased: N::Member(_) => [N::Member(MemberNotice::Activate)],
     ]
 }
 
@@ -229,7 +233,8 @@ fn progress() -> Vec<Progress> {
         Found::Numbers(_) => [Found::Numbers(vec![1, 1 << 40])],
         Found::LockedUntil(_) => [Found::LockedUntil(AT)],
         Found::Done => [Found::Done],
-        Found::Session(_) => of_sessions.into_iter().map(Found::Session),
+        Found::Session(_) => of_sessions.into_iter().map(Found::Session);
+        unreleased: Found::Stream(_) => [Found::Stream(StreamAnswer::Done)],
     ];
     let answers = found.into_iter().map(Ok).chain(lookup_errors().into_iter().map(Err));
     samples![
@@ -237,7 +242,11 @@ fn progress() -> Vec<Progress> {
         Progress::Changed(_) => [Progress::Changed(OpIndex(300))],
         Progress::Advanced => [Progress::Advanced],
         Progress::Peeked { .. } => [Progress::Peeked { messages: messages(), next: 301 }],
-        Progress::Waiting => [Progress::Waiting],
+        Progress::Waiting => [Progress::Waiting];
+        unreleased: Progress::Pending { .. } => [Progress::Pending {
+            op: OpIndex(300),
+            found: Found::Done,
+        }],
     ]
 }
 
@@ -289,6 +298,7 @@ fn lookup_errors() -> Vec<LookupError> {
         E::TooManyOpen => [E::TooManyOpen],
         E::TooFarAhead => [E::TooFarAhead],
         E::AnnotationRefused => [E::AnnotationRefused],
-        E::Session(_) => of_sessions.into_iter().map(E::Session),
+        E::Session(_) => of_sessions.into_iter().map(E::Session);
+        unreleased: E::Stream(_) => [E::Stream(StreamError::NotAStream)],
     ]
 }

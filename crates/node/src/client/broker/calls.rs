@@ -34,9 +34,9 @@ impl NodeBroker<'_, '_> {
                 return Some(Answer::Opened(self.open_channel(channel, &user)));
             }
             Call::Command(command) => return self.propose(channel, command),
-            Call::ChangeQueue(change) => {
+            Call::Propose(command) => {
                 let commands = &self.services.commands;
-                return commands.change_queue(self.handle, channel, *change, self.turn.now);
+                return commands.propose_durable(self.handle, channel, *command, self.turn.now);
             }
             Call::DeclareQueue(declare) => return self.declare(channel, declare),
             Call::DeleteQueue { queue, if_unused, if_empty } => {

@@ -5,6 +5,7 @@ use std::task::Poll;
 
 use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyResponse, RemoteConsumerSpec, SettledRange};
+use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{
     BrokerError, ConsumerId, ConsumerSpec, HandOver, QueueId, Resumed, SeqRange, StreamOffset,
@@ -59,7 +60,7 @@ impl ConsumerHandler {
         &self,
         from: NodeId,
         queue: QueueId,
-        settles: Vec<SettledRange>,
+        mut settles: Vec<SettledRange>,
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
@@ -68,6 +69,10 @@ impl ConsumerHandler {
             if !queue.is_leader() {
                 self.proxies.buffer_until_leader(cell.id, settles);
                 return false;
+            }
+            if queue.is_stream() {
+                // A repeated ack names no consumer, and would count for all that hold its offsets.
+                settles.retain(|settled| settled.consumer != Some(ConsumerId::GET));
             }
             self.proxies.annotate(queue, settles.iter().map(settle_of), now, fx);
             let split = self.remote.consumers().split_settles(from, cell.id, &settles);
@@ -136,17 +141,19 @@ impl ConsumerHandler {
                 return self.waiting.add(cell.id, from);
             }
             let resumed = resumed.unwrap_or_default();
-            let held = if queue.is_stream() { &[] } else { resumed.held };
+            // A stream's consumer restarts at the offset that its origin sends. Only the member of
+            // a group has more state.
+            let restarts = queue.is_stream() && !spec.arguments.contains_key(MEMBER_ARGUMENT);
+            let held = if restarts { &[] } else { resumed.held };
             let lost = consumers.subscribe(id, &cell, epoch, held).unwrap_or_default();
-            if queue.is_stream() {
-                // A stream consumer restarts at the offset that its origin sends.
+            if restarts {
                 queue.release_taken(Some(id), &lost, now, fx);
                 queue.cancel(id, HandOver::AtOnce, now, fx);
             }
             let channel_credit =
                 consumer.channel_limit.map(|n| queue.remote_credit(spec.channel, n));
             let spec = ConsumerSpec { channel_credit, ..spec };
-            let result = match is_new || queue.is_stream() {
+            let result = match is_new || restarts {
                 true => queue.consume(spec, now, fx),
                 false => {
                     self.roll_call.claim((&cell, queue), (from, Some(id)), held, now, fx);

@@ -21,6 +21,7 @@ use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeState as Liveness};
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
+use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::{
     ConsumerId, Effects, HandOver, Holder, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
 };
@@ -89,6 +90,11 @@ impl RollCallDriver {
         let holds_deliveries = self.peers.uses_rosters();
         self.executor.with_queue(&cell, &mut turn, |queue, _| {
             if queue.is_stream() {
+                // Only groups need to know their members.
+                if self.peers.is_cluster_at(FeatureLevel::V3) {
+                    queue.await_group_members();
+                    self.roll_calls.lock().take_over((cell.id, epoch), None, now);
+                }
                 return;
             }
             queue.forget_claims();
@@ -173,11 +179,17 @@ impl RollCallDriver {
     ) {
         let now = turn.now;
         self.executor.with_queue(cell, turn, |queue, fx| {
-            let suspended = self.remote.consumers().suspend(cell.id, node, epoch);
+            let mut suspended = self.remote.consumers().suspend(cell.id, node, epoch);
             if queue.is_stream() {
-                // A stream consumer holds no messages, and resumes by its offset.
-                self.drop_unlisted(queue, node, &Roster::default(), now, fx);
-                return;
+                // Outside a group, a stream's consumer holds nothing, and resumes by its offset.
+                let running = self.remote.consumers().suspended(cell.id, node);
+                let running = running.into_iter().filter(|id| is_member(queue, *id)).collect();
+                let members = Roster { running, ..Roster::default() };
+                self.drop_unlisted(queue, node, &members, now, fx);
+                suspended.retain(|id| members.running.contains(id));
+                if suspended.is_empty() {
+                    return;
+                }
             }
             suspended.into_iter().for_each(|consumer| queue.suspend(consumer, now, fx));
             self.roll_calls.lock().expect(cell.id, node, now);
@@ -357,6 +369,8 @@ impl RollCallDriver {
                     Step::Ask => {
                         self.peers.send_event(node, ProxyEvent::RollCall { queue: id, epoch })
                     }
+                    // A member keeps its turn until its own node has cancelled it.
+                    Step::Release if queue.is_stream() => self.waiting.notify(id),
                     Step::Release => {
                         queue.end_claims(|holder| holder.node == node.0, now, fx);
                         self.remote.consumers().note_claims(node, queue);
@@ -416,6 +430,10 @@ impl RollCallDriver {
         self.roll_calls.lock().forget(queue);
         self.remote.consumers().forget_queue(queue)
     }
+}
+
+fn is_member(stream: &Queue, consumer: ConsumerId) -> bool {
+    stream.consumer(consumer).is_some_and(|it| it.spec.arguments.contains_key(MEMBER_ARGUMENT))
 }
 
 /// Requeues the messages that were sent to a node which does not hold them.

@@ -10,7 +10,7 @@ use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::replication::PublishRange;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::queue::storage::ops::QueueOp;
-use leveret_engine::settings::QueueSettings;
+use leveret_engine::record::sections::SectionKind;
 use leveret_engine::{
     Block, ConfirmOutcome, ConfirmRun, Effects, PublishBatch, Queue, QueueId, Timestamp,
 };
@@ -199,7 +199,7 @@ fn publish_numbered(
 ) {
     let mut at = 0;
     while at < block.len() {
-        let n = contiguous_len(queue.settings(), &block, at);
+        let n = contiguous_len(queue, &block, at);
         if n == block.len() {
             return publish_run(queue, cell, (producer, first), block, now, fx);
         }
@@ -212,16 +212,24 @@ fn publish_numbered(
 
 /// Returns how many records from `at` are certain to stay consecutive in their ops. A priority
 /// queue reorders records, and no queue reports which ones it has dropped as duplicates.
-fn contiguous_len(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
-    let (low, high) = block.priorities();
+/// A stream's records with sequences are kept apart from those without.
+fn contiguous_len(queue: &Queue, block: &Block, at: u32) -> u32 {
+    let (settings, (low, high)) = (queue.settings(), block.priorities());
     if settings.deduplication.is_some() || block.may_have_send_ids() {
         1
+    } else if queue.is_stream() {
+        let is_sequenced = has_sequence(block, at);
+        (at..block.len()).take_while(|at| has_sequence(block, *at) == is_sequenced).count() as u32
     } else if settings.max_priority.is_some() && low != high {
         let priority = block.priority(at);
         (at..block.len()).take_while(|at| block.priority(*at) == priority).count() as u32
     } else {
         block.len() - at
     }
+}
+
+fn has_sequence(block: &Block, at: u32) -> bool {
+    block.record(at).sections().get(SectionKind::SEQUENCE).is_some()
 }
 
 /// Returns a batch that confirms its records to `producer`, with numbers that start at `first`.
@@ -240,11 +248,13 @@ fn publish_run(
     fx: &mut Effects,
 ) {
     let channel = producer_channel(producer);
+    // The stream recognises these when they are resent, and its op may lack some.
+    let needs_numbers = !has_sequence(&block, 0);
     let incoming = numbered_batch((producer, first), block);
     let (ops, settled) = (queue.emitted_ops().len(), fx.settled.len());
     queue.publish_as(incoming, attempt_of(producer), now, fx);
     let mut driver = cell.replica.lock();
-    let Some(driver) = driver.as_mut() else { return };
+    let Some(driver) = driver.as_mut().filter(|_| needs_numbers) else { return };
     let is_rejected = |number: u64| {
         let mut answers = fx.settled[settled..].iter();
         answers.any(|it| {

@@ -30,6 +30,16 @@ pub(super) fn admits_lookup(node: &NodeState, queue: QueueId, lookup: &Lookup) -
     admits(node, queue, SESSION_STATE_BYTES + state.len())
 }
 
+/// Returns whether a stream may get another reference, if the lookup names one.
+pub(super) fn has_reference_room(
+    node: &NodeState,
+    queue: QueueId,
+    lookup: &Lookup,
+) -> Option<bool> {
+    let Lookup::Stream(call) = lookup else { return None };
+    call.reference().map(|_| node.objects().has_stored_room(queue, &node.topology().read()))
+}
+
 fn admits(node: &NodeState, queue: QueueId, bytes: usize) -> bool {
     node.objects().admit_forwarded(queue, bytes, &node.topology().read()).is_ok()
 }

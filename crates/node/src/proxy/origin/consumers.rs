@@ -209,7 +209,7 @@ impl ProxyConsumers {
         }
     }
 
-    /// Passes a leader's notice to a consumer in credit mode.
+    /// Passes a leader's notice to a consumer in credit mode or in a group.
     pub(super) fn receive_notice(
         &self,
         (from, queue): (NodeId, QueueId),
@@ -233,6 +233,11 @@ impl ProxyConsumers {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Result<(), BrokerError> {
+        if consumer.is_member() {
+            // It has stayed in the proxy until now, so that it has missed no settlement.
+            let proxy = self.proxies.get(cell.id);
+            proxy.iter().for_each(|it| _ = it.state.lock().consumers.remove(&consumer.spec.id));
+        }
         let spec = consumer.local_spec();
         let Some(proxy) = self.proxies.get(cell.id).filter(|_| consumer.is_announced()) else {
             cell.check_not_deleting(queue)?;
@@ -240,7 +245,11 @@ impl ProxyConsumers {
         };
         let (mut state, was_active) = (proxy.state.lock(), consumer.was_active());
         // The client may have settled some of its messages since the leader changed.
-        let held = state.still_held(&consumer.held());
+        let held = match consumer.is_member() {
+            // Other consumers of a stream may hold and settle the same offsets.
+            true => consumer.held(),
+            false => state.still_held(&consumer.held()),
+        };
         let resumed = Resumed { held: &held, lost: &[], was_active };
         let adopted = queue.resume(spec, resumed, now, fx)?;
         for range in &adopted {
@@ -325,7 +334,7 @@ impl ProxyConsumers {
     pub(crate) fn move_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
         let Some(cell) = self.state.queues().get(queue) else { return };
         let _guard = self.proxies.lock_consumers();
-        let mut flows = BTreeMap::new();
+        let (mut flows, mut members) = (BTreeMap::new(), Vec::new());
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let mut taken =
                 self.remote.consumers().locally_unacked(queue.id(), queue.unreserved_ranges());
@@ -333,6 +342,7 @@ impl ProxyConsumers {
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.established_active_consumer();
             flows.extend(queue.flows());
+            members = queue.held_by_members();
             let specs = queue.detach_consumers();
             queue.reserve_outstanding();
             (Arc::clone(queue.name()), active, specs, taken)
@@ -354,6 +364,7 @@ impl ProxyConsumers {
             let mut state = proxy.state.lock();
             state.followed = Followed::Detached(Leads::Here);
             state.consumers.extend(existing);
+            members.iter().for_each(|(id, held)| state.inherit_member(*id, held));
             state.inherit(taken);
         }
     }

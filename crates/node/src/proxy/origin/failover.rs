@@ -142,7 +142,10 @@ impl OriginFailover {
             }
             if leads == Leads::Here {
                 // A new consumer stays until its request is answered, which may be deferred.
-                state.consumers.retain(|_, consumer| !consumer.is_announced());
+                // A member of a group stays until the local queue has taken it.
+                state.consumers.retain(|_, consumer| {
+                    !consumer.is_announced() || consumer.is_member() && !consumer.is_cancelled()
+                });
             }
             let late =
                 if leads == Leads::Nobody { Vec::new() } else { state.take_buffered_settles() };

@@ -4,20 +4,26 @@
 //! response after a short pause, and a step without a response is sent again, to whichever node
 //! leads by then. A request for a lock is driven in the same way, to the node that has the lock.
 
+mod writes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::ids::{Epoch, Incarnation};
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::{ProxyCall, ProxyNotice};
+use leveret_engine::limits::STREAM_REFERENCE_BYTES_MAX;
 use leveret_engine::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, StreamError};
 use leveret_engine::session::SessionCall;
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp};
 use leveret_frontend::contract::Event;
 use leveret_frontend::subscriber::{LockId, LockRequest, LockResult};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex};
 
+use self::writes::{LatestWrites, Target};
 use super::locks::{self, LockKeeper};
 use crate::proxy::leader::LeaderProxy;
 use crate::state::{Armed, Leads, LockCall, LockCallId, NodeState, Timer, Turn, node_of_id};
@@ -37,14 +43,23 @@ const RESEND_MS: u64 = 1_000;
 /// The longest pause of a lookup that waits, in milliseconds. The pauses double from 1.
 const PAUSE_MS_MAX: u64 = 64;
 
+/// The answer to a write that a later one has replaced.
+const REPLACED: Found = Found::Stream(StreamAnswer::Done);
+
+/// Takes the answer to a call that the node itself has made to a stream.
+pub(crate) type StreamCallback = Box<dyn FnOnce(Result<StreamAnswer, LookupError>) + Send>;
+
 /// The unanswered lookups of this node's clients.
 pub(crate) struct Lookups {
     state: Arc<NodeState>,
     leader: Arc<LeaderProxy>,
     locks: Arc<LockKeeper>,
     armed: Armed,
+    /// Held during the attempt of a write, so that it cannot overtake the one that replaces it.
+    write_order: ReentrantMutex<()>,
     /// A leaf lock.
     inner: Mutex<Inner>,
+    n_refused_stores: AtomicU64,
 }
 
 #[derive(Default)]
@@ -54,19 +69,27 @@ struct Inner {
     waiting: BTreeMap<u64, (Timestamp, Open)>,
     /// The weight of each connection's lookups.
     weights: BTreeMap<ConnectionId, u32>,
+    writes: LatestWrites,
 }
 
 struct Open {
-    channel: ChannelKey,
-    ticket: u64,
+    asker: Asker,
     queue: QueueId,
     work: Work,
+    /// Set if a later call with the same target replaces this one.
+    target: Option<Target>,
+    first_step: u64,
     /// Numbers the current step, so that only one response to it counts.
     step: u64,
     /// The change that must be durable before the answer.
     awaits: Option<(Epoch, OpIndex)>,
     pause_ms: u64,
     fails_at: Timestamp,
+}
+
+enum Asker {
+    Client { channel: ChannelKey, ticket: u64 },
+    Node(StreamCallback),
 }
 
 enum Work {
@@ -80,9 +103,9 @@ impl Lookups {
         leader: &Arc<LeaderProxy>,
         locks: &Arc<LockKeeper>,
     ) -> Self {
-        let (armed, inner) = Default::default();
+        let (armed, write_order, inner, n_refused_stores) = Default::default();
         let (state, leader, locks) = (Arc::clone(state), Arc::clone(leader), Arc::clone(locks));
-        Self { state, leader, locks, armed, inner }
+        Self { state, leader, locks, armed, write_order, inner, n_refused_stores }
     }
 
     /// Starts a lookup. It is completed even if its connection closes.
@@ -93,12 +116,27 @@ impl Lookups {
         lookup: Lookup,
         turn: &mut Turn<'_>,
     ) {
-        match lookup.check() {
-            Ok(()) => {
-                self.open(channel, ticket, queue, Work::Lookup(OpenLookup::new(lookup)), turn)
-            }
-            Err(error) => self.notify(channel, ticket, Err(error)),
-        }
+        let work = Work::Lookup(OpenLookup::new(lookup));
+        self.open(Asker::Client { channel, ticket }, queue, work, turn);
+    }
+
+    /// Makes a call to a stream for an operator. `answer` may run before this returns.
+    pub(crate) fn ask_stream(
+        &self,
+        queue: QueueId,
+        call: StreamCall,
+        now: Timestamp,
+        answer: StreamCallback,
+    ) {
+        let mut turn = Turn::new(now);
+        let work = Work::Lookup(OpenLookup::new(Lookup::Stream(call)));
+        self.open(Asker::Node(answer), queue, work, &mut turn);
+        self.state.finish(&mut turn);
+    }
+
+    /// Returns how many offsets of this node's clients could not be stored.
+    pub(crate) fn n_refused_stores(&self) -> u64 {
+        self.n_refused_stores.load(Ordering::Relaxed)
     }
 
     /// Like [`Self::start`], for a request to renew or settle a lock.
@@ -108,31 +146,42 @@ impl Lookups {
         request: LockRequest,
         turn: &mut Turn<'_>,
     ) {
-        self.open(channel, 0, request.queue, Work::Lock(request), turn);
+        self.open(Asker::Client { channel, ticket: 0 }, request.queue, Work::Lock(request), turn);
     }
 
-    fn open(
-        &self,
-        channel: ChannelKey,
-        ticket: u64,
-        queue: QueueId,
-        work: Work,
-        turn: &mut Turn<'_>,
-    ) {
+    fn open(&self, asker: Asker, queue: QueueId, work: Work, turn: &mut Turn<'_>) {
         let (step, is_over) = {
             let mut inner = self.inner.lock();
-            let total = inner.weights.entry(channel.connection).or_default();
+            let total = inner.weights.entry(asker.connection()).or_default();
             *total += work.weight();
             let is_over = *total > OPEN_LOOKUPS_MAX;
             (inner.next_step(), is_over)
         };
         let fails_at = turn.now.plus(TIMEOUT_MS);
-        let open = Open { channel, ticket, queue, work, step, awaits: None, pause_ms: 0, fails_at };
-        if is_over {
-            self.finish(&open, Err(LookupError::TooManyOpen));
-        } else {
-            self.attempt(open, turn);
+        let target = work.stream_call().and_then(|call| Target::of(queue, call));
+        let (first_step, awaits, pause_ms) = (step, None, 0);
+        let open =
+            Open { asker, queue, work, target, first_step, step, awaits, pause_ms, fails_at };
+        let checked = if is_over { Err(LookupError::TooManyOpen) } else { self.check(&open.work) };
+        if let Err(error) = checked {
+            return self.finish(open, Err(error));
         }
+        if let Some(target) = open.target.clone() {
+            let replaced = {
+                let Inner { writes, waiting, .. } = &mut *self.inner.lock();
+                writes.replace(target, step).and_then(|earlier| waiting.remove(&earlier))
+            };
+            replaced.into_iter().for_each(|(_, earlier)| self.finish(earlier, Ok(REPLACED)));
+        }
+        self.attempt(open, turn);
+    }
+
+    fn check(&self, work: &Work) -> Result<(), LookupError> {
+        let Work::Lookup(lookup) = work else { return Ok(()) };
+        if work.stream_call().is_some() && self.state.peers().feature_level() < FeatureLevel::V3 {
+            return Err(StreamError::NeedsLevel3.into());
+        }
+        lookup.step().check()
     }
 
     /// Serves a call for a lock of this node. The answer may follow later.
@@ -193,11 +242,15 @@ impl Lookups {
     }
 
     fn attempt(&self, open: Open, turn: &mut Turn<'_>) {
+        self.repeat_stores_before(&open, turn);
+        let _guard = open.target.as_ref().map(|_| self.write_order.lock());
+        let is_latest = self.inner.lock().note_step(&open);
         match &open.work {
+            _ if !is_latest => self.finish(open, Ok(REPLACED)),
             _ if self.state.is_deleted(open.queue) => {
-                self.finish(&open, Err(LookupError::QueueDeleted));
+                self.finish(open, Err(LookupError::QueueDeleted));
             }
-            _ if turn.now >= open.fails_at => self.finish(&open, Err(LookupError::Unavailable)),
+            _ if turn.now >= open.fails_at => self.finish(open, Err(LookupError::Unavailable)),
             Work::Lookup(lookup) => {
                 let lookup = lookup.step().clone();
                 self.ask_leader(open, lookup, turn);
@@ -207,6 +260,20 @@ impl Lookups {
                 self.ask_lock_keeper(open, request, turn);
             }
         }
+    }
+
+    /// Sends the stores that a call must follow again, unless the present leader has them.
+    fn repeat_stores_before(&self, open: &Open, turn: &mut Turn<'_>) {
+        let Some(call) = open.work.stream_call() else { return };
+        let epoch = self.state.peers().epoch_of(open.queue);
+        let is_missing = |store: &Open| store.awaits.is_none_or(|(of, _)| of != epoch);
+        let stores: Vec<_> = {
+            let Inner { writes, waiting, .. } = &mut *self.inner.lock();
+            let mut steps = writes.before(open.queue, call);
+            steps.retain(|step| waiting.get(step).is_some_and(|(_, store)| is_missing(store)));
+            steps.iter().filter_map(|step| waiting.remove(step)).collect()
+        };
+        stores.into_iter().for_each(|(_, store)| self.attempt(store, turn));
     }
 
     fn ask_lock_keeper(&self, open: Open, request: LockRequest, turn: &mut Turn<'_>) {
@@ -219,7 +286,7 @@ impl Lookups {
             let id = LockCallId { node, incarnation, step };
             self.serve_lock_call(&LockCall { id, request }, turn);
         } else if !peers.is_cluster_at(FeatureLevel::V3) || !peers.metadata().is_live(node) {
-            self.finish(&open, request.lost());
+            self.finish(open, request.lost());
         } else if peers.is_reachable(node) {
             self.wait(open, now.plus(RESEND_MS));
             let (id, queue) = ((incarnation, step), request.queue);
@@ -258,14 +325,14 @@ impl Lookups {
 
     fn advance(&self, mut open: Open, epoch: Epoch, progress: Progress, now: Timestamp) {
         match progress {
-            Progress::Changed(op) => open.awaits = Some((epoch, op)),
+            Progress::Changed(op) | Progress::Pending { op, .. } => open.awaits = Some((epoch, op)),
             Progress::Advanced | Progress::Peeked { .. } => {
                 (open.pause_ms, open.fails_at) = (0, now.plus(TIMEOUT_MS));
             }
             Progress::Answered(_) | Progress::Waiting => {}
         }
         if let Some(result) = open.work.advance(progress) {
-            return self.finish(&open, result);
+            return self.finish(open, result);
         }
         open.step = self.inner.lock().next_step();
         open.pause_ms = (2 * open.pause_ms).clamp(1, PAUSE_MS_MAX);
@@ -274,27 +341,51 @@ impl Lookups {
     }
 
     fn wait(&self, open: Open, until: Timestamp) {
-        self.inner.lock().waiting.insert(open.step, (until, open));
+        {
+            let mut inner = self.inner.lock();
+            inner.note_step(&open);
+            inner.waiting.insert(open.step, (until, open));
+        }
         self.state.timers().arm(Timer::Lookups, &self.armed, Some(until));
     }
 
-    fn finish(&self, open: &Open, result: Result<Found, LookupError>) {
-        let &Open { channel, ticket, .. } = open;
+    fn finish(&self, open: Open, result: Result<Found, LookupError>) {
         {
-            let weights = &mut self.inner.lock().weights;
-            let Some(total) = weights.get_mut(&channel.connection) else {
+            let Inner { weights, writes, .. } = &mut *self.inner.lock();
+            open.target.iter().for_each(|target| writes.finish(target, open.first_step));
+            let Some(total) = weights.get_mut(&open.asker.connection()) else {
                 unreachable!("an open lookup is counted")
             };
             *total -= open.work.weight();
             if *total == 0 {
-                weights.remove(&channel.connection);
+                weights.remove(&open.asker.connection());
             }
         }
-        self.notify(channel, ticket, result);
+        if let (Some(StreamCall::StoreOffset { reference, .. }), Err(error)) =
+            (open.work.stream_call(), &result)
+        {
+            self.note_refused_store(open.queue, reference, *error);
+        }
+        match open.asker {
+            Asker::Client { channel, ticket } => {
+                self.state.connections().notify(channel, Event::Found { channel, ticket, result });
+            }
+            Asker::Node(answer) => answer(result.map(|found| match found {
+                Found::Stream(answer) => answer,
+                other => unreachable!("{other:?} answers no call to a stream"),
+            })),
+        }
     }
 
-    fn notify(&self, channel: ChannelKey, ticket: u64, result: Result<Found, LookupError>) {
-        self.state.connections().notify(channel, Event::Found { channel, ticket, result });
+    /// Counts a failed store, of which its client is not told. Ever fewer of them are logged.
+    fn note_refused_store(&self, queue: QueueId, reference: &str, error: LookupError) {
+        let Some(meta) = self.state.queue_meta(queue) else { return };
+        let total = self.n_refused_stores.fetch_add(1, Ordering::Relaxed) + 1;
+        if total.is_power_of_two() {
+            let (vhost, stream, reason) = (&*meta.vhost, &*meta.name, error.to_string());
+            let reference = &reference[..reference.floor_char_boundary(STREAM_REFERENCE_BYTES_MAX)];
+            tracing::warn!(vhost, stream, reference, reason, total, "offset not stored");
+        }
     }
 
     fn incarnation(&self) -> Incarnation {
@@ -307,9 +398,30 @@ impl Inner {
         self.n_steps += 1;
         self.n_steps
     }
+
+    /// Records the step of a write. Returns `false` if a later one has replaced it.
+    fn note_step(&mut self, open: &Open) -> bool {
+        let target = open.target.as_ref();
+        target.is_none_or(|target| self.writes.note_step(target, open.first_step, open.step))
+    }
+}
+
+impl Asker {
+    /// Returns the connection against whose limit its lookups count. No client has connection 0.
+    fn connection(&self) -> ConnectionId {
+        match self {
+            Self::Client { channel, .. } => channel.connection,
+            Self::Node(_) => ConnectionId(0),
+        }
+    }
 }
 
 impl Work {
+    fn stream_call(&self) -> Option<&StreamCall> {
+        let Self::Lookup(lookup) = self else { return None };
+        if let Lookup::Stream(call) = lookup.step() { Some(call) } else { None }
+    }
+
     fn weight(&self) -> u32 {
         match self {
             Self::Lookup(lookup) if lookup.step().reads_messages() => READ_WEIGHT,

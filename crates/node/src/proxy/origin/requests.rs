@@ -198,7 +198,9 @@ impl Requester {
         let now = turn.now;
         match &request.kind {
             RequestKind::Consume { consumer, .. } => {
-                if let Some(proxy) = self.proxies.get(request.queue) {
+                if let Some(proxy) = self.proxies.get(request.queue)
+                    && !consumer.is_member()
+                {
                     proxy.state.lock().consumers.remove(&consumer.spec.id);
                 }
                 // Answer under the queue's lock, so that the answer precedes the first delivery.

@@ -20,6 +20,7 @@
 //! | `disks` | runs with disks of different sizes |
 //! | `runbook` | runs in which an operator replaces every node |
 //! | `damage` | runs with corrupt and unreadable chunks |
+//! | `streams` | runs of their own, with sequences, stored offsets and groups |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
@@ -45,6 +46,7 @@ mod run;
 mod runbook;
 mod scene;
 mod socket;
+mod streams;
 mod user;
 mod watch;
 mod workbench;

@@ -38,6 +38,8 @@ pub(crate) struct QueueFeed {
     pub(super) holds_until: Option<Timestamp>,
     /// When the broker cancelled the consumer.
     pub(super) cancelled_at: Option<Timestamp>,
+    /// The tags of the messages that its condition has excluded, until they are acknowledged.
+    pub(super) skipped: Vec<u64>,
 }
 
 impl QueueFeed {
@@ -54,6 +56,7 @@ impl QueueFeed {
             starts_at,
             holds_until: None,
             cancelled_at: None,
+            skipped: Vec::new(),
         }
     }
 
@@ -105,12 +108,15 @@ impl QueueFeed {
         })
     }
 
-    /// Removes the pre-settled messages that are written from the queue.
+    /// Acknowledges the pre-settled messages that are written, and those that are skipped.
     pub(super) fn ack_sent<B: Broker>(
         &mut self,
         sender: &mut Sender,
         cx: &mut SubscribeContext<'_, B>,
     ) {
+        for tag in self.skipped.drain(..) {
+            _ = self.credit.subscriber.settle(Tags::One(tag), Settlement::Ack, cx);
+        }
         if let Some(tag) = sender.last_settled.take() {
             // It fails only for a message that was taken back while its frames waited.
             _ = self.credit.subscriber.settle(Tags::Through(tag), Settlement::Ack, cx);
@@ -221,6 +227,7 @@ pub(super) struct Sink<'a, 'w> {
     pub(super) wire: &'a mut Wire<'w>,
     pub(super) now: Timestamp,
     pub(super) first_tag: u64,
+    pub(super) skipped: &'a mut Vec<u64>,
 }
 
 impl<'b> DeliverySink<'b> for Sink<'_, '_> {
@@ -235,7 +242,7 @@ impl<'b> DeliverySink<'b> for Sink<'_, '_> {
         if let Some(condition) = &self.plan.condition
             && !selects(condition, self.converter.head(&stored), self.now)
         {
-            return;
+            return self.skipped.extend(self.plan.is_settling.then_some(tag));
         }
         let n_failed = failed_deliveries(self.delivery, &record);
         let (terms, position) =
@@ -244,7 +251,7 @@ impl<'b> DeliverySink<'b> for Sink<'_, '_> {
         let lock = locking.map(|it| (self.sender.base_token.plus(tag), it.locked_until(self.now)));
         let history = History { is_redelivered: redelivered, n_failed, position, lock };
         let payload = terms.dialect.encode(self.converter, (&stored, &record), history);
-        let tag = (!self.plan.is_stream).then_some(tag);
+        let tag = self.plan.is_settling.then_some(tag);
         self.sender.send(Parts::of_record(tag, payload, &record), self.wire);
     }
 }

@@ -128,7 +128,7 @@ impl Outgoing {
         wire: &mut Wire<'_>,
     ) {
         let Feed::Queue(queue) = &mut self.feed else { unreachable!("only a queue delivers") };
-        let QueueFeed { plan, credit, .. } = &mut **queue;
+        let QueueFeed { plan, credit, skipped, .. } = &mut **queue;
         let mut stats = std::mem::take(&mut wire.channel.stats);
         let sink = &mut Sink {
             plan,
@@ -138,6 +138,7 @@ impl Outgoing {
             wire,
             now,
             first_tag: 0,
+            skipped,
         };
         credit.subscriber.deliver(recipient, client, &mut stats, sink);
         wire.channel.stats = stats;
@@ -336,7 +337,9 @@ impl Outgoing {
                 queue.ack_sent(&mut self.sender, own);
                 // The messages that are requeued next must not come back.
                 queue.grant(0, false, false, own);
-                queue.put_back_held(&mut self.sender, 0, own);
+                if !queue.plan.is_stream {
+                    queue.put_back_held(&mut self.sender, 0, own);
+                }
                 match ending {
                     _ if queue.plan.locking.is_some() => {
                         queue.release_locks(&mut channel.stats, cx);

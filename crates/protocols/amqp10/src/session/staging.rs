@@ -55,7 +55,7 @@ impl Amqp10Session {
         if runs.is_empty() {
             // The deliveries of a stream are not recorded, and settling them has no effect.
             let mut feeds = self.links.values().filter_map(Link::feed);
-            let has_stream = feeds.any(|feed| feed.plan.is_stream);
+            let has_stream = feeds.any(|feed| !feed.plan.is_settling);
             let result = if has_stream { Ok(()) } else { Err(delivery_lost(cx.shared)) };
             if let Err(fault) = &result {
                 cx.shared.transactions.fail(id, fault);

@@ -257,6 +257,34 @@ fn filter_reads_ahead_and_only_applied_ones_are_confirmed() {
     assert_eq!(world.lines(), ["4041", "4081", "drained 0 after 9"]);
 }
 
+#[test]
+fn group_resumes_after_the_messages_that_are_accepted_or_filtered_out() {
+    let mut world = with_queue("stream", &[]);
+    for n in 0..5 {
+        let map = MapBuf::new(|map| map.string_entry("n", n));
+        let head = Head { application_properties: map.view(), ..Head::default() };
+        world.transfer(transfer(TO_QUEUE, n), &message(&head, n.to_string().as_bytes()));
+    }
+    let receive = |world: &mut World, handle, sql: &str| {
+        let properties = MapBuf::new(|map| map.entry("x-stream-group", "g"));
+        let filter = MapBuf::new(|map| {
+            map.entry("rabbitmq:stream-offset-spec", "first");
+            map.symbol("sql-filter");
+            map.described(0x120, |out| out.string(sql));
+        });
+        let (address, filter) = (Some("/queues/q"), filter.view());
+        let source = Some(Source { address, filter, ..Source::default() });
+        world.attach(&Attach { source, properties: properties.view(), ..receiver(handle, "") });
+        world.put(credit(handle, 9));
+        world.pass(STREAM_START_MS);
+        Vec::from_iter(world.lines().into_iter().filter(|line| line.len() == 1))
+    };
+    assert_eq!(receive(&mut world, 1, "n % 2 = 1"), ["1", "3"]);
+    world.put(outcome(0, DeliveryState::Accepted));
+    world.put(Detach { handle: 1, closed: true, error: None });
+    assert_eq!(receive(&mut world, 2, "n >= 0"), ["3", "4"]);
+}
+
 /// Attaches a pre-settled receiver with credit to a queue of one message, and returns the answers.
 fn answers_to(kind: &str, source: Source<'_>) -> (World, Vec<String>) {
     let mut world = with_queue(kind, &[]);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use leveret_frontend::Answer;
 use leveret_frontend::contract::{Broker, Call};
+use leveret_model::command::QueueChange;
 use leveret_model::names::MQTT_STORE;
 use leveret_model::{BrokerError, ChannelKey, QueueDeclare, QueueId, QueueMeta, Timestamp, User};
 use tracing::warn;
@@ -158,7 +159,7 @@ impl Upkeep {
         let topology = broker.topology();
         let Some(queue) = topology.queue_by_id(id) else { return };
         let Some(task) = self.task(queue, goal) else { return };
-        let change = |change| Call::ChangeQueue(Box::new(change));
+        let change = |change: QueueChange| Call::Propose(Box::new(change.into()));
         let call = match task {
             Task::Lengthen => goal.terms.expiry_change(queue, &topology, now).map(change),
             Task::Convert => goal.terms.conversion(queue, &topology, now).map(change),

@@ -13,7 +13,7 @@ use crate::testing::Touched;
 const STEPS: usize = 150;
 
 /// The time without a lease after which the server closes client connections, in milliseconds.
-const CLOSE_CLIENTS_AFTER_MS: u64 = 10_000;
+pub(super) const CLOSE_CLIENTS_AFTER_MS: u64 = 10_000;
 
 /// The most turns of a machine's connections at one instant.
 const TURNS_MAX: usize = 10_000;

@@ -3,6 +3,7 @@
 use leveret_amqp10::{Map, MapBuf, Value, to_field_value};
 use leveret_codec::Table;
 use leveret_expression::{Condition, Field, Name};
+use leveret_model::queue::membership::GROUP_ARGUMENT;
 use leveret_model::{QueueMeta, StreamRead};
 
 use crate::selector::to_operand;
@@ -57,6 +58,11 @@ impl Filters {
             }
             (Some("rabbitmq:stream-match-unfiltered"), _) if value.as_bool().is_some() => {
                 self.add_argument("x-stream-match-unfiltered", value, stream)
+            }
+            // An invalid name refuses the link, which would otherwise read outside the group.
+            (Some(GROUP_ARGUMENT), _) => {
+                self.arguments.insert(GROUP_ARGUMENT, to_field_value(value));
+                Some(())
             }
             (Some("amqp:properties-filter"), _) | (_, Some(0x173)) => {
                 self.add_pairs(pairs, value.as_map()?, Field::from_symbol)

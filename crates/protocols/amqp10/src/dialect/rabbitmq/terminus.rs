@@ -9,6 +9,7 @@ use leveret_amqp10::{
 use leveret_codec::Table;
 use leveret_frontend::declarer::{Binding, TopologyRequest};
 use leveret_frontend::{REPLY_PREFIX, encode_address};
+use leveret_model::queue::membership::GROUP_ARGUMENT;
 use leveret_model::{Destination, QueueKind, names};
 
 use super::address::{self, OldAddress};
@@ -120,10 +121,21 @@ fn plan_source(
             arguments.insert(argument, to_field_value(value));
         }
     }
+    if let Some(group) = attach.properties.get(GROUP_ARGUMENT) {
+        arguments.insert(GROUP_ARGUMENT, to_field_value(group));
+    }
+    let is_settling = !is_stream || arguments.contains_key(GROUP_ARGUMENT);
     ops.push(Op::Subscribe(NewConsumer { queue: Arc::clone(&queue), is_stream, arguments }.into()));
     let capabilities = if is_stream { FILTER_CAPABILITIES } else { &[] };
-    let consumption =
-        Consumption { queue, is_stream, condition, filter: confirmed, capabilities, locking: None };
+    let consumption = Consumption {
+        queue,
+        is_stream,
+        is_settling,
+        condition,
+        filter: confirmed,
+        capabilities,
+        locking: None,
+    };
     Ok(LinkPlan { ops, purpose: Purpose::Consume(consumption) })
 }
 

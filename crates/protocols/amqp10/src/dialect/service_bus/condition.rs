@@ -67,6 +67,7 @@ impl From<LookupError> for Box<Fault> {
             LookupError::Unavailable | LookupError::TooManyOpen => SERVER_BUSY,
             LookupError::NotNumbered
             | LookupError::SeveralPriorities
+            | LookupError::Stream(_)
             | LookupError::NoDeadLetterExchange => NOT_ALLOWED,
             LookupError::NotFound(_) | LookupError::Locked(_) => MESSAGE_NOT_FOUND,
             LookupError::LockLost(_) => MESSAGE_LOCK_LOST,

@@ -181,6 +181,7 @@ fn receive_from(
     let consumption = Consumption {
         queue: name(),
         is_stream: false,
+        is_settling: true,
         condition: None,
         filter: MapBuf::default(),
         capabilities: &[],

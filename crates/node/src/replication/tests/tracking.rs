@@ -1,0 +1,282 @@
+//! Tests of the sequences, stored offsets and groups of streams, through proxies, restarts and
+//! failovers.
+
+use leveret_cluster::metadata::{FeatureLevel, NodeRole};
+use leveret_engine::QueueId;
+use leveret_engine::limits::{GROUP_HANDOVER_MS, STREAM_OFFSETS_MAX};
+use leveret_engine::queue::lookup::Lookup;
+use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, StreamError};
+
+use super::wait_for_leader;
+use crate::testing::amqp::{Amqp, short, table};
+use crate::testing::streams::{Member, Progress, Writer, ask_stream, declare_partition};
+use crate::testing::{Client, World};
+
+const KINDS: [Progress; 2] = [Progress::Acks, Progress::Stores];
+
+/// Returns `n` nodes and a stream on machine 0 with the offsets 0 to 3.
+fn with_messages(n: usize) -> (World, QueueId) {
+    let mut world = World::new(n, 1);
+    let queue = declare_partition(&mut world);
+    assert_eq!(world.leader(queue), Some(0));
+    Writer::declared(&mut world, n - 1, "w").write(&mut world, 0..2);
+    (world, queue)
+}
+
+fn run(world: &mut World, ms: u64, members: &mut [&mut Member]) {
+    for _ in 0..ms / 20 {
+        world.pump();
+        world.run_for(20);
+        let running = members.iter_mut().filter(|it| world.running(it.machine).is_some());
+        running.for_each(|it| _ = it.poll(world));
+    }
+}
+
+fn store(offset: u64) -> StreamCall {
+    StreamCall::StoreOffset { reference: "g".into(), offset }
+}
+
+fn stored(world: &mut World, machine: usize, queue: QueueId) -> Option<u64> {
+    let answer =
+        ask_stream(world, machine, queue, StreamCall::QueryOffset { reference: "g".into() });
+    let Ok(StreamAnswer::Offset(offset)) = answer else { panic!("{answer:?}") };
+    offset
+}
+
+fn n_messages(world: &mut World, machine: usize, queue: QueueId) -> u64 {
+    let answer = ask_stream(world, machine, queue, StreamCall::Stats);
+    let Ok(StreamAnswer::Stats(stats)) = answer else { panic!("{answer:?}") };
+    stats.end
+}
+
+#[test]
+fn sequence_and_offset_survive_a_crash_of_all_nodes() {
+    for n in [1, 3] {
+        let (mut world, queue) = with_messages(n);
+        ask_stream(&mut world, n - 1, queue, store(2)).unwrap();
+        // The commit log is retired several times, so both are only in a checkpoint.
+        world.set_window(2_048);
+        let mut other = Writer::declared(&mut world, 0, "other");
+        (0..50).for_each(|id| other.write(&mut world, id..id + 1));
+        (0..n).for_each(|machine| world.crash(machine, 0));
+        (0..n).for_each(|machine| world.start(machine));
+        wait_for_leader(&mut world, queue);
+        assert_eq!(stored(&mut world, 0, queue), Some(2));
+        Writer::declared(&mut world, 0, "w").write(&mut world, 0..3);
+        assert_eq!(n_messages(&mut world, 0, queue), 106);
+    }
+}
+
+#[test]
+fn entries_in_flight_at_a_leader_kill_are_stored_once() {
+    for delay_ms in 0..8 {
+        let (mut world, queue) = with_messages(3);
+        let mut writer = Writer::declared(&mut world, 1, "w");
+        writer.publish(1..5);
+        world.pump();
+        world.run_for(delay_ms);
+        world.crash(0, 0);
+        writer.write(&mut world, 3..7);
+        assert!(writer.stored.iter().copied().eq(1..7));
+        assert_eq!(n_messages(&mut world, 2, queue), 14);
+    }
+}
+
+#[test]
+fn latest_store_outlasts_its_connection_and_precedes_a_query_after_a_failover() {
+    let (mut world, queue) = with_messages(3);
+    let mut client = Client::new(world.node(1).unwrap(), world.time());
+    world.crash(0, 0);
+    (0..10_000).rev().for_each(|offset| client.look_up(queue, Lookup::Stream(store(offset))));
+    client.leave();
+    assert_eq!(stored(&mut world, 1, queue), Some(0));
+    assert_eq!(world.node(1).unwrap().origin().lookups().n_refused_stores(), 0);
+}
+
+#[test]
+fn store_beyond_the_limit_is_counted() {
+    let (mut world, queue) = with_messages(1);
+    let mut client = Client::new(world.node(0).unwrap(), world.time());
+    for n in 0..STREAM_OFFSETS_MAX {
+        let call = StreamCall::StoreOffset { reference: n.to_string().into(), offset: 0 };
+        client.now = world.time();
+        client.look_up(queue, Lookup::Stream(call));
+        if n % 1_000 == 0 {
+            run(&mut world, 200, &mut []);
+        }
+    }
+    assert_eq!(ask_stream(&mut world, 0, queue, store(1)), Err(StreamError::TooManyOffsets.into()));
+    assert_eq!(world.node(0).unwrap().origin().lookups().n_refused_stores(), 1);
+}
+
+#[test]
+fn full_leader_refuses_new_references_and_serves_the_known_ones() {
+    let (mut world, queue) = with_messages(3);
+    ask_stream(&mut world, 2, queue, store(1)).unwrap();
+    let leader = world.node(0).unwrap();
+    leader.set_client_object_memory(14);
+    leader.limit_memory(usize::MAX);
+    let new = StreamCall::DeclarePublisher { reference: "new".into() };
+    assert_eq!(ask_stream(&mut world, 2, queue, new), Err(StreamError::NoRoom.into()));
+    assert_eq!(ask_stream(&mut world, 2, queue, store(2)), Ok(StreamAnswer::Done));
+    let mut member = Member::new(&world, 2, queue, "new", Progress::Acks);
+    run(&mut world, 200, &mut [&mut member]);
+    assert!(member.is_out);
+}
+
+#[test]
+fn calls_are_refused_below_level_3() {
+    let mut world = World::at_level(&[NodeRole::Data; 3], 1, FeatureLevel::V2);
+    let queue = declare_partition(&mut world);
+    assert_eq!(ask_stream(&mut world, 1, queue, store(1)), Err(StreamError::NeedsLevel3.into()));
+    world.raise_feature_level();
+    world.run_for(1_000);
+    assert_eq!(ask_stream(&mut world, 1, queue, store(1)), Ok(StreamAnswer::Done));
+}
+
+#[test]
+fn handover_waits_for_the_old_member_on_any_node() {
+    for (kind, machines) in KINDS.into_iter().flat_map(|it| [(it, [0, 1]), (it, [1, 0])]) {
+        let (mut world, queue) = with_messages(3);
+        let mut first = Member::new(&world, machines[0], queue, "g", kind);
+        run(&mut world, 200, &mut [&mut first]);
+        let mut second = Member::new(&world, machines[1], queue, "g", kind);
+        assert_eq!([first.process(), first.process(), first.process()], [0, 1, 2]);
+        run(&mut world, 200, &mut [&mut first, &mut second]);
+        Writer::declared(&mut world, 2, "w").write(&mut world, 2..3);
+        run(&mut world, 200, &mut [&mut first, &mut second]);
+        assert!(first.held == [3] && second.held.is_empty(), "{kind:?}");
+        first.process();
+        run(&mut world, 200, &mut [&mut first, &mut second]);
+        assert!(first.held.is_empty() && second.held == [4, 5], "{kind:?}");
+        second.process();
+        second.leave();
+        run(&mut world, 200, &mut [&mut first]);
+        assert_eq!(first.held, [5], "{kind:?}");
+    }
+}
+
+#[test]
+fn member_keeps_its_turn_and_progress_through_a_reset_moves_and_a_leader_kill() {
+    for kind in KINDS {
+        let (mut world, queue) = with_messages(3);
+        let mut idle = Member::new(&world, 2, queue, "g", kind);
+        world.run_for(1);
+        let mut active = Member::new(&world, 1, queue, "g", kind);
+        run(&mut world, 200, &mut [&mut active]);
+        run(&mut world, 200, &mut [&mut idle, &mut active]);
+        while !idle.held.is_empty() {
+            idle.process();
+        }
+        Writer::declared(&mut world, 2, "w").write(&mut world, 2..4);
+        run(&mut world, 200, &mut [&mut idle, &mut active]);
+        let oldest = active.held[0];
+        let mut expected = Vec::from(active.held.clone());
+        world.flap(0, 1);
+        for leader in [0, 1, 0] {
+            world.move_leader(queue, leader);
+            run(&mut world, 2_000, &mut [&mut idle, &mut active]);
+            assert_eq!(world.leader(queue), Some(leader));
+        }
+        world.crash(0, 0);
+        assert_eq!(active.process(), expected.remove(0));
+        run(&mut world, 20_000, &mut [&mut idle, &mut active]);
+        assert!(active.held.iter().take(3).eq(&expected[..3]) && idle.held.is_empty(), "{kind:?}");
+        assert_eq!(stored(&mut world, 2, queue), Some(oldest), "{kind:?}");
+        active.leave();
+        run(&mut world, 200, &mut [&mut idle]);
+        assert_eq!(idle.held[0], oldest + 1, "{kind:?}");
+    }
+}
+
+#[test]
+fn acks_of_another_group_on_the_same_node_do_not_count_after_a_reset_or_a_move() {
+    let (mut world, queue) = with_messages(3);
+    let [mut slow, mut fast] =
+        ["g", "h"].map(|it| Member::new(&world, 1, queue, it, Progress::Acks));
+    run(&mut world, 200, &mut [&mut slow, &mut fast]);
+    assert_eq!([fast.process(), fast.process()], [0, 1]);
+    world.flap(0, 1);
+    run(&mut world, 1_000, &mut [&mut slow, &mut fast]);
+    world.move_leader(queue, 1);
+    run(&mut world, 2_000, &mut [&mut slow, &mut fast]);
+    assert_eq!((stored(&mut world, 2, queue), slow.process()), (None, 0));
+    assert_eq!(stored(&mut world, 1, queue), Some(0));
+}
+
+#[test]
+fn requeue_that_a_killed_leader_never_saw_is_read_again() {
+    let (mut world, queue) = with_messages(3);
+    let mut member = Member::new(&world, 1, queue, "g", Progress::Acks);
+    run(&mut world, 200, &mut [&mut member]);
+    world.crash(0, 0);
+    member.requeue();
+    assert_eq!([member.process(), member.process(), member.process()], [1, 2, 3]);
+    run(&mut world, 20_000, &mut [&mut member]);
+    assert_eq!(member.held, [0, 1, 2, 3]);
+}
+
+#[test]
+fn member_of_a_paused_node_is_replaced_once_that_node_has_closed_its_clients() {
+    for (kind, paused) in KINDS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+        let (mut world, queue) = with_messages(3);
+        let mut first = Member::new(&world, paused, queue, "g", kind);
+        run(&mut world, 200, &mut [&mut first]);
+        first.process();
+        run(&mut world, 200, &mut [&mut first]);
+        world.hang(paused, 60_000);
+        let mut second = Member::new(&world, 2, queue, "g", kind);
+        run(&mut world, 5_000, &mut [&mut second]);
+        // The transport closes the connections to a silent peer.
+        [1 - paused, 2].into_iter().for_each(|other| world.cut(paused, other));
+        run(&mut world, 7_500, &mut [&mut second]);
+        assert!(second.held.is_empty(), "two active members, {kind:?}");
+        run(&mut world, 10_000, &mut [&mut second]);
+        assert_eq!(second.held, [1, 2, 3], "{kind:?}");
+    }
+}
+
+#[test]
+fn member_that_does_not_give_up_its_turn_is_cancelled() {
+    for kind in KINDS {
+        let (mut world, queue) = with_messages(3);
+        let mut stuck = Member::new(&world, 1, queue, "g", kind);
+        run(&mut world, 200, &mut [&mut stuck]);
+        let mut next = Member::new(&world, 2, queue, "g", kind);
+        run(&mut world, GROUP_HANDOVER_MS - 1_000, &mut [&mut stuck, &mut next]);
+        assert!(!stuck.is_out && next.held.is_empty(), "{kind:?}");
+        run(&mut world, 2_000, &mut [&mut stuck, &mut next]);
+        assert!(stuck.is_out && next.held == [0, 1, 2, 3], "{kind:?}");
+    }
+}
+
+#[test]
+fn named_amqp_consumer_resumes_after_its_last_ack_on_another_node() {
+    let (mut world, _) = with_messages(3);
+    let consume = |world: &mut World, machine| {
+        let mut client = Amqp::connect(world.node(machine).unwrap(), world.time());
+        let arguments = [("x-stream-group", "g".into()), ("x-stream-offset", "first".into())];
+        let arguments = table(&arguments).to_bytes();
+        let length = (arguments.len() as u32).to_be_bytes();
+        client.method(1, (60, 10), &[0, 0, 0, 0, 0, 10, 0]);
+        client.method(
+            1,
+            (60, 20),
+            &[&[0, 0][..], &short("main"), &[0, 0], &length, &arguments].concat(),
+        );
+        for _ in 0..5 {
+            client.flush(world.time());
+            run(world, 40, &mut []);
+        }
+        client
+    };
+    let mut first = consume(&mut world, 1);
+    assert_eq!(first.received.len(), 4);
+    for tag in [1u64, 2, 4] {
+        first.method(1, (60, 80), &[&tag.to_be_bytes()[..], &[0]].concat());
+    }
+    first.flush(world.time());
+    first.disconnect(world.time());
+    let bodies = consume(&mut world, 2).received.into_iter().map(|message| message.body);
+    assert!(bodies.eq([1u64, 1].map(u64::to_be_bytes)));
+}

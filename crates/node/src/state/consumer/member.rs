@@ -1,0 +1,83 @@
+//! The origin node's copy of the standing of a group's member, with which it resumes on any leader.
+
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::{ProxyRequest, SettleAction, SettledRange};
+use leveret_engine::queue::membership::{MemberNotice, Membership, Mode, Standing};
+use leveret_engine::{ConsumerNotice, SeqRange, Settlement, Table};
+
+use super::{ProxyConsumer, weight};
+use crate::state::peers::Peers;
+use crate::state::ranges::row;
+
+pub(super) struct RelayedMember {
+    /// Whether its acks advance the stored offset.
+    has_acks: bool,
+    pub(super) standing: Standing,
+}
+
+impl RelayedMember {
+    pub(super) fn of(arguments: &Table) -> Option<Self> {
+        let Membership { mode, standing, .. } = Membership::of(arguments)?;
+        Some(Self { has_acks: mode != Mode::Client, standing })
+    }
+
+    fn apply(&mut self, notice: MemberNotice) {
+        // The notice may have crossed a requeue, which the leader has yet to see.
+        let is_crossed =
+            self.has_acks && self.standing == Standing::Yielding && notice != MemberNotice::Stopped;
+        if !is_crossed {
+            self.standing = notice.standing();
+        }
+    }
+
+    /// Makes a member yield, so that no later leader takes an offset that it has given back for
+    /// acknowledged.
+    fn yield_turn(&mut self) {
+        if self.has_acks && self.standing == Standing::Reading {
+            self.standing = Standing::Yielding;
+        }
+    }
+}
+
+impl ProxyConsumer {
+    pub(crate) fn is_member(&self) -> bool {
+        self.inbox.lock().member.is_some()
+    }
+
+    /// Takes over the offsets that a member had from the local queue. `has_settled` says that its
+    /// client has settled others in a way that is not known.
+    pub(crate) fn inherit_held(&self, held: &[SeqRange], has_settled: bool) {
+        let inbox = &mut *self.inbox.lock();
+        held.iter().for_each(|range| inbox.unacked.insert(row(*range)));
+        inbox.member.iter_mut().filter(|_| has_settled).for_each(RelayedMember::yield_turn);
+    }
+
+    /// Records how the client has settled some deliveries.
+    pub(crate) fn note_settlement(&self, how: Settlement) {
+        if matches!(how, Settlement::Requeue | Settlement::RequeueFailed) {
+            self.inbox.lock().member.iter_mut().for_each(RelayedMember::yield_turn);
+        }
+    }
+
+    /// Passes on a notice from the node `from`, unless it predates the member's last resume.
+    pub(crate) fn receive_member_notice(&self, from: NodeId, notice: MemberNotice, peers: &Peers) {
+        let inbox = &mut *self.inbox.lock();
+        let is_current = inbox.leader == Some(from) && inbox.unanswered.is_none();
+        let Some(member) = inbox.member.as_mut().filter(|_| is_current) else { return };
+        member.apply(notice);
+        let has_acks = member.has_acks;
+        if let MemberNotice::Started { offset } = notice {
+            inbox.next = Some(offset);
+        } else if !has_acks && !inbox.deliveries.is_empty() {
+            // They would otherwise wait for credit, and reach the client in its next turn.
+            let (queue, consumer, how) = (self.queue, self.spec.id, SettleAction::Requeue);
+            let bytes = inbox.deliveries.iter().map(weight).sum();
+            let returned = |range| SettledRange { consumer: Some(consumer), range, how };
+            let settles = inbox.clear().into_iter().map(returned).collect();
+            peers.send_request(from, ProxyRequest::Settle { queue, settles });
+            peers.send_request(from, ProxyRequest::Room { queue, consumer, bytes });
+            self.send_flow(inbox, peers);
+        }
+        self.notify(ConsumerNotice::Member(notice));
+    }
+}
