@@ -145,6 +145,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leveret_stream_lag_seconds{instance="a",vhost="shop",queue="orders-0",group="billing"}', values: 300x19 301x60}
+    alert_rule_test:
+      - {alertname: LeveretStreamLag, eval_time: 24m, exp_alerts: []}
+      - alertname: LeveretStreamLag
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: shop, queue: orders-0, group: billing}
+            exp_annotations:
+              summary: 'billing is more than five minutes behind in the stream orders-0 (vhost shop)'
+              description: 'Check its consumers with `leveret ctl list_stream_lag`. If it is retired, run `leveret ctl delete_offset`.'
+
+  - interval: 1m
+    input_series:
       - {series: 'leveret_messages_dropped_total{instance="a",reason="refused"}', values: 0x19 3x60}
       - {series: 'leveret_messages_dropped_total{instance="a",reason="expired"}', values: 0+5x80}
     alert_rule_test:

@@ -162,12 +162,12 @@ def test_the_ingress_follows_the_path_prefix_and_reaches_websocket_ports():
 def test_the_network_policy_opens_every_port_but_the_cluster_port():
     clients = [{"podSelector": {"matchLabels": {"app": "shop"}}}]
     objects = render({"networkPolicy": {"enabled": True, "clientsFrom": clients},
-                      "protocols": {"mqtt": True}, "tls": {"secretName": "a"}})
+                      "protocols": {"mqtt": True, "stream": True}, "tls": {"secretName": "a"}})
     policy = objects["NetworkPolicy/a-leveret"]["spec"]
     among_nodes, *others = policy["ingress"]
     assert among_nodes == {"from": [{"podSelector": policy["podSelector"]}]}
     sources = {port["port"]: rule.get("from") for rule in others for port in rule["ports"]}
-    assert sources == {**dict.fromkeys([5672, 5671, 1883, 8883, 15672], clients), 15692: None}
+    assert sources == {**dict.fromkeys([5672, 5671, 1883, 8883, 5552, 5551, 15672], clients), 15692: None}
     assert {port["containerPort"] for port in pod_of(objects)["containers"][0]["ports"]} == {*sources, 25672}
 
 

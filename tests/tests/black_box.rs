@@ -62,6 +62,7 @@ mod shovels;
 mod shovels_amqp10;
 mod shutdown;
 mod startup;
+mod stream_operations;
 mod streams;
 mod stuck;
 mod timeline;

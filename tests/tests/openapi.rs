@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use crate::amqp10_views::Peer;
+use crate::stream_operations::StreamPeer;
 use boon::{Compiler, Schemas};
 use leveret_api::{self as api, openapi, read, read_list, to_json};
 use leveret_tests::{Broker, Client, Management, Options, TIMEOUT, eventually, free_address};
@@ -155,6 +156,7 @@ fn every_operation_matches_the_openapi_document() {
         checker.set(place, &node);
     }
     inspect_mqtt(&mut checker);
+    inspect_streams(&mut checker);
     create_users(&mut checker);
     create_topology(&mut checker);
     create_links(&mut checker, &broker);
@@ -194,6 +196,44 @@ fn inspect_mqtt(checker: &mut Checker) {
         }
     }
     checker.api = other;
+}
+
+/// Uses a broker of its own, whose super stream `q` has a publisher, a consumer and an offset.
+fn inspect_streams(checker: &mut Checker) {
+    let address = free_address();
+    let broker =
+        Broker::with(&Options::default().set("LEVERET_STREAM_LISTEN", address.to_string()));
+    let other = std::mem::replace(&mut checker.api, Management(broker.management()));
+    let parameters = checker.parameters.clone();
+    checker.send("PUT /api/stream/super-streams/{vhost}/{name}", &json!({"partitions": 1}));
+    let mut peer = StreamPeer::connect(address);
+    peer.publish("q-0", "q");
+    peer.subscribe("q-0");
+    let connection = eventually("the connection is listed", TIMEOUT, || {
+        read_list::<api::Connection>(&checker.call("GET /api/stream/connections")).pop()
+    });
+    checker.set("connections/{vhost}/{name}", &connection.name);
+    for place in ["/streams/{vhost}/{name}", "/stream/{vhost}/{name}", "publishers/{vhost}/{name}"]
+    {
+        checker.set(place, "q-0");
+    }
+    let stream = "/api/leveret/streams/{vhost}/{name}";
+    checker.send(&format!("PUT {stream}/offsets/{{reference}}"), &json!({"position": "next"}));
+    checker.send(&format!("POST {stream}/truncate"), &json!({"before": {"offset": 0}}));
+    let mut operations = checker.operations();
+    operations.retain(|operation| is_about_streams(operation));
+    for operation in operations.iter().filter(|it| it.starts_with("GET ")) {
+        assert_ne!(checker.call(operation), json!([]), "{operation}");
+    }
+    checker.call("DELETE /api/stream/connections/{vhost}/{name}");
+    checker.call(&format!("DELETE {stream}/offsets/{{reference}}"));
+    checker.call(&format!("DELETE {stream}/writers/{{reference}}"));
+    checker.call("DELETE /api/leveret/super-streams/{vhost}/{name}");
+    (checker.api, checker.parameters) = (other, parameters);
+}
+
+fn is_about_streams(route: &str) -> bool {
+    route.contains("/stream") || route.contains("/super-streams/")
 }
 
 fn create_users(checker: &mut Checker) {
@@ -379,9 +419,10 @@ fn connect(broker: &Broker, checker: &mut Checker) -> Client {
 fn read_all(checker: &mut Checker) {
     for operation in checker.operations() {
         let Some(route) = operation.strip_prefix("GET ") else { continue };
-        // `list_sessions` and `inspect_mqtt` have read the routes that need another protocol.
+        // Other steps have read the routes that need another protocol.
         if route.ends_with("/sessions")
             || route.starts_with(MQTT_ROUTES)
+            || is_about_streams(route)
             || NOT_EXERCISED.iter().any(|(named, _)| *named == operation)
         {
             continue;

@@ -36,6 +36,8 @@ mod rules;
 mod schedules;
 mod snapshot;
 mod statuses;
+#[doc(hidden)]
+pub mod super_streams;
 mod transient;
 mod updates;
 mod users;

@@ -16,6 +16,8 @@ mod resources;
 #[doc(hidden)]
 pub mod sessions;
 #[doc(hidden)]
+pub mod streams;
+#[doc(hidden)]
 pub mod traffic;
 mod whereabouts;
 mod workbench;
@@ -409,6 +411,11 @@ pub trait Proposer: Send + Sync {
     /// Returns the view of AMQP 1.0 connections, if the broker has one.
     #[doc(hidden)]
     fn sessions(&self) -> Option<&dyn sessions::Sessions> {
+        None
+    }
+    /// Returns the view of streams and their clients, if the broker has one.
+    #[doc(hidden)]
+    fn streams(&self) -> Option<&dyn streams::Streams> {
         None
     }
     /// Returns the shovels and federation links, if the broker runs them.

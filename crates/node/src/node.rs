@@ -56,7 +56,7 @@ use crate::state::{
     Removal, Sender, StateConfig, Timer, Turn,
 };
 use crate::stats::{Spans, Stats};
-use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
+use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser, StreamDesk};
 
 /// One broker, without threads, sockets or a clock.
 ///
@@ -216,8 +216,7 @@ impl Node {
         /// Sets the limits of that budget, and those that follow from them.
         #[doc(hidden)]
         pub fn set_memory_limits(limits: MemoryLimits);
-        /// Derives the bounds on what clients create from the memory of the container or machine.
-        /// They are unlimited until then.
+        /// Bounds what clients create, which is unlimited until then, by the host's memory.
         #[doc(hidden)]
         pub fn set_client_object_memory(memory_bytes: u64);
         /// Returns the bytes of what clients have created, and the node's bound on them.
@@ -377,6 +376,12 @@ impl Node {
     /// Returns the entry point for scanning queues and for removing chosen messages.
     pub fn browser(&self) -> &QueueBrowser {
         self.admin.browser()
+    }
+
+    /// Returns the management API's access to streams and their clients.
+    #[doc(hidden)]
+    pub fn streams(&self) -> StreamDesk<'_> {
+        StreamDesk::new(&self.state, &self.origin, &self.views)
     }
 
     /// Reports to `observer` whether a federated queue should pull. Only its leader has demand.

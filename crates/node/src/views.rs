@@ -8,6 +8,7 @@ mod holders;
 mod name;
 mod replicas;
 mod sessions;
+mod streams;
 mod traffic;
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,7 +16,9 @@ use std::sync::Arc;
 
 use leveret_engine::auth::LoginCounts;
 use leveret_engine::drops::DropTotal;
+use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::timeline::Inbox;
+use leveret_engine::view::streams::ErrorCounts;
 use leveret_engine::view::traffic::Traffic;
 use leveret_engine::view::{
     AMQP_0_9_1, Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView,
@@ -42,6 +45,7 @@ pub use self::changes::ChangeDesk;
 pub use self::holders::HolderDesk;
 pub(crate) use self::name::{NamedConfig, cluster_name};
 pub use self::sessions::SessionDesk;
+pub use self::streams::StreamDesk;
 
 /// The node as the management API reads it.
 pub(crate) struct NodeViews {
@@ -50,6 +54,7 @@ pub(crate) struct NodeViews {
     stats: Arc<Stats>,
     auth: Arc<Authenticator>,
     traffic: TrafficView,
+    stream_errors: Arc<ErrorCounts>,
 }
 
 impl NodeViews {
@@ -64,6 +69,7 @@ impl NodeViews {
             stats: Arc::clone(stats),
             auth: Arc::clone(auth),
             traffic: TrafficView::new(state, stats),
+            stream_errors: Arc::default(),
         })
     }
 
@@ -194,7 +200,8 @@ impl Registry for NodeViews {
                 no_ack: consumer.spec.no_ack,
                 exclusive: consumer.spec.exclusive,
                 active: consumer.active,
-                alone: queue.settings().single_active_consumer,
+                alone: queue.settings().single_active_consumer
+                    || consumer.spec.arguments.contains_key(MEMBER_ARGUMENT),
                 prefetch: consumer.spec.prefetch,
                 unacked: consumer.unacked,
                 timeout_ms,
@@ -202,6 +209,7 @@ impl Registry for NodeViews {
                     // These markers are not the client's.
                     let mut own = consumer.spec.arguments.clone();
                     own.remove(leveret_engine::CREDIT_ARGUMENT);
+                    own.remove(MEMBER_ARGUMENT);
                     own.remove(crate::state::PROTOCOL_ARGUMENT);
                     own
                 },

@@ -8,4 +8,5 @@ mod holders;
 pub(crate) mod internal_client;
 pub(crate) mod mqtt_view;
 pub(crate) mod process_view;
+mod streams;
 mod workbench;

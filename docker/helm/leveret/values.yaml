@@ -49,6 +49,9 @@ protocols:
   mqtt: false
   # Port 61613, and 61614 with TLS.
   stomp: false
+  # RabbitMQ's stream protocol: port 5552, and 5551 with TLS. For clients outside Kubernetes, set
+  # stream.advertised_host in `config` to the load balancer's name.
+  stream: false
   # AMQP 1.0 over WebSocket: port 15678, and 15677 with TLS.
   webAmqp: false
   # Port 15675, and 15676 with TLS.
@@ -99,7 +102,7 @@ service:
   # The networks that may reach a LoadBalancer. Empty allows all.
   loadBalancerSourceRanges: []
   # Fixed ports of a NodePort or LoadBalancer by name, such as `amqp: 30672`. The names are amqp, amqps, management,
-  # service-bus-https, and mqtt, stomp, web-amqp, web-mqtt and web-stomp, each also with the suffix -tls.
+  # service-bus-https, and mqtt, stomp, stream, web-amqp, web-mqtt and web-stomp, each also with the suffix -tls.
   nodePorts: {}
   # `Local` keeps the addresses of external clients.
   externalTrafficPolicy: ""

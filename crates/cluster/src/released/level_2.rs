@@ -179,7 +179,8 @@ fn queue_change() -> TopologyCommand {
 
 fn creation() -> TopologyCommand {
     let commands = vec![Command::DeclareQueue(queue_declare("new", true))];
-    leveret_model::command::Creation { vhost: VHOST.into(), name: "new".into(), commands }.into()
+    let name = Some("new".into());
+    leveret_model::command::Creation { vhost: VHOST.into(), name, commands }.into()
 }
 
 fn new_arguments() -> [ArgumentsSpec; 2] {

@@ -60,10 +60,10 @@ pub enum TopologyCommand {
 pub struct Creation {
     /// The vhost.
     pub vhost: Arc<str>,
-    /// The name that no queue and no exchange may have yet, in any ASCII case.
-    pub name: Arc<str>,
-    /// Declares of durable queues and exchanges, and binds from an existing exchange to a queue
-    /// that an earlier one declares.
+    /// A name that no queue and no exchange may have yet, in any ASCII case.
+    pub name: Option<Arc<str>>,
+    /// Declares of durable queues and exchanges, and binds from an existing or earlier exchange to
+    /// a queue that an earlier one declares.
     pub commands: Vec<Command>,
 }
 

@@ -6,9 +6,10 @@ use super::{Topology, Vhost};
 use crate::auth::Dialect;
 use crate::command::{Applied, BindingSpec, Command, Creation, Destination, Outcome};
 use crate::error::{BrokerError, ResourceName};
+use crate::exchange::Exchange;
 use crate::exchange::check::{self, BindingCheck};
 use crate::settings::QueueKind;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Topology {
@@ -59,7 +60,7 @@ impl Topology {
     fn check_parts(&self, creation: &Creation) -> Result<(), BrokerError> {
         let vhost = self.require_vhost(&creation.vhost)?;
         let mut queues = BTreeMap::new();
-        let mut exchanges = BTreeSet::new();
+        let mut exchanges = BTreeMap::new();
         for command in &creation.commands {
             let is_valid = match command {
                 Command::DeclareQueue(declare) => {
@@ -69,13 +70,17 @@ impl Topology {
                         && queues.insert(&declare.name, kind).is_none()
                 }
                 Command::DeclareExchange(declare) => {
-                    super::exchanges::parse_type(&declare.kind)?;
+                    let exchange_type = super::exchanges::parse_type(&declare.kind)?;
+                    let exchange = Exchange::new(exchange_type, declare);
                     declare.vhost == creation.vhost
                         && declare.durable
-                        && exchanges.insert(&declare.name)
+                        && exchanges.insert(&declare.name, exchange).is_none()
                 }
                 Command::Bind(spec) if spec.vhost == creation.vhost => {
-                    vhost.check_bind_to_new_queue(spec, &queues)?
+                    match exchanges.get(&spec.source) {
+                        Some(source) => check_bind_ends(source, spec, &queues)?,
+                        None => check_bind_ends(vhost.durable_source(spec)?, spec, &queues)?,
+                    }
                 }
                 _ => false,
             };
@@ -88,21 +93,24 @@ impl Topology {
     }
 }
 
+/// Checks a binding, and returns whether its destination is among the `new` queues.
+fn check_bind_ends(
+    source: &Exchange,
+    spec: &BindingSpec,
+    new: &BTreeMap<&Arc<str>, QueueKind>,
+) -> Result<bool, BrokerError> {
+    super::bindings::check_default(spec)?;
+    let Destination::Queue(name) = &spec.destination else { return Ok(false) };
+    let queue = new.get(name).copied();
+    check::binding(source, BindingCheck { key: &spec.key, arguments: &spec.arguments, queue })?;
+    Ok(queue.is_some())
+}
+
 impl Vhost {
-    /// Checks a binding, and returns whether its destination is among the `new` queues.
-    fn check_bind_to_new_queue(
-        &self,
-        spec: &BindingSpec,
-        new: &BTreeMap<&Arc<str>, QueueKind>,
-    ) -> Result<bool, BrokerError> {
-        super::bindings::check_default(spec)?;
+    /// Returns the existing, durable source of a binding.
+    fn durable_source(&self, spec: &BindingSpec) -> Result<&Arc<Exchange>, BrokerError> {
         let missing = || BrokerError::NotFound(ResourceName::exchange(&spec.vhost, &*spec.source));
-        let source = self.exchange(&spec.source).filter(|source| source.durable);
-        let source = source.ok_or_else(missing)?;
-        let Destination::Queue(name) = &spec.destination else { return Ok(false) };
-        let queue = new.get(name).copied();
-        check::binding(source, BindingCheck { key: &spec.key, arguments: &spec.arguments, queue })?;
-        Ok(queue.is_some())
+        self.exchange(&spec.source).filter(|source| source.durable).ok_or_else(missing)
     }
 
     /// Returns whether a committed object has the name of a creation, or that of one of its parts.
@@ -120,7 +128,7 @@ impl Vhost {
             }
             _ => false,
         };
-        creation.commands.iter().any(exists)
-            || names.any(|name| name.eq_ignore_ascii_case(&creation.name))
+        let is_taken = |wanted: &str| names.any(|name| name.eq_ignore_ascii_case(wanted));
+        creation.commands.iter().any(exists) || creation.name.as_deref().is_some_and(is_taken)
     }
 }

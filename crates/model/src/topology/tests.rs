@@ -15,6 +15,7 @@ mod records;
 mod route_test;
 mod rules;
 mod snapshot;
+mod super_streams;
 mod versions;
 
 use super::*;

@@ -290,7 +290,7 @@ impl Planner<'_> {
             commands.push(command);
         }
         let creation =
-            Creation { vhost: Arc::clone(self.vhost.name()), name: name.into(), commands };
+            Creation { vhost: Arc::clone(self.vhost.name()), name: Some(name.into()), commands };
         Some(TopologyCommand::from(creation).by(self.user))
     }
 

@@ -3,6 +3,7 @@
 use crate::admin::changes::NodeChanges;
 use crate::admin::holders::NodeHolders;
 use crate::admin::internal_client;
+use crate::admin::streams::NodeStreams;
 use crate::admin::workbench::NodeWorkbench;
 use crate::clock::Clock;
 use crate::config::vhost_defaults::VhostDefaults;
@@ -14,6 +15,7 @@ use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::view::changes::QueueChanges;
 use leveret_engine::view::holders::Holders;
 use leveret_engine::view::sessions::Sessions;
+use leveret_engine::view::streams::Streams;
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
     DeleteConditions, JobScope, Links, Proposer, PutMessage, Redrive, RedriveView, Registry,
@@ -48,6 +50,7 @@ pub(crate) struct AdminBackend {
     workbench: Arc<NodeWorkbench>,
     changes: NodeChanges,
     holders: NodeHolders,
+    streams: NodeStreams,
     links: Arc<dyn Links>,
     vhost_defaults: VhostDefaults,
     message_bytes_max: usize,
@@ -67,6 +70,7 @@ impl AdminBackend {
         Self {
             changes: NodeChanges { node: Arc::clone(&node), clock: Arc::clone(&clock) },
             holders: NodeHolders { node: Arc::clone(&node), clock: Arc::clone(&clock) },
+            streams: NodeStreams::new(&node, &clock, config),
             node,
             clock,
             workbench: Arc::new(workbench),
@@ -286,6 +290,10 @@ impl Proposer for AdminBackend {
 
     fn sessions(&self) -> Option<&dyn Sessions> {
         Some(&self.holders)
+    }
+
+    fn streams(&self) -> Option<&dyn Streams> {
+        Some(&self.streams)
     }
 
     fn links(&self) -> Option<Arc<dyn Links>> {

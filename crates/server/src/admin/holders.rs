@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 /// How long connections may take to answer. A peer must respond within three seconds.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Implements [`Holders`] and [`Sessions`] on a [`Node`].
 pub(crate) struct NodeHolders {

@@ -33,6 +33,7 @@ pub mod service_bus;
 mod sessions;
 mod stats;
 mod status;
+mod streams;
 mod stuck;
 mod timeline;
 mod traffic;

@@ -15,9 +15,12 @@ use leveret_model::auth::{
 };
 use leveret_model::command::Outcome;
 use leveret_model::drops::{DropCause, DropTotal};
+use leveret_model::queue::lookup::LookupError;
+use leveret_model::queue::tracking::{StreamAnswer, StreamCall, Tracking};
 use leveret_model::record::sections::SectionsBuf;
 use leveret_model::timeline::Inbox;
 use leveret_model::topology::{Topology, TopologyConfig, default_commands};
+use leveret_model::view::streams::{StreamClients, Streams};
 use leveret_model::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
     BoxFuture, CertificateView, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
@@ -33,6 +36,7 @@ use leveret_model::{
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tower::ServiceExt as _;
 
 pub(crate) struct Fake {
@@ -52,6 +56,7 @@ pub(crate) struct Fake {
     pub(crate) published: Mutex<Vec<AdminPublish>>,
     /// The messages appended directly to queues.
     pub(crate) put: Mutex<Vec<PutMessage>>,
+    pub(crate) trackings: Mutex<HashMap<QueueId, Tracking>>,
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
     pub(crate) links: Arc<FakeLinks>,
     pub(crate) budget: Arc<FakeBudget>,
@@ -82,6 +87,7 @@ impl Fake {
             closed: Mutex::default(),
             published: Mutex::default(),
             put: Mutex::default(),
+            trackings: Mutex::default(),
             redrives: Mutex::default(),
             links: Arc::default(),
             budget: Arc::default(),
@@ -365,7 +371,45 @@ impl NodeView for Fake {
     }
 }
 
+/// The leaders of its streams answer only the request for their tracking.
+impl Streams for Fake {
+    fn clients(&self, _connection: ConnectionId) -> BoxFuture<'static, Option<StreamClients>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    fn ask(
+        &self,
+        stream: QueueId,
+        call: StreamCall,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<StreamAnswer, LookupError>> {
+        let tracking = self.tracking(stream).filter(|_| call == StreamCall::ListTracking);
+        let answer = tracking.map(|tracking| StreamAnswer::Tracking(Box::new(tracking)));
+        Box::pin(std::future::ready(answer.ok_or(LookupError::Unavailable)))
+    }
+
+    fn tracking(&self, stream: QueueId) -> Option<Tracking> {
+        self.trackings.lock().unwrap().get(&stream).cloned()
+    }
+
+    fn partitions_max(&self) -> usize {
+        10
+    }
+
+    fn n_refused_stores(&self) -> u64 {
+        0
+    }
+
+    fn n_errors(&self, _code: u16) -> u64 {
+        0
+    }
+}
+
 impl Proposer for Fake {
+    fn streams(&self) -> Option<&dyn Streams> {
+        Some(self)
+    }
+
     fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError> {
         let Credentials::Password(password) = login.proof else {
             let user = self.topology.lock().unwrap().user(login.user).cloned();

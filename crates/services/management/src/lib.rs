@@ -43,6 +43,7 @@ mod samples;
 #[doc(hidden)]
 pub mod sign_on;
 mod sort;
+mod stream_groups;
 mod task;
 mod timestamp;
 mod web_ui;

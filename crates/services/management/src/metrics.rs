@@ -22,6 +22,7 @@ mod node;
 mod objects;
 mod replication;
 mod scrape;
+mod streams;
 
 use crate::State;
 use crate::budget::{MemoryBudget, Reservation, Workers};
@@ -178,6 +179,7 @@ fn render(state: &State, selection: &Selection) -> String {
     flows::collect(state, selection, &totals, &mut scrape);
     replication::collect(state, selection, &mut scrape);
     links::collect(state, selection, &mut scrape);
+    streams::collect(state, selection, &mut scrape);
     cluster::topology(state, selection, &mut scrape);
     if selection.groups.is_none() {
         scrape.add(&ProcessCollector::for_self());

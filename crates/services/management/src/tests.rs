@@ -12,6 +12,7 @@ mod messages;
 mod redrives;
 mod routes;
 mod sign_on;
+mod streams;
 mod timeline;
 
 use crate::fake::{Fake, send};

@@ -84,6 +84,7 @@ const FILES: &[(&str, &str, &str)] = &files![
     ("/web/session.js", SCRIPT, "session.js"),
     ("/web/settings.js", SCRIPT, "settings.js"),
     ("/web/sign-on.js", SCRIPT, "sign-on.js"),
+    ("/web/streams.js", SCRIPT, "streams.js"),
     ("/web/stuck.js", SCRIPT, "stuck.js"),
     ("/web/summary.js", SCRIPT, "summary.js"),
     ("/web/tail.js", SCRIPT, "tail.js"),

@@ -12,9 +12,9 @@ import { heading, linkTo } from "./route.js";
  */
 export function consumerTable(first) {
   // A user without the monitoring tag does not get the names of other users' channels.
-  // An AMQP 1.0 link has only a connection.
+  // An AMQP 1.0 link has only a connection, and so does a consumer on channel 0.
   const connection = (details) => (details.connection_name ? clientLink(details.connection_name, details.user_provided_name) : details.user);
-  const channel = ({ channel_details: details = {} }) => (details.name ? channelLink(details.name, details.user_provided_name) : connection(details));
+  const channel = ({ channel_details: details = {} }) => (details.name && details.number > 0 ? channelLink(details.name, details.user_provided_name) : connection(details));
   return table([
     first === "channel" ? { title: "Channel", cell: channel } : { title: "Queue", cell: ({ queue }) => queueLink(queue.vhost, queue.name) },
     { title: "Consumer tag", minor: true, cell: (consumer) => h("span", { class: "mono" }, consumer.consumer_tag) },

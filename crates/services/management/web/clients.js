@@ -11,6 +11,7 @@ import { withhold } from "./permitted.js";
 import { channelLink, clientLink, paged, queueLink } from "./queues.js";
 import { describe, heading, linkTo } from "./route.js";
 import { may, session } from "./session.js";
+import { streamClients } from "./streams.js";
 
 const state = (name) => tag(name ?? "", name === "running" ? "good" : name === "blocked" || name === "blocking" ? "bad" : "warn");
 const connectionState = (c) => [state(c.state), c.leveret_waits_for_memory && tag("waits for memory", "warn")].filter(Boolean);
@@ -44,6 +45,7 @@ export function connection([name]) {
   const list = table(channelColumns, { empty: "No channels." });
   const channelBox = box("Channels", h("div", { class: "box flush" }, list.node));
   const sessions = sessionTables();
+  const streams = streamClients();
   const lanes = h("div");
   const close = danger("Close", question, async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Connection closed."; });
   withhold(close);
@@ -56,20 +58,22 @@ export function connection([name]) {
     const hasSessions = c.container_id !== undefined;
     if (hasSessions) sessions.show(c.vhost, await get(`connections/${path(name)}/sessions`));
     const isMqtt = c.protocol.includes("MQTT");
+    const isStream = c.protocol === "stream";
+    if (isStream) await streams.update(c.vhost, name);
     lanes.hidden = isMqtt;
-    if (!lanes.firstChild) lanes.append(hasSessions ? sessions.node : channelBox);
+    if (!lanes.firstChild) lanes.append(hasSessions ? sessions.node : isStream ? streams.node : channelBox);
     title.replaceChildren(heading(c.user_provided_name || name, c.vhost));
     close.hidden = !may("administrator") && c.user !== session.name;
     traffic.update(c);
     about.replaceChildren(facts([
       ["Addresses", name], ["User", c.user], ["Node", c.node], ["State", connectionState(c)], ["Protocol", c.protocol], ["SASL mechanism", c.auth_mechanism],
       ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", dateTime(c.connected_at)], [isMqtt ? "Keep alive" : hasSessions ? "Idle timeout" : "Heartbeat", c.timeout ? `${c.timeout} s` : "disabled"],
-      ...(isMqtt ? [] : [["Frame max", `${number(c.frame_max)} bytes`], ["Channel limit", number(c.channel_max)]]), ["From client", bytes(c.recv_oct)], ["To client", bytes(c.send_oct)],
-      ...(isMqtt ? await mqttFacts(c) : [hasSessions ? ["Container ID", c.container_id] : ["Consumes from", await consumed(channels)]]),
+      ...(isMqtt ? [] : [["Frame max", `${number(c.frame_max)} bytes`]]), ...(isMqtt || isStream ? [] : [["Channel limit", number(c.channel_max)]]), ["From client", bytes(c.recv_oct)], ["To client", bytes(c.send_oct)],
+      ...(isMqtt ? await mqttFacts(c) : isStream ? [] : [hasSessions ? ["Container ID", c.container_id] : ["Consumes from", await consumed(channels)]]),
     ]));
     library.replaceChildren(facts([
       ["Client properties", pairs(client)],
-      ...(hasSessions || isMqtt ? [] : [["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name))]]),
+      ...(hasSessions || isMqtt || isStream ? [] : [["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name))]]),
     ]));
     list.show(channels);
   }

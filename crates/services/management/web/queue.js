@@ -20,6 +20,7 @@ import { entityBox, isEntity } from "./queue-entity.js";
 import { features, MQTT_STORE, mqttClientOf, stateTag, underReplicated } from "./queues.js";
 import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
 import { may, session } from "./session.js";
+import { streamBox } from "./streams.js";
 import { holdersBox } from "./stuck.js";
 import { tailBox } from "./tail.js";
 
@@ -48,6 +49,7 @@ export function view([vhost, name], _query, refresh) {
   const holders = holdersBox(vhost, name, refresh);
   const changes = queueChanges(vhost, name, refresh);
   const entity = entityBox(vhost, name);
+  const stream = streamBox(vhost, name, refresh);
   const full = describe("queue", name, vhost);
   const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,messages_deferred,consumers`);
   const amount = (count, noun) => (count === undefined ? `an unknown number of ${noun}s` : plural(count, noun));
@@ -83,7 +85,7 @@ export function view([vhost, name], _query, refresh) {
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
       h("span", { class: "buttons" }, browse, holders.button, purge, remove)),
-    mqttNote(vhost, name), stats, links.node, findings, holders.urgent, entity.node, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
+    mqttNote(vhost, name), stats, links.node, findings, holders.urgent, entity.node, stream.node, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node,
     holders.usual, box("Consumers", h("div", { class: "box flush" }, consumers.node)), federation.node,
     tail, getting, publish, moving,
     box("Bindings", bindings.node), bind, box("Details", about), changes.editor, changes.former);
@@ -117,7 +119,7 @@ export function view([vhost, name], _query, refresh) {
     const past = await pendingPast;
     waiting.update(queue, past);
     traffic.update(queue, past);
-    await Promise.all([holders.update(queue), changes.update(queue), entity.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
+    await Promise.all([holders.update(queue), changes.update(queue), entity.update(queue), stream.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };
 }

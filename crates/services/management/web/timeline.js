@@ -13,7 +13,7 @@ const AGE_DEFAULT = 86400;
 const KINDS = [
   ["", "All events"], ["alarm", "Alarms"], ["node,cluster", "Nodes and partitions"], ["queue.promoted,queue.moved,queue.down,queue.up,queue.lost,queue.in_sync", "Failovers and replicas"],
   ["queue.deleted,queue.purged,messages,exchange,binding,vhost.deleted", "Deletions and purges"], ["policy,operator_policy,parameter", "Policies and parameters"],
-  ["queue.paused,queue.resumed", "Pauses"], ["queue.updated,exchange.updated", "Changed arguments"], ["user,permission,topic_permission,vhost", "Users and virtual hosts"],
+  ["queue.paused,queue.resumed", "Pauses"], ["stream", "Offsets and truncations"], ["queue.updated,exchange.updated", "Changed arguments"], ["user,permission,topic_permission,vhost", "Users and virtual hosts"],
 ];
 const PAGE_ENTRIES = 200;
 const RECENT_ENTRIES = 5;

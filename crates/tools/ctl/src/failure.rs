@@ -70,6 +70,10 @@ impl Failure {
             ["leveret", "queues", vhost, name, ..] => {
                 (BAD_DATA, format!("there is no such queue: '{name}' in virtual host '{vhost}'"))
             }
+            ["leveret", kind @ ("streams" | "super-streams"), vhost, name, ..] => {
+                let kind = kind.trim_end_matches('s').replace('-', " ");
+                (BAD_DATA, format!("there is no such {kind}: '{name}' in virtual host '{vhost}'"))
+            }
             ["queues" | "exchanges" | "policies" | "operator-policies", vhost, name, ..] => {
                 let kind = parts[0].trim_end_matches('s').replace("policie", "policy");
                 let text = format!("there is no such {kind}: '{name}' in virtual host '{vhost}'");

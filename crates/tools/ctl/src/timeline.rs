@@ -225,7 +225,7 @@ fn parse_duration(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Parses a duration before now, or a date with an optional time and offset, to Unix milliseconds.
-fn parse_time(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn parse_time(text: &str) -> Result<u64, &'static str> {
     if let Ok(ms) = parse_duration(text) {
         return Ok(now_ms().saturating_sub(ms));
     }

@@ -13,6 +13,7 @@
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `missing` | `leveret message`: searching a vhost, recent drops, the route test |
 //! | `mqtt` | `leveret mqtt`: clients, sessions, retained messages and live views |
+//! | `streams` | super streams, groups, stored offsets and truncation |
 //! | `traffic` | top publishers and live tails |
 //! | `sessions` | the sessions and links of an AMQP 1.0 connection |
 //! | `deliveries` | stuck consumers, unacknowledged messages, pausing a queue |
@@ -62,6 +63,7 @@ mod resources;
 mod selection;
 mod sessions;
 mod status;
+mod streams;
 mod table;
 mod traffic;
 mod users;
@@ -214,6 +216,10 @@ enum Verb {
     Missing(missing::MissingVerb),
     #[command(flatten)]
     Mqtt(mqtt::MqttVerb),
+    #[command(flatten)]
+    Stream(streams::StreamVerb),
+    #[command(flatten)]
+    StreamList(streams::listings::StreamListVerb),
 }
 
 impl Verb {
@@ -371,6 +377,8 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Workbench(verb) => verb.run(&args.options).await,
                 Verb::Missing(verb) => verb.run(&args.options).await,
                 Verb::Mqtt(verb) => verb.run(&args.options).await,
+                Verb::Stream(verb) => verb.run(&args.options).await,
+                Verb::StreamList(verb) => verb.run(&args.options).await,
             };
             if result.is_ok()
                 && args.options.is_json()

@@ -59,7 +59,7 @@ pub(super) fn examine(file: &LazyFile<'_>, report: &mut Report) -> bool {
         report.works("automation", "modules for users, vhosts, policies and plugins").at(&place);
         plugins.extend(managed_plugins(&lines));
     }
-    plugins.iter().for_each(|name| features::plugin(name, features::Evidence::Files, report));
+    plugins.iter().for_each(|name| features::plugin(name, report));
     let installs = package_and_service(&lines, &place, report);
     let has_class = extension == "pp" && puppet_class(&lines, &place, report);
     n_calls > 0 || uses_modules || installs || has_class || !plugins.is_empty()

@@ -1,7 +1,7 @@
 //! Examines a running RabbitMQ or leveret with GET requests. Long lists are read in pages.
 
 use super::Host;
-use super::features::{self, Evidence, entries, label, text};
+use super::features::{self, entries, label, text};
 use super::links;
 use super::report::Report;
 use anyhow::{Context as _, bail, ensure};
@@ -54,7 +54,7 @@ pub(super) async fn examine(
     let plugins = nodes.iter().flat_map(|node| entries(node, "enabled_plugins"));
     let plugins: Vec<&str> = plugins.filter_map(Value::as_str).collect();
     let judge_plugin = if is_leveret { features::plugin_with_addresses } else { features::plugin };
-    plugins.iter().for_each(|name| judge_plugin(name, Evidence::RunningBroker, report));
+    plugins.iter().for_each(|name| judge_plugin(name, report));
     if is_leveret {
         links::await_status(report);
         let shovel = |row: &Value| links::shovel_status(row, report);
@@ -90,7 +90,8 @@ fn connection(connection: &Value, is_leveret: bool, report: &mut Report) {
             report.works("protocols", &format!("clients use {protocol}")).at(&user);
         }
         protocol => {
-            let next = "move these clients to AMQP, MQTT or STOMP, or keep them on RabbitMQ";
+            let next =
+                "move these clients to a protocol that leveret has, or keep them on RabbitMQ";
             return report.lacks("protocols", &format!("clients use {protocol}"), next).at(user);
         }
     }
@@ -105,6 +106,12 @@ fn connection(connection: &Value, is_leveret: bool, report: &mut Report) {
         features::old_addresses(&user, report);
         let summary = "`leveret migrate` does not carry all parts of AMQP 1.0 messages";
         let next = "empty these clients' queues first, or move them with an AMQP 1.0 shovel";
+        report.differs("messages", summary, next).at(&user);
+    }
+    if text(connection, "protocol") == "stream" && !is_leveret {
+        let summary = "`leveret migrate` copies neither stored offsets nor publishing ids";
+        let next = "set each consumer's start with `leveret ctl reset_offset`; publishers that \
+                    deduplicate start with a new sequence";
         report.differs("messages", summary, next).at(&user);
     }
     let version = text(connection, "ssl_protocol");

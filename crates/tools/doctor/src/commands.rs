@@ -24,7 +24,10 @@ const OPTIONS_WITH_VALUE: [&str; 8] =
 const PLAIN_VERBS: [&str; 5] = ["decode", "encode", "exec", "observer", "autocomplete"];
 
 /// The verbs that `leveret ctl` parses only to print an alternative.
-const REFUSED_VERBS: [(&str, &str); 1] = [("suspend_listeners", "use `rabbitmq-upgrade drain`")];
+const REFUSED_VERBS: [(&str, &str); 2] = [
+    ("restart_stream", "use `leveret ctl transfer_queue_leader` to move the leader"),
+    ("suspend_listeners", "use `rabbitmq-upgrade drain`"),
+];
 
 /// The scripts of Bitnami's image that leveret's image has.
 const BITNAMI_SCRIPTS: [&str; 3] = ["liblog.sh", "rabbitmq/entrypoint.sh", "rabbitmq/run.sh"];

@@ -1,6 +1,6 @@
 //! Loads the files and variables of one broker as `leveret serve` would in the container image.
 
-use super::features::{self, Evidence};
+use super::features;
 use super::report::Report;
 use super::{Host, noticed, secrets, volume};
 use leveret_auth::oauth2::sign_on;
@@ -88,9 +88,9 @@ impl Deployment {
         let names =
             self.plugins.iter().chain(merged.into_iter().flat_map(|merged| &merged.plugins));
         if merged.is_some_and(|merged| merged.config.amqp10.permit_address_v1) {
-            names.for_each(|name| features::plugin_with_addresses(name, Evidence::Files, report));
+            names.for_each(|name| features::plugin_with_addresses(name, report));
         } else {
-            names.for_each(|name| features::plugin(name, Evidence::Files, report));
+            names.for_each(|name| features::plugin(name, report));
             features::possible_old_addresses(features::image_version(&self.image), report);
         }
     }

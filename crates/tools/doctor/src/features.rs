@@ -23,27 +23,15 @@ pub(super) const TUNING: [&str; 8] = [
 /// The parts of the names of plugins whose use shows in definitions or in the configuration.
 const SEEN_IN_USE: [&str; 3] = ["jms", "peer_discovery", "sharding"];
 
-/// The parts of the names of plugins whose use shows in a running broker's connections.
-const PROTOCOLS: [&str; 1] = ["stream"];
-
 /// The plugin whose clients have only the addresses of RabbitMQ 3.x.
 const AMQP_1_0_PLUGIN: &str = "rabbitmq_amqp1_0";
 
 const PERMIT_OLD_ADDRESSES: &str = "set deprecated_features.permit.amqp_address_v1 = true, or \
                                     LEVERET_AMQP10_PERMIT_ADDRESS_V1=true";
 
-/// The origin of the facts about a deployment.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Evidence {
-    Files,
-    RunningBroker,
-}
-
 /// Judges an enabled plugin. If its use would cause a finding of its own, it is only a difference.
-pub(super) fn plugin(name: &str, evidence: Evidence, report: &mut Report) {
-    let is_any = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
-    let is_use_visible =
-        is_any(&SEEN_IN_USE) || (evidence == Evidence::RunningBroker && is_any(&PROTOCOLS));
+pub(super) fn plugin(name: &str, report: &mut Report) {
+    let is_use_visible = SEEN_IN_USE.iter().any(|part| name.contains(part));
     let (status, next_step) = match support(name) {
         Support::BuiltIn if name == AMQP_1_0_PLUGIN => return old_addresses(name, report),
         Support::BuiltIn => return report.works("plugins", "built in").at(name),
@@ -54,11 +42,11 @@ pub(super) fn plugin(name: &str, evidence: Evidence, report: &mut Report) {
 }
 
 /// Like [`plugin`], for a broker whose AMQP 1.0 clients can keep their addresses.
-pub(super) fn plugin_with_addresses(name: &str, evidence: Evidence, report: &mut Report) {
+pub(super) fn plugin_with_addresses(name: &str, report: &mut Report) {
     if name == AMQP_1_0_PLUGIN {
         report.works("plugins", "built in").at(name);
     } else {
-        plugin(name, evidence, report);
+        plugin(name, report);
     }
 }
 

@@ -108,7 +108,7 @@ fn files_of_a_directory_are_judged_together() {
     let (lines, report) = of_files(&[
         ("mq/rabbitmq.conf", conf),
         ("mq/defs.json", &format!("{:#}", definitions())),
-        ("mq/enabled_plugins", "[rabbitmq_management,rabbitmq_stream,rabbitmq_shovel]."),
+        ("mq/enabled_plugins", "[rabbitmq_management,rabbitmq_trust_store,rabbitmq_shovel]."),
         ("web/conf.d/site.conf", "server { listen 80; }"),
     ]);
     assert_has(&lines, &DEFINITIONS_FINDINGS);
@@ -117,7 +117,7 @@ fn files_of_a_directory_are_judged_together() {
         &[
             ("unsupported configuration", "channel_max_per_node (mq/rabbitmq.conf:2)"),
             ("unsupported definitions", "(mq/defs.json:"),
-            ("unsupported plugins", "rabbitmq_stream"),
+            ("unsupported plugins", "rabbitmq_trust_store"),
             ("works plugins", "rabbitmq_shovel"),
             ("differs cluster", "two nodes"),
             ("differs configuration", "no effect: hipe_compile"),
@@ -139,7 +139,7 @@ fn compose_services_get_their_variables_mounts_and_builds() {
 configs:\n  more: {file: ./custom.txt}";
     let dockerfile =
         "FROM rabbitmq:3 AS mq\nCOPY --chown=a old.config /etc/rabbitmq/advanced.config
-        RUN apt-get update && \\\n rabbitmq-plugins enable --offline rabbitmq_stream && true";
+        RUN apt-get update && \\\n rabbitmq-plugins enable --offline rabbitmq_trust_store && true";
     let (lines, _) = of_files(&[
         ("compose.yaml", compose),
         (".env", "KEY=ranch_connection_max # why\nRABBITMQ_PLUGINS=unused"),
@@ -154,7 +154,7 @@ configs:\n  more: {file: ./custom.txt}";
         &[
             ("unsupported configuration", "ranch_connection_max (RABBITMQ_SERVER_ADDITIONAL"),
             ("unsupported configuration: custom.txt:2", "b in compose.yaml"),
-            ("unsupported plugins", ": rabbitmq_stream"),
+            ("unsupported plugins", ": rabbitmq_trust_store"),
             ("differs cluster", "two nodes"),
             ("differs configuration", "fhc_read_buffering, hipe_compile"),
         ],
@@ -165,19 +165,20 @@ configs:\n  more: {file: ./custom.txt}";
 #[test]
 fn compose_service_may_have_several_merge_keys() {
     let compose = "x-a: &a\n  image: rabbitmq\n  environment: [RABBITMQ_PLUGINS=rabbitmq_mqtt]
-x-b: &b\n  environment: [RABBITMQ_PLUGINS=rabbitmq_stream]
+x-b: &b\n  environment: [RABBITMQ_PLUGINS=rabbitmq_trust_store]
 services:\n  mq:\n    <<: *a\n    <<: *b\n";
     let (lines, _) = of_files(&[("compose.yaml", compose)]);
-    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_stream")]);
+    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_trust_store")]);
     assert!(!lines.contains("rabbitmq_mqtt"), "{lines}");
 }
 
 #[test]
 fn env_file_that_expands_without_bound_is_not_read() {
-    let variables = format!("RABBITMQ_PLUGINS=rabbitmq_stream\nA=a\n{}", "A=$A$A\n".repeat(64));
+    let variables =
+        format!("RABBITMQ_PLUGINS=rabbitmq_trust_store\nA=a\n{}", "A=$A$A\n".repeat(64));
     let compose = "services:\n  mq: {image: rabbitmq, env_file: mq.env}";
     let (lines, _) = of_files(&[("compose.yaml", compose), ("mq.env", &variables)]);
-    assert!(!lines.contains("rabbitmq_stream"), "{lines}");
+    assert!(!lines.contains("rabbitmq_trust_store"), "{lines}");
 }
 
 #[test]
@@ -213,13 +214,10 @@ echo "waiting for rabbitmqctl to start"
 # rabbitmqctl force_gc
 rabbitmqctl -n rabbit@a add_user anna s3_cret && rabbitmqctl eval 'ssl:clear_pem_cache().'
 /usr/sbin/rabbitmq-streams -q \
-  add_super_stream orders"#;
+  restart_stream orders"#;
     let (lines, report) = of_files(&[("setup.sh", script)]);
     assert_has(&lines, &[("works commands", ": add_user, eval")]);
-    assert_has(
-        &lines,
-        &[("unsupported commands: `rabbitmq-streams add_super_stream`", "setup.sh")],
-    );
+    assert_has(&lines, &[("unsupported commands: `rabbitmq-streams restart_stream`", "setup.sh")]);
     assert_eq!(report.count(Status::Unsupported), 1, "{lines}");
 }
 
@@ -257,8 +255,8 @@ fn configuration_management_is_warned_of_the_package_and_the_service() {
         assert_eq!(["the package", "the service"].map(|it| lines.contains(it)), expected, "{text}");
     }
     let (lines, _) =
-        of_files(&[("a.pp", "rabbitmq_plugin { 'rabbitmq_stream': ensure => present }")]);
-    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_stream")]);
+        of_files(&[("a.pp", "rabbitmq_plugin { 'rabbitmq_trust_store': ensure => present }")]);
+    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_trust_store")]);
 }
 
 #[test]
@@ -341,7 +339,7 @@ fn exit_code_tells_findings_from_failures() {
     for (path, text, flags, code) in [
         ("rabbitmq.conf", "hipe_compile = true", &[][..], 0),
         ("rabbitmq.conf", "hipe_compile = true", &["--strict"], 1),
-        (".env", "RABBITMQ_PLUGINS=rabbitmq_stream", &["--format", "json"], 1),
+        (".env", "RABBITMQ_PLUGINS=rabbitmq_trust_store", &["--format", "json"], 1),
         ("rabbitmq-test.config", "[{rabbit, [{channel_max_per_node, 1}]}].", &[], 1),
         ("rabbitmq.conf", "trust_store.a = b\nleveret.ignore_unsupported = trust_store.*", &[], 0),
         ("compose.yml", "rabbitmq: [", &[], NOT_EXAMINED),
@@ -366,15 +364,17 @@ fn every_argument_without_effect_has_a_finding() {
 }
 
 #[test]
-fn mqtt_and_stomp_do_not_block_a_switch() {
+fn mqtt_stomp_and_streams_do_not_block_a_switch() {
     let (lines, report) = of_files(&[
         (
             "mq/rabbitmq.conf",
-            "stomp.default_user = web\nweb_stomp.ws_path = /stomp\nmqtt.vhost = v",
+            "stomp.default_user = web\nweb_stomp.ws_path = /stomp\nmqtt.vhost = v\n\
+             stream.listeners.tcp.1 = 5552\nstream.advertised_host = mq",
         ),
         (
             "mq/enabled_plugins",
-            "[rabbitmq_mqtt,rabbitmq_stomp,rabbitmq_web_mqtt,rabbitmq_web_stomp].",
+            "[rabbitmq_mqtt,rabbitmq_stomp,rabbitmq_web_mqtt,rabbitmq_web_stomp,\
+             rabbitmq_stream,rabbitmq_stream_management].",
         ),
     ]);
     assert_has(&lines, &[("works plugins", "rabbitmq_mqtt")]);
@@ -394,11 +394,12 @@ async fn mock(
         ("/api/definitions", _) => definitions(),
         ("/api/nodes", _) => json!([node, node]),
         ("/api/connections", Some("1")) => {
-            page(2, json!({"protocol": "AMQP 0-9-1", "user": "a", "ssl_protocol": "tlsv1.1"}))
+            page(3, json!({"protocol": "AMQP 0-9-1", "user": "a", "ssl_protocol": "tlsv1.1"}))
         }
         ("/api/connections", Some("2")) => {
-            page(2, json!({"protocol": "AMQP 1.0", "user": "b", "auth_mechanism": "ANONYMOUS"}))
+            page(3, json!({"protocol": "AMQP 1.0", "user": "b", "auth_mechanism": "ANONYMOUS"}))
         }
+        ("/api/connections", Some("3")) => page(3, json!({"protocol": "stream", "user": "c"})),
         ("/api/queues", Some("1")) => {
             page(1, json!({"name": "s", "type": "stream", "messages": 1}))
         }
@@ -431,7 +432,9 @@ fn running_broker_is_read_in_pages() {
             ("works protocols: clients use AMQP 1.0", "user b"),
             ("unsupported tls", "user a"),
             ("unsupported plugins", "my_plugin"),
-            ("differs plugins", "rabbitmq_stream"),
+            ("works plugins", "rabbitmq_stream"),
+            ("works protocols: clients use stream", "user c"),
+            ("differs messages: `leveret migrate` copies neither stored offsets", "user c"),
             ("differs messages: `leveret migrate` does not carry", "user b"),
             ("differs cluster", "two nodes"),
             ("differs messages", "streams"),

@@ -89,6 +89,14 @@ groups:
           summary: 'A message in {{ $labels.queue }} (vhost {{ $labels.vhost }}) has waited for more than five minutes'
           description: '`leveret queue explain -p {{ $labels.vhost }} {{ $labels.queue }}` gives the reason.'
 
+      - alert: LeveretStreamLag
+        expr: leveret_stream_lag_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.group }} is more than five minutes behind in the stream {{ $labels.queue }} (vhost {{ $labels.vhost }})'
+          description: 'Check its consumers with `leveret ctl list_stream_lag`. If it is retired, run `leveret ctl delete_offset`.'
+
       - alert: LeveretMessagesDropped
         expr: increase(leveret_messages_dropped_total{reason=~"dead_letter_.*|delayed_unroutable|delivery_limit|refused|corrupt"}[5m]) > 0
         labels: {severity: warning}

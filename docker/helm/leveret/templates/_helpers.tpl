@@ -108,6 +108,12 @@ stomp: 61613
 stomp-tls: 61614
 {{- end }}
 {{- end }}
+{{- if (.Values.protocols).stream }}
+stream: 5552
+{{- if .Values.tls.secretName }}
+stream-tls: 5551
+{{- end }}
+{{- end }}
 {{- if (.Values.protocols).webAmqp }}
 web-amqp: 15678
 {{- if .Values.tls.secretName }}

@@ -28,6 +28,12 @@ data:
     stomp.listeners.ssl.default = 61614
     {{- end }}
     {{- end }}
+    {{- if (.Values.protocols).stream }}
+    stream.listeners.tcp.default = 5552
+    {{- if .Values.tls.secretName }}
+    stream.listeners.ssl.default = 5551
+    {{- end }}
+    {{- end }}
     {{- if (.Values.protocols).webAmqp }}
     web_amqp.tcp.port = 15678
     {{- if .Values.tls.secretName }}

@@ -27,12 +27,13 @@ enum NodeEntry {
 /// The title of a section, and its endpoints.
 type Section = (&'static str, fn() -> Vec<Endpoint>);
 
-pub(super) const SECTIONS: [Section; 12] = [
+pub(super) const SECTIONS: [Section; 14] = [
     ("Cluster and nodes", nodes),
     ("Connections, channels and consumers", clients),
     ("Virtual hosts", vhosts),
     ("Exchanges and bindings", exchanges),
     ("Queues", queues),
+    ("Streams", streams),
     ("Users and permissions", users),
     ("Policies and parameters", policies),
     ("Shovels and federation", links),
@@ -40,6 +41,7 @@ pub(super) const SECTIONS: [Section; 12] = [
     ("leveret only", leveret),
     ("leveret only: publishers and tails", traffic),
     ("leveret only: MQTT", mqtt),
+    ("leveret only: streams", stream_groups),
 ];
 
 #[rustfmt::skip]
@@ -607,5 +609,66 @@ fn mqtt() -> Vec<Endpoint> {
             returns::<TailPage>().query::<MqttTailParameters>().query::<TailParameters>(),
             "Polls the [live tail](publishers.md#live-tail) of a filter. A message's `routing_key` \
              is its topic."),
+    ]
+}
+
+#[rustfmt::skip]
+fn streams() -> Vec<Endpoint> {
+    vec![
+        get("/stream/connections", Management, list::<Connection>(),
+            "Lists the connections of the stream protocol. This list, and those of publishers and \
+             consumers, are 404 on a node without a stream listener."),
+        get("/stream/connections/{vhost}", Management, list::<Connection>(),
+            "Lists those to a vhost."),
+        get("/stream/connections/{vhost}/{name}", Management, object::<Connection>(),
+            "Gets one."),
+        delete("/stream/connections/{vhost}/{name}", Management, no_content(),
+            "Closes one. Closing another user's needs `administrator`."),
+        get("/stream/connections/{vhost}/{name}/publishers", Management, list::<StreamPublisher>(),
+            "Lists its publishers."),
+        get("/stream/connections/{vhost}/{name}/consumers", Management, list::<StreamConsumer>(),
+            "Lists its consumers."),
+        get("/stream/publishers", Management, list::<StreamPublisher>(),
+            "Lists the publishers of the stream protocol."),
+        get("/stream/publishers/{vhost}", Management, list::<StreamPublisher>(),
+            "Lists those in a vhost."),
+        get("/stream/publishers/{vhost}/{name}", Management, list::<StreamPublisher>(),
+            "Lists those of a stream."),
+        get("/stream/consumers", Management, list::<StreamConsumer>(),
+            "Lists the consumers of the stream protocol."),
+        get("/stream/consumers/{vhost}", Management, list::<StreamConsumer>(),
+            "Lists those in a vhost."),
+        get("/stream/{vhost}/{name}/tracking", Management, returns::<StreamTracking>(),
+            "A stream's stored offsets, and the sequences of its publishers."),
+        put("/stream/super-streams/{vhost}/{name}", Management,
+            no_content().takes::<SuperStreamRequest>(),
+            "Creates a super stream, or nothing if one of its names is taken."),
+    ]
+}
+
+#[rustfmt::skip]
+fn stream_groups() -> Vec<Endpoint> {
+    vec![
+        get("/leveret/stream-groups", Management, list::<StreamGroup>(),
+            "Lists the groups of all streams with their [lag](stream-operations.md#lag)."),
+        get("/leveret/stream-groups/{vhost}", Management, list::<StreamGroup>(),
+            "Lists those in a vhost."),
+        get("/leveret/streams/{vhost}/{name}", Management, returns::<Stream>(),
+            "A stream's offsets, its groups with their members, and its named publishers."),
+        put("/leveret/streams/{vhost}/{name}/offsets/{reference}", Management,
+            returns::<OffsetReset>().takes::<StreamPosition>(),
+            "[Sets](stream-operations.md#resetting-a-group) the next message of a group that has \
+             no members."),
+        delete("/leveret/streams/{vhost}/{name}/offsets/{reference}", Management, no_content(),
+            "Deletes the stored offset of a group that has no members."),
+        delete("/leveret/streams/{vhost}/{name}/writers/{reference}", Management, no_content(),
+            "Deletes the sequence of a named publisher."),
+        post("/leveret/streams/{vhost}/{name}/truncate", Management,
+            returns::<Truncation>().takes::<TruncateRequest>(),
+            "[Removes](stream-operations.md#truncating-a-stream) the messages before a position."),
+        get("/leveret/super-streams/{vhost}/{name}", Management, returns::<SuperStream>(),
+            "Lists the partitions of a super stream."),
+        delete("/leveret/super-streams/{vhost}/{name}", Management, no_content(),
+            "Deletes an exchange and every stream that is bound to it."),
     ]
 }

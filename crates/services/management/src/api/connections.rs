@@ -125,7 +125,7 @@ fn to_api(
 
 /// Returns the local connections that the caller may see, oldest first.
 // rabbitmq: only connections that have opened a vhost are listed
-fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
+pub(super) fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
     let mut connections = app.registry.connections();
     let is_seen = |of: &ConnectionView| caller.is_monitor() || caller.owns(&of.user);
     connections.retain(|connection| !connection.vhost.is_empty() && is_seen(connection));
@@ -135,7 +135,7 @@ fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
 
 /// Lists the connections of all nodes that the caller may see and that match `keep`. A response to
 /// a peer's request for the full list also carries the connection IDs.
-async fn reply_connections(
+pub(super) async fn reply_connections(
     request: Request,
     keep: impl Fn(&ConnectionView) -> bool + Send + 'static,
 ) -> ApiResult {
@@ -176,10 +176,14 @@ pub(super) fn connection_of(channel: &str) -> Option<&str> {
     channel.rsplit_once(" (").map(|(connection, _)| connection)
 }
 
+/// Returns the connection's name in a path, which may have a vhost before it.
+pub(super) fn name_in_path(request: &Request) -> &str {
+    request.param("name").unwrap_or_default()
+}
+
 /// Returns the local connection that the path names.
-fn find_in_path(request: &Request) -> Result<ConnectionView, ApiError> {
-    let [name] = request.path();
-    find(&request.app, &request.caller, &name)
+pub(super) fn find_in_path(request: &Request) -> Result<ConnectionView, ApiError> {
+    find(&request.app, &request.caller, name_in_path(request))
 }
 
 fn find(app: &App, caller: &Caller, wanted: &str) -> Result<ConnectionView, ApiError> {
@@ -394,6 +398,17 @@ pub(super) async fn of_queue(
         consumers.iter_mut().for_each(|it| connections.fill_details(&mut it.channel_details));
     }
     consumers
+}
+
+/// Returns the details of those connections, on any node, that the caller may see.
+pub(super) async fn details_by_id(
+    app: &App,
+    caller: &Caller,
+    head: &RequestHead,
+) -> HashMap<u64, ConnectionDetails> {
+    let parts = ConnectionIndex::gather(app, caller, head).await;
+    let all = ConnectionIndex::new(app, caller, &parts).0.into_iter();
+    all.map(|(id, summary)| (id, summary.details)).collect()
 }
 
 fn consumer_to_api(

@@ -222,6 +222,8 @@ fn canonical(name: &str) -> &str {
         "mqtts" | "mqtt/tls" | "mqtt+ssl" | "mqtt+tls" => "mqtt/ssl",
         "stomp1.0" | "stomp1.1" | "stomp1.2" | "stomp10" | "stomp11" | "stomp12" => "stomp",
         "stomps" | "stomp/tls" | "stomp+ssl" | "stomp+tls" => "stomp/ssl",
+        "streams" => "stream",
+        "streams/ssl" | "stream/tls" | "streams/tls" => "stream/ssl",
         "web-mqtt" | "web_mqtt" | "webmqtt" => "http/web-mqtt",
         "web-mqtt/ssl" | "web-mqtt/tls" | "web_mqtt/ssl" | "web_mqtt/tls" => "https/web-mqtt",
         "web-stomp" | "web_stomp" | "webstomp" => "http/web-stomp",

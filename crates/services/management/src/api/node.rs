@@ -165,6 +165,7 @@ fn plugins(node: &dyn NodeView) -> Vec<&'static str> {
         names.extend_from_slice(match &*listener.protocol {
             "mqtt" | "mqtt/ssl" => &["rabbitmq_mqtt"],
             "stomp" | "stomp/ssl" => &["rabbitmq_stomp"],
+            "stream" | "stream/ssl" => &["rabbitmq_stream", "rabbitmq_stream_management"],
             "http/web-amqp" | "https/web-amqp" => &["rabbitmq_web_amqp"],
             "http/web-mqtt" | "https/web-mqtt" => &["rabbitmq_mqtt", "rabbitmq_web_mqtt"],
             "http/web-stomp" | "https/web-stomp" => &["rabbitmq_stomp", "rabbitmq_web_stomp"],

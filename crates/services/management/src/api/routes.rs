@@ -164,7 +164,7 @@ impl Object {
         let app = &request.app;
         let [name] = request.path();
         let is_here = match self {
-            Self::Connection => connections::is_local(app, &name),
+            Self::Connection => connections::is_local(app, connections::name_in_path(request)),
             Self::Channel => {
                 let connection = connections::connection_of(&name);
                 connections::is_local(app, connection.ok_or_else(ApiError::not_found)?)

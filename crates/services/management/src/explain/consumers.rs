@@ -114,7 +114,8 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
         ));
     }
     let n_waiting = (flow.consumers.len() - active.len()) as u64;
-    if let Some(first) = active.first().filter(|_| n_waiting > 0) {
+    // In a stream, members that wait for their turn are normal.
+    if let Some(first) = active.first().filter(|_| n_waiting > 0 && !is_stream) {
         findings.push(Cause::SingleActiveConsumer.finding(
             format!(
                 "Only the single active consumer '{}' gets messages, with {} in reserve.",

@@ -101,7 +101,7 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     let sizes: Vec<_> = protocols.iter().map(message_sizes).collect();
     let series: Vec<_> = all_labels.into_iter().zip(&sizes).collect();
     scrape.histograms("message_size_bytes", "Size of messages received from publishers", &series);
-    streams(scrape);
+    super::streams::errors(state, scrape);
 }
 
 /// Returns the `protocol` label for a protocol's name.
@@ -174,36 +174,6 @@ fn of_deaths(deaths: &DeathCount) -> [(&'static str, &'static str); 2] {
         Some(DeadLetterStrategy::AtLeastOnce) => "at_least_once",
     };
     [("queue_type", deaths.kind.module()), ("dead_letter_strategy", strategy)]
-}
-
-/// The error names of RabbitMQ's stream protocol.
-const STREAM_ERRORS: [&str; 17] = [
-    "access_refused",
-    "authentication_failure",
-    "frame_too_large",
-    "internal_error",
-    "precondition_failed",
-    "publisher_does_not_exist",
-    "sasl_authentication_failure_loopback",
-    "sasl_challenge",
-    "sasl_error",
-    "sasl_mechanism_not_supported",
-    "stream_already_exists",
-    "stream_does_not_exist",
-    "stream_not_available",
-    "subscription_id_already_exists",
-    "subscription_id_does_not_exist",
-    "unknown_frame",
-    "vhost_access_failure",
-];
-
-/// Adds the stream protocol error counters, which RabbitMQ's stream dashboard queries. They are
-/// always 0, because the protocol is not supported.
-fn streams(scrape: &mut Scrape) {
-    for error in STREAM_ERRORS {
-        let help = "Total number of errors of the stream protocol";
-        scrape.counter(&format!("global_stream_error_{error}_total"), help, 0);
-    }
 }
 
 #[cfg(test)]

@@ -26,6 +26,12 @@ pub(super) enum CompatVerb {
     ResumeListeners,
     #[command(hide = true)]
     RotateLogs,
+    #[command(hide = true)]
+    RestartStream {
+        stream: String,
+        #[arg(long)]
+        preferred_leader_node: Option<String>,
+    },
 }
 
 impl CompatVerb {
@@ -52,6 +58,9 @@ impl CompatVerb {
                 Ok("Nothing to do: only `drain` suspends the listeners, and `revive` resumes them")
             }
             Self::RotateLogs => Ok("Nothing to do: the broker logs to standard output"),
+            Self::RestartStream { .. } => Err(
+                "a stream has no process to restart; `leveret ctl transfer_queue_leader` moves its leader",
+            ),
             _ => Err(
                 "listeners cannot be suspended alone; use `leveret ctl drain` to make clients reconnect to other nodes",
             ),

@@ -107,6 +107,24 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "Streams",
+        &[
+            "list_stream_lag",
+            "list_stream_tracking",
+            "list_stream_consumer_groups",
+            "list_stream_group_consumers",
+            "list_stream_connections",
+            "list_stream_publishers",
+            "list_stream_consumers",
+            "reset_offset",
+            "delete_offset",
+            "delete_sequence",
+            "truncate_stream",
+            "add_super_stream",
+            "delete_super_stream",
+        ],
+    ),
+    (
         "Messages",
         &[
             "publish",

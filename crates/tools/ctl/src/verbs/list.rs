@@ -173,7 +173,7 @@ impl Listing<'_> {
 
 /// Returns a connection name without spaces, `HOST:PORT->HOST:PORT`, which stands in for RabbitMQ's
 /// process id in scripts.
-fn connection_pid(name: &str) -> String {
+pub(super) fn connection_pid(name: &str) -> String {
     name.replace(' ', "")
 }
 

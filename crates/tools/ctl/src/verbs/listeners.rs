@@ -67,6 +67,7 @@ fn purpose(protocol: &str) -> &str {
         "mqtt/ssl" => "MQTT over TLS",
         "stomp" => "STOMP",
         "stomp/ssl" => "STOMP over TLS",
+        "stream/ssl" => "stream over TLS",
         "http/web-amqp" => "AMQP 1.0 over WebSockets",
         "https/web-amqp" => "AMQP 1.0 over WebSockets and TLS (HTTPS)",
         "http/web-mqtt" => "MQTT over WebSockets",

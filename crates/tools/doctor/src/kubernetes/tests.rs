@@ -45,7 +45,7 @@ items:
 - kind: ConfigMap
   metadata: {name: conf, namespace: other}
   data: {main: heartbeat = often}
-- {kind: ConfigMap, metadata: {name: env}, data: {ENABLED_PLUGINS: rabbitmq_stream}}
+- {kind: ConfigMap, metadata: {name: env}, data: {ENABLED_PLUGINS: rabbitmq_trust_store}}
 - kind: Secret
   metadata: {name: app}
   data: {d: eyJ2aG9zdHMiOlt7Im5hbWUiOiJhIn0seyJuYW1lIjoiYiJ9XX0=}
@@ -63,7 +63,7 @@ fn stateful_set_gets_its_variables_files_probes_and_volumes() {
         &lines,
         &[
             ("unsupported configuration", "channel_max_per_node (RABBITMQ_SERVER_ADDITIONAL"),
-            ("unsupported plugins", "rabbitmq_stream"),
+            ("unsupported plugins", "rabbitmq_trust_store"),
             ("unsupported commands: `rabbitmq-diagnostics maybe_stuck`", "StatefulSet mq in input"),
             ("unsupported commands: `rabbitmqctl eval`", "StatefulSet mq"),
             ("differs configuration", "hipe_compile"),
@@ -103,7 +103,7 @@ fn files_that_an_init_container_copies_are_examined_and_tools_are_not_brokers() 
   initContainers: [{image: busybox, command: [cp, -r, /in, /out]}]
   containers: [{image: rabbitmq, volumeMounts: [{name: data, mountPath: /var/lib/rabbitmq}]}]
 ---\nkind: ConfigMap\nmetadata: {name: conf}
-data: {rabbitmq.conf: hipe_compile = true, enabled_plugins: '[rabbitmq_stream].'}
+data: {rabbitmq.conf: hipe_compile = true, enabled_plugins: '[rabbitmq_trust_store].'}
 ---\nkind: Job\nmetadata: {name: setup}
 spec: {template: {spec: {containers: [{image: 'rabbitmq:3', args: [rabbitmqctl, force_gc]}]}}}";
     let (lines, _) = of_input(text);
@@ -111,7 +111,7 @@ spec: {template: {spec: {containers: [{image: 'rabbitmq:3', args: [rabbitmqctl, 
         &lines,
         &[
             ("differs configuration", "hipe_compile"),
-            ("unsupported plugins", "rabbitmq_stream"),
+            ("unsupported plugins", "rabbitmq_trust_store"),
             ("unsupported commands: `rabbitmqctl force_gc`", "Job setup"),
         ],
     );
@@ -141,14 +141,14 @@ fn refused_values_of_secrets_are_not_shown() {
 fn cluster_of_the_operator_is_examined_with_its_override() {
     let text = "kind: RabbitmqCluster\nmetadata: {name: mq}\nspec:
   replicas: 2\n  tls: {secretName: tls}
-  rabbitmq:\n    additionalPlugins: [rabbitmq_stream]\n    additionalConfig: hipe_compile = true
+  rabbitmq:\n    additionalPlugins: [rabbitmq_trust_store]\n    additionalConfig: hipe_compile = true
   override: {statefulSet: {spec: {template: {spec: {containers: [
     {name: rabbitmq, startupProbe: {exec: {command: [rabbitmqctl, eval, 'a().']}}}]}}}}}";
     let (lines, report) = of_input(text);
     assert_has(
         &lines,
         &[
-            ("unsupported plugins", "rabbitmq_stream"),
+            ("unsupported plugins", "rabbitmq_trust_store"),
             ("unsupported commands", "RabbitmqCluster mq"),
             ("differs cluster", "two nodes"),
             ("differs configuration", "hipe_compile"),
@@ -163,7 +163,7 @@ fn cluster_of_the_operator_is_examined_with_its_override() {
 
 const VALUES: &str = "auth: {password: s3cret}
 replicaCount: 3
-extraPlugins: rabbitmq_stream rabbitmq_shovel
+extraPlugins: rabbitmq_trust_store rabbitmq_shovel
 loadDefinition: {enabled: true, existingSecret: defs}
 extraSecrets:
   defs: {load_definition.json: '{\"vhosts\": [{\"name\": \"a\"}]}'}
@@ -187,7 +187,7 @@ fn values_are_found_alone_as_a_dependency_and_in_a_release() {
             &lines,
             &[
                 ("unsupported configuration", "extraConfiguration.conf:5)"),
-                ("unsupported plugins", ": rabbitmq_stream"),
+                ("unsupported plugins", ": rabbitmq_trust_store"),
                 ("differs data", "values.yaml"),
                 ("differs image", "Bitnami"),
                 ("works cluster", "3 nodes"),
@@ -239,21 +239,21 @@ fn gaps(report: &Report) -> String {
 
 #[test]
 fn values_of_a_release_are_merged_from_all_their_sources() {
-    let stream = "extraPlugins: rabbitmq_stream";
+    let plugin = "extraPlugins: rabbitmq_trust_store";
     let source = "kind: OCIRepository\nmetadata: {name: mq, namespace: flux-system}
 spec: {url: 'oci://example.test/charts/rabbitmq'}";
     let objects = "kind: ConfigMap\nmetadata: {name: shared}
-data: {values.yaml: 'replicaCount: 3', plugins: rabbitmq_stream}";
+data: {values.yaml: 'replicaCount: 3', plugins: rabbitmq_trust_store}";
     let with_reference = "kind: HelmRelease\nmetadata: {name: mq, namespace: shop}\nspec:
   chartRef: {kind: OCIRepository, name: mq}\n  valuesFrom:\n  - {kind: ConfigMap, name: shared}
   - {kind: ConfigMap, name: shared, valuesKey: plugins, targetPath: extraPlugins}";
     let without_source = format!(
         "kind: HelmRelease\nspec:\n  chartRef: {{kind: HelmChart, name: other}}
-  values: {{replicaCount: 3, {stream}}}"
+  values: {{replicaCount: 3, {plugin}}}"
     );
     let sources = "sources:\n  - {ref: values}\n  - chart: rabbitmq\n    helm:
       valueFiles: [$values/prod/mq.yaml]
-      parameters: [{name: extraPlugins, value: rabbitmq_stream}]";
+      parameters: [{name: extraPlugins, value: rabbitmq_trust_store}]";
     let set = sources.replace('\n', "\n    ");
     for release in [
         with_reference.to_owned(),
@@ -262,14 +262,14 @@ data: {values.yaml: 'replicaCount: 3', plugins: rabbitmq_stream}";
         format!("kind: ApplicationSet\nspec:\n  template:\n    spec:\n      {set}"),
         format!(
             "kind: Application\nspec:\n  source:\n    path: prod\n    helm:
-      valuesObject: {{rabbitmq: {{replicaCount: 3, {stream}}}}}"
+      valuesObject: {{rabbitmq: {{replicaCount: 3, {plugin}}}}}"
         ),
         format!(
-            "kind: HelmChart\nspec: {{chart: rabbitmq, valuesContent: 'replicaCount: 3', set: {{{stream}}}}}"
+            "kind: HelmChart\nspec: {{chart: rabbitmq, valuesContent: 'replicaCount: 3', set: {{{plugin}}}}}"
         ),
-        format!("releases: [{{chart: bitnami/rabbitmq, values: [../prod/mq.yaml, {{{stream}}}]}}]"),
+        format!("releases: [{{chart: bitnami/rabbitmq, values: [../prod/mq.yaml, {{{plugin}}}]}}]"),
         format!(
-            "helmCharts: [{{name: rabbitmq, valuesFile: ../prod/mq.yaml, valuesInline: {{{stream}}}}}]"
+            "helmCharts: [{{name: rabbitmq, valuesFile: ../prod/mq.yaml, valuesInline: {{{plugin}}}}}]"
         ),
     ] {
         let values = "replicaCount: 3\nextraPlugins: rabbitmq_sharding";
@@ -277,7 +277,7 @@ data: {values.yaml: 'replicaCount: 3', plugins: rabbitmq_stream}";
         files.extend(release.contains("mq.yaml").then_some(("prod/mq.yaml", values)));
         files.extend(release.contains("OCIRepository").then_some(("source.yaml", source)));
         let (lines, report) = of_files(&files);
-        assert_has(&lines, &[("unsupported plugins", "stream"), ("works cluster", "3 nodes")]);
+        assert_has(&lines, &[("unsupported plugins", "trust_store"), ("works cluster", "3 nodes")]);
         assert!(!lines.contains("sharding"), "{release}\n{lines}");
         assert!(!gaps(&report).contains("not readable"), "{release}\n{}", gaps(&report));
     }

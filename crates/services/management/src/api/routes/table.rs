@@ -11,6 +11,7 @@ use crate::api::links::{federation, shovels};
 use crate::api::missing::{drops, route_test, search};
 use crate::api::mqtt::{self, retained};
 use crate::api::queue_changes::{self, former};
+use crate::api::streams::{self, clients as stream_clients, super_streams};
 use crate::api::traffic::{flows, publishers, tail};
 use crate::api::{
     bindings, connections, definitions, delayed, diagnosis, exchanges, health, holders, limits,
@@ -32,6 +33,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         vhosts,
         exchanges,
         queues,
+        stream_routes,
         users,
         policies,
         links,
@@ -39,6 +41,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         leveret,
         traffic,
         mqtt_routes,
+        stream_groups,
     ];
     sections.into_iter().flat_map(|section| section())
 }
@@ -371,5 +374,46 @@ fn mqtt_routes() -> Vec<Route> {
         delete("/leveret/mqtt/{vhost}/retained/{filter}", retained::delete, Management),
         get("/leveret/mqtt/{vhost}/topics", retained::tree, Management),
         get("/leveret/mqtt/{vhost}/tail", mqtt::tail, Management),
+    ]
+}
+
+#[rustfmt::skip]
+fn stream_routes() -> Vec<Route> {
+    vec![
+        view("/stream/connections", stream_clients::list, Management),
+        view("/stream/connections/{vhost}", stream_clients::list, Management),
+        view("/stream/connections/{vhost}/{name}", stream_clients::one, Management)
+            .on_node_of(Connection),
+        delete("/stream/connections/{vhost}/{name}", stream_clients::close, Management)
+            .on_node_of(Connection),
+        view("/stream/connections/{vhost}/{name}/publishers",
+            stream_clients::publishers_of, Management).on_node_of(Connection),
+        view("/stream/connections/{vhost}/{name}/consumers",
+            stream_clients::consumers_of, Management).on_node_of(Connection),
+        view("/stream/publishers", stream_clients::publishers, Management),
+        view("/stream/publishers/{vhost}", stream_clients::publishers, Management),
+        view("/stream/publishers/{vhost}/{name}", stream_clients::publishers, Management),
+        view("/stream/consumers", stream_clients::consumers, Management),
+        view("/stream/consumers/{vhost}", stream_clients::consumers, Management),
+        get("/stream/{vhost}/{name}/tracking", streams::tracking, Management),
+        put("/stream/super-streams/{vhost}/{name}", super_streams::put, Management),
+    ]
+}
+
+#[rustfmt::skip]
+fn stream_groups() -> Vec<Route> {
+    vec![
+        view("/leveret/stream-groups", streams::groups, Management),
+        view("/leveret/stream-groups/{vhost}", streams::groups, Management),
+        get("/leveret/streams/{vhost}/{name}", streams::one, Management),
+        put("/leveret/streams/{vhost}/{name}/offsets/{reference}",
+            streams::reset_offset, Management),
+        delete("/leveret/streams/{vhost}/{name}/offsets/{reference}",
+            streams::delete_offset, Management),
+        delete("/leveret/streams/{vhost}/{name}/writers/{reference}",
+            streams::delete_writer, Management),
+        post("/leveret/streams/{vhost}/{name}/truncate", streams::truncate, Management),
+        get("/leveret/super-streams/{vhost}/{name}", super_streams::one, Management),
+        delete("/leveret/super-streams/{vhost}/{name}", super_streams::delete, Management),
     ]
 }

@@ -1,0 +1,112 @@
+//! The publishers and consumers of the stream protocol's connections, and the tracking of streams.
+
+use super::BoxFuture;
+use crate::ids::{ConnectionId, QueueId};
+use crate::queue::lookup::LookupError;
+use crate::queue::tracking::{StreamAnswer, StreamCall, Tracking};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A node's streams and their clients. The caller checks permissions.
+pub trait Streams: Send + Sync {
+    /// Asks a connection for its publishers and consumers. `None` means that it is gone, or has not
+    /// answered in time.
+    fn clients(&self, connection: ConnectionId) -> BoxFuture<'static, Option<StreamClients>>;
+
+    /// Asks a stream's leader, on whichever node. After `timeout` it fails as unavailable, although
+    /// the call may still have its effect.
+    fn ask(
+        &self,
+        stream: QueueId,
+        call: StreamCall,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<StreamAnswer, LookupError>>;
+
+    /// Returns the tracking of a stream without waiting, or `None` unless this node leads it.
+    fn tracking(&self, stream: QueueId) -> Option<Tracking>;
+
+    /// Returns the limit on the partitions of a new super stream.
+    fn partitions_max(&self) -> usize;
+
+    /// Returns how often this node has sent a response code of the stream protocol.
+    fn n_errors(&self, code: u16) -> u64;
+
+    /// Returns how many offsets of this node's clients were not stored. They are not told.
+    fn n_refused_stores(&self) -> u64;
+}
+
+/// How often a node has sent each response code of the stream protocol.
+#[derive(Debug, Default)]
+pub struct ErrorCounts([AtomicU64; 32]);
+
+impl ErrorCounts {
+    /// Counts one response. The protocol has no code from 32 on.
+    pub fn count(&self, code: u16) {
+        if let Some(count) = self.0.get(usize::from(code)) {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the count of a code.
+    #[must_use]
+    pub fn get(&self, code: u16) -> u64 {
+        self.0.get(usize::from(code)).map_or(0, |count| count.load(Ordering::Relaxed))
+    }
+}
+
+/// The publishers and consumers of one connection at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamClients {
+    /// The publishers, ordered by id.
+    pub publishers: Vec<StreamPublisherView>,
+    /// The consumers, ordered by id.
+    pub consumers: Vec<StreamConsumerView>,
+}
+
+/// A publisher. Its counters count entries, so a sub-entry batch is one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamPublisherView {
+    /// The id that the client gave it.
+    pub publisher_id: u8,
+    /// The stream.
+    pub stream: QueueId,
+    /// The reference for deduplication, or empty.
+    pub reference: Arc<str>,
+    /// The entries received.
+    pub n_published: u64,
+    /// The entries confirmed.
+    pub n_confirmed: u64,
+    /// The entries refused.
+    pub n_errored: u64,
+}
+
+/// A subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamConsumerView {
+    /// The id that the client gave it.
+    pub subscription_id: u8,
+    /// The stream.
+    pub stream: QueueId,
+    /// The chunks that the broker may send.
+    pub credits: u64,
+    /// The messages sent.
+    pub n_consumed: u64,
+    /// The offset of the next message to send, once its start is known.
+    pub next_offset: Option<u64>,
+    /// Whether it gets messages.
+    pub activity: Activity,
+    /// The properties of the subscription, as the client sent them.
+    pub properties: Vec<(String, String)>,
+}
+
+/// Whether a consumer gets messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    /// It is in no group.
+    Up,
+    /// It is the active member of its group.
+    SingleActive,
+    /// Another member of its group is active.
+    Waiting,
+}

@@ -1,0 +1,69 @@
+//! [`StreamDesk`]: asks the leaders of streams, and this node's connections for their stream
+//! publishers and consumers.
+
+use std::sync::Arc;
+
+use leveret_engine::queue::lookup::LookupError;
+use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, Tracking};
+use leveret_engine::view::streams::{ErrorCounts, StreamClients};
+use leveret_engine::{ConnectionId, QueueId, Timestamp};
+
+use super::NodeViews;
+use crate::proxy::OriginProxy;
+use crate::state::{Errand, NodeState};
+
+/// The management API's access to streams and their clients. It checks no permission.
+#[doc(hidden)]
+pub struct StreamDesk<'a> {
+    state: &'a NodeState,
+    origin: &'a OriginProxy,
+    errors: &'a Arc<ErrorCounts>,
+}
+
+impl<'a> StreamDesk<'a> {
+    pub(crate) fn new(state: &'a NodeState, origin: &'a OriginProxy, views: &'a NodeViews) -> Self {
+        Self { state, origin, errors: &views.stream_errors }
+    }
+
+    /// Asks a connection for its publishers and consumers. `answer` is dropped if there is no such
+    /// connection.
+    pub fn clients(
+        &self,
+        connection: ConnectionId,
+        answer: impl FnOnce(StreamClients) + Send + Sync + 'static,
+    ) {
+        if let Some(handle) = self.state.connections().get(connection) {
+            handle.mailbox.ask(Errand::StreamClients(Box::new(answer)));
+        }
+    }
+
+    /// Asks a stream's leader, on whichever node. `answer` may run before this returns.
+    pub fn ask(
+        &self,
+        stream: QueueId,
+        call: StreamCall,
+        now: Timestamp,
+        answer: impl FnOnce(Result<StreamAnswer, LookupError>) + Send + 'static,
+    ) {
+        self.origin.lookups().ask_stream(stream, call, now, Box::new(answer));
+    }
+
+    /// Returns the tracking of a stream, or `None` unless this node leads it.
+    #[must_use]
+    pub fn tracking(&self, stream: QueueId, now: Timestamp) -> Option<Tracking> {
+        let cell = self.state.queues().get(stream).filter(|_| self.state.peers().leads(stream))?;
+        cell.queue.lock().tracking(now)
+    }
+
+    /// Returns the counters that the connections of the stream protocol share.
+    #[must_use]
+    pub fn errors(&self) -> &'a Arc<ErrorCounts> {
+        self.errors
+    }
+
+    /// Returns how many offsets of this node's clients were not stored.
+    #[must_use]
+    pub fn n_refused_stores(&self) -> u64 {
+        self.origin.lookups().n_refused_stores()
+    }
+}

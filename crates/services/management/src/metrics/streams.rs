@@ -1,0 +1,93 @@
+//! The lag of the groups in the streams that this node leads, and the stream protocol's errors.
+
+use super::Selection;
+use super::collector::labels;
+use super::definition::Metric;
+use super::scrape::Scrape;
+use crate::{State, sort, stream_groups};
+use leveret_api::StreamGroup;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// The most groups per vhost on the aggregated endpoint. Those furthest behind are kept.
+const GROUPS_MAX: usize = 100;
+
+const GROUP: [Metric<StreamGroup>; 3] = [
+    Metric::gauge(
+        "leveret_stream_lag_messages",
+        "Messages of a stream after a group's stored offset",
+        |group| group.lag.unwrap_or(0),
+    ),
+    Metric::gauge(
+        "leveret_stream_lag_seconds",
+        "Age of the oldest message after a group's stored offset",
+        |group| group.lag_ms.unwrap_or(0) / 1000,
+    ),
+    Metric::gauge(
+        "leveret_stream_group_consumers",
+        "Members of a group of a stream, including those that wait",
+        |group| group.consumers,
+    ),
+];
+
+/// The errors of the stream protocol, by RabbitMQ's name and their response code.
+const ERRORS: [(&str, u16); 17] = [
+    ("access_refused", 16),
+    ("authentication_failure", 8),
+    ("frame_too_large", 14),
+    ("internal_error", 15),
+    ("precondition_failed", 17),
+    ("publisher_does_not_exist", 18),
+    ("sasl_authentication_failure_loopback", 11),
+    ("sasl_challenge", 10),
+    ("sasl_error", 9),
+    ("sasl_mechanism_not_supported", 7),
+    ("stream_already_exists", 5),
+    ("stream_does_not_exist", 2),
+    ("stream_not_available", 6),
+    ("subscription_id_already_exists", 3),
+    ("subscription_id_does_not_exist", 4),
+    ("unknown_frame", 13),
+    ("vhost_access_failure", 12),
+];
+
+pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape) {
+    if !selection.has("stream_consumer_metrics") {
+        return;
+    }
+    let streams = stream_groups::streams(state, |_, vhost| selection.includes_vhost(vhost));
+    let mut by_vhost = BTreeMap::<_, Vec<StreamGroup>>::new();
+    for stream in streams.iter().filter(|stream| selection.includes_queue(&stream.name)) {
+        let groups = by_vhost.entry(&stream.vhost).or_default();
+        groups.extend(stream_groups::of_led_stream(state, stream));
+        if !selection.is_per_object() && groups.len() > GROUPS_MAX {
+            sort::by_key(groups, |group| Reverse((group.lag_ms, group.lag)));
+            groups.truncate(GROUPS_MAX);
+        }
+    }
+    let mut groups: Vec<StreamGroup> = by_vhost.into_values().flatten().collect();
+    // The metrics exist without a group too, so that their absence means a failed scrape.
+    if groups.is_empty() && selection.groups.is_none() {
+        groups.push(StreamGroup::default());
+    }
+    let label = |it: &StreamGroup| {
+        labels(&[("vhost", &*it.vhost), ("queue", &*it.stream), ("group", &*it.name)])
+    };
+    let labels: Vec<_> = groups.iter().map(label).collect();
+    scrape.objects(&GROUP, &groups, Some(&labels));
+}
+
+/// Adds the counter of refused offsets, and those that RabbitMQ's stream dashboard queries.
+pub(super) fn errors(state: &State, scrape: &mut Scrape) {
+    let streams = state.propose.streams();
+    scrape.counter(
+        "leveret_stream_offsets_refused_total",
+        "Offsets that this node's stream clients sent and that were not stored",
+        streams.map_or(0, |streams| streams.n_refused_stores()),
+    );
+    for (error, code) in ERRORS {
+        let help = "Total number of errors of the stream protocol";
+        let count = streams.map_or(0, |streams| streams.n_errors(code));
+        scrape.counter(&format!("global_stream_error_{error}_total"), help, count);
+    }
+}

@@ -1,0 +1,195 @@
+//! Tests of what an operator sees of streams: lag, resets, truncation and the stream protocol's
+//! clients, through `leveret ctl`, the HTTP API and the metrics.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+use leveret_tests::node::{Node, SECRET, cluster};
+use leveret_tests::series::metrics;
+use leveret_tests::{Client, Outgoing, TIMEOUT, arguments, basic, eventually, free_address, text};
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+
+const OK: [u8; 2] = [0, 1];
+
+/// A client of the stream protocol that can only set up one publisher and one consumer.
+pub(crate) struct StreamPeer(TcpStream);
+
+impl StreamPeer {
+    pub(crate) fn connect(address: SocketAddr) -> Self {
+        let mut peer = Self(TcpStream::connect(address).unwrap());
+        peer.0.set_read_timeout(Some(TIMEOUT)).unwrap();
+        peer.call(17, &[&[0; 4]]);
+        peer.call(18, &[]);
+        peer.call(19, &[&string("PLAIN"), b"\0\0\0\x0c\0guest\0guest"]);
+        let tune = peer.receive(20);
+        peer.send(20, &[&tune]);
+        peer.call(21, &[&string("/")]);
+        peer
+    }
+
+    /// Declares the publisher `reference`, and waits for the confirm of a message with the id 7.
+    pub(crate) fn publish(&mut self, stream: &str, reference: &str) {
+        self.call(1, &[&[0], &string(reference), &string(stream)]);
+        self.send(2, &[&[0, 0, 0, 0, 1], &7_u64.to_be_bytes(), b"\0\0\0\x01m"]);
+        self.receive(3);
+    }
+
+    /// Subscribes from the first message, with the id 3 and no credit.
+    pub(crate) fn subscribe(&mut self, stream: &str) {
+        self.call(7, &[&[3], &string(stream), &[0, 1, 0, 0], &[0; 4]]);
+    }
+
+    fn call(&mut self, key: u16, content: &[&[u8]]) {
+        self.send(key, &[&[0; 4], &content.concat()]);
+        assert_eq!(self.receive(0x8000 | key)[4..6], OK, "the response to {key}");
+    }
+
+    fn send(&mut self, key: u16, content: &[&[u8]]) {
+        let frame = [&key.to_be_bytes()[..], &[0, 1], &content.concat()].concat();
+        let size = u32::try_from(frame.len()).unwrap().to_be_bytes();
+        self.0.write_all(&[&size[..], &frame].concat()).unwrap();
+    }
+
+    /// Returns the content of the next frame, which must have this key.
+    fn receive(&mut self, key: u16) -> Vec<u8> {
+        let mut size = [0; 4];
+        self.0.read_exact(&mut size).unwrap();
+        let mut frame = vec![0; u32::from_be_bytes(size) as usize];
+        self.0.read_exact(&mut frame).unwrap();
+        assert_eq!(frame[..2], key.to_be_bytes());
+        frame.split_off(4)
+    }
+}
+
+fn string(text: &str) -> Vec<u8> {
+    [&u16::try_from(text.len()).unwrap().to_be_bytes(), text.as_bytes()].concat()
+}
+
+/// Runs `leveret ctl -s`, and returns its output, or its error if it fails.
+fn ctl(node: &Node, command: &str) -> Result<String, String> {
+    let done = node.ctl(&Vec::from_iter(["-s"].into_iter().chain(command.split(' '))));
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap().trim_end().replace('\t', " ");
+    if done.status.success() { Ok(text(done.stdout)) } else { Err(text(done.stderr)) }
+}
+
+#[track_caller]
+fn wait_for_output(node: &Node, command: &str, wanted: &str) {
+    let what = format!("`{command}` prints `{wanted}`");
+    eventually(&what, TIMEOUT, || ctl(node, command).ok().filter(|output| output == wanted));
+}
+
+/// Waits until the one group of the broker has this stored offset, lag and number of members.
+#[track_caller]
+fn wait_for_group(node: &Node, offset: u64, lag: u64, n_members: u64) {
+    eventually(&format!("the group is at {offset}, {lag} behind"), TIMEOUT, || {
+        let group = &node.http().get("/api/leveret/stream-groups")[0];
+        (group["offset"] == offset && group["lag"] == lag && group["consumers"] == n_members)
+            .then_some(())
+    });
+}
+
+/// Connects a member of the group `billing` in `orders-0`.
+fn join(node: &Node) -> Client {
+    let mut client = Client::connect(node.broker());
+    client.prefetch(1, 10);
+    let consume = basic::Consume {
+        queue: "orders-0".into(),
+        consumer_tag: "worker".into(),
+        arguments: arguments([
+            ("x-stream-group", text("billing")),
+            ("x-stream-offset", text("first")),
+        ]),
+        ..basic::Consume::default()
+    };
+    client.call(1, consume);
+    client
+}
+
+#[test]
+fn group_is_watched_reset_and_deleted_through_any_node() {
+    let Some(nodes) = cluster() else { return };
+    eventually("the cluster is at level 3", TIMEOUT, || {
+        ctl(&nodes[0], "add_super_stream orders --partitions 2 --leader-locator client-local").ok()
+    });
+    let mut publisher = Client::connect(nodes[0].broker());
+    publisher.confirms(1);
+    (0..10).for_each(|n| publisher.publish_confirmed(1, &Outgoing::number("orders-0", n)));
+
+    let mut member = join(&nodes[1]);
+    let tags = [(); 10].map(|()| member.next_message(1).delivery_tag);
+    member.ack(1, tags[3], true);
+    let operator = &nodes[2];
+    wait_for_group(operator, 3, 6, 1);
+    wait_for_output(operator, "list_stream_consumer_groups", "orders-0 billing 0 1");
+    let members = "list_stream_group_consumers --stream orders-0 --reference billing";
+    let members = ctl(operator, &format!("{members} consumer_tag state connection_name")).unwrap();
+    assert!(members.starts_with("worker active (connected) 127.0.0."), "{members}");
+    let reset = "reset_offset --super-stream orders --reference billing --to";
+    assert!(ctl(operator, &format!("{reset} first")).unwrap_err().contains("stop them first"));
+    let path = "/api/leveret/streams/%2F/orders-0/offsets/billing";
+    assert_eq!(operator.http().request("DELETE", path, "").0, 400);
+
+    member.close();
+    wait_for_group(operator, 3, 6, 0);
+    let series = r#"leveret_stream_lag_messages{vhost="/",queue="orders-0",group="billing"} 6"#;
+    let reports = |node: &&Node| metrics(node.broker(), "/metrics").lines().any(|it| it == series);
+    assert_eq!(nodes.iter().filter(reports).count(), 1, "only the leader reports it");
+
+    for (to, next) in [(" 8", 8), ("-time 1h", 0)] {
+        ctl(operator, &format!("{reset}{to}")).unwrap();
+        let mut member = join(&nodes[1]);
+        assert_eq!(member.next_message(1).number(), next);
+        member.close();
+        wait_for_output(operator, "list_stream_consumer_groups", "");
+    }
+    let lag = ctl(operator, "list_stream_lag --super-stream orders").unwrap();
+    assert!(lag.starts_with("billing orders-0  10 ") && lag.lines().count() == 2, "{lag}");
+
+    let delete = "delete_offset --super-stream orders --reference billing";
+    ctl(operator, delete).unwrap();
+    assert!(ctl(operator, delete).unwrap_err().contains("has no stored offset"));
+    ctl(operator, "delete_super_stream orders").unwrap();
+    assert_eq!(ctl(operator, "list_queues").unwrap(), "");
+}
+
+#[test]
+fn truncation_survives_a_kill_and_is_on_the_timeline() {
+    let Some(mut node) = Node::new(1, SECRET) else { return };
+    ctl(&node, "add_super_stream orders --partitions 1 --max-age P7D").unwrap();
+    let mut publisher = Client::connect(node.broker());
+    publisher.confirms(1);
+    (0..10).for_each(|n| publisher.publish_confirmed(1, &Outgoing::number("orders-0", n)));
+    ctl(&node, "reset_offset --stream orders-0 --reference billing --to 2").unwrap();
+
+    assert!(ctl(&node, "truncate_stream orders-0 --before 11").unwrap_err().contains("beyond"));
+    let rehearsal = ctl(&node, "truncate_stream orders-0 --before next --dry-run --formatter json");
+    assert!(rehearsal.unwrap().contains(r#""unread_by":["billing"]"#));
+    let output = ctl(&node, "truncate_stream orders-0 --before 6").unwrap();
+    assert_eq!(output, "Messages removed before offset 6 of orders-0: 6");
+    eventually("the timeline has the truncation", TIMEOUT, || {
+        let timeline = node.http().get("/api/leveret/timeline").to_string();
+        timeline.contains("stream.truncated").then_some(())
+    });
+
+    node.kill();
+    node.start().unwrap();
+    wait_for_group(&node, 1, 4, 0);
+    assert_eq!(join(&node).next_message(1).number(), 6);
+}
+
+#[test]
+fn clients_of_the_stream_protocol_are_listed_in_rabbitmqs_columns() {
+    let address = free_address();
+    let settings = [("LEVERET_STREAM_LISTEN", address.to_string())];
+    let Some(node) = Node::with(1, SECRET, &settings) else { return };
+    ctl(&node, "add_super_stream orders --binding-keys eu").unwrap();
+    let mut peer = StreamPeer::connect(address);
+    peer.publish("orders-eu", "till\u{1b}");
+    peer.subscribe("orders-eu");
+
+    wait_for_output(&node, "list_stream_connections user subscriptions", "guest 1");
+    wait_for_output(&node, "list_stream_publishers", r"0 orders-eu till\u{1b} 1 1 0");
+    wait_for_output(&node, "list_stream_consumers", "3 orders-eu 0 0 1 0 true up []");
+    wait_for_output(&node, "list_stream_tracking orders-eu --writer", r"writer till\u{1b} 7");
+    ctl(&node, "delete_sequence --stream orders-eu --reference till\u{1b}").unwrap();
+    wait_for_output(&node, "list_stream_tracking orders-eu", "");
+}
