@@ -165,12 +165,12 @@ class Cell(contextlib.ExitStack):
         return client
 
     def busy_consumer(self, *, is_shared: bool = False) -> Client:
-        """Declares the queue, and returns a consumer that holds its only message."""
+        """Declares the queue, and returns a consumer that has its only message."""
         self.declare(is_shared=is_shared)
         self.enqueue(b"held")
         consumer = self.consumer()
         assert consumer.receive().body == b"held"
-        self.await_queue(messages_unacknowledged=1, consumers=1)
+        self.await_queue(messages_unacknowledged=int(self.column.client.HAS_ACKS), consumers=1)
         return consumer
 
     def await_end_of(self, busy_consumer: Client) -> None:

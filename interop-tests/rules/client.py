@@ -59,6 +59,12 @@ class Client(abc.ABC):
     # The arguments that every queue of this protocol has.
     QUEUE_ARGUMENTS: ClassVar[dict[str, Any]] = {}
 
+    # The arguments with which a shared queue has a single active consumer.
+    SINGLE_ACTIVE_ARGUMENTS: ClassVar[dict[str, Any]] = {"x-single-active-consumer": True}
+
+    # Whether the broker holds a delivery for its consumer until an ack removes the message.
+    HAS_ACKS: ClassVar[bool] = True
+
     def __init__(self, endpoint: Endpoint, login: Login, name: str) -> None:
         self.endpoint = endpoint
         self.login = login

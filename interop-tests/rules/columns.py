@@ -7,6 +7,7 @@ from client_amqp10 import Amqp10Client
 from client_mqtt import Mqtt5Client, Mqtt311Client
 from client_service_bus import ServiceBusSdkClient
 from client_stomp import StompClient
+from client_stream import StreamClient
 
 
 @dataclass(frozen=True)
@@ -37,7 +38,8 @@ SERVICE_BUS = Column("service-bus", ServiceBusSdkClient, "amqp10/service_bus", "
 MQTT_311 = Column("mqtt311", Mqtt311Client, "mqtt", "mqtt", "MQTT 3-1-1", "mqtt311", "mqtt")
 MQTT_5 = Column("mqtt5", Mqtt5Client, "mqtt", "mqtt", "MQTT 5-0", "mqtt50", "mqtt")
 STOMP = Column("stomp", StompClient, "stomp", "stomp", "STOMP 1.2", "stomp12", "stomp")
+STREAM = Column("stream", StreamClient, "stream", "stream", "stream", "stream", "stream")
 
 WITH_WEBSOCKET = [AMQP_10, SERVICE_BUS, MQTT_311, MQTT_5, STOMP]
-COLUMNS = [AMQP_091, *WITH_WEBSOCKET, *(column.over_websocket() for column in WITH_WEBSOCKET)]
+COLUMNS = [AMQP_091, STREAM, *WITH_WEBSOCKET, *(column.over_websocket() for column in WITH_WEBSOCKET)]
 SECTIONS = sorted({column.section for column in COLUMNS})

@@ -10,7 +10,10 @@ from relays import REMOTE_ADDRESS
 
 WRONG_SECRET = "not the secret of any user"
 
-NO_ROUTING_KEYS = {"amqp10/service_bus": "its messages have no routing key: they go to a queue, or through a topic's rules"}
+NO_ROUTING_KEYS = {
+    "amqp10/service_bus": "its messages have no routing key: they go to a queue, or through a topic's rules",
+    "stream": "its messages have no routing key: they go to a stream",
+}
 
 
 @rule()

@@ -7,7 +7,8 @@ from cell import Cell, await_match, rule
 DELIVERY_TIMEOUT_MS = 1000
 
 QUORUM = {"x-queue-type": "quorum"}
-SINGLE_ACTIVE = {"x-single-active-consumer": True}
+
+NO_ACKS = {"stream": "its consumers hold no message, because they acknowledge none"}
 
 
 def check_hand_over(cell: Cell, timeout: str, arguments: dict[str, Any]) -> None:
@@ -25,7 +26,7 @@ def check_hand_over(cell: Cell, timeout: str, arguments: dict[str, Any]) -> None
     assert time.monotonic() - start >= 0.9 * DELIVERY_TIMEOUT_MS / 1000
 
 
-@rule()
+@rule(exemptions=NO_ACKS)
 def consumer_timeout_frees_a_message(cell: Cell) -> None:
     cell.declare()
     cell.set_policy({"consumer-timeout": DELIVERY_TIMEOUT_MS})
@@ -35,17 +36,17 @@ def consumer_timeout_frees_a_message(cell: Cell) -> None:
     await_match(cell.queue_state, lambda state: state["messages_ready"] == 1 and state.get("message_stats", {}).get("deliver"))
 
 
-@rule()
+@rule(exemptions=NO_ACKS)
 def consumer_timeout_passes_a_message_on(cell: Cell) -> None:
     check_hand_over(cell, "consumer-timeout", QUORUM)
 
 
-@rule()
+@rule(exemptions=NO_ACKS)
 def consumer_timeout_replaces_the_single_active_consumer(cell: Cell) -> None:
-    check_hand_over(cell, "consumer-timeout", QUORUM | SINGLE_ACTIVE)
+    check_hand_over(cell, "consumer-timeout", QUORUM | cell.column.client.SINGLE_ACTIVE_ARGUMENTS)
 
 
-@rule()
+@rule(exemptions=NO_ACKS)
 def visibility_timeout_redelivers_a_message(cell: Cell) -> None:
     cell.declare()
     cell.set_policy({"visibility-timeout": DELIVERY_TIMEOUT_MS})
@@ -56,15 +57,15 @@ def visibility_timeout_redelivers_a_message(cell: Cell) -> None:
     assert time.monotonic() - start >= 0.9 * DELIVERY_TIMEOUT_MS / 1000
 
 
-@rule()
+@rule(exemptions=NO_ACKS)
 def visibility_timeout_passes_a_message_on(cell: Cell) -> None:
     check_hand_over(cell, "visibility-timeout", {})
 
 
-@rule()
+@rule(exemptions=NO_ACKS)
 def visibility_timeout_keeps_the_single_active_consumer(cell: Cell) -> None:
     """It may still be working, so another one must not start."""
-    cell.declare(SINGLE_ACTIVE, is_shared=True)
+    cell.declare(cell.column.client.SINGLE_ACTIVE_ARGUMENTS, is_shared=True)
     cell.set_policy({"visibility-timeout": DELIVERY_TIMEOUT_MS})
     slow = cell.consumer()
     cell.await_consumers(1)
@@ -77,7 +78,7 @@ def visibility_timeout_keeps_the_single_active_consumer(cell: Cell) -> None:
 
 @rule()
 def single_active_consumer_gets_all_until_it_leaves(cell: Cell) -> None:
-    cell.declare(SINGLE_ACTIVE, is_shared=True)
+    cell.declare(cell.column.client.SINGLE_ACTIVE_ARGUMENTS, is_shared=True)
     active = cell.consumer()
     cell.await_consumers(1)
     standby = cell.consumer()
@@ -89,7 +90,7 @@ def single_active_consumer_gets_all_until_it_leaves(cell: Cell) -> None:
         delivery = active.receive()
         assert delivery.body == body
         active.ack(delivery)
-    cell.await_queue(messages=0)
+    cell.await_queue(messages=0 if active.HAS_ACKS else len(bodies))
     active.close()
     cell.await_consumers(1)
     cell.enqueue(b"4")
@@ -109,7 +110,7 @@ def paused_queue_delivers_nothing(cell: Cell) -> None:
     assert consumer.receive().body == b"waiting"
 
 
-@rule()
+@rule(exemptions=NO_ACKS)
 def release_passes_a_message_on(cell: Cell) -> None:
     hung = cell.busy_consumer(is_shared=True)
     (holder,) = await_match(cell.holders, lambda holders: [holder["unacked"] for holder in holders] == [1])

@@ -68,7 +68,7 @@ def connection_limit_counts_all_nodes(cell: Cell) -> None:
     until(lambda: not is_refused_by_second_node())
 
 
-@rule(exemptions=NO_CHANNELS)
+@rule(exemptions={**NO_CHANNELS, "stream": "its connections have no channel"})
 def user_limits_channels(cell: Cell) -> None:
     cell.limit("user", "max-channels", 2)
     check_connection_limit(cell, 2)
@@ -95,7 +95,7 @@ def vhost_limits_queues(cell: Cell) -> None:
     until(lambda: len(cell.client_queues()) > 1)
 
 
-@rule()
+@rule(exemptions={"stream": "a stream is never full: retention removes its oldest messages"})
 def full_queue_refuses_a_publish(cell: Cell) -> None:
     cell.declare({"x-max-length": 1, "x-overflow": "reject-publish"})
     publisher = cell.publisher()
@@ -137,7 +137,7 @@ def check_alarm(cell: Cell, verb: str, alarming: str, normal: str) -> None:
             publishing = thread.submit(publish_twice)
             consumer = cell.consumer()
             consumer.ack(consumer.receive())
-            until(lambda: cell.queue_state().get("message_stats", {}).get("ack"))
+            until(lambda: cell.queue_state().get("message_stats", {}).get("ack" if consumer.HAS_ACKS else "deliver_no_ack"))
             cell.await_cause("alarm")
             assert not wait([publishing], QUIET_S).done
             # AMQP 1.0 must accept a transfer that the client sent before it saw the closed window.

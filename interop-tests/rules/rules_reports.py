@@ -25,18 +25,19 @@ def api_lists_the_publisher(cell: Cell) -> None:
 
 @rule()
 def api_lists_the_consumer_and_its_messages(cell: Cell) -> None:
-    cell.busy_consumer()
+    has_acks = cell.busy_consumer().HAS_ACKS
     (connection,) = until(cell.connections)
     (consumer,) = until(lambda: [each for each in cell.api("GET", f"consumers/{cell.name}") if each["queue"]["name"] == cell.queue])
-    assert consumer["ack_required"], consumer
+    assert consumer["ack_required"] == has_acks, consumer
     assert consumer["channel_details"]["connection_name"] == connection["name"], consumer
-    (holder,) = await_match(cell.holders, lambda holders: [holder["unacked"] for holder in holders] == [1])
+    (holder,) = await_match(cell.holders, lambda holders: [holder["unacked"] for holder in holders] == [int(has_acks)])
     assert (holder["user"], holder["connection_name"]) == (cell.name, connection["name"]), holder
-    (message,) = until(lambda: cell.api("GET", f"leveret/{cell.queue_path}/unacked")["messages"])
-    assert (message["holder"], message["payload_start"]) == (holder["id"], "held"), message
+    if has_acks:
+        (message,) = until(lambda: cell.api("GET", f"leveret/{cell.queue_path}/unacked")["messages"])
+        assert (message["holder"], message["payload_start"]) == (holder["id"], "held"), message
 
 
-@rule()
+@rule(exemptions={"stream": "its credit counts chunks, so it has no window of unsettled messages"})
 def explain_names_a_full_window(cell: Cell) -> None:
     cell.declare()
     cell.enqueue(*[b"waiting"] * (WINDOW + 3))
