@@ -56,7 +56,7 @@ class Pika:
             self.channels[url].confirm_delivery()
         getattr(importlib.import_module(pattern), name)(self.channels[url], *args)
 
-    def work(self, url: str, pattern: str, queue: str, handler: Handler) -> None:
+    def work(self, url: str, pattern: str, queue: str, handler: Handler, *args: object) -> None:
         """Starts a worker on its own connection. It ends with its broker."""
         program = importlib.import_module(pattern)
 
@@ -67,7 +67,7 @@ class Pika:
                 raise getattr(program, failure.args[0], RuntimeError)(*failure.args[1:]) from None
 
         channel = connect(url).channel()
-        program.work(channel, queue, handle)
+        program.work(channel, queue, *args, handle)
         spawn(channel.start_consuming)
 
 
@@ -86,10 +86,10 @@ class Amqplib:
     def call(self, url: str, pattern: str, name: str, *args: object) -> None:
         self._request(next(self.ids), url=url, pattern=pattern, name=name, args=args)
 
-    def work(self, url: str, pattern: str, queue: str, handler: Handler) -> None:
+    def work(self, url: str, pattern: str, queue: str, handler: Handler, *args: object) -> None:
         worker = next(self.ids)
         self.handlers[worker] = handler
-        self._request(worker, url=url, pattern=pattern, name="work", args=[queue])
+        self._request(worker, url=url, pattern=pattern, name="work", args=[queue, *args])
 
     def close(self) -> None:
         self.process.kill()

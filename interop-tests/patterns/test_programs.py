@@ -15,10 +15,12 @@ EXPECTED = {
     "event_replay": "from first: 0 created, 1 paid, 2 shipped\nfrom 2: 2 shipped\n",
     "ha_queue_manager": "ha-demo has the policy ha-^ha-demo$ and is led by ",
     "message_groups": "ann 1 failed\nbob 1 done\nann 1 done\nann 2 done\n",
+    "named_consumer": "first run: created, paid\nsecond run: shipped\n",
     "ordering_by_key": "ann: 1 2 3\nbob: 1 2 3\n",
     "poison_messages": "job 1 failed\n" * 4 + "dead letter: delivery_limit\n",
     "publish_subscribe": "bills failed on order.paid\n" * 2 + "bills gave up\n",
     "receipts": "job 1 failed\n" * 2 + "dead letter: BadAddress\n",
+    "stream_groups": "worker 1: bob 1, bob 2\nworker 2: ann 1, ann 2\n",
     "visibility_timeout": "the first worker hangs\nthe second worker finished job 1\n",
 }
 
