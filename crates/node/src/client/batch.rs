@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leveret_engine::record::sections::Sections;
+use leveret_engine::record::sequence::Sequence;
 use leveret_engine::{Block, ChannelKey, ConfirmRun, NewRecord, PublishBatch, QueueId, Settle};
 use smallvec::SmallVec;
 
@@ -130,7 +131,9 @@ impl Batches {
         self.published = true;
         let Some(batch) = self.batch(queue, find) else { return Push::Gone };
         batch.push(record, sections, confirm);
-        if batch.block.is_full() { self.last_is_full() } else { Push::Room }
+        // The messages of one entry share a block, and so an op: a crash keeps all or none.
+        let ends_entry = Sequence::of(sections).is_none_or(|sequence| sequence.is_last);
+        if ends_entry && batch.block.is_full() { self.last_is_full() } else { Push::Room }
     }
 
     #[cold]

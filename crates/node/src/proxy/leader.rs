@@ -74,7 +74,7 @@ impl LeaderProxy {
         let publishes =
             PublishReceiver::new(state, remote, executor, replicas, proxies, confirms, &waiting);
         let deliveries = DeliverySender::new(state, remote, executor);
-        let roll_call = RollCallDriver::new(state, remote, executor, &waiting, &executed);
+        let roll_call = RollCallDriver::new(state, remote, executor, proxies, &waiting, &executed);
         let consumers =
             ConsumerHandler::new(state, remote, executor, proxies, &waiting, &roll_call, &executed);
         Arc::new(Self {

@@ -109,7 +109,7 @@ impl OriginProxy {
             executor: Arc::clone(executor),
             proxies: Arc::clone(proxies),
             confirms: Arc::clone(confirms),
-            lookups: Lookups::new(state, leader, &locks),
+            lookups: Lookups::new(state, leader, &locks, &publishes),
             locks,
             publishes,
             consumers,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::ProducerId;
 use leveret_engine::drops::{DropCause, DropDetail, DroppedRuns};
 use leveret_engine::queue::effects::{confirms_for, n_unconfirmed};
+use leveret_engine::record::sections::SectionKind;
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
     Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId, Timestamp,
@@ -243,6 +244,23 @@ impl Producer {
         }
     }
 
+    /// Returns when the oldest unconfirmed publish was received.
+    pub(super) fn oldest_unconfirmed_at(&self) -> Option<Timestamp> {
+        self.sent.front().map(|sent| sent.published_at)
+    }
+
+    /// Gives up the messages with sequences, once their connection has closed. Its successor may
+    /// have read the sequence by the time that they are resent, and use their ids for others.
+    pub(super) fn abandon_sequenced(&mut self) {
+        for sent in &self.sent {
+            for at in (0..sent.block.len()).filter(|at| has_sequence(&sent.block, *at)) {
+                let number = sent.first + u64::from(at);
+                self.open.remove(number..number + 1);
+            }
+        }
+        self.forget_confirmed();
+    }
+
     /// Returns whether every publish is confirmed or nacked.
     pub(crate) fn is_done(&self) -> bool {
         self.sent.is_empty()
@@ -277,6 +295,10 @@ impl Producer {
         }
         self.forget_confirmed();
     }
+}
+
+pub(super) fn has_sequence(block: &Block, at: u32) -> bool {
+    block.record(at).sections().get(SectionKind::SEQUENCE).is_some()
 }
 
 #[cfg(test)]

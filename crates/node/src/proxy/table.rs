@@ -149,6 +149,11 @@ impl ProxyState {
         unacked.iter().for_each(|range| self.earlier.insert(range));
     }
 
+    /// Returns whether a member of a group has yet to move to the local queue.
+    pub(super) fn has_running_member(&self) -> bool {
+        self.consumers.values().any(|it| it.is_member() && it.is_announced() && !it.is_cancelled())
+    }
+
     /// Gives a member of a group the offsets that it holds from the local queue. Call it before
     /// [`Self::inherit`].
     pub(super) fn inherit_member(&self, id: ConsumerId, held: &[SeqRange]) {

@@ -152,6 +152,17 @@ impl Writer {
         });
     }
 
+    /// Publishes one entry of `count` messages of 1 KiB.
+    pub(crate) fn publish_batch(&mut self, id: u64, count: u16) {
+        self.connection.turn(|cx| {
+            for index in 0..count {
+                let (properties, sections, body) = (&[0, 0], Sections::NONE, &[0; 1024]);
+                let message = StreamMessage { id, index, count, properties, sections, body };
+                self.publisher.publish(&message, cx.client, cx.stats, cx.broker);
+            }
+        });
+    }
+
     /// Publishes entries, and waits for their confirms.
     pub(crate) fn write(&mut self, world: &mut World, ids: std::ops::Range<u64>) {
         self.poll(world);
@@ -336,6 +347,18 @@ impl Member {
             }
             Part::Stores { .. } => {}
         });
+    }
+
+    /// Cancels a member with acks, which keeps its messages.
+    pub(crate) fn cancel(&mut self) {
+        let Part::Acks { id, .. } = self.part else { panic!("it has no acks") };
+        self.connection.client.cancel(self.queue, id);
+        self.connection.client.look();
+    }
+
+    /// Like [`Self::poll`], after [`Self::cancel`].
+    pub(crate) fn finish_cancel(&mut self) {
+        self.connection.client.look();
     }
 
     /// Closes its connection.

@@ -23,7 +23,8 @@ use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeState as Liven
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
 use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::{
-    ConsumerId, Effects, HandOver, Holder, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
+    ConsumerId, ConsumerWait, Effects, HandOver, Holder, Queue, QueueId, SeqRange, Settle,
+    Settlement, Timestamp,
 };
 use parking_lot::Mutex;
 
@@ -32,6 +33,7 @@ use super::roll_call::{PeerState, RollCalls, SingleActive, Step};
 use super::waiting::WaitingOrigins;
 use crate::executor::QueueExecutor;
 use crate::proxy::settlements::note_accounted;
+use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::remote::{Released, RemoteClients};
 use crate::state::{NodeState, Peers, ProxyWork, QueueCell, Route, Turn};
 
@@ -44,6 +46,7 @@ pub(crate) struct RollCallDriver {
     peers: Arc<Peers>,
     remote: Arc<RemoteClients>,
     executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
     waiting: Arc<WaitingOrigins>,
     executed: Arc<ExecutedRequests>,
     roll_calls: Mutex<RollCalls>,
@@ -54,6 +57,7 @@ impl RollCallDriver {
         state: &Arc<NodeState>,
         remote: &Arc<RemoteClients>,
         executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
         waiting: &Arc<WaitingOrigins>,
         executed: &Arc<ExecutedRequests>,
     ) -> Arc<Self> {
@@ -62,6 +66,7 @@ impl RollCallDriver {
             peers: Arc::clone(state.peers()),
             remote: Arc::clone(remote),
             executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
             waiting: Arc::clone(waiting),
             executed: Arc::clone(executed),
             roll_calls: Mutex::default(),
@@ -183,7 +188,10 @@ impl RollCallDriver {
             if queue.is_stream() {
                 // Outside a group, a stream's consumer holds nothing, and resumes by its offset.
                 let running = self.remote.consumers().suspended(cell.id, node);
-                let running = running.into_iter().filter(|id| is_member(queue, *id)).collect();
+                let running = running.into_iter().filter(|id| is_member(queue, *id));
+                // A cancelled member keeps its turn while its client has deliveries.
+                let holders = queue.held_by_members().into_iter().map(|(id, _)| id);
+                let running = running.chain(holders).collect();
                 let members = Roster { running, ..Roster::default() };
                 self.drop_unlisted(queue, node, &members, now, fx);
                 suspended.retain(|id| members.running.contains(id));
@@ -398,9 +406,14 @@ impl RollCallDriver {
         let has_advanced = self.executor.with_queue(cell, turn, |queue, fx| {
             let mut calls = self.roll_calls.lock();
             let was_gathering = calls.is_gathering(cell.id);
-            let wait = calls.advance(cell.id, now);
+            let mut wait = calls.advance(cell.id, now);
             let has_gathered = was_gathering && !calls.is_gathering(cell.id);
             drop(calls);
+            // The roll call lists only other nodes, and this node's member may hold a turn too.
+            let has_member = |proxy: Arc<QueueProxy>| proxy.state.lock().has_running_member();
+            if queue.is_stream() && self.proxies.get(cell.id).is_some_and(has_member) {
+                wait = wait.max(ConsumerWait::KeepQueue);
+            }
             let has_relaxed = wait < queue.consumer_wait();
             queue.set_consumer_wait(wait, now, fx);
             has_gathered || has_relaxed

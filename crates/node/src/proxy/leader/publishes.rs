@@ -9,8 +9,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::replication::PublishRange;
 use leveret_cluster::wire::proxy::ProxyEvent;
-use leveret_engine::queue::storage::ops::QueueOp;
-use leveret_engine::record::sections::SectionKind;
+use leveret_engine::queue::storage::ops::{EmittedOp, QueueOp};
 use leveret_engine::{
     Block, ConfirmOutcome, ConfirmRun, Effects, PublishBatch, Queue, QueueId, Timestamp,
 };
@@ -20,6 +19,7 @@ use super::stored;
 use super::waiting::WaitingOrigins;
 use crate::executor::QueueExecutor;
 use crate::proxy::confirms::ConfirmRelay;
+use crate::proxy::producer::has_sequence;
 use crate::proxy::table::ProxyTable;
 use crate::remote::{Admitted, Gap, RemoteClients};
 use crate::replication::ReplicaManager;
@@ -228,10 +228,6 @@ fn contiguous_len(queue: &Queue, block: &Block, at: u32) -> u32 {
     }
 }
 
-fn has_sequence(block: &Block, at: u32) -> bool {
-    block.record(at).sections().get(SectionKind::SEQUENCE).is_some()
-}
-
 /// Returns a batch that confirms its records to `producer`, with numbers that start at `first`.
 fn numbered_batch((producer, first): (ProducerId, u64), block: Block) -> PublishBatch {
     let channel = producer_channel(producer);
@@ -248,13 +244,18 @@ fn publish_run(
     fx: &mut Effects,
 ) {
     let channel = producer_channel(producer);
-    // The stream recognises these when they are resent, and its op may lack some.
-    let needs_numbers = !has_sequence(&block, 0);
+    let (is_sequenced, n) = (has_sequence(&block, 0), block.len());
     let incoming = numbered_batch((producer, first), block);
     let (ops, settled) = (queue.emitted_ops().len(), fx.settled.len());
     queue.publish_as(incoming, attempt_of(producer), now, fx);
+    let has_all =
+        |it: &EmittedOp| matches!(&it.op, QueueOp::Publish { block, .. } if block.len() == n);
+    if is_sequenced && !queue.emitted_ops()[ops..].iter().any(has_all) {
+        // It is not known which ones the stream has dropped. It recognises them if they are resent.
+        return;
+    }
     let mut driver = cell.replica.lock();
-    let Some(driver) = driver.as_mut().filter(|_| needs_numbers) else { return };
+    let Some(driver) = driver.as_mut() else { return };
     let is_rejected = |number: u64| {
         let mut answers = fx.settled[settled..].iter();
         answers.any(|it| {

@@ -6,7 +6,7 @@ mod timeouts;
 use std::sync::Arc;
 
 use leveret_cluster::bugs::Regression;
-use leveret_engine::{QueueId, Timestamp};
+use leveret_engine::{QueueId, QueueKind, Timestamp};
 
 use super::consumers::ProxyConsumers;
 use super::publishing::PublishForwarder;
@@ -175,6 +175,15 @@ impl OriginFailover {
                 self.consumers.send_roster(proxy, leader, epoch);
             }
             return;
+        }
+        let is_stream =
+            self.state.queue_meta(proxy.id).is_some_and(|it| it.kind == QueueKind::Stream);
+        if is_stream
+            && route.leads() == Leads::Here
+            && let Some(cell) = self.state.queues().get(proxy.id)
+        {
+            // Its groups may have waited for a member that has left instead of moving here.
+            self.leader.roll_call().after_resume(&cell, turn);
         }
         let consumer_left = std::mem::take(&mut proxy.state.lock().consumer_left);
         if consumer_left

@@ -25,6 +25,7 @@ use parking_lot::{Mutex, ReentrantMutex};
 
 use self::writes::{LatestWrites, Target};
 use super::locks::{self, LockKeeper};
+use super::publishing::PublishForwarder;
 use crate::proxy::leader::LeaderProxy;
 use crate::state::{Armed, Leads, LockCall, LockCallId, NodeState, Timer, Turn, node_of_id};
 
@@ -54,6 +55,7 @@ pub(crate) struct Lookups {
     state: Arc<NodeState>,
     leader: Arc<LeaderProxy>,
     locks: Arc<LockKeeper>,
+    publishes: Arc<PublishForwarder>,
     armed: Armed,
     /// Held during the attempt of a write, so that it cannot overtake the one that replaces it.
     write_order: ReentrantMutex<()>,
@@ -79,6 +81,7 @@ struct Open {
     /// Set if a later call with the same target replaces this one.
     target: Option<Target>,
     first_step: u64,
+    opened_at: Timestamp,
     /// Numbers the current step, so that only one response to it counts.
     step: u64,
     /// The change that must be durable before the answer.
@@ -102,10 +105,12 @@ impl Lookups {
         state: &Arc<NodeState>,
         leader: &Arc<LeaderProxy>,
         locks: &Arc<LockKeeper>,
+        publishes: &Arc<PublishForwarder>,
     ) -> Self {
         let (armed, write_order, inner, n_refused_stores) = Default::default();
         let (state, leader, locks) = (Arc::clone(state), Arc::clone(leader), Arc::clone(locks));
-        Self { state, leader, locks, armed, write_order, inner, n_refused_stores }
+        let publishes = Arc::clone(publishes);
+        Self { state, leader, locks, publishes, armed, write_order, inner, n_refused_stores }
     }
 
     /// Starts a lookup. It is completed even if its connection closes.
@@ -160,8 +165,18 @@ impl Lookups {
         let fails_at = turn.now.plus(TIMEOUT_MS);
         let target = work.stream_call().and_then(|call| Target::of(queue, call));
         let (first_step, awaits, pause_ms) = (step, None, 0);
-        let open =
-            Open { asker, queue, work, target, first_step, step, awaits, pause_ms, fails_at };
+        let open = Open {
+            asker,
+            queue,
+            work,
+            target,
+            first_step,
+            opened_at: turn.now,
+            step,
+            awaits,
+            pause_ms,
+            fails_at,
+        };
         let checked = if is_over { Err(LookupError::TooManyOpen) } else { self.check(&open.work) };
         if let Err(error) = checked {
             return self.finish(open, Err(error));
@@ -251,6 +266,9 @@ impl Lookups {
                 self.finish(open, Err(LookupError::QueueDeleted));
             }
             _ if turn.now >= open.fails_at => self.finish(open, Err(LookupError::Unavailable)),
+            _ if self.follows_publishes(&open) => {
+                self.advance(open, Epoch::default(), Progress::Waiting, turn.now)
+            }
             Work::Lookup(lookup) => {
                 let lookup = lookup.step().clone();
                 self.ask_leader(open, lookup, turn);
@@ -260,6 +278,12 @@ impl Lookups {
                 self.ask_lock_keeper(open, request, turn);
             }
         }
+    }
+
+    /// Returns whether a query for a sequence must wait for earlier publishes, which may raise it.
+    fn follows_publishes(&self, open: &Open) -> bool {
+        matches!(open.work.stream_call(), Some(StreamCall::QuerySequence { .. }))
+            && self.publishes.has_unconfirmed_from(open.queue, open.opened_at)
     }
 
     /// Sends the stores that a call must follow again, unless the present leader has them.

@@ -7,7 +7,7 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::drops::DropCause;
 use leveret_engine::queue::Attempt;
-use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueMeta, Timestamp};
+use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, QueueMeta, Timestamp};
 use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use smallvec::SmallVec;
 
@@ -89,6 +89,13 @@ impl PublishForwarder {
         let found = self.peers.membership().and_then(|me| Some((me, self.proxies.get(queue)?)));
         let Some((me, proxy)) = found else { return 0 };
         own_producers(&proxy.state.lock(), me).map(Producer::bytes).sum()
+    }
+
+    /// Returns whether a publish that this node had received by `time` is unconfirmed.
+    pub(super) fn has_unconfirmed_from(&self, queue: QueueId, time: Timestamp) -> bool {
+        let Some(proxy) = self.proxies.get(queue) else { return false };
+        let state = proxy.state.lock();
+        state.producers.values().filter_map(Producer::oldest_unconfirmed_at).any(|at| at <= time)
     }
 
     /// Sends a proxy's waiting publishes to the leader, in order.
@@ -251,10 +258,22 @@ impl PublishForwarder {
         let mut turn = Turn::new(now);
         for queue in handle.take_proxied() {
             let Some(proxy) = self.proxies.get(queue) else { continue };
+            let is_stream =
+                self.state.queue_meta(queue).is_some_and(|it| it.kind == QueueKind::Stream);
             let done = {
                 let mut state = proxy.state.lock();
+                if is_stream
+                    && let Leads::There(leader) = self.peers.leader_of(queue)
+                    && self.peers.is_reachable(leader)
+                    && self.peers.has_majority(queue)
+                {
+                    self.flush_publishes((leader, queue), &mut state, handle.id);
+                }
                 let Some(publisher) = state.producers.get_mut(&handle.id) else { continue };
                 publisher.ended = true;
+                if is_stream {
+                    publisher.abandon_sequenced();
+                }
                 let done = publisher.is_done().then_some(publisher.id);
                 if done.is_some() {
                     state.producers.remove(&handle.id);

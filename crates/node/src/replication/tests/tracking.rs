@@ -4,7 +4,7 @@
 use leveret_cluster::metadata::{FeatureLevel, NodeRole};
 use leveret_engine::QueueId;
 use leveret_engine::limits::{GROUP_HANDOVER_MS, STREAM_OFFSETS_MAX};
-use leveret_engine::queue::lookup::Lookup;
+use leveret_engine::queue::lookup::{Found, Lookup};
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, StreamError};
 
 use super::wait_for_leader;
@@ -80,6 +80,70 @@ fn entries_in_flight_at_a_leader_kill_are_stored_once() {
         assert!(writer.stored.iter().copied().eq(1..7));
         assert_eq!(n_messages(&mut world, 2, queue), 14);
     }
+}
+
+#[test]
+fn large_entry_is_one_op_and_survives_a_restart() {
+    let (mut world, queue) = with_messages(3);
+    let last_op = |world: &World| {
+        let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+        cell.queue.lock().last_op().unwrap().0
+    };
+    let mut writer = Writer::declared(&mut world, 0, "w");
+    world.run_for(1_000);
+    let before = last_op(&world);
+    writer.publish_batch(2, 20_000);
+    assert_eq!(last_op(&world), before + 1);
+    writer.write(&mut world, 3..4);
+    world.set_window(2_048);
+    writer.write(&mut world, 4..5);
+    (0..3).for_each(|machine| world.crash(machine, 0));
+    (0..3).for_each(|machine| world.start(machine));
+    assert_eq!(n_messages(&mut world, 1, queue), 20_008);
+}
+
+#[test]
+fn no_earlier_entry_is_stored_after_a_query_of_the_sequence() {
+    let query = || StreamCall::QuerySequence { reference: "w".into() };
+    for has_left in [false, true] {
+        let (mut world, queue) = with_messages(3);
+        let mut writer = Writer::declared(&mut world, 1, "w");
+        world.cut(0, 1);
+        writer.publish(2..5);
+        let answer = if has_left {
+            writer.leave();
+            ask_stream(&mut world, 2, queue, query())
+        } else {
+            let mut client = Client::new(world.node(1).unwrap(), world.time());
+            client.look_up(queue, Lookup::Stream(query()));
+            world.heal_between(0, 1);
+            run(&mut world, 2_000, &mut []);
+            let Some(Ok(Found::Stream(answer))) = client.found() else { panic!("no answer") };
+            Ok(answer)
+        };
+        world.heal_between(0, 1);
+        run(&mut world, 5_000, &mut []);
+        assert_eq!(answer, Ok(StreamAnswer::Sequence(Some(if has_left { 1 } else { 4 }))));
+        assert_eq!(ask_stream(&mut world, 0, queue, query()), answer);
+    }
+}
+
+#[test]
+fn cancelled_member_keeps_its_turn_through_a_reset_until_it_has_settled() {
+    let (mut world, queue) = with_messages(3);
+    let mut first = Member::new(&world, 1, queue, "g", Progress::Acks);
+    run(&mut world, 200, &mut [&mut first]);
+    first.cancel();
+    let mut next = Member::new(&world, 2, queue, "g", Progress::Acks);
+    run(&mut world, 200, &mut [&mut next]);
+    first.finish_cancel();
+    world.flap(0, 1);
+    run(&mut world, 2_000, &mut [&mut next]);
+    assert!(next.held.is_empty());
+    assert_eq!([first.process(), first.process(), first.process()], [0, 1, 2]);
+    first.requeue();
+    run(&mut world, 200, &mut [&mut next]);
+    assert_eq!(next.held, [3]);
 }
 
 #[test]

@@ -65,11 +65,10 @@ impl ProxyConsumer {
         let is_current = inbox.leader == Some(from) && inbox.unanswered.is_none();
         let Some(member) = inbox.member.as_mut().filter(|_| is_current) else { return };
         member.apply(notice);
-        let has_acks = member.has_acks;
         if let MemberNotice::Started { offset } = notice {
             inbox.next = Some(offset);
-        } else if !has_acks && !inbox.deliveries.is_empty() {
-            // They would otherwise wait for credit, and reach the client in its next turn.
+        } else if !inbox.deliveries.is_empty() {
+            // Without credit they would hold up the handover, or reach the client in its next turn.
             let (queue, consumer, how) = (self.queue, self.spec.id, SettleAction::Requeue);
             let bytes = inbox.deliveries.iter().map(weight).sum();
             let returned = |range| SettledRange { consumer: Some(consumer), range, how };
