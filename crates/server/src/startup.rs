@@ -21,6 +21,7 @@ mod settings;
 pub mod signals;
 mod start;
 mod stomp;
+mod stream;
 mod timers;
 
 #[cfg(test)]

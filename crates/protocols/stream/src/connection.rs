@@ -23,6 +23,7 @@ use crate::frame::{Code, FrameWriter, SIZE_BYTES, announced_key, announced_len, 
 use crate::handshake::Handshake;
 use crate::limits::{
     DRAIN_MS_MAX, DRAIN_SILENCE_MS, FRAME_OVERHEAD_BYTES, INITIAL_FRAME_BYTES_MAX,
+    REQUESTS_PER_TURN,
 };
 use crate::session::Session;
 use crate::settings::{Address, Settings, Terms};
@@ -63,6 +64,8 @@ pub struct Connection {
     /// Whether the next frame is a Publish that began before an alarm. It is read on, because its
     /// memory could otherwise keep the alarm on.
     is_admitted: bool,
+    /// The requests of this turn.
+    n_requests: u32,
 }
 
 /// The owner of a [`Context`]'s state.
@@ -72,6 +75,7 @@ struct Shared {
     consumers: Consumers,
     stats: ChannelStats,
     errors: Arc<ErrorCounts>,
+    logs_from: Timestamp,
 }
 
 impl Shared {
@@ -81,8 +85,8 @@ impl Shared {
         broker: &'a mut B,
         out: &'a mut Output,
     ) -> Context<'a, B> {
-        let Self { client, consumers, stats, errors } = self;
-        Context { client, consumers, stats, errors, broker, out, now }
+        let Self { client, consumers, stats, errors, logs_from } = self;
+        Context { client, consumers, stats, errors, logs_from, broker, out, now }
     }
 }
 
@@ -121,6 +125,7 @@ impl Connection {
         out: &mut Output,
     ) {
         self.shared.client.budget.begin_turn();
+        self.n_requests = 0;
         let mut inbox = std::mem::take(&mut self.inbox);
         if !inbox.is_empty() {
             // Only the frame that has begun is copied, and the others are executed in place.
@@ -162,7 +167,8 @@ impl Connection {
             if rest.is_empty() {
                 break Halt::NeedsInput;
             }
-            let has_budget = self.shared.client.budget.remaining() > 0;
+            let has_budget =
+                self.shared.client.budget.remaining() > 0 && self.n_requests < REQUESTS_PER_TURN;
             if !self.is_ready() || !has_budget || out.has_too_many_responses() {
                 break Halt::Deferred;
             }
@@ -214,6 +220,7 @@ impl Connection {
                 cx.close(Code::UnknownFrame, &reason)
             }
         })?;
+        self.n_requests += u32::from(matches!(command, Command::Request(..)));
         let progress = match (command, &mut self.phase) {
             (Command::Heartbeat, _) => Progress::Done,
             (Command::Request(id, Request::Close { code, reason }), _) => {
@@ -296,6 +303,11 @@ impl Connection {
                     Ending::silently(ReplyCode::CONNECTION_FORCED, "credential expired")
                 }
             })?;
+        if due.clear_routes
+            && let Phase::Running(session) = &mut self.phase
+        {
+            session.publishers.forget_permissions();
+        }
         if due.heartbeat {
             FrameWriter::new(key::HEARTBEAT, out);
             self.core.idle.discount_heartbeat(out.total());
@@ -320,6 +332,7 @@ impl Protocol for Connection {
                 consumers: Consumers::new(Arc::clone(&config), Role::Application),
                 stats: ChannelStats::default(),
                 errors: Arc::clone(&DEFAULTS.errors),
+                logs_from: now,
             },
             core: ConnectionCore::new(now),
             terms: Terms {
@@ -333,6 +346,7 @@ impl Protocol for Connection {
             inbox: Vec::new(),
             halt: Halt::NeedsInput,
             is_admitted: false,
+            n_requests: 0,
         }
     }
 

@@ -11,6 +11,7 @@ use leveret_model::view::streams::ErrorCounts;
 use leveret_model::{BrokerError, Timestamp};
 
 use crate::frame::{Code, FrameWriter, RequestId, key, put_empty_response};
+use crate::limits::LOG_PAUSE_MS;
 
 /// The parts of a connection that all commands use.
 pub(crate) struct Context<'a, B> {
@@ -18,6 +19,8 @@ pub(crate) struct Context<'a, B> {
     pub(crate) consumers: &'a mut Consumers,
     pub(crate) stats: &'a mut ChannelStats,
     pub(crate) errors: &'a ErrorCounts,
+    /// When the next refusal may be logged.
+    pub(crate) logs_from: &'a mut Timestamp,
     pub(crate) broker: &'a mut B,
     pub(crate) out: &'a mut Output,
     pub(crate) now: Timestamp,
@@ -58,6 +61,10 @@ impl<B: Broker> Context<'_, B> {
     /// Logs the reason of a refusal, for which the protocol has no field.
     pub(crate) fn log(&mut self, key: u16, refusal: Refusal) {
         let Some(reply) = refusal.reason.filter(|_| refusal.code != Code::NoStream) else { return };
+        if self.now < *self.logs_from {
+            return;
+        }
+        *self.logs_from = self.now.plus(LOG_PAUSE_MS);
         self.broker.channel_failed(&ChannelException {
             user: &self.client.user_name,
             vhost: &self.client.vhost,

@@ -139,6 +139,7 @@ fn plain_body(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// Appends the size of an entry whose message is one such section, and the bytes before its body.
+/// It is one copy of a fixed size, where the codec's writer would need two.
 #[inline]
 pub(crate) fn put_plain_head(body_bytes: usize, out: &mut BytesMut) {
     if let Ok(len) = u8::try_from(body_bytes) {

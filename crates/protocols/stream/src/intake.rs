@@ -36,8 +36,8 @@ pub(crate) enum Stop {
 
 impl Intake {
     pub(crate) fn new(message_bytes_max: u64, batch_bytes_max: u32) -> Self {
-        let (writer, expanded_bytes, reservation) = Default::default();
-        Self { message_bytes_max, batch_bytes_max, writer, expanded_bytes, reservation }
+        let writer = EntryWriter::default();
+        Self { message_bytes_max, batch_bytes_max, writer, expanded_bytes: 0, reservation: None }
     }
 
     pub(crate) fn end_turn(&mut self) {

@@ -15,6 +15,17 @@ pub(crate) const LIST_ITEMS_MAX: usize = 16 * 1024;
 /// The entries of a map in a request; more close the connection. Tables are searched linearly.
 pub(crate) const MAP_ENTRIES_MAX: usize = 1024;
 
+/// The bytes of a subscription's properties; more are refused.
+pub(crate) const PROPERTIES_BYTES_MAX: usize = 64 * 1024;
+
+/// The requests that a connection executes in one turn. A small one can cost much, as when it lists
+/// the partitions of a super stream.
+pub(crate) const REQUESTS_PER_TURN: u32 = 32;
+
+/// The time in milliseconds after a logged refusal in which a connection logs no other. A frame
+/// without a response could otherwise fill the log.
+pub(crate) const LOG_PAUSE_MS: u64 = 1000;
+
 /// The queries of a connection that wait for the leaders of their streams. Beyond them it is not
 /// read.
 pub(crate) const QUERIES_MAX: usize = 1024;

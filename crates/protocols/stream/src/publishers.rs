@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use leveret_frontend::Access;
 use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::stream::{EntryOutcome, PublisherEvent, StreamPublisher};
-use leveret_model::ChannelKey;
 use leveret_model::view::streams::StreamPublisherView;
+use leveret_model::{BrokerError, ChannelKey, Permission};
 
 use crate::command::Publish;
 use crate::context::{Context, Ending, Progress, Refusal};
@@ -31,6 +32,10 @@ struct Publisher {
     key: ChannelKey,
     /// Its declare, until that is answered.
     request: Option<RequestId>,
+    /// The routing version at which its permission was last checked.
+    checked_at: Option<u64>,
+    /// The code for all further entries. It ends once the earlier ones are confirmed.
+    refusal: Option<Code>,
     n_published: u64,
     n_confirmed: u64,
     n_errored: u64,
@@ -76,9 +81,17 @@ impl Publishers {
             cx.respond(request, Code::Ok);
         }
         let request = (!inner.is_declared()).then_some(request);
-        let (n_published, n_confirmed, n_errored) = Default::default();
-        self.by_id
-            .insert(id, Publisher { inner, key, request, n_published, n_confirmed, n_errored });
+        let publisher = Publisher {
+            inner,
+            key,
+            request,
+            checked_at: None,
+            refusal: None,
+            n_published: 0,
+            n_confirmed: 0,
+            n_errored: 0,
+        };
+        self.by_id.insert(id, publisher);
         Ok(())
     }
 
@@ -100,6 +113,39 @@ impl Publishers {
         }
     }
 
+    /// Checks the write permission of a publisher, unless no permission has changed since.
+    pub(crate) fn authorize<B: Broker>(
+        &mut self,
+        id: u8,
+        cx: &Context<'_, B>,
+    ) -> Result<(), BrokerError> {
+        let version = Some(cx.broker.routing_version());
+        let is_unchecked = |it: &&mut Publisher| it.checked_at != version && it.refusal.is_none();
+        if let Some(publisher) = self.by_id.get_mut(&id).filter(is_unchecked) {
+            let topology = cx.broker.topology();
+            Access::new(cx.client, &topology)
+                .check_queue(Permission::Write, &publisher.inner.stream().name)?;
+            publisher.checked_at = version;
+        }
+        Ok(())
+    }
+
+    /// Has each publisher's permission checked again.
+    pub(crate) fn forget_permissions(&mut self) {
+        self.by_id.values_mut().for_each(|publisher| publisher.checked_at = None);
+    }
+
+    /// Refuses all further entries of a publisher.
+    pub(crate) fn stop(&mut self, id: u8, code: Code) {
+        self.by_id.entry(id).and_modify(|publisher| publisher.refusal = Some(code));
+    }
+
+    /// Returns the stream of a publisher that is stopped and has all its confirms.
+    pub(crate) fn stream_if_spent(&self, id: u8) -> Option<Arc<str>> {
+        let publisher = self.by_id.get(&id).filter(|publisher| publisher.is_spent())?;
+        Some(Arc::clone(&publisher.inner.stream().name))
+    }
+
     pub(crate) fn publish<B: Broker>(
         &mut self,
         mut frame: Publish<'_>,
@@ -117,7 +163,10 @@ impl Publishers {
             return Ok(Progress::Waiting);
         }
         let n_before = frame.n_entries;
-        let result = self.intake.publish(&mut frame, &mut publisher.inner, cx);
+        let result = match publisher.refusal {
+            None => self.intake.publish(&mut frame, &mut publisher.inner, cx),
+            Some(code) => Err(Stop::Refused(code.into())),
+        };
         publisher.n_published += u64::from(n_before - frame.n_entries);
         match result {
             Ok(()) => Ok(Progress::Done),
@@ -132,6 +181,11 @@ impl Publishers {
                 publisher.n_published += u64::from(frame.n_entries);
                 publisher.n_errored += u64::from(frame.n_entries);
                 let code = refusal.code;
+                // Behind a later id, the retry of these entries would look like a duplicate.
+                if !publisher.inner.reference().is_empty() {
+                    publisher.refusal = Some(code);
+                }
+                self.intake.stop_waiting();
                 cx.log(key::PUBLISH, refusal);
                 put_errors(frame, code, cx)
             }
@@ -167,6 +221,7 @@ impl Publishers {
             (Some(_), None) => unreachable!("a declare is answered once"),
         }
         is_lost |= publisher.put_outcomes(id, &mut self.outcomes, cx);
+        is_lost |= publisher.is_spent();
         is_lost.then(|| Arc::clone(&publisher.inner.stream().name))
     }
 
@@ -192,6 +247,10 @@ impl Publishers {
 }
 
 impl Publisher {
+    fn is_spent(&self) -> bool {
+        self.refusal.is_some() && self.inner.n_unconfirmed() == 0
+    }
+
     /// Sends the confirms and errors that are ready. Returns whether its sequence is broken, so
     /// that only a new declare lets it go on.
     fn put_outcomes<B: Broker>(

@@ -8,11 +8,12 @@ use leveret_codec::ReplyCode;
 use leveret_frontend::connection::{LoginFailure, Operations};
 use leveret_frontend::contract::{Broker, Event};
 use leveret_frontend::{Access, Answer, stream};
+use leveret_model::limits::STREAM_REFERENCE_BYTES_MAX;
 use leveret_model::queue::tracking::StreamCall;
 use leveret_model::{ChannelKey, Permission};
 
 use crate::changes::PendingChange;
-use crate::command::{Command, Request};
+use crate::command::{Command, Publish, Request};
 use crate::context::{Context, Ending, Progress, Refusal};
 use crate::directory::{Directory, put_metadata, put_streams};
 use crate::frame::{Code, FrameWriter, RequestId, key};
@@ -23,6 +24,9 @@ use crate::queries::Queries;
 use crate::renewal::Renewal;
 use crate::settings::Terms;
 use crate::subscriptions::Subscriptions;
+
+/// The channel number of publishers. The node keeps number 0 for the publishes of other nodes.
+const PUBLISHING_CHANNEL: u16 = 1;
 
 /// The commands that the broker lists. Some clients take the second for Publish.
 const LISTED_COMMANDS: [u16; 20] = [
@@ -89,7 +93,7 @@ impl Session {
         cx: &mut Context<'_, B>,
     ) -> Result<Progress, Ending> {
         match command {
-            Command::Publish(frame) => return self.publishers.publish(frame, cx),
+            Command::Publish(frame) => return self.publish(frame, cx),
             Command::Credit { subscription, n_chunks } => {
                 self.subscriptions.add_credit(subscription, n_chunks, cx);
             }
@@ -97,6 +101,9 @@ impl Session {
                 self.subscriptions.on_updated(correlation, start, cx);
             }
             Command::StoreOffset { reference, stream, offset } => {
+                // A reference that is too long is still refused and counted, but is not kept.
+                let reference =
+                    &reference[..reference.ceil_char_boundary(STREAM_REFERENCE_BYTES_MAX + 1)];
                 let call = StreamCall::StoreOffset { reference: reference.into(), offset };
                 match self.authorized(cx, |it, cx| it.queries.ask(None, stream, call.clone(), cx)) {
                     Ok(progress) => return Ok(progress),
@@ -137,6 +144,28 @@ impl Session {
         Ok(Progress::Done)
     }
 
+    fn publish<B: Broker>(
+        &mut self,
+        frame: Publish<'_>,
+        cx: &mut Context<'_, B>,
+    ) -> Result<Progress, Ending> {
+        let id = frame.publisher;
+        match self.authorized(cx, |it, cx| it.publishers.authorize(id, cx).map(|()| Progress::Done))
+        {
+            Ok(Progress::Done) => {}
+            Ok(progress) => return Ok(progress),
+            Err(error) => {
+                self.publishers.stop(id, Code::AccessRefused);
+                cx.log(key::PUBLISH, error.into());
+            }
+        }
+        let progress = self.publishers.publish(frame, cx)?;
+        if let Some(stream) = self.publishers.stream_if_spent(id) {
+            self.lose_stream(&stream, cx);
+        }
+        Ok(progress)
+    }
+
     /// Attempts a command until its permissions are decided, or it has to wait for that.
     fn authorized<B: Broker, E>(
         &mut self,
@@ -169,7 +198,7 @@ impl Session {
             }
             Request::DeclarePublisher { publisher, reference, stream } => {
                 let declare = Declare { request: id, id: publisher, reference, stream };
-                let key = self.next_key(cx);
+                let key = ChannelKey { number: PUBLISHING_CHANNEL, ..self.next_key(cx) };
                 self.publishers.declare(declare, key, cx)?;
             }
             Request::DeletePublisher { publisher } => {

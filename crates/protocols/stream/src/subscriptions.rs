@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use leveret_codec::SHORT_STRING_MAX;
 use leveret_frontend::contract::{Broker, Event};
+use leveret_frontend::memory::{Charge, MemoryUse};
 use leveret_frontend::stream::{self, ReadRequest, ReaderEvent, StreamReader};
 use leveret_frontend::subscriber::Consumers;
 use leveret_frontend::{ChannelStats, ClientState, ConsumerInfo, Output};
-use leveret_model::queue::lookup::Found;
+use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::queue::tracking::{Start, StreamAnswer, StreamCall};
 use leveret_model::view::streams::{Activity, StreamConsumerView};
 use leveret_model::{ChannelKey, Delivery, StreamFilter};
@@ -21,6 +23,7 @@ use crate::context::{Context, Refusal};
 use crate::entry::EntryReader;
 use crate::frame::{Code, FrameWriter, Pairs, RequestId, key};
 use crate::handshake::to_table;
+use crate::limits::PROPERTIES_BYTES_MAX;
 
 /// The ticket of a subscription's request for the committed chunk id.
 const STATS_TICKET: u64 = u64::MAX;
@@ -52,6 +55,8 @@ struct Subscription {
     n_credits: u64,
     /// The messages that wait for credit.
     surplus: VecDeque<Delivery>,
+    /// The blocks that they keep in memory.
+    surplus_charge: Option<Charge>,
     last_chunk: Option<Chunk>,
     n_consumed: u64,
     next_offset: Option<u64>,
@@ -78,6 +83,11 @@ impl Subscriptions {
         if self.by_id.contains_key(&id) {
             return Err(Code::SubscriptionExists.into());
         }
+        cx.consumers.check_count(|| self.by_id.len())?;
+        let n_bytes: usize = properties.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if n_bytes > PROPERTIES_BYTES_MAX {
+            return Err(Refusal::precondition("the properties of a subscription are too large"));
+        }
         let group = group(properties)?;
         let read = ReadRequest {
             stream: fields.stream,
@@ -92,19 +102,23 @@ impl Subscriptions {
         if self.sends_committed {
             stream::ask(key, STATS_TICKET, reader.queue(), StreamCall::Stats, cx.broker);
         }
+        // The reader's charge covers only those that become its arguments.
+        let is_charged =
+            |(name, _): &&(&str, &str)| name.len() <= SHORT_STRING_MAX && !name.starts_with("x-");
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let subscription = Subscription {
             id,
             key,
             reader,
             stream: fields.stream.into(),
-            properties: properties.iter().map(owned).collect(),
+            properties: properties.iter().filter(is_charged).map(owned).collect(),
             request: Some(request),
             committed: if self.sends_committed { Committed::Asked } else { Committed::Unwanted },
             activity: if group.is_some() { Activity::Waiting } else { Activity::Up },
             update: None,
             n_credits: fields.n_chunks.into(),
             surplus: VecDeque::new(),
+            surplus_charge: None,
             last_chunk: None,
             n_consumed: 0,
             next_offset: None,
@@ -197,6 +211,8 @@ impl Subscriptions {
         cx: &mut Context<'_, B>,
     ) -> Option<Arc<str>> {
         let Some(subscription) = self.by_id.get_mut(&id) else { unreachable!("it was just found") };
+        let has_no_leader =
+            matches!(event, Event::Found { result: Err(LookupError::Unavailable), .. });
         let outcome = match event {
             Event::Found { ticket: STATS_TICKET, result, .. } => {
                 subscription.committed = Committed::Known(match result {
@@ -212,7 +228,14 @@ impl Subscriptions {
             None => {}
             Some(ReaderEvent::Subscribed) => subscription.answer(Ok(()), cx),
             Some(ReaderEvent::Refused(reply)) => {
-                subscription.answer(Err(reply.into()), cx);
+                let mut refusal = Refusal::from(reply);
+                let exists =
+                    cx.broker.topology().queue_by_id(subscription.reader.queue()).is_some();
+                if has_no_leader || refusal.code == Code::NoStream && exists {
+                    // It has no reachable leader, and the client may try again.
+                    refusal.code = Code::StreamUnavailable;
+                }
+                subscription.answer(Err(refusal), cx);
                 self.unsubscribe(id, cx);
                 return None;
             }
@@ -303,6 +326,15 @@ impl Subscription {
     fn update_reading<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
         let is_ready = self.request.is_none() && self.committed != Committed::Asked;
         self.reader.set_reading(is_ready && self.n_credits > 0, &mut cx.for_reader());
+        if self.surplus.is_empty() {
+            self.surplus_charge = None;
+        } else if self.surplus_charge.is_none() {
+            let runs = self.surplus.make_contiguous();
+            let by_block = runs.chunk_by(|one, next| Arc::ptr_eq(&one.block, &next.block));
+            let n_bytes = by_block.map(|runs| runs[0].block.memory()).sum();
+            let budget = cx.broker.memory_budget();
+            self.surplus_charge = budget.map(|budget| budget.charge(MemoryUse::Output, n_bytes));
+        }
     }
 
     fn close<B: Broker>(mut self, cx: &mut Context<'_, B>) {

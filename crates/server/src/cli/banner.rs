@@ -106,7 +106,9 @@ fn label_and_url(info: &ServerInfo, Listener { kind, address }: Listener) -> (St
     };
     let origin = format!("{}://{authority}", kind.scheme());
     match kind.role() {
-        Role::Amqp | Role::WebAmqp(_) | Role::Protocol(_) | Role::Mqtt(_) => (kind.title(), origin),
+        Role::Amqp | Role::WebAmqp(_) | Role::Protocol(_) | Role::Mqtt(_) | Role::Stream(_) => {
+            (kind.title(), origin)
+        }
         Role::Management => ("Management".to_owned(), format!("{origin}{prefix}/")),
         Role::Metrics => ("Metrics".to_owned(), format!("{origin}{metrics}")),
     }

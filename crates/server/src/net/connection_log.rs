@@ -108,6 +108,10 @@ pub(super) fn log_end<P: Protocol>(peer: &Peer, protocol: &P, end: &End) {
         }
         (End::Io(cause), _) => warn!(%client, %cause, "connection lost"),
         (End::Secondary(_), _) => unreachable!("the secondary logs the end of the connection"),
+        // Several stream clients never send Close.
+        (End::Closed | End::Eof, _) if P::NAME == leveret_protocol_stream::NAME => {
+            info!(%client, "connection closed by the client");
+        }
         (End::Closed | End::Eof, _) if !P::NAME.starts_with("AMQP") => {
             warn!(%client, "client closed the socket without DISCONNECT");
         }

@@ -170,6 +170,11 @@ impl Server {
                 let protocol = self.protocol(kind, || settings(config));
                 self.serve_protocol(socket, backlog, protocol, self.acceptor(tls, serving))
             }
+            Role::Stream(settings) => {
+                let errors = Arc::clone(self.node.streams().errors());
+                let protocol = self.protocol(kind, || settings(config, errors));
+                self.serve_protocol(socket, backlog, protocol, self.acceptor(tls, serving))
+            }
             Role::Mqtt(settings) => {
                 let hub = self.mqtt_hub(config);
                 let protocol = self.protocol(kind, || settings(config, hub));

@@ -89,7 +89,8 @@ fn serving(
 ) -> ProtocolListener {
     let (from, kind, index) =
         (mqtt.ssl_cert_client_id_from, mqtt.ssl_cert_login_san_type, mqtt.ssl_cert_login_san_index);
-    ProtocolListener::with_certificate(move |connection: &mut Connection, _, certificate| {
+    ProtocolListener::with_endpoints(move |connection: &mut Connection, _, endpoints| {
+        let certificate = endpoints.certificate.as_deref();
         configure(connection, Arc::clone(&hub));
         let name = match (from, certificate) {
             // rabbitmq: a client without a certificate chooses its id

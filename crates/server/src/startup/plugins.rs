@@ -7,6 +7,7 @@ use super::{Server, StartError};
 use crate::config::ConfigError;
 use crate::config::changes::Changes;
 use leveret_config::Config;
+use leveret_config::plugins::STREAM_MANAGEMENT;
 use leveret_ctl::control_api::{PluginChange, PluginListener, PluginOutcome};
 use leveret_engine::view::Registry as _;
 use std::collections::BTreeSet;
@@ -65,6 +66,9 @@ impl Server {
         }
         let plugins = self.listeners().into_iter().filter_map(|listener| listener.kind.plugin());
         outcome.listening = plugins.map(str::to_owned).collect();
+        if outcome.listening.contains("rabbitmq_stream") {
+            outcome.listening.insert(STREAM_MANAGEMENT.to_owned());
+        }
         outcome.is_in_maintenance = self.maintenance.is_on();
         Ok(outcome)
     }
@@ -147,6 +151,7 @@ impl Server {
         }
         match kind.role() {
             Role::Mqtt(_) => running.mqtt.clone_from(&loaded.mqtt),
+            Role::Stream(_) => running.stream.clone_from(&loaded.stream),
             Role::Protocol(_) => running.stomp.clone_from(&loaded.stomp),
             Role::WebAmqp(_) => running.web_amqp.clone_from(&loaded.web_amqp),
             Role::Amqp | Role::Management | Role::Metrics => {}
@@ -205,6 +210,7 @@ fn is_client_of(listener: &Listener, protocol: &str, local: &str) -> bool {
         Some((name, version)) => {
             name == service && version.starts_with(|letter: char| letter.is_ascii_digit())
         }
+        None if protocol == leveret_protocol_stream::NAME => service == protocol,
         // Before its first packet, a connection's name has neither version nor transport.
         None => {
             service.strip_prefix("Web ").unwrap_or(service) == protocol

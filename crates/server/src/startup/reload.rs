@@ -118,6 +118,7 @@ fn keep_running_sections(running: &Config, new: &mut Config) {
     new.service_bus.clone_from(&running.service_bus);
     new.mqtt.clone_from(&running.mqtt);
     new.stomp.clone_from(&running.stomp);
+    new.stream.clone_from(&running.stream);
     new.management.oauth.clone_from(&running.management.oauth);
 }
 

@@ -11,6 +11,7 @@ use crate::net::listener::protocol::ProtocolListener;
 use crate::net::tls::TlsSection;
 use leveret_config::Config;
 use leveret_engine::view::ListenerView;
+use leveret_engine::view::streams::ErrorCounts;
 use leveret_protocol_mqtt::Hub;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -81,6 +82,16 @@ static SERVICES: &[Service] = &[
         tls: TlsSection::Web(WebService::Stomp),
     },
     Service {
+        title: leveret_protocol_stream::NAME,
+        plugin: Some("rabbitmq_stream"),
+        role: Role::Stream(super::stream::listener),
+        addresses: |config| [&config.stream.listen, &config.stream.tls_listen],
+        keys: ["stream.listen", "stream.tls_listen"],
+        names: ["stream", "stream/ssl"],
+        schemes: ["rabbitmq-stream", "rabbitmq-stream+tls"],
+        tls: TlsSection::Of(TlsService::Amqp),
+    },
+    Service {
         title: "management",
         plugin: Some("rabbitmq_management"),
         role: Role::Management,
@@ -129,6 +140,8 @@ pub(crate) enum Role {
     Protocol(fn(&Config) -> ProtocolListener),
     /// Like `Protocol`, with the state that all MQTT services share.
     Mqtt(fn(&Config, Arc<Hub>) -> ProtocolListener),
+    /// Like `Protocol`, with the node's counts of the stream protocol's errors.
+    Stream(fn(&Config, Arc<ErrorCounts>) -> ProtocolListener),
     /// Like `Protocol`, with the settings of `[amqp]` as they are reloaded.
     WebAmqp(fn(Receiver<Arc<Config>>) -> ProtocolListener),
     Management,

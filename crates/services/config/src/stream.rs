@@ -78,13 +78,22 @@ impl Default for Stream {
 }
 
 impl Stream {
-    /// Validates the section, unless it has no listener.
+    /// Validates the keys that are in use. The HTTP API also creates super streams.
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        let unusable =
+            |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
+        if self.max_super_stream_partitions == 0 {
+            return unusable("stream.max_super_stream_partitions", "must be a number above 0");
+        }
         if self.listen.is_empty() && self.tls_listen.is_empty() {
             return Ok(());
         }
-        let unusable =
-            |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
+        if self.max_uncompressed_sub_entry_batch_size.0 == 0 {
+            return unusable(
+                "stream.max_uncompressed_sub_entry_batch_size",
+                "must be a size above 0",
+            );
+        }
         if !self.trusted_proxies.is_empty() && !self.proxy_protocol {
             return unusable("stream.trusted_proxies", "requires stream.proxy_protocol = true");
         }

@@ -1,12 +1,14 @@
 //! The handshake, bad frames, timers and the update of a secret.
 
 use leveret_frontend::contract::{Event, Protocol as _};
-use leveret_frontend::{ConnectionEnd, ConnectionState};
+use leveret_frontend::{ConnectionEnd, ConnectionState, Output};
 use leveret_model::auth::{HashAlgorithm, PasswordHash};
 use leveret_model::topology::default_commands;
 
 use super::*;
-use crate::limits::{DRAIN_MS_MAX, DRAIN_SILENCE_MS, LIST_ITEMS_MAX, MAP_ENTRIES_MAX};
+use crate::limits::{
+    DRAIN_MS_MAX, DRAIN_SILENCE_MS, LIST_ITEMS_MAX, MAP_ENTRIES_MAX, REQUESTS_PER_TURN,
+};
 use crate::testing::handshake;
 
 fn plain(response: &[u8]) -> Fields {
@@ -121,6 +123,17 @@ fn malformed_frame_or_excessive_list_closes() {
 }
 
 #[test]
+fn many_requests_take_several_turns() {
+    let mut world = World::default();
+    let client = world.connect();
+    let input =
+        fields().text("all").request(key::PARTITIONS).repeat(REQUESTS_PER_TURN as usize + 1);
+    world.clients[0].0.receive(&input, world.node.now, &mut world.node, &mut Output::new());
+    world.pass(0);
+    assert_eq!(world.take_frames(client).len(), 1);
+}
+
+#[test]
 fn close_by_the_node_sends_no_frame_so_that_clients_reconnect() {
     let mut world = World::default();
     let client = with_stream(&mut world, "");
@@ -137,7 +150,7 @@ fn new_secret_has_the_permissions_checked_again() {
     let secret = plain(b"\0guest\0guest");
     assert_eq!(world.call(client, key::SASL_AUTHENTICATE, secret.clone()), code(Code::Ok));
     world.node.permit(".*", "", ".*");
-    world.write(client, &[b"the old right lasts"]);
+
     world.send(client, &secret.request(key::SASL_AUTHENTICATE));
     assert_eq!(world.take_frames(client)[1..], [metadata_update("s")]);
     assert_eq!(world.declare(client, 0, ""), code(Code::AccessRefused));

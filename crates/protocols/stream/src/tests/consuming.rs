@@ -1,11 +1,14 @@
 //! Subscriptions, chunks, stored offsets and groups.
 
+use std::sync::Arc;
+
 use leveret_frontend::contract::{Broker as _, Protocol as _};
+use leveret_frontend::memory::{MemoryBudget, MemoryUse};
 use leveret_frontend::{Output, encode_address};
 use leveret_model::{Body, NewRecord};
 
 use super::*;
-use crate::limits::QUERIES_MAX;
+use crate::limits::{PROPERTIES_BYTES_MAX, QUERIES_MAX};
 
 const GROUP: [(&str, &str); 3] =
     [("single-active-consumer", "true"), ("name", "billing"), ("super-stream", "all")];
@@ -134,14 +137,17 @@ fn message_of_another_protocol_arrives_as_amqp_with_its_route() {
 }
 
 #[test]
-fn filter_cuts_chunks_which_wait_for_credit() {
-    let mut world = World::default();
+fn filter_cuts_chunks_which_wait_for_credit_within_the_memory_budget() {
+    let (mut world, budget) = (World::default(), Arc::new(MemoryBudget::default()));
+    world.node.memory = Some(Arc::clone(&budget));
     let client = with_stream(&mut world, "");
     let entries = ["red", "red", "blue", "", "red"].map(|value| fields().text(value).bytes(b"a"));
     world.send(client, &publish(2, (1..).zip(entries)));
     let (reader, frames) = world.subscribe("s", FIRST, 1, &[("filter.0", "red")]);
     assert_eq!(extents(&frames), [(0, 2)]);
+    assert!(budget.used_for(MemoryUse::Output) > 0);
     assert_eq!(extents(&add_credit(&mut world, reader, 0)), [(4, 1)]);
+    assert_eq!(budget.used_for(MemoryUse::Output), 0);
     let properties = [("filter.0", "blue"), ("match-unfiltered", "true")];
     assert_eq!(extents(&world.subscribe("s", FIRST, 9, &properties).1), [(2, 2)]);
     assert_eq!(extents(&world.subscribe("s", FIRST, 9, &properties[1..]).1), [(0, 5)]);
@@ -169,6 +175,22 @@ fn stats_and_version_2_of_deliver_name_the_last_batch() {
     assert_eq!(world.call(client, key::SUBSCRIBE, subscribe), code(Code::SubscriptionExists));
     for expected in [Code::Ok, Code::NoSubscription] {
         assert_eq!(world.call(client, key::UNSUBSCRIBE, fields().u8(3)), code(expected));
+    }
+}
+
+#[test]
+fn subscription_beyond_a_limit_is_refused() {
+    let mut world = World::default();
+    world.config.consumer_max_per_channel = Some(1);
+    let client = with_stream(&mut world, "");
+    let half = "x".repeat(PROPERTIES_BYTES_MAX / 2);
+    for (id, properties, expected) in [
+        (0, &[(&*half, &*half), ("a", "")][..], Code::PreconditionFailed),
+        (0, &[(&*half, &*half)], Code::Ok),
+        (1, &[], Code::PreconditionFailed),
+    ] {
+        let request = fields().u8(id).text("s").raw(FIRST).u16(0).map(properties);
+        assert_eq!(world.call(client, key::SUBSCRIBE, request), code(expected));
     }
 }
 

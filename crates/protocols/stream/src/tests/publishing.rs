@@ -140,6 +140,36 @@ fn bad_batch_or_large_message_is_refused_with_the_rest_of_its_frame() {
 }
 
 #[test]
+fn refusal_ends_a_named_publisher_so_that_no_later_id_hides_the_retry() {
+    let mut world = World::default();
+    let client = with_stream(&mut world, "orders");
+    let first = publish(1, [(1, fields().bytes(b"a")), (2, fields().batch(5, &[b"b"]))]);
+    world.send(client, &[first, publish(1, [(3, fields().bytes(b"c"))])].concat());
+    let refused = |id| errors(&[id], Code::PreconditionFailed);
+    assert_eq!(
+        world.take_frames(client),
+        [refused(2), refused(3), confirm(1), metadata_update("s")]
+    );
+    assert_eq!(world.declare(client, 0, "orders"), code(Code::Ok));
+    world.write(client, &[b"a", b"b", b"c"]);
+    assert_eq!(world.read_all(), [b"a", b"b", b"c"]);
+}
+
+#[test]
+fn revoked_permission_ends_a_publisher_at_its_next_frame() {
+    let mut world = World::default();
+    let client = with_stream(&mut world, "");
+    world.write(client, &[b"a"]);
+    world.node.permit(".*", "", ".*");
+    world.send(client, &publish(1, [(2, fields().bytes(b"b"))]));
+    assert_eq!(
+        world.take_frames(client),
+        [errors(&[2], Code::AccessRefused), metadata_update("s")]
+    );
+    assert_eq!(world.read_all(), [b"a"]);
+}
+
+#[test]
 fn batch_waits_for_its_memory_and_is_refused_if_it_can_never_fit() {
     let (mut world, budget) = (World::default(), Arc::new(MemoryBudget::default()));
     budget.set_limits(MemoryLimits { total: 1 << 20, overdraft: 1 << 20 });

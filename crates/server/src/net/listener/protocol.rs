@@ -4,6 +4,7 @@
 //! That costs a dynamic call per read and write, which AMQP's listeners avoid.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -33,8 +34,18 @@ struct Client {
     peer: Peer,
     /// `None` without WebSocket.
     upgrade: Option<Upgrade>,
+    endpoints: Endpoints,
+}
+
+/// The facts about a client's transport that a protocol may need.
+pub(crate) struct Endpoints {
+    /// The address that the client has connected to, which is the proxy's if that reports it.
+    pub(crate) local: SocketAddr,
+    pub(crate) is_tls: bool,
+    /// The host name that the client has asked for in the TLS handshake.
+    pub(crate) server_name: Option<String>,
     /// The client's verified certificate, in DER.
-    certificate: Option<Box<[u8]>>,
+    pub(crate) certificate: Option<Box<[u8]>>,
 }
 
 /// The settings that all listeners of one service share, with and without TLS.
@@ -54,19 +65,19 @@ impl ProtocolListener {
     pub(crate) fn new<P: Protocol + Send + 'static>(
         configure: impl Fn(&mut P, Option<Upgrade>) + Clone + Send + Sync + 'static,
     ) -> Self {
-        Self::with_certificate(move |it: &mut P, upgrade, _| configure(it, upgrade))
+        Self::with_endpoints(move |it: &mut P, upgrade, _| configure(it, upgrade))
     }
 
-    /// Like [`Self::new`]. `configure` is also passed the client's verified certificate, in DER.
-    pub(crate) fn with_certificate<P: Protocol + Send + 'static>(
-        configure: impl Fn(&mut P, Option<Upgrade>, Option<&[u8]>) + Clone + Send + Sync + 'static,
+    /// Like [`Self::new`]. `configure` is also passed the endpoints of the client's transport.
+    pub(crate) fn with_endpoints<P: Protocol + Send + 'static>(
+        configure: impl Fn(&mut P, Option<Upgrade>, &Endpoints) + Clone + Send + Sync + 'static,
     ) -> Self {
         let serve = move |client: Client, context: Arc<Context>| -> BoxFuture<'static, ()> {
-            let (Client { stream, peer, upgrade, certificate }, configure) =
+            let (Client { stream, peer, upgrade, endpoints }, configure) =
                 (client, configure.clone());
             let at = context.clock.now();
             let arrival = Arrival { stream, input: Vec::new(), peer, context, at };
-            serve_arrival(arrival, move |it: &mut P| configure(it, upgrade, certificate.as_deref()))
+            serve_arrival(arrival, move |it: &mut P| configure(it, upgrade, &endpoints))
         };
         Self {
             serve: Arc::new(serve),
@@ -163,20 +174,27 @@ async fn shake_hands(
     tls: Option<ClientAcceptor>,
     endpoint: Option<Arc<Endpoint>>,
 ) -> Option<Client> {
-    let mut certificate = None;
+    let mut endpoints = Endpoints {
+        local: peer.local,
+        is_tls: tls.is_some(),
+        server_name: None,
+        certificate: None,
+    };
     let stream: Box<dyn Transport> = match tls {
         Some(tls) => {
             let stream = accept_tls(stream, &mut peer, tls).await?;
-            let own = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            certificate = own.map(|der| der.to_vec().into_boxed_slice());
+            let (_, session) = stream.get_ref();
+            endpoints.server_name = session.server_name().map(str::to_owned);
+            let own = session.peer_certificates().and_then(<[_]>::first);
+            endpoints.certificate = own.map(|der| der.to_vec().into_boxed_slice());
             Box::new(stream)
         }
         None => Box::new(stream),
     };
     let Some(endpoint) = endpoint else {
-        return Some(Client { stream, peer, upgrade: None, certificate });
+        return Some(Client { stream, peer, upgrade: None, endpoints });
     };
     let accepted = endpoint.accept(stream, Vec::new()).await;
     let (socket, upgrade) = accepted.inspect_err(|error| error.log(&peer)).ok()?;
-    Some(Client { stream: Box::new(socket), peer, upgrade: Some(upgrade), certificate })
+    Some(Client { stream: Box::new(socket), peer, upgrade: Some(upgrade), endpoints })
 }

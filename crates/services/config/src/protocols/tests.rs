@@ -245,6 +245,7 @@ fn stream_listener_refuses_settings_that_it_cannot_apply() {
     for line in [
         "stream.tcp_listen_options.ip = 10.0.0.1",
         "stream.frame_max = 1",
+        "stream.max_super_stream_partitions = infinity",
         "stream.listeners.ssl.1 = 8",
     ] {
         assert!(load("unusable-stream.conf", line, "rabbitmq_stream").is_err(), "{line}");
