@@ -137,7 +137,7 @@ def check_alarm(cell: Cell, verb: str, alarming: str, normal: str) -> None:
             publishing = thread.submit(publish_twice)
             consumer = cell.consumer()
             consumer.ack(consumer.receive())
-            until(lambda: cell.queue_state().get("message_stats", {}).get("ack" if consumer.HAS_ACKS else "deliver_no_ack"))
+            until(lambda: cell.queue_state().get("message_stats", {}).get("ack" if consumer.HAS_ACKS else "deliver_get"))
             cell.await_cause("alarm")
             assert not wait([publishing], QUIET_S).done
             # AMQP 1.0 must accept a transfer that the client sent before it saw the closed window.
