@@ -133,19 +133,15 @@ impl Run {
 
     /// Publishes new entries. A new writer starts again with the last confirmed ones.
     fn publish(&mut self, machine: usize, n_new: u64) {
-        match &mut self.writer {
-            None if self.world.running(machine).is_some() => {
-                self.writer = Some(Writer::new(&self.world, machine, "w"));
-                self.next_id = self.n_confirmed.saturating_sub(2);
+        if let Some(writer) = &mut self.writer {
+            if self.world.running(writer.machine).is_some() && writer.poll(&self.world) {
+                self.n_sent += n_new;
+                writer.publish(self.next_id..self.n_sent);
+                self.next_id = self.n_sent;
             }
-            Some(writer) if self.world.running(writer.machine).is_some() => {
-                if writer.poll(&self.world) {
-                    self.n_sent += n_new;
-                    writer.publish(self.next_id..self.n_sent);
-                    self.next_id = self.n_sent;
-                }
-            }
-            _ => {}
+        } else if self.world.running(machine).is_some() {
+            self.writer = Some(Writer::new(&self.world, machine, "w"));
+            self.next_id = self.n_confirmed.saturating_sub(2);
         }
     }
 
