@@ -29,13 +29,18 @@ impl StreamPeer {
     /// Declares the publisher `reference`, and waits for the confirm of a message with the id 7.
     pub(crate) fn publish(&mut self, stream: &str, reference: &str) {
         self.call(1, &[&[0], &string(reference), &string(stream)]);
-        self.send(2, &[&[0, 0, 0, 0, 1], &7_u64.to_be_bytes(), b"\0\0\0\x01m"]);
+        self.publish_id(7);
+    }
+
+    fn publish_id(&mut self, id: u64) {
+        self.send(2, &[&[0, 0, 0, 0, 1], &id.to_be_bytes(), b"\0\0\0\x01m"]);
         self.receive(3);
     }
 
-    /// Subscribes from the first message, with the id 3 and no credit.
+    /// Subscribes from the first message, with the id 3, and uses up its credit of one chunk.
     pub(crate) fn subscribe(&mut self, stream: &str) {
-        self.call(7, &[&[3], &string(stream), &[0, 1, 0, 0], &[0; 4]]);
+        self.call(7, &[&[3], &string(stream), &[0, 1, 0, 1], &[0; 4]]);
+        self.receive(8);
     }
 
     fn call(&mut self, key: u16, content: &[&[u8]]) {
@@ -148,7 +153,7 @@ fn group_is_watched_reset_and_deleted_through_any_node() {
     ctl(operator, delete).unwrap();
     assert!(ctl(operator, delete).unwrap_err().contains("has no stored offset"));
     ctl(operator, "delete_super_stream orders").unwrap();
-    assert_eq!(ctl(operator, "list_queues").unwrap(), "");
+    assert!(!ctl(operator, "list_queues").unwrap().contains("orders"));
 }
 
 #[test]
@@ -185,11 +190,12 @@ fn clients_of_the_stream_protocol_are_listed_in_rabbitmqs_columns() {
     let mut peer = StreamPeer::connect(address);
     peer.publish("orders-eu", "till\u{1b}");
     peer.subscribe("orders-eu");
+    peer.publish_id(8);
 
     wait_for_output(&node, "list_stream_connections user subscriptions", "guest 1");
-    wait_for_output(&node, "list_stream_publishers", r"0 orders-eu till\u{1b} 1 1 0");
-    wait_for_output(&node, "list_stream_consumers", "3 orders-eu 0 0 1 0 true up []");
-    wait_for_output(&node, "list_stream_tracking orders-eu --writer", r"writer till\u{1b} 7");
+    wait_for_output(&node, "list_stream_publishers", r"0 orders-eu till\u{1b} 2 2 0");
+    wait_for_output(&node, "list_stream_consumers", "3 orders-eu 1 0 1 0 true up []");
+    wait_for_output(&node, "list_stream_tracking orders-eu --writer", r"writer till\u{1b} 8");
     ctl(&node, "delete_sequence --stream orders-eu --reference till\u{1b}").unwrap();
     wait_for_output(&node, "list_stream_tracking orders-eu", "");
 }

@@ -31,8 +31,8 @@ pub struct StreamConsumer {
     pub consumed: u64,
     /// The offset before the next message to send, or 0.
     pub offset: u64,
-    /// The messages that it has yet to get; 0 while it waits for its turn, and `null` if the
-    /// stream's leader does not answer.
+    /// The messages that it has yet to get; 0 before its first and while it waits, and `null` if
+    /// the stream's leader does not answer.
     pub offset_lag: Option<u64>,
     pub active: bool,
     /// `up`, or in a group `single_active` or `waiting`.

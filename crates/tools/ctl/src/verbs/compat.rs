@@ -29,7 +29,7 @@ pub(super) enum CompatVerb {
     #[command(hide = true)]
     RestartStream {
         stream: String,
-        #[arg(long)]
+        #[arg(long = "preferred-leader-node")]
         preferred_leader_node: Option<String>,
     },
 }

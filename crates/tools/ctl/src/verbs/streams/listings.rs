@@ -55,7 +55,7 @@ pub(in crate::verbs) enum StreamListVerb {
         #[arg(long)]
         stream: Option<String>,
         /// Name of a super stream, to show its partitions.
-        #[arg(long, value_name = "NAME", conflicts_with = "stream")]
+        #[arg(long = "super-stream", value_name = "NAME", conflicts_with = "stream")]
         super_stream: Option<String>,
         /// Show only the group with this name.
         #[arg(long)]
