@@ -123,14 +123,15 @@ impl Block {
     }
 
     /// Reserves `len` more bytes. The buffer doubles, but not beyond [`BLOCK_TARGET`] unless
-    /// needed.
+    /// needed. One that is far beyond, for a stream's batch, grows by a quarter.
     #[inline]
     fn make_room(&mut self, len: usize) {
         let needed = self.bytes.len() + len;
         let capacity = self.bytes.capacity();
         if needed > capacity {
             let doubled = (2 * capacity).clamp(FIRST_BYTES, BLOCK_TARGET);
-            self.bytes.reserve_exact(doubled.max(needed) - self.bytes.len());
+            let grown = if capacity > 2 * BLOCK_TARGET { capacity + capacity / 4 } else { doubled };
+            self.bytes.reserve_exact(grown.max(needed) - self.bytes.len());
         }
     }
 

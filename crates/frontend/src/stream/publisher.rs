@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_codec::Properties;
+use leveret_model::exchange::ExchangeCounters;
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::queue::tracking::{StreamAnswer, StreamCall};
 use leveret_model::record::sections::Sections;
@@ -33,6 +34,8 @@ pub struct StreamPublisher {
     reference: Arc<str>,
     /// The default exchange and the stream's name.
     address: Vec<u8>,
+    /// The default exchange's, under which its messages count. `None` if the vhost is gone.
+    counters: Option<Arc<ExchangeCounters>>,
     /// `Some` once the leader has declared the reference.
     sequencer: Option<Sequencer>,
     /// The sequence of the current entry.
@@ -104,6 +107,10 @@ impl StreamPublisher {
         }
         let charge = ObjectCharge::new(CONSUMER_BYTES + reference.len(), client, broker)?;
         let reference: Arc<str> = reference.into();
+        let topology = broker.topology();
+        let exchange = topology.exchange(&stream.vhost, "");
+        let counters = exchange.map(|exchange| broker.exchange_counters(&stream.vhost, exchange));
+        drop(topology);
         broker.call(key, Call::ReportUnstored);
         broker.call(key, Call::WatchQueue(stream.id));
         if !reference.is_empty() {
@@ -113,6 +120,7 @@ impl StreamPublisher {
         Ok(Self {
             key,
             address: encode_address(b"", stream.name.as_bytes()),
+            counters,
             stream,
             reference,
             sequencer: None,
@@ -261,6 +269,10 @@ impl StreamPublisher {
     ) {
         while let Some(ReadyEntries { ids, n_messages, is_stored }) = self.entries.take_ready() {
             if is_stored {
+                if let Some(counters) = &self.counters {
+                    stats.record_published(counters, n_messages);
+                    stats.record_routed(&[self.stream.id], n_messages);
+                }
                 stats.count(client, |counters| counters.confirm += n_messages);
                 send(ids, EntryOutcome::Stored);
                 continue;
