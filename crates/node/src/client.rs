@@ -146,9 +146,13 @@ impl ClientServices {
         self.origin.locks().on_disconnect(handle.id, now);
         self.auth.admission().release(handle.id);
         self.stats.connections().add(handle);
-        let command = Command::DeleteOwned { connection: handle.id };
-        // No client is left to receive the result.
-        let _ = self.proposer.propose(command, now, Box::new(|_| {}));
+        // The command takes the topology's write lock, which stops every publisher's routing.
+        let owns_queues = self.state.topology().read().owns_queues(handle.id);
+        if owns_queues {
+            let command = Command::DeleteOwned { connection: handle.id };
+            // No client is left to receive the result.
+            let _ = self.proposer.propose(command, now, Box::new(|_| {}));
+        }
     }
 
     /// Opens a session within this process for a user who has authenticated elsewhere, such as over

@@ -85,6 +85,16 @@ impl StateMachine for MetadataApplier {
         {
             return Some(Err(error).into());
         }
+        let is_recent = |basic| self.recent.contains(basic);
+        // The write lock would stop the routing of all other connections.
+        let repeated = self.state.topology().read().repeated_outcome(command);
+        if let Some(outcome) = repeated
+            // rabbitmq: a repeated bind has an event
+            && !self.events.is_listened()
+            && !command.basic().is_some_and(is_recent)
+        {
+            return Some(TopologyOutcome { outcome: Ok(outcome), next: Vec::new() });
+        }
         let mut follow_ups = Vec::new();
         if let Some(&Command::DeleteOwned { connection }) = command.basic().map(Command::inner) {
             // Other clients use the topology between the steps.
@@ -99,7 +109,7 @@ impl StateMachine for MetadataApplier {
         }
         let mut outcome = self.change(command, CommandSource::Local, now, |topology| {
             let submitted = topology.submit_command(command).transpose()?;
-            let repeats = |basic| self.recent.contains(basic) && topology.is_durable_change(basic);
+            let repeats = |basic| is_recent(basic) && topology.is_durable_change(basic);
             (submitted.is_err() || !command.basic().is_some_and(repeats)).then_some(submitted)
         })?;
         outcome.next.append(&mut follow_ups);

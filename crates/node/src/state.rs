@@ -26,6 +26,7 @@ mod removal;
 mod replica;
 mod replies;
 mod send_queues;
+mod shards;
 mod shortage;
 mod throttle;
 mod timers;
@@ -98,6 +99,7 @@ pub(crate) use self::removal::Removal;
 pub(crate) use self::replica::{Holdings, ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
 pub(crate) use self::send_queues::Sender;
+pub(crate) use self::shards::Shards;
 pub(crate) use self::timers::{AT_ONCE, Armed, Timer};
 pub(crate) use self::turn::{
     DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,

@@ -142,6 +142,23 @@ impl Topology {
         }
     }
 
+    /// Returns what [`Topology::submit_command`] would, if the command repeats a durable declare or
+    /// bind and so changes nothing. Some clients do that before each publish.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repeated_outcome(&self, command: &TopologyCommand) -> Option<Outcome> {
+        let basic = command.basic().filter(|basic| basic.mirrored().is_none())?.inner();
+        let is_declaration = matches!(
+            basic,
+            Command::DeclareQueue(_) | Command::DeclareExchange(_) | Command::Bind(_)
+        );
+        if !is_declaration || !self.changes_durable_topology(basic) {
+            return None;
+        }
+        self.check_bounds(command).ok()?;
+        self.admit(basic, Dialect::ALL_ASCII).ok()?
+    }
+
     fn submit_basic(
         &mut self,
         command: &Command,

@@ -29,8 +29,7 @@ pub(super) fn count_acks(services: &ClientServices, client: &ConnectionHandle, b
         && !batch.settles.is_empty()
         && services.peers.leads(batch.cell.id)
     {
-        let kind = batch.cell.queue.lock().settings().kind();
-        services.stats.deliveries().add_acks(protocol, kind, &batch.settles);
+        services.stats.deliveries().add_acks(protocol, &batch.cell.queue.lock(), &batch.settles);
     }
 }
 

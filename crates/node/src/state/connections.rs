@@ -17,6 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use super::baseline::{Baseline, Window};
 use super::id_map::IdMap;
 use super::mailbox::Mailbox;
+use super::shards::Shards;
 
 /// The maximum age of a busy connection's details in the management API, in milliseconds.
 const INFO_AGE_MS: u64 = 1000;
@@ -299,18 +300,18 @@ impl ConnectionHandle {
 /// All connections by id.
 #[derive(Default)]
 pub(crate) struct ConnectionTable {
-    handles: RwLock<IdMap<ConnectionId, Arc<ConnectionHandle>>>,
+    handles: Shards<RwLock<IdMap<ConnectionId, Arc<ConnectionHandle>>>>,
     n_hidden: AtomicUsize,
     is_shutting_down: AtomicBool,
 }
 
 impl ConnectionTable {
     pub(crate) fn add(&self, handle: &Arc<ConnectionHandle>) {
-        self.handles.write().insert(handle.id, Arc::clone(handle));
+        self.handles.of(handle.id.0).write().insert(handle.id, Arc::clone(handle));
     }
 
     pub(crate) fn remove(&self, id: ConnectionId) {
-        let removed = self.handles.write().remove(&id);
+        let removed = self.handles.of(id.0).write().remove(&id);
         if removed.is_some_and(|handle| handle.is_hidden.load(Ordering::Relaxed)) {
             self.n_hidden.fetch_sub(1, Ordering::Relaxed);
         }
@@ -328,7 +329,7 @@ impl ConnectionTable {
         id: ConnectionId,
         work: impl FnOnce(&ConnectionHandle) -> R,
     ) -> Option<R> {
-        self.handles.read().get(&id).map(|handle| work(handle))
+        self.handles.of(id.0).read().get(&id).map(|handle| work(handle))
     }
 
     /// Posts an event to the connection of a channel, if it still exists.
@@ -346,16 +347,21 @@ impl ConnectionTable {
     }
 
     pub(crate) fn get(&self, id: ConnectionId) -> Option<Arc<ConnectionHandle>> {
-        self.handles.read().get(&id).cloned()
+        self.handles.of(id.0).read().get(&id).cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<ConnectionHandle>> {
-        let handles = self.handles.read();
-        handles.values().filter(|it| !it.is_hidden.load(Ordering::Relaxed)).cloned().collect()
+        let mut all = Vec::new();
+        for shard in self.handles.iter() {
+            all.extend(shard.read().values().cloned());
+        }
+        all.retain(|handle| !handle.is_hidden.load(Ordering::Relaxed));
+        all
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.handles.read().len().saturating_sub(self.n_hidden.load(Ordering::Relaxed))
+        let n_handles: usize = self.handles.iter().map(|shard| shard.read().len()).sum();
+        n_handles.saturating_sub(self.n_hidden.load(Ordering::Relaxed))
     }
 
     /// Closes the connections that match `predicate` with reply code 320 and `text`.

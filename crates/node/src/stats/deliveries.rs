@@ -7,17 +7,18 @@
 use std::collections::BTreeMap;
 
 use leveret_engine::view::{AMQP_0_9_1, MessageStats};
-use leveret_engine::{ConsumerId, ConsumerSpec, Queue, QueueKind, QueueStats, Settle, Settlement};
+use leveret_engine::{ConsumerId, ConsumerSpec, Queue, QueueStats, Settle, Settlement};
 use parking_lot::Mutex;
 
-use crate::state::{DeliveredByKind, PROTOCOL_ARGUMENT};
+use crate::state::{DeliveredByKind, PROTOCOL_ARGUMENT, Shards};
 
 /// The most protocol names that are learned from peers. Further ones count as AMQP 0-9-1.
 const REMOTE_NAMES_MAX: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct DeliveriesByProtocol {
-    others: Mutex<BTreeMap<&'static str, DeliveredByKind>>,
+    /// By queue id.
+    others: Shards<Mutex<BTreeMap<&'static str, DeliveredByKind>>>,
     /// The rest that was last reported. It must not fall while the others are ahead of the queues.
     rest: Mutex<DeliveredByKind>,
     /// The names that peers have sent. They are never freed, because the counters outlive them.
@@ -34,14 +35,14 @@ impl DeliveriesByProtocol {
             redeliver: after.redelivered - before.redelivered,
             ..MessageStats::default()
         };
-        self.add(protocol, queue.settings().kind(), &taken);
+        self.add(protocol, queue, &taken);
     }
 
     /// Counts the acks among settlements that a queue is about to apply.
-    pub(crate) fn add_acks(&self, protocol: &'static str, kind: QueueKind, settles: &[Settle]) {
+    pub(crate) fn add_acks(&self, protocol: &'static str, queue: &Queue, settles: &[Settle]) {
         let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
         let ack = acks.map(|settle| u64::from(settle.range.n)).sum();
-        self.add(protocol, kind, &MessageStats { ack, ..MessageStats::default() });
+        self.add(protocol, queue, &MessageStats { ack, ..MessageStats::default() });
     }
 
     /// Returns the protocol of a consumer on another node, unless it is AMQP 0-9-1.
@@ -69,7 +70,7 @@ impl DeliveriesByProtocol {
         for run in settles.chunk_by(|left, right| left.consumer == right.consumer) {
             let consumer = run[0].consumer.and_then(|id| queue.consumer(id));
             if let Some(protocol) = consumer.and_then(|view| self.remote_protocol(view.spec)) {
-                self.add_acks(protocol, queue.settings().kind(), run);
+                self.add_acks(protocol, queue, run);
             }
         }
     }
@@ -79,7 +80,14 @@ impl DeliveriesByProtocol {
         &self,
         totals: &DeliveredByKind,
     ) -> BTreeMap<&'static str, DeliveredByKind> {
-        let (mut all, mut rest) = (self.others.lock().clone(), self.rest.lock());
+        let mut all: BTreeMap<&'static str, DeliveredByKind> = BTreeMap::new();
+        for shard in self.others.iter() {
+            for (protocol, counted) in shard.lock().iter() {
+                let sums = all.entry(protocol).or_default();
+                sums.iter_mut().zip(counted).for_each(|(sum, stats)| sum.add(stats));
+            }
+        }
+        let mut rest = self.rest.lock();
         for (kind, (rest, total)) in rest.iter_mut().zip(totals).enumerate() {
             let mut others = MessageStats::default();
             all.values().for_each(|it| others.add(&it[kind]));
@@ -105,8 +113,9 @@ impl DeliveriesByProtocol {
         names.iter().copied().find(|known| *known == name)
     }
 
-    fn add(&self, protocol: &'static str, kind: QueueKind, stats: &MessageStats) {
-        self.others.lock().entry(protocol).or_default()[kind as usize].add(stats);
+    fn add(&self, protocol: &'static str, queue: &Queue, stats: &MessageStats) {
+        let mut counters = self.others.of(queue.id().0).lock();
+        counters.entry(protocol).or_default()[queue.settings().kind() as usize].add(stats);
     }
 }
 

@@ -92,6 +92,22 @@ fn exclusive_queues_are_deleted_with_their_connection() {
 }
 
 #[test]
+fn only_a_repeated_durable_declare_is_answered_without_a_change() {
+    let mut topology = topology();
+    let durable = QueueDeclare { durable: true, ..queue("q") };
+    let transient = QueueDeclare { durable: false, ..queue("t") };
+    let command = |declare: &QueueDeclare| Command::DeclareQueue(declare.clone()).into();
+    assert_eq!(topology.repeated_outcome(&command(&durable)), None);
+    topology.declare(durable.clone());
+    topology.declare(transient.clone());
+    let submitted = topology.submit_command(&command(&durable)).unwrap().unwrap();
+    assert_eq!(topology.repeated_outcome(&command(&durable)), Some(submitted.outcome));
+    let different = QueueDeclare { auto_delete: true, ..durable };
+    assert_eq!(topology.repeated_outcome(&command(&different)), None);
+    assert_eq!(topology.repeated_outcome(&command(&transient)), None);
+}
+
+#[test]
 fn delete_by_id_ignores_a_recreated_queue() {
     let mut topology = topology();
     let first = topology.declare(queue("q"));

@@ -140,19 +140,33 @@ impl NodeBroker<'_, '_> {
     }
 
     fn set_flow(&mut self, queue: QueueId, consumer: ConsumerId, flow: Flow) {
+        self.handle.note_credit();
+        if !self.try_set_flow(queue, consumer, flow) {
+            // The consumer has ended, or is moving between the queue and its proxy.
+            let _guard = self.services.proxies.lock_consumers();
+            self.try_set_flow(queue, consumer, flow);
+        }
+    }
+
+    /// Sets a flow where the consumer is now. Returns whether any move of the consumer will carry
+    /// it along. Setting a flow twice is harmless.
+    fn try_set_flow(&mut self, queue: QueueId, consumer: ConsumerId, flow: Flow) -> bool {
         let ClientServices { proxies, peers, .. } = self.services;
         let now = self.turn.now;
-        self.handle.note_credit();
-        // The flow would be lost if the consumer moved between the queue and its proxy meanwhile.
-        let _guard = proxies.lock_consumers();
         let Some(proxied) = proxies.consumer(queue, consumer) else {
-            self.with(queue, |queue, fx| queue.set_flow(consumer, flow, None, now, fx));
-            return;
+            // A move reads the flow and detaches the consumer under the queue's lock.
+            let is_found = self.with(queue, |queue, fx| {
+                queue.set_flow(consumer, flow, None, now, fx);
+                queue.consumer(consumer).is_some()
+            });
+            return is_found == Some(true);
         };
         if proxied.set_flow(flow, peers) {
             let source = Source::Proxy(Arc::clone(&proxied));
             self.turn.ready(&proxied.handle, Ready { source, consumer });
         }
+        // A move reads the flow only after it has removed the consumer from the proxy.
+        proxies.consumer(queue, consumer).is_some_and(|current| Arc::ptr_eq(&current, &proxied))
     }
 
     /// Runs `work` on a queue if it still exists.

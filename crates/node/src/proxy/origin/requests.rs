@@ -418,6 +418,9 @@ impl Requester {
 
     /// Drops the open requests of a closed connection.
     pub(crate) fn forget_requests_of(&self, handle: &ConnectionHandle) {
+        if !self.open_requests.has_any_of(handle.id) {
+            return;
+        }
         let _guard = self.proxies.lock_consumers();
         for request in self.open_requests.of_connection(handle.id) {
             if let RequestKind::Consume { consumer, .. } = &request.kind {

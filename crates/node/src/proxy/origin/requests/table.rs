@@ -225,6 +225,11 @@ impl RequestTable {
         numbers.into_iter().filter_map(|number| inner.remove(number)).collect()
     }
 
+    /// Returns whether a connection has an open request.
+    pub(super) fn has_any_of(&self, id: ConnectionId) -> bool {
+        self.inner.lock().open.values().any(|open| open.request.handle.id == id)
+    }
+
     /// Returns the consumers of a queue that have an open consume request.
     pub(crate) fn consumers(&self, queue: QueueId) -> Vec<ConsumerId> {
         let inner = self.inner.lock();
