@@ -16,6 +16,10 @@ pub(crate) const FILTER_BYTES_MAX: usize = 1024;
 /// The QoS 2 messages awaiting PUBREL from which a session needs room in `max_session_bytes`.
 pub(crate) const QOS2_UNCHECKED_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
+/// The completed QoS 2 deliveries that a session remembers although their queue still has messages
+/// at their positions, as after a restore. The oldest are then forgotten.
+pub(crate) const COMPLETED_KEPT_MAX: usize = 4 * COMPLETED_MAX;
+
 /// The runs in the labels of a session's packet ids, beyond which the labels are replaced. A new
 /// message then waits for the answers to earlier ones, and for a write to the store.
 pub(crate) const LABEL_RUNS_MAX: usize = if cfg!(test) { 4 } else { 64 };

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use leveret_model::limits::LOOKUP_NUMBERS_MAX;
 use leveret_model::queue::lookup::{Found, Lookup, LookupError};
 
-use crate::limits::{COMPLETED_BATCH, COMPLETED_MAX};
+use crate::limits::{COMPLETED_BATCH, COMPLETED_KEPT_MAX, COMPLETED_MAX};
 use crate::store::entry::Completed;
 
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl Completions {
         // acknowledged again. If they are not, a restored queue has reused their positions.
         let n_forgotten = match answer {
             Ok(Found::Done) => n_asked,
-            Ok(_) => n_asked.min(self.all.len().saturating_sub(4 * COMPLETED_MAX)),
+            Ok(_) => n_asked.min(self.all.len().saturating_sub(COMPLETED_KEPT_MAX)),
             Err(_) => 0,
         };
         self.all.drain(..n_forgotten);

@@ -94,7 +94,7 @@ impl Conversation {
         matches!(self.phase, Phase::New | Phase::Running)
             && self.plan.is_none()
             && self.exchanges.as_deref().is_none_or(|it| n_unanswered(it) < UNANSWERED_MAX)
-            && self.exchanges.as_deref().is_none_or(|all| !all.publishes.is_waiting(&all.saves))
+            && !self.is_publish_waiting()
     }
 
     /// Returns whether [`Self::advance`] has work without a further event.

@@ -5,7 +5,9 @@ use leveret_model::queue::lookup::{Found, Lookup, LookupError};
 
 use super::*;
 use crate::connection::completed::Completions;
-use crate::limits::{COMPLETED_BATCH, COMPLETED_MAX, LABEL_RUNS_MAX, LABEL_RUNS_MAX_IN_RESENDS};
+use crate::limits::{
+    COMPLETED_BATCH, COMPLETED_KEPT_MAX, COMPLETED_MAX, LABEL_RUNS_MAX, LABEL_RUNS_MAX_IN_RESENDS,
+};
 use crate::store::entry::{Completed, Kind, Qos2State, Value};
 
 const NEW: u8 = 0x34;
@@ -215,7 +217,7 @@ fn deliveries_wait_while_too_many_completions_are_unconfirmed() {
 
 #[test]
 fn completions_whose_positions_a_queue_has_reused_are_bounded() {
-    let (mut all, most) = (Completions::default(), 4 * COMPLETED_MAX as u64);
+    let (mut all, most) = (Completions::default(), COMPLETED_KEPT_MAX as u64);
     (0..=most).for_each(|position| all.add(Completed { position, digest: 0 }));
     assert!(all.take_request().is_some());
     all.on_answer(&Ok(Found::Numbers(vec![0])));
