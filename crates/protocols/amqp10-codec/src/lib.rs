@@ -11,6 +11,7 @@
 //! | write a value | [`Writer`]; [`MapBuf`] builds a map for a field |
 //! | read a frame | [`ProtocolHeader`], [`Frame::split`], [`Performative::decode`], [`Sasl::decode`] |
 //! | the same, per message | match [`descriptor_code`] with [`Transfer::CODE`]; [`Transfer::decode`] |
+//! | shortcuts for common forms | [`Transfer::decode_plain`], [`Outline`], [`Inbound::convert_plain`], [`Outbound::repeat`] |
 //! | write a frame | `put` of each performative and SASL frame; [`put_heartbeat`] |
 //! | send a message | [`Delivery`], which splits a payload into transfers |
 //! | report an error | [`Error`], [`condition`], [`DecodeError::condition`] |
@@ -65,6 +66,7 @@ mod outcome;
 mod performative;
 mod repair;
 mod sasl;
+mod shortcut;
 mod terminus;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -97,6 +99,7 @@ pub use performative::{
 };
 pub use repair::repair_message;
 pub use sasl::{Sasl, SaslChallenge, SaslInit, SaslMechanisms, SaslOutcome, SaslResponse};
+pub use shortcut::Outline;
 pub use terminus::{AnyTarget, Coordinator, Source, Target};
 pub use transaction::{Declared, Outcome, TransactionCommand, TransactionalState};
 pub use types::compound::{Array, Described, Items, List, Map, MapBuf};

@@ -6,8 +6,8 @@ use leveret_codec::{Properties as BasicProperties, Table};
 
 use crate::{
     Additions, Attach, DeliveryState, Disposition, Error, Flow, Frame, Head, Header, Inbound,
-    InboundOptions, MapBuf, Message, Modified, Open, Outbound, Performative, Properties, Sasl,
-    SaslInit, Source, Stored, Symbols, Target, Transfer, Value, Writer, put_data, put_value,
+    InboundOptions, MapBuf, Message, Modified, Open, Outbound, Outline, Performative, Properties,
+    Sasl, SaslInit, Source, Stored, Symbols, Target, Transfer, Value, Writer, put_data, put_value,
     to_field_value,
 };
 
@@ -111,6 +111,7 @@ pub fn check_input(input: &[u8]) {
         check_frame_body(frame.body);
     }
     check_frame_body(input);
+    check_shortcuts(input);
     if let Ok(message) = Message::decode(input) {
         check_message(&message);
     }
@@ -125,6 +126,25 @@ pub fn check_input(input: &[u8]) {
                 routing_key,
                 is_from_mqtt,
             });
+        }
+    }
+}
+
+/// A shortcut that takes an input gives the result of the general code.
+fn check_shortcuts(input: &[u8]) {
+    if let Some(decoded) = Transfer::decode_plain(input) {
+        assert_eq!(Transfer::decode(input), Ok(decoded));
+    }
+    let message = Message::decode(input);
+    if let (Some(outline), Ok(message)) = (Outline::decode(input), message) {
+        assert_eq!(outline.header, message.head.header);
+        assert_eq!(Some(outline.data), message.body.only_data());
+    }
+    for force_durable in [false, true] {
+        let options = InboundOptions { force_durable, ..InboundOptions::default() };
+        if let Some(converted) = Inbound::convert_plain(input, &options) {
+            let message = message.expect("a plain message is valid");
+            assert_eq!(Inbound::default().convert_any(&message, &options), Ok(converted));
         }
     }
 }

@@ -9,6 +9,7 @@ mod messages;
 mod mqtt;
 mod random;
 mod released;
+mod shortcuts;
 mod values;
 
 use leveret_codec::{PropertiesWriter, TableWriter};

@@ -46,10 +46,12 @@ pub(crate) struct Sent {
 }
 
 impl RunValue for Sent {
+    #[inline]
     fn advanced(self, n: u32) -> Self {
         Self { tag: self.tag + u64::from(n), ..self }
     }
 
+    #[inline]
     fn continued_by(self, n: u32, next: Self) -> bool {
         self.advanced(n) == next
     }
@@ -100,12 +102,17 @@ impl Channel {
     }
 
     #[inline]
-    pub(crate) fn on_transfer(&mut self) -> Handled {
+    pub(crate) fn on_transfers(&mut self, n: u32) -> Handled {
         let exceeded = || Fault::session(WINDOW_VIOLATION, "the incoming window is exceeded");
-        self.incoming_window = self.incoming_window.checked_sub(1).ok_or_else(exceeded)?;
-        self.next_incoming_id = self.next_incoming_id.wrapping_add(1);
-        self.remote_outgoing_window = self.remote_outgoing_window.saturating_sub(1);
+        self.incoming_window = self.incoming_window.checked_sub(n).ok_or_else(exceeded)?;
+        self.next_incoming_id = self.next_incoming_id.wrapping_add(n);
+        self.remote_outgoing_window = self.remote_outgoing_window.saturating_sub(n);
         Ok(())
+    }
+
+    /// Returns the number of transfers that the client may still send.
+    pub(crate) fn incoming_window(&self) -> u32 {
+        self.incoming_window
     }
 
     /// Closes, opens or restores the incoming window, and tells the client of a change.
@@ -261,7 +268,7 @@ mod tests {
     #[test]
     fn transfer_beyond_the_window_is_a_violation() {
         let mut channel = channel();
-        (0..INCOMING_WINDOW).for_each(|_| channel.on_transfer().unwrap());
-        assert_eq!(channel.on_transfer().unwrap_err().condition, WINDOW_VIOLATION);
+        (0..INCOMING_WINDOW).for_each(|_| channel.on_transfers(1).unwrap());
+        assert_eq!(channel.on_transfers(1).unwrap_err().condition, WINDOW_VIOLATION);
     }
 }

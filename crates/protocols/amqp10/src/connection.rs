@@ -235,13 +235,33 @@ impl Control {
                 Ok(false) => return 0,
                 screened => (screened.and_then(|_| self.on_frame(frame, cx)), len),
             },
-            Ok(Some((frame, len))) => (self.on_frame(frame, cx), len),
+            Ok(Some((frame, len))) => {
+                let mut rest = &input[len..];
+                (self.on_frame_and_run(frame, &mut rest, cx), input.len() - rest.len())
+            }
             Err(error) => (Err(error.into()), input.len()),
         };
         if let Err(fault) = result {
             self.fail(&fault, cx);
         }
         n_used
+    }
+
+    /// Handles a frame, and takes the run of transfers that may follow it from `rest`.
+    #[inline]
+    fn on_frame_and_run<B: Broker>(
+        &mut self,
+        frame: Frame<'_>,
+        rest: &mut &[u8],
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        cx.shared.run_link = None;
+        self.on_frame(frame, cx)?;
+        let Some(link) = cx.shared.run_link else { return Ok(()) };
+        if rest.is_empty() || !cx.shared.core.alarm.is_clear() || !self.wants_read(cx.shared) {
+            return Ok(());
+        }
+        self.sessions.publish_run(link, rest, cx)
     }
 
     #[inline]

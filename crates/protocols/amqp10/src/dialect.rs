@@ -50,6 +50,10 @@ pub(crate) trait Dialect: fmt::Debug + Send + Sync {
         history: History,
     ) -> Payload<'a>;
 
+    /// Returns whether [`Self::encode`] adds facts that differ between equal messages, such as
+    /// their positions.
+    fn marks_each_message(&self) -> bool;
+
     /// Returns the tag of the delivery that a link sends at this delivery count.
     fn delivery_tag<'t>(&self, count: u32, token: LockToken, buffer: &'t mut TagBuffer)
     -> &'t [u8];

@@ -17,6 +17,7 @@ mod incoming;
 mod outgoing;
 mod publishing;
 mod requests;
+mod run;
 mod sender;
 mod sending;
 

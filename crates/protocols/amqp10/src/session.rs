@@ -147,13 +147,26 @@ impl Amqp10Session {
         payload: &[u8],
         cx: &mut Context<'_, B>,
     ) -> Handled {
-        self.channel.on_transfer()?;
+        self.channel.on_transfers(1)?;
         self.with_link(transfer.handle, cx, |link, channel, cx| match &mut link.state {
             State::Incoming(incoming) => incoming.on_transfer(transfer, payload, channel, cx),
             State::Detached => Ok(()),
             State::Attaching(_) | State::Outgoing(_) => {
                 Err(Fault::link(TRANSFER_LIMIT_EXCEEDED, "the link has no credit"))
             }
+        })
+    }
+
+    /// Passes the input that follows a plain message to its link, unless that has ended.
+    pub(crate) fn publish_run<B: Broker>(
+        &mut self,
+        link: ChannelKey,
+        input: &mut &[u8],
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Some(handle) = self.handle_of(link) else { return Ok(()) };
+        self.with_link(handle, cx, |link, channel, cx| {
+            link.incoming().map_or(Ok(()), |it| it.publish_run(input, channel, cx))
         })
     }
 

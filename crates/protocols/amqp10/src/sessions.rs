@@ -72,7 +72,10 @@ impl Sessions {
         let Frame { channel, body, .. } = frame;
         match descriptor_code(body)? {
             Transfer::CODE => {
-                let (transfer, payload) = Transfer::decode(body)?;
+                let (transfer, payload) = match Transfer::decode_plain(body) {
+                    Some(decoded) => decoded,
+                    None => Transfer::decode(body)?,
+                };
                 if let Some(id) = TransactionId::of(transfer.state.as_ref()) {
                     self.note_transactional(channel, transfer.handle, id, cx.shared);
                 }
@@ -84,6 +87,18 @@ impl Sessions {
             }
             _ => self.on_other_frame(channel, body, cx),
         }
+    }
+
+    /// Publishes the run of transfers that follows a plain message of `link`, and advances `input`.
+    #[inline(never)]
+    pub(crate) fn publish_run<B: Broker>(
+        &mut self,
+        link: ChannelKey,
+        input: &mut &[u8],
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Some(channel) = self.open_channel(link) else { return Ok(()) };
+        self.with_session(channel, cx, |it, cx| it.publish_run(link, input, cx))
     }
 
     /// Tells a transaction that a message begins, even if its link or session has ended.

@@ -51,6 +51,8 @@ pub(crate) struct Shared {
     pub(crate) outbound: Outbound,
     /// The buffer for the exchange and routing key of a message that has its own.
     pub(crate) address: Vec<u8>,
+    /// The link that has published a plain message in this frame, so that a run may follow.
+    pub(crate) run_link: Option<ChannelKey>,
     last_serial: u32,
 }
 
@@ -127,6 +129,7 @@ impl Shared {
             inbound: Inbound::default(),
             outbound: Outbound::default(),
             address: Vec::new(),
+            run_link: None,
             last_serial: 0,
         }
     }

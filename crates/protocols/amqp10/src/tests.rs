@@ -4,6 +4,7 @@ mod connection;
 mod management;
 mod publishing;
 mod receiving;
+mod runs;
 mod service_bus;
 mod transactions;
 

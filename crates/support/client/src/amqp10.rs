@@ -17,7 +17,7 @@ use std::ops::Range;
 use bytes::BytesMut;
 use leveret_amqp10::{
     Attach, Begin, Close, Delivery, DeliveryState, Detach, Disposition, End, Flow, Frame,
-    FrameKind, Open, Performative, Role, Transfer, descriptor_code,
+    FrameKind, Open, Performative, Role, Transfer,
 };
 
 pub use self::error::{Error, Scope};
@@ -301,11 +301,25 @@ impl Session {
         if frame.kind != FrameKind::Amqp {
             return Err(Error::Violation("a SASL frame after the login"));
         }
-        if self.is_open() && descriptor_code(frame.body)? == Transfer::CODE {
-            let (transfer, payload) = Transfer::decode(frame.body)?;
-            return self.on_transfer(&transfer, payload, out);
+        match Transfer::decode_plain(frame.body) {
+            Some((transfer, payload)) if self.is_open() => {
+                self.on_transfer(&transfer, payload, out)
+            }
+            _ => self.on_performative(frame.body, out),
         }
-        match (Performative::decode(frame.body)?.0, &self.phase) {
+    }
+
+    #[inline(never)]
+    fn on_performative<'a>(
+        &'a mut self,
+        body: &'a [u8],
+        out: &mut BytesMut,
+    ) -> Result<Option<Event<'a>>, Error> {
+        let (performative, payload) = Performative::decode(body)?;
+        match (performative, &self.phase) {
+            (Performative::Transfer(it), Phase::Open) => {
+                return self.on_transfer(&it, payload, out);
+            }
             (Performative::Close(close), _) => self.on_close(&close, out)?,
             (Performative::End(end), _) => self.on_end(&end, out)?,
             (_, Phase::Ending | Phase::Closing) => {}

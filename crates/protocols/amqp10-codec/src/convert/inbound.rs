@@ -11,7 +11,9 @@ use super::{
     release,
 };
 use crate::message::{EncodedHead, data_head_bytes};
-use crate::{BodyKind, List, Map, Message, SECTION_BYTES_MAX, Value, Writer, condition};
+use crate::{
+    BodyKind, Header, List, Map, Message, Outline, SECTION_BYTES_MAX, Value, Writer, condition,
+};
 
 /// The maximum size of a message's annotations and properties, as sent and as 0-9-1 properties. The
 /// latter cannot be split, and this much fits a content header in the usual frame of 128 KiB.
@@ -125,24 +127,20 @@ impl Inbound {
         message: &Message<'a>,
         options: &InboundOptions,
     ) -> Result<Converted<'a>, InboundError> {
-        let header = &message.head.header;
-        if let Some(body) = plain_data(message)
-            && head_bytes(&message.encoded) == 0
-            && header.priority.is_none()
-            && header.ttl.is_none()
-        {
-            let is_durable = header.durable || options.force_durable;
-            return Ok(Converted {
-                properties: if is_durable { ONLY_PERSISTENT } else { NO_PROPERTIES },
-                body,
-                section: None,
-                encoded_section: &[],
-                to: None,
-                subject: None,
-                cc: List::default(),
-            });
+        let body = plain_data(message).filter(|_| head_bytes(&message.encoded) == 0);
+        match body.and_then(|body| convert_data(&message.head.header, body, options)) {
+            Some(converted) => Ok(converted),
+            None => self.convert_any(message, options),
         }
-        self.convert_any(message, options)
+    }
+
+    /// Like [`Self::convert`] after [`Message::decode`], for a message that is only data and
+    /// perhaps durable. Returns `None` for any other payload.
+    #[inline]
+    #[must_use]
+    pub fn convert_plain<'a>(payload: &'a [u8], options: &InboundOptions) -> Option<Converted<'a>> {
+        let outline = Outline::decode(payload).filter(|it| it.skipped.is_empty())?;
+        convert_data(&outline.header, outline.data, options)
     }
 
     /// Frees the buffers that a large message has grown. Call it after a batch of messages.
@@ -151,7 +149,7 @@ impl Inbound {
         [&mut self.properties, &mut self.body, &mut self.section].into_iter().for_each(release);
     }
 
-    fn convert_any<'a>(
+    pub(crate) fn convert_any<'a>(
         &'a mut self,
         message: &Message<'a>,
         options: &InboundOptions,
@@ -216,6 +214,25 @@ impl Inbound {
             cc,
         })
     }
+}
+
+/// Converts a message of a header and plain data, unless it has a priority or a time to live.
+#[inline]
+fn convert_data<'a>(
+    header: &Header,
+    body: &'a [u8],
+    options: &InboundOptions,
+) -> Option<Converted<'a>> {
+    let is_durable = header.durable || options.force_durable;
+    (header.priority.is_none() && header.ttl.is_none()).then_some(Converted {
+        properties: if is_durable { ONLY_PERSISTENT } else { NO_PROPERTIES },
+        body,
+        section: None,
+        encoded_section: &[],
+        to: None,
+        subject: None,
+        cc: List::default(),
+    })
 }
 
 /// Returns the payload of a body that is one data section in its shortest form, without a footer.

@@ -91,6 +91,8 @@ impl<'a> Payload<'a> {
 #[derive(Debug, Default)]
 pub struct Outbound {
     prefix: Vec<u8>,
+    /// The size of the sections before the body in `prefix`, if they would precede any body.
+    repeatable_bytes: Option<usize>,
     to_basic: ToBasic,
     address: String,
 }
@@ -137,9 +139,19 @@ impl Outbound {
         Payload { prefix: &self.prefix, body, suffix }
     }
 
+    /// Converts a record that differs only in its body from that of the last [`Self::convert`],
+    /// with the same additions. Returns `None` if the other sections may depend on the body.
+    #[inline]
+    pub fn repeat<'a>(&'a mut self, body: &'a [u8]) -> Option<Payload<'a>> {
+        self.prefix.truncate(self.repeatable_bytes?);
+        put_data_head(&mut self.prefix, body.len());
+        Some(Payload { prefix: &self.prefix, body, suffix: &[] })
+    }
+
     /// Returns the fields of a record as a consumer would see them, for filters and rules.
     pub fn head(&mut self, stored: &Stored<'_>) -> Head<'_> {
         self.put_head(stored, &Additions::default());
+        self.repeatable_bytes = None;
         let mut head = Head::default();
         let decoded = head.take(&mut &self.prefix[..], &mut EncodedHead::default());
         debug_assert_eq!(decoded, Ok(()), "converted sections are valid");
@@ -149,6 +161,7 @@ impl Outbound {
     /// Frees the buffers that a large message has grown. Call it after a batch of messages.
     pub fn release(&mut self) {
         release(&mut self.prefix);
+        self.repeatable_bytes = None;
         self.to_basic.release();
     }
 
@@ -156,6 +169,8 @@ impl Outbound {
     fn put_head<'a>(&mut self, stored: &Stored<'a>, additions: &Additions<'_>) -> Shape<'a> {
         let mut basic = from_basic::parse(stored.properties);
         let section = stored.section.and_then(|it| Section::decode(it, stored.properties));
+        let is_always_data =
+            section.is_none() && basic.type_ != Some(ENCODED_TYPE) && !stored.is_from_mqtt;
         let shape = match section {
             Some(section) if section.fits(stored.body) => Shape::Sent(section),
             _ if basic.type_ == Some(ENCODED_TYPE) && decode_tail(stored.body).is_ok() => {
@@ -211,6 +226,7 @@ impl Outbound {
             });
             from_basic::put_bare_head(out, &basic, extra, &mut self.address, stored.is_from_mqtt);
         }
+        self.repeatable_bytes = is_always_data.then_some(out.len());
         shape
     }
 }

@@ -84,6 +84,10 @@ impl Dialect for RabbitMq {
         converter.convert(stored, &additions)
     }
 
+    fn marks_each_message(&self) -> bool {
+        false
+    }
+
     fn delivery_tag<'t>(&self, count: u32, _: LockToken, buffer: &'t mut TagBuffer) -> &'t [u8] {
         let tag = &mut buffer[..size_of::<u32>()];
         tag.copy_from_slice(&count.to_be_bytes());

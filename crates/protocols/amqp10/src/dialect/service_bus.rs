@@ -149,6 +149,10 @@ impl Dialect for ServiceBus {
         message::encode(converter, stored, &message::Facts::of_delivery(record, history))
     }
 
+    fn marks_each_message(&self) -> bool {
+        true
+    }
+
     fn delivery_tag<'t>(&self, _: u32, token: LockToken, buffer: &'t mut TagBuffer) -> &'t [u8] {
         let tag = token.to_tag();
         buffer[..tag.len()].copy_from_slice(&tag);

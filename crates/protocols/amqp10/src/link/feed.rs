@@ -15,7 +15,7 @@ use leveret_frontend::subscriber::{
     Consumer, Consumers, CreditSubscriber, DeliverySink, Input, LinkFlow, Modification,
     ModifyError, Outgoing, SubscribeContext, Tags, failed_deliveries,
 };
-use leveret_model::{Delivery, Seq, Settlement, Timestamp};
+use leveret_model::{Delivery, Record, Seq, Settlement, Timestamp};
 
 use super::sender::{Parts, Sender, Wire, stored};
 use crate::dialect::{Consumption, History, SettlementPlan};
@@ -38,6 +38,8 @@ pub(crate) struct QueueFeed {
     pub(super) holds_until: Option<Timestamp>,
     /// When the broker cancelled the consumer.
     pub(super) cancelled_at: Option<Timestamp>,
+    /// A tag below which the client has settled every delivery.
+    settled_below: u64,
 }
 
 impl QueueFeed {
@@ -54,6 +56,7 @@ impl QueueFeed {
             starts_at,
             holds_until: None,
             cancelled_at: None,
+            settled_below: 1,
         }
     }
 
@@ -93,7 +96,7 @@ impl QueueFeed {
     ) -> Handled {
         self.has_timed_out = false;
         if delay_ms.is_none() && headers.is_empty() {
-            tags.for_each(|tag| _ = self.credit.subscriber.settle(Tags::One(tag), *how, cx));
+            self.settle_unmodified(tags, *how, cx);
             return Ok(());
         }
         tags.try_for_each(|tag| {
@@ -103,6 +106,26 @@ impl QueueFeed {
                 Err(error) => Err(Fault::link(INVALID_FIELD, error.to_string())),
             }
         })
+    }
+
+    /// Acknowledges a range in one step if it has no earlier delivery to skip.
+    fn settle_unmodified<B: Broker>(
+        &mut self,
+        tags: Range<u64>,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        let (subscriber, last) = (&mut self.credit.subscriber, tags.end - 1);
+        let is_in_order = tags.start == self.settled_below;
+        if is_in_order {
+            self.settled_below = tags.end;
+        }
+        if is_in_order && how == Settlement::Ack && tags.start < last && subscriber.is_unacked(last)
+        {
+            _ = subscriber.settle(Tags::Through(last), how, cx);
+        } else {
+            tags.for_each(|tag| _ = subscriber.settle(Tags::One(tag), how, cx));
+        }
     }
 
     /// Removes the pre-settled messages that are written from the queue.
@@ -213,7 +236,7 @@ impl QueueFeed {
 }
 
 /// Filters and encodes the messages of one delivery.
-pub(super) struct Sink<'a, 'w> {
+pub(super) struct Sink<'a, 'b, 'w> {
     pub(super) plan: &'a Consumption,
     pub(super) delivery: &'a Delivery,
     pub(super) sender: &'a mut Sender,
@@ -221,9 +244,11 @@ pub(super) struct Sink<'a, 'w> {
     pub(super) wire: &'a mut Wire<'w>,
     pub(super) now: Timestamp,
     pub(super) first_tag: u64,
+    /// The record that `converter` has converted last, if an equal one would get the same sections.
+    pub(super) repeatable: Option<Record<'b>>,
 }
 
-impl<'b> DeliverySink<'b> for Sink<'_, '_> {
+impl<'b> DeliverySink<'b> for Sink<'_, 'b, '_> {
     fn begin_run(&mut self, _: &Consumer, _: &'b Delivery, first_tag: u64) {
         self.first_tag = first_tag;
     }
@@ -247,4 +272,25 @@ impl<'b> DeliverySink<'b> for Sink<'_, '_> {
         let tag = (!self.plan.is_stream).then_some(tag);
         self.sender.send(Parts::of_record(tag, payload, &record), self.wire);
     }
+
+    #[inline]
+    fn send_unchanged(&mut self, consumer: &Consumer, message: Outgoing<'b, '_>) {
+        let Outgoing { tag, record, .. } = message;
+        let is_plain = record.sections().is_empty();
+        if is_plain
+            && self.repeatable.is_some_and(|last| is_alike(&last, &record))
+            && let Some(payload) = self.converter.repeat(record.body().bytes())
+        {
+            return self.sender.send(Parts::of_record(Some(tag), payload, &record), self.wire);
+        }
+        self.send(consumer, message);
+        let may_repeat = !self.plan.is_stream && !self.wire.terms.dialect.marks_each_message();
+        self.repeatable = (is_plain && may_repeat).then_some(record);
+    }
+}
+
+/// Returns whether two records without sections differ only in their bodies, for a receiver.
+#[inline]
+fn is_alike(one: &Record<'_>, other: &Record<'_>) -> bool {
+    one.has_same_metadata(other) && one.failures() == other.failures()
 }

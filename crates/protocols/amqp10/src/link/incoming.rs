@@ -15,6 +15,7 @@ use leveret_model::view::sessions::{IncomingLinkView, LinkState};
 
 use super::publishing::{Publishing, reject};
 use super::requests::Requests;
+use super::run::TransferRun;
 use super::sending::Sending;
 use super::{Credit, Identity, coordinator};
 use crate::channel::Channel;
@@ -125,6 +126,35 @@ impl Incoming {
         cx.shared.last_partial_bytes = n_bytes;
         self.partial = Some((receipt, bytes));
         Ok(())
+    }
+
+    /// Publishes the run of transfers at the start of `input`, and advances that past them.
+    pub(crate) fn publish_run<B: Broker>(
+        &mut self,
+        input: &mut &[u8],
+        channel: &mut Channel,
+        cx: &mut Context<'_, B>,
+    ) -> Handled {
+        let Destination::Queues(publishing) = &mut self.destination else {
+            unreachable!("only a link to queues begins a run");
+        };
+        assert!(self.partial.is_none(), "a run follows a complete message");
+        let mut run = TransferRun {
+            rest: input,
+            channel: channel.number,
+            handle: self.handle,
+            settle_mode: self.settle_mode,
+            frame_bytes_max: cx.shared.frame_max(),
+            message_bytes_max: self.bytes_max,
+            n_allowed: self.credit.min(channel.incoming_window()),
+            previous: None,
+        };
+        let n = publishing.publish_run(&mut run, &mut channel.stats, cx);
+        *input = run.rest;
+        self.credit -= n;
+        self.delivery_count = self.delivery_count.wrapping_add(n);
+        cx.shared.client.counters.frames_received += u64::from(n);
+        channel.on_transfers(n)
     }
 
     /// Ends the link. A Service Bus sender would then send the message again, so its message is

@@ -138,6 +138,7 @@ impl Outgoing {
             wire,
             now,
             first_tag: 0,
+            repeatable: None,
         };
         credit.subscriber.deliver(recipient, client, &mut stats, sink);
         wire.channel.stats = stats;

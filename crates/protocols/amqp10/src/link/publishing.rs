@@ -4,7 +4,9 @@
 
 use bytes::Bytes;
 use leveret_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS};
-use leveret_amqp10::{Converted, DeliveryState, Disposition, Error, InboundOptions, Message, Role};
+use leveret_amqp10::{
+    Converted, DeliveryState, Disposition, Error, Inbound, InboundOptions, Message, Role,
+};
 use leveret_codec::SHORT_STRING_MAX;
 use leveret_frontend::assembly;
 use leveret_frontend::contract::{Broker, Call};
@@ -15,6 +17,7 @@ use leveret_frontend::{
 use leveret_model::record::sections::Sections;
 use leveret_model::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Timestamp};
 
+use super::run::TransferRun;
 use crate::channel::Channel;
 use crate::dialect::{Dialect, Route};
 use crate::fault::{Fault, Handled};
@@ -28,20 +31,37 @@ pub(crate) struct Publishing {
     route: Route,
     /// The queue whose deletion ends the link.
     watched: Option<QueueId>,
-    /// The publisher's tag of the last message.
-    last_tag: u64,
-    /// By the publisher's tag.
+    tags: PublishTags,
+}
+
+/// The tags that the publisher has given to the link's messages.
+#[derive(Debug, Default)]
+struct PublishTags {
+    last: u64,
     unsettled: TagRuns<DeliveryId>,
+}
+
+impl PublishTags {
+    #[inline]
+    fn add(&mut self, receipt: Receipt) {
+        self.last += 1;
+        if !receipt.is_settled {
+            let value = DeliveryId(receipt.delivery_id);
+            self.unsettled.push(Run { first: self.last, n: 1, value });
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct DeliveryId(u32);
 
 impl RunValue for DeliveryId {
+    #[inline]
     fn advanced(self, n: u32) -> Self {
         Self(self.0.wrapping_add(n))
     }
 
+    #[inline]
     fn continued_by(self, n: u32, next: Self) -> bool {
         self.advanced(n) == next
     }
@@ -82,7 +102,7 @@ impl Publishing {
         if let Some(queue) = watched {
             broker.call(key, Call::WatchQueue(queue));
         }
-        Self { key, publisher, route, watched, last_tag: 0, unsettled: TagRuns::default() }
+        Self { key, publisher, route, watched, tags: PublishTags::default() }
     }
 
     #[inline]
@@ -99,8 +119,12 @@ impl Publishing {
             Ok(work) => work,
             Err(fault) => return reject(receipt, fault, channel.number, cx.out),
         };
-        let converted = inbound.convert(&Message::decode(payload)?, &InboundOptions::default());
-        let converted = converted.map_err(|it| Fault::link(it.condition(), it.to_string()))?;
+        let plain = Inbound::convert_plain(payload, &InboundOptions::default());
+        let may_begin_run = plain.is_some() && payload.len() < BODY_BY_REFERENCE;
+        let converted = match plain {
+            Some(converted) => converted,
+            None => convert(payload, inbound)?,
+        };
         let address = match self.route.address(&converted, terms.dialect, address) {
             Ok(address) => address,
             Err(fault) => return reject(receipt, fault, channel.number, cx.out),
@@ -123,12 +147,26 @@ impl Publishing {
         if let Some(id) = receipt.transaction {
             return answer_staged(id, receipt, channel.number, cx);
         }
-        self.last_tag += 1;
-        if !receipt.is_settled {
-            let value = DeliveryId(receipt.delivery_id);
-            self.unsettled.push(Run { first: self.last_tag, n: 1, value });
-        }
+        self.tags.add(receipt);
+        cx.shared.run_link = may_begin_run.then_some(self.key);
         Ok(())
+    }
+
+    /// Publishes the messages that follow a published one, and returns how many it has taken.
+    #[inline]
+    pub(super) fn publish_run<B: Broker>(
+        &mut self,
+        run: &mut TransferRun<'_>,
+        stats: &mut ChannelStats,
+        cx: &mut Context<'_, B>,
+    ) -> u32 {
+        let Route::Fixed(address) = &self.route else { return 0 };
+        let next = || {
+            let (receipt, message) = run.take()?;
+            self.tags.add(receipt);
+            Some(message)
+        };
+        self.publisher.publish_run(address, next, &mut cx.shared.client, stats, cx.broker) as u32
     }
 
     /// Asks the user's backend if a permission is undecided, and otherwise reports the error.
@@ -172,7 +210,7 @@ impl Publishing {
                     DeliveryState::Rejected(Some(Error { info, ..refusal.0.to_error() }))
                 }
             };
-            self.unsettled.take_range(tags.start, (tags.end - tags.start) as u32, |run| {
+            self.tags.unsettled.take_range(tags.start, (tags.end - tags.start) as u32, |run| {
                 put_outcome(run.value.0, run.n, state, number, cx.out);
             });
         });
@@ -214,6 +252,13 @@ impl Route {
         }
         Ok(buffer)
     }
+}
+
+/// A decoded message is large, so it stays out of the caller's stack frame.
+#[inline(never)]
+fn convert<'a>(payload: &'a [u8], inbound: &'a mut Inbound) -> Handled<Converted<'a>> {
+    let converted = inbound.convert(&Message::decode(payload)?, &InboundOptions::default());
+    converted.map_err(|it| Fault::link(it.condition(), it.to_string()))
 }
 
 /// Publishes a converted message to an address, with these extension sections, or stages it in a

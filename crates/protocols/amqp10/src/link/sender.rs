@@ -103,6 +103,13 @@ impl<'a> Parts<'a> {
     /// Appends `len` bytes from `offset` on.
     #[inline]
     fn put(&self, offset: usize, len: usize, out: &mut Output) {
+        if let (Body::Inline(body), []) = (self.body, self.suffix)
+            && len == self.len()
+        {
+            let buffer = out.buf();
+            buffer.extend_from_slice(self.prefix);
+            return buffer.extend_from_slice(body);
+        }
         let within = |start: usize, n: usize| {
             offset.saturating_sub(start).min(n)..(offset + len).saturating_sub(start).min(n)
         };

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::SyncSender;
 
-use leveret_amqp10::{DeliveryState, Message, Role};
+use leveret_amqp10::{DeliveryState, Header, Message, Outline, Role};
 use leveret_client::POLL_INTERVAL;
 use leveret_client::amqp10::{Event as Received, LinkOptions};
 
@@ -124,8 +124,18 @@ impl Consumer<'_> {
 /// Returns the stamp of a timed message, and whether this is its first delivery.
 #[inline]
 fn stamp(payload: &[u8]) -> Option<(Stamp, bool)> {
+    // As in AMQP 0-9-1, the properties are skipped unread.
+    let (header, data) = match Outline::decode(payload) {
+        Some(outline) => (outline.header, outline.data),
+        None => decode(payload)?,
+    };
+    Some((Stamp::read(data)?, header.first_acquirer))
+}
+
+#[inline(never)]
+fn decode(payload: &[u8]) -> Option<(Header, &[u8])> {
     let message = Message::decode(payload).ok()?;
-    Some((Stamp::read(message.body.only_data()?)?, message.head.header.first_acquirer))
+    Some((message.head.header, message.body.only_data()?))
 }
 
 /// Groups deliveries into the ranges of `--ack-every`.
