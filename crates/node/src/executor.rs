@@ -143,7 +143,7 @@ impl QueueExecutor {
             if queue.emitted_ops().is_empty() {
                 queue.swap_ops(&mut turn.ops);
             }
-            if cell.replica.is_present() && turn.now >= self.state.lease_until() {
+            if cell.replica.is_present() && turn.now >= self.state.lease().delivers_until() {
                 self.replica_log.stop_delivery(cell, &mut queue, turn.now, &mut turn.fx);
             }
             let result = work(&mut queue, &mut turn.fx);

@@ -237,15 +237,16 @@ impl ReplicaManager {
         });
     }
 
-    /// Arms the timer for the end of the lease. It is the only timer that idle leaders need.
+    /// Arms the timer for the end of the lease. It is the only timer that idle leaders need. The
+    /// earlier end of deliveries has none: any work on a queue checks it first.
     pub(crate) fn watch_lease(&self) {
         self.state.timers().arm(Timer::Lease, &self.lease_timer, Some(self.state.lease_until()));
     }
 
     /// Resumes the reads that may have stopped before a new lease, if the `previous` one had
-    /// lapsed. The deliveries wait for [`Self::resume_deliveries`].
+    /// lapsed or a delivery was refused. The queues wait for [`Self::resume_deliveries`].
     pub(crate) fn note_renewal(&self, previous: Timestamp, now: Timestamp) {
-        if previous <= now.plus(LEASE_MARGIN_MS) {
+        if self.state.lease().take_paused() || previous <= now.plus(LEASE_MARGIN_MS) {
             self.has_lapsed.store(true, Ordering::Release);
             self.state.resume_clients();
         }

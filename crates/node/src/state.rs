@@ -13,6 +13,7 @@ mod fan_out;
 mod id_map;
 mod ids;
 mod journal;
+mod lease;
 mod letters;
 mod mailbox;
 mod memory_grants;
@@ -63,6 +64,7 @@ use self::disk::DiskProgress;
 use self::exchanges::ExchangeTable;
 use self::ids::Ids;
 use self::journal::Journal;
+use self::lease::NodeLease;
 use self::queue_watchers::QueueWatchers;
 use self::queues::QueueTable;
 use self::throttle::LetterThrottle;
@@ -154,8 +156,7 @@ pub(crate) struct NodeState {
     route_versions: Arc<RouteVersions>,
     /// The number of times that an existing queue has got other metadata.
     n_queue_changes: AtomicU64,
-    /// The end of the lease, in milliseconds.
-    lease_until: AtomicU64,
+    lease: NodeLease,
     /// See [`Self::n_interruptions`].
     n_interruptions: AtomicU64,
     disk: DiskProgress,
@@ -203,7 +204,7 @@ impl NodeState {
             ids: Ids::new(membership),
             link_watch: LinkWatch::default(),
             timeline: Arc::default(),
-            lease_until: AtomicU64::new(0),
+            lease: NodeLease::default(),
             n_interruptions: AtomicU64::new(0),
             disk: DiskProgress::default(),
             is_synced: AtomicBool::new(false),
@@ -603,9 +604,21 @@ impl NodeState {
         self.is_synced.swap(is_synced, Ordering::AcqRel)
     }
 
-    /// Returns the end of the lease. Until then this node may deliver from replicated queues (R14).
+    #[inline]
+    pub(crate) fn lease(&self) -> &NodeLease {
+        &self.lease
+    }
+
+    /// Returns whether deliveries that could also go to another node's consumers may leave this
+    /// node (R14). Always true on a standalone node.
+    #[inline]
+    pub(crate) fn may_deliver(&self, now: Timestamp) -> bool {
+        self.peers.membership().is_none() || self.lease.allows_delivery(now)
+    }
+
+    /// Returns the end of the lease.
     pub(crate) fn lease_until(&self) -> Timestamp {
-        Timestamp(self.lease_until.load(Ordering::Acquire))
+        self.lease.until()
     }
 
     /// Returns whether the lease is valid. Always true on a standalone node.
@@ -637,7 +650,7 @@ impl NodeState {
         if now.since(self.lease_until()) >= INTERRUPTED_AFTER_MS {
             self.note_interruption();
         }
-        Timestamp(self.lease_until.swap(until.0, Ordering::AcqRel))
+        self.lease.renew(until)
     }
 
     /// Returns the configuration for new connections.

@@ -266,6 +266,12 @@ impl RaftConsensus {
         Timestamp(self.lease.load(Ordering::Acquire))
     }
 
+    /// Unparks `watcher` after each renewal of the lease.
+    #[doc(hidden)]
+    pub fn watch_lease(&self, watcher: std::thread::Thread) {
+        *self.shared.lease_watcher.lock() = Some(watcher);
+    }
+
     /// Sets the report that accompanies this node's heartbeats. Returns the cluster's partial
     /// partitions if the Raft leader has sent them since the last call.
     pub fn report_health(&self, report: HealthReport) -> Option<Partitions> {

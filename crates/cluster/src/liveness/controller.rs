@@ -21,8 +21,8 @@ pub const HEARTBEAT_MS: u64 = 500;
 pub const FENCE_AFTER_MS: u64 = 4_000;
 
 /// How long a node may be silent before it is fenced if its host refuses connections, in
-/// milliseconds. That usually means the process has exited, but it may be a firewall. So new
-/// leaders take over at once, but deliver only after the old lease has expired.
+/// milliseconds. That usually means the process has exited, but it may be a firewall. The node
+/// has stopped delivering by then, except below feature level 3, but may still serve clients.
 pub const GONE_AFTER_MS: u64 = 1_000;
 
 /// The silence that a new controller assumes for every node, in milliseconds. Leases granted by the
@@ -67,6 +67,9 @@ struct NodeLiveness {
     last: Timestamp,
     /// Whether a heartbeat has arrived since the node started or was fenced.
     alive: bool,
+    /// Whether the last tick has decided to fence the node. That entry may not be in the log yet,
+    /// so the node could renew its lease without applying it.
+    is_being_fenced: bool,
     /// The start of the current unbroken series of heartbeats.
     steady_since: Timestamp,
     durable: u64,
@@ -80,6 +83,7 @@ impl NodeLiveness {
             incarnation,
             last: now,
             alive: false,
+            is_being_fenced: false,
             steady_since: now,
             durable: 0,
             recorded_at: now,
@@ -156,10 +160,11 @@ impl Controller {
     }
 
     /// Returns whether a node's heartbeat may be acknowledged. It may not while the node is about
-    /// to be fenced for a partial partition or a stalled disk.
+    /// to be fenced.
     #[must_use]
     pub fn grants_lease(&self, node: NodeId) -> bool {
         !self.health.is_excluded(node)
+            && !self.liveness.get(&node).is_some_and(|it| it.is_being_fenced)
     }
 
     /// Returns the partial partitions, or `None` while this controller is too new to know them.
@@ -208,7 +213,9 @@ impl Controller {
             let lease_over = silent >= FENCE_AFTER_MS || is_unfit;
             let overdue = silent.saturating_sub(self.extra_timeout_ms);
             let timed_out = overdue >= FENCE_AFTER_MS || is_unfit;
-            if node.is_live() && (timed_out || silent >= GONE_AFTER_MS && is_gone(id)) {
+            liveness.is_being_fenced =
+                node.is_live() && (timed_out || silent >= GONE_AFTER_MS && is_gone(id));
+            if liveness.is_being_fenced {
                 // Only heartbeats after the fencing count towards unfencing.
                 liveness.alive = false;
                 commands.push(ClusterCommand::Fence { node: id, incarnation, lease_over });
@@ -345,6 +352,19 @@ mod tests {
         // The cause was a firewall, which is then fixed.
         let done = run(&mut controller, &mut meta, &[1, 2, 3], 8_000..10_500);
         assert!(done.contains(&"10000 unfence 3".to_owned()), "{done:?}");
+    }
+
+    #[test]
+    fn heartbeat_that_overtakes_the_fence_of_its_node_gets_no_lease() {
+        let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
+        let (node, gone) = (NodeId(3), |id| id == NodeId(3));
+        let done = run_with(&mut controller, &mut meta, &[1, 2], 5_000..5_500, gone);
+        assert_eq!(done, ["5000 fence early 3"]);
+        let incarnation = meta.metadata.node(node).unwrap().incarnation;
+        controller.heartbeat(node, incarnation, 0, Timestamp(5_001));
+        assert!(!controller.grants_lease(node));
+        run_with(&mut controller, &mut meta, &[1, 2], 5_500..6_000, gone);
+        assert!(controller.grants_lease(node));
     }
 
     #[test]

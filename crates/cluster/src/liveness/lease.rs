@@ -4,6 +4,7 @@
 //! The lease only prevents duplicate deliveries. The safety of confirmed messages does not depend
 //! on clocks.
 
+use super::GONE_AFTER_MS;
 use leveret_model::Timestamp;
 use std::collections::VecDeque;
 
@@ -16,10 +17,22 @@ pub const LEASE_MS: u64 = 2_500;
 /// 10% for drift.
 pub const LEASE_OVER_MS: u64 = LEASE_MS + LEASE_MS / 10;
 
+/// The part of a lease in which a node may deliver, in milliseconds. It ends before the earliest
+/// fencing, with 10% for drift, so a new leader need not wait for it. Peers rely on this value from
+/// feature level 3.
+const DELIVERY_LEASE_MS: u64 = 900;
+const _: () = assert!(DELIVERY_LEASE_MS + DELIVERY_LEASE_MS / 10 <= GONE_AFTER_MS);
+
+/// Returns when deliveries must stop under a lease that expires at `lease_until`.
+#[must_use]
+pub fn delivery_end(lease_until: Timestamp) -> Timestamp {
+    Timestamp(lease_until.0.saturating_sub(LEASE_MS - DELIVERY_LEASE_MS))
+}
+
 /// The most unacknowledged heartbeats that are tracked. Older ones count as lost.
 const UNACKED_MAX: usize = 16;
 
-/// A node's permission to deliver, renewed by heartbeats to the Raft leader.
+/// A node's permission to serve clients, renewed by heartbeats to the Raft leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     until: Timestamp,
@@ -48,7 +61,7 @@ impl Lease {
         }
     }
 
-    /// Returns whether the node may deliver at `now`.
+    /// Returns whether the node may serve clients at `now`.
     #[must_use]
     pub fn is_valid(&self, now: Timestamp) -> bool {
         now < self.until

@@ -31,6 +31,8 @@ struct Paths {
     backlogs: BTreeMap<SocketAddr, Vec<(Halves, SocketAddr)>>,
     /// The directions in which no packet passes.
     cuts: BTreeSet<(SocketAddr, SocketAddr)>,
+    /// The directions in which a firewall refuses connections.
+    rejections: BTreeSet<(SocketAddr, SocketAddr)>,
     /// The delay of the packets that a host sends, in milliseconds.
     delays_ms: BTreeMap<SocketAddr, u64>,
     pipes: Vec<Arc<Mutex<Pipe>>>,
@@ -57,6 +59,9 @@ pub(super) fn dial(address: &str) -> Option<BoxFuture<io::Result<Halves>>> {
     let (network, from) = CURRENT.with_borrow(Clone::clone)?;
     let to: SocketAddr = address.parse().unwrap();
     let mut paths = network.0.lock();
+    if paths.rejections.contains(&(from, to)) {
+        return Some(Box::pin(std::future::ready(Err(ErrorKind::ConnectionRefused.into()))));
+    }
     if paths.cuts.contains(&(from, to)) || paths.cuts.contains(&(to, from)) {
         return Some(Box::pin(std::future::pending()));
     }
@@ -102,6 +107,14 @@ impl Network {
         self.0.lock().cuts.insert((from, to));
     }
 
+    /// Puts a firewall between two hosts, which resets their connections and refuses new ones.
+    pub(crate) fn reject(&self, a: SocketAddr, b: SocketAddr) {
+        let (routes, mut paths) = ([(a, b), (b, a)], self.0.lock());
+        paths.rejections.extend(routes);
+        let pipes = paths.pipes.iter().map(|pipe| pipe.lock());
+        pipes.filter(|pipe| routes.contains(&pipe.route)).for_each(|mut pipe| pipe.end());
+    }
+
     pub(crate) fn delay(&self, host: SocketAddr, delay_ms: u64) {
         self.0.lock().delays_ms.insert(host, delay_ms);
     }
@@ -119,6 +132,7 @@ impl Network {
     pub(crate) fn heal(&self) {
         let mut paths = self.0.lock();
         paths.cuts.clear();
+        paths.rejections.clear();
         paths.delays_ms.clear();
     }
 

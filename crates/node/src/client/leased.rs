@@ -62,10 +62,10 @@ impl LeasedDeliveries {
         self.parked.push(entry);
     }
 
-    /// Returns whether notifications are parked. Later ones must not overtake them.
+    /// Returns whether a notification must be parked. It may not overtake parked ones.
     #[inline]
-    pub(super) fn has_parked(&self) -> bool {
-        !self.parked.is_empty()
+    pub(super) fn must_park(&self, state: &NodeState, now: Timestamp) -> bool {
+        !self.parked.is_empty() || !serves_proxied(state, now)
     }
 
     /// Returns the parked notifications to the front of `ready` if the node serves clients.
@@ -76,7 +76,7 @@ impl LeasedDeliveries {
         ready: &mut VecDeque<Ready>,
         now: Timestamp,
     ) {
-        if !self.parked.is_empty() && state.is_current(now) {
+        if !self.parked.is_empty() && serves_proxied(state, now) {
             std::mem::take(&mut self.parked).into_iter().rev().for_each(|it| ready.push_front(it));
         }
     }
@@ -89,13 +89,18 @@ impl LeasedDeliveries {
     /// Returns the state of an output with unwritten deliveries.
     pub(super) fn output_state(&self, state: &NodeState, now: Timestamp) -> OutputState {
         // An interruption is counted before the next lease is set, so read the lease first.
-        let has_lease = state.has_lease(now);
+        let may_deliver = state.may_deliver(now);
         if state.n_interruptions() != self.n_interruptions {
             OutputState::Stale
-        } else if has_lease {
+        } else if may_deliver {
             OutputState::Writable
         } else {
             OutputState::Held
         }
     }
+}
+
+#[inline]
+fn serves_proxied(state: &NodeState, now: Timestamp) -> bool {
+    state.may_deliver(now) && state.is_current(now)
 }

@@ -618,14 +618,15 @@ impl<P: Protocol> ClientSession<P> {
         // encoded.
         let high = output_high(self.services.state.memory());
         let share = if self.ready.len() == 1 { high } else { SHARE_BYTES };
-        let is_current = self.services.state.is_current(now) && !self.leased.has_parked();
         for _ in 0..self.ready.len() {
             let room = high.saturating_sub(self.out.len());
             if room == 0 {
                 break;
             }
             let Some(entry) = self.ready.pop_front() else { break };
-            if matches!(entry.source, Source::Proxy(_)) && !is_current {
+            if matches!(entry.source, Source::Proxy(_))
+                && self.leased.must_park(&self.services.state, now)
+            {
                 self.leased.park(entry);
                 continue;
             }

@@ -117,7 +117,7 @@ impl ReplicaRebuilder {
                 if driver.wants_snapshot() {
                     self.executor.store_tasks().request_snapshot(&cell);
                 }
-                driver.update_delivery(queue, self.state.lease_until(), now, fx);
+                driver.update_delivery(queue, self.state.lease(), now, fx);
                 queue.is_leader()
             });
             self.dispatcher.finish(&mut turn);

@@ -75,7 +75,7 @@ impl ReplicaLog {
         if queue.is_delivery_enabled()
             && let Some(driver) = cell.replica.lock().as_mut()
         {
-            driver.update_delivery(queue, self.state.lease_until(), now, fx);
+            driver.update_delivery(queue, self.state.lease(), now, fx);
         }
     }
 
@@ -136,7 +136,7 @@ impl ReplicaLog {
         if driver.has_unreadable_entry() {
             return self.store_tasks.stop_for(FatalError::UnreadableEntry { queue: cell.id });
         }
-        driver.update_delivery(queue, self.state.lease_until(), now, fx);
+        driver.update_delivery(queue, self.state.lease(), now, fx);
         if committed && driver.outgoing().is_some_and(|sending| sending.waits_for_commit()) {
             self.state.journal().request_checkpoints();
         }

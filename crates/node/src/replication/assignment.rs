@@ -168,9 +168,9 @@ impl AssignmentApplier {
         }
     }
 
-    /// Returns when the earlier leaders' leases are over, if `next` replaces a leader that is
-    /// fenced. Part of its lease has passed in the silence before that. A controller of a release
-    /// before feature level 2 may overestimate that silence.
+    /// Returns when the earlier leaders stop delivering, if `next` replaces a leader that is fenced.
+    /// That leader has stopped in the silence before its fencing, unless its release predates feature
+    /// level 3. A controller of a release before level 2 may overestimate that silence.
     fn handover_end(
         &self,
         log: &Replica,
@@ -180,8 +180,14 @@ impl AssignmentApplier {
         let previous = log.assignment().filter(|it| it.epoch.next() == next.epoch)?.leader?;
         let node = self.peers.metadata().node(previous.node).map(|it| (it.state, it.incarnation));
         let is_fenced = node == Some((Liveness::Fenced, previous.incarnation));
-        (is_fenced && self.peers.feature_level() >= FeatureLevel::V2)
-            .then(|| log.deliver_from().max(now.plus(LEASE_AFTER_FENCE_MS)))
+        let level = self.peers.feature_level();
+        if !is_fenced || level < FeatureLevel::V2 {
+            None
+        } else if level < FeatureLevel::V3 {
+            Some(log.deliver_from().max(now.plus(LEASE_AFTER_FENCE_MS)))
+        } else {
+            Some(log.deliver_from())
+        }
     }
 
     /// Starts the replication log of a queue that has become replicated. The log continues after

@@ -45,6 +45,7 @@ use self::lifecycle::{ReplicaState, Transition};
 use self::outgoing::OutgoingSnapshots;
 use super::ids::{producer_channel, producer_of};
 use super::journal::{ReplicaWrite, op_size};
+use super::lease::NodeLease;
 
 pub(crate) use self::applier::decode_entry_ops;
 pub(crate) use self::cell::ReplicaCell;
@@ -661,7 +662,7 @@ impl ReplicaDriver {
     pub(crate) fn update_delivery(
         &mut self,
         queue: &mut Queue,
-        lease_until: Timestamp,
+        lease: &NodeLease,
         now: Timestamp,
         fx: &mut Effects,
     ) {
@@ -675,7 +676,7 @@ impl ReplicaDriver {
         }
         if !self.applier.has_failed()
             && let ReplicaState::Leading { leadership, .. } = &mut self.state
-            && let Some(delivers) = leadership.update_delivery(&self.log, lease_until, now)
+            && let Some(delivers) = leadership.update_delivery(&self.log, lease, now)
         {
             self.delivery_changed = true;
             self.handover.forget_report();

@@ -5,6 +5,7 @@
 
 use crate::clock::Clock;
 use leveret_cluster::RaftConsensus;
+use leveret_cluster::liveness::delivery_end;
 use leveret_engine::Timestamp;
 use leveret_node::Node;
 use std::sync::Arc;
@@ -12,9 +13,13 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tracing::info;
 
-/// How often the node's lease is updated; a small fraction of the lease duration.
+/// How often health reports are exchanged. A renewal wakes the thread at once.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The least time between two log lines about late renewals, in milliseconds.
+const LATE_LOG_INTERVAL_MS: u64 = 10_000;
 
 /// The handle of the thread. Dropping it stops the thread.
 pub(super) struct LeaseRelay {
@@ -71,17 +76,40 @@ fn relay(
     clock: &Clock,
     renewed_at: &watch::Sender<Timestamp>,
 ) {
-    let mut last_until = Timestamp(0);
+    consensus.watch_lease(thread::current());
+    let (mut last_until, mut late_renewals) = (Timestamp(0), LateRenewals::default());
     while !renewed_at.is_closed() {
         let (until, now) = (consensus.lease_until(), clock.now());
         if let Some(partitions) = consensus.report_health(node.health().report(now)) {
             node.health().set_partitions(&partitions, now);
         }
         if until != last_until {
-            last_until = until;
             node.liveness().extend_lease(until, now);
             renewed_at.send_replace(now);
+            late_renewals.observe(std::mem::replace(&mut last_until, until), now);
         }
         thread::park_timeout(LEASE_POLL_INTERVAL);
+    }
+}
+
+/// Counts and logs the renewals that came after deliveries had to stop.
+#[derive(Default)]
+struct LateRenewals {
+    total: u64,
+    logged_at: Timestamp,
+}
+
+impl LateRenewals {
+    /// Records the renewal of a lease that would have expired at `previous`.
+    fn observe(&mut self, previous: Timestamp, now: Timestamp) {
+        let paused_ms = now.since(delivery_end(previous));
+        if previous == Timestamp(0) || paused_ms == 0 {
+            return;
+        }
+        self.total += 1;
+        if now.since(self.logged_at) >= LATE_LOG_INTERVAL_MS {
+            self.logged_at = now;
+            info!(paused_ms, total = self.total, "a late lease renewal has paused deliveries");
+        }
     }
 }

@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::leader::LeaderClient;
+use super::shared::Shared;
 use super::types::Config;
 use crate::ids::NodeId;
 use crate::transport::Transport;
@@ -50,7 +51,11 @@ pub(super) async fn released(transport: &Arc<Transport>) {
 
 /// Like [`released`], for a process that has started after its node was forgotten. It cannot
 /// register, and so cannot change the voters; if it is elected, it passes the leadership on.
-pub(super) async fn released_at_start(leader: &LeaderClient, transport: &Arc<Transport>) {
+pub(super) async fn released_at_start(
+    leader: &LeaderClient,
+    shared: &Shared,
+    transport: &Arc<Transport>,
+) {
     let pass_leadership_on = async {
         loop {
             let members = leader.raft.metrics().borrow().membership_config.membership().clone();
@@ -58,7 +63,7 @@ pub(super) async fn released_at_start(leader: &LeaderClient, transport: &Arc<Tra
             if leader.raft.current_leader().await == Some(leader.me)
                 && let Some(successor) = transport.connected().into_iter().find(is_successor)
             {
-                leader.transfer_leadership(successor.0, &AtomicBool::default()).await;
+                leader.transfer_leadership(shared, successor.0, &AtomicBool::default()).await;
             }
             sleep(POLL_INTERVAL).await;
         }

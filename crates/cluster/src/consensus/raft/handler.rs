@@ -96,6 +96,7 @@ impl RequestHandler {
     /// Returns the log index that a node must apply before it renews its lease, if a majority still
     /// follows this node.
     pub(super) async fn confirm_leadership(&self) -> Option<u64> {
+        self.shared.succession.note_support();
         confirm_leadership(&self.raft, |to, request| self.network.clone().append(to, request)).await
     }
 
@@ -187,6 +188,10 @@ impl RequestHandler {
             RaftRequest::Vote { stored_vote, last } => {
                 let request = self.shared.probation.screen(vote_request(stored_vote, last));
                 match self.raft.vote(request).await {
+                    // Checked after the vote, which has ended this node's support for its leader.
+                    Ok(it) if it.vote_granted && self.shared.succession.withholds_vote(from) => {
+                        refused(&"the leases of the last leader are too recent")
+                    }
                     Ok(response) => response.into(),
                     Err(error) => refused(&error),
                 }

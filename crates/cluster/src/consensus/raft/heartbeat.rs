@@ -1,9 +1,11 @@
-//! The heartbeat loop of a cluster member. Twice a second it renews the node's lease. On the Raft
-//! leader it also runs the controller, records log watermarks and reconciles the Raft voters.
+//! The heartbeat loop of a cluster member. It renews the node's lease twice a second, or four times
+//! under load. On the Raft leader it also runs the controller, records log watermarks and
+//! reconciles the Raft voters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::Thread;
 use std::time::Duration;
 
 use leveret_model::Timestamp;
@@ -50,6 +52,7 @@ impl HeartbeatTask {
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut was_leader, mut recorded_at) = (false, (this.handler.clock)());
         let mut pauses = Pauses::new(recorded_at);
+        let mut last_durable = (this.durable)();
         loop {
             tokio::select! {
                 biased;
@@ -76,9 +79,13 @@ impl HeartbeatTask {
                 this.record_watermarks(now);
             }
             was_leader = is_leader;
+            let durable = (this.durable)();
+            let is_busy = std::mem::replace(&mut last_durable, durable) != durable;
             if this.has_lost_peer(now) {
                 this.campaign_if_overdue(now).await;
                 interval.reset_after(Duration::from_millis(URGENT_INTERVAL_MS));
+            } else if is_busy {
+                tokio::spawn(Arc::clone(&this).send_extra_heartbeat());
             }
         }
     }
@@ -171,6 +178,13 @@ impl HeartbeatTask {
         }
     }
 
+    /// Sends a heartbeat between two rounds. Load delays renewals, and deliveries pause if one is
+    /// late.
+    async fn send_extra_heartbeat(self: Arc<Self>) {
+        tokio::time::sleep(Duration::from_millis(HEARTBEAT_MS / 2)).await;
+        self.send_heartbeat().await;
+    }
+
     /// Sends a heartbeat. The lease is renewed once the leader has acknowledged it and this node
     /// has applied the log up to the leader's commit index.
     async fn send_heartbeat(self: Arc<Self>) {
@@ -210,6 +224,7 @@ impl HeartbeatTask {
             lease.heartbeat_acked(number);
             if !is_withheld {
                 self.until.store(lease.until().0, Ordering::Release);
+                self.handler.shared.lease_watcher.lock().iter().for_each(Thread::unpark);
             }
         }
     }

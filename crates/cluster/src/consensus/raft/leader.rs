@@ -14,6 +14,7 @@ use super::shared::Shared;
 use super::types::Config;
 use crate::consensus::encoding::Batch;
 use crate::consensus::state::ApplyResult;
+use crate::ids::NodeId;
 
 /// How long to wait for a batch to commit before resending it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -138,7 +139,12 @@ impl LeaderClient {
 
     /// Transfers leadership to `to`. openraft has no such operation, so the leader stops its
     /// heartbeats until the followers' leader leases expire, while the target campaigns.
-    pub(super) async fn transfer_leadership(&self, to: u64, is_transferring: &AtomicBool) {
+    pub(super) async fn transfer_leadership(
+        &self,
+        shared: &Shared,
+        to: u64,
+        is_transferring: &AtomicBool,
+    ) {
         let leader = self.raft.metrics().borrow().current_leader;
         if leader != Some(self.me) {
             if let Some(leader) = leader {
@@ -165,6 +171,7 @@ impl LeaderClient {
             // node, and without the last entry it cannot win.
             sleep(TRANSFER_RETRY_INTERVAL).await;
             let _ = metrics.wait_for(|now| !is_behind(now, to)).await;
+            shared.succession.set_successor(Some(NodeId(to)));
             while metrics.borrow_and_update().current_leader.is_none_or(|leader| leader == self.me)
             {
                 let response = self
@@ -179,6 +186,7 @@ impl LeaderClient {
         };
         // Whichever node leads afterwards, this one resumes heartbeats and elections.
         let _ = tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await;
+        shared.succession.set_successor(None);
         suspend(false);
     }
 }

@@ -269,7 +269,7 @@ impl Proposals {
                 () = self.transfer_requested.notified() => {
                     let to = self.transfer_to.lock().take();
                     if let Some(to) = to {
-                        leader.transfer_leadership(to.0, &self.is_transferring).await;
+                        leader.transfer_leadership(shared, to.0, &self.is_transferring).await;
                     }
                     continue;
                 }

@@ -111,7 +111,7 @@ impl RaftThread {
             tracing::warn!(
                 "this node was forgotten; it votes until the other nodes have removed it"
             );
-            departure::released_at_start(leader, &member.transport).await;
+            departure::released_at_start(leader, &self.shared, &member.transport).await;
         };
         tokio::select! {
             outcome = refused => outcome,

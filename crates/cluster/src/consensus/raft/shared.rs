@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::thread::Thread;
 use std::time::Duration;
 
 use leveret_model::{Timestamp, TopologyConfig};
@@ -73,6 +74,8 @@ pub(super) struct Shared {
     /// The health report of this node, and the response to it.
     pub(super) health: LocalHealth,
     pub(super) succession: Succession,
+    /// The thread to unpark when the lease has been renewed.
+    pub(super) lease_watcher: Mutex<Option<Thread>>,
     /// The feature level that this process allows.
     pub(super) level: LocalLevel,
     /// The limits on this node's votes until it has caught up.
@@ -116,6 +119,7 @@ impl Shared {
             waiter: Mutex::default(),
             health: LocalHealth::default(),
             succession: Succession::default(),
+            lease_watcher: Mutex::default(),
             last_entry: AtomicU64::new(0),
             leader_commit: AtomicU64::new(0),
             applying: tokio::sync::Mutex::default(),

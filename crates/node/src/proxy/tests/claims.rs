@@ -89,15 +89,15 @@ fn late_requeue_does_not_return_a_second_delivery() {
 }
 
 #[test]
-fn deliveries_resume_as_soon_as_the_lease_of_a_crashed_leader_is_over() {
+fn deliveries_resume_as_soon_as_a_crashed_leader_is_fenced() {
     let mut fixture = Fixture::new(5, |_| {});
     let (mut client, _) = fixture.consume(2);
-    let lease_until = fixture.world.node(0).unwrap().state().lease_until();
+    let delivers_until = fixture.world.node(0).unwrap().state().lease().delivers_until();
     fixture.world.crash(0, 0);
     fixture.publish(2, &["a"]);
     while fixture.take(&mut client).is_empty() {
         fixture.run(10);
     }
-    let margin_ms = fixture.world.time().since(lease_until);
-    assert!((250..400).contains(&margin_ms), "{margin_ms} ms after the lease");
+    let margin_ms = fixture.world.time().since(delivers_until);
+    assert!((100..300).contains(&margin_ms), "{margin_ms} ms after the delivery lease");
 }

@@ -1,5 +1,6 @@
 //! Tests that a node which wakes from a pause hands out no message that has gone elsewhere.
 
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::{ParameterValue, QueueId, Settlement};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
@@ -12,7 +13,10 @@ const PAUSE_MS: u64 = 6_000;
 
 /// Returns three nodes with the mirrored queue `q`, which node 0 leads.
 fn mirrored() -> (World, QueueId) {
-    let mut world = World::new(3, 1);
+    mirrored_in(World::new(3, 1))
+}
+
+fn mirrored_in(mut world: World) -> (World, QueueId) {
     world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
     let queue = world.declare(0, "q");
     world.run_for(1_000);
@@ -95,6 +99,39 @@ fn a_lapse_of_the_lease_only_delays_deliveries() {
     assert_eq!(client.session.output_state(|| world.time()), OutputState::Writable);
     client.flush(world.time());
     assert_eq!(client.n_received, 2);
+}
+
+#[test]
+fn a_late_renewal_pauses_deliveries_but_not_the_clients() {
+    for on in [0, 1] {
+        let (mut world, queue) = mirrored();
+        let mut client = assigned(&mut world, on, queue);
+        world.set_raft_partitioned(on, true);
+        world.run_for(900);
+        client.flush(world.time());
+        assert_eq!(client.n_received, 0, "on node {on}");
+        assert!(world.node(on).unwrap().state().is_current(world.time()));
+        world.set_raft_partitioned(on, false);
+        world.run_for(500);
+        client.flush(world.time());
+        assert_eq!(client.n_received, 1, "on node {on}");
+    }
+}
+
+#[test]
+fn below_level_3_a_new_leader_waits_for_the_whole_lease_of_a_crashed_one() {
+    let (mut world, queue) = mirrored_in(World::of_level(3, 1, FeatureLevel::V2));
+    let mut client = assigned(&mut world, 1, queue);
+    client.flush(world.time());
+    let lease_until = world.node(0).unwrap().state().lease_until();
+    world.crash(0, 0);
+    Publisher::connect(&world, 2, queue).publish(&mut world, [2]);
+    while client.n_received < 2 {
+        world.run_for(10);
+        client.flush(world.time());
+    }
+    let margin_ms = world.time().since(lease_until);
+    assert!((250..400).contains(&margin_ms), "{margin_ms} ms after the lease");
 }
 
 #[test]

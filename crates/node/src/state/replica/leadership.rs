@@ -10,6 +10,7 @@ use leveret_engine::queue::storage::ops::OpIndex;
 
 use super::manual_sync::ManualSync;
 use super::outgoing::OutgoingSnapshots;
+use crate::state::lease::NodeLease;
 
 /// A leader's state in one epoch.
 #[derive(Debug)]
@@ -75,14 +76,14 @@ impl Leadership {
     pub(super) fn update_delivery(
         &mut self,
         log: &Replica,
-        lease_until: Timestamp,
+        lease: &NodeLease,
         now: Timestamp,
     ) -> Option<bool> {
         // Wait until the ISR has the start of this epoch. The queue cannot keep inherited messages
         // hidden once it has published after them.
         let may_deliver = (self.delivers || log.is_epoch_visible())
             && now >= self.deliver_from
-            && (now < lease_until || Bug::DeliversWithoutLease.is_planted())
+            && (lease.allows_delivery(now) || Bug::DeliversWithoutLease.is_planted())
             && log.assignment().is_some_and(|assignment| assignment.has_quorum());
         (std::mem::replace(&mut self.delivers, may_deliver) != may_deliver).then_some(may_deliver)
     }

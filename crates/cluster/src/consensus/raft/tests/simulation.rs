@@ -10,9 +10,11 @@
 //! | `history` | the invariants |
 //! | `world` | the hosts, the network and the clients |
 //! | `episodes` | faults and operator procedures |
+//! | `firewalls` | tests of running nodes whose connections are refused |
 //! | `pauses` | tests of nodes that do not run for a while |
 
 mod episodes;
+mod firewalls;
 mod history;
 mod pauses;
 mod process;

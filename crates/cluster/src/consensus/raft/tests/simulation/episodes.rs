@@ -61,7 +61,7 @@ impl World {
         let at = self.pick();
         let other = self.pick_other(at);
         let (address, amount) = (self.hosts[at].address, self.random.random_range(0..8_000));
-        match self.random.random_range(0..12) {
+        match self.random.random_range(0..14) {
             0 => self.partition(at, other),
             1 => self.isolate(at),
             2 => {
@@ -92,6 +92,8 @@ impl World {
                 self.note(format!("host {at} transfers the leadership to {other}"));
                 self.process(at).proposals.transfer_leader(NodeId(self.hosts[other].node));
             }
+            10 => self.reject(at, &[other]),
+            11 => self.reject(at, &self.members()),
             _ => {
                 self.note("heal".into());
                 self.network.heal();

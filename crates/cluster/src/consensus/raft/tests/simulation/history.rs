@@ -15,6 +15,8 @@ pub(super) struct History {
     states: BTreeMap<u64, (u64, u64)>,
     /// For each process that was fenced with its lease declared over, the index of that entry.
     fences: BTreeMap<Incarnation, u64>,
+    /// The same for each process that a controller has fenced earlier than that.
+    early_fences: BTreeMap<Incarnation, u64>,
     pub(super) acknowledged: BTreeSet<String>,
     pub(super) violations: Vec<String>,
 }
@@ -40,6 +42,13 @@ impl History {
         }
     }
 
+    /// A process that may deliver has applied its own fencing, however early that came.
+    pub(super) fn check_delivery(&mut self, incarnation: Incarnation, applied: u64) {
+        if let Some(index) = self.early_fences.get(&incarnation).filter(|index| applied < **index) {
+            self.violations.push(format!("{incarnation:?} may deliver after its fence at {index}"));
+        }
+    }
+
     pub(super) fn n_entries(&self) -> usize {
         self.states.len()
     }
@@ -52,13 +61,15 @@ pub(super) struct Observed {
     pub(super) applied: AtomicU64,
     /// The processes that the current entry fences.
     fenced: Mutex<Vec<Incarnation>>,
+    fenced_early: Mutex<Vec<Incarnation>>,
     history: Arc<Mutex<History>>,
 }
 
 impl Observed {
     pub(super) fn new(me: u64, state: RaftState, history: Arc<Mutex<History>>) -> Self {
         let node = Node { state: Mutex::new(state), panics: AtomicBool::new(false) };
-        Self { me, node, applied: AtomicU64::new(0), fenced: Mutex::default(), history }
+        let (fenced, fenced_early) = Default::default();
+        Self { me, node, applied: AtomicU64::new(0), fenced, fenced_early, history }
     }
 
     /// Every client command declares an exchange of its own, so different entries give different
@@ -85,11 +96,14 @@ impl StateMachine for Observed {
     }
 
     fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
-        if let MetadataEntry::Cluster(ClusterCommand::Fence {
-            incarnation, lease_over: true, ..
-        }) = entry
+        if let MetadataEntry::Cluster(ClusterCommand::Fence { node, incarnation, lease_over }) =
+            entry
         {
-            self.fenced.lock().push(*incarnation);
+            if *lease_over {
+                self.fenced.lock().push(*incarnation);
+            } else if *node != from {
+                self.fenced_early.lock().push(*incarnation);
+            }
         }
         self.node.apply(entry, from, now)
     }
@@ -121,5 +135,6 @@ impl StateMachine for Observed {
         let (digest, mut history) = (self.digest(), self.history.lock());
         history.check_applied(self.me, index, digest);
         history.fences.extend(self.fenced.lock().drain(..).map(|process| (process, index)));
+        history.early_fences.extend(self.fenced_early.lock().drain(..).map(|it| (it, index)));
     }
 }

@@ -10,7 +10,7 @@ fn terms(world: &World) -> Vec<u64> {
 }
 
 /// Returns whether host `on` knows host `at` as fenced.
-fn is_fenced(world: &World, on: usize, at: usize) -> bool {
+pub(super) fn is_fenced(world: &World, on: usize, at: usize) -> bool {
     let state = world.serving(on).unwrap().machine.node.state.lock();
     !state.metadata.is_live(NodeId(world.hosts[at].node))
 }

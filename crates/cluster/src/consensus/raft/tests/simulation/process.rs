@@ -131,6 +131,10 @@ impl Process {
     pub(super) fn has_lease(&self) -> bool {
         self.now().0 < self.lease.load(Ordering::Acquire)
     }
+
+    pub(super) fn may_deliver(&self) -> bool {
+        self.now() < crate::liveness::delivery_end(Timestamp(self.lease.load(Ordering::Acquire)))
+    }
 }
 
 impl Drop for Process {

@@ -180,6 +180,14 @@ impl World {
         }
     }
 
+    /// Makes a firewall refuse the connections between a host and `others`.
+    pub(super) fn reject(&mut self, at: usize, others: &[usize]) {
+        self.note(format!("refuse connections between host {at} and {others:?}"));
+        for other in others.iter().filter(|other| **other != at) {
+            self.network.reject(self.hosts[at].address, self.hosts[*other].address);
+        }
+    }
+
     /// Returns the hosts that should be running.
     pub(super) fn members(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|at| !self.hosts[*at].is_retired).collect()
@@ -329,6 +337,9 @@ impl World {
             if let Some(serving) = process.serving().filter(|_| process.has_lease()) {
                 let applied = serving.machine.applied.load(Ordering::SeqCst);
                 history.check_lease(serving.incarnation, applied, STEP_MS);
+                if process.may_deliver() {
+                    history.check_delivery(serving.incarnation, applied);
+                }
             }
         }
         assert!(history.violations.is_empty(), "{:?}", history.violations);
