@@ -168,8 +168,8 @@ impl AssignmentApplier {
         }
     }
 
-    /// Returns when the earlier leaders stop delivering, if `next` replaces a leader that is fenced.
-    /// That leader has stopped in the silence before its fencing, unless its release predates feature
+    /// Returns when the earlier leaders stop delivering, if `next` replaces a fenced leader. That
+    /// leader has stopped in the silence before its fencing, unless its release predates feature
     /// level 3. A controller of a release before level 2 may overestimate that silence.
     fn handover_end(
         &self,
