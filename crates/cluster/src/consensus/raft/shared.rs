@@ -118,7 +118,7 @@ impl Shared {
             upto: AtomicU64::new(0),
             waiter: Mutex::default(),
             health: LocalHealth::default(),
-            succession: Succession::default(),
+            succession: Succession::at_start(),
             lease_watcher: Mutex::default(),
             last_entry: AtomicU64::new(0),
             leader_commit: AtomicU64::new(0),

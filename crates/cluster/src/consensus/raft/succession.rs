@@ -41,6 +41,13 @@ struct Heard {
 }
 
 impl Succession {
+    /// Creates the state of a new process. Its predecessor may have supported a renewal just now.
+    pub(super) fn at_start() -> Self {
+        let succession = Self::default();
+        succession.note_support();
+        succession
+    }
+
     pub(super) fn note_append(&self, leader: NodeId, now: Timestamp) {
         self.heard.lock().leader = Some((leader, now));
         self.note_support();
