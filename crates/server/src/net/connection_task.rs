@@ -297,7 +297,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             pending: Vec::new(),
             has_pending_frames: false,
             unflushed: false,
-            cork: Cork::new(),
+            cork: Cork::default(),
             timer: Deadline::default(),
             lingers_until: None,
             handshake: Some(SpanFields::default()),
