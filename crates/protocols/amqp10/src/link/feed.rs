@@ -40,6 +40,8 @@ pub(crate) struct QueueFeed {
     pub(super) cancelled_at: Option<Timestamp>,
     /// A tag below which the client has settled every delivery.
     settled_below: u64,
+    /// The tags of the messages that its condition has excluded, until they are acknowledged.
+    pub(super) skipped: Vec<u64>,
 }
 
 impl QueueFeed {
@@ -57,6 +59,7 @@ impl QueueFeed {
             holds_until: None,
             cancelled_at: None,
             settled_below: 1,
+            skipped: Vec::new(),
         }
     }
 
@@ -128,12 +131,15 @@ impl QueueFeed {
         }
     }
 
-    /// Removes the pre-settled messages that are written from the queue.
+    /// Acknowledges the pre-settled messages that are written, and those that are skipped.
     pub(super) fn ack_sent<B: Broker>(
         &mut self,
         sender: &mut Sender,
         cx: &mut SubscribeContext<'_, B>,
     ) {
+        for tag in self.skipped.drain(..) {
+            _ = self.credit.subscriber.settle(Tags::One(tag), Settlement::Ack, cx);
+        }
         if let Some(tag) = sender.last_settled.take() {
             // It fails only for a message that was taken back while its frames waited.
             _ = self.credit.subscriber.settle(Tags::Through(tag), Settlement::Ack, cx);
@@ -246,6 +252,7 @@ pub(super) struct Sink<'a, 'b, 'w> {
     pub(super) first_tag: u64,
     /// The record that `converter` has converted last, if an equal one would get the same sections.
     pub(super) repeatable: Option<Record<'b>>,
+    pub(super) skipped: &'a mut Vec<u64>,
 }
 
 impl<'b> DeliverySink<'b> for Sink<'_, 'b, '_> {
@@ -260,7 +267,7 @@ impl<'b> DeliverySink<'b> for Sink<'_, 'b, '_> {
         if let Some(condition) = &self.plan.condition
             && !selects(condition, self.converter.head(&stored), self.now)
         {
-            return;
+            return self.skipped.extend(self.plan.is_settling.then_some(tag));
         }
         let n_failed = failed_deliveries(self.delivery, &record);
         let (terms, position) =
@@ -269,7 +276,7 @@ impl<'b> DeliverySink<'b> for Sink<'_, 'b, '_> {
         let lock = locking.map(|it| (self.sender.base_token.plus(tag), it.locked_until(self.now)));
         let history = History { is_redelivered: redelivered, n_failed, position, lock };
         let payload = terms.dialect.encode(self.converter, (&stored, &record), history);
-        let tag = (!self.plan.is_stream).then_some(tag);
+        let tag = self.plan.is_settling.then_some(tag);
         self.sender.send(Parts::of_record(tag, payload, &record), self.wire);
     }
 
