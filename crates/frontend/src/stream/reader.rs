@@ -292,7 +292,7 @@ impl StreamReader {
 fn membership<B: Broker>(
     request: &ReadRequest<'_>,
     stream: &QueueMeta,
-    cx: &SubscribeContext<'_, B>,
+    cx: &mut SubscribeContext<'_, B>,
 ) -> Result<Option<Membership>, BrokerError> {
     let Some(group) = request.group else { return Ok(None) };
     if !is_valid_reference(group) {
@@ -303,10 +303,11 @@ fn membership<B: Broker>(
         member::partition_order(stream, Some(name), cx.broker)
             .ok_or_else(|| BrokerError::Validation(text().into()))
     };
+    let partition = request.super_stream.map(order_in).transpose()?;
     Ok(Some(Membership {
         group: Arc::from(group),
-        partition: request.super_stream.map(order_in).transpose()?,
-        rank: member::rank(cx.now, cx.client.id),
+        partition,
+        rank: member::rank(partition, cx),
         mode: Mode::Client,
         standing: Standing::Waiting,
     }))

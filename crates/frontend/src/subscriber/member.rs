@@ -3,7 +3,7 @@
 
 use leveret_model::queue::membership::{Membership, Mode, Standing, group_argument};
 use leveret_model::queue::tracking::Start;
-use leveret_model::{BrokerError, ConnectionId, ConsumerSpec, QueueMeta, Timestamp};
+use leveret_model::{BrokerError, ConsumerSpec, QueueMeta};
 
 use super::SubscribeContext;
 use crate::broker::Broker;
@@ -22,12 +22,11 @@ pub(super) fn join<B: Broker>(
         return Ok(());
     };
     check_level(cx.broker)?;
-    // A connection has the same rank on every partition, in whatever order it subscribes to them.
-    let rank = *cx.consumers.rank.get_or_insert_with(|| rank(cx.now, cx.client.id));
+    let partition = partition_order(stream, None, cx.broker);
     let membership = Membership {
         group,
-        partition: partition_order(stream, None, cx.broker),
-        rank,
+        partition,
+        rank: rank(partition, cx),
         mode: Mode::Acks { first: Start::of(spec.read.from, cx.now) },
         standing: Standing::Waiting,
     };
@@ -35,9 +34,11 @@ pub(super) fn join<B: Broker>(
     Ok(())
 }
 
-/// Returns the rank of a member that joins at `now`.
-pub(crate) fn rank(now: Timestamp, connection: ConnectionId) -> u64 {
-    (now.0 << CONNECTION_BITS) | (connection.0 % (1 << CONNECTION_BITS))
+/// Returns the rank of a member that joins now. A connection has the same rank on every partition,
+/// in whatever order it subscribes to them.
+pub(crate) fn rank<B: Broker>(partition: Option<u32>, cx: &mut SubscribeContext<'_, B>) -> u64 {
+    let arrival = (cx.now.0 << CONNECTION_BITS) | (cx.client.id.0 % (1 << CONNECTION_BITS));
+    if partition.is_some() { *cx.consumers.rank.get_or_insert(arrival) } else { arrival }
 }
 
 /// Returns the order of a stream in the named super stream, or in any.

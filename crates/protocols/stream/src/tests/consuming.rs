@@ -224,6 +224,22 @@ fn single_active_consumer_starts_where_it_answers_and_is_succeeded() {
 }
 
 #[test]
+fn members_have_one_order_on_all_partitions_whenever_they_subscribe() {
+    let mut world = World::default();
+    let client = world.connect();
+    let definition = fields().text("all").texts(&["p", "s"]).texts(&["0", "1"]);
+    assert_eq!(world.call(client, key::CREATE_SUPER_STREAM, definition), code(Code::Ok));
+    let (first, _) = world.subscribe("p", FIRST, 9, &GROUP);
+    world.pass(1);
+    let (second, _) = world.subscribe("s", FIRST, 9, &GROUP);
+    answer(&mut world, second, 1, FIRST);
+    world.pass(1);
+    let request = fields().u8(1).text("s").raw(FIRST).u16(9).map(&GROUP);
+    assert_eq!(world.call(first, key::SUBSCRIBE, request), code(Code::Ok));
+    assert_eq!(world.take_frames(second), [], "the second member keeps the second partition");
+}
+
+#[test]
 fn partition_is_handed_over_after_the_answer_and_a_silent_member_loses_it() {
     let mut world = World::default();
     let client = world.connect();
