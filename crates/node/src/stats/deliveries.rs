@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use leveret_engine::view::{AMQP_0_9_1, MessageStats};
-use leveret_engine::{ConsumerId, ConsumerSpec, Queue, QueueStats, Settle, Settlement};
+use leveret_engine::{
+    ConsumerId, ConsumerSpec, Queue, QueueId, QueueKind, QueueStats, Settle, Settlement,
+};
 use parking_lot::Mutex;
 
 use crate::state::{DeliveredByKind, PROTOCOL_ARGUMENT, Shards};
@@ -35,14 +37,19 @@ impl DeliveriesByProtocol {
             redeliver: after.redelivered - before.redelivered,
             ..MessageStats::default()
         };
-        self.add(protocol, queue, &taken);
+        self.add(protocol, queue.id(), queue.settings().kind(), &taken);
     }
 
     /// Counts the acks among settlements that a queue is about to apply.
     pub(crate) fn add_acks(&self, protocol: &'static str, queue: &Queue, settles: &[Settle]) {
         let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
         let ack = acks.map(|settle| u64::from(settle.range.n)).sum();
-        self.add(protocol, queue, &MessageStats { ack, ..MessageStats::default() });
+        self.add(
+            protocol,
+            queue.id(),
+            queue.settings().kind(),
+            &MessageStats { ack, ..MessageStats::default() },
+        );
     }
 
     /// Returns the protocol of a consumer on another node, unless it is AMQP 0-9-1.
@@ -113,9 +120,9 @@ impl DeliveriesByProtocol {
         names.iter().copied().find(|known| *known == name)
     }
 
-    fn add(&self, protocol: &'static str, queue: &Queue, stats: &MessageStats) {
-        let mut counters = self.others.of(queue.id().0).lock();
-        counters.entry(protocol).or_default()[queue.settings().kind() as usize].add(stats);
+    fn add(&self, protocol: &'static str, queue: QueueId, kind: QueueKind, stats: &MessageStats) {
+        let mut counters = self.others.of(queue.0).lock();
+        counters.entry(protocol).or_default()[kind as usize].add(stats);
     }
 }
 
@@ -180,9 +187,9 @@ mod tests {
                 counts.divide(&totals).values().map(|it| it[QueueKind::Quorum as usize].deliver),
             )
         };
-        counts.add("MQTT 5-0", QueueKind::Quorum, &delivered(3));
+        counts.add("MQTT 5-0", QueueId(1), QueueKind::Quorum, &delivered(3));
         assert_eq!(divide(10), [7, 3]);
-        counts.add("MQTT 5-0", QueueKind::Quorum, &delivered(2));
+        counts.add("MQTT 5-0", QueueId(2), QueueKind::Quorum, &delivered(2));
         assert_eq!([divide(10), divide(13)], [[7, 5], [8, 5]]);
     }
 }
