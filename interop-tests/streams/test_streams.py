@@ -41,6 +41,11 @@ class StreamBroker(Broker):
         """Returns the offsets by group and partition. They are durable."""
         return {(group["name"], stream): group["offset"] for stream in PARTITIONS for group in self.state(stream)["groups"]}
 
+    def has_shared_out(self):
+        """Whether each partition's own member is active in every group."""
+        groups = [group for stream in PARTITIONS for group in self.state(stream)["groups"]]
+        return all(group["members"][group["partition_index"] % len(group["members"])]["state"] == "active" for group in groups)
+
     def has_no_lag(self):
         return all(group["lag"] == 0 for stream in PARTITIONS for group in self.state(stream)["groups"])
 
@@ -125,6 +130,7 @@ def test_leader_kill_loses_and_duplicates_nothing_and_groups_go_on(tmp_path):
             for group in GROUPS:
                 programs.start_member(group, node, f"{group}-member-{number}", group)
             until(lambda: len(programs.events("subscribed")) == len(programs.processes))
+        until(leader.has_shared_out)
         for name in partition_of:
             start_publisher(name, nodes[int(name[-1])], 1)
         programs.await_confirms(partition_of, 2 * OVERLAP)

@@ -424,9 +424,13 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns whether reading has stopped until the broker is ready again, as during an alarm.
     fn is_held_back(&self, now: Timestamp) -> bool {
+        let state = &self.services.state;
+        // Credit releases deliveries that the protocol has taken under an earlier lease.
+        let lacks_lease =
+            !state.is_current(now) || (self.handle.uses_credit() && !state.may_deliver(now));
         self.handle.unconfirmed.is_full()
             || !self.connection.wants_read()
-            || !self.services.state.is_current(now) && self.is_open()
+            || (lacks_lease && self.is_open())
     }
 
     /// Returns whether the client has to wait for the broker, as during an alarm. A client with

@@ -93,6 +93,8 @@ impl Queue {
         let stream = &*self.expect_stream();
         let Stream { references, groups, .. } = stream;
         let answer = match call {
+            // Other nodes resend their publishes before they answer the roll call.
+            StreamCall::QuerySequence { .. } if groups.awaits_members => return Ok(None),
             StreamCall::QuerySequence { reference } => {
                 StreamAnswer::Sequence(references.sequence(reference))
             }

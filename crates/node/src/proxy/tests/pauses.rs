@@ -119,6 +119,20 @@ fn a_late_renewal_pauses_deliveries_but_not_the_clients() {
 }
 
 #[test]
+fn a_late_renewal_keeps_credit_from_releasing_deliveries() {
+    let (mut world, queue) = mirrored();
+    let mut client = assigned(&mut world, 1, queue);
+    world.node(1).unwrap().state().connections().all().iter().for_each(|it| it.note_credit());
+    world.set_raft_partitioned(1, true);
+    world.run_for(900);
+    assert!(!client.session.wants_read(world.time()));
+    world.set_raft_partitioned(1, false);
+    world.run_for(500);
+    client.flush(world.time());
+    assert!(client.session.wants_read(world.time()));
+}
+
+#[test]
 fn below_level_3_a_new_leader_waits_for_the_whole_lease_of_a_crashed_one() {
     let (mut world, queue) = mirrored_in(World::of_level(3, 1, FeatureLevel::V2));
     let mut client = assigned(&mut world, 1, queue);

@@ -8,6 +8,7 @@ use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
 use crate::queue::delivery::failover::{ConsumerWait, Resumed};
 use crate::queue::delivery::grant::ConsumerNotice;
 use crate::queue::features::stream::StreamOffset;
+use crate::queue::lookup::{Lookup, Progress};
 use crate::queue::membership::MemberNotice::{Activate, Deactivate, Started, Stopped};
 use crate::queue::membership::{MemberNotice, Membership, Mode, Standing};
 use crate::queue::tests::support::spec;
@@ -152,6 +153,16 @@ fn member_that_keeps_settling_is_not_cancelled_in_a_handover() {
     }
     assert!(bench.fx.cancelled.is_empty());
     assert_eq!(bench.notices(), [(1, Stopped), (2, Started { offset: 3 })]);
+}
+
+#[test]
+fn sequence_is_told_only_once_all_nodes_have_resent_their_publishes() {
+    let mut bench = Bench::with_messages(0);
+    bench.fail_over();
+    let query = Lookup::Stream(StreamCall::QuerySequence { reference: "p".into() });
+    assert_eq!(bench.queue.look_up(&query, bench.now, &mut bench.fx), Progress::Waiting);
+    bench.end_roll_call();
+    assert_ne!(bench.queue.look_up(&query, bench.now, &mut bench.fx), Progress::Waiting);
 }
 
 #[test]
