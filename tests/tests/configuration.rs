@@ -45,7 +45,7 @@ fn configured(folder: &Folder, text: &str) -> Options {
 fn rabbitmq_conf_and_image_variables_configure_the_broker() {
     let folder = Folder::new("conf");
     let text = "default_user = file\ndefault_vhost = jobs\ndefault_user_tags.administrator = true\n\
-                default_permissions.read = ^only\ncluster_name = hares\nstream.heartbeat = 1\n";
+                default_permissions.read = ^only\ncluster_name = hares\nstream.read_ahead = true\n";
     let options = configured(&folder, text)
         .set("RABBITMQ_DEFAULT_USER", "anna")
         .set("RABBITMQ_DEFAULT_PASS", "hush");
@@ -55,7 +55,7 @@ fn rabbitmq_conf_and_image_variables_configure_the_broker() {
     assert!(!ctl_as("file:guest", &broker, &["list_vhosts"]).status.success());
     assert!(ctl(&folder, &["status"]).contains("Cluster name: hares"));
     assert!(
-        broker.log().contains("have no effect in leveret: stream.heartbeat"),
+        broker.log().contains("have no effect in leveret: stream.read_ahead"),
         "{}",
         broker.log()
     );

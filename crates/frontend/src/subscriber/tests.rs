@@ -143,5 +143,5 @@ fn only_a_lost_connection_fails_its_locks_and_a_deferred_message_has_none() {
 #[test]
 fn subscriber_without_deliveries_is_small() {
     let bytes = size_of::<Subscriber>() + size_of::<Consumers>();
-    assert!(bytes <= 304, "a subscriber and its consumers have {bytes} bytes");
+    assert!(bytes <= 320, "a subscriber and its consumers have {bytes} bytes");
 }

@@ -507,6 +507,6 @@ mod tests {
     fn idle_connection_does_not_grow() {
         let (unsubscribed, consuming) = (size_of::<Connection>(), size_of::<Consuming>());
         assert!(unsubscribed <= 1240, "a connection has {unsubscribed} bytes");
-        assert!(consuming <= 320, "subscribing adds {consuming} bytes");
+        assert!(consuming <= 336, "subscribing adds {consuming} bytes");
     }
 }

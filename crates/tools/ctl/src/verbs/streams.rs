@@ -31,7 +31,7 @@ pub(super) enum StreamVerb {
     ResetOffset(ResetArgs),
     /// Delete the stored offset of a group that has no members.
     DeleteOffset(GroupArgs),
-    /// Delete the sequence of a named publisher, whose ids may then start again.
+    /// Delete the sequence of a named publisher, so its ids may start again.
     DeleteSequence {
         /// Name of the stream.
         #[arg(long)]
