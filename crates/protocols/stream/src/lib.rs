@@ -42,6 +42,7 @@ pub mod testing;
 mod tests;
 
 pub use connection::Connection;
+pub use frame::key;
 pub use settings::{Address, Settings};
 
 /// The protocol's name in the HTTP API and in metrics.
