@@ -8,6 +8,9 @@ from pathlib import Path
 import nodes
 from nodes import free_port, running
 
+# The MQTT session expiry that means "never". The default limit of one day would end the sessions of an archive.
+NEVER = 0xFFFF_FFFF
+
 
 class Broker(nodes.Broker):
     """A broker that is not started yet. Its settings are variables, which an older release ignores if it lacks them."""
@@ -19,9 +22,11 @@ class Broker(nodes.Broker):
             "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=bus",
             "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", self.certificate,
         ], check=True, capture_output=True)
-        self.mqtt = free_port()
+        self.mqtt, self.stream = free_port(), free_port()
         super().__init__(
             folder, number, peer_address, LEVERET_MQTT_LISTEN=f"127.0.0.1:{self.mqtt}",
+            LEVERET_MQTT_MAX_SESSION_EXPIRY_INTERVAL_SECONDS=str(NEVER),
+            LEVERET_STREAM_LISTEN=f"127.0.0.1:{self.stream}", LEVERET_STREAM_ADVERTISED_HOST="127.0.0.1",
             LEVERET_AMQP_TLS_LISTEN=f"127.0.0.1:{free_port()}", LEVERET_TLS_CERTFILE=str(self.certificate),
             LEVERET_TLS_KEYFILE=str(key), LEVERET_SERVICE_BUS_EMULATOR_KEY="true")
 

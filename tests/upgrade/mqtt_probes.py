@@ -1,4 +1,4 @@
-"""Probes for the MQTT store and the MQTT section of a message: sessions, QoS 2 state, retained messages and wills."""
+"""Probes for the MQTT store and the MQTT section of a message: sessions, QoS 2, retained messages and wills."""
 import contextlib
 import queue
 import socket
@@ -7,15 +7,20 @@ from collections.abc import Iterator
 from typing import Any
 
 import paho.mqtt.client as paho
-from brokers import Broker
+from brokers import NEVER, Broker
 from mqtt.clients import properties
+from nodes import until
+from operations import api, channel_to
 from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode, MQTTProtocolVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.subscribeoptions import SubscribeOptions
 from probe import LONG_MS, TIMER_WAIT_SECONDS, Probe, is_due_soon
 
 TIMEOUT_S = 60
-NEVER = 0xFFFF_FFFF
+
+# The archives of 0.3.0 were written with this limit on the session expiry, and their rounds lack the key `is_unlimited`.
+# A higher limit extends the sessions that have a queue, but neither the others nor the delay of a will.
+FORMER_EXPIRY_S = 86_400
 
 # The form of AMQP 0-9-1 loses the repeated name and the payload format.
 PROPERTIES = {
@@ -29,6 +34,7 @@ class Client(paho.Client):
     def __init__(self, client_id: str = "") -> None:
         super().__init__(CallbackAPIVersion.VERSION2, client_id, protocol=MQTTProtocolVersion.MQTTv5, reconnect_on_failure=False)
         self.is_persistent = bool(client_id)
+        self.receive_maximum = 65_535
         self.messages: queue.Queue[paho.MQTTMessage] = queue.Queue()
         self.answers: queue.Queue[Any] = queue.Queue()
         self.on_message = lambda _client, _data, message: self.messages.put(message)
@@ -37,8 +43,9 @@ class Client(paho.Client):
 
     def open(self, broker: Broker) -> bool:
         """Connects, and returns whether the session was present."""
-        expiry = properties(PacketTypes.CONNECT, SessionExpiryInterval=NEVER if self.is_persistent else 0)
-        self.connect("127.0.0.1", broker.mqtt, keepalive=3600, clean_start=not self.is_persistent, properties=expiry)
+        given = properties(
+            PacketTypes.CONNECT, SessionExpiryInterval=NEVER if self.is_persistent else 0, ReceiveMaximum=self.receive_maximum)
+        self.connect("127.0.0.1", broker.mqtt, keepalive=3600, clean_start=not self.is_persistent, properties=given)
         self.loop_start()
         flags, reason = self.answers.get(timeout=TIMEOUT_S)
         assert not reason.is_failure, reason
@@ -164,16 +171,19 @@ class MqttQos2(Probe):
                 sender.publish(topic, "once", qos=2)
                 assert sender.answers.get(timeout=TIMEOUT_S) == "PUBREC"
             assert receiver.answers.get(timeout=TIMEOUT_S) == "PUBREL"
-        return {"topic": topic}
+        return {"topic": topic, "is_unlimited": True}
 
     def check(self, broker: Broker) -> None:
-        for topic in (each["topic"] for each in self.rounds):
+        for each in self.rounds:
+            topic = each["topic"]
             with StallingClient(f"{topic}.receiver").session(broker, is_present=True) as receiver:
                 assert receiver.answers.get(timeout=TIMEOUT_S) == "PUBREL"
             with Client(f"{topic}.receiver").session(broker, is_present=True) as receiver:
-                with Client(f"{topic}.sender").session(broker, is_present=True) as sender:
-                    # The first publish of a paho client always has the same packet id.
-                    sender.send(topic, "once", qos=2)
+                if each.get("is_unlimited"):
+                    with Client(f"{topic}.sender").session(broker, is_present=True) as sender:
+                        # The first publish of a paho client always has the same packet id.
+                        sender.send(topic, "once", qos=2)
+                with Client().session(broker) as sender:
                     sender.send(topic, "end", qos=2)
                 assert receiver.receive_until("end") == [], "a QoS 2 message was repeated"
 
@@ -228,12 +238,12 @@ class MqttWills(Probe):
                 client.drop()
             else:
                 self.connected.append(client)
-        return {"due": due}
+        return {"due": due, "is_unlimited": True}
 
     def check(self, broker: Broker) -> None:
         for client in self.connected:
             client.drop()
-        expected = {topic for each in self.rounds for topic, due in each["due"].items() if is_due_soon(due)}
+        expected = {topic for each in self.rounds for topic, due in self.due_times(each).items() if is_due_soon(due)}
         with Client(self.named("heir")).session(broker, is_present=True) as heir:
             # A crash may repeat a will.
             received: list[paho.MQTTMessage] = []
@@ -244,3 +254,105 @@ class MqttWills(Probe):
         assert {message.topic for message in received} == expected
         for message in received:
             assert (message.payload, message.properties.UserProperty) == (b"gone", PROPERTIES["UserProperty"])
+
+    @staticmethod
+    def due_times(described: dict) -> dict[str, float]:
+        """A will is due at the end of its session at the latest."""
+        due = described["due"]
+        if described.get("is_unlimited"):
+            return due
+        return {topic: min(at, min(due.values()) + FORMER_EXPIRY_S) for topic, at in due.items()}
+
+
+class MqttSendIds(Probe):
+    """Per round: a QoS 2 message that one queue has taken and a full one has refused, so that it has no PUBREC.
+
+    The session has not stored its packet id, and only the send id in the first queue identifies the repeat.
+    A queue drops old ids when it takes a new one, so each round has its own."""
+
+    level = 3
+
+    def replicated_queues(self) -> list[str]:
+        return [each["queue"] for each in self.rounds]
+
+    def define(self, broker: Broker) -> None:
+        """The rounds share nothing."""
+
+    def add(self, broker: Broker, name: str, delay_ms: int) -> dict:
+        taking = self.named(name, "send-ids")
+        refusing = {"x-max-length": 0, "x-overflow": "reject-publish"}
+        with channel_to(broker) as channel:
+            for declared, arguments in (taking, {"x-queue-type": "quorum"}), (f"{taking}.full", refusing):
+                channel.queue_declare(declared, durable=True, arguments=arguments)
+                channel.queue_bind(declared, "amq.topic", taking)
+        with self.sender(broker, taking) as sender:
+            sent = sender.publish(taking.replace(".", "/"), "once", qos=2)
+            until(lambda: api(broker, "GET", "queues", "/", taking)["messages"])
+            assert not sent.is_published()
+        return {"queue": taking}
+
+    def check(self, broker: Broker) -> None:
+        for taking in (each["queue"] for each in self.rounds):
+            with channel_to(broker) as channel:
+                # Without the stored message, the repeat could stand in for it.
+                assert channel.queue_declare(taking, passive=True).method.message_count == 1
+                channel.queue_delete(f"{taking}.full")
+                with self.sender(broker, taking) as sender:
+                    # The first publish of a paho client always has the same packet id.
+                    for payload in "once", "end":
+                        sender.publish(taking.replace(".", "/"), payload, qos=2).wait_for_publish(TIMEOUT_S)
+                bodies = [channel.basic_get(taking, auto_ack=True)[2] for _ in range(3)]
+            assert bodies == [b"once", b"end", None]
+
+    @staticmethod
+    @contextlib.contextmanager
+    def sender(broker: Broker, client_id: str) -> Iterator[paho.Client]:
+        """A persistent session of MQTT 3.1.1. In MQTT 5 the refusal would end the exchange."""
+        client = paho.Client(CallbackAPIVersion.VERSION2, client_id, clean_session=False, reconnect_on_failure=False)
+        client.connect("127.0.0.1", broker.mqtt, keepalive=3600)
+        client.loop_start()
+        try:
+            until(client.is_connected)
+            yield client
+        finally:
+            client.disconnect()
+            client.loop_stop()
+
+
+class MqttRetainedProgress(Probe):
+    """Per round: a session that has left with some retained messages unacknowledged, and with the others yet to be sent."""
+
+    level = 3
+    N_RETAINED, WINDOW = 6, 2
+
+    def define(self, broker: Broker) -> None:
+        """The rounds share nothing."""
+
+    def add(self, broker: Broker, name: str, delay_ms: int) -> dict:
+        stem = self.named(name, "progress")
+        with Client().session(broker) as publisher:
+            for number in range(self.N_RETAINED):
+                publisher.send(f"{stem}/{number}", str(number), retain=True)
+            subscriber = Client(stem)
+            subscriber.receive_maximum = self.WINDOW
+            subscriber.manual_ack_set(True)
+            with subscriber.session(broker):
+                subscriber.listen(f"{stem}/+", identifier=9)
+                packet_ids = [subscriber.receive().mid for _ in range(self.WINDOW)]
+            # The progress is on disk once a later write to the store is.
+            publisher.send(stem, "", retain=True)
+        return {"stem": stem, "packet_ids": packet_ids}
+
+    def check(self, broker: Broker) -> None:
+        for each in self.rounds:
+            stem = each["stem"]
+            with Client(stem).session(broker, is_present=True) as subscriber:
+                received = [subscriber.receive() for _ in range(self.N_RETAINED)]
+                subscriber.send(f"{stem}/end", "end")
+                received += subscriber.receive_until("end")
+            found = [(message.topic, message.payload.decode(), message.retain) for message in received]
+            assert found == [(f"{stem}/{number}", str(number), True) for number in range(self.N_RETAINED)]
+            assert [message.mid for message in received if message.dup] == each["packet_ids"]
+            for message in received:
+                assert_unchanged(message)
+                assert message.properties.SubscriptionIdentifier == [9]

@@ -4,7 +4,15 @@ from concurrent.futures import ThreadPoolExecutor
 
 from amqp10_probes import Amqp10Messages
 from brokers import Broker
-from mqtt_probes import MqttQos2, MqttRetained, MqttSessions, MqttWills
+from change_probes import QueueChanges
+from mqtt_probes import (
+    MqttQos2,
+    MqttRetained,
+    MqttRetainedProgress,
+    MqttSendIds,
+    MqttSessions,
+    MqttWills,
+)
 from operations import api, feature_level, move_leader
 from operator_probes import (
     DeduplicationKeys,
@@ -15,7 +23,14 @@ from operator_probes import (
 )
 from probe import Probe
 from queue_probes import Groups, Reasons, Streams
-from service_bus_probes import ServiceBusQueues, ServiceBusSessions, ServiceBusTopics
+from service_bus_probes import (
+    ServiceBusAccess,
+    ServiceBusQueues,
+    ServiceBusSchedules,
+    ServiceBusSessions,
+    ServiceBusTopics,
+)
+from stream_probes import PublisherSequences, StreamEntries, StreamOffsets, SuperStreams
 from topology_probes import FederationExchanges, Links, Patterns
 
 # A fixture's manifest names the probes by these keys.
@@ -39,6 +54,15 @@ KINDS: dict[str, type[Probe]] = {
     "deduplication-keys": DeduplicationKeys,
     "shovel-progress": ShovelProgress,
     "replica-targets": ReplicaTargets,
+    "queue-changes": QueueChanges,
+    "stream-entries": StreamEntries,
+    "publisher-sequences": PublisherSequences,
+    "stream-offsets": StreamOffsets,
+    "super-streams": SuperStreams,
+    "mqtt-send-ids": MqttSendIds,
+    "mqtt-retained-progress": MqttRetainedProgress,
+    "service-bus-schedules": ServiceBusSchedules,
+    "service-bus-access": ServiceBusAccess,
 }
 
 RESYNC_VERBS = {"quorum": ("delete_member", "add_member"), "stream": ("delete_replica", "add_replica")}
@@ -66,8 +90,11 @@ class Probes:
         """Replaces the replicas of quorum queues and streams on `target`, which then gets their state in snapshots."""
         def replace(probe: Probe) -> None:
             for queue in probe.replicated_queues():
-                for verb in RESYNC_VERBS.get(api(target, "GET", "queues", "/", queue)["type"], ()):
-                    target.ctl("-q", verb, queue, target.name)
+                info = api(target, "GET", "queues", "/", queue)
+                # A round's own queue is led by the broker that has declared it.
+                if info["node"] != target.name:
+                    for verb in RESYNC_VERBS.get(info["type"], ()):
+                        target.ctl("-q", verb, queue, target.name)
 
         self.run(replace)
 

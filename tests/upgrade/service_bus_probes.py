@@ -1,22 +1,30 @@
-"""Probes for Service Bus: entities and their updates, the states of messages, sessions, rules and forwarding."""
+"""Probes for Service Bus: entities and their updates, the states of messages, sessions, rules, forwarding and access."""
 import time
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
+import pika
+import pytest
 from azure.servicebus import ServiceBusClient, ServiceBusMessage
+from azure.servicebus.amqp import AmqpAnnotatedMessage
 from azure.servicebus.management import (
+    AuthorizationRule,
     CorrelationRuleFilter,
     ServiceBusAdministrationClient,
     SqlRuleAction,
     SqlRuleFilter,
 )
 from brokers import Broker
+from nodes import until
+from operations import api, channel_to
 from probe import LONG_MS, TIMER_WAIT_SECONDS, Probe, is_due_soon
 
 TIMEOUT_S = 60
 
 # The longest history of duplicate detection.
 HISTORY = timedelta(days=7)
+
+ROOT_KEY = "SharedAccessKeyName=RootManageSharedAccessKey;SharedAccessKey=SAS_KEY_VALUE"
 
 
 class ServiceBusQueues(Probe):
@@ -154,14 +162,112 @@ class ServiceBusTopics(Probe):
                 assert forwarded == {f"{each['name']}/red" for each in rounds}
 
 
-def connection_string(broker: Broker) -> str:
-    return (f"Endpoint=sb://127.0.0.1:{broker.amqp};SharedAccessKeyName=RootManageSharedAccessKey;"
-            "SharedAccessKey=SAS_KEY_VALUE;UseDevelopmentEmulator=true")
+class ServiceBusSchedules(Probe):
+    """Per round: messages that wait on a topic for years, for a short time, and until the round or the check cancels them.
+
+    The subscription's rule has a duration and a time as parameters."""
+
+    level = 3
+    PARAMETERS = (("@span", timedelta(seconds=90)), ("@since", datetime(2020, 1, 2, 3, 4, 5, tzinfo=timezone.utc)))
+
+    def replicated_queues(self) -> list[str]:
+        return [f"amq.scheduled.{self.named('bus-schedules')}"]
+
+    def define(self, broker: Broker) -> None:
+        topic = self.named("bus-schedules")
+        with admin_of(broker) as admin:
+            admin.create_topic(topic)
+            admin.create_subscription(topic, "due")
+            condition = SqlRuleFilter("sys.EnqueuedTimeUtc > @since + @span", parameters=dict(self.PARAMETERS))
+            admin.create_rule(topic, "due", "recent", filter=condition)
+            admin.delete_rule(topic, "due", "$Default")
+
+    def add(self, broker: Broker, name: str, delay_ms: int) -> dict:
+        topic, due = self.named("bus-schedules"), time.time() + delay_ms / 1000
+        waiting = [ServiceBusMessage(f"{name}/{role}") for role in ("years/kept", "years/cancelled later", "years/cancelled")]
+        with client_of(broker) as client, client.get_topic_sender(topic) as sender:
+            _, later, cancelled = sender.schedule_messages(waiting, time_of(time.time() + ServiceBusQueues.SCHEDULED_SECONDS))
+            sender.cancel_scheduled_messages(cancelled)
+            sender.schedule_messages(ServiceBusMessage(f"{name}/soon"), time_of(due))
+            stored = [each for each in self.browse(broker) if each[0].startswith(f"{name}/")]
+        assert [text for text, _ in stored] == sorted(texts(waiting[:2]))
+        return {"name": name, "due": due, "later": later, "stored": stored}
+
+    def check(self, broker: Broker) -> None:
+        topic, stored = self.named("bus-schedules"), sorted(message for each in self.rounds for message in each["stored"])
+        expected = [f"{each['name']}/soon" for each in self.rounds if is_due_soon(each["due"])]
+        with client_of(broker) as client:
+            with client.get_subscription_receiver(topic, "due", receive_mode="receiveanddelete") as receiver:
+                # A crash during its release may repeat a message.
+                released: set[str] = set()
+                while not released.issuperset(expected):
+                    released.update(texts(take(receiver, 1, TIMER_WAIT_SECONDS)))
+                assert released == set(expected)
+            assert self.browse(broker) == stored
+            with client.get_topic_sender(topic) as sender:
+                sender.cancel_scheduled_messages([each["later"] for each in self.rounds])
+            assert self.browse(broker) == [each for each in stored if each[0].endswith("/kept")]
+        n_scheduled = 2 * len(self.rounds) - len(expected)
+        with admin_of(broker) as admin:
+            parameters = admin.get_rule(topic, "due", "recent").filter.parameters
+            assert parameters == dict(self.PARAMETERS), parameters
+            until(lambda: admin.get_topic_runtime_properties(topic).scheduled_message_count == n_scheduled)
+
+    def browse(self, broker: Broker) -> list[list]:
+        """The texts and due times of the messages that wait for years. Python's SDK cannot peek at a topic."""
+        page = api(broker, "GET", "leveret", "queues", "/", *self.replicated_queues(), "browse")
+        return sorted([each["payload"], each["delayed_until"]] for each in page["messages"] if "/years/" in each["payload"])
 
 
-def client_of(broker: Broker) -> Any:
+class ServiceBusAccess(Probe):
+    """Per round: a queue that is disabled for receiving and has a key of its own, and a message with a delivery annotation."""
+
+    level = 3
+    SECRET = "the key of one entity"
+    IDLE = timedelta(milliseconds=LONG_MS)
+
+    def define(self, broker: Broker) -> None:
+        """The rounds share nothing."""
+
+    def add(self, broker: Broker, name: str, delay_ms: int) -> dict:
+        queue, rule = self.named(name, "bus-access"), AuthorizationRule(key_name="sender", rights=["Send"], primary_key=self.SECRET)
+        with admin_of(broker) as admin:
+            created = admin.create_queue(queue, authorization_rules=[rule], auto_delete_on_idle=self.IDLE)
+            admin.update_queue(created, status="ReceiveDisabled")
+            self.send(broker, queue, "stored")
+            return {"queue": queue, "times": self.times(admin, queue)}
+
+    def check(self, broker: Broker) -> None:
+        with admin_of(broker) as admin, client_of(broker) as client:
+            for each in self.rounds:
+                queue, found = each["queue"], admin.get_queue(each["queue"])
+                assert (found.status, found.auto_delete_on_idle, self.times(admin, queue)) == ("ReceiveDisabled", self.IDLE, each["times"])
+                self.send(broker, queue, "new")
+                with channel_to(broker) as channel, pytest.raises(pika.exceptions.ChannelClosedByBroker, match="disabled"):
+                    channel.basic_get(queue)
+                admin.update_queue(found, status="Active")
+                with client.get_queue_receiver(queue, receive_mode="receiveanddelete") as receiver:
+                    taken = [(str(message), message.raw_amqp_message.delivery_annotations[b"hop"]) for message in take(receiver, 2)]
+                assert taken == [("stored", 1), ("new", 1)]
+
+    def send(self, broker: Broker, queue: str, text: str) -> None:
+        key = f"SharedAccessKeyName=sender;SharedAccessKey={self.SECRET}"
+        with client_of(broker, key) as client, client.get_queue_sender(queue) as sender:
+            sender.send_messages(AmqpAnnotatedMessage(data_body=text, delivery_annotations={"hop": 1}))
+
+    @staticmethod
+    def times(admin: Any, queue: str) -> list[str]:
+        found = admin.get_queue_runtime_properties(queue)
+        return [found.created_at_utc.isoformat(), found.updated_at_utc.isoformat()]
+
+
+def connection_string(broker: Broker, key: str = ROOT_KEY) -> str:
+    return f"Endpoint=sb://127.0.0.1:{broker.amqp};{key};UseDevelopmentEmulator=true"
+
+
+def client_of(broker: Broker, key: str = ROOT_KEY) -> Any:
     """A client that does not retry, so that no fault is hidden."""
-    return ServiceBusClient.from_connection_string(connection_string(broker), retry_total=0)
+    return ServiceBusClient.from_connection_string(connection_string(broker, key), retry_total=0)
 
 
 def admin_of(broker: Broker) -> Any:

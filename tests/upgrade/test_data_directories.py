@@ -1,4 +1,5 @@
 """Data directories that a release wrote open with this build, with the same definitions and messages."""
+import copy
 import fcntl
 import json
 import socket
@@ -20,7 +21,7 @@ from workload import connect, leader_when_in_sync, queue_info, transfer_leader
 STORED_FORMS = ("leveret-owner", "x-leveret-exchange-type", "(?#ascii")
 
 # The feature level at which a standalone broker of each release runs.
-STANDALONE_LEVELS = {"0.1.0": 0, "0.2.0": 0, "0.3.0": 2}
+STANDALONE_LEVELS = {"0.1.0": 0, "0.2.0": 0, "0.3.0": 2, "0.4.0": 3}
 
 # The cases that are not long. Those of the earlier releases test the rise of the feature level.
 SHORT_CASES = (
@@ -42,7 +43,9 @@ def peer_addresses():
 
 
 def lasting(definitions):
-    """Leaves out the internal exchanges of federation links, which a link replaces whenever it connects."""
+    """Leaves out the internal exchanges of federation links, which a link replaces whenever it connects.
+
+    Also leaves out the expiry of MQTT's queues, which follows the broker's limit on sessions."""
     purposes = {each["name"]: each.get("arguments") or {} for each in definitions["exchanges"]}
 
     def is_internal(name):
@@ -50,7 +53,11 @@ def lasting(definitions):
 
     exchanges = [each for each in definitions["exchanges"] if not is_internal(each["name"])]
     bindings = [each for each in definitions["bindings"] if not is_internal(each["destination"])]
-    return {**definitions, "exchanges": exchanges, "bindings": bindings}
+    queues = copy.deepcopy(definitions["queues"])
+    for queue in queues:
+        if queue["name"].startswith("mqtt-subscription-"):
+            queue["arguments"].pop("x-expires", None)
+    return {**definitions, "exchanges": exchanges, "bindings": bindings, "queues": queues}
 
 
 def check_definitions(broker, expected):
