@@ -2,7 +2,10 @@
 
 mod connections;
 mod consuming;
+#[path = "../../../engine/src/queue/tests/golden.rs"]
+mod golden;
 mod publishing;
+mod released;
 mod topology;
 
 use leveret_model::ConnectionId;

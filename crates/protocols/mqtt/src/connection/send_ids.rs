@@ -155,3 +155,30 @@ impl SendIds {
 fn random(broker: &mut impl Broker) -> u64 {
     u128::from_le_bytes(broker.random()) as u64
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::Message;
+    use crate::codec::properties::Properties;
+
+    /// Queues store the key, and a later release computes it again when the client resends.
+    #[test]
+    fn key_keeps_its_released_value() {
+        let mut ids = SendIds {
+            labels: Labels::new(7, u64::MAX - 1),
+            term: 3,
+            fresh_label: 0,
+            last_resent: 0,
+            expects_resends: false,
+            has_refusal: false,
+            wait: Wait::Answers,
+        };
+        let properties = Properties(&[]);
+        let message = Message { topic: "t", qos: 2, retain: false, properties, payload: &[] };
+        let publish = Publish { id: 0x0102, is_dup: false, message };
+        let id = ids.of(&publish, 0x0304_0508, Answers { n_sent: 4, n_open: 1 });
+        let key = 0x0102_0304_0506;
+        assert_eq!(id, SendId { sender: 7, term: 3, serial: 6, key, finished_below: 5 });
+    }
+}

@@ -11,7 +11,8 @@ use super::*;
 use crate::entry::EntryWriter;
 use crate::testing::compress;
 
-const FOREIGN_USER: &[u8] = b"\x00\x53\x73\xc0\x0c\x02\xa1\x01i\xa0\x06nobody\x00\x53\x75\xa0\x01a";
+pub(super) const FOREIGN_USER: &[u8] =
+    b"\x00\x53\x73\xc0\x0c\x02\xa1\x01i\xa0\x06nobody\x00\x53\x75\xa0\x01a";
 
 fn batch(codec: u8, n_messages: u16, expanded_bytes: u32, bytes: &[u8]) -> Fields {
     fields().u8(0x80 | codec << 4).u16(n_messages).u32(expanded_bytes).bytes(bytes)
