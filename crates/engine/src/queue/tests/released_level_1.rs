@@ -1,11 +1,10 @@
 //! Queues as 0.2.0 stored them: with consumers' reasons, stream segments, message groups and
 //! delayed retries. The released bytes recover to queues that behave as they did in that release,
 //! and the same histories are still written with those bytes at feature level 1. The same holds for
-//! their bytes of 0.3.0, at level 2.
-
-mod stored;
+//! their bytes of 0.3.0, at levels 2 and 3.
 
 use super::golden::Golden;
+use super::histories::{FORMS, Form, History, Recovered, START};
 use super::support::{
     Bench, Draft, GROUP_HEADER, batch, dead_letter, grouped_by, number_of, numbers, spec,
 };
@@ -17,7 +16,6 @@ use crate::{
     QueueSettings, Seq, Settlement, StreamOffset, StreamRead, StreamSettings,
 };
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, rewrite};
-use stored::{FORMS, Form, History, Recovered, START};
 
 const REASONS: History = History {
     file: "0.2.0-reasons.hex",
@@ -53,9 +51,11 @@ fn level_1_is_written_with_the_released_bytes() {
 }
 
 #[test]
-fn level_2_is_written_with_the_released_bytes() {
+fn levels_2_and_3_are_written_with_the_released_bytes() {
     for history in [REASONS_2, STREAM_2, GROUPS_2] {
-        Golden::check(history.file, &history.encode());
+        for format in [QueueFormat::V2, QueueFormat::V3] {
+            Golden::check(history.file, &History { format, ..history }.encode());
+        }
     }
 }
 

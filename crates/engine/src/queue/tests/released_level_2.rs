@@ -1,8 +1,10 @@
-//! The formats of 0.3.0 for ops, checkpoint parts and the extension sections of records: the
-//! released bytes decode to the expected values, and the same values still encode to the released
-//! bytes. [`super::released_level_1`] has whole checkpoints of this release.
+//! The formats of 0.3.0 and 0.4.0 for ops and checkpoint parts, and the extension sections of
+//! 0.3.0: the released bytes decode to the expected values, and the same values still encode to the
+//! released bytes. [`super::released_level_1`] and [`super::released_level_3`] have whole
+//! checkpoints, and the latter the sections of 0.4.0.
 
 use super::golden::Golden;
+use super::released_level_3::{PUBLISHER, sent_block, sequenced_block};
 use super::samples::{samples, variants};
 use crate::annotation::Reason;
 use crate::block::Block;
@@ -10,7 +12,10 @@ use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::features::groups::sessions::states::{SessionStates, StateChange};
-use crate::queue::features::stream::references::{Action, TrackingChange};
+use crate::queue::features::repeats::Repeats;
+use crate::queue::features::stream::references::{
+    Action, References, StoredOffset, TrackingChange,
+};
 use crate::queue::lookup::{DEFERRED, Schedule};
 use crate::queue::storage::checkpoint::parts::{Parts, StoredSegment, StoredSegments};
 use crate::queue::storage::ops::encode::{read_ops, write_op};
@@ -18,6 +23,7 @@ use crate::queue::storage::ops::{
     DiskFootprint, DropReason, EmittedOp, OpIndex, QueueOp, ReturnCause,
 };
 use crate::record::sections::{Section, SectionKind, Sections, SectionsBuf};
+use crate::record::sequence::PublisherNumber;
 use crate::record::{Body, NewRecord};
 use crate::time::Timestamp;
 use crate::wire::Reader;
@@ -91,7 +97,14 @@ fn ops() -> Vec<QueueOp> {
     let seen = SeenKey { at, key: *b"0123456789abcdef", until: AT };
     let reasons = [Reason::new(b"summary", b""), whole_reason()];
     let states: [Option<&[u8]>; 3] = [Some(&[0, 255]), Some(&[]), None];
-    let tracked = TrackingChange { reference: "r".into(), action: Action::DeleteOffset };
+    let actions = samples![
+        Action::StoreOffset(_) =>
+            [None, Some(0), Some(u64::MAX)].map(StoredOffset).map(Action::StoreOffset),
+        Action::DeleteOffset => [Action::DeleteOffset],
+        Action::AddPublisher(_) => [Action::AddPublisher(PUBLISHER)],
+        Action::DeletePublisher => [Action::DeletePublisher],
+    ];
+    let track = |action| Op::Track(Box::new(TrackingChange { reference: "ré".into(), action }));
     samples![
         Op::Publish { .. } => [small_block(), large_block()].map(publish),
         Op::Ack(_) => [Op::Ack(ranges.into_iter().collect())],
@@ -103,14 +116,13 @@ fn ops() -> Vec<QueueOp> {
         Op::Purge(_) => [Op::Purge(Box::new(ranges))],
         Op::Reason { .. } => reasons.map(|reason| Op::Reason { at, reason: Box::new(reason) }),
         Op::Amend { .. } => [Op::Amend { at, headers: HEADERS.into() }],
-        Op::SessionState(_) => states.map(|it| Op::SessionState(session_state("sé", it).into()));
-        unreleased:
-        Op::Track(_) => [Op::Track(Box::new(tracked))],
+        Op::SessionState(_) => states.map(|it| Op::SessionState(session_state("sé", it).into())),
+        Op::Track(_) => actions.into_iter().map(track),
     ]
 }
 
 /// The contents of every record, independent of the block's layout in memory.
-fn describe_block(block: &Block) -> Vec<String> {
+pub(super) fn describe_block(block: &Block) -> Vec<String> {
     let describe = |at| {
         let record = block.record(at);
         let content = (record.whole_address(), record.properties(), record.body().bytes());
@@ -128,18 +140,25 @@ fn describe(op: &QueueOp) -> String {
 
 #[test]
 fn every_op_keeps_its_released_bytes() {
+    let mut of_level_2 = ops();
+    of_level_2.retain(|op| !matches!(op, QueueOp::Track(_)));
+    check_ops("0.3.0-ops.hex", QueueFormat::V2, &of_level_2);
+    check_ops("0.4.0-ops.hex", QueueFormat::V3, &ops());
+}
+
+fn check_ops(file: &str, format: QueueFormat, ops: &[QueueOp]) {
     let encode = |(number, op): (usize, QueueOp)| {
         let variant: String = describe(&op).chars().take_while(char::is_ascii_alphabetic).collect();
-        let (footprint, format, mut bytes) = (DiskFootprint::Chunk, QueueFormat::V2, Vec::new());
+        let (footprint, mut bytes) = (DiskFootprint::Chunk, Vec::new());
         write_op(&EmittedOp { index: INDEX, op, footprint, format }, &mut bytes);
         (format!("{number}.{variant}"), bytes)
     };
-    let encoded: Vec<_> = ops().into_iter().enumerate().map(encode).collect();
-    let golden = Golden::check("0.3.0-ops.hex", &encoded);
-    for ((name, _), op) in encoded.iter().zip(ops()) {
+    let encoded: Vec<_> = ops.iter().cloned().enumerate().map(encode).collect();
+    let golden = Golden::check(file, &encoded);
+    for ((name, _), op) in encoded.iter().zip(ops) {
         let decoded = read_ops(golden.bytes(name)).map(Result::unwrap);
         let decoded: Vec<_> = decoded.map(|(index, op)| (index, describe(&op))).collect();
-        assert_eq!(decoded, [(INDEX, describe(&op))], "{name}");
+        assert_eq!(decoded, [(INDEX, describe(op))], "{file}: {name}");
     }
 }
 
@@ -160,26 +179,55 @@ fn every_checkpoint_part_keeps_its_released_bytes() {
     let mut session_states = SessionStates::default();
     session_states.apply(session_state("sé", Some(&[0, 255])));
     session_states.apply(session_state("empty", Some(&[])));
-    // A new part does not compile without a field here. It stays empty in this release's sample.
+    // A new part does not compile without a field here. It stays empty in the released samples.
     let all = Parts {
         reasons: vec![(Seq(1), Reason::new(b"summary", b"")), (POSITION, whole_reason())],
         segments: Some(StoredSegments { segments, last_batch: 305 }),
         inherited_failures: vec![(Seq(2), 1), (POSITION, 70_000)],
         amended: vec![(POSITION, HEADERS.into())],
         session_states,
-        repeats: Default::default(),
-        references: Default::default(),
+        repeats: send_ids(),
+        references: references(),
     };
-    let samples = [("none", Parts::default()), ("all", all)];
+    let (repeats, references) = Default::default();
+    let of_level_2 = Parts { repeats, references, ..all.clone() };
+    check_parts("0.3.0-checkpoint-parts.hex", &[("none", Parts::default()), ("all", of_level_2)]);
+    check_parts("0.4.0-checkpoint-parts.hex", &[("all", all)]);
+}
+
+fn send_ids() -> Repeats {
+    let mut repeats = Repeats::default();
+    repeats.remember(OpIndex::default(), &sent_block(), AT);
+    repeats
+}
+
+/// Both kinds of offset, a deleted publisher, an idle one, and one in the middle of a batch.
+fn references() -> References {
+    let mut references = References::default();
+    for (reference, action) in [
+        ("start", Action::StoreOffset(StoredOffset(None))),
+        ("ré", Action::StoreOffset(StoredOffset(Some(70_000)))),
+        ("idle", Action::AddPublisher(PublisherNumber(4))),
+        ("ré", Action::AddPublisher(PUBLISHER)),
+        ("deleted", Action::AddPublisher(PublisherNumber(400))),
+        ("deleted", Action::DeletePublisher),
+    ] {
+        references.apply(TrackingChange { reference: reference.into(), action });
+    }
+    references.note_published(&sequenced_block(PUBLISHER, 2));
+    references
+}
+
+fn check_parts(file: &str, samples: &[(&str, Parts)]) {
     let encode = |(name, parts): &(&str, Parts)| {
         let mut bytes = Vec::new();
         parts.write(&mut bytes);
         ((*name).to_owned(), bytes)
     };
-    let golden = Golden::check("0.3.0-checkpoint-parts.hex", &samples.each_ref().map(encode));
+    let golden = Golden::check(file, &Vec::from_iter(samples.iter().map(encode)));
     for (name, parts) in samples {
         let mut reader = Reader::new(golden.bytes(name));
-        assert_eq!(Parts::read(&mut reader).unwrap(), parts);
-        assert!(reader.is_at_end(), "{name}");
+        assert_eq!(&Parts::read(&mut reader).unwrap(), parts, "{file}: {name}");
+        assert!(reader.is_at_end(), "{file}: {name}");
     }
 }
