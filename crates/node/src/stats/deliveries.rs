@@ -136,6 +136,11 @@ mod tests {
     use crate::testing::{Client, World};
 
     #[test]
+    fn protocol_argument_keeps_its_released_name() {
+        assert_eq!(PROTOCOL_ARGUMENT, "x-leveret-protocol");
+    }
+
+    #[test]
     fn consumer_on_another_node_counts_under_its_own_protocol() {
         let mut world = World::new(2, 1);
         let queue = world.declare(0, "q");

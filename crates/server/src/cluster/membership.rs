@@ -292,3 +292,25 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), MembershipFileError> {
 fn failed(path: &Path, error: &io::Error) -> MembershipFileError {
     MembershipFileError { path: path.to_owned(), reason: error.to_string() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leveret_config::testing::Tree;
+
+    #[test]
+    fn record_and_its_copy_keep_their_released_names_and_bytes() {
+        let released = include_str!("../../fixtures/0.4.0-cluster.json");
+        let cluster = ClusterId(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
+        let others = [(NodeId(1), "h:1".into()), (NodeId(300), "h:3".into())];
+        let record = MemberRecord::new(cluster, NodeId(2), "h:2", NodeRole::Witness, &others);
+        let record = MemberRecord { seed: Some("seed:1".into()), ..record.provisional() };
+        let stored = Tree::with(&[("cluster.json", released)]);
+        assert_eq!(read_member(&stored.0).unwrap().as_ref(), Some(&record));
+        let written = Tree::with(&[("messages/other", "")]);
+        update(&written.0, &record).unwrap();
+        for file in ["cluster.json", "messages/cluster.json"] {
+            assert_eq!(fs::read_to_string(written.0.join(file)).unwrap(), released, "{file}");
+        }
+    }
+}

@@ -92,6 +92,15 @@ mod tests {
     use super::*;
     use leveret_config::testing::Tree;
 
+    #[test]
+    fn record_keeps_its_released_name_and_bytes() {
+        let released = include_str!("../../fixtures/0.4.0-cluster-time.txt");
+        let record = TimeRecord { cluster_ms: 1_700_000_000_123, wall_ms: 1_700_003_600_456 };
+        assert_eq!(encode(record), released.as_bytes());
+        let tree = Tree::with(&[("cluster-time", released)]);
+        assert_eq!(TimeFile::new(&tree.0).read().unwrap(), Some(record));
+    }
+
     #[tokio::test]
     async fn next_process_keeps_the_lag_unless_the_file_is_damaged_or_deleted() {
         let tree = Tree::with(&[("other", "")]);

@@ -204,3 +204,19 @@ fn unused_name(path: &Path) -> PathBuf {
         n += 1;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rocks::TempDir;
+
+    #[test]
+    fn mark_of_a_lost_store_keeps_its_released_name() {
+        let directory = TempDir::new();
+        let path = directory.join("meta");
+        let store = RocksMeta::open(&path).unwrap();
+        assert!(!store.is_marked_lost());
+        std::fs::write(path.join("lost"), b"").unwrap();
+        assert!(store.is_marked_lost());
+    }
+}

@@ -178,3 +178,18 @@ impl Locking {
         Some((filter, MapBuf::new(|map| map.entry("com.microsoft:locked-until-utc", ticks))))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A client may present the token of one node to a node of another release.
+    #[test]
+    fn token_keeps_its_released_bytes() {
+        let released = [0, 0, 0, 0, 0, 0, 1, 2, 0x80, 0, 0, 0, 0, 0, 3, 4];
+        let id = LockId { connection: ConnectionId(0x0102), number: 0x8000_0000_0000_0304 };
+        assert_eq!(LockToken { holder: id.connection.0, number: id.number }.to_uuid(), released);
+        let lock = LockToken::from_uuid(released).lock();
+        assert!(matches!(lock, Lock::Delivered(found) if found == id), "{lock:?}");
+    }
+}
