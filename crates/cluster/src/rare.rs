@@ -68,6 +68,20 @@ rare_branches! {
     /// The transient topology does not fit into one page.
     #[doc(hidden)]
     SetSentInPages,
+
+    // Failover.
+    /// A leader releases the messages that the clients of a lost node have claimed.
+    #[doc(hidden)]
+    ClaimsOfLostNodeReleased,
+    /// A queue's leader steps down, because it was elected again before its log had an entry.
+    #[doc(hidden)]
+    ElectedBeforeFirstEntry,
+    /// A leader is deposed while clients of other nodes hold its deliveries.
+    #[doc(hidden)]
+    DeposedWithRemoteDeliveries,
+    /// A leader withholds a response, because the node that asked has restarted.
+    #[doc(hidden)]
+    ResponseToPreviousProcess,
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]

@@ -1,7 +1,7 @@
-//! The formats of 0.1.0 (peer protocol 3, feature level 0), 0.2.0 (protocol 4, level 1) and 0.3.0
-//! (protocol 5, level 2): the released bytes decode to the expected values, and the same values
-//! still encode to the released bytes. The sample lists are frozen with the golden files, so they
-//! name the variants of one release only; [`level_1`] and [`level_2`] have those added since 0.1.0.
+//! The formats of 0.1.0 (peer protocol 3, feature level 0) to 0.4.0 (protocol 6, level 3): the
+//! released bytes decode to the expected values, and the same values still encode to the released
+//! bytes. The sample lists are frozen with the golden files. [`level_1`] has the variants that
+//! 0.2.0 added, and [`level_2`] the open types, which exist from that level on.
 
 mod engine_types;
 mod frames;
@@ -33,6 +33,7 @@ pub(crate) struct Release {
 pub(crate) const V0_1: Release = Release { version: "0.1.0", protocol: 3 };
 pub(crate) const V0_2: Release = Release { version: "0.2.0", protocol: 4 };
 pub(crate) const V0_3: Release = Release { version: "0.3.0", protocol: 5 };
+pub(crate) const V0_4: Release = Release { version: "0.4.0", protocol: 6 };
 
 /// Golden lines are named after the variant or type in 0.1.0: file, current name, released name.
 const RELEASED_NAMES: [(&str, &str, &str); 10] = [

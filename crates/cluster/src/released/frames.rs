@@ -9,7 +9,7 @@ use leveret_model::{
 
 use super::metadata::isr_change;
 use super::stored::{AT, PRODUCER, entries};
-use super::{Release, V0_1, V0_2, V0_3};
+use super::{Release, V0_1, V0_2, V0_3, V0_4};
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ReplicaId};
 use crate::metadata::{MetadataEvent, TimedEvent};
 use crate::replication::{
@@ -34,7 +34,7 @@ fn check_frames<T: std::fmt::Debug + Clone>(
     wrap: impl Fn(T) -> Frame,
     unwrap: impl Fn(Frame) -> Option<T>,
 ) {
-    for release in [V0_1, V0_2, V0_3] {
+    for release in [V0_1, V0_2, V0_3, V0_4] {
         check_frames_of(release, file, samples, &wrap, &unwrap);
     }
 }

@@ -1,27 +1,29 @@
-//! The log commands of 0.3.0, with every variant nested in them.
+//! The log commands of 0.3.0 and 0.4.0, with every variant nested in them.
 
 mod frames;
 
 use leveret_model::auth::Dialect;
 use leveret_model::command::{
-    ArgumentsSpec, LinkSpec, Pause, PauseSpec, PermissionSpec, UserSpec, VhostSpec,
+    ArgumentsSpec, Creation, LinkSpec, Pause, PauseSpec, PermissionSpec, QueueChange, UserSpec,
+    VhostSpec,
 };
 use leveret_model::link::{
     Countdown, Landmark, LinkProgress, ProgressKey, ProgressSpec, StreamPosition, Tap,
 };
 use leveret_model::parameter::owner::{Owner, Ownership};
+use leveret_model::queue_meta::history::{BacklogRules, FormerArguments, QueueHistory};
 use leveret_model::{
     BindingSpec, Command, Destination, ExchangeDeclare, QueueDeclare, QueueId, ResourceKind, Table,
     Timestamp, TopologyCommand, Value,
 };
 
-use super::V0_3;
 use super::level_1::{USER, VHOST, federation_exchange, object, policy, queue_declare};
 use super::samples::{samples, variants};
+use super::{V0_3, V0_4};
 use crate::consensus::LogCommand;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ReplicaId};
 use crate::legacy::raft::StoredChange;
-use crate::metadata::ClusterCommand;
+use crate::metadata::{ClusterCommand, FeatureLevel, RoomReport};
 
 const AT: Timestamp = Timestamp(1_700_000_000_123);
 
@@ -42,31 +44,34 @@ fn queue_arguments(delivery_limit: i32) -> Table {
     ])
 }
 
-/// Commands of every variant. All of them take effect on an empty topology, in this order.
-pub(crate) fn topology_commands() -> Vec<TopologyCommand> {
+/// Commands of every variant that a level has. All of them take effect on an empty topology, in
+/// this order.
+pub(crate) fn topology_commands(level: FeatureLevel) -> Vec<TopologyCommand> {
     use TopologyCommand as T;
     let by = |command| T::By { user: USER.into(), command: Box::new(command) };
     let paused = || Some(Pause { by: USER.into(), at: AT });
-    samples![
+    let mut all = samples![
         T::Basic(_) => basic_commands().map(T::Basic),
         T::By { .. } => [by(set_pause(paused()))],
         T::WithDialects { .. } => [with_dialects()],
         T::PutLink(_) => links().map(T::PutLink),
         T::SetLinkProgress(_) => progress().into_iter().map(Box::new).map(T::SetLinkProgress),
         T::SetPause(_) => [None, paused()].map(set_pause),
-        T::SetArguments(_) => new_arguments().into_iter().map(T::from);
-        unreleased: T::ChangeQueue(_) => [queue_change()],
-        T::Create(_) => [creation()],
-    ]
+        T::SetArguments(_) => new_arguments().into_iter().map(T::from),
+        T::ChangeQueue(_) => queue_changes().map(T::from),
+        T::Create(_) => creations().map(T::from),
+    ];
+    all.retain(|command| StoredChange::new(LogCommand::Topology(command.clone()), level).is_ok());
+    all
+}
+
+pub(crate) fn exchange(name: &str, kind: &str, arguments: Table) -> Command {
+    let (name, kind) = (name.into(), kind.into());
+    Command::DeclareExchange(ExchangeDeclare { name, kind, arguments, ..federation_exchange(true) })
 }
 
 /// The objects that the other commands need, and those that level 1 stores in an older form.
 fn basic_commands() -> [Command; 9] {
-    let exchange = |name: &str, kind: &str, arguments| {
-        let (name, kind) = (name.into(), kind.into());
-        let declare = ExchangeDeclare { name, kind, arguments, ..federation_exchange(true) };
-        Command::DeclareExchange(declare)
-    };
     let rule = BindingSpec {
         vhost: VHOST.into(),
         source: "topic".into(),
@@ -166,21 +171,57 @@ fn set_pause(pause: Option<Pause>) -> TopologyCommand {
     TopologyCommand::SetPause(Box::new(spec))
 }
 
-fn queue_change() -> TopologyCommand {
-    TopologyCommand::from(leveret_model::command::QueueChange {
-        vhost: VHOST.into(),
-        name: "q".into(),
-        id: QUEUE,
-        expected: None,
-        arguments: queue_arguments(3),
-        history: leveret_model::queue_meta::history::QueueHistory::default(),
-    })
+/// The history that [`queue_changes`] leave to the queue `cafe`.
+pub(crate) fn queue_history() -> QueueHistory {
+    let former = FormerArguments {
+        arguments: table(&[("x-queue-type", "classic".into())]),
+        replaced_at: AT,
+        replaced_by: USER.into(),
+    };
+    let backlog = BacklogRules {
+        changed_at: AT.plus(2),
+        ttl_changed_at: Some(AT.plus(1)),
+        classic_max_priority: Some(5),
+    };
+    QueueHistory { former: vec![former], backlog }
 }
 
-fn creation() -> TopologyCommand {
-    let commands = vec![Command::DeclareQueue(queue_declare("new", true))];
-    let name = Some("new".into());
-    leveret_model::command::Creation { vhost: VHOST.into(), name, commands }.into()
+/// Makes `cafe` a quorum queue as a snapshot does, and then changes it as an operator does.
+fn queue_changes() -> [QueueChange; 2] {
+    let quorum = table(&[("x-queue-type", "quorum".into())]);
+    let unconditional = QueueChange {
+        vhost: VHOST.into(),
+        name: "cafe".into(),
+        id: QueueId(2),
+        expected: None,
+        arguments: quorum.clone(),
+        history: QueueHistory::default(),
+    };
+    let arguments = table(&[("x-queue-type", "quorum".into()), ("x-max-length", Value::Int(7))]);
+    let (expected, history) = (Some(quorum), queue_history());
+    [unconditional.clone(), QueueChange { expected, arguments, history, ..unconditional }]
+}
+
+/// A disabled queue with a reserved name, and a super stream.
+fn creations() -> [Creation; 2] {
+    let declare = |name, arguments| {
+        Command::DeclareQueue(QueueDeclare { arguments, ..queue_declare(name, true) })
+    };
+    let mut disabled = queue_arguments(9);
+    disabled.insert("x-service-bus-status", "SendDisabled");
+    let super_stream = vec![
+        exchange("super", "direct", table(&[("x-super-stream", true.into())])),
+        declare("super-0", table(&[("x-queue-type", "stream".into())])),
+        Command::Bind(BindingSpec {
+            vhost: VHOST.into(),
+            source: "super".into(),
+            destination: Destination::Queue("super-0".into()),
+            key: (*b"0").into(),
+            arguments: table(&[("x-stream-partition-order", Value::Long(0))]),
+        }),
+    ];
+    let creation = |name, commands| Creation { vhost: VHOST.into(), name, commands };
+    [creation(Some("New".into()), vec![declare("new", disabled)]), creation(None, super_stream)]
 }
 
 fn new_arguments() -> [ArgumentsSpec; 2] {
@@ -198,30 +239,29 @@ fn new_arguments() -> [ArgumentsSpec; 2] {
 }
 
 #[test]
-fn topology_commands_keep_their_released_bytes() {
-    V0_3.check_embedded("topology-commands", &topology_commands());
+fn commands_and_their_stored_forms_keep_their_released_bytes() {
+    for (release, level) in [(V0_3, FeatureLevel::V2), (V0_4, FeatureLevel::V3)] {
+        release.check_embedded("topology-commands", &topology_commands(level));
+        release.check_embedded("log-commands", &stored_changes(level));
+    }
 }
 
-#[test]
-fn log_commands_and_their_stored_forms_keep_their_released_bytes() {
+fn stored_changes(level: FeatureLevel) -> Vec<StoredChange> {
     let drain = || ClusterCommand::Drain { node: NodeId(2) };
-    let commands = samples![
+    let room = |(needed_bytes, is_partial)| {
+        let (queue, node, rid) = (QueueId(300), NodeId(2), ReplicaId(3));
+        LogCommand::Room(RoomReport { queue, node, rid, needed_bytes, is_partial })
+    };
+    let mut commands = samples![
         LogCommand::Topology(_) => [LogCommand::Topology(set_pause(None))],
-        LogCommand::Cluster(_) => [LogCommand::Cluster(drain())];
-        unreleased:
-        LogCommand::Room(_) => [LogCommand::Room(crate::metadata::RoomReport {
-            queue: QueueId(7),
-            node: NodeId(2),
-            rid: crate::ids::ReplicaId(3),
-            needed_bytes: Some(1 << 20),
-            is_partial: true,
-        })],
+        LogCommand::Cluster(_) => [LogCommand::Cluster(drain())],
+        LogCommand::Room(_) => [(Some(1 << 40), true), (None, false)].map(room),
     ];
+    commands.retain(|command| StoredChange::new(command.clone(), level).is_ok());
     let older = Command::DeleteVhost { name: VHOST.into() };
-    let changes = samples![
+    samples![
         StoredChange::Topology(_) => [StoredChange::Topology(older)],
         StoredChange::Cluster(_) => [StoredChange::Cluster(drain())],
         StoredChange::Current(_) => commands.into_iter().map(StoredChange::Current),
-    ];
-    V0_3.check_embedded("log-commands", &changes);
+    ]
 }

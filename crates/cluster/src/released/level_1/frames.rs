@@ -10,7 +10,7 @@ use super::{VHOST, federation_exchange, queue_declare};
 use crate::ids::{Epoch, Incarnation, NodeId};
 use crate::metadata::FeatureLevel;
 use crate::released::frames::{check_frames_of, subscriber};
-use crate::released::{V0_2, V0_3};
+use crate::released::{V0_2, V0_3, V0_4};
 use crate::wire::dedup::{DedupMessage, ExchangeName};
 use crate::wire::proxy::{ProxyEvent, ProxyRequest, Roster};
 use crate::wire::routing::{Body, Delta, Entry, FullSet, Item, LogPosition, Routing, Tag};
@@ -24,7 +24,7 @@ fn check_frames<T: std::fmt::Debug + Clone>(
     wrap: impl Fn(T) -> Frame,
     unwrap: impl Fn(Frame) -> Option<T>,
 ) {
-    for release in [V0_2, V0_3] {
+    for release in [V0_2, V0_3, V0_4] {
         check_frames_of(release, file, samples, &wrap, &unwrap);
     }
 }

@@ -1,28 +1,34 @@
-//! The frames that peer protocol 5 added, with every variant nested in them.
+//! The frames that peer protocols 5 and 6 added, with every variant nested in them.
 
 use leveret_model::queue::lookup::{
     DEFER_MS, DeferredSettlement, Found, FoundMessage, Lookup, LookupError, Progress, State,
 };
-use leveret_model::queue::membership::MemberNotice;
-use leveret_model::queue::tracking::{StreamAnswer, StreamCall, StreamError};
+use leveret_model::queue::membership::{MemberNotice, Membership, Mode, Standing};
+use leveret_model::queue::tracking::{
+    GroupMember, GroupMembers, OffsetLag, PublisherSequence, Start, StreamAnswer, StreamCall,
+    StreamError, StreamStats, Tracking,
+};
+use leveret_model::record::sequence::PublisherNumber;
 use leveret_model::session::{
     SessionAnswer, SessionCall, SessionClaim, SessionError, SessionNotice,
 };
 use leveret_model::{
     AmendError, Amendment, Annotation, Block, Body, CREDIT_ARGUMENT, ChannelKey, ConnectionId,
     ConsumerId, ConsumerNotice, Flow, NewRecord, OpIndex, Probe, QueueId, Reason, Report, Seq,
-    Table, Timestamp, link,
+    SeqRange, Table, Timestamp, link,
 };
 
 use crate::ids::{Epoch, Incarnation, NodeId, ProducerId};
-use crate::released::V0_3;
 use crate::released::level_1::frames::{POSITION, TAG, routing_entries};
 use crate::released::samples::{samples, variants};
-use crate::wire::calls::{ProxyCall, ProxyMessage, ProxyNotice};
-use crate::wire::clients::ClientReport;
+use crate::released::{Release, V0_3, V0_4};
+use crate::wire::calls::{DeliveryHold, ProxyCall, ProxyMessage, ProxyNotice, SettledLock};
+use crate::wire::clients::{Account, ClientCount, ClientReport};
+use crate::wire::proxy::SettleAction;
+use crate::wire::repair::{AttemptId, RepairMessage, RepairRequest};
 use crate::wire::routing::Tag;
 use crate::wire::transfer::{Fetch, Page, PageEnd, Summary, Transfer, TransferBody, TransferId};
-use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame};
+use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame, Sizing};
 
 const STREAM: u32 = 9;
 const AT: Timestamp = Timestamp(1_700_000_000_123);
@@ -44,32 +50,32 @@ fn open_frames_keep_their_released_bytes() {
     let all = samples![
         PeerFrame::Basic(_) => [PeerFrame::Basic(Frame::LevelQuery)],
         PeerFrame::Transfer(_) => transfers().map(PeerFrame::from),
-        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy);
-        unreleased:
-        PeerFrame::Sizing(_) => [PeerFrame::Sizing(crate::wire::Sizing::Answer {
-            queue: QueueId(7),
-            bytes: 1 << 20,
-        })],
-        PeerFrame::Repair(_) => crate::wire::repair::samples(),
-        PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 1 }],
-        PeerFrame::Clients(_) => [PeerFrame::Clients(Box::new(ClientReport {
-            incarnation: Incarnation(25),
-            is_complete: true,
-            counts: Vec::new(),
-        }))],
+        PeerFrame::Proxy(_) => messages.into_iter().map(Box::new).map(PeerFrame::Proxy),
+        PeerFrame::Sizing(_) => sizings().into_iter().map(PeerFrame::Sizing),
+        PeerFrame::Repair(_) => repair_messages().into_iter().map(PeerFrame::from),
+        PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 70_000 }],
+        PeerFrame::Clients(_) => [PeerFrame::Clients(Box::new(client_report()))],
     ];
+    for release in [V0_3, V0_4] {
+        check_frames(release, &all);
+    }
+}
+
+/// Checks the frames that fit the release's protocol, so a changed minimum version fails too.
+fn check_frames(release: Release, all: &[PeerFrame]) {
+    let fitting = all.iter().filter(|frame| frame.min_version() <= release.protocol);
     let encode = |frame: &PeerFrame| {
         let mut bytes = Vec::new();
-        frame.encode_as(V0_3.protocol, STREAM, &mut bytes).unwrap();
+        frame.encode_as(release.protocol, STREAM, &mut bytes).unwrap();
         bytes
     };
     let decode = |bytes: &[u8]| {
-        let decoded = PeerFrame::decode_as(V0_3.protocol, bytes, PAYLOAD_BYTES_MAX);
+        let decoded = PeerFrame::decode_as(release.protocol, bytes, PAYLOAD_BYTES_MAX);
         let (frame, stream, length) = decoded.unwrap().unwrap();
         assert_eq!((stream, length), (STREAM, bytes.len()));
         frame
     };
-    V0_3.check("open-frames", &all, encode, decode);
+    release.check("open-frames", &Vec::from_iter(fitting.cloned()), encode, decode);
 }
 
 /// A client's node tells the leader these properties of a consumer in its arguments.
@@ -90,6 +96,56 @@ fn internal_consumer_arguments_keep_their_released_bytes() {
         table
     };
     V0_3.check_embedded("consumer-arguments", &Vec::from_iter(claims.into_iter().map(arguments)));
+}
+
+#[test]
+fn memberships_keep_their_released_bytes() {
+    let modes = samples![
+        Mode::Client => [Mode::Client],
+        Mode::Acks { .. } => starts().into_iter().map(|first| Mode::Acks { first }),
+    ];
+    let arguments = |(mode, standing)| {
+        let partition = (mode == Mode::Client).then_some(300);
+        let membership =
+            Membership { group: "gé".into(), partition, rank: 1 << 63, mode, standing };
+        let mut table = Table::new();
+        membership.write(&mut table);
+        assert_eq!(Membership::of(&table), Some(membership));
+        table
+    };
+    let all = modes.into_iter().zip(standings().into_iter().cycle()).map(arguments);
+    V0_4.check_embedded("memberships", &Vec::from_iter(all));
+}
+
+fn sizings() -> Vec<Sizing> {
+    let query = |end| Sizing::Query { queue: QUEUE, end, has: vec![(0, 5), (200, 1 << 33)] };
+    samples![
+        Sizing::Query { .. } => [None, Some(OpIndex(70_000))].map(query),
+        Sizing::Answer { .. } => [Sizing::Answer { queue: QUEUE, bytes: 1 << 40 }],
+    ]
+}
+
+/// The engine has the golden file for the data of an excerpt.
+fn repair_messages() -> Vec<RepairMessage> {
+    use RepairMessage as M;
+    let attempt = AttemptId { incarnation: Incarnation(3), number: 70_000 };
+    let wanted = SeqRange { first: Seq::new(2, 301), n: 40 };
+    let request = RepairRequest { attempt, queue: QUEUE, lineage: 5, epoch: Epoch(4), wanted };
+    samples![
+        M::Request(_) => [M::Request(request)],
+        M::Excerpt { .. } => [M::Excerpt { attempt, arrived_at: AT, data: [0, 255].into() }],
+        M::End { .. } => [M::End { attempt, n_excerpts: 200, is_exhaustive: true }],
+    ]
+}
+
+fn client_report() -> ClientReport {
+    let accounts = samples![
+        Account::Vhost(_) => [Account::Vhost("v".into())],
+        Account::User(_) => [Account::User("u".into())],
+    ];
+    let count = ClientCount { n_connections: 300, n_channels: 70_000 };
+    let counts = accounts.into_iter().map(|account| (account, count)).collect();
+    ClientReport { incarnation: Incarnation(25), is_complete: true, counts }
 }
 
 fn transfers() -> impl Iterator<Item = Transfer> {
@@ -120,26 +176,28 @@ fn reason() -> Reason {
     Reason::new(b"summary", "déscription".as_bytes())
 }
 
+fn amendment() -> Amendment {
+    Amendment {
+        annotation: Annotation { reason: Some(reason()), delay_ms: Some(DEFER_MS) },
+        headers: HEADERS.into(),
+        author: Some((CHANNEL, CONSUMER)),
+    }
+}
+
 fn calls() -> Vec<ProxyCall> {
     use ProxyCall as C;
     let (queue, consumer) = (QUEUE, CONSUMER);
     let probes = variants![Probe::None, Probe::Echo, Probe::Drain];
     let flow = |probe| C::Flow { consumer, flow: Flow { number: 1, credit: 2, probe }, n_seen: 3 };
-    let amendment = Amendment {
-        annotation: Annotation { reason: Some(reason()), delay_ms: Some(DEFER_MS) },
-        headers: HEADERS.into(),
-        author: Some((CHANNEL, consumer)),
-    };
+    let holds = variants![DeliveryHold::Off, DeliveryHold::Behind, DeliveryHold::All];
     let awaits = Some((Epoch(4), OpIndex(5)));
     let look_up = |lookup| C::Lookup { id: LOOKUP, queue, lookup, awaits };
     samples![
         C::Flow { .. } => probes.into_iter().map(flow),
-        C::Amend { .. } => [C::Amend { queue, position: Seq::new(1, 9), amendment }],
+        C::Amend { .. } => [C::Amend { queue, position: Seq::new(1, 9), amendment: amendment() }],
         C::CheckReply { .. } => [C::CheckReply { channel: CHANNEL, token: "token".into() }],
-        C::Lookup { .. } => lookups().into_iter().map(look_up);
-        unreleased: C::HoldDeliveries { .. } => [C::HoldDeliveries {
-            hold: crate::wire::calls::DeliveryHold::All,
-        }],
+        C::Lookup { .. } => lookups().into_iter().map(look_up),
+        C::HoldDeliveries { .. } => holds.into_iter().map(|hold| C::HoldDeliveries { hold }),
         C::RequestMemory => [C::RequestMemory],
         C::GrantMemory => [C::GrantMemory],
     ]
@@ -159,9 +217,8 @@ fn lookups() -> Vec<Lookup> {
     let of_sessions = samples![
         S::GetState { .. } => [S::GetState { owner }],
         S::SetState { .. } => [None, Some(vec![0, 255])].map(|state| S::SetState { owner, state }),
-        S::List { .. } => [S::List { skip: 1, top: 300 }];
-        unreleased: S::ListUpdated { .. } =>
-            [S::ListUpdated { after: Timestamp(9), skip: 1, top: 300 }],
+        S::List { .. } => [S::List { skip: 1, top: 300 }],
+        S::ListUpdated { .. } => [S::ListUpdated { after: AT, skip: 1, top: 300 }],
     ];
     samples![
         L::Peek { .. } => [L::Peek { from: 1, n: 300, session: Some("s".into()) }],
@@ -170,9 +227,43 @@ fn lookups() -> Vec<Lookup> {
         L::Lock { .. } => [L::Lock { numbers: numbers(), holder, session: Some("s".into()) }],
         L::Renew { .. } => [L::Renew { numbers: numbers(), holder }],
         L::Settle { .. } => deferred_settlements.into_iter().map(settle),
-        L::Session(_) => of_sessions.into_iter().map(L::Session);
-        unreleased: L::ConfirmRemoval(_) => [L::ConfirmRemoval(numbers())],
-        L::Stream(_) => [L::Stream(StreamCall::Stats)],
+        L::Session(_) => of_sessions.into_iter().map(L::Session),
+        L::ConfirmRemoval(_) => [L::ConfirmRemoval(numbers())],
+        L::Stream(_) => stream_calls().into_iter().map(L::Stream),
+    ]
+}
+
+fn starts() -> Vec<Start> {
+    samples![
+        Start::First => [Start::First],
+        Start::Last => [Start::Last],
+        Start::Next => [Start::Next],
+        Start::Offset(_) => [Start::Offset(u64::MAX)],
+        Start::Time(_) => [Start::Time(AT)],
+    ]
+}
+
+fn standings() -> Vec<Standing> {
+    variants![Standing::Waiting, Standing::Offered, Standing::Reading, Standing::Yielding]
+}
+
+fn stream_calls() -> Vec<StreamCall> {
+    use StreamCall as C;
+    let (name, member, start) = (|| "ré".into(), CONSUMER, Start::Offset(300));
+    samples![
+        C::DeclarePublisher { .. } => [C::DeclarePublisher { reference: name() }],
+        C::QuerySequence { .. } => [C::QuerySequence { reference: name() }],
+        C::DeleteSequence { .. } => [C::DeleteSequence { reference: name() }],
+        C::StoreOffset { .. } => [C::StoreOffset { reference: name(), offset: 1 << 40 }],
+        C::QueryOffset { .. } => [C::QueryOffset { reference: name() }],
+        C::ResetOffset { .. } => [C::ResetOffset { reference: name(), to: start }],
+        C::DeleteOffset { .. } => [C::DeleteOffset { reference: name() }],
+        C::Stats => [C::Stats],
+        C::ResolveStart(_) => starts().into_iter().map(C::ResolveStart),
+        C::ListTracking => [C::ListTracking],
+        C::Truncate { .. } => [C::Truncate { before: start }],
+        C::StartReading { .. } => [C::StartReading { member, start }],
+        C::Release { .. } => [C::Release { member }],
     ]
 }
 
@@ -187,24 +278,21 @@ fn notices() -> Vec<ProxyNotice> {
         SessionNotice::Refused => [SessionNotice::Refused],
     ];
     let to_claimant = |notice| N::Session { queue, consumer, notice };
+    let (id, connection) = (LOOKUP, channel.connection);
+    let lock = |settlement| N::Lock { id, queue, connection, number: 1 << 63, settlement };
+    let settled = SettledLock { how: SettleAction::RequeueFailed, amendment: amendment() };
     samples![
         N::Consumer { .. } => consumer_notices().into_iter().map(to_consumer),
         N::Unstored { .. } => [N::Unstored { queue, producer, first: 15, n: 16 }],
         N::ReplyChecked { .. } => [N::ReplyChecked { channel, is_alive: true }],
         N::Looked { .. } => progress().into_iter().map(looked),
-        N::Session { .. } => of_sessions.into_iter().map(to_claimant);
-        unreleased: N::Lock { .. } => [N::Lock {
-            id: LOOKUP,
-            queue,
-            connection: channel.connection,
-            number: 1 << 63,
-            settlement: None,
-        }],
+        N::Session { .. } => of_sessions.into_iter().map(to_claimant),
+        N::Lock { .. } => [None, Some(settled)].map(lock),
     ]
 }
 
 fn consumer_notices() -> Vec<ConsumerNotice> {
-    use {AmendError as E, ConsumerNotice as N};
+    use {AmendError as E, ConsumerNotice as N, MemberNotice as M};
     let errors = variants![
         E::Malformed,
         E::RoutingHeader,
@@ -213,11 +301,17 @@ fn consumer_notices() -> Vec<ConsumerNotice> {
         E::MessageFull,
         E::QueueFull,
     ];
+    let to_members = samples![
+        M::Activate => [M::Activate],
+        M::Started { .. } => [M::Started { offset: 1 << 40 }],
+        M::Deactivate => [M::Deactivate],
+        M::Stopped => [M::Stopped],
+    ];
     samples![
         N::Report(_) => [N::Report(Report { number: 1, available: 300, is_drained: true })],
         N::Active(_) => [N::Active(true)],
-        N::AmendRefused(_) => errors.into_iter().map(N::AmendRefused);
-        unreleased: N::Member(_) => [N::Member(MemberNotice::Activate)],
+        N::AmendRefused(_) => errors.into_iter().map(N::AmendRefused),
+        N::Member(_) => to_members.into_iter().map(N::Member),
     ]
 }
 
@@ -233,8 +327,8 @@ fn progress() -> Vec<Progress> {
         Found::Numbers(_) => [Found::Numbers(vec![1, 1 << 40])],
         Found::LockedUntil(_) => [Found::LockedUntil(AT)],
         Found::Done => [Found::Done],
-        Found::Session(_) => of_sessions.into_iter().map(Found::Session);
-        unreleased: Found::Stream(_) => [Found::Stream(StreamAnswer::Done)],
+        Found::Session(_) => of_sessions.into_iter().map(Found::Session),
+        Found::Stream(_) => stream_answers().into_iter().map(Found::Stream),
     ];
     let answers = found.into_iter().map(Ok).chain(lookup_errors().into_iter().map(Err));
     samples![
@@ -242,11 +336,39 @@ fn progress() -> Vec<Progress> {
         Progress::Changed(_) => [Progress::Changed(OpIndex(300))],
         Progress::Advanced => [Progress::Advanced],
         Progress::Peeked { .. } => [Progress::Peeked { messages: messages(), next: 301 }],
-        Progress::Waiting => [Progress::Waiting];
-        unreleased: Progress::Pending { .. } => [Progress::Pending {
-            op: OpIndex(300),
-            found: Found::Done,
-        }],
+        Progress::Waiting => [Progress::Waiting],
+        Progress::Pending { .. } =>
+            [Progress::Pending { op: OpIndex(300), found: Found::LockedUntil(AT) }],
+    ]
+}
+
+fn stream_answers() -> Vec<StreamAnswer> {
+    use StreamAnswer as A;
+    let (first_at, last_at) = (Some(AT), Some(AT.plus(1)));
+    let stats = StreamStats { first: 1, last_batch: 300, end: 70_000, first_at, last_at };
+    let member = |standing| GroupMember {
+        consumer: CONSUMER,
+        channel: CHANNEL,
+        tag: "tag".into(),
+        standing,
+        is_connected: true,
+    };
+    let members = standings().into_iter().map(member).collect();
+    let tracking = Tracking {
+        stats,
+        offsets: vec![OffsetLag { reference: "o".into(), offset: Some(2), lag: 3, lag_ms: 400 }],
+        sequences: vec![PublisherSequence { reference: "p".into(), sequence: Some(500) }],
+        groups: vec![GroupMembers { name: "g".into(), partition: Some(600), members }],
+    };
+    let (number, values) = (PublisherNumber(300), [None, Some(1 << 40)]);
+    samples![
+        A::Done => [A::Done],
+        A::Publisher { .. } => values.map(|sequence| A::Publisher { number, sequence }),
+        A::Sequence(_) => values.map(A::Sequence),
+        A::Offset(_) => values.map(A::Offset),
+        A::Position(_) => [A::Position(1 << 40)],
+        A::Stats(_) => [A::Stats(stats)],
+        A::Tracking(_) => [A::Tracking(Box::new(tracking))],
     ]
 }
 
@@ -284,6 +406,17 @@ fn lookup_errors() -> Vec<LookupError> {
         S::TooManyStates,
         S::StatesFull,
     ];
+    let of_streams = variants![
+        StreamError::NotAStream,
+        StreamError::NeedsLevel3,
+        StreamError::InvalidReference,
+        StreamError::NoSuchReference,
+        StreamError::TooManyOffsets,
+        StreamError::TooManyPublishers,
+        StreamError::GroupHasMembers,
+        StreamError::Internal,
+        StreamError::NoRoom,
+    ];
     samples![
         E::QueueDeleted => [E::QueueDeleted],
         E::Unavailable => [E::Unavailable],
@@ -298,7 +431,7 @@ fn lookup_errors() -> Vec<LookupError> {
         E::TooManyOpen => [E::TooManyOpen],
         E::TooFarAhead => [E::TooFarAhead],
         E::AnnotationRefused => [E::AnnotationRefused],
-        E::Session(_) => of_sessions.into_iter().map(E::Session);
-        unreleased: E::Stream(_) => [E::Stream(StreamError::NotAStream)],
+        E::Session(_) => of_sessions.into_iter().map(E::Session),
+        E::Stream(_) => of_streams.into_iter().map(E::Stream),
     ]
 }

@@ -1,8 +1,10 @@
 //! Records the Raft log of this build's feature level for [`super::replay`], when a release is
-//! frozen: a seeded random walk over joins, failures, repairs, policies, queues and the samples of
-//! the topology commands. It begins one level lower, so that it includes the rise.
+//! frozen: a seeded random walk over joins, failures, repairs, disk shortages, policies, queues and
+//! their changes, creations, and the samples of the topology commands. It begins one level lower,
+//! so that it includes the rise.
 
-use leveret_model::command::{Pause, PauseSpec, PolicySpec};
+use leveret_model::command::{Creation, Pause, PauseSpec, PolicySpec, QueueChange};
+use leveret_model::queue_meta::history::FormerArguments;
 use leveret_model::{QueueId, Value};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -11,12 +13,12 @@ use super::replay::{apply, fixture_path};
 use super::*;
 use crate::consensus::encoding::{Batch, BatchId, StampedEntry};
 use crate::ids::DataDirId;
-use crate::metadata::{ClusterCommand, FeatureLevel, IsrChange, NodeRole, SyncMode};
+use crate::metadata::{ClusterCommand, FeatureLevel, IsrChange, NodeRole, RoomReport, SyncMode};
 use crate::released::level_1::{USER, VHOST, policy, queue_declare};
-use crate::released::level_2::topology_commands;
+use crate::released::level_2::{exchange, topology_commands};
 
-const N_ENTRIES: usize = 1200;
-const RISE_AT: usize = 200;
+const N_ENTRIES: usize = 2400;
+const RISE_AT: usize = 550;
 const NODES_MAX: usize = 5;
 
 #[test]
@@ -33,10 +35,11 @@ fn record_the_log_of_this_level() {
     };
     walk.raise(FeatureLevel(level.0 - 1));
     // The vhost, the user and the queue that the other samples name.
-    topology_commands().into_iter().take(3).for_each(|command| walk.change_topology(command));
+    let samples = topology_commands(level);
+    samples[..3].iter().for_each(|command| walk.change_topology(command.clone()));
     walk.run_until(RISE_AT);
     walk.raise(level);
-    topology_commands().into_iter().for_each(|command| walk.change_topology(command));
+    samples.into_iter().for_each(|command| walk.change_topology(command));
     walk.run_until(N_ENTRIES);
     let states: String = walk.lines.chunks(10).map(|line| line.join(" ") + "\n").collect();
     std::fs::write(&paths[0], postcard::to_extend(&walk.batches, Vec::new()).unwrap()).unwrap();
@@ -58,9 +61,12 @@ impl Walk {
 
     fn run_until(&mut self, n_entries: usize) {
         while self.batches.len() < n_entries {
-            let command = match self.below(10) {
-                0..3 => self.node_command().map(LogCommand::Cluster),
-                3..8 => self.replica_command().map(LogCommand::Cluster),
+            let command = match self.below(28) {
+                0..6 => self.node_command().map(LogCommand::Cluster),
+                6..16 => self.replica_command().map(LogCommand::Cluster),
+                16..20 => self.room_report().map(LogCommand::Room),
+                20..22 => self.queue_change().map(LogCommand::Topology),
+                22 => self.creation_command().map(LogCommand::Topology),
                 _ => self.topology_command().map(LogCommand::Topology),
             };
             command.into_iter().for_each(|command| self.append(command));
@@ -98,7 +104,7 @@ impl Walk {
         let new_store = DataDirId(serial as u128);
         Some(match self.below(24) {
             0..7 => C::Register { node, store: info.store.unwrap_or(new_store), durable },
-            7..10 => C::Register { node, store: new_store, durable: 0 },
+            7..10 => C::Register { node, store: new_store, durable: self.pick(vec![0, 5])? },
             10..14 => C::Fence { node, incarnation, lease_over: self.below(2) == 0 },
             14..17 => C::Unfence { node, incarnation },
             17 => C::NoteDurable { node, incarnation, durable: durable + 1 },
@@ -117,6 +123,8 @@ impl Walk {
         let assignment = Arc::clone(self.state.metadata.queue(queue)?);
         let replica = self.pick(assignment.replicas.clone())?;
         let (node, rid, epoch) = (replica.node, replica.rid, assignment.epoch);
+        // A suspect replica must get a new id before it joins the ISR.
+        let is_suspect = self.state.metadata.suspect_on(queue, node).is_some();
         Some(match self.below(16) {
             0..7 => C::Alter(IsrChange {
                 queue,
@@ -125,7 +133,7 @@ impl Walk {
                 epoch,
                 cfg: assignment.cfg,
                 node,
-                in_sync: self.below(6) > 0,
+                in_sync: self.below(6) > 0 && !is_suspect,
                 node_incarnation: self.state.metadata.node(node)?.incarnation,
                 rid,
             }),
@@ -136,6 +144,69 @@ impl Walk {
             13..15 => C::PromoteStale { queue, node },
             _ => C::Damaged { queue, node, rid },
         })
+    }
+
+    fn room_report(&mut self) -> Option<RoomReport> {
+        let queue = self.queue()?;
+        let replica = self.pick(self.state.metadata.queue(queue)?.replicas.clone())?;
+        let needed_bytes = self.pick(vec![None, Some(1 << 20), Some(1 << 40)])?;
+        let is_partial = self.below(2) == 0;
+        Some(RoomReport { queue, node: replica.node, rid: replica.rid, needed_bytes, is_partial })
+    }
+
+    /// Changes the type or the TTL of a queue. Some changes expect outdated arguments.
+    fn queue_change(&mut self) -> Option<TopologyCommand> {
+        let name = format!("{}{}", self.pick(vec!["classic", "quorum"])?, self.below(3));
+        let queue = Arc::clone(self.state.topology.queue(VHOST, &name)?);
+        let mut history = self.state.topology.history_of(&queue).cloned().unwrap_or_default();
+        let (arguments, replaced_at) =
+            (queue.arguments.clone(), NOW.plus(self.batches.len() as u64));
+        history.former = vec![FormerArguments { arguments, replaced_at, replaced_by: USER.into() }];
+        history.backlog.changed_at = replaced_at;
+        let mut change = QueueChange::of_history(&queue, history);
+        match self.below(8) {
+            0 => change.expected = Some(Table::new()),
+            1..3 => {
+                change.arguments.insert("x-message-ttl", Value::Int(self.pick(vec![10, 20])?));
+            }
+            _ => {
+                change.arguments.insert("x-queue-type", self.pick(vec!["classic", "quorum"])?);
+            }
+        }
+        Some(change.into())
+    }
+
+    /// Creates an exchange with a bound queue, which fails if a name is taken or a part is invalid.
+    /// A topic also gets its schedule queue, and is deleted with it.
+    fn creation_command(&mut self) -> Option<TopologyCommand> {
+        let (source, queue) = (format!("x{}", self.below(2)), format!("classic{}", self.below(4)));
+        let command = match self.below(8) {
+            0 => self.pick(self.state.topology.missing_schedule_queues())?,
+            1..3 => Command::DeleteExchange {
+                vhost: VHOST.into(),
+                name: source.into(),
+                if_unused: false,
+            },
+            _ => {
+                let kind = self.pick(vec!["x-service-bus-topic", "x-local-random"])?;
+                let key = if kind == "x-local-random" { "" } else { "rule" };
+                let bind = BindingSpec {
+                    vhost: VHOST.into(),
+                    source: source.as_str().into(),
+                    destination: Destination::Queue(queue.as_str().into()),
+                    key: key.as_bytes().into(),
+                    arguments: Table::new(),
+                };
+                let commands = vec![
+                    exchange(&source, kind, Table::new()),
+                    Command::DeclareQueue(queue_declare(&queue, self.below(8) > 0)),
+                    Command::Bind(bind),
+                ];
+                let name = self.pick(vec![None, Some("free".into()), Some("QUORUM0".into())])?;
+                return Some(Creation { vhost: VHOST.into(), name, commands }.into());
+            }
+        };
+        Some(command.into())
     }
 
     fn topology_command(&mut self) -> Option<TopologyCommand> {
@@ -153,10 +224,12 @@ impl Walk {
             }
             6..8 => Command::DeleteQueue { vhost: VHOST.into(), name: name.into(), id: None },
             8..10 => {
-                let n_replicas = self.pick(vec![1, 2, 3])?;
+                let n_replicas = self.pick(vec![1, 2, 3, 5])?;
+                let sync = self.pick(vec!["automatic", "manual", "manual"])?;
                 let definition = vec![
                     ("ha-mode".into(), "exactly".into()),
                     ("ha-params".into(), n_replicas.into()),
+                    ("ha-sync-mode".into(), sync.into()),
                 ];
                 Command::PutPolicy(PolicySpec { definition, ..policy("ha", "^classic", "") })
             }

@@ -14,7 +14,7 @@ use crate::consensus::raft::messages::{
 use crate::ids::{Incarnation, NodeId};
 use crate::liveness::{HealthReport, Partitions};
 use crate::metadata::NodeRole;
-use crate::released::{Release, V0_1, V0_2, V0_3};
+use crate::released::{Release, V0_1, V0_2, V0_3, V0_4};
 use crate::wire::{Frame, OpaqueBytes, PAYLOAD_BYTES_MAX};
 
 const VOTE: StoredVote = StoredVote { term: 300, node: 2, committed: true };
@@ -57,7 +57,7 @@ fn raft_requests_keep_their_released_bytes() {
         RaftRequest::TransferLeader(3),
         RaftRequest::AwaitApplied(300),
     ];
-    for release in [V0_1, V0_2, V0_3] {
+    for release in [V0_1, V0_2, V0_3, V0_4] {
         check_messages(release, "raft-requests", &all);
     }
 }
@@ -81,7 +81,7 @@ fn raft_responses_keep_their_released_bytes() {
         RaftResponse::Done,
         RaftResponse::HeartbeatAck { number: 300, commit_index: Some(5) },
     ];
-    for release in [V0_1, V0_2, V0_3] {
+    for release in [V0_1, V0_2, V0_3, V0_4] {
         check_messages(release, "raft-responses", &all);
     }
 }
@@ -98,7 +98,7 @@ fn health_reports_keep_their_released_bytes() {
         RaftResponse::Partitions(None),
         RaftResponse::RelayedPartitions(partitions()),
     ];
-    for release in [V0_2, V0_3] {
+    for release in [V0_2, V0_3, V0_4] {
         check_messages(release, "added-raft-requests", &requests);
         check_messages(release, "added-raft-responses", &responses);
     }

@@ -12,8 +12,10 @@ use std::path::{Path, PathBuf};
 use super::*;
 use crate::consensus::encoding::{self, Batch};
 
-/// Each recorded level, with the numbers of its variants of `ClusterCommand` and `TopologyCommand`.
-const LEVELS: [(u8, [usize; 2]); 3] = [(0, [16, 0]), (1, [19, 0]), (2, [19, 7])];
+/// Each recorded level, with the numbers of its variants of `ClusterCommand` and `TopologyCommand`,
+/// and of its other variants of `LogCommand`.
+const LEVELS: [(u8, [usize; 3]); 4] =
+    [(0, [16, 0, 0]), (1, [19, 0, 0]), (2, [19, 7, 0]), (3, [19, 9, 1])];
 
 pub(super) fn fixture_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)
@@ -25,8 +27,8 @@ fn fixture(name: &str) -> Vec<u8> {
 
 /// A seeded random walk over joins, failures, policies and queues, recorded with the level's
 /// release. Each batch has one command. The log of level 1 begins at level 0, and also has
-/// mirrored non-durable queues, federation exchanges, links and patterns. That of level 2 is
-/// from [`super::record`].
+/// mirrored non-durable queues, federation exchanges, links and patterns. Those of later
+/// levels are from [`super::record`].
 fn recorded_log(level: u8) -> Vec<Batch> {
     let batches: Vec<Vec<u8>> =
         postcard::from_bytes(&fixture(&format!("level-{level}-log.bin"))).unwrap();
@@ -51,12 +53,13 @@ pub(super) fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
 }
 
 /// Replays a level's log; `between` may replace the state after each entry.
-fn replay((level, n_variants): (u8, [usize; 2]), mut between: impl FnMut(&mut RaftState)) {
+fn replay((level, n_variants): (u8, [usize; 3]), mut between: impl FnMut(&mut RaftState)) {
     let log = recorded_log(level);
     let golden = String::from_utf8(fixture(&format!("level-{level}-states.txt"))).unwrap();
     assert_eq!(golden.split_whitespace().count(), log.len());
     let mut state = RaftState::new(TopologyConfig::default());
     let (mut of_cluster, mut of_topology) = (HashSet::new(), HashSet::new());
+    let mut others = HashSet::new();
     for (index, (batch, expected)) in log.iter().zip(golden.split_whitespace()).enumerate() {
         let (is_applied, found) = apply(&mut state, batch);
         let change = &batch.changes()[0].change;
@@ -69,11 +72,12 @@ fn replay((level, n_variants): (u8, [usize; 2]), mut between: impl FnMut(&mut Ra
             (true, StoredChange::Current(LogCommand::Topology(command))) => {
                 of_topology.insert(discriminant(command))
             }
+            (true, StoredChange::Current(command)) => others.insert(discriminant(command)),
             _ => false,
         };
         between(&mut state);
     }
-    assert_eq!([of_cluster.len(), of_topology.len()], n_variants);
+    assert_eq!([of_cluster.len(), of_topology.len(), others.len()], n_variants);
 }
 
 #[test]
