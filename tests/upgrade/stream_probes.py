@@ -136,7 +136,8 @@ class StreamOffsets(StreamProbe):
         for group, offset in offsets.items():
             if group.endswith("/stored"):
                 assert asyncio.run(request(broker, "query_offset", self.stream, group)) == offset
-            assert self.first_delivery(broker, {"x-stream-group": group}) == offset + 1, group
+            # A group that is behind the truncation continues at the first message.
+            assert self.first_delivery(broker, {"x-stream-group": group}) == max(offset + 1, len(self.rounds)), group
         assert self.first_delivery(broker, {}) == len(self.rounds), "truncated messages are back"
 
     def first_delivery(self, broker: Broker, arguments: dict) -> int:
