@@ -25,9 +25,10 @@ STANDALONE_LEVELS = {"0.1.0": 0, "0.2.0": 0, "0.3.0": 2, "0.4.0": 3}
 
 # The cases that are not long. Those of the earlier releases test the rise of the feature level.
 SHORT_CASES = (
-    "0.1.0/standalone-killed", "0.1.0/cluster-stopped",
-    "0.2.0/standalone-stopped-restarted", "0.2.0/cluster-killed",
-    "0.3.0/standalone-killed", "0.3.0/cluster-killed-restarted")
+    "0.1.0/cluster-stopped", "0.2.0/standalone-stopped-restarted", "0.3.0/standalone-killed", "0.4.0/cluster-killed-restarted")
+
+# The archives that are also checked without restarts, which is much shorter.
+WITHOUT_RESTARTS = ("0.1.0/standalone-killed", "0.1.0/cluster-stopped", "0.2.0/cluster-killed", "0.3.0/standalone-killed")
 
 
 @pytest.fixture
@@ -171,13 +172,12 @@ def check_messages(brokers, manifest):
 
 
 def cases():
-    """Every archive with restarts, and some also without, which is much shorter."""
+    """Every archive with restarts, and some also without."""
     for archive in sorted(FIXTURES.glob("*/*.tar.xz")):
         name = str(archive.relative_to(FIXTURES)).removesuffix(".tar.xz")
-        is_long = f"{name}-restarted" not in SHORT_CASES
-        yield pytest.param(archive, True, id=f"{name}-restarted", marks=pytest.mark.long if is_long else ())
-        if name in SHORT_CASES:
-            yield pytest.param(archive, False, id=name)
+        for restarts in (True, False) if name in WITHOUT_RESTARTS else (True,):
+            case = f"{name}-restarted" if restarts else name
+            yield pytest.param(archive, restarts, id=case, marks=() if case in SHORT_CASES else pytest.mark.long)
 
 
 @pytest.mark.parametrize(("archive", "restarts"), list(cases()))
