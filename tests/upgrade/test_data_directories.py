@@ -1,6 +1,7 @@
 """Data directories that a release wrote open with this build, with the same definitions and messages."""
 import copy
 import fcntl
+import itertools
 import json
 import socket
 import tempfile
@@ -172,9 +173,10 @@ def check_messages(brokers, manifest):
 
 
 def cases():
-    """Every archive with restarts, and some also without."""
-    for archive in sorted(FIXTURES.glob("*/*.tar.xz")):
-        name = str(archive.relative_to(FIXTURES)).removesuffix(".tar.xz")
+    """Every archive with restarts, and some also without. One that is missing fails."""
+    for version, shape, end in itertools.product(STANDALONE_LEVELS, ("cluster", "standalone"), ("killed", "stopped")):
+        name = f"{version}/{shape}-{end}"
+        archive = FIXTURES / f"{name}.tar.xz"
         for restarts in (True, False) if name in WITHOUT_RESTARTS else (True,):
             case = f"{name}-restarted" if restarts else name
             yield pytest.param(archive, restarts, id=case, marks=() if case in SHORT_CASES else pytest.mark.long)

@@ -62,7 +62,7 @@ def test_broker_at_the_level_of_the_release_writes_only_what_the_release_reads(b
 
 def test_level_rises_without_a_hold_and_the_release_then_refuses_the_data(broker):
     if feature_level(broker) == supported_level(BINARY):
-        pytest.skip("this build has the feature level of the release")
+        pytest.skip("a rise does not apply, because this build has the feature level of the release")
     released, probes = broker.binary, Probes.define("risen", broker, least_level=LEAST_LEVEL)
     probes.add(broker, "by-release")
     restart(broker, BINARY)
