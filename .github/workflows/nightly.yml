@@ -21,8 +21,9 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          # Without a filter, so that no seeded test depends on its name to run.
+          - { crate: leveret-node, test: "", seeds: 2000 }
           - { crate: leveret-node, test: every_invariant_holds, seeds: 10000 }
-          - { crate: leveret-node, test: invariants_hold_with, seeds: 2000 }
           - { crate: leveret-node, test: one_justified_fate, seeds: 10000 }
           - { crate: leveret-cluster, test: delivered_despite_faults, seeds: 10000 }
           - { crate: leveret-cluster, test: members_agree, seeds: 100 }
@@ -37,11 +38,14 @@ jobs:
       - run: cargo xtask rocksdb
       # Each run continues where the previous one ended.
       - name: Run new seeds
+        shell: bash
         run: |
           first=$((GITHUB_RUN_NUMBER * LEVERET_SEEDS))
           echo "$LEVERET_SEEDS seeds from $first"
           export LEVERET_SEED=$first LEVERET_SIMULATION_FROM=$first
-          cargo test --locked --package ${{ matrix.crate }} --lib ${{ matrix.test }} -- --nocapture
+          cargo test --locked --package ${{ matrix.crate }} --lib ${{ matrix.test }} -- --nocapture | tee log
+          # Cargo also succeeds if the filter selects no test.
+          grep -E '^test result: ok\. [1-9]' log
 
   advisories:
     runs-on: ubuntu-24.04
