@@ -1,12 +1,8 @@
-"""Fixtures that start brokers, and reports of their logs and of the tests that were left out."""
-
-import collections
+"""Fixtures that start brokers, and reports of their logs."""
 
 import pytest
 from brokers import Unavailable, exit_on_sigterm, own_brokers
 from routes import Kind
-
-LEFT_OUT = collections.Counter()
 
 # Sources and destinations. The last pair shows that the tests expect RabbitMQ's behaviour.
 PAIRS = [("leveret", "leveret"), ("rabbitmq4", "leveret"), ("leveret", "rabbitmq4"), ("rabbitmq4", "rabbitmq4")]
@@ -44,7 +40,6 @@ def pytest_runtest_call():
     try:
         return (yield)
     except Unavailable as reason:
-        LEFT_OUT[str(reason)] += 1
         pytest.skip(str(reason))
 
 
@@ -55,9 +50,3 @@ def pytest_runtest_makereport(item):
     if report.failed and report.when == "call" and "brokers" in item.funcargs:
         report.sections += [(f"log of {node}", node.log_tail()) for node in item.funcargs["brokers"].nodes]
     return report
-
-
-def pytest_terminal_summary(terminalreporter):
-    """Prints the lines that `cargo xtask test` repeats in its summary."""
-    for reason, n_tests in LEFT_OUT.items():
-        terminalreporter.write_line(f"LEFT OUT: {n_tests} of the shovel and federation tests, because {reason}")

@@ -1,6 +1,6 @@
 """The tests' own brokers."""
 import pytest
-from clients import MOSQUITTO, MqttBroker
+from clients import MqttBroker
 from nodes import BINARY, free_port, running, until
 
 
@@ -24,9 +24,3 @@ def nodes(folder):
     with running(nodes):
         until(lambda: all(node.can_be_missed() for node in nodes))
         yield nodes
-
-
-def pytest_terminal_summary(terminalreporter):
-    """Prints the line that `cargo xtask test` repeats in its summary."""
-    if not MOSQUITTO:
-        terminalreporter.write_line("LEFT OUT: the tests of an MQTT bridge, because Mosquitto is not installed")

@@ -16,7 +16,7 @@ SAMPLES = {"msg_rates_age": 10, "msg_rates_incr": 5, "lengths_age": 10, "lengths
 
 def test_generator_leaves_out_nothing_but_the_export(client):
     if not isinstance(client, PythonClient):
-        pytest.skip("only openapi-python-client leaves parts out")
+        pytest.skip("this does not apply to openapi-generator, which leaves no parts out")
     warnings = re.findall(r"WARNING parsing (\w+ \S+)", client.output)
     assert warnings == ["GET /api/leveret/queues/{vhost}/{name}/export"], client.output
     assert "Unable to" not in client.output

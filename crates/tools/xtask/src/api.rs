@@ -16,8 +16,8 @@ use std::process::Command;
 use anyhow::{Context, bail};
 
 use crate::checkout::Checkout;
-use crate::upgrade::release::{self, Release};
-use crate::{process, test};
+use crate::process;
+use crate::upgrade::release;
 use model::Model;
 use surface::Surface;
 
@@ -25,14 +25,11 @@ use surface::Surface;
 const ADDITIONS: &str = "crates/tools/xtask/api/additions.txt";
 
 pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
-    let Release { version, commit, .. } = release::LAST;
-    let Some(released) = release::api(checkout)? else {
-        test::leave_out(format!(
-            "the Rust API of {version}: this checkout has no git history with commit {commit}; \
-             run `git fetch --unshallow` in a shallow clone"
-        ));
+    let version = release::LAST.version;
+    let Some(build) = release::LAST.build(checkout, "the comparison of the Rust API")? else {
         return Ok(());
     };
+    let released = build.api();
     let scratch = checkout.scratch("api")?;
     let current = scratch.join("crates");
     document(checkout, process::cargo(checkout.root(), &[]), &current)?;

@@ -21,8 +21,7 @@ use clap::Args;
 use daemon::Daemon;
 
 use crate::checkout::Checkout;
-use crate::test::leave_out;
-use crate::{process, setup};
+use crate::{left_out, process, setup};
 
 /// Timeout for a broker, daemon or cluster to reach an expected state.
 const WAIT_LIMIT: Duration = Duration::from_mins(2);
@@ -38,10 +37,8 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
-    let skip = |why: &str| {
-        leave_out(format!("the Debian package and the Docker image: {why}"));
-        Ok(())
-    };
+    let skip =
+        |why: &str| left_out::report(&format!("the Debian package and the Docker image: {why}"));
     if !setup::is_root_on_debian() {
         return skip("the test requires root on Debian");
     }
@@ -66,7 +63,8 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
             println!("installed: the Debian package passed");
         }
         Err(why) => {
-            leave_out(format!("the Debian package: cannot start systemd in a container: {why:#}"))
+            let what = format!("the Debian package: cannot start systemd in a container: {why:#}");
+            left_out::report(&what)?;
         }
     }
     image::check(checkout, &daemon, &scratch, options).context("the Docker image")?;

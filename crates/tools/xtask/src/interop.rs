@@ -1,46 +1,30 @@
 //! `cargo xtask interop`: runs third-party client tests against a temporary or external broker.
 //!
-//! Each suite is a directory of `interop-tests/` with an executable `run`. The suites mostly wait,
-//! so they run side by side, in lanes that share neither a broker nor ports.
+//! The suites mostly wait, so they run side by side, in lanes that share neither a broker nor
+//! ports.
+
+mod suite;
 
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use clap::Args;
 
 use crate::broker::{Address, Broker};
 use crate::checkout::Checkout;
-use crate::process::{self, Ended};
 use crate::tally::Tally;
-use crate::{long_runs, programs, test};
-
-/// Timeout for `run prepare`, which downloads or compiles dependencies once.
-const PREPARE_LIMIT: Duration = Duration::from_mins(20);
-
-/// Timeout for one suite's tests. The suite `web` needs seven minutes beside a build on two cores.
-const RUN_LIMIT: Duration = Duration::from_mins(15);
-
-/// Timeout for the suite `links`, which may start and kill dozens of RabbitMQ nodes.
-const LINKS_RUN_LIMIT: Duration = Duration::from_mins(30);
+use crate::{lanes, process, programs};
+pub(crate) use suite::{Outcome, Suite};
 
 /// Number of suites that run at the same time. More would compete for two cores, and time out.
-const N_LANES: u16 = 2;
-
-/// These suites start first, so that the lanes end at about the same time.
-const LONGEST: [&str; 4] = ["web", "links", "failover", "guide"];
+pub(crate) const N_LANES: u16 = 3;
 
 /// Names the ports that a suite may give to brokers of its own, as `FIRST-LAST`.
 const PORTS_VARIABLE: &str = "LEVERET_TEST_PORTS";
 
 /// The default of [`PORTS_VARIABLE`], below the ports that the system gives to connections.
 const DEFAULT_PORTS: &str = "16000-24999";
-
-/// Number of log lines shown for a failed suite.
-const LOG_LINES: usize = 80;
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -58,40 +42,66 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
-    let programs = choose(&checkout.root().join("interop-tests"), options)?;
+    let mut suites = Suite::find(&checkout.root().join("interop-tests"), &options.names)?;
     let scratch = checkout.scratch("interop")?;
-    prepare(&programs, &scratch)?;
-    let n_lanes = if options.against.is_some() || programs.len() == 1 { 1 } else { N_LANES };
-    let ports = std::env::var(PORTS_VARIABLE).unwrap_or_else(|_| DEFAULT_PORTS.to_owned());
-    let (mut lanes, mut brokers) = (Vec::new(), Vec::new());
-    for ports in split_ports(&ports, n_lanes)? {
-        let address = if let Some(amqp) = &options.against {
-            Address::parse(amqp, options.management_port)?
-        } else {
-            let folder = scratch.join(format!("lane-{}", lanes.len() + 1));
-            std::fs::create_dir_all(&folder)?;
-            let broker = Broker::start(checkout, &folder)?;
-            let address = broker.address().clone();
-            brokers.push(broker);
-            address
-        };
-        lanes.push(Lane { address, ports });
+    for suite in &mut suites {
+        suite.lapin_tests = programs::lapin_tests().map(Path::to_owned);
+        if !options.all && options.names.is_empty() {
+            suite.skip_long_runs();
+        }
+        suite.prepare(&scratch)?;
     }
-    let (sum, failed) = run_all(&programs, &lanes, &scratch)?;
-    println!("{sum}");
+    let failed = if let Some(amqp) = &options.against {
+        let address = Address::parse(amqp, options.management_port)?;
+        let ports = lane_ports(1)?.remove(0);
+        run_in_lanes(&suites, &[Lane { address, ports }], &scratch)?
+    } else {
+        process::build(checkout.root(), "leveret")?;
+        run_against(&checkout.dev_program("leveret"), &suites, N_LANES, &scratch)?
+    };
+    if !failed.is_empty() {
+        let names: Vec<_> = failed.iter().map(|(suite, _)| suite.name.as_str()).collect();
+        bail!("failed: {}; the logs are in {}", names.join(", "), scratch.display());
+    }
+    Ok(())
+}
+
+/// Runs prepared suites in up to `n_lanes` lanes, each with a new broker of `program`, and returns
+/// those that fail.
+///
+/// # Errors
+/// Fails if a lane's broker does not start, or exits.
+pub(crate) fn run_against(
+    program: &Path,
+    suites: &[Suite],
+    n_lanes: u16,
+    scratch: &Path,
+) -> anyhow::Result<Vec<(Suite, Outcome)>> {
+    let mut lanes = Vec::new();
+    let mut brokers = Vec::new();
+    for ports in lane_ports(n_lanes)?.into_iter().take(suites.len()) {
+        let folder = scratch.join(format!("lane-{}", lanes.len() + 1));
+        std::fs::create_dir_all(&folder)?;
+        let broker = Broker::start_program(program, &folder)?;
+        lanes.push(Lane { address: broker.address().clone(), ports });
+        brokers.push(broker);
+    }
+    let failed = run_in_lanes(suites, &lanes, scratch)?;
     for broker in &mut brokers {
         broker.check_alive()?;
     }
-    if !failed.is_empty() {
-        bail!("failed: {}; the logs are in {}", failed.join(", "), scratch.display());
-    }
-    Ok(())
+    Ok(failed)
 }
 
 /// The broker and the ports that one suite at a time has to itself.
 struct Lane {
     address: Address,
     ports: RangeInclusive<u16>,
+}
+
+fn lane_ports(n_lanes: u16) -> anyhow::Result<Vec<RangeInclusive<u16>>> {
+    let range = std::env::var(PORTS_VARIABLE).unwrap_or_else(|_| DEFAULT_PORTS.to_owned());
+    split_ports(&range, n_lanes)
 }
 
 /// Divides the range `FIRST-LAST` into equal parts.
@@ -106,169 +116,41 @@ fn split_ports(range: &str, n_parts: u16) -> anyhow::Result<Vec<RangeInclusive<u
     split().with_context(|| format!("{PORTS_VARIABLE} is `{range}`, not a range FIRST-LAST"))
 }
 
-/// One suite of `interop-tests/`.
-struct Suite {
-    name: String,
-    run: PathBuf,
-    with_long_runs: bool,
-}
-
-impl Suite {
-    fn command(&self) -> Command {
-        let mut command = process::command(&self.run);
-        command.envs(programs::lapin_tests().map(|tests| ("LEVERET_LAPIN_TESTS", tests)));
-        if !self.with_long_runs {
-            long_runs::deselect(&mut command, &self.name);
-        }
-        command
-    }
-
-    fn run_limit(&self) -> Duration {
-        if self.name == "links" { LINKS_RUN_LIMIT } else { RUN_LIMIT }
-    }
-}
-
-fn choose(folder: &Path, options: &Options) -> anyhow::Result<Vec<Suite>> {
-    let names = &options.names;
-    let with_long_runs = options.all || !names.is_empty();
-    let mut programs = Vec::new();
-    let entries = std::fs::read_dir(folder)
-        .with_context(|| format!("{} cannot be read", folder.display()))?;
-    for entry in entries {
-        let path = entry?.path();
-        let run = path.join("run");
-        if let (true, Some(name)) = (run.is_file(), path.file_name()) {
-            programs.push(Suite { name: name.to_string_lossy().into_owned(), run, with_long_runs });
-        }
-    }
-    programs.sort_by(|a, b| a.name.cmp(&b.name));
-    if let Some(unknown) = names.iter().find(|name| programs.iter().all(|p| p.name != **name)) {
-        let known: Vec<_> = programs.iter().map(|program| program.name.as_str()).collect();
-        bail!("there is no interop test `{unknown}`; there are: {}", known.join(", "));
-    }
-    programs.retain(|program| names.is_empty() || names.contains(&program.name));
-    let rank = |name: &str| LONGEST.iter().position(|long| *long == name).unwrap_or(LONGEST.len());
-    programs.sort_by_key(|program| rank(&program.name));
-    if programs.is_empty() {
-        bail!("{} holds no test", folder.display());
-    }
-    Ok(programs)
-}
-
-/// Installs each suite's dependencies first, so that `RUN_LIMIT` covers only the tests.
-fn prepare(programs: &[Suite], scratch: &Path) -> anyhow::Result<()> {
-    for program in programs {
-        println!("preparing {}", program.name);
-        let log = scratch.join(format!("{}.prepare.log", program.name));
-        let ended = process::logged(program.command().arg("prepare"), &log, PREPARE_LIMIT)?;
-        if !matches!(ended, Ended::Exited(status) if status.success()) {
-            print_log_tail(&log);
-            bail!("{} could not be prepared; its log is {}", program.name, log.display());
-        }
-    }
-    Ok(())
-}
-
-/// Runs each suite in the next free lane. Returns the counts and the names of the failed suites.
-fn run_all(
-    programs: &[Suite],
+/// Runs each suite in the next free lane, and returns those that fail.
+fn run_in_lanes(
+    suites: &[Suite],
     lanes: &[Lane],
     scratch: &Path,
-) -> anyhow::Result<(Tally, Vec<String>)> {
-    let next = AtomicUsize::new(0);
-    let take = || programs.get(next.fetch_add(1, Ordering::Relaxed));
-    let log_of = |program: &Suite| scratch.join(format!("{}.log", program.name));
-    let (report, reports) = std::sync::mpsc::channel();
-    std::thread::scope(|scope| {
-        for lane in lanes {
-            let report = report.clone();
-            scope.spawn(move || {
-                while let Some(program) = take() {
-                    let started = Instant::now();
-                    let result = run_one(program, lane, &log_of(program));
-                    if report.send((program, result, started.elapsed())).is_err() {
-                        // An error has ended the run.
-                        break;
-                    }
-                }
-            });
+) -> anyhow::Result<Vec<(Suite, Outcome)>> {
+    let mut sum = Tally::default();
+    let mut n_ended = 0;
+    let mut failed = Vec::new();
+    let run = |suite: &Suite, lane: &Lane| suite.run(lane, scratch);
+    lanes::run(suites, lanes, run, |suite, outcome, time| {
+        sum += outcome.tally;
+        n_ended += 1;
+        println!(
+            "interop {n_ended}/{} {}: {} ({:.1} s){}",
+            suites.len(),
+            suite.name,
+            outcome.tally,
+            time.as_secs_f64(),
+            outcome.problem.as_deref().map(|text| format!(" - {text}")).unwrap_or_default()
+        );
+        if outcome.problem.is_some() {
+            process::print_tail(&outcome.output);
+            failed.push((suite.clone(), outcome));
         }
-        drop(report);
-        let (mut sum, mut failed) = (Tally::default(), Vec::new());
-        for (index, (program, result, time)) in reports.into_iter().enumerate() {
-            let (tally, problem) = result?;
-            sum += tally;
-            println!(
-                "interop {}/{} {}: {tally} ({:.1} s){}",
-                index + 1,
-                programs.len(),
-                program.name,
-                time.as_secs_f64(),
-                problem.as_deref().map(|text| format!(" - {text}")).unwrap_or_default()
-            );
-            if problem.is_some() {
-                print_log_tail(&log_of(program));
-                failed.push(program.name.clone());
-            }
-        }
-        Ok((sum, failed))
-    })
-}
-
-/// Runs one suite. Returns its counts and, if it failed, the reason.
-fn run_one(program: &Suite, lane: &Lane, log: &Path) -> anyhow::Result<(Tally, Option<String>)> {
-    let limit = program.run_limit();
-    let ended = process::logged(&mut command(program, lane), log, limit)?;
-    let output = std::fs::read(log).with_context(|| format!("{} is gone", log.display()))?;
-    let output = String::from_utf8_lossy(&output);
-    let omissions = test::left_out(&output);
-    for &what in &omissions {
-        test::leave_out(what.to_owned());
-    }
-    let read = Tally::read(&output);
-    let mut tally = read.unwrap_or_default();
-    let problem = match ended {
-        Ended::TimedOut => Some(format!("timed out after {} s", limit.as_secs())),
-        Ended::Exited(status) if !status.success() => Some(status.to_string()),
-        Ended::Exited(_) if read.is_none() && !omissions.is_empty() => None,
-        Ended::Exited(_) if read.is_none() => Some("no test counts in its output".to_owned()),
-        Ended::Exited(_) if tally.passed == 0 => Some("no test passed".to_owned()),
-        Ended::Exited(_) if tally.failed > 0 => Some("tests failed".to_owned()),
-        Ended::Exited(_) => None,
-    };
-    if problem.is_some() && tally.failed == 0 {
-        // A suite that crashed or hung counts as one failure, so that the total shows it.
-        tally.failed = 1;
-    }
-    Ok((tally, problem))
-}
-
-fn command(suite: &Suite, lane: &Lane) -> Command {
-    let Address { host, amqp, management, program } = &lane.address;
-    let mut command = suite.command();
-    command
-        .env(PORTS_VARIABLE, format!("{}-{}", lane.ports.start(), lane.ports.end()))
-        .env("AMQP_HOST", host)
-        .env("AMQP_PORT", amqp.to_string())
-        .env("AMQP_URL", format!("amqp://guest:guest@{host}:{amqp}/%2F"))
-        .env("MGMT_PORT", management.to_string());
-    if let Some(program) = program {
-        command.env("LEVERET_BIN", program);
-    }
-    command
-}
-
-pub(crate) fn print_log_tail(log: &Path) {
-    let text = std::fs::read(log).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().collect();
-    for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
-        println!("    {line}");
-    }
+        Ok(())
+    })?;
+    println!("{sum}");
+    Ok(failed)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -296,11 +178,15 @@ mod tests {
             Command::new("sh").args(write).arg(&passing).arg(script).status().unwrap().success()
         );
         let suites = [("a", passing.clone()), ("b", "false".into()), ("c", passing)]
-            .map(|(name, run)| Suite { name: name.to_owned(), run, with_long_runs: true });
+            .map(|(name, run)| Suite::new(name, run));
         let address = Address::parse("127.0.0.1:1", 1).unwrap();
         let lanes = [1, 2].map(|port| Lane { address: address.clone(), ports: port..=port });
-        let outcome = run_all(&suites, &lanes, &scratch).unwrap();
+        let failed = run_in_lanes(&suites, &lanes, &scratch).unwrap();
+        let has_log = |suite: &&Suite| scratch.join(format!("{}.log", suite.name)).exists();
+        let n_logs = suites.iter().filter(has_log).count();
         std::fs::remove_dir_all(&scratch).unwrap();
-        assert_eq!(outcome, (Tally { passed: 2, failed: 1 }, vec!["b".to_owned()]));
+        let [(suite, outcome)] = &failed[..] else { panic!("{} suites failed", failed.len()) };
+        assert_eq!((suite.name.as_str(), outcome.tally), ("b", Tally { passed: 0, failed: 1 }));
+        assert_eq!(n_logs, 3);
     }
 }

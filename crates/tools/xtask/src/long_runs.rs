@@ -1,7 +1,5 @@
 //! The tests that run only with `--all`, as arguments that make a test runner leave them out.
 
-use std::process::Command;
-
 /// Lines of the form `GROUP TEST`.
 const LIST: &str = include_str!("../long-runs.txt");
 
@@ -10,11 +8,14 @@ pub(crate) fn skip_arguments() -> impl Iterator<Item = &'static str> {
     tests_of("rust").flat_map(|test| ["--skip", test])
 }
 
-/// Makes the pytest that `runner` starts leave out the long tests of a directory.
-pub(crate) fn deselect(runner: &mut Command, directory: &str) {
-    let options = tests_of(directory).map(|test| format!(" --deselect={test}"));
-    let given = std::env::var("PYTEST_ADDOPTS").unwrap_or_default();
-    runner.env("PYTEST_ADDOPTS", given + &options.collect::<String>());
+/// Returns the options that make pytest leave out the long tests of a directory.
+pub(crate) fn pytest_options(directory: &str) -> String {
+    tests_of(directory).map(|test| format!(" --deselect={test}")).collect()
+}
+
+/// Returns whether a test of any group has this name.
+pub(crate) fn contains(name: &str) -> bool {
+    entries().any(|(_, test)| test == name)
 }
 
 fn tests_of(group: &str) -> impl Iterator<Item = &'static str> {

@@ -14,6 +14,9 @@ mod book;
 mod broker;
 mod build;
 mod checkout;
+#[cfg(test)]
+mod ci;
+mod compat;
 mod conda;
 mod deny;
 mod differential;
@@ -22,6 +25,8 @@ mod fmt;
 mod fuzz;
 mod installed;
 mod interop;
+mod lanes;
+mod left_out;
 mod lint;
 mod long_runs;
 mod manual;
@@ -90,6 +95,8 @@ enum Command {
     Soak(soak::Options),
     /// Open the last release's data, and upgrade and roll back a cluster under load.
     Upgrade(upgrade::Options),
+    /// Run the last release's black-box and interop tests, unchanged, against this build.
+    Compat(compat::Options),
     /// Build a tarball and a Debian package of the release binary.
     Package(package::Options),
     /// Build the tarball, Debian package, image context, Helm chart, SBOM and checksums.
@@ -137,6 +144,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             | Command::Differential(_)
             | Command::Soak(_)
             | Command::Upgrade(_)
+            | Command::Compat(_)
             | Command::Installed(_)
     );
     if compiles {
@@ -161,6 +169,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Differential(options) => differential::run(&checkout, &options),
         Command::Soak(options) => soak::run(&checkout, &options),
         Command::Upgrade(options) => upgrade::run(&checkout, &options),
+        Command::Compat(options) => compat::run(&checkout, &options),
         Command::Package(options) => package::run(&checkout, &options),
         Command::Release(options) => release::run(&checkout, &options),
         Command::Book => book::run(&checkout),

@@ -14,6 +14,9 @@ use crate::programs;
 /// Interval at which a child is polled for its exit.
 const POLL: Duration = Duration::from_millis(20);
 
+/// Number of lines that [`print_tail`] shows.
+const TAIL_LINES: usize = 80;
+
 /// Returns a command without the variables that `cargo run` set for this process. Build scripts
 /// that watch them would otherwise rerun on every switch between `cargo` and `cargo xtask`.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
@@ -35,6 +38,13 @@ pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
     let mut cargo = command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(root).args(args);
     cargo
+}
+
+/// Gives the pytest that `runner` starts these options, beside the user's own, and makes it list
+/// its skipped tests as well as the failed ones.
+pub(crate) fn configure_pytest(runner: &mut Command, options: &str) {
+    let given = std::env::var("PYTEST_ADDOPTS").unwrap_or_default();
+    runner.env("PYTEST_ADDOPTS", format!("-rfEs {given} {options}"));
 }
 
 /// Builds a binary with the dev profile. The whole workspace is selected, so that the dependencies
@@ -83,6 +93,12 @@ pub(crate) enum Ended {
     TimedOut,
 }
 
+impl Ended {
+    pub(crate) fn is_success(&self) -> bool {
+        matches!(self, Self::Exited(status) if status.success())
+    }
+}
+
 /// Runs a command with its output in `log`, and kills its process group after `limit`.
 ///
 /// # Errors
@@ -112,6 +128,20 @@ pub(crate) fn logged(command: &mut Command, log: &Path, limit: Duration) -> anyh
             return Ok(Ended::TimedOut);
         }
         std::thread::sleep(POLL);
+    }
+}
+
+/// Returns the text of a log file.
+pub(crate) fn read_log(log: &Path) -> anyhow::Result<String> {
+    let bytes = std::fs::read(log).with_context(|| format!("{} cannot be read", log.display()))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Prints the last lines of an output, indented.
+pub(crate) fn print_tail(output: &str) {
+    let lines: Vec<&str> = output.lines().collect();
+    for line in &lines[lines.len().saturating_sub(TAIL_LINES)..] {
+        println!("    {line}");
     }
 }
 

@@ -3,10 +3,10 @@
 //! Later steps of the same process then need no cargo, which admits one build at a time.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::Command;
 use std::sync::OnceLock;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde_json::Value;
 
 use crate::checkout::Checkout;
@@ -21,18 +21,32 @@ const LAPIN_TARGET: &str = "interop_lapin";
 static LAPIN_TESTS: OnceLock<PathBuf> = OnceLock::new();
 
 pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
-    let build = ["build", "--workspace", "--message-format=json-render-diagnostics"];
-    let mut cargo = process::cargo(checkout.root(), &build);
-    cargo.args(["--test", LAPIN_TARGET]).args(BINARIES.iter().flat_map(|name| ["--bin", name]));
-    let output = cargo.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
-    ensure!(output.status.success(), "the build failed ({})", output.status);
-    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-    let executable = (messages.flatten())
-        .filter(|message| message["target"]["name"] == LAPIN_TARGET)
-        .find_map(|message| message["executable"].as_str().map(PathBuf::from))
-        .context("cargo did not report the executable of the lapin tests")?;
+    let mut cargo = process::cargo(checkout.root(), &["build", "--workspace"]);
+    cargo.args(BINARIES.iter().flat_map(|name| ["--bin", name]));
+    let [(_, executable)] = build_tests(&mut cargo, [LAPIN_TARGET])?;
     LAPIN_TESTS.get_or_init(|| executable);
     Ok(())
+}
+
+/// Runs `cargo build` with further test targets, and returns each with its executable.
+///
+/// # Errors
+/// Fails if the build fails.
+pub(crate) fn build_tests<'a, const N: usize>(
+    cargo: &mut Command,
+    targets: [&'a str; N],
+) -> anyhow::Result<[(&'a str, PathBuf); N]> {
+    cargo.args(targets.iter().flat_map(|name| ["--test", name]));
+    let output = process::stdout(cargo.arg("--message-format=json-render-diagnostics"))?;
+    let messages: Vec<Value> = output.lines().flat_map(serde_json::from_str).collect();
+    let mut built = targets.map(|name| (name, PathBuf::new()));
+    for (name, executable) in &mut built {
+        *executable = (messages.iter())
+            .filter(|message| message["target"]["name"] == *name)
+            .find_map(|message| message["executable"].as_str().map(PathBuf::from))
+            .with_context(|| format!("cargo did not report the executable of {name}"))?;
+    }
+    Ok(built)
 }
 
 /// Whether this process has built the binary already.

@@ -8,8 +8,7 @@ use std::process::Command;
 
 use anyhow::bail;
 
-use crate::process;
-use crate::test::leave_out;
+use crate::{left_out, process};
 
 /// The task that tools are needed for. Each scope includes the earlier ones.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -33,7 +32,7 @@ struct Need {
     brew: &'static str,
 }
 
-const NEEDS: [Need; 18] = [
+const NEEDS: [Need; 20] = [
     Need {
         name: "a C compiler",
         why: "the allocator and the TLS primitives are C",
@@ -201,6 +200,27 @@ const NEEDS: [Need; 18] = [
         dnf: "python3-devel",
         brew: "",
     },
+    Need {
+        name: "Java",
+        why: "the interop tests of openapi-generator",
+        scope: Scope::Test,
+        present: || process::output_of("java", &["-version"]).is_some(),
+        apt: "default-jre-headless",
+        dnf: "java-latest-openjdk-headless",
+        brew: "openjdk",
+    },
+    Need {
+        name: "rsync and flock",
+        why: "the test of `.ci/run`",
+        scope: Scope::Test,
+        present: || {
+            let there = |program| process::output_of(program, &["--version"]).is_some();
+            ["rsync", "flock"].into_iter().all(there)
+        },
+        apt: "rsync util-linux",
+        dnf: "rsync util-linux",
+        brew: "rsync flock",
+    },
 ];
 
 /// Debian packages that start a system service of the same name. The tests run their own servers.
@@ -224,11 +244,11 @@ pub(crate) fn run(scope: Scope) -> anyhow::Result<()> {
         if process::output_of("cargo", &["nextest", "--version"]).is_none() {
             println!("setup: cargo-nextest would run the tests in parallel; using `cargo test`");
         }
-        if process::output_of("unshare", &["--map-root-user", "--net", "true"]).is_none() {
-            leave_out(
-                "tests/tests/faults.rs and full_disk.rs: network namespaces are not available"
-                    .to_owned(),
-            );
+        if !has_namespaces() {
+            left_out::report(
+                "the Rust tests of network faults and full disks: namespaces or nftables are not \
+                 available",
+            )?;
         }
     }
     Ok(())
@@ -334,6 +354,13 @@ fn has_python_headers() -> bool {
 fn has_network_tools() -> bool {
     let there = |program| process::output_of(program, &["-V"]).is_some();
     !cfg!(target_os = "linux") || ["unshare", "ip", "nft"].into_iter().all(there)
+}
+
+/// Tries everything without which the Rust tests that need namespaces pass without running.
+fn has_namespaces() -> bool {
+    let namespaces = ["--map-root-user", "--net", "--mount", "--pid", "--fork", "--mount-proc"];
+    let script = ["sh", "-c", "nft list ruleset && mount -t tmpfs tmpfs /run"];
+    process::output_of("unshare", &[&namespaces[..], &script].concat()).is_some()
 }
 
 /// Looks for the same browser names as `interop-tests/web/run`.

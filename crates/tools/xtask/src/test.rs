@@ -4,7 +4,7 @@
 //! at the lowest priority. No step starts after a failure, and the run prints the command that
 //! repeats the failed one.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::process::Stdio;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,12 +13,12 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 
 use crate::checkout::Checkout;
-use crate::process;
+use crate::{left_out, process};
 
 #[derive(Args)]
 pub(crate) struct Options {
     /// Include the longest runs: the tests in crates/tools/xtask/long-runs.txt, longer fuzzing and
-    /// soak runs, and every upgrade test.
+    /// soak runs, every upgrade test, and the tests of the last release.
     #[arg(long)]
     all: bool,
 }
@@ -56,38 +56,33 @@ const CONTAINERS: [Step; 1] =
     [Step { default: "installed", all: "installed --all", what: "the packages and the image" }];
 
 /// These steps get only idle processor time, so they must not depend on timing.
-const BACKGROUND: [Step; 5] = [
+const BACKGROUND: [Step; 6] = [
     Step::same("features", "each crate is compiled once"),
     Step::same("lint", "clippy, ruff, mypy, ESLint"),
     Step::same("unit --no-run", "building the Rust tests"),
+    Step {
+        default: "unit --only virtual-time",
+        all: "unit --only virtual-time --all",
+        what: "unit tests and simulators",
+    },
     Step::same("api", "the Rust API against the last release"),
     Step { default: "fuzz --seconds 5", all: "fuzz", what: "parser fuzzing" },
 ];
 
-/// The Rust tests keep every core busy, and many of them have timeouts.
-const LAST: [Step; 1] = [Step { default: "unit", all: "unit --all", what: "the Rust tests" }];
+/// These tests have timeouts, and some keep every core busy.
+const LAST: [Step; 1] = [Step {
+    default: "unit --only real-time",
+    all: "unit --only real-time --all",
+    what: "black-box tests, and unit tests with sockets",
+}];
+
+/// This step takes as long as all others, so only `--all` has it.
+const COMPAT: [Step; 1] = [Step::same("compat --all", "the tests of the last release")];
 
 impl Step {
     const fn same(arguments: &'static str, what: &'static str) -> Self {
         Self { default: arguments, all: arguments, what }
     }
-}
-
-/// The checks that could not run on this machine.
-static LEFT_OUT: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-/// Reports a check that cannot run on this machine; `run` repeats the list in its summary.
-pub(crate) fn leave_out(what: String) {
-    println!("LEFT OUT: {what}");
-    let mut all = lock(&LEFT_OUT);
-    if !all.contains(&what) {
-        all.push(what);
-    }
-}
-
-/// Returns the checks that a child process reports as impossible on this machine.
-pub(crate) fn left_out(output: &str) -> Vec<&str> {
-    output.lines().filter_map(|line| line.strip_prefix("LEFT OUT: ")).collect()
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
@@ -101,6 +96,9 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         progress.run(&BROKERS, crate::run_line);
     });
     progress.run(&LAST, crate::run_line);
+    if options.all {
+        progress.run(&COMPAT, crate::run_line);
+    }
     progress.print_table(started.elapsed());
     if let Some(line) = progress.failed() {
         bail!("a step failed; `cargo xtask {line}` repeats it alone");
@@ -145,15 +143,13 @@ impl Progress {
     }
 
     fn print_table(&self, total: Duration) {
-        println!("\n{:<18} {:<7} {:>8}", "step", "result", "time");
+        println!("\n{:<30} {:<7} {:>8}", "step", "result", "time");
         for Outcome { line, passed, time } in lock(&self.outcomes).iter() {
             let result = if *passed { "ok" } else { "FAILED" };
-            println!("{line:<18} {result:<7} {:>6.1} s", time.as_secs_f64());
+            println!("{line:<30} {result:<7} {:>6.1} s", time.as_secs_f64());
         }
-        println!("{:<26} {:>6.1} s\n", "elapsed; steps overlap", total.as_secs_f64());
-        for what in lock(&LEFT_OUT).iter() {
-            println!("LEFT OUT: {what}");
-        }
+        println!("{:<38} {:>6.1} s\n", "elapsed; steps overlap", total.as_secs_f64());
+        left_out::print_summary();
     }
 }
 
@@ -165,10 +161,10 @@ fn run_in_background(checkout: &Checkout, line: &str) -> anyhow::Result<()> {
     nice.args(["-n", "19"]).arg(checkout.xtask()).args(line.split(' '));
     nice.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
     let status = nice.status().context("cannot start `nice`")?;
-    let output = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
+    let output = process::read_log(&log)?;
     println!("\n== output of {line}\n{output}== end of {line}");
-    lock(&LEFT_OUT).extend(left_out(&output).into_iter().map(str::to_owned));
     ensure!(status.success(), "{status}");
+    left_out::report_from(&output)?;
     Ok(())
 }
 
@@ -182,7 +178,7 @@ mod tests {
 
     #[test]
     fn every_step_is_a_valid_command() {
-        let all = [&FIRST[..], &FOREGROUND, &BROKERS, &CONTAINERS, &BACKGROUND, &LAST];
+        let all = [&FIRST[..], &FOREGROUND, &BROKERS, &CONTAINERS, &BACKGROUND, &LAST, &COMPAT];
         for step in all.into_iter().flatten() {
             for line in [step.default, step.all] {
                 assert!(crate::parse_line(line).is_ok(), "{line}");
@@ -199,11 +195,5 @@ mod tests {
         let lines: Vec<_> = lock(&progress.outcomes).iter().map(|outcome| outcome.line).collect();
         assert_eq!(lines, ["interop --all", "differential", "soak"]);
         assert_eq!(progress.failed(), Some("soak"));
-    }
-
-    #[test]
-    fn only_lines_that_start_with_the_label_are_omissions() {
-        let output = "..ss\nLEFT OUT: 2 tests\nE assert 'LEFT OUT: x'\n2 passed, 2 skipped in 1s";
-        assert_eq!(left_out(output), ["2 tests"]);
     }
 }

@@ -13,13 +13,13 @@ use anyhow::{Context, bail};
 use clap::Args;
 
 use crate::checkout::Checkout;
+use crate::left_out;
 use crate::process::{self, Ended};
-use crate::{interop, test};
 use release::Release;
 
-/// Timeout for one test file, several times its normal duration. Reaching it kills the tests and
-/// their brokers.
-const RUN_LIMIT: Duration = Duration::from_mins(8);
+/// Timeout for one test file, with its long runs and on a slow machine. Reaching it kills the tests
+/// and their brokers.
+const RUN_LIMIT: Duration = Duration::from_mins(30);
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -69,17 +69,9 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// The binary of a release. Without its commit, its tests are reported as left out.
+/// The binary of a release, unless the git history lacks it.
 fn built(checkout: &Checkout, release: &Release) -> anyhow::Result<Option<PathBuf>> {
-    let binary = release::binary(checkout, release)?;
-    if binary.is_none() {
-        let Release { version, commit, .. } = release;
-        test::leave_out(format!(
-            "the upgrade from {version}: this checkout has no git history with commit {commit} to build it from; \
-             run `git fetch --unshallow` in a shallow clone, or give the last release's binary to `cargo xtask upgrade --from PATH`"
-        ));
-    }
-    Ok(binary)
+    Ok(release.build(checkout, "the upgrade")?.map(|build| build.binary()))
 }
 
 /// The tests run in another working directory, so they need an absolute path.
@@ -93,6 +85,7 @@ fn absolute_binary(path: &Path) -> anyhow::Result<PathBuf> {
 fn runner(checkout: &Checkout) -> Command {
     let mut command = process::command(checkout.root().join("tests/upgrade/run"));
     command.env("LEVERET_BIN", checkout.dev_program("leveret"));
+    process::configure_pytest(&mut command, "");
     command
 }
 
@@ -100,7 +93,9 @@ fn run_tests(runner: &mut Command, name: &str, scratch: &Path) -> anyhow::Result
     println!("upgrade: {name}");
     let log = scratch.join(format!("{name}.log"));
     let ended = process::logged(runner, &log, RUN_LIMIT)?;
-    interop::print_log_tail(&log);
+    let output = process::read_log(&log)?;
+    process::print_tail(&output);
+    left_out::report_from(&output)?;
     match ended {
         Ended::Exited(status) if status.success() => Ok(()),
         Ended::Exited(status) => bail!("{name} failed ({status}); its log is {}", log.display()),

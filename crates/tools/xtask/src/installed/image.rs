@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use super::daemon::Daemon;
 use super::{Options, capture, deliver, eventually, kubernetes};
 use crate::checkout::Checkout;
-use crate::{long_runs, process};
+use crate::{left_out, long_runs, process};
 
 /// Maximum size of the image besides its base and the binary, in bytes. The binary does not count,
 /// because this one is a development build.
@@ -33,10 +33,11 @@ pub(super) fn check(
     // These tests use the failover suite's load, and therefore its environment.
     let mut tests = suite(checkout, daemon, "failover")?;
     tests.env("DOCKER_HOST", daemon.host()).env("PATH", kubernetes::search_path(checkout)?);
-    if !options.all {
-        long_runs::deselect(&mut tests, "containers");
-    }
-    print!("{}", capture(tests.arg(checkout.root().join("tests/containers")))?);
+    let skipped = if options.all { String::new() } else { long_runs::pytest_options("containers") };
+    process::configure_pytest(&mut tests, &skipped);
+    let output = capture(tests.arg(checkout.root().join("tests/containers")))?;
+    print!("{output}");
+    left_out::report_from(&output)?;
     Ok(())
 }
 

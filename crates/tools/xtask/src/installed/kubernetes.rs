@@ -4,8 +4,7 @@ use std::ffi::OsString;
 
 use super::capture;
 use crate::checkout::Checkout;
-use crate::process;
-use crate::test::leave_out;
+use crate::{left_out, process};
 
 /// The conda-forge packages, which Debian does not have.
 const PACKAGES: [&str; 4] =
@@ -24,7 +23,9 @@ pub(super) fn search_path(checkout: &Checkout) -> anyhow::Result<OsString> {
         let mut install = process::command("micromamba");
         install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
         if let Err(error) = capture(install.arg(&prefix).args(PACKAGES)) {
-            leave_out(format!("the Helm chart: cannot install helm and an API server: {error}"));
+            left_out::report(&format!(
+                "the Helm chart: cannot install helm and an API server: {error}"
+            ))?;
         }
     }
     Ok(std::env::join_paths(std::env::split_paths(&path).chain([programs]))?)

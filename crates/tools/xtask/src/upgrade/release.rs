@@ -1,4 +1,4 @@
-//! The binaries of releases, built from the git history once and cached in the target directory.
+//! The releases, built from the git history once and cached in the target directory.
 //!
 //! A release must not be built in the current target directory: cargo may give the workspace's
 //! crates the same artifact names in both source trees, and could then take the release's for
@@ -13,80 +13,162 @@ use std::process::Command;
 use anyhow::Context;
 
 use crate::checkout::Checkout;
-use crate::{api, process, workspace};
+use crate::{api, left_out, process, programs, workspace};
 
-/// A release that the upgrade tests run.
+/// A release that this build is compared with.
 pub(crate) struct Release {
     pub(crate) version: &'static str,
-    pub(crate) commit: &'static str,
+    commit: &'static str,
+    /// The highest feature level that it has.
+    pub(crate) level: u8,
 }
 
 /// The last release.
 pub(crate) const LAST: Release =
-    Release { version: "0.3.0", commit: "6cbc905a6fa9a9b12b186f045b011a78cb1ab645" };
+    Release { version: "0.4.0", commit: "d90a7a332bab0d46caa6a633099c90252e5e2f83", level: 3 };
 
 /// The earlier releases from which a cluster upgrades directly.
-pub(super) const EARLIER: [Release; 2] = [
-    Release { version: "0.2.0", commit: "c630e278c9ddae8dd3071a3bddf855b71476948c" },
-    Release { version: "0.1.0", commit: "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a" },
+pub(crate) const EARLIER: [Release; 3] = [
+    Release { version: "0.3.0", commit: "6cbc905a6fa9a9b12b186f045b011a78cb1ab645", level: 2 },
+    Release { version: "0.2.0", commit: "c630e278c9ddae8dd3071a3bddf855b71476948c", level: 1 },
+    Release { version: "0.1.0", commit: "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a", level: 0 },
 ];
 
-const BINARY: &str = "leveret";
+/// The test targets whose executables a build keeps.
+const BLACK_BOX: &str = "black_box";
+const LAPIN: &str = "interop_lapin";
+
+/// The directories in which cargo keeps the intermediate files of a profile.
+const UNIT_DIRECTORIES: [&str; 3] = [".fingerprint", "build", "deps"];
 
 /// Paths per `cp` command, far below the system's limit on the length of arguments.
 const PATHS_PER_COPY: usize = 200;
 
-/// The cached binary, built first if necessary; `None` if the checkout's history does not have the
-/// commit.
-///
-/// # Errors
-/// When the sources cannot be exported or do not build.
-pub(super) fn binary(checkout: &Checkout, release: &Release) -> anyhow::Result<Option<PathBuf>> {
-    cached(checkout, release, BINARY)
+impl Release {
+    /// Returns the cached build, after making it if necessary. If the git history lacks the
+    /// release, reports `check` as left out and returns `None`.
+    ///
+    /// # Errors
+    /// Fails if the sources cannot be exported or do not build.
+    pub(crate) fn build(&self, checkout: &Checkout, check: &str) -> anyhow::Result<Option<Build>> {
+        let Self { version, commit, .. } = *self;
+        let cache = checkout.target().join("released");
+        fs::create_dir_all(&cache)?;
+        // The steps `api` and `upgrade` can run at the same time.
+        let _building = lock(&cache.join("lock"))?;
+        let build = Build { folder: cache.join(commit) };
+        let has_api = commit == LAST.commit;
+        if build.marker().exists() && (!has_api || build.api().exists()) {
+            return Ok(Some(build));
+        }
+        if !has_commit(checkout.root(), commit) {
+            left_out::report(&format!(
+                "{check} of {version}: this checkout has no git history with commit {commit}; run \
+                 `git fetch --unshallow` in a shallow clone"
+            ))?;
+            return Ok(None);
+        }
+        println!("building leveret {version}: some minutes, once");
+        build.lay_out(checkout, commit)?;
+        build.compile()?;
+        if has_api {
+            api::document(checkout, build.cargo(), &build.api())?;
+        }
+        build.finish()?;
+        Ok(Some(build))
+    }
 }
 
-/// The cached directory with the rustdoc JSON of the last release, like [`binary`].
-pub(crate) fn api(checkout: &Checkout) -> anyhow::Result<Option<PathBuf>> {
-    cached(checkout, &LAST, &api::folder_name())
+/// The sources of a release and the programs that were built from them. The tests contain the
+/// paths of both, so they stay where they were built.
+pub(crate) struct Build {
+    folder: PathBuf,
 }
 
-/// Returns one product of a release's build, which makes all of them.
-fn cached(checkout: &Checkout, release: &Release, name: &str) -> anyhow::Result<Option<PathBuf>> {
-    let Release { version, commit, .. } = *release;
-    let cache = checkout.target().join("released").join(commit);
-    fs::create_dir_all(&cache)?;
-    // The steps `api` and `upgrade` can run at the same time.
-    let _building = lock(&cache.with_file_name("lock"))?;
-    if cache.join(name).exists() {
-        return Ok(Some(cache.join(name)));
+impl Build {
+    pub(crate) fn source(&self) -> PathBuf {
+        self.folder.join("source")
     }
-    if !has_commit(checkout.root(), commit) {
-        return Ok(None);
+
+    pub(crate) fn binary(&self) -> PathBuf {
+        self.programs().join("leveret")
     }
-    println!("building leveret {version}: some minutes, once");
-    let work = checkout.scratch("released")?;
-    let (source, target) = (work.join("source"), work.join("target"));
-    export(checkout.root(), commit, &source)?;
-    copy_dependencies(&checkout.target().join("debug"), &target.join("debug"))?;
-    // The compiler wrapper keeps RocksDB's objects there, should the release need to rebuild them.
-    let objects = checkout.target().join("rocksdb");
-    fs::create_dir_all(&objects)?;
-    std::os::unix::fs::symlink(objects, target.join("rocksdb"))?;
-    use_profiles_of(checkout.root(), &source)?;
-    let cargo = || cargo(&source, &target);
-    // The example selects the features of the tests, which the copied dependencies have.
-    let build = ["build", "--locked", "--workspace", "--bin", BINARY, "--example", "fuzz_smoke"];
-    process::show(cargo().args(build))?;
-    // Renames, so that an interrupted run leaves nothing partial in the cache.
-    fs::rename(target.join("debug").join(BINARY), cache.join(BINARY))
-        .context("the release built no binary")?;
-    let api = cache.join(api::folder_name());
-    if commit == LAST.commit && !api.exists() {
-        api::document(checkout, cargo(), &work.join("api"))?;
-        fs::rename(work.join("api"), api)?;
+
+    pub(crate) fn black_box_tests(&self) -> PathBuf {
+        self.programs().join(BLACK_BOX)
     }
-    fs::remove_dir_all(&work)?;
-    Ok(Some(cache.join(name)))
+
+    pub(crate) fn lapin_tests(&self) -> PathBuf {
+        self.programs().join(LAPIN)
+    }
+
+    /// Returns the library that the black-box tests preload into the broker.
+    pub(crate) fn power_loss_library(&self) -> PathBuf {
+        self.programs().join("libleveret_power_loss.so")
+    }
+
+    /// Returns the directory of rustdoc JSON, which only the last release has.
+    pub(crate) fn api(&self) -> PathBuf {
+        self.folder.join(api::folder_name())
+    }
+
+    fn target(&self) -> PathBuf {
+        self.folder.join("target")
+    }
+
+    fn programs(&self) -> PathBuf {
+        self.target().join("debug")
+    }
+
+    /// Returns the file that an interrupted build lacks.
+    fn marker(&self) -> PathBuf {
+        self.folder.join("complete")
+    }
+
+    /// Replaces the folder with the release's sources and the compiled dependencies.
+    fn lay_out(&self, checkout: &Checkout, commit: &str) -> anyhow::Result<()> {
+        if self.folder.exists() {
+            fs::remove_dir_all(&self.folder)?;
+        }
+        export(checkout.root(), commit, &self.source())?;
+        use_profiles_of(checkout.root(), &self.source())?;
+        copy_dependencies(&checkout.target().join("debug"), &self.programs())?;
+        // The compiler wrapper keeps RocksDB's objects there, should the release rebuild them.
+        let objects = checkout.target().join("rocksdb");
+        fs::create_dir_all(&objects)?;
+        Ok(std::os::unix::fs::symlink(objects, self.target().join("rocksdb"))?)
+    }
+
+    fn compile(&self) -> anyhow::Result<()> {
+        // The test targets select the features that the copied dependencies have.
+        let mut cargo = self.cargo();
+        cargo.args(["build", "--locked", "--workspace", "--lib", "--bin", "leveret"]);
+        for (name, executable) in programs::build_tests(&mut cargo, [BLACK_BOX, LAPIN])? {
+            fs::rename(executable, self.programs().join(name))?;
+        }
+        Ok(())
+    }
+
+    /// Removes the intermediate files, which take gigabytes, and marks the build as complete.
+    fn finish(&self) -> anyhow::Result<()> {
+        for directory in UNIT_DIRECTORIES {
+            fs::remove_dir_all(self.programs().join(directory))?;
+        }
+        for path in list(&self.programs())? {
+            if path.extension().is_some_and(|extension| extension == "rlib") {
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(fs::write(self.marker(), "")?)
+    }
+
+    /// Returns cargo, without a subcommand, for the release's sources.
+    fn cargo(&self) -> Command {
+        let mut cargo = process::cargo(&self.source(), &[]);
+        cargo.env("CARGO_TARGET_DIR", self.target()).env("CARGO_BUILD_BUILD_DIR", self.target());
+        cargo.env("CARGO_INCREMENTAL", "0");
+        cargo
+    }
 }
 
 /// Waits for an exclusive lock, which lasts until the file is dropped.
@@ -108,7 +190,8 @@ fn export(root: &Path, commit: &str, source: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(source)?;
     let mut git = process::command("git");
     process::show(git.current_dir(root).args(["archive", "--output"]).arg(&archive).arg(commit))?;
-    process::show(process::command("tar").arg("-xf").arg(&archive).arg("-C").arg(source))
+    process::show(process::command("tar").arg("-xf").arg(&archive).arg("-C").arg(source))?;
+    Ok(fs::remove_file(archive)?)
 }
 
 /// Copies the artifacts of third-party packages between profile directories, with their
@@ -120,7 +203,7 @@ fn copy_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
     let units = list(&from.join(".fingerprint"))?;
     let third_party = units.iter().filter(|unit| !file_name(unit).starts_with("leveret"));
     let hashes: BTreeSet<_> = third_party.filter_map(|unit| unit_hash(unit)).collect();
-    for directory in [".fingerprint", "build", "deps"] {
+    for directory in UNIT_DIRECTORIES {
         let mut paths = list(&from.join(directory))?;
         paths.retain(|path| unit_hash(path).is_some_and(|hash| hashes.contains(hash)));
         let destination = to.join(directory);
@@ -174,14 +257,6 @@ fn use_profiles_of(root: &Path, source: &Path) -> anyhow::Result<()> {
     let mut manifest = read(source)?;
     manifest.insert("profile".into(), toml::Table::from_iter([("dev".into(), dev)]).into());
     Ok(fs::write(source.join("Cargo.toml"), manifest.to_string())?)
-}
-
-/// Returns cargo, without a subcommand, for the release's sources.
-fn cargo(source: &Path, target: &Path) -> Command {
-    let mut cargo = process::cargo(source, &[]);
-    cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", target);
-    cargo.env("CARGO_INCREMENTAL", "0");
-    cargo
 }
 
 #[cfg(test)]
