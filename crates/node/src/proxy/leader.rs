@@ -398,6 +398,8 @@ impl LeaderProxy {
             if executed.n_restarts(from) == n_restarts {
                 let told = executed.note_change(from, request, ProxyResponse::Applied(outcome));
                 peers.send_event(from, ProxyEvent::Answer { request, queue, told });
+            } else {
+                Rare::ResponseToPreviousProcess.reached();
             }
         };
         self.acks.propose_acked(command.into(), now, Box::new(done));

@@ -11,6 +11,7 @@ use leveret_cluster::metadata::{
     FeatureLevel, LeaderRef, MetadataChanges, NodeState as Liveness, QueueAssignment,
     ReplicaAssignment,
 };
+use leveret_cluster::rare::Rare;
 use leveret_cluster::replication;
 use leveret_cluster::replication::stored::{LogWrite, ReplicaRecovery};
 use leveret_cluster::replication::{RecoveredReplica, Replica};
@@ -218,13 +219,16 @@ impl AssignmentApplier {
             driver.written_upto(),
         );
         queue.set_replicated(true, now, fx);
-        let goes_on_leading = queue.is_leader()
+        let is_still_leader = queue.is_leader()
             && assignment.record.leader == Some(LeaderRef { node, incarnation })
-            && assignment.registered == incarnation
-            // Otherwise rule R16 makes it wait for the others.
-            && (assignment.record.epoch <= Epoch(1)
-                || assignment.record.complete().all(|other| other == node));
-        if !goes_on_leading {
+            && assignment.registered == incarnation;
+        // Rule R16 makes an elected replica wait for the others.
+        let must_compare_logs = assignment.record.epoch > Epoch(1)
+            && assignment.record.complete().any(|other| other != node);
+        if !is_still_leader {
+            queue.step_down(fx);
+        } else if must_compare_logs {
+            Rare::ElectedBeforeFirstEntry.reached();
             queue.step_down(fx);
         }
         driver

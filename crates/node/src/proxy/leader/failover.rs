@@ -20,6 +20,7 @@ use std::sync::Arc;
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeState as Liveness};
+use leveret_cluster::rare::Rare;
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
 use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::{
@@ -380,6 +381,9 @@ impl RollCallDriver {
                     // A member keeps its turn until its own node has cancelled it.
                     Step::Release if queue.is_stream() => self.waiting.notify(id),
                     Step::Release => {
+                        if queue.has_claims(node.0) {
+                            Rare::ClaimsOfLostNodeReleased.reached();
+                        }
                         queue.end_claims(|holder| holder.node == node.0, now, fx);
                         self.remote.consumers().note_claims(node, queue);
                         let released = self.remote.consumers().release((id, node), &[], |_| false);

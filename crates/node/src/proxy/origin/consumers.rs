@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, NodeId};
+use leveret_cluster::rare::Rare;
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::{ProxyRequest, Roster, SettleAction, SettledRange};
 use leveret_engine::seq::RangeSet;
@@ -336,8 +337,12 @@ impl ProxyConsumers {
         let _guard = self.proxies.lock_consumers();
         let (mut flows, mut members) = (BTreeMap::new(), Vec::new());
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
-            let mut taken =
-                self.remote.consumers().locally_unacked(queue.id(), queue.unreserved_ranges());
+            let unacked = queue.unreserved_ranges();
+            let n_unacked: u64 = unacked.iter().map(|range| u64::from(range.n)).sum();
+            let mut taken = self.remote.consumers().locally_unacked(queue.id(), unacked);
+            if taken.len() < n_unacked {
+                Rare::DeposedWithRemoteDeliveries.reached();
+            }
             let left = cell.replica.lock().as_mut().map(|driver| driver.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.established_active_consumer();

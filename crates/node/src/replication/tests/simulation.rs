@@ -65,6 +65,14 @@ use self::scene::Scene;
 /// The number of seeds from which a run must reach every rare branch.
 const LONG_RUN_SEEDS: u64 = 5_000;
 
+/// States that even a long run may miss, each with a seed that reaches it.
+const RARE_STATES: [(Rare, u64); 4] = [
+    (Rare::ClaimsOfLostNodeReleased, 143),
+    (Rare::ElectedBeforeFirstEntry, 1591),
+    (Rare::DeposedWithRemoteDeliveries, 22),
+    (Rare::ResponseToPreviousProcess, 2884),
+];
+
 /// Adds a line to the trace of a scene, if it has one.
 macro_rules! trace {
     ($scene:expr, $($text:tt)*) => {
@@ -97,8 +105,12 @@ struct Report {
 fn every_invariant_holds_whatever_fails() {
     let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 200));
     let (mut n_failed, mut n_confirmed) = (0, 0);
+    let mut missed = Rare::ALL.to_vec();
     for seed in first..first + n {
         let report = simulate(seed, n == 1);
+        for branch in missed.extract_if(.., |branch| branch.count() > 0) {
+            eprintln!("seed {seed} is the first to reach {branch:?}");
+        }
         n_confirmed += report.n_confirmed as u64;
         if let Some(violation) = report.violation {
             n_failed += 1;
@@ -110,17 +122,19 @@ fn every_invariant_holds_whatever_fails() {
     eprintln!("{n_confirmed} messages confirmed; rare branches: {counts:?}");
     assert_eq!(n_failed, 0, "run a single seed to see its trace");
     assert!(n < 200 || n_confirmed > 40 * n, "the runs exercise too little");
-    let missed = Vec::from_iter(Rare::ALL.iter().filter(|branch| branch.count() == 0));
+    missed.retain(|branch| RARE_STATES.iter().all(|(state, _)| state != branch));
     assert!(n < LONG_RUN_SEEDS || missed.is_empty(), "no seed reaches {missed:?}");
 }
 
-/// These seeds reach rare states: claims of a lost node, an election before the first entry, a
-/// leader that is deposed late, and a response to a node's previous process.
 #[test]
 fn invariants_hold_in_rare_states() {
-    let seeds = [1_000_057, 1_001_130, 1_001_184, 1_002_479, 1_002_616, 2_013_062, 2_013_999];
-    for seed in seeds.into_iter().chain([3_001_134, 3_004_234, 3_011_658]) {
+    for (state, seed) in RARE_STATES {
+        let n_before = state.count();
         assert_eq!(simulate(seed, false).violation, None, "seed {seed}");
+        assert!(
+            state.count() > n_before,
+            "seed {seed} no longer reaches {state:?}; `every_invariant_holds` prints one that does"
+        );
     }
 }
 
