@@ -98,7 +98,8 @@ impl Progress {
         if message.is_last {
             *self = Self { sequence: Some(message.id), ..Self::default() };
         } else {
-            (self.partial_id, self.n_partial) = (message.id, message.index.saturating_add(1));
+            self.partial_id = message.id;
+            self.n_partial = message.index.saturating_add(1);
         }
     }
 }
