@@ -159,7 +159,7 @@ impl<'a> Tests<'a> {
         if first.is_empty() {
             return Ok(first);
         }
-        println!("compat: repeating the {} failures, one at a time", first.len());
+        println!("compat: repeating the failures, one at a time");
         let mut second = self.narrowed_to(&first).run(subject, 1, folder.join("second"))?;
         // A suite that names no test can hide any of its failures, in either run.
         let is_repeated = |failure: &Failure, other: &BTreeSet<Failure>| {
