@@ -25,6 +25,9 @@ use subject::Subject;
 /// The suites of releases below this feature level call cargo, and choose their own ports.
 const FIRST_LEVEL: u8 = 2;
 
+/// Number of black-box tests or suites that run at the same time, with no build beside them.
+const N_LANES: u16 = 3;
+
 #[derive(Args)]
 pub(crate) struct Options {
     /// Directories of the release's `interop-tests/`, `black-box`, or the start of a black-box
@@ -155,7 +158,7 @@ impl<'a> Tests<'a> {
     /// Returns the tests that fail, and fail again with the machine to themselves. A released test
     /// that depends on timing cannot be repaired, so a single failure is only printed.
     fn run_twice(&self, subject: &Subject, folder: &Path) -> anyhow::Result<BTreeSet<Failure>> {
-        let first = self.run(subject, interop::N_LANES, folder.join("first"))?;
+        let first = self.run(subject, N_LANES, folder.join("first"))?;
         if first.is_empty() {
             return Ok(first);
         }

@@ -17,8 +17,9 @@ use crate::tally::Tally;
 use crate::{lanes, process, programs};
 pub(crate) use suite::{Outcome, Suite};
 
-/// Number of suites that run at the same time. More would compete for two cores, and time out.
-pub(crate) const N_LANES: u16 = 3;
+/// Number of suites that run at the same time. On two cores, a third only slows down the others
+/// and the steps in the background.
+const N_LANES: u16 = 2;
 
 /// Names the ports that a suite may give to brokers of its own, as `FIRST-LAST`.
 const PORTS_VARIABLE: &str = "LEVERET_TEST_PORTS";

@@ -15,11 +15,9 @@ use crate::{left_out, long_runs};
 /// Timeout for `run prepare`, which downloads or compiles dependencies once.
 const PREPARE_LIMIT: Duration = Duration::from_mins(20);
 
-/// Timeout for one suite's tests. The suite `web` needs seven minutes beside a build on two cores.
-const RUN_LIMIT: Duration = Duration::from_mins(15);
-
-/// Timeout for the suite `links`, which may start and kill dozens of RabbitMQ nodes.
-const LINKS_RUN_LIMIT: Duration = Duration::from_mins(30);
+/// Timeout for one suite's tests. `web` can need half of it on two slow cores, and `links` may
+/// start and kill dozens of RabbitMQ nodes.
+const RUN_LIMIT: Duration = Duration::from_mins(30);
 
 /// These suites start first, so that the lanes end at about the same time.
 const LONGEST: [&str; 4] = ["web", "links", "failover", "guide"];
@@ -94,16 +92,15 @@ impl Suite {
 
     /// Runs the tests, with their output in `scratch`.
     pub(super) fn run(&self, lane: &Lane, scratch: &Path) -> anyhow::Result<Outcome> {
-        let limit = if self.name == "links" { LINKS_RUN_LIMIT } else { RUN_LIMIT };
         let log = scratch.join(format!("{}.log", self.name));
-        let ended = process::logged(&mut self.command_in(lane), &log, limit)?;
+        let ended = process::logged(&mut self.command_in(lane), &log, RUN_LIMIT)?;
         let output = process::read_log(&log)?;
         let has_left_out = left_out::report_from(&output)?;
         let read = Tally::read(&output);
         let mut tally = read.unwrap_or_default();
         let is_complete = read.is_some() && !matches!(ended, Ended::TimedOut);
         let problem = match ended {
-            Ended::TimedOut => Some(format!("timed out after {} s", limit.as_secs())),
+            Ended::TimedOut => Some(format!("timed out after {} s", RUN_LIMIT.as_secs())),
             Ended::Exited(status) if !status.success() => Some(status.to_string()),
             Ended::Exited(_) if read.is_none() && has_left_out => None,
             Ended::Exited(_) if read.is_none() => Some("no test counts in its output".to_owned()),
