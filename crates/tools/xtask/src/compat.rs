@@ -64,20 +64,13 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         suite.prepare(&scratch)?;
     }
     let newest = Subject::new(&checkout.dev_program("leveret"), &build, &scratch)?;
-    let held = newest.held_at(release.level, &scratch)?;
-    let mut runs = vec![(Level::Newest, &newest), (Level::Held, &held)];
-    runs.retain(|(level, _)| options.level.is_none_or(|chosen| chosen == *level));
-    if runs.len() > 1 && newest.level() == held.level() {
-        println!("compat: this build has no level above the release's, so one run covers both");
-        runs = vec![(Level::Held, &newest)];
-    }
     let mut problems = Vec::new();
     let mut failed_anywhere = BTreeSet::new();
-    for (level, subject) in runs {
+    for (level, subject) in runs(newest, release, options.level, &scratch)? {
         let at = format!("level {}", subject.level());
         println!("compat: the tests of {} at feature {at}", release.version);
         let folder = scratch.join(format!("level-{}", subject.level()));
-        let failures = tests.run_twice(subject, &folder)?;
+        let failures = tests.run_twice(&subject, &folder)?;
         for failure in failures.iter().filter(|failure| !exceptions.covers(failure, level)) {
             problems.push(format!("fails at {at}: {failure}"));
         }
@@ -92,6 +85,27 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         }
     }
     conclude(release, &problems, failed_anywhere.len(), &scratch)
+}
+
+/// Returns the broker of each run: at the `chosen` level, or else at both.
+fn runs(
+    newest: Subject,
+    release: &Release,
+    chosen: Option<Level>,
+    scratch: &Path,
+) -> anyhow::Result<Vec<(Level, Subject)>> {
+    if newest.level() == u64::from(release.level) {
+        println!("compat: this build has no level above the release's, so one run covers both");
+        return Ok(vec![(Level::Held, newest)]);
+    }
+    if chosen == Some(Level::Newest) {
+        return Ok(vec![(Level::Newest, newest)]);
+    }
+    let held = newest.held_at(release.level, scratch)?;
+    if chosen == Some(Level::Held) {
+        return Ok(vec![(Level::Held, held)]);
+    }
+    Ok(vec![(Level::Newest, newest), (Level::Held, held)])
 }
 
 fn find_release(version: &str) -> anyhow::Result<&'static Release> {

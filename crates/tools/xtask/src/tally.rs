@@ -64,7 +64,7 @@ fn is_summary_line(line: &str) -> bool {
         Some((label, rest)) if !label.contains(' ') => rest,
         _ => line,
     };
-    counts.starts_with(|c: char| c.is_ascii_digit())
+    counts.split_once(' ').is_some_and(|(first, _)| first.parse::<u32>().is_ok())
 }
 
 fn add(sum: &mut u32, number: &str) -> bool {
@@ -109,5 +109,10 @@ mod tests {
     fn prose_is_not_a_count() {
         check("the broker passed 5 messages, 2 failed", None);
         check("", None);
+    }
+
+    #[test]
+    fn a_line_of_a_broker_log_is_not_a_count() {
+        check("    2026-01-02T03:04:05.678Z  WARN shovel 'push-31' failed", None);
     }
 }
