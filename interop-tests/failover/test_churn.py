@@ -7,7 +7,6 @@ import concurrent.futures
 import contextlib
 import itertools
 import os
-import pathlib
 import random
 import signal
 import socket
@@ -233,7 +232,7 @@ def churn(nodes, kind, steps, operate):
     print({"steps": sum(client.done for client in clients)})
     for what in "queues?columns=name,node", "bindings":
         until(lambda: is_alike(nodes, what), PATIENCE)
-    assert not any("panicked" in pathlib.Path(node.log.name).read_text() for node in nodes)
+    assert not any("panicked" in node.log.read_text() for node in nodes)
     return clients
 
 

@@ -7,11 +7,9 @@ runs on a third broker. LEVERET_BIN and LEVERET_RABBITMQ_4 name the brokers.
 
 import argparse
 import dataclasses
-import os
 import statistics
 import sys
 import time
-from pathlib import Path
 
 from brokers import Leveret, Node, Unavailable, exit_on_sigterm, own_brokers, wait_for
 
@@ -52,7 +50,7 @@ class Pair:
             self.fill()
             assert source.queue_declare(QUEUE, passive=True).method.message_count == n_messages
 
-            cpu_before = {role: cpu_seconds(node) for role, node in nodes.items()}
+            cpu_before = {role: node.cpu_seconds() for role, node in nodes.items()}
             started = time.monotonic()
             runner.api(shovel, "PUT", {"value": self.definition(runner)})
             n_arrived = 0
@@ -65,7 +63,7 @@ class Pair:
                 time.sleep(POLL_SECONDS)
                 n_arrived = wait_for(f"the shovel of {runner} to make progress", advance, POLL_SECONDS)
             seconds = time.monotonic() - started
-            cpu = {role: (cpu_seconds(node) - cpu_before[role]) * 1e6 / n_messages for role, node in nodes.items()}
+            cpu = {role: (node.cpu_seconds() - cpu_before[role]) * 1e6 / n_messages for role, node in nodes.items()}
 
             wait_for("the last acks", lambda: self.source.api(f"queues/{VHOST}/{QUEUE}").get("messages") == 0)
             runner.api(shovel, "DELETE")
@@ -88,13 +86,6 @@ class Pair:
         return {
             "src-uri": uri(self.source), "src-queue": QUEUE, "src-prefetch-count": self.options.prefetch,
             "dest-uri": uri(self.destination), "dest-queue": QUEUE, "ack-mode": "on-confirm"}
-
-
-def cpu_seconds(node: Node) -> float:
-    assert node.process
-    fields = Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
-    user_ticks, system_ticks = fields[11:13]
-    return (int(user_ticks) + int(system_ticks)) / os.sysconf("SC_CLK_TCK")
 
 
 def compare(name: str, options: argparse.Namespace) -> tuple[float, float]:

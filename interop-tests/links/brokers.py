@@ -1,11 +1,8 @@
 """leveret and RabbitMQ nodes on loopback ports that a test may start, kill, freeze and block."""
 
-import abc
-import base64
 import contextlib
-import http.client
+import http
 import itertools
-import json
 import os
 import secrets
 import shlex
@@ -13,20 +10,19 @@ import signal
 import socket
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 from urllib.parse import quote
 
 import pika
-from nodes import BINARY, SECRET, free_port
+from nodes import BINARY, Broker, HttpError, Server, free_port, until
 
 T = TypeVar("T")
 
 # The limit of every wait. It only ends a test that has failed, so it suits an overloaded machine.
 PATIENCE_SECONDS = float(os.environ.get("LEVERET_PATIENCE_SECONDS", "120"))
-HTTP_TIMEOUT_SECONDS = 30
+CONNECT_TIMEOUT_SECONDS = 30
 LOG_TAIL_LINES = 60
 COOKIE = secrets.token_hex(16)
 PLUGINS = "management", "shovel", "shovel_management", "federation", "federation_management"
@@ -41,17 +37,8 @@ class Unavailable(Exception):
 
 def wait_for(what: str, condition: Callable[[], T | None], interval_seconds: float = 0.1) -> T:
     """Returns the first true result of `condition`. A broker that does not respond counts as false."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while True:
-        error = None
-        try:
-            if found := condition():
-                return found
-        except (OSError, pika.exceptions.AMQPError) as raised:
-            error = raised
-        if time.monotonic() > deadline:
-            raise AssertionError(f"timed out after {PATIENCE_SECONDS:.0f} s waiting for {what}") from error
-        time.sleep(interval_seconds)
+    tolerated = (OSError, pika.exceptions.AMQPError)
+    return until(condition, PATIENCE_SECONDS, what=what, interval_seconds=interval_seconds, tolerated=tolerated)
 
 
 def neutral_environment() -> dict[str, str]:
@@ -59,68 +46,32 @@ def neutral_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("LEVERET_", "RABBITMQ_", "ERL_"))}
 
 
-class Node(abc.ABC):
-    """A broker process with the user guest. It keeps its ports and its data across restarts."""
+class Node(Server):
+    """What these tests do to a broker of either product, which runs in a folder of its own."""
 
-    def __init__(self, name: str, folder: Path) -> None:
-        folder.mkdir()
-        self.name, self.folder = name, folder
-        self.amqp, self.http, self.peer = free_port(), free_port(), free_port()
-        self.environment = neutral_environment() | {"HOME": str(folder)}
-        self.log = folder / "output.log"
-        self.process: subprocess.Popen[bytes] | None = None
-        self.frozen = False
+    start_seconds = stop_seconds = PATIENCE_SECONDS
+    frozen = False
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name})"
 
-    @abc.abstractmethod
-    def serve_command(self) -> list[str]:
-        """Returns the command that runs the broker."""
+    def inherited_environment(self) -> dict[str, str]:
+        return neutral_environment() | {"HOME": str(self.folder)}
 
-    @abc.abstractmethod
-    def ctl_command(self) -> list[str]:
-        """Returns `rabbitmqctl` or its equivalent."""
-
-    @abc.abstractmethod
-    def in_service(self) -> bool:
-        """Returns whether the broker has finished starting."""
+    def working_directory(self) -> Path:
+        return self.folder
 
     @property
     def up(self) -> bool:
         """Whether the process exists and is not frozen."""
         return self.process is not None and self.process.poll() is None and not self.frozen
 
-    def launch(self) -> None:
-        """Starts the process without waiting for it."""
-        assert self.process is None or self.process.poll() is not None, f"{self} is running"
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                self.serve_command(), env=self.environment, cwd=self.folder,
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def await_service(self) -> None:
-        def serving() -> bool:
-            assert self.up, f"{self} exited while it was starting"
-            return self.in_service()
-
-        wait_for(f"{self} to start", serving)
-
-    def start(self) -> None:
-        self.launch()
+    def start_again(self) -> None:
+        self.start()
         self.await_service()
 
-    def stop(self) -> None:
-        """Shuts the broker down in order."""
-        assert self.process and self.up, f"{self} is not running"
-        self.process.terminate()
-        assert self.process.wait(PATIENCE_SECONDS) == 0, f"{self} did not stop cleanly"
-
     def kill(self) -> None:
-        """Sends SIGKILL, unless the process has ended already."""
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+        super().kill()
         self.frozen = False
 
     def freeze(self) -> None:
@@ -143,7 +94,11 @@ class Node(abc.ABC):
         wait_for(f"the disk alarm of {self} to clear", lambda: not self.has_alarm())
 
     def has_alarm(self) -> bool:
-        return self.request("health/checks/local-alarms")[0] == http.HTTPStatus.SERVICE_UNAVAILABLE
+        try:
+            self.api("health/checks/local-alarms")
+        except HttpError as error:
+            return error.status == http.HTTPStatus.SERVICE_UNAVAILABLE
+        return False
 
     def ctl(self, *words: str) -> str:
         return self.run(*self.ctl_command(), *words)
@@ -156,81 +111,35 @@ class Node(abc.ABC):
         assert done.returncode == 0, f"{shlex.join(command)} exited with {done.returncode}: {done.stdout}{done.stderr}"
         return done.stdout
 
-    def api(self, path: str, method: str = "GET", body: object = None) -> Any:
-        """Calls `/api/PATH` and returns the decoded response. Any failure raises `OSError`."""
-        status, text = self.request(path, method, body)
-        if status >= http.HTTPStatus.MULTIPLE_CHOICES:
-            raise OSError(f"{method} /api/{path} on {self} returned {status}: {text}")
-        return json.loads(text) if text else None
-
-    def request(self, path: str, method: str = "GET", body: object = None) -> tuple[int, str]:
-        headers = {
-            "authorization": "Basic " + base64.b64encode(b"guest:guest").decode(),
-            "content-type": "application/json"}
-        connection = http.client.HTTPConnection("127.0.0.1", self.http, timeout=HTTP_TIMEOUT_SECONDS)
-        try:
-            connection.request(method, f"/api/{path}", None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            return response.status, response.read().decode()
-        except http.client.HTTPException as error:
-            raise OSError(f"{method} /api/{path} on {self} was cut off") from error
-        finally:
-            connection.close()
-
     def add_vhost(self, vhost: str) -> None:
         """Creates a vhost in which guest may do everything."""
         name = quote(vhost, safe="")
         self.api(f"vhosts/{name}", "PUT", {})
         self.api(f"permissions/{name}/guest", "PUT", {"configure": ".*", "write": ".*", "read": ".*"})
 
-    def uri(self, vhost: str = "/") -> str:
-        return f"amqp://guest:guest@127.0.0.1:{self.amqp}/{quote(vhost, safe='')}"
-
     def parameters(self, vhost: str = "/") -> pika.ConnectionParameters:
         return pika.ConnectionParameters(
             "127.0.0.1", self.amqp, vhost, heartbeat=0,
-            socket_timeout=HTTP_TIMEOUT_SECONDS, stack_timeout=HTTP_TIMEOUT_SECONDS)
+            socket_timeout=CONNECT_TIMEOUT_SECONDS, stack_timeout=CONNECT_TIMEOUT_SECONDS)
 
     def connect(self, vhost: str = "/") -> pika.BlockingConnection:
         return pika.BlockingConnection(self.parameters(vhost))
 
     def log_tail(self) -> str:
-        lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
+        lines = self.log.read_text(errors="replace").splitlines()
         return "\n".join(line[:500] for line in lines[-LOG_TAIL_LINES:])
 
 
-class Leveret(Node):
+class Leveret(Node, Broker):
     """A leveret node. Entries of `environment` set its configuration at the next start."""
 
-    def __init__(self, parent: Path, *, clustered: bool) -> None:
+    def __init__(self, parent: Path, peer_address: str | None = None, **environment: str) -> None:
         if not BINARY:
             raise Unavailable("LEVERET_BIN names no broker to start")
         number = next(NUMBERS)
-        super().__init__(f"rabbit@leveret{number}", parent / f"leveret{number}")
-        self.binary = BINARY
-        self.data = str(self.folder / "data")
-        self.prometheus = free_port()
-        self.clustered = clustered
-        if clustered:
-            self.environment["LEVERET_CLUSTER_SECRET"] = SECRET
-
-    def serve_command(self) -> list[str]:
-        return [
-            self.binary, "serve", "--data-dir", self.data, "--node-name", self.name,
-            "--amqp-listen", f"127.0.0.1:{self.amqp}",
-            "--management-listen", f"127.0.0.1:{self.http}",
-            "--prometheus-listen", f"127.0.0.1:{self.prometheus}",
-            *(["--cluster-listen", f"127.0.0.1:{self.peer}"] if self.clustered else [])]
-
-    def ctl_command(self) -> list[str]:
-        return [self.binary, "ctl", "--data-dir", self.data]
-
-    def in_service(self) -> bool:
-        return self.request("health/checks/is-in-service")[0] == http.HTTPStatus.OK
-
-    def may_fail(self) -> bool:
-        """Returns whether the cluster and all its quorum queues keep a majority without this node."""
-        return self.request("health/checks/node-is-quorum-critical")[0] == http.HTTPStatus.OK
+        self.folder = parent / f"leveret{number}"
+        self.folder.mkdir()
+        super().__init__(self.folder, number, peer_address, **environment)
 
 
 class Installation:
@@ -257,7 +166,9 @@ class RabbitMQ(Node):
 
     def __init__(self, parent: Path, installation: Installation, epmd_port: int, seed: Node | None) -> None:
         number = next(NUMBERS)
-        super().__init__(f"rabbit{number}@localhost", parent / f"rabbitmq{number}")
+        self.folder = parent / f"rabbitmq{number}"
+        self.folder.mkdir()
+        super().__init__(f"rabbit{number}@localhost", self.folder / "output.log")
         self.installation = installation
         settings = {
             "listeners.tcp.1": f"127.0.0.1:{self.amqp}",
@@ -282,7 +193,7 @@ class RabbitMQ(Node):
         loopback = "-kernel inet_dist_use_interface {127,0,0,1}"
         self.environment |= {
             "RABBITMQ_NODENAME": self.name,
-            "RABBITMQ_DIST_PORT": str(self.peer),
+            "RABBITMQ_DIST_PORT": str(free_port()),
             "RABBITMQ_MNESIA_BASE": str(self.folder / "data"),
             "RABBITMQ_LOG_BASE": str(self.folder / "log"),
             "RABBITMQ_CONFIG_FILE": str(self.folder / "rabbitmq.conf"),
@@ -306,7 +217,10 @@ class RabbitMQ(Node):
 
     def in_service(self) -> bool:
         # The AMQP listener opens last, after the plugins have started.
-        self.connect().close()
+        try:
+            self.connect().close()
+        except pika.exceptions.AMQPError:
+            return False
         version = self.api("overview")["rabbitmq_version"]
         assert version.startswith(f"{self.installation.major}."), f"{self.installation.value} is RabbitMQ {version}"
         return True
@@ -324,19 +238,18 @@ class Brokers:
         return self.leveret() if product == "leveret" else self.rabbitmq(int(product.removeprefix("rabbitmq")))
 
     def leveret(self) -> Leveret:
-        node = Leveret(self.folder, clustered=False)
+        node = Leveret(self.folder)
         self.start([node])
         return node
 
     def leveret_cluster(self, size: int = 3) -> list[Leveret]:
         """Forms a cluster; one of three or more nodes may fail at once."""
-        nodes = [Leveret(self.folder, clustered=True) for _ in range(size)]
-        for node in nodes:
-            node.environment["LEVERET_CLUSTER_SEEDS"] = ",".join(f"127.0.0.1:{seed.peer}" for seed in nodes)
+        seeds = [f"127.0.0.1:{free_port()}" for _ in range(size)]
+        nodes = [Leveret(self.folder, seed, LEVERET_CLUSTER_SEEDS=",".join(seeds)) for seed in seeds]
         self.start(nodes)
         wait_for("all nodes to join", lambda: len(nodes[0].api("nodes")) == size)
         if size >= 3:
-            wait_for("all nodes to vote", lambda: all(node.may_fail() for node in nodes))
+            wait_for("all nodes to vote", lambda: all(node.can_be_missed() for node in nodes))
         return nodes
 
     def rabbitmq(self, major: int) -> RabbitMQ:
@@ -356,7 +269,7 @@ class Brokers:
         for node in nodes:
             self.nodes.append(node)
             self.cleanup.callback(node.kill)
-            node.launch()
+            node.start()
         for node in nodes:
             node.await_service()
 

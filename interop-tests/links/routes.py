@@ -149,7 +149,7 @@ class Route:
         """Returns whether any node of a cluster may fail without stopping the route's queue."""
         for nodes in (self.source, self.destination):
             if len(nodes) > 1:
-                if not all(isinstance(node, Leveret) and node.may_fail() for node in nodes):
+                if not all(isinstance(node, Leveret) and node.can_be_missed() for node in nodes):
                     return False
                 queue = nodes[0].api(f"queues/{self.vhost}/{QUEUE}")
                 if len(queue.get("online") or [queue["node"], *queue.get("synchronised_slave_nodes", [])]) < len(nodes):

@@ -18,7 +18,7 @@ def test_kills_of_the_source_and_the_destination_lose_nothing(brokers, pair, kin
     with flowing([Route(kind, [source], [destination]) for kind in kinds]) as flows:
         for victim in (source, destination):
             kill_in_flight(victim, flows)
-            victim.start()
+            victim.start_again()
             await_progress(flows)
         check(flows)
 
@@ -28,7 +28,7 @@ def test_orderly_restarts_lose_nothing(brokers, kinds):
     with flowing([Route(kind, [source], [destination]) for kind in kinds]) as flows:
         for node in (source, destination):
             node.stop()
-            node.start()
+            node.start_again()
             await_progress(flows)
         check(flows)
 
@@ -66,7 +66,7 @@ def test_a_link_leaves_a_killed_node_and_loses_nothing(brokers, peer, kinds):
         for node, hosted in each_link_node(flows):
             kill_in_flight(node, hosted)
             await_move(flows)
-            node.start()
+            node.start_again()
         check(flows)
 
 
@@ -109,7 +109,7 @@ def test_a_blocked_destination_loses_nothing_whether_it_recovers_or_is_killed(br
             assert not flow.route.is_blocked()
         block(destination, flows)
         destination.kill()
-        destination.start()
+        destination.start_again()
         check(flows)
 
 
@@ -120,7 +120,7 @@ def test_the_ledger_detects_the_losses_of_a_link_without_acks(brokers):
     routes = cluster_routes([local], remote, [Kind.PUSH], Replication.MIRRORED)
     with flowing(routes, {"ack-mode": "no-ack"}) as flows:
         kill_in_flight(local, flows)
-        local.start()
+        local.start_again()
         await_progress(flows)
         for flow in flows:
             flow.drain()

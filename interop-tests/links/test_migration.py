@@ -31,7 +31,7 @@ class Guide:
         assert "@old" not in block
         variables = [f"{name}={value}" for name, value in self.old.environment.items()]
         rabbitmqctl = shlex.join(["env", "-i", *variables, *self.old.ctl_command()])
-        leveret = f"LEVERET_DATA_DIR={shlex.quote(self.new.data)} {shlex.quote(self.new.binary)}"
+        leveret = f"LEVERET_DATA_DIR={shlex.quote(str(self.new.data))} {shlex.quote(self.new.binary)}"
         functions = f'rabbitmqctl() {{ {rabbitmqctl} "$@"; }}\nleveret() {{ {leveret} "$@"; }}\n'
         script = self.new.folder / "block.sh"
         script.write_text(functions + block)

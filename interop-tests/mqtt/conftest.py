@@ -1,7 +1,7 @@
 """The tests' own brokers."""
 import pytest
 from clients import MqttBroker
-from nodes import BINARY, free_port, running, until
+from nodes import BINARY, running, running_cluster
 
 
 @pytest.fixture(scope="module")
@@ -19,8 +19,5 @@ def broker(folder):
 
 @pytest.fixture(scope="module")
 def nodes(folder):
-    seeds = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    nodes = [MqttBroker(folder, at + 1, seed, LEVERET_CLUSTER_SEEDS=",".join(seeds)) for at, seed in enumerate(seeds)]
-    with running(nodes):
-        until(lambda: all(node.can_be_missed() for node in nodes))
+    with running_cluster(folder, MqttBroker) as nodes:
         yield nodes

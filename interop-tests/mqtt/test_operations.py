@@ -1,8 +1,7 @@
 """Slow and stuck subscribers, as an operator sees them."""
-import urllib.request
 
 from clients import Client, MqttBroker
-from nodes import curl, running, until
+from nodes import curl, request, running, until
 from test_access import ACCEPTED, dial, field, log_in, packet
 
 
@@ -13,9 +12,7 @@ def subscribe(link, client_id, topic_filter, qos):
 
 
 def metric(broker, name, protocol):
-    address = broker.arguments[broker.arguments.index("--prometheus-listen") + 1]
-    with urllib.request.urlopen(f"http://{address}/metrics", timeout=10) as response:
-        lines = response.read().decode().splitlines()
+    lines = request(broker.metrics, "/metrics").decode().splitlines()
     start = f'rabbitmq_global_{name}{{protocol="{protocol}"'
     return sum(float(line.split()[-1]) for line in lines if line.startswith(start))
 

@@ -1,7 +1,5 @@
 """The brokers of the table, and an administrator's access to them."""
-import base64
 import enum
-import http.client
 import json
 import re
 import subprocess
@@ -10,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import tokens
-from client import TIMEOUT_S, WINDOW
+from client import WINDOW
 from columns import SECTIONS
-from nodes import Broker, free_port
+from nodes import Broker, call_api, free_port, request
 from relays import LOOPBACK
 
 # Every user's password, and the Service Bus key of that name.
@@ -55,13 +53,12 @@ class Node:
     tls_ports: dict[str, int]
 
     def api(self, method: str, path: str, body: object = None) -> Any:
-        text = request(self.http_port, method, f"/api/{path}", body)
-        return json.loads(text) if text else None
+        return call_api(self.http_port, path, method, body)
 
     def metric(self, name: str, protocol: str) -> float:
         """Returns the sum of the samples with this `protocol` label."""
         pattern = rf'^{name}{{[^}}]*protocol="{protocol}"[^}}]*}} (\S+)$'
-        return sum(map(float, re.findall(pattern, request(self.metrics_port, "GET", "/metrics"), re.MULTILINE)))
+        return sum(map(float, re.findall(pattern, request(self.metrics_port, "/metrics").decode(), re.MULTILINE)))
 
     def ctl(self, *words: str) -> None:
         subprocess.run([self.binary, "ctl", "--data-dir", self.data, *words], check=True, capture_output=True)
@@ -103,7 +100,7 @@ class TableBroker(Broker):
             for key, value in {"key": SECRET, "user": user, "vhost": user}.items():
                 settings[f"service_bus.keys.{user}.{key}"] = value
         config.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
-        self.node = Node(str(self.binary), self.data, self.log.name, certificate, self.http, self.metrics, ports, tls_ports)
+        self.node = Node(str(self.binary), self.data, str(self.log), certificate, self.http, self.metrics, ports, tls_ports)
 
 
 def create_brokers(folder: Path, setup: Setup, users: list[str]) -> list[TableBroker]:
@@ -120,16 +117,3 @@ def create_certificate(folder: Path, number: int) -> tuple[str, str]:
         "-addext", f"subjectAltName=IP:{LOOPBACK}", "-keyout", private_key, "-out", certificate,
     ], check=True, capture_output=True)
     return certificate, private_key
-
-
-def request(port: int, method: str, path: str, body: object = None) -> str:
-    headers = {"Authorization": f"Basic {base64.b64encode(b'guest:guest').decode()}", "Content-Type": "application/json"}
-    connection = http.client.HTTPConnection(LOOPBACK, port, timeout=TIMEOUT_S)
-    try:
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        text = response.read().decode()
-    finally:
-        connection.close()
-    assert response.status < 300, f"{method} {path}: {response.status} {text}"
-    return text

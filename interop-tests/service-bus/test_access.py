@@ -35,7 +35,7 @@ def test_a_wrong_key_or_token_is_refused(bus):
         admin.delete_queue(bus.name)
     send_with(bus.broker.token(bus.name, 3600), bus)
     assert texts(bus.peek()) == ["sent"]
-    with open(bus.broker.log.name) as log:
+    with bus.broker.log.open() as log:
         assert not any(KEY in line or "sig=" in line for line in log)
 
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from azure.core.exceptions import ResourceExistsError
 from azure.servicebus import ServiceBusClient, ServiceBusMessage, ServiceBusMessageState
 from clients import TIMEOUT_S, Bus, BusBroker, after, take, texts
-from nodes import curl, free_port, running, until
+from nodes import curl, running, running_cluster, until
 
 
 def test_a_kill_and_a_restart_lose_no_service_bus_message(tmp_path):
@@ -21,10 +21,7 @@ def test_a_kill_and_a_restart_lose_no_service_bus_message(tmp_path):
 
 
 def test_a_leader_kill_loses_no_service_bus_message(tmp_path):
-    seeds = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    nodes = [BusBroker(tmp_path, n, seed, LEVERET_CLUSTER_SEEDS=",".join(seeds)) for n, seed in enumerate(seeds, 1)]
-    with running(nodes) as (leader, other, _):
-        until(lambda: all(node.can_be_missed() for node in nodes))
+    with running_cluster(tmp_path, BusBroker) as (leader, other, _):
         until(lambda: "feature level 3" in leader.cluster("status").lower())
         create_queues(leader)
         until(lambda: [queue["leader"] for queue in curl(other.http, "queues")] == [leader.name] * 8)

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from azure.servicebus import ServiceBusMessage, ServiceBusMessageState, exceptions
 from clients import SHORT_LOCK, Bus, BusBroker, after, take, texts
-from nodes import curl, free_port, running, until
+from nodes import curl, running_cluster, until
 
 
 def test_a_message_whose_receivers_close_is_dead_lettered(bus):
@@ -74,9 +74,7 @@ def test_a_new_lock_duration_applies_to_an_open_receiver(bus):
 
 
 def test_a_receiver_on_another_node_renews_and_settles_through_a_leader_kill(tmp_path):
-    seeds = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    nodes = [BusBroker(tmp_path, n, seed, LEVERET_CLUSTER_SEEDS=",".join(seeds)) for n, seed in enumerate(seeds, 1)]
-    with running(nodes) as (leader, *others), contextlib.ExitStack() as stack:
+    with running_cluster(tmp_path, BusBroker) as (leader, *others), contextlib.ExitStack() as stack:
         until(lambda: "feature level 3" in leader.cluster("status").lower())
         with leader.admin() as admin:
             admin.create_queue("tasks")

@@ -11,7 +11,7 @@ import urllib.request
 import pika
 import pytest
 import websocket
-from nodes import BINARY, Broker, curl, free_port, running, until
+from nodes import BINARY, Broker, curl, free_port, running, running_cluster, until
 
 pytestmark = pytest.mark.skipif(not BINARY, reason="LEVERET_BIN does not name a binary")
 
@@ -74,12 +74,9 @@ def test_text_binary_and_large_messages_come_back_unchanged(broker, client):
 
 
 def test_leader_kill_loses_nothing_that_has_a_receipt(tmp_path):
-    seeds = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    nodes = [StompBroker(tmp_path, n, seed, LEVERET_CLUSTER_SEEDS=",".join(seeds)) for n, seed in enumerate(seeds, 1)]
-    # For each client, one relay starts on the leader and one on another node.
-    relays = [(client, f"{client}-{at}", nodes[at:]) for client in ("stomp.py", "node") for at in (0, 1)]
-    with running(nodes), contextlib.ExitStack() as stack:
-        until(lambda: all(node.can_be_missed() for node in nodes))
+    with running_cluster(tmp_path, StompBroker) as nodes, contextlib.ExitStack() as stack:
+        # For each client, one relay starts on the leader and one on another node.
+        relays = [(client, f"{client}-{at}", nodes[at:]) for client in ("stomp.py", "node") for at in (0, 1)]
         leader, channel, sent = nodes[0].channel(), nodes[2].channel(), set()
         channel.exchange_declare("all", "fanout", durable=True)
         for client, name, brokers in relays:

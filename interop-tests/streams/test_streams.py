@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pika
-from nodes import Broker, curl, free_port, running, until
+from nodes import Broker, curl, free_port, running, running_cluster, until
 
 SUPER_STREAM = "orders"
 PARTITIONS = [f"{SUPER_STREAM}-{number}" for number in range(3)]
@@ -112,17 +112,14 @@ def test_a_group_continues_with_another_client(tmp_path):
 
 
 def test_leader_kill_loses_and_duplicates_nothing_and_groups_go_on(tmp_path):
-    seeds = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    nodes = [StreamBroker(tmp_path, n, seed, LEVERET_CLUSTER_SEEDS=",".join(seeds)) for n, seed in enumerate(seeds, 1)]
-    leader, survivor, _ = nodes
     # A publisher's name is the key of its messages. That ending in 0 starts on the leader.
     partition_of = dict(zip(["rstream-key-0", "js-key-0", "rstream-key-1", "js-key-1"], itertools.cycle(PARTITIONS)))
-    with running(nodes), Programs(tmp_path) as programs:
+    with running_cluster(tmp_path, StreamBroker) as nodes, Programs(tmp_path) as programs:
+        leader, survivor, _ = nodes
 
         def start_publisher(name, broker, first_id):
             programs.start(name.split("-")[0], "publish", broker, name, partition_of[name], str(first_id))
 
-        until(lambda: all(node.can_be_missed() for node in nodes))
         leader.create_super_stream()
         for stream in PARTITIONS:
             assert curl(leader.http, f"queues/%2F/{stream}")["leader"] == leader.name

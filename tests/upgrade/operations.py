@@ -1,17 +1,14 @@
 """What the upgrade tests do to running brokers: HTTP requests, leader moves, feature levels and filler."""
-import base64
 import contextlib
-import http.client
 import json
 import re
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from messages import confirming_channel, message, publish
-from nodes import Broker, until
+from nodes import Broker, call_api, until
 from pika.adapters.blocking_connection import BlockingChannel
 from workload import connect
 
@@ -30,15 +27,8 @@ MIRRORED = {"ha-mode": "all", "ha-sync-mode": "automatic"}
 def api(broker: Broker, method: str, *path: str, body: object = None, query: dict | None = None,
         login: str = "guest:guest") -> Any:
     """Calls the HTTP API with the unescaped segments of a path. Raises OSError for any failure, so that `until` retries."""
-    target = "/api/" + "/".join(quote(segment, safe="") for segment in path) + (f"?{urlencode(query)}" if query else "")
-    headers = {"authorization": "Basic " + base64.b64encode(login.encode()).decode(), "content-type": "application/json"}
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", broker.http, timeout=60)) as connection:
-        connection.request(method, target, None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        content = response.read()
-    if response.status >= 300:
-        raise OSError(f"{method} {target}: {response.status} {content.decode()}")
-    return json.loads(content) if content else None
+    target = "/".join(quote(segment, safe="") for segment in path) + (f"?{urlencode(query)}" if query else "")
+    return call_api(broker.http, target, method, body, login)
 
 
 @contextlib.contextmanager
@@ -109,4 +99,4 @@ def assert_release_refuses(broker: Broker, released: str) -> None:
 
 
 def log_of(broker: Broker) -> str:
-    return Path(broker.log.name).read_text()
+    return broker.log.read_text()
