@@ -13,6 +13,7 @@ from clients import (
     flush,
     relay,
 )
+from ledger import Ledger
 from nodes import curl, running, until
 from proton import Delivery
 
@@ -56,9 +57,8 @@ def test_a_leader_kill_loses_no_accepted_message(nodes):
                 leader.kill()
             channel.basic_publish("all", "", body, pika.BasicProperties(delivery_mode=2))
         for _, name, _ in relays:
-            missing, returned = set(sent), consume(channel.connection.channel(), f"{name}-out")
-            while missing:
-                missing.discard(next(returned)[1])
+            returned = consume(channel.connection.channel(), f"{name}-out")
+            Ledger(name, sent).receive_and_check(body for _, body in returned)
 
 
 def test_credit_drain_and_bare_messages_hold_on_another_node_through_a_leader_kill(nodes):

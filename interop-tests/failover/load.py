@@ -5,7 +5,9 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 
+from ledger import Ledger
 from nodes import curl, until
 
 KILLS = int(os.environ.get("LEVERET_KILLS", "2"))
@@ -36,6 +38,22 @@ class Program:
         self.process.stdin.flush()
 
 
+def reported(programs: list[Program], *events: str) -> list[str]:
+    return [message for program in programs for event in events for message in program.said[event]]
+
+
+def drain(programs: list[Program], is_empty: Callable[[], bool]) -> None:
+    """Stops the publishers, and the consumers once their queues are empty."""
+    for program in programs:
+        program.ask("publish no more")
+    until(lambda: all(program.said["quiet"] for program in programs))
+    until(is_empty)
+    for program in programs:
+        program.ask("end")
+        assert program.process.wait(60) == 0
+        program.reader.join()
+
+
 class Programs:
     def __init__(self, brokers):
         self.all = [
@@ -49,19 +67,9 @@ class Programs:
 
     def end(self, port):
         """Everything that was confirmed has come, and at most once as new."""
-        for program in self.all:
-            program.ask("publish no more")
-        until(lambda: all(program.said["quiet"] for program in self.all))
-        until(lambda: curl(port, f"queues/%2F/{QUEUE}?columns=messages")["messages"] == 0)
-        for program in self.all:
-            program.ask("end")
-            assert program.process.wait(60) == 0
-            program.reader.join()
-        said = {what: [message for program in self.all for message in program.said[what]]
-                for what in ("confirmed", "new", "again")}
-        print({what: len(messages) for what, messages in said.items()})
-        assert set(said["confirmed"]) <= {*said["new"], *said["again"]}
-        assert len(said["new"]) == len(set(said["new"]))
+        drain(self.all, lambda: curl(port, f"queues/%2F/{QUEUE}?columns=messages")["messages"] == 0)
+        confirmed, arrived = reported(self.all, "confirmed"), reported(self.all, "new", "again")
+        Ledger(QUEUE, confirmed, arrived, new=reported(self.all, "new")).check()
 
     def kill(self):
         for program in self.all:

@@ -19,6 +19,7 @@ import pika
 import pytest
 from pika.spec import Basic, Channel, Connection, Queue
 
+from ledger import Ledger
 from nodes import BINARY, curl, until
 
 SECONDS = float(os.environ.get("LEVERET_CHURN_SECONDS", "3"))
@@ -250,9 +251,7 @@ def test_nothing_is_lost_or_left_behind_in_queues_that_stay(nodes, kind, operate
     together(clients, lambda client: client.step("reopen", None))
     until(clients[0].empty, PATIENCE)
     confirmed, acked, new = ([body for client in clients for body in getattr(client, what)] for what in ("confirmed", "acked", "new"))
-    lost = set(confirmed) - set(acked)
-    assert confirmed and not lost
-    assert len(new) == len(set(new))
+    Ledger(kind, confirmed, acked, new=new).check()
 
 
 def test_workers_that_declare_one_name_at_once_share_a_queue(nodes):

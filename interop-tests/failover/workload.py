@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pika
-from load import Program
+from ledger import Ledger
+from load import Program, drain, reported
 from nodes import Broker, curl, until
 
 REJECT_EVERY = 5
@@ -78,48 +79,34 @@ class Workload:
     def all_programs(self) -> list[Program]:
         return [program for programs in self.programs.values() for program in programs]
 
-    def reported(self, flow: Flow, *events: str) -> list[str]:
-        return [body for program in self.programs[flow] for event in events for body in program.said[event]]
+    def delivered(self, flows: list[Flow]) -> list[str]:
+        return [body for flow in flows for body in reported(self.programs[flow], "new", "again")]
 
     def await_progress(self) -> None:
         """Waits until every publisher has had more messages confirmed, and every queue has delivered more."""
         def counts() -> list[int]:
             confirmed = [len(program.said["confirmed"]) for program in self.all_programs()]
-            return confirmed + [len(self.reported(flow, "new", "again")) for flow in self.flows]
+            return confirmed + [len(self.delivered([flow])) for flow in self.flows]
 
         before = counts()
         until(lambda: all(now > then + 4 * REJECT_EVERY for now, then in zip(counts(), before)))
 
     def finish(self) -> None:
         """Stops the clients, drains the dead-letter queues, and checks the ledger."""
-        for program in self.all_programs():
-            program.ask("publish no more")
-        until(lambda: all(program.said["quiet"] for program in self.all_programs()))
-        until(lambda: all(queue_info(self.brokers[0], flow.queue)["messages"] == 0 for flow in self.flows))
-        for program in self.all_programs():
-            program.ask("end")
-            assert program.process.wait(60) == 0
-            program.reader.join()
-        confirmed = {body for flow in self.flows for body in self.reported(flow, "confirmed")}
-        delivered = {body for flow in self.flows for body in self.reported(flow, "new", "again")}
-        assert not confirmed - delivered, f"confirmed and never delivered: {sorted(confirmed - delivered)[:20]}"
-        print(f"{len(confirmed)} confirmed, {len(delivered)} delivered")
+        programs, broker = self.all_programs(), self.brokers[0]
+        drain(programs, lambda: all(queue_info(broker, flow.queue)["messages"] == 0 for flow in self.flows))
+        Ledger("work queues", reported(programs, "confirmed"), self.delivered(self.flows)).check()
         for queue in sorted({flow.dead_letter_queue for flow in self.flows}):
-            sources = [flow for flow in self.flows if flow.dead_letter_queue == queue]
-            self.check_dead_letters(queue, {body for flow in sources for body in self.reported(flow, "new", "again")})
+            delivered = self.delivered([flow for flow in self.flows if flow.dead_letter_queue == queue])
+            rejected = {body for body in delivered if int(body.rpartition("-")[2]) % REJECT_EVERY == 0}
+            with connect(broker) as connection:
+                Ledger(queue, rejected, published=rejected).receive_and_check(dead_letters(connection, queue))
 
-    def check_dead_letters(self, queue: str, delivered: set[str]) -> None:
-        """Every rejected message is in `queue`, and no other. Failover may repeat a dead letter."""
-        rejected = {body for body in delivered if int(body.rpartition("-")[2]) % REJECT_EVERY == 0}
-        missing, n_letters = set(rejected), 0
-        assert missing, f"nothing was rejected into {queue}"
-        with connect(self.brokers[0]) as connection:
-            for method, properties, body in connection.channel().consume(queue, auto_ack=True, inactivity_timeout=30):
-                assert method, f"{len(missing)} of {len(rejected)} dead letters are lost: {sorted(missing)[:20]}"
-                assert body.decode() in rejected, f"{body} is in {queue} and was never rejected"
-                assert properties.headers["x-death"][0]["reason"] == "rejected"
-                missing.discard(body.decode())
-                n_letters += 1
-                if not missing:
-                    break
-        print(f"{queue}: all {len(rejected)} rejected messages, {n_letters - len(rejected)} duplicates among them")
+
+def dead_letters(connection: pika.BlockingConnection, queue: str) -> Iterator[str]:
+    """Yields the bodies of rejected messages, until none arrives for half a minute."""
+    for method, properties, body in connection.channel().consume(queue, auto_ack=True, inactivity_timeout=30):
+        if not method:
+            return
+        assert properties.headers["x-death"][0]["reason"] == "rejected"
+        yield body.decode()

@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from brokers import Node, wait_for
-from ledger import Consumer, Ledger, Publisher
+from clients import Consumer, Publisher, ledger_of
+from ledger import Ledger
 from routes import EXCHANGE, PREFETCH, QUEUE, ROUTING_KEY, Kind, Route
 
 IN_FLIGHT_MIN = 20
@@ -19,7 +20,11 @@ class Flow:
         self.route, self.relay = route, route.relay
         self.publisher = Publisher(route.source, route.vhost, EXCHANGE, ROUTING_KEY)
         self.consumer = Consumer(route.destination, route.vhost, QUEUE)
-        self.ledger = Ledger(self.publisher, self.consumer)
+
+    def ledger(self) -> Ledger:
+        ledger = ledger_of(str(self.route), [self.publisher], [self.consumer])
+        ledger.published = range(self.publisher.n_published)
+        return ledger
 
     def start(self) -> None:
         self.route.publish(b"not in the ledger")
@@ -35,7 +40,7 @@ class Flow:
 
     def drain(self) -> None:
         """Stops publishing and starts reading the destination."""
-        self.ledger.stop_publishing()
+        self.publisher.finish()
         if self.route.kind is not Kind.QUEUE:
             self.consumer.start()
 
@@ -45,10 +50,10 @@ class Flow:
     def check(self) -> None:
         route = self.route
         try:
-            wait_for(f"{route} to deliver every confirmed message", lambda: not self.ledger.missing())
+            wait_for(f"{route} to deliver every confirmed message", lambda: not self.ledger().missing())
             wait_for(f"the queues of {route} to empty", self.is_empty)
         finally:
-            print(f"{route}: {self.ledger.check()}")
+            self.ledger().check()
         route.await_node()
         wait_for(f"{route} to be the source's only consumer", lambda: route.total(route.source, "consumers") == 1)
 

@@ -126,4 +126,4 @@ def test_the_ledger_detects_the_losses_of_a_link_without_acks(brokers):
             flow.drain()
             wait_for("the last message", lambda flow=flow: flow.publisher.confirmed[-1] in flow.consumer.arrivals)
             with pytest.raises(AssertionError, match="D1"):
-                flow.ledger.check()
+                flow.ledger().check()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from brokers import RabbitMQ, wait_for
-from ledger import Consumer, Publisher
+from clients import Consumer, Publisher, ledger_of
 
 GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "switch-live.md"
 EXCHANGE, ROUTING_KEY = "shop", "order.placed"
@@ -69,9 +69,7 @@ class Applications:
 
     def stop_publisher(self, publisher):
         self.active.remove(publisher)
-        publisher.limit = 0
-        wait_for("the last confirms", lambda: not publisher.unconfirmed)
-        publisher.stop()
+        publisher.finish()
 
     def wait_for(self, what, condition):
         """Waits while the publishers keep publishing."""
@@ -90,12 +88,9 @@ class Applications:
 
     def check(self, consumers):
         """Asserts that these consumers together receive every confirmed message intact."""
-        confirmed = {number for publisher in self.publishers for number in publisher.confirmed}
-        wait_for("every confirmed message", lambda: all(
-            any(number in consumer.arrivals for consumer in consumers) for number in confirmed))
-        assert not [number for consumer in consumers for number in consumer.damaged]
-        n_arrivals = sum(consumer.arrivals[number] for consumer in consumers for number in confirmed)
-        print(f"{len(confirmed)} confirmed, 0 lost, {n_arrivals - len(confirmed)} duplicates")
+        queue = consumers[0].queue
+        wait_for("every confirmed message", lambda: not ledger_of(queue, self.publishers, consumers).missing())
+        ledger_of(queue, self.publishers, consumers).check()
 
 
 def set_up(old):

@@ -1,9 +1,11 @@
 """Sessions, retained messages, wills and takeover on three nodes. The tests share one cluster, in this order."""
+import itertools
 import signal
 import socket
 import time
 
 from clients import TIMEOUT_S, Client
+from ledger import Ledger
 from nodes import curl, until
 
 EXPIRY_S = 600
@@ -58,9 +60,7 @@ def test_a_leader_kill_loses_no_acknowledged_mqtt_message_and_no_will(nodes):
         client.ends.get(timeout=TIMEOUT_S)
         assert client.connect(others[1])
     until(lambda: all(len(client.acknowledged) == N_MESSAGES for client in publishers.values()), TIMEOUT_S)
-    missing = set(sent)
-    while missing:
-        missing.discard(subscriber.receive()[0])
+    Ledger("ledger/#", sent).receive_and_check(subscriber.receive()[0] for _ in itertools.count())
     wills = set()
     while len(wills) < len(doomed):
         wills.add(watcher.receive())

@@ -11,6 +11,7 @@ import urllib.request
 import pika
 import pytest
 import websocket
+from ledger import Ledger
 from nodes import BINARY, Broker, curl, free_port, running, running_cluster, until
 
 pytestmark = pytest.mark.skipif(not BINARY, reason="LEVERET_BIN does not name a binary")
@@ -92,9 +93,8 @@ def test_leader_kill_loses_nothing_that_has_a_receipt(tmp_path):
             channel.basic_publish("all", "", b"%d" % number, pika.BasicProperties(delivery_mode=2))
             sent.add(b"%d" % number)
         for _, name, _ in relays:
-            missing, returned = set(sent), take(channel.connection.channel(), f"{name}-out")
-            while missing:
-                missing.discard(next(returned)[1])
+            returned = take(channel.connection.channel(), f"{name}-out")
+            Ledger(name, sent).receive_and_check(body for _, body in returned)
 
 
 def test_connections_have_rabbitmqs_names_and_an_operator_can_close_them(broker):

@@ -1,9 +1,11 @@
 """Probes for the queue state of feature level 1: consumers' reasons, stream segments, message groups and delayed retries."""
 import math
 import time
+from collections.abc import Iterator
 
 import pika
 from brokers import Broker
+from ledger import Ledger
 from messages import message, publish
 from nodes import until
 from operations import MIRRORED, api, channel_to
@@ -95,19 +97,19 @@ class Reasons(Probe):
             publish(channel, self.message(self.named("classic"), self.rounds[0]["name"], "requeued"))
             for queue in map(self.named, self.QUEUES):
                 expected |= self.reject_all(channel, queue)
-            missing = set(expected)
-            for tag, properties in deliveries(channel, self.named("dead")):
-                name, headers = properties.message_id, properties.headers
-                assert name in expected, f"{name} was dead-lettered"
-                found = [headers.get("x-dead-letter-reason"), headers.get("x-dead-letter-description")]
-                assert found == self.texts(name), f"{name} has the reason {found}"
-                channel.basic_ack(tag)
-                missing.discard(name)
-                if not missing:
-                    break
+            Ledger(self.named("dead"), expected, published=expected).receive_and_check(self.dead_letters(channel))
         n_delayed = sum(not is_due_soon(due) for each in self.rounds for due in each["due"].values())
         for queue in self.QUEUES:
             await_counts(broker, self.named(queue), 0, n_delayed)
+
+    def dead_letters(self, channel: BlockingChannel) -> Iterator[str]:
+        """Yields the names of the dead letters, and checks their reasons."""
+        for tag, properties in deliveries(channel, self.named("dead")):
+            name, headers = properties.message_id, properties.headers
+            found = [headers.get("x-dead-letter-reason"), headers.get("x-dead-letter-description")]
+            assert found == self.texts(name), f"{name} has the reason {found}"
+            channel.basic_ack(tag)
+            yield name
 
     def reject_all(self, channel: BlockingChannel, queue: str) -> set[str]:
         """Rejects the messages that are ready or due. Returns them, and those that were rejected earlier."""

@@ -9,6 +9,7 @@ from typing import Any
 
 import pika
 from brokers import PATIENCE_SECONDS, Node, wait_for
+from ledger import Ledger
 from pika.adapters.select_connection import IOLoop
 from relay import MARKER
 
@@ -118,6 +119,12 @@ class Publisher(Client):
     def keep_publishing(self) -> None:
         self.limit = self.n_published + ALLOWANCE
 
+    def finish(self) -> None:
+        """Stops once every published message has its answer."""
+        self.limit = 0
+        wait_for("the last confirms", lambda: not self.unconfirmed)
+        self.stop()
+
     def prepare(self, channel: Any) -> None:
         self.unconfirmed, self.last_tag = {}, 0
         channel.confirm_delivery(lambda frame: self.on_confirm(channel, frame.method))
@@ -166,25 +173,10 @@ class Consumer(Client):
             channel.basic_ack(method.delivery_tag)
 
 
-class Ledger:
-    """Compares the messages that a source has confirmed with those that arrive at a destination."""
-
-    def __init__(self, publisher: Publisher, consumer: Consumer) -> None:
-        self.publisher, self.consumer = publisher, consumer
-
-    def stop_publishing(self) -> None:
-        self.publisher.limit = 0
-        wait_for("the last confirms", lambda: not self.publisher.unconfirmed)
-        self.publisher.stop()
-
-    def missing(self) -> list[int]:
-        return [number for number in self.publisher.confirmed if number not in self.consumer.arrivals]
-
-    def check(self) -> str:
-        """Asserts D1 and D2, except that duplicates are allowed. Returns the counts."""
-        confirmed, arrivals, missing = self.publisher.confirmed, self.consumer.arrivals, self.missing()
-        assert confirmed, "no message was confirmed"
-        assert not missing, f"D1: {len(missing)} of {len(confirmed)} confirmed messages are lost: {missing[:20]}"
-        assert not self.consumer.damaged, f"D2: damaged messages: {self.consumer.damaged[:20]}"
-        assert max(arrivals) < self.publisher.n_published, f"D2: message {max(arrivals)} was not published"
-        return f"{len(confirmed)} confirmed, 0 lost, {arrivals.total() - len(arrivals)} duplicates"
+def ledger_of(name: str, publishers: Sequence[Publisher], consumers: Sequence[Consumer]) -> Ledger:
+    """Returns what the clients have recorded so far."""
+    confirmed = [number for publisher in publishers for number in publisher.confirmed]
+    # The copy keeps a consumer's thread from changing the counter during the iteration.
+    arrived = [number for consumer in consumers for number in consumer.arrivals.copy().elements()]
+    damaged = [number for consumer in consumers for number in consumer.damaged]
+    return Ledger(name, confirmed, arrived, damaged=damaged)
