@@ -22,6 +22,7 @@ pub mod differential;
 mod disguise;
 mod folder;
 pub mod http;
+pub mod ledger;
 mod management;
 mod memory;
 pub mod mirrored;

@@ -5,9 +5,8 @@
 
 pub(crate) mod pika;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use crate::ledger::{Id, Ledger};
 use crate::node::Node;
 use crate::{Deadline, TIMEOUT, eventually, pause};
 use pika::Pika;
@@ -32,9 +32,6 @@ pub const QUEUE: &str = "mirrored";
 /// The mirroring policy, as existing deployment scripts set it.
 pub const POLICY: &str = r#"{"pattern":"^mirrored","apply-to":"queues","definition":
     {"ha-mode":"all","ha-sync-mode":"automatic","ha-promote-on-failure":true}}"#;
-
-/// The number of publishers, and of consumers: one lapin client per node, plus pika.
-const CLIENTS: usize = 4;
 
 /// The maximum number of unconfirmed publishes per publisher.
 const WINDOW: u64 = 50;
@@ -56,98 +53,6 @@ pub enum QueueKind {
     Stream,
 }
 
-/// The record of publishes, confirms and deliveries.
-#[derive(Default)]
-struct Ledger {
-    /// The publish count of each publisher.
-    published: [u64; CLIENTS],
-    /// For each publisher, the first message number on each of its connections. Order holds only
-    /// within a connection: a node may still forward messages after the publisher has reconnected
-    /// elsewhere.
-    connections: [BTreeSet<u64>; CLIENTS],
-    confirmed: BTreeSet<(usize, u64)>,
-    /// For each message, the total deliveries and the deliveries without `redelivered`.
-    delivered: BTreeMap<(usize, u64), (u32, u32)>,
-    /// For each consumer and publisher, the last first-time delivery on the consumer's current
-    /// connection.
-    last: BTreeMap<(usize, usize), u64>,
-    violations: Vec<String>,
-}
-
-impl Ledger {
-    /// Records that a publisher has reconnected.
-    fn connect(&mut self, from: usize) {
-        self.connections[from].insert(self.published[from]);
-    }
-
-    /// Records that a consumer has reconnected.
-    fn consume(&mut self, at: usize) {
-        self.last.retain(|(to, _), _| *to != at);
-    }
-
-    /// Returns the number of a publisher's next message.
-    fn publish(&mut self, from: usize) -> u64 {
-        self.published[from] += 1;
-        self.published[from] - 1
-    }
-
-    fn confirm(&mut self, from: usize, number: u64) {
-        if !self.confirmed.insert((from, number)) {
-            self.violations.push(format!("{from}-{number} was confirmed twice"));
-        }
-    }
-
-    fn deliver(&mut self, to: usize, body: &[u8], redelivered: bool) {
-        let text = String::from_utf8_lossy(body);
-        let parts =
-            text.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-        let Some(id @ (from, number)) = parts.filter(|(from, _)| *from < CLIENTS) else {
-            return self.violations.push(format!("{text} was never published"));
-        };
-        let (times, firsts) = self.delivered.entry(id).or_default();
-        *times += 1;
-        *firsts += u32::from(!redelivered);
-        if *firsts > 1 {
-            self.violations.push(format!(
-                "{text} was delivered {times} times, {firsts} without `redelivered`"
-            ));
-        }
-        if redelivered {
-            return;
-        }
-        let last = self.last.insert((to, from), number).unwrap_or(0);
-        if last > number && self.connections[from].range(number + 1..=last).next().is_none() {
-            self.violations
-                .push(format!("{text} reached consumer {to} out of order, after {last}"));
-        }
-    }
-
-    fn has_delivered_all(&self) -> bool {
-        self.confirmed.iter().all(|id| self.delivered.contains_key(id))
-    }
-
-    /// Runs the final checks and returns all violations.
-    fn finish(&mut self) -> Vec<String> {
-        let mut violations = std::mem::take(&mut self.violations);
-        // Checked last, because pika may report a publish after the message was delivered.
-        let unknown = self.delivered.keys().filter(|(from, n)| *n >= self.published[*from]);
-        violations
-            .extend(unknown.map(|(from, number)| format!("{from}-{number} was never published")));
-        let lost = self.confirmed.iter().filter(|id| !self.delivered.contains_key(id));
-        violations.extend(
-            lost.map(|(from, number)| format!("{from}-{number} was confirmed and is lost")),
-        );
-        eprintln!(
-            "{:?} published, {} confirmed, {} delivered, {} more than once",
-            self.published,
-            self.confirmed.len(),
-            self.delivered.len(),
-            self.delivered.values().filter(|(times, _)| *times > 1).count(),
-        );
-        violations
-    }
-}
-
 /// The running clients.
 pub struct Load {
     shared: Arc<Shared>,
@@ -163,6 +68,7 @@ struct Shared {
     kind: QueueKind,
     pause: Duration,
     ledger: Mutex<Ledger>,
+    n_connections: AtomicU64,
     /// The addresses of the nodes that are not known to be down. A restart may change an address.
     addresses: Mutex<[Option<SocketAddr>; 3]>,
     publishing: AtomicBool,
@@ -197,6 +103,7 @@ impl Load {
             pause,
             holding: AtomicBool::new(kind == QueueKind::Stream),
             ledger: Mutex::default(),
+            n_connections: AtomicU64::new(0),
             addresses: Mutex::default(),
             publishing: AtomicBool::new(true),
             consuming: AtomicBool::new(true),
@@ -239,7 +146,7 @@ impl Load {
     }
 
     fn n_confirmed(&self) -> usize {
-        self.shared.ledger.lock().unwrap().confirmed.len()
+        self.shared.ledger.lock().unwrap().n_confirmed()
     }
 
     /// Waits for more than 100 further confirms.
@@ -260,15 +167,12 @@ impl Load {
 
     /// Waits until the stream has delivered every confirmed message, or delivers no more.
     fn read_stream(&self) {
-        let (mut n_delivered, mut stalled) = (0, Deadline::after(TIMEOUT));
-        while !stalled.is_over() {
+        let (mut n_left, mut stalled) = (usize::MAX, Deadline::after(TIMEOUT));
+        while n_left > 0 && !stalled.is_over() {
             pause(LIGHT_PAUSE);
-            let ledger = self.shared.ledger.lock().unwrap();
-            if ledger.has_delivered_all() {
-                return;
-            }
-            if ledger.delivered.len() > n_delivered {
-                (n_delivered, stalled) = (ledger.delivered.len(), Deadline::after(TIMEOUT));
+            let n_missing = self.shared.ledger.lock().unwrap().missing().len();
+            if n_missing < n_left {
+                (n_left, stalled) = (n_missing, Deadline::after(TIMEOUT));
             }
         }
     }
@@ -298,7 +202,9 @@ impl Load {
             pika.end();
         }
         self.runtime.shutdown_background();
-        let violations = self.shared.ledger.lock().unwrap().finish();
+        let ledger = self.shared.ledger.lock().unwrap();
+        eprintln!("{ledger}");
+        let violations = ledger.violations();
         let queue = self.shared.queue;
         let first = &violations[..violations.len().min(50)];
         assert!(violations.is_empty(), "{} in {queue}, beginning {first:#?}", violations.len());
@@ -313,11 +219,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn publisher(shared: Arc<Shared>, at: usize) {
     let mut first = at;
+    let mut next = Id::new(at as u64, 0);
     while shared.publishing.load(Ordering::Relaxed) {
         if let Ok((connection, channel)) = shared.open(first).await {
             first = at;
             // After an error, the loop reconnects.
-            let _ = shared.publish(at, &channel).await;
+            let _ = shared.publish(&mut next, &channel).await;
             let _ = within(connection.close(200, "done".into())).await;
         } else {
             first += 1;
@@ -333,7 +240,7 @@ async fn consumer(shared: Arc<Shared>, at: usize) {
             first = at;
         } else if let Ok((connection, channel)) = shared.open(first).await {
             first = at;
-            let _ = shared.consume(at, &channel).await;
+            let _ = shared.consume(&channel).await;
             let _ = within(connection.close(200, "done".into())).await;
         } else {
             first += 1;
@@ -358,14 +265,30 @@ impl Shared {
         tokio::time::timeout(CONNECT_TIMEOUT, opened).await.context("connect timed out")?
     }
 
-    async fn publish(&self, at: usize, channel: &Channel) -> Result<()> {
+    /// Returns the ledger's number for a new connection. Order holds only within a connection: a
+    /// node may still forward messages after the publisher has reconnected elsewhere.
+    fn new_connection(&self) -> u64 {
+        self.n_connections.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn deliver(&self, body: &str, connection: u64, redelivered: bool) {
+        let mut ledger = self.ledger.lock().unwrap();
+        match id_of(body) {
+            Some(id) => ledger.deliver(id, connection, redelivered),
+            None => ledger.report(format!("D2: {body} was never published")),
+        }
+    }
+
+    async fn publish(&self, next: &mut Id, channel: &Channel) -> Result<()> {
         within(channel.confirm_select(ConfirmSelectOptions::default())).await??;
-        self.ledger.lock().unwrap().connect(at);
+        let connection = self.new_connection();
         while self.publishing.load(Ordering::Relaxed) {
             let mut confirms = Vec::new();
             for _ in 0..WINDOW {
-                let number = self.ledger.lock().unwrap().publish(at);
-                let body = format!("{at}-{number}");
+                let id = *next;
+                next.number += 1;
+                self.ledger.lock().unwrap().publish(id, connection);
+                let body = format!("{}-{}", id.publisher, id.number);
                 let properties = BasicProperties::default().with_delivery_mode(2);
                 let options = BasicPublishOptions::default();
                 let confirm = channel.basic_publish(
@@ -375,11 +298,11 @@ impl Shared {
                     body.as_bytes(),
                     properties,
                 );
-                confirms.push((number, within(confirm).await??));
+                confirms.push((id, within(confirm).await??));
             }
-            for (number, confirm) in confirms {
+            for (id, confirm) in confirms {
                 if within(confirm).await??.is_ack() {
-                    self.ledger.lock().unwrap().confirm(at, number);
+                    self.ledger.lock().unwrap().confirm(id);
                 }
             }
             tokio::time::sleep(self.pause).await;
@@ -387,7 +310,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn consume(&self, at: usize, channel: &Channel) -> Result<()> {
+    async fn consume(&self, channel: &Channel) -> Result<()> {
         let prefetch = if self.pause == PAUSE { PREFETCH } else { BACKLOG_PREFETCH };
         within(channel.basic_qos(prefetch, BasicQosOptions::default())).await??;
         let options = BasicConsumeOptions::default();
@@ -397,16 +320,26 @@ impl Shared {
         }
         let consumer = channel.basic_consume(self.queue.into(), "".into(), options, arguments);
         let mut consumer = within(consumer).await??;
-        self.ledger.lock().unwrap().consume(at);
+        let connection = self.new_connection();
         while self.consuming.load(Ordering::Relaxed) && !self.holding.load(Ordering::Relaxed) {
             let next = tokio::time::timeout(Duration::from_millis(200), consumer.next());
             let Ok(next) = next.await else { continue };
             let delivery = next.context("the consumer has ended")??;
-            self.ledger.lock().unwrap().deliver(at, &delivery.data, delivery.redelivered);
+            self.deliver(
+                &String::from_utf8_lossy(&delivery.data),
+                connection,
+                delivery.redelivered,
+            );
             within(delivery.ack(BasicAckOptions::default())).await??;
         }
         Ok(())
     }
+}
+
+/// Parses a body, which is `PUBLISHER-NUMBER`.
+fn id_of(body: &str) -> Option<Id> {
+    let (publisher, number) = body.split_once('-')?;
+    Some(Id::new(publisher.parse().ok()?, number.parse().ok()?))
 }
 
 /// Sets the policy, declares the queue and waits until both mirrors are in sync.

@@ -2,12 +2,10 @@
 //! invariants. A series of rounds shares a data directory and a seed, which reproduces its plan.
 //! Each test decides how the broker stops and what happens to its files before the restart.
 
-mod ledger;
+mod history;
 mod load;
 mod messages;
 mod read_back;
 mod series;
 
-pub use ledger::{Ledger, QUEUES};
-pub use messages::Id;
 pub use series::{Round, Series, rounds, seeds};

@@ -6,7 +6,6 @@
 //! messages back.
 
 mod applications;
-mod body;
 mod checks;
 mod context;
 mod latency;

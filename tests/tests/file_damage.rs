@@ -5,7 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod fault;
-mod ledger;
+mod messages;
 mod operator;
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use leveret_tests::{Broker, Folder, Management, Options, TIMEOUT, eventually, fr
 use rustix::process::Signal;
 
 use self::fault::{FAULTS, Fault, copy_directory, files_in, kind_of};
-use self::ledger::{Ledger, REPLICATED};
+use self::messages::{Messages, REPLICATED};
 use self::operator::Operator;
 
 /// Small buffers, so that a few messages reach every kind of file.
@@ -85,11 +85,11 @@ fn only_node_of_a_cluster_that_loses_its_metadata_keeps_its_messages() {
     let Some(mut node) = Node::new(1, SECRET) else { return };
     node.cluster_ok(&["init"]);
     let mut operator = operator_of(&mut node);
-    let mut ledger = Ledger::default();
+    let mut messages = Messages::default();
     let broker = operator.start();
-    ledger.fill(&broker, &operator);
+    messages.fill(&broker, &operator);
     stop(broker);
-    let broker = recover(&mut operator, &ledger, Path::new("meta"), Fault::Delete);
+    let broker = recover(&mut operator, &messages, Path::new("meta"), Fault::Delete);
     assert!(operator.was_told_to_run(&["cluster", "init"]));
     node.cluster_ok(&["init"]);
     assert_eq!(node.leader(1), 1);
@@ -124,10 +124,10 @@ fn stop(broker: Broker) {
 }
 
 /// Damages a file, follows the advice until the broker runs, and checks its messages.
-fn recover(operator: &mut Operator, ledger: &Ledger, file: &Path, fault: Fault) -> Broker {
+fn recover(operator: &mut Operator, messages: &Messages, file: &Path, fault: Fault) -> Broker {
     eprintln!("case: {}", case_name(file, fault));
     let damage = fault.apply(&operator.data.join(file));
-    let touched = ledger.touched_by(&damage);
+    let touched = messages.touched_by(&damage);
     operator.use_disk(damage.environment());
     if fault == Fault::Unreadable && !touched.is_empty() {
         // A start reads no chunks, so only a check is sure to find the sector.
@@ -135,14 +135,14 @@ fn recover(operator: &mut Operator, ledger: &Ledger, file: &Path, fault: Fault) 
     }
     let broker = operator.start();
     operator.finish_recovery(&broker);
-    ledger.verify(&broker, &touched, operator.has_reported_losses());
+    messages.verify(&broker, &touched, operator.has_reported_losses());
     broker
 }
 
 /// A standalone broker's data directory, which each case copies.
 struct Standalone {
     original: Folder,
-    ledger: Ledger,
+    messages: Messages,
     options: Options,
 }
 
@@ -158,13 +158,13 @@ impl Standalone {
             .set("LEVERET_CLUSTER_LISTEN", &address)
             .set("LEVERET_CLUSTER_SECRET", SECRET);
         let mut operator = Operator::new(original.data(), options.clone());
-        let mut ledger = Ledger::default();
+        let mut messages = Messages::default();
         let broker = operator.start();
-        ledger.fill(&broker, &operator);
+        messages.fill(&broker, &operator);
         store_deduplication_key(&Management(broker.management()));
         stop(broker);
         fs::write(original.data().join("cluster.former"), address).unwrap();
-        Some(Self { original, ledger, options })
+        Some(Self { original, messages, options })
     }
 
     fn run(&self, cases: Vec<(PathBuf, Fault)>) {
@@ -173,7 +173,7 @@ impl Standalone {
             let folder = Folder::new("damaged");
             copy_directory(&self.original.data(), &folder.data());
             let mut operator = Operator::new(folder.data(), self.options.clone());
-            let case = || recover(&mut operator, &self.ledger, &file, fault).kill();
+            let case = || recover(&mut operator, &self.messages, &file, fault).kill();
             if catch_unwind(AssertUnwindSafe(case)).is_err() {
                 failed.push(case_name(&file, fault));
             }
@@ -207,7 +207,7 @@ fn store_deduplication_key(http: &Management) {
 struct Member {
     broker: Option<Broker>,
     operator: Operator,
-    ledger: Ledger,
+    messages: Messages,
     nodes: Vec<Node>,
 }
 
@@ -216,16 +216,16 @@ impl Member {
         let mut nodes = cluster_with(&[(SMALL_BUFFERS.0, SMALL_BUFFERS.1.to_owned())])?;
         let mut operator = operator_of(&mut nodes[2]);
         let broker = Some(operator.start());
-        Some(Self { broker, operator, ledger: Ledger::with_replicated_queue(), nodes })
+        Some(Self { broker, operator, messages: Messages::with_replicated_queue(), nodes })
     }
 
     fn run(&mut self, kind: &str, fault: Fault) {
         let broker = self.broker.take().unwrap();
-        self.ledger.fill(&broker, &self.operator);
+        self.messages.fill(&broker, &self.operator);
         stop(broker);
         let file = largest_of_each_kind(&self.operator.data).remove(kind);
         let file = file.unwrap_or_else(|| kind.into());
-        let broker = recover(&mut self.operator, &self.ledger, &file, fault);
+        let broker = recover(&mut self.operator, &self.messages, &file, fault);
         assert_eq!(self.nodes[2].status()["node"], 3, "the node keeps its identity");
         // The next case needs a complete replica, and it leads then.
         eventually("the node's replica is in sync", TIMEOUT, || {

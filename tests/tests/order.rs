@@ -2,8 +2,7 @@
 //! delivery.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::collections::BTreeSet;
-
+use leveret_tests::ledger::{Id, Ledger};
 use leveret_tests::{Broker, Client, Outgoing, TIMEOUT, arguments, basic, exchange, queue};
 
 fn publish_numbers(client: &mut Client, queue: &str, numbers: std::ops::RangeInclusive<u64>) {
@@ -31,7 +30,6 @@ fn each_publisher_is_in_order_for_each_consumer_under_load() {
             client.prefetch(1, 100);
             client.consume(1, "order-load", "", false);
             std::thread::spawn(move || {
-                let mut last = [0; PUBLISHERS as usize];
                 let mut seen = Vec::new();
                 // `u64::MAX` is the end marker.
                 loop {
@@ -41,15 +39,8 @@ fn each_publisher_is_in_order_for_each_consumer_under_load() {
                     if number == u64::MAX {
                         return seen;
                     }
-                    let (publisher, n) = ((number >> 32) as usize, number & 0xFFFF_FFFF);
                     assert!(!message.redelivered);
-                    assert!(
-                        n > last[publisher],
-                        "publisher {publisher}: {n} after {}",
-                        last[publisher]
-                    );
-                    last[publisher] = n;
-                    seen.push(number);
+                    seen.push(Id::new(number >> 32, number & 0xFFFF_FFFF));
                 }
             })
         })
@@ -77,13 +68,17 @@ fn each_publisher_is_in_order_for_each_consumer_under_load() {
     for _ in &consumers {
         control.publish(1, &Outgoing::number("order-load", u64::MAX));
     }
-    let mut all = BTreeSet::new();
-    for consumer in consumers {
-        for number in consumer.join().unwrap() {
-            assert!(all.insert(number), "{number} came twice");
+    let mut ledger = Ledger::default();
+    for publisher in 0..PUBLISHERS {
+        for n in 1..=MESSAGES {
+            ledger.publish(Id::new(publisher, n), publisher);
+            ledger.confirm(Id::new(publisher, n));
         }
     }
-    assert_eq!(all.len() as u64, PUBLISHERS * MESSAGES);
+    for (at, consumer) in (0..).zip(consumers) {
+        consumer.join().unwrap().into_iter().for_each(|id| ledger.deliver(id, at, false));
+    }
+    assert_eq!(ledger.violations().first(), None);
 }
 
 #[test]

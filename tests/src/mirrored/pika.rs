@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
-use super::{CLIENTS, QUEUE, Shared};
+use super::{QUEUE, Shared, id_of};
 use crate::node::Node;
 use crate::{TIMEOUT, eventually};
 
-/// pika's client index in the ledger.
-const ME: usize = CLIENTS - 1;
+/// pika's publisher number, which follows those of the lapin clients.
+const ME: u64 = 3;
 
 /// The launcher, relative to this crate's directory, where tests run.
 const PROGRAM: &str = "../interop-tests/failover/pika";
@@ -67,18 +67,19 @@ impl Pika {
 
 fn read(output: ChildStdout, shared: &Shared, is_quiet: &SyncSender<()>) -> u64 {
     let mut n_confirmed = 0;
+    let (mut publisher, mut consumer) = (0, 0);
+    let ledger = || shared.ledger.lock().unwrap();
     for line in BufReader::new(output).lines().map(Result::unwrap) {
-        let mut ledger = shared.ledger.lock().unwrap();
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("confirmed", body) => {
-                ledger.confirm(ME, body.split_once('-').unwrap().1.parse().unwrap());
+                ledger().confirm(id_of(body).unwrap());
                 n_confirmed += 1;
             }
-            ("new", body) => ledger.deliver(ME, body.as_bytes(), false),
-            ("again", body) => ledger.deliver(ME, body.as_bytes(), true),
-            ("publishes", _) => _ = ledger.publish(ME),
-            ("connected", "publisher") => ledger.connect(ME),
-            ("connected", "consumer") => ledger.consume(ME),
+            ("new", body) => shared.deliver(body, consumer, false),
+            ("again", body) => shared.deliver(body, consumer, true),
+            ("publishes", body) => ledger().publish(id_of(body).unwrap(), publisher),
+            ("connected", "publisher") => publisher = shared.new_connection(),
+            ("connected", "consumer") => consumer = shared.new_connection(),
             ("quiet", _) => is_quiet.send(()).unwrap(),
             _ => panic!("unexpected output from pika: {line}"),
         }

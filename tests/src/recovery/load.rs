@@ -1,6 +1,6 @@
 //! The workload: publishers with confirms or transactions, and consumers that ack, reject, hold and
-//! requeue. Clients record each operation in the ledger before sending it, and each confirm after
-//! receiving it. They stop quietly when the broker exits.
+//! requeue. Clients record each operation in the history before sending it, and each confirm
+//! after receiving it. They stop quietly when the broker exits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,8 +13,9 @@ use leveret_codec::{PropertiesWriter, put_ack, put_method, put_nack};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::ledger::{Ledger, QUEUES};
-use super::messages::Id;
+use super::history::{History, QUEUES};
+use super::messages::{id_of, outgoing};
+use crate::ledger::Id;
 use crate::{Client, Event, Outgoing, TIMEOUT};
 
 /// The fanout exchange bound to the first two queues, and the queue for durability markers.
@@ -35,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The state shared by all clients of a round.
 pub(super) struct Shared {
     pub(super) seed: u64,
-    pub(super) ledger: Mutex<Ledger>,
+    pub(super) history: Mutex<History>,
     /// Messages confirmed in this round.
     pub(super) confirmed: AtomicU64,
     pub(super) stop: AtomicBool,
@@ -45,14 +46,14 @@ pub(super) struct Shared {
 pub(super) struct BrokerGone;
 
 impl Shared {
-    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn confirm(&self, ids: &[Id]) {
-        let mut ledger = self.ledger();
-        ids.iter().for_each(|id| ledger.confirm(*id));
-        drop(ledger);
+        let mut history = self.history();
+        ids.iter().for_each(|id| history.confirm(*id));
+        drop(history);
         self.confirmed.fetch_add(ids.len() as u64, Ordering::Relaxed);
     }
 }
@@ -62,10 +63,10 @@ impl Shared {
 pub(super) fn publish(
     shared: &Shared,
     mut client: Client,
-    (publisher_id, own, fanout): (u32, usize, bool),
-    count: u32,
+    (publisher_id, own, fanout): (u64, usize, bool),
+    count: u64,
 ) -> Result<(), BrokerGone> {
-    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(publisher_id));
+    let mut rng = StdRng::seed_from_u64(shared.seed ^ publisher_id);
     let mut open = BTreeMap::new();
     let mut number = 0;
     while number < count {
@@ -77,27 +78,28 @@ pub(super) fn publish(
             let wide = fanout && rng.random_bool(0.3);
             let (address, queues): (_, &[usize]) =
                 if wide { ((BOTH, ""), &[0, 1]) } else { (("", QUEUES[own]), &[own]) };
-            shared.ledger().send(id, queues, persistent);
-            id.outgoing(shared.seed, address, persistent).put(&mut out, 1, client.frame_max());
-            open.insert(u64::from(number), id);
+            shared.history().send(id, queues, persistent);
+            outgoing(id, shared.seed, address, persistent).put(&mut out, 1, client.frame_max());
+            open.insert(number, id);
         }
         client.try_send_bytes(&out).map_err(|_| BrokerGone)?;
-        settle_confirms(shared, &mut client, &mut open, WINDOW)?;
+        settle_confirms(shared, &mut client, own, &mut open, WINDOW)?;
     }
-    settle_confirms(shared, &mut client, &mut open, 0)
+    settle_confirms(shared, &mut client, own, &mut open, 0)
 }
 
 /// Reads confirms until at most `left` are outstanding.
 fn settle_confirms(
     shared: &Shared,
     client: &mut Client,
+    own: usize,
     open: &mut BTreeMap<u64, Id>,
     left: usize,
 ) -> Result<(), BrokerGone> {
     while open.len() > left {
         let Event::Confirm { tag, multiple, ack, .. } = next(client)? else { continue };
         let Some(id) = open.remove(&tag) else {
-            shared.ledger().report_violation(format!("O4: confirm {tag} is not outstanding"));
+            shared.history().ledgers[own].report(format!("O4: confirm {tag} is not outstanding"));
             continue;
         };
         let mut ids = vec![id];
@@ -117,10 +119,10 @@ fn settle_confirms(
 pub(super) fn transact(
     shared: &Shared,
     mut client: Client,
-    (publisher_id, own): (u32, usize),
-    count: u32,
+    (publisher_id, own): (u64, usize),
+    count: u64,
 ) -> Result<(), BrokerGone> {
-    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(publisher_id));
+    let mut rng = StdRng::seed_from_u64(shared.seed ^ publisher_id);
     let mut number = 0;
     while number < count {
         let mut out = BytesMut::new();
@@ -130,9 +132,9 @@ pub(super) fn transact(
             let id = Id::new(publisher_id, number);
             number += 1;
             if commits {
-                shared.ledger().send(id, &[own], true);
+                shared.history().send(id, &[own], true);
             }
-            let message = id.outgoing(shared.seed, ("", QUEUES[own]), true);
+            let message = outgoing(id, shared.seed, ("", QUEUES[own]), true);
             message.put(&mut out, 1, client.frame_max());
             ids.push(id);
         }
@@ -156,10 +158,10 @@ pub(super) fn transact(
 pub(super) fn consume(
     shared: &Shared,
     client: Client,
-    (publisher_id, own): (u32, usize),
+    (publisher_id, own): (u64, usize),
     rejects: f64,
 ) -> Result<(), BrokerGone> {
-    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(publisher_id));
+    let mut rng = StdRng::seed_from_u64(shared.seed ^ publisher_id);
     let mut consumer =
         Consumer { shared, client, own, waiting: VecDeque::new(), unsynced: Vec::new(), marks: 0 };
     let mut held = Vec::new();
@@ -209,15 +211,11 @@ impl Consumer<'_> {
     /// Checks a delivery against the ledger and returns its tag and id.
     fn check_delivery(&self, event: &Event) -> Option<(u64, Id)> {
         let Event::Message(message) = event else { return None };
-        let mut ledger = self.shared.ledger();
-        let name = QUEUES[self.own];
-        match Id::of_body(&message.body, self.shared.seed) {
-            Some(id) if ledger.knows(self.own, id) => return Some((message.delivery_tag, id)),
-            Some(id) => ledger.report_violation(format!(
-                "D2: {id} is delivered from {name} but was not routed there"
-            )),
-            None => ledger
-                .report_violation(format!("D2: {name} delivers a body that was never published")),
+        let ledger = &mut self.shared.history().ledgers[self.own];
+        match id_of(&message.body, self.shared.seed) {
+            Some(id) if ledger.entry(id).is_some() => return Some((message.delivery_tag, id)),
+            Some(id) => ledger.report(format!("D2: {id} is delivered but was not routed here")),
+            None => ledger.report("D2: a delivered body was never published".to_owned()),
         }
         None
     }
@@ -229,7 +227,7 @@ impl Consumer<'_> {
     }
 
     fn settle(&mut self, tag: u64, id: Id, rejected: bool) -> Result<(), BrokerGone> {
-        self.shared.ledger().settle(self.own, id, rejected);
+        self.shared.history().settle(self.own, id, rejected);
         self.unsynced.push(id);
         self.send(|out| {
             if rejected {
@@ -256,7 +254,7 @@ impl Consumer<'_> {
         self.wait(
             |event| matches!(event, Event::Confirm { tag, ack: true, .. } if *tag == wanted),
         )?;
-        self.shared.ledger().durable(self.own, &self.unsynced);
+        self.shared.history().durable(self.own, &self.unsynced);
         self.unsynced.clear();
         Ok(())
     }

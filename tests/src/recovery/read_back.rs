@@ -1,7 +1,8 @@
 //! Reads all queues without acking, so the messages are requeued when the connection closes.
 
-use super::ledger::{Found, QUEUES};
-use super::messages::Id;
+use super::history::{Found, QUEUES};
+use super::messages::id_of;
+use crate::ledger::Id;
 use crate::{Broker, Client, TIMEOUT, eventually};
 
 /// Reads all of [`QUEUES`] and appends any inconsistencies to `violations`.
@@ -39,7 +40,7 @@ pub(super) fn read_back(broker: &Broker, seed: u64, violations: &mut Vec<String>
 }
 
 fn take(body: &[u8], seed: u64, name: &str, found: &mut Vec<Id>, violations: &mut Vec<String>) {
-    match Id::of_body(body, seed) {
+    match id_of(body, seed) {
         Some(id) => found.push(id),
         None => violations.push(format!("queue {name}: D2: a body that was never published")),
     }

@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::ledger::{Ledger, QUEUES};
+use super::history::{History, QUEUES};
 use super::load::{self, BOTH, MARKERS, Shared};
-use super::messages::Id;
+use super::messages::outgoing;
 use super::read_back::read_back;
 use crate::client::{arguments, text};
+use crate::ledger::Id;
 use crate::{Broker, Client, Deadline, Ended, FieldTable, Options, exchange, pause, queue, tx};
 
 /// The messages per publisher and round. A queue with more than three rounds' worth is purged.
-const MESSAGES: u32 = 250;
+const MESSAGES: u64 = 250;
 const PURGE_FROM: usize = 750;
 
 /// The maximum duration of a round before the broker is killed.
@@ -63,7 +64,7 @@ fn variable(name: &str) -> Option<u64> {
 pub struct Series {
     seed: u64,
     folder: PathBuf,
-    ledger: Ledger,
+    history: History,
     round: u32,
     /// Messages published and confirmed in all rounds.
     pub counts: (usize, usize),
@@ -76,7 +77,7 @@ impl Series {
         let name = format!("leveret-{name}-{}-{seed}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         let _ = std::fs::remove_dir_all(&folder);
-        Self { seed, folder, ledger: Ledger::default(), round: 0, counts: (0, 0) }
+        Self { seed, folder, history: History::default(), round: 0, counts: (0, 0) }
     }
 
     /// Returns the data directory.
@@ -101,8 +102,6 @@ impl Series {
         self.round += 1;
         let ended = self.under_load(plan);
         between(&self.folder);
-        let counts = self.ledger.counts();
-        self.counts = (self.counts.0 + counts.0, self.counts.1 + counts.1);
         let options = Options {
             data_dir: Some(self.folder.clone()),
             environment: plan.checking.clone(),
@@ -122,7 +121,7 @@ impl Series {
         }
         let mut violations = Vec::new();
         let found = read_back(&broker, self.seed, &mut violations);
-        violations.extend(self.ledger.close_round(found));
+        violations.extend(self.history.close_round(found));
         end(broker);
         between(&self.folder);
         if violations.is_empty() { Ok(ended) } else { Err(violations) }
@@ -141,7 +140,7 @@ impl Series {
         // The broker may exit during setup.
         let prepared = catch_unwind(AssertUnwindSafe(|| {
             set_up(&broker);
-            purge_large(&broker, &mut self.ledger);
+            purge_large(&broker, &mut self.history);
             Clients::connect(&broker)
         }));
         match prepared {
@@ -157,11 +156,11 @@ impl Series {
     fn run(&mut self, broker: &mut Broker, clients: Clients, kill_after: u64) {
         let shared = Arc::new(Shared {
             seed: self.seed,
-            ledger: Mutex::new(std::mem::take(&mut self.ledger)),
+            history: Mutex::new(std::mem::take(&mut self.history)),
             confirmed: AtomicU64::new(0),
             stop: AtomicBool::new(false),
         });
-        let threads = clients.start(&shared, self.round * 16);
+        let threads = clients.start(&shared, u64::from(self.round) * 16);
         let limit = Deadline::after(ROUND);
         while broker.is_alive()
             && shared.confirmed.load(Ordering::Relaxed) < kill_after
@@ -179,8 +178,10 @@ impl Series {
                 std::panic::resume_unwind(panic);
             }
         }
-        let mut ledger = shared.ledger.lock().unwrap_or_else(PoisonError::into_inner);
-        self.ledger = std::mem::take(&mut *ledger);
+        self.counts.1 += shared.confirmed.load(Ordering::Relaxed) as usize;
+        let mut history = shared.history.lock().unwrap_or_else(PoisonError::into_inner);
+        self.history = std::mem::take(&mut *history);
+        self.counts.0 += self.history.n_sent();
     }
 }
 
@@ -238,17 +239,17 @@ fn set_up(broker: &Broker) {
 }
 
 /// Purges large queues, which bounds the series and also tests purging.
-fn purge_large(broker: &Broker, ledger: &mut Ledger) {
+fn purge_large(broker: &Broker, history: &mut History) {
     let mut client = Client::connect(broker);
     for (queue, name) in QUEUES.iter().enumerate() {
-        let all = ledger.holds(queue).to_vec();
+        let all = history.holds[queue].clone();
         if all.len() > PURGE_FROM {
-            all.iter().for_each(|id| ledger.settle(queue, *id, false));
+            all.iter().for_each(|id| history.settle(queue, *id, false));
             client.call(1, queue::Purge { queue: (*name).into(), nowait: false });
             let mut other = Client::connect(broker);
             other.confirms(1);
-            other.publish_confirmed(1, &Id::new(0, 0).outgoing(0, ("", MARKERS), true));
-            ledger.durable(queue, &all);
+            other.publish_confirmed(1, &outgoing(Id::new(0, 0), 0, ("", MARKERS), true));
+            history.durable(queue, &all);
         }
     }
 }
@@ -284,11 +285,11 @@ impl Clients {
         Self { publishers, transactions, consumers }
     }
 
-    fn start(self, shared: &Arc<Shared>, first: u32) -> Threads {
+    fn start(self, shared: &Arc<Shared>, first: u64) -> Threads {
         let mut publishers = Vec::new();
         for (n, client) in self.publishers.into_iter().enumerate() {
             let shared = Arc::clone(shared);
-            let publisher_id = first + n as u32;
+            let publisher_id = first + n as u64;
             // The publishers of `left` and `right` also use the fanout exchange; that of `work`
             // does not.
             publishers.push(std::thread::spawn(move || {
@@ -304,7 +305,7 @@ impl Clients {
         for (own, client) in self.consumers {
             let shared = Arc::clone(shared);
             let rejects = if QUEUES[own] == "work" { 0.35 } else { 0.0 };
-            let publisher_id = first + 8 + own as u32;
+            let publisher_id = first + 8 + own as u64;
             consumers.push(std::thread::spawn(move || {
                 let _ended = load::consume(&shared, client, (publisher_id, own), rejects);
             }));

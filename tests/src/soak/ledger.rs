@@ -1,7 +1,8 @@
 //! The ledger of one stream of messages. It checks each delivery against the publishes.
 //!
 //! It stores only outstanding messages: a number that was issued and is no longer stored has been
-//! settled. Its memory therefore follows the backlog and not the length of the run.
+//! settled. Its memory therefore follows the backlog and not the length of the run. That sets it
+//! apart from [`crate::ledger`], which keeps every event and checks them at the end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::body::Id;
+use crate::ledger::Id;
 
 /// The number of outstanding messages at which [`Ledger::issue`] fails.
 const MAX_OUTSTANDING: usize = 1_000_000;
@@ -75,7 +76,7 @@ impl Ledger {
     pub(super) fn issue_delayed(&mut self, size: usize, due: Duration) -> Result<Vec<u8>> {
         let n_outstanding = self.ready.len() + self.unacked.len();
         ensure!(n_outstanding < MAX_OUTSTANDING, "{n_outstanding} messages are outstanding");
-        let body = Id { ledger: self.id, number: self.n_issued }.body(size);
+        let body = Id::new(self.id, self.n_issued).body(size);
         self.ready.insert(self.n_issued, Entry { size: body.len(), due, redelivered: Some(false) });
         self.n_issued += 1;
         self.live_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
@@ -90,7 +91,7 @@ impl Ledger {
         now: Duration,
     ) -> Result<Option<u64>> {
         let size = body.len();
-        let Id { ledger, number } =
+        let Id { publisher: ledger, number } =
             Id::of(body).with_context(|| format!("D2: a body of {size} bytes is damaged"))?;
         ensure!(
             ledger == self.id && number < self.n_issued,
@@ -229,7 +230,7 @@ mod tests {
         bodies[0][50] ^= 1;
         assert_violates(ledger.deliver(&bodies[0], false, NOW), "damaged");
         assert_violates(ledger.deliver(&bodies[1][..99], false, NOW), "99 of 100 bytes");
-        for id in [Id { ledger: 2, number: 0 }, Id { ledger: 1, number: 3 }] {
+        for id in [Id::new(2, 0), Id::new(1, 3)] {
             assert_violates(ledger.deliver(&id.body(100), false, NOW), "does not belong");
         }
     }

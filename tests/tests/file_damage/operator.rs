@@ -7,7 +7,7 @@ use std::process::Command;
 
 use leveret_tests::{Broker, Client, FieldTable, Options, Outgoing, TIMEOUT, eventually, leveret};
 
-use super::ledger::{RESCUED, UNREPLICATED, persistent};
+use super::messages::{RESCUED, UNREPLICATED, persistent};
 
 /// The most starts that one damaged file may take.
 const STARTS_MAX: usize = 3;

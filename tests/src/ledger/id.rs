@@ -1,12 +1,10 @@
 //! Message bodies that identify themselves and can be verified without a stored copy.
 
+use std::fmt;
 use std::sync::LazyLock;
 
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
-
-/// The size of the ledger id and the message number at the start of a body.
-const HEADER_BYTES: usize = 16;
 
 /// The size of [`NOISE`]: a prime, so that misplaced blocks of a large body do not match.
 const NOISE_BYTES: usize = 1_048_573;
@@ -19,19 +17,35 @@ static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 /// The identity of a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Id {
-    pub(super) ledger: u64,
-    pub(super) number: u64,
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Id {
+    pub(crate) publisher: u64,
+    pub(crate) number: u64,
 }
 
 impl Id {
-    /// Returns the body of this message, of `size` bytes or at least the header.
-    pub(super) fn body(self, size: usize) -> Vec<u8> {
+    /// The size of the id at the start of a body.
+    pub const BYTES: usize = 16;
+
+    /// Returns the id of a publisher's message `number`.
+    #[must_use]
+    pub fn new(publisher: u64, number: u64) -> Self {
+        Self { publisher, number }
+    }
+
+    /// Returns the id at the start of `bytes`, whatever follows it.
+    #[must_use]
+    pub fn at_start_of(bytes: &[u8]) -> Option<Self> {
+        let (publisher, rest) = bytes.split_first_chunk()?;
+        Some(Self::new(u64::from_be_bytes(*publisher), u64::from_be_bytes(*rest.first_chunk()?)))
+    }
+
+    /// Returns the body of this message, of `size` bytes or at least the id.
+    pub(crate) fn body(self, size: usize) -> Vec<u8> {
         let mut body = Vec::with_capacity(size);
-        body.extend_from_slice(&self.ledger.to_be_bytes());
+        body.extend_from_slice(&self.publisher.to_be_bytes());
         body.extend_from_slice(&self.number.to_be_bytes());
-        for piece in self.filler(size.saturating_sub(HEADER_BYTES)) {
+        for piece in self.filler(size.saturating_sub(Self::BYTES)) {
             body.extend_from_slice(piece);
         }
         body
@@ -39,10 +53,9 @@ impl Id {
 
     /// Returns the identity of `body`, or `None` if its content is damaged. A truncated body is
     /// not detected here.
-    pub(super) fn of(body: &[u8]) -> Option<Self> {
-        let (ledger, rest) = body.split_first_chunk()?;
-        let (number, mut rest) = rest.split_first_chunk()?;
-        let id = Self { ledger: u64::from_be_bytes(*ledger), number: u64::from_be_bytes(*number) };
+    pub(crate) fn of(body: &[u8]) -> Option<Self> {
+        let id = Self::at_start_of(body)?;
+        let mut rest = &body[Self::BYTES..];
         for piece in id.filler(rest.len()) {
             rest = rest.strip_prefix(piece)?;
         }
@@ -50,7 +63,7 @@ impl Id {
     }
 
     fn filler(self, mut left: usize) -> impl Iterator<Item = &'static [u8]> {
-        let mixed = self.ledger ^ self.number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let mixed = self.publisher ^ self.number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut start = (mixed % NOISE_BYTES as u64) as usize;
         std::iter::from_fn(move || {
             let piece = &NOISE[start..NOISE_BYTES.min(start + left)];
@@ -60,13 +73,19 @@ impl Id {
     }
 }
 
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.publisher, self.number)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_changed_byte_is_detected_in_bodies_of_any_size() {
-        let id = Id { ledger: 3, number: 9 };
+        let id = Id::new(3, 9);
         for size in [64, 5_000, 3 * NOISE_BYTES] {
             let body = id.body(size);
             assert_eq!((body.len(), Id::of(&body)), (size, Some(id)));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_tests::codec::PropertiesWriter;
+use leveret_tests::ledger::{Id, Ledger, Settlement};
 use leveret_tests::{Broker, Client, FieldTable, Outgoing, arguments, text};
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
@@ -25,26 +26,23 @@ const N_ROUNDS: usize = 3;
 /// A damaged record or chunk loses all its messages, which lie at most this far apart.
 const ITEM_BYTES_MAX: usize = 128 << 10;
 
-/// The random first bytes of a body, by which it is found in a file.
-type Id = [u8; 16];
-
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct Messages {
     has_replicated_queue: bool,
-    /// The queue and body of each message that was ever published.
+    /// The queue and body of each message that was ever published. Bodies are random throughout,
+    /// so that their ids can be found in a file.
     published: BTreeMap<Id, (&'static str, Vec<u8>)>,
-    /// The messages that were queued when the broker stopped.
-    queued: BTreeSet<Id>,
+    ledger: Ledger,
 }
 
-impl Ledger {
+impl Messages {
     pub(super) fn with_replicated_queue() -> Self {
         Self { has_replicated_queue: true, ..Self::default() }
     }
 
     /// Fills the queues, which must be empty, and consumes a few of the messages.
     pub(super) fn fill(&mut self, broker: &Broker, operator: &Operator) {
-        self.queued.clear();
+        self.published.keys().for_each(|id| self.ledger.settle(*id, Settlement::Durable));
         let mut client = Client::connect(broker);
         client.confirms(1);
         self.declare_queues(&mut client);
@@ -60,7 +58,7 @@ impl Ledger {
                 }
             }
             let consumed = client.get(1, "large", true).unwrap();
-            self.queued.remove(&consumed.body[..size_of::<Id>()]);
+            self.ledger.settle(Id::at_start_of(&consumed.body).unwrap(), Settlement::Durable);
         }
         client.close();
     }
@@ -78,8 +76,9 @@ impl Ledger {
         let mut body = vec![0; len];
         StdRng::seed_from_u64(self.published.len() as u64).fill_bytes(&mut body);
         client.publish_confirmed(1, &Outgoing::new("", queue, body.clone()).with(&persistent()));
-        let id = *body.first_chunk().unwrap();
-        self.queued.insert(id);
+        let id = Id::at_start_of(&body).unwrap();
+        self.ledger.publish(id, 0);
+        self.ledger.confirm(id);
         self.published.insert(id, (queue, body));
     }
 
@@ -87,8 +86,8 @@ impl Ledger {
     pub(super) fn touched_by(&self, damage: &Damage) -> BTreeSet<Id> {
         let from = damage.range.start.saturating_sub(ITEM_BYTES_MAX);
         let until = damage.content.len().min(damage.range.end + ITEM_BYTES_MAX);
-        let windows = damage.content[from..until].windows(size_of::<Id>());
-        let found = windows.filter_map(|window| self.published.get_key_value(window));
+        let ids = damage.content[from..until].windows(Id::BYTES).filter_map(Id::at_start_of);
+        let found = ids.filter_map(|id| self.published.get_key_value(&id));
         found.filter(|(_, (queue, _))| *queue != REPLICATED).map(|(id, _)| *id).collect()
     }
 
@@ -102,24 +101,25 @@ impl Ledger {
     ) {
         let mut client = Client::connect(broker);
         self.declare_queues(&mut client);
-        let mut missing = &self.queued - touched;
+        let mut ledger = self.ledger.clone();
+        touched.iter().for_each(|id| ledger.settle(*id, Settlement::Uncertain));
         let queues = UNREPLICATED.map(|(queue, ..)| queue).into_iter().chain([RESCUED]);
         for queue in queues.chain(self.has_replicated_queue.then_some(REPLICATED)) {
             while let Some(message) = client.get(1, queue, true) {
                 // The operator's own message is empty.
-                let Some(id) = message.body.get(..size_of::<Id>()) else { continue };
-                let (home, body) = &self.published[id];
+                let Some(id) = Id::at_start_of(&message.body) else { continue };
+                let (home, body) = &self.published[&id];
                 assert!(message.body == *body && [*home, RESCUED].contains(&queue));
-                assert!(
-                    self.queued.contains(id) || has_reported_losses,
-                    "a consumed message is back"
-                );
-                missing.remove(id);
+                // A repair promises neither order nor a single copy.
+                ledger.deliver(id, 0, true);
             }
         }
         client.close();
-        let lost: Vec<_> = missing.iter().map(|id| self.published[id].0).collect();
+        let lost: Vec<_> = ledger.missing().iter().map(|id| self.published[id].0).collect();
         assert!(lost.is_empty(), "intact messages of these queues are lost: {lost:?}");
+        if !has_reported_losses {
+            assert_eq!(ledger.violations(), [""; 0]);
+        }
     }
 }
 
