@@ -36,6 +36,7 @@ pub mod series;
 pub mod soak;
 mod stream;
 mod target;
+mod tool;
 mod victim;
 mod web_server;
 
@@ -50,6 +51,7 @@ pub use management::Management;
 pub use memory::Memory;
 pub use ports::free_address;
 pub use target::Target;
+pub use tool::{tool, tool_ok};
 pub use victim::Victim;
 pub use web_server::{ReceivedRequest, web_server, web_server_with};
 

@@ -3,12 +3,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use serde_json::Value;
 
 use crate::network::{Disk, Machine, Network};
-use crate::{Broker, Folder, Management, Options, TIMEOUT, eventually, free_address, leveret};
+use crate::{
+    Broker, Folder, Management, Options, TIMEOUT, eventually, free_address, tool, tool_ok,
+};
 
 /// The default cluster secret.
 pub const SECRET: &str = "what all nodes know";
@@ -151,19 +153,13 @@ impl Node {
     /// Runs `leveret cluster` on this node.
     #[must_use]
     pub fn cluster(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(leveret());
-        command.arg("cluster").arg("--data-dir").arg(self.folder.data()).args(arguments);
-        command.output().unwrap()
+        tool("cluster", &self.data(), arguments)
     }
 
     /// Runs `leveret cluster`, asserts success and returns stdout.
     #[track_caller]
     pub fn cluster_ok(&self, arguments: &[&str]) -> String {
-        let done = self.cluster(arguments);
-        let text = String::from_utf8_lossy(&done.stdout).into_owned();
-        let error = String::from_utf8_lossy(&done.stderr);
-        assert!(done.status.success(), "{arguments:?}: {text}{error}");
-        text
+        tool_ok("cluster", &self.data(), arguments)
     }
 
     /// Runs `leveret cluster`, asserts failure and returns stderr.
@@ -196,9 +192,7 @@ impl Node {
     /// Runs `leveret ctl` on this node.
     #[must_use]
     pub fn ctl(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(leveret());
-        command.arg("ctl").arg("--data-dir").arg(self.folder.data()).args(arguments);
-        command.output().unwrap()
+        tool("ctl", &self.data(), arguments)
     }
 
     /// Declares a durable queue. Returns once Raft has committed it, which may take an election.

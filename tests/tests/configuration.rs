@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use leveret_tests::codec::ValueView;
 use leveret_tests::{
     Broker, Client, Folder, Management, Options, Outgoing, TIMEOUT, eventually, free_address,
-    leveret,
+    leveret, tool_ok,
 };
 
 /// Returns the path of a RabbitMQ definitions export. Its users, one per hash algorithm, have the
@@ -25,12 +25,7 @@ fn ctl_as(login: &str, broker: &Broker, arguments: &[&str]) -> Output {
 }
 
 fn ctl(folder: &Folder, arguments: &[&str]) -> String {
-    let data = folder.data();
-    let output =
-        Command::new(leveret()).arg("ctl").arg("--data-dir").arg(data).args(arguments).output();
-    let output = output.unwrap();
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    tool_ok("ctl", &folder.data(), arguments)
 }
 
 /// Writes a `rabbitmq.conf` and returns options that use it.

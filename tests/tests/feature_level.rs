@@ -3,14 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
-use std::path::Path;
-use std::process::{Command, Output};
 
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::node::{Node, SECRET};
 use leveret_tests::series::metrics;
 use leveret_tests::{
-    Broker, Client, FieldTable, Folder, Options, Outgoing, TIMEOUT, eventually, leveret,
+    Broker, Client, FieldTable, Folder, Options, Outgoing, TIMEOUT, eventually, tool, tool_ok,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -33,21 +31,8 @@ fn node(number: u32, level_max: u8) -> Option<Node> {
     node.inspect(|node| node.broker().wait_for_banner())
 }
 
-/// Runs `leveret COMMAND --data-dir DATA ARGUMENTS`.
-fn run(command: &str, data: &Path, arguments: &[&str]) -> Output {
-    let mut program = Command::new(leveret());
-    program.arg(command).arg("--data-dir").arg(data).args(arguments).output().unwrap()
-}
-
-#[track_caller]
-fn succeed(command: &str, data: &Path, arguments: &[&str]) -> String {
-    let output = run(command, data, arguments);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
-
 fn level(broker: &Broker) -> u64 {
-    let status = succeed("cluster", &broker.data_dir(), &["status", "--json"]);
+    let status = tool_ok("cluster", &broker.data_dir(), &["status", "--json"]);
     serde_json::from_str::<Value>(&status).unwrap()["feature_level"].as_u64().unwrap()
 }
 
@@ -67,7 +52,7 @@ fn stored_level(folder: &Folder) -> u64 {
 fn a_new_broker_starts_at_the_highest_level_and_shows_it() {
     let folder = Folder::new("level-new");
     let Some(broker) = start(&folder, Options::default()) else { return };
-    let status = succeed("cluster", &broker.data_dir(), &["status"]);
+    let status = tool_ok("cluster", &broker.data_dir(), &["status"]);
     assert!(status.contains(&format!("feature level {HIGHEST} (")), "{status}");
     assert!(!status.contains("held back"), "{status}");
     let gauge = format!("\nleveret_cluster_feature_level {HIGHEST}\n");
@@ -86,7 +71,7 @@ fn a_start_raises_the_level_as_far_as_allowed_and_for_good() {
     client.declare_durable(1, "kept", FieldTable::default());
     let persistent = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
     client.publish_confirmed(1, &Outgoing::number("kept", 7).with(&persistent));
-    let status = succeed("cluster", &folder.data(), &["status"]);
+    let status = tool_ok("cluster", &folder.data(), &["status"]);
     let hold = "held back by this broker, which has cluster.feature_level_max = 0";
     assert!(status.contains("feature level 0 (") && status.contains(hold), "{status}");
     broker.kill();
@@ -112,9 +97,9 @@ fn a_reload_or_a_command_lifts_the_hold_of_a_running_broker() {
     let options = Options::default().set("LEVERET_CONFIG", &file);
     let Some(broker) = start(&folder, options) else { return };
     assert_eq!(level(&broker), 0);
-    succeed("cluster", &folder.data(), &["feature-level-max", "1"]);
+    tool_ok("cluster", &folder.data(), &["feature-level-max", "1"]);
     wait_for_level(&broker, 1);
-    let lowered = run("cluster", &folder.data(), &["feature-level-max", "0"]);
+    let lowered = tool("cluster", &folder.data(), &["feature-level-max", "0"]);
     assert!(String::from_utf8_lossy(&lowered.stderr).contains("cannot be lowered"), "{lowered:?}");
     fs::write(&file, "").unwrap();
     broker.signal(Signal::HUP);
@@ -142,12 +127,12 @@ fn offline_commands_leave_the_level() {
     let (folder, restored) = (Folder::new("level-offline"), Folder::new("level-restored"));
     let Some(broker) = start(&folder, held(1)) else { return };
     let backup = folder.path().join("backup");
-    succeed("backup", &folder.data(), &["--to", backup.to_str().unwrap()]);
+    tool_ok("backup", &folder.data(), &["--to", backup.to_str().unwrap()]);
     broker.kill();
-    succeed("restore", &restored.data(), &["--from", backup.to_str().unwrap()]);
+    tool_ok("restore", &restored.data(), &["--from", backup.to_str().unwrap()]);
     for folder in [&folder, &restored] {
-        succeed("check", &folder.data(), &[]);
-        succeed("repair", &folder.data(), &[]);
+        tool_ok("check", &folder.data(), &[]);
+        tool_ok("repair", &folder.data(), &[]);
         assert_eq!(stored_level(folder), 1);
     }
 }

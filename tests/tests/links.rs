@@ -2,12 +2,10 @@
 //! stopped, static shovels, and their placement in a cluster.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::process::Command;
-
 use leveret_codec::PropertiesWriter;
 use leveret_tests::node::{Node, cluster, cluster_with};
 use leveret_tests::{
-    Broker, Client, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT, eventually, leveret,
+    Broker, Client, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT, eventually, tool_ok,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -28,10 +26,7 @@ fn send(broker: &Broker, user: &str, verb: &str, path: &str, body: &Value) {
 }
 
 fn ctl(broker: &Broker, arguments: &[&str]) {
-    let mut command = Command::new(leveret());
-    command.arg("ctl").arg("--data-dir").arg(broker.data_dir()).args(arguments);
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    tool_ok("ctl", &broker.data_dir(), arguments);
 }
 
 /// Waits until the status of the only shovel contains `text`, and returns the status.

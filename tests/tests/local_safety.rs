@@ -5,9 +5,8 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use leveret_tests::{Folder, Management, TIMEOUT, eventually, leveret};
+use leveret_tests::{Folder, Management, TIMEOUT, eventually, tool};
 use serde_json::{Value, json};
 
 /// Text with an escape sequence, a forged line, DEL, a C1 control and a bidirectional override.
@@ -15,8 +14,7 @@ const HOSTILE: &str = "x\u{1b}[2J\nFORGED\u{7f}\u{9b}\u{202e}";
 
 /// Runs a command against `data` and returns everything that it printed.
 fn run(command: &str, data: &Path, arguments: &[&str]) -> String {
-    let mut program = Command::new(leveret());
-    let output = program.args([command, "--data-dir"]).arg(data).args(arguments).output().unwrap();
+    let output = tool(command, data, arguments);
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 

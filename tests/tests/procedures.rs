@@ -6,12 +6,12 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use leveret_tests::mirrored::{self, Load, QueueKind};
 use leveret_tests::node::{Node, cluster};
 use leveret_tests::recovery::{rounds, seeds};
-use leveret_tests::{Folder, Stopwatch, TIMEOUT, eventually, leveret};
+use leveret_tests::{Folder, Stopwatch, TIMEOUT, eventually, tool};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -160,7 +160,7 @@ impl Fixture {
         self.kill(at);
         let data = self.nodes[at].data();
         damage_commit_logs(&data.join("messages/db"));
-        let repaired = run("repair", &data, &[]);
+        let repaired = tool("repair", &data, &[]);
         assert!(repaired.status.success(), "{repaired:?}");
         self.restart(at);
         self.wait_until_whole();
@@ -211,8 +211,8 @@ impl Fixture {
     fn restore_backup(&mut self, at: usize) {
         let (folder, mut restored) = (Folder::new("backup"), self.nodes[at].namesake());
         let backup = folder.data().to_str().unwrap().to_owned();
-        assert!(run("backup", &self.nodes[at].data(), &["--to", &backup]).status.success());
-        assert!(run("restore", &restored.data(), &["--from", &backup]).status.success());
+        assert!(tool("backup", &self.nodes[at].data(), &["--to", &backup]).status.success());
+        assert!(tool("restore", &restored.data(), &["--from", &backup]).status.success());
         restored.start_expecting_failure("would serve as a second broker");
         restored.wait_for_exit(1);
     }
@@ -313,10 +313,6 @@ impl Fixture {
 fn ctl(node: &Node, arguments: &[&str]) {
     let done = node.ctl(arguments);
     assert!(done.status.success(), "{arguments:?} on {}: {done:?}", node.name());
-}
-
-fn run(verb: &str, data: &Path, arguments: &[&str]) -> Output {
-    Command::new(leveret()).arg(verb).arg("--data-dir").arg(data).args(arguments).output().unwrap()
 }
 
 /// Flips a bit in the first record of each segment of the commit log.

@@ -3,19 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::path::Path;
-use std::process::{Command, Output};
 
-use leveret_tests::{Broker, Folder, Management, TIMEOUT, eventually, leveret};
+use leveret_tests::{Broker, Folder, Management, TIMEOUT, eventually, tool, tool_ok};
 use serde_json::{Value, json};
 
-fn run(data: &Path, arguments: &[&str]) -> Output {
-    Command::new(leveret()).arg("ctl").arg("--data-dir").arg(data).args(arguments).output().unwrap()
-}
-
 fn ctl(data: &Path, arguments: &[&str]) -> String {
-    let output = run(data, arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    tool_ok("ctl", data, arguments)
 }
 
 struct Fixture {
@@ -127,7 +120,7 @@ fn unmovable_messages_stay_in_place_and_are_reported() {
     fixture.dead_letter("events", "job.a", "jobs", 2);
     let (status, _) = fixture.api.request("DELETE", "/api/queues/%2F/jobs", "");
     assert_eq!(status, 204);
-    let output = run(&fixture.folder.data(), &["redrive", "dead"]);
+    let output = tool("ctl", &fixture.folder.data(), &["redrive", "dead"]);
     assert!(!output.status.success());
     let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(stdout.contains("0 moved, 0 skipped, 3 failed"), "{stdout}");
@@ -136,7 +129,7 @@ fn unmovable_messages_stay_in_place_and_are_reported() {
     assert_eq!(fixture.ready("dead"), 3);
     // A full target queue rejects messages.
     fixture.declare("jobs", json!({"x-max-length": 1, "x-overflow": "reject-publish"}));
-    let output = run(&fixture.folder.data(), &["redrive", "dead"]);
+    let output = tool("ctl", &fixture.folder.data(), &["redrive", "dead"]);
     let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(stdout.contains("1 moved, 0 skipped, 2 failed"), "{stdout}");
     assert!(stdout.contains("queue 'jobs' is full and rejects publishes"), "{stdout}");

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use leveret_tests::{
     AMQPValue, Broker, Client, FieldTable, Management, Options, Outgoing, TIMEOUT, arguments,
-    eventually, text,
+    eventually, text, tool_ok,
 };
 use serde_json::{Value, json};
 
@@ -233,13 +233,7 @@ fn running_exchange_shovel_gets_a_durable_queue_when_the_level_rises_under_load(
         n_published += 1;
     };
     (0..30).for_each(|_| publish(&mut client));
-    let mut raise = std::process::Command::new(leveret_tests::leveret());
-    raise
-        .arg("cluster")
-        .arg("--data-dir")
-        .arg(broker.data_dir())
-        .args(["feature-level-max", "255"]);
-    assert!(raise.output().unwrap().status.success());
+    tool_ok("cluster", &broker.data_dir(), &["feature-level-max", "255"]);
     eventually("a durable queue", TIMEOUT, || {
         publish(&mut client);
         api.get("/api/queues").to_string().contains("shovel: s").then_some(())

@@ -8,6 +8,7 @@ use leveret_tests::codec::{PropertiesWriter, Table, Value as Field};
 use leveret_tests::node::cluster;
 use leveret_tests::{
     Broker, Client, Folder, Management, Options, Outgoing, TIMEOUT, eventually, leveret, mirrored,
+    tool, tool_ok,
 };
 use serde_json::{Value, json};
 
@@ -118,15 +119,12 @@ fn publish(broker: &Broker, queue: &str, numbers: Range<i64>, bytes: usize) {
 }
 
 fn ctl(folder: &Folder, arguments: &[&str]) -> Output {
-    let mut command = Command::new(leveret());
-    command.arg("ctl").arg("--data-dir").arg(folder.data()).args(arguments).output().unwrap()
+    tool("ctl", &folder.data(), arguments)
 }
 
 #[track_caller]
 fn ctl_ok(folder: &Folder, arguments: &[&str]) -> String {
-    let output = ctl(folder, arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    tool_ok("ctl", &folder.data(), arguments)
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Starts one or three brokers with a memory limit, and samples their anonymous resident memory.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use leveret_tests::node::{Node, SECRET, form_cluster};
 use leveret_tests::{
     Broker, Bystander, Management, Options, TIMEOUT, allow_descriptors, eventually, free_address,
-    leveret, pause,
+    pause, tool_ok,
 };
 
 use super::{KIB, MIB};
@@ -96,10 +95,7 @@ impl Nodes {
     /// Raises or clears the memory alarm of a standalone broker, and waits for the change.
     pub(super) fn set_memory_alarm(&self, is_raised: bool) {
         let (watermark, status) = if is_raised { ("0", 503) } else { ("0.6", 200) };
-        let mut ctl = Command::new(leveret());
-        ctl.arg("ctl").arg("--data-dir").arg(self.brokers()[0].data_dir());
-        let output = ctl.args(["set_vm_memory_high_watermark", watermark]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        tool_ok("ctl", &self.brokers()[0].data_dir(), &["set_vm_memory_high_watermark", watermark]);
         eventually("the alarm changes", TIMEOUT, || {
             (self.http().request("GET", "/api/health/checks/alarms", "").0 == status).then_some(())
         });
