@@ -2,21 +2,21 @@
 //! handle kills the process. The log is printed if the test fails, and a panic in the broker fails
 //! the test.
 
-use std::ffi::OsString;
+mod options;
+
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::PathBuf;
+use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
 use crate::clock::{Deadline, TIMEOUT, eventually, pause};
+use crate::folder::Folder;
 use crate::memory::Memory;
-use crate::network::{INSIDE, Machine};
-use crate::ports::free_address;
+pub use options::{Listener, Options};
 
 /// The timeout for startup (until a connection is accepted) and for exit.
 const LIMIT: Duration = TIMEOUT;
@@ -24,51 +24,14 @@ const LIMIT: Duration = TIMEOUT;
 /// The number of start attempts when another program takes one of the ports.
 const ATTEMPTS: u32 = 5;
 
+/// The name of the log in a process's temporary directory.
+const LOG: &str = "broker.log";
+
 /// The number of log lines printed when a test fails.
 const LOG_LINES: usize = 40;
 
 /// The file descriptors that a test may need, for a few thousand sockets.
 const DESCRIPTORS: u64 = 8_192;
-
-/// Options for starting a broker.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// Environment variables, such as `LEVERET_AMQP_HEARTBEAT`.
-    pub environment: Vec<(&'static str, OsString)>,
-    /// The data directory; a temporary one by default.
-    pub data_dir: Option<PathBuf>,
-    /// Whether to open a TLS listener too. The certificates are set in `environment`.
-    pub tls: bool,
-    /// The node name; `leveret@localhost` by default.
-    pub node_name: Option<String>,
-    /// The network namespace to run in; the test's own by default.
-    pub machine: Option<Machine>,
-    /// The open file limit, if there is no `machine`; the test's own by default.
-    pub open_files: Option<u32>,
-}
-
-/// A listener and its default port.
-#[derive(Clone, Copy)]
-enum Listener {
-    Amqp = 5672,
-    Amqps = 5671,
-    Management = 15672,
-    Prometheus = 15692,
-}
-
-impl Options {
-    /// Adds an environment variable.
-    #[must_use]
-    pub fn set(mut self, key: &'static str, value: impl Into<OsString>) -> Self {
-        self.environment.push((key, value.into()));
-        self
-    }
-
-    /// Returns the listen address: the default port in a separate namespace, otherwise a free port.
-    fn address(&self, port: Listener) -> SocketAddr {
-        self.machine.map_or_else(free_address, |machine| machine.at(port as u16))
-    }
-}
 
 /// A broker under test.
 #[derive(Debug)]
@@ -87,9 +50,8 @@ pub type Ended = (ExitStatus, String);
 #[derive(Debug)]
 struct Process {
     child: Child,
-    scratch: PathBuf,
+    scratch: Folder,
     data_dir: PathBuf,
-    log: PathBuf,
 }
 
 /// Returns the path of the binary under test.
@@ -223,15 +185,47 @@ impl Broker {
         panic!("leveret found its ports taken {ATTEMPTS} times")
     }
 
+    /// Runs a broker that must fail to start, and returns its standard error.
+    ///
+    /// # Panics
+    /// If the broker keeps running, exits successfully or panics.
+    #[must_use]
+    #[track_caller]
+    pub fn refusal(options: &Options) -> String {
+        let (status, stderr) = Self::begin_with_stdout(options, Some(Stdio::null())).wait();
+        assert!(!status.success() && !stderr.contains("panicked"), "{status}:\n{stderr}");
+        stderr
+    }
+
     /// Spawns a broker without waiting for it to accept clients.
     #[must_use]
     pub fn begin(options: &Options) -> Self {
-        let amqp = options.address(Listener::Amqp);
-        let tls = options.tls.then(|| options.address(Listener::Amqps));
-        let management = options.address(Listener::Management);
-        let process = Process::spawn(options, amqp, tls, management);
-        let pid = Some(process.child.id());
-        Self { amqp, tls, management: Some(management), pid, process: Some(process) }
+        Self::begin_with_stdout(options, None)
+    }
+
+    /// Like [`Broker::begin`]. With a `stdout`, the log has only the standard error.
+    ///
+    /// # Panics
+    /// If the process cannot be spawned.
+    #[must_use]
+    pub fn begin_with_stdout(options: &Options, stdout: Option<Stdio>) -> Self {
+        let scratch = Folder::new("tests");
+        let data_dir = options.data_dir.clone().unwrap_or_else(|| scratch.data());
+        let listeners = options.listeners();
+        let mut command = options.command(&data_dir, &listeners);
+        let spawned = File::create(scratch.path().join(LOG)).and_then(|log| {
+            let copy = log.try_clone()?;
+            let stdout = stdout.unwrap_or_else(|| copy.into());
+            command.stdin(Stdio::null()).stdout(stdout).stderr(log).spawn()
+        });
+        let child = spawned.unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
+        Self {
+            amqp: listeners[&Listener::Amqp],
+            tls: listeners.get(&Listener::Amqps).copied(),
+            management: Some(listeners[&Listener::Management]),
+            pid: Some(child.id()),
+            process: Some(Process { child, scratch, data_dir }),
+        }
     }
 
     /// Waits until the AMQP listener and then the HTTP listener accept connections. Returns `false`
@@ -247,7 +241,7 @@ impl Broker {
             let ended = process.child.try_wait();
             let log = process.log();
             if let Ok(Some(status)) = ended {
-                let _ = self.process.take().map(|process| fs::remove_dir_all(process.scratch));
+                self.process = None;
                 let taken = log.contains("cannot listen");
                 return if taken { Ok(false) } else { Err((status, log)) };
             }
@@ -367,71 +361,21 @@ impl Broker {
     /// If the broker is external or does not exit in time.
     #[must_use]
     pub fn wait(mut self) -> Ended {
-        let mut process = self.process.take().unwrap_or_else(|| panic!("the broker is external"));
+        let process = self.process.as_mut().unwrap_or_else(|| panic!("the broker is external"));
         let status =
             eventually("the broker exits", LIMIT, || process.child.try_wait().unwrap_or_default());
         let log = process.log();
-        let _ = fs::remove_dir_all(&process.scratch);
+        self.process = None;
         (status, log)
     }
 }
 
 impl Process {
-    fn spawn(
-        options: &Options,
-        amqp: SocketAddr,
-        tls: Option<SocketAddr>,
-        management: SocketAddr,
-    ) -> Self {
-        let scratch = scratch_dir();
-        let log = scratch.join("broker.log");
-        let file = File::create(&log).unwrap_or_else(|e| panic!("{}: {e}", log.display()));
-        let errors = file.try_clone().unwrap_or_else(|e| panic!("{}: {e}", log.display()));
-        let data_dir = options.data_dir.clone().unwrap_or_else(|| scratch.join("data"));
-        let program = leveret();
-        let here = || {
-            let Some(limit) = options.open_files else { return Command::new(&program) };
-            let mut shell = Command::new("sh");
-            shell.arg("-c").arg(format!("ulimit -n {limit} && exec \"$0\" \"$@\"")).arg(&program);
-            shell
-        };
-        let mut command = options.machine.map_or_else(here, |machine| machine.command(&program));
-        command.arg("serve").arg("--data-dir").arg(&data_dir);
-        command.args(["--amqp-listen", &amqp.to_string()]);
-        command.args(["--management-listen", &management.to_string()]);
-        command.args(["--prometheus-listen", &options.address(Listener::Prometheus).to_string()]);
-        if let Some(tls) = tls {
-            command.args(["--amqp-tls-listen", &tls.to_string()]);
-        }
-        let name = options.node_name.as_deref().unwrap_or("leveret@localhost");
-        command.args(["--node-name", name]);
-        command.envs(options.environment.iter().map(|(key, value)| (key, value)));
-        // These variables belong to the harness; the broker would warn about unknown keys.
-        command.env_remove("LEVERET_BIN").env_remove(INSIDE);
-        command.stdin(Stdio::null()).stdout(file).stderr(errors);
-        let child = command
-            .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {}: {error}", program.display()));
-        Self { child, scratch, data_dir, log }
-    }
-
     fn log(&self) -> String {
-        fs::read(&self.log)
+        fs::read(self.scratch.path().join(LOG))
             .map(|log| String::from_utf8_lossy(&log).into_owned())
             .unwrap_or_default()
     }
-}
-
-/// Creates a temporary directory for one broker.
-fn scratch_dir() -> PathBuf {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let name = format!("leveret-tests-{}-{number}", std::process::id());
-    let path: &Path = &std::env::temp_dir().join(name);
-    // A killed process with the same id may have left the directory behind.
-    let _ = fs::remove_dir_all(path);
-    fs::create_dir_all(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    path.to_owned()
 }
 
 impl Drop for Broker {
@@ -445,10 +389,12 @@ impl Drop for Broker {
         if std::thread::panicking() {
             let lines: Vec<&str> = log.lines().collect();
             let tail = &lines[lines.len().saturating_sub(LOG_LINES)..];
-            eprintln!("the broker's log ({}) ends:\n{}", process.log.display(), tail.join("\n"));
+            let path = process.scratch.path().join(LOG);
+            eprintln!("the broker's log ({}) ends:\n{}", path.display(), tail.join("\n"));
+            // Keep the directory of a failed test for inspection.
+            std::mem::forget(process.scratch);
             return;
         }
-        let _ = fs::remove_dir_all(&process.scratch);
         if let Some(status) = ended {
             panic!("the broker exited during the test ({status}):\n{log}");
         }

@@ -40,7 +40,7 @@ mod tool;
 mod victim;
 mod web_server;
 
-pub use broker::{Broker, Ended, Options, allow_descriptors, leveret};
+pub use broker::{Broker, Ended, Listener, Options, allow_descriptors, leveret};
 pub use bystander::Bystander;
 pub use call::Call;
 pub use client::{Client, Closed, Event, Login, Message, Outgoing, arguments, text};

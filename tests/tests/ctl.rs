@@ -563,9 +563,7 @@ fn missing_metadata_fails_startup_and_keeps_messages() {
     std::fs::rename(&meta, &aside).unwrap();
     let data = folder.data();
     let data = data.to_str().unwrap();
-    let any = "127.0.0.1:0";
-    let listen = ["--amqp-listen", any, "--management-listen", any, "--prometheus-listen", any];
-    let error = fails(&[&["serve", "--data-dir", data], &listen[..]].concat());
+    let error = Broker::refusal(&Options { data_dir: Some(folder.data()), ..Options::default() });
     assert!(error.contains("`meta` is missing"), "{error}");
     fails(&["check", "--data-dir", data]);
     std::fs::rename(&aside, &meta).unwrap();

@@ -3,35 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::net::TcpListener;
-use std::process::{Command, Output};
 use std::time::Duration;
 
-use leveret_tests::{Broker, Client, Login, Options, Outgoing, Stopwatch, free_address, leveret};
+use leveret_tests::{Broker, Client, Folder, Listener, Login, Options, Outgoing, Stopwatch};
 use rustix::process::Signal;
-
-/// Runs a `leveret serve` that must fail, and returns its output and stderr.
-fn serve_expecting_failure(arguments: &[&str]) -> (Output, String) {
-    let mut command = Command::new(leveret());
-    command.arg("serve").args(arguments);
-    let child = command
-        .stdin(std::process::Stdio::null())
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut child = Some(child);
-    let output = leveret_tests::eventually("leveret exits", leveret_tests::TIMEOUT, || {
-        let ended = child.as_mut()?.try_wait().unwrap();
-        ended.and_then(|_| child.take()).map(|child| child.wait_with_output().unwrap())
-    });
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!stderr.contains("panicked"), "{stderr}");
-    (output, stderr)
-}
-
-fn scratch(name: &str) -> std::path::PathBuf {
-    std::env::temp_dir().join(format!("leveret-shutdown-{}-{name}", std::process::id()))
-}
 
 #[test]
 fn sigterm_closes_every_connection_and_exits_successfully() {
@@ -91,8 +66,8 @@ fn second_sigint_exits_immediately() {
 
 #[test]
 fn broker_restarts_on_its_data_directory() {
-    let dir = scratch("again");
-    let options = Options { data_dir: Some(dir.clone()), ..Options::default() };
+    let folder = Folder::new("again");
+    let options = Options { data_dir: Some(folder.data()), ..Options::default() };
     for _ in 0..3 {
         let Some(broker) = Broker::own(&options) else { return };
         let mut client = Client::connect(&broker);
@@ -106,26 +81,13 @@ fn broker_restarts_on_its_data_directory() {
     drop(Broker::own(&options));
     let Some(broker) = Broker::own(&options) else { return };
     let _ = Client::connect(&broker);
-    drop(broker);
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
 fn second_broker_on_the_same_data_is_refused() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let dir = broker.data_dir();
-    let addresses = [free_address(), free_address(), free_address()].map(|a| a.to_string());
-    let (output, stderr) = serve_expecting_failure(&[
-        "--data-dir",
-        &dir.display().to_string(),
-        "--amqp-listen",
-        &addresses[0],
-        "--management-listen",
-        &addresses[1],
-        "--prometheus-listen",
-        &addresses[2],
-    ]);
-    assert!(!output.status.success());
+    let stderr = Broker::refusal(&Options { data_dir: Some(dir.clone()), ..Options::default() });
     assert!(stderr.contains("is in use by another leveret"), "{stderr}");
     assert!(stderr.contains(&dir.display().to_string()), "{stderr}");
     // The first broker is unaffected.
@@ -134,42 +96,22 @@ fn second_broker_on_the_same_data_is_refused() {
 
 #[test]
 fn port_in_use_is_named() {
-    for taken in 0..3 {
+    for listener in [Listener::Amqp, Listener::Management, Listener::Prometheus] {
         let holder = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let mut addresses = [free_address(), free_address(), free_address()];
-        addresses[taken] = holder.local_addr().unwrap();
-        let [amqp, management, prometheus] = addresses.map(|address| address.to_string());
-        let dir = scratch(&format!("port-{taken}"));
-        let (output, stderr) = serve_expecting_failure(&[
-            "--data-dir",
-            &dir.display().to_string(),
-            "--amqp-listen",
-            &amqp,
-            "--management-listen",
-            &management,
-            "--prometheus-listen",
-            &prometheus,
-        ]);
-        let _ = std::fs::remove_dir_all(&dir);
-        assert!(!output.status.success());
-        let expected = format!("cannot listen on {}", addresses[taken]);
+        let taken = holder.local_addr().unwrap();
+        let addresses = [(listener, taken)].into();
+        let stderr = Broker::refusal(&Options { addresses, ..Options::default() });
+        let expected = format!("cannot listen on {taken}");
         assert!(stderr.contains(&expected), "{expected} is not in:\n{stderr}");
     }
 }
 
 #[test]
 fn wrong_configuration_is_named() {
-    let dir = scratch("config");
-    std::fs::create_dir_all(&dir).unwrap();
-    let file = dir.join("leveret.toml");
+    let folder = Folder::new("config");
+    let file = folder.path().join("leveret.toml");
     std::fs::write(&file, "[amqp]\nheartbeet = 5\n").unwrap();
-    let (output, stderr) = serve_expecting_failure(&[
-        "--config",
-        &file.display().to_string(),
-        "--data-dir",
-        &dir.join("data").display().to_string(),
-    ]);
-    assert!(!output.status.success());
+    let arguments = vec!["--config".into(), file.into()];
+    let stderr = Broker::refusal(&Options { arguments, ..Options::default() });
     assert!(stderr.contains("heartbeet") && stderr.contains("heartbeat"), "{stderr}");
-    std::fs::remove_dir_all(&dir).unwrap();
 }

@@ -5,50 +5,26 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
-use leveret_tests::{Broker, Client, Folder, Management, Options, TIMEOUT, eventually, leveret};
+use leveret_tests::{
+    Broker, Client, Folder, Listener, Management, Options, TIMEOUT, eventually, tool, tool_ok,
+};
 use serde_json::{Value, json};
 
 use crate::tls::Certificates;
 
 const COMPLETE: &str = "Server startup complete";
 
-/// A broker on ports of the system's choice, with a standard output of the test's choice.
-struct Process(Child);
-
-impl Process {
-    fn start(folder: &Folder, options: &Options, stdout: impl Into<Stdio>) -> Self {
-        let mut command = Command::new(leveret());
-        command.args(["serve", "--data-dir"]).arg(folder.data());
-        let tls = options.tls.then_some("amqp-tls");
-        for listener in ["amqp", "management", "prometheus"].into_iter().chain(tls) {
-            command.arg(format!("--{listener}-listen=127.0.0.1:0"));
-        }
-        command.envs(options.environment.iter().cloned()).env_remove("LEVERET_BIN");
-        let stderr = File::create(folder.path().join("stderr")).unwrap();
-        Self(command.stdout(stdout).stderr(stderr).spawn().unwrap())
-    }
-
-    /// Stops the broker through its main loop, which runs only after the banner.
-    fn stop(mut self, folder: &Folder) {
-        eventually("a running broker", TIMEOUT, || ctl(&folder.data(), &["stop"]).then_some(()));
-        assert!(self.0.wait().unwrap().success());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both fail only if the process has exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Stops a broker through its main loop, which runs only after the banner. Returns its log.
+fn stop(broker: Broker) -> String {
+    eventually("a running broker", TIMEOUT, || ctl(&broker.data_dir(), &["stop"]).then_some(()));
+    let (status, log) = broker.wait();
+    assert!(status.success(), "{log}");
+    log
 }
 
 fn ctl(data_dir: &Path, arguments: &[&str]) -> bool {
-    let mut command = Command::new(leveret());
-    command.args(["ctl", "--data-dir"]).arg(data_dir).args(arguments);
-    command.output().unwrap().status.success()
+    tool("ctl", data_dir, arguments).status.success()
 }
 
 /// Starts a broker and returns its output up to the last line of the start.
@@ -64,19 +40,25 @@ fn ready_lines_appear_once_on_standard_output_at_any_level_and_format() {
     let certificates = Certificates::new("ready-lines");
     for (format, level) in [("plain", "info"), ("plain", "error"), ("json", "error")] {
         let folder = Folder::new("ready-lines");
-        let options = certificates
+        let mut options = certificates
             .options()
             .set("LEVERET_LOG_FORMAT", format)
             .set("LEVERET_LOG_LEVEL", level);
-        let read = |name| fs::read_to_string(folder.path().join(name)).unwrap();
+        // The ready lines must name the ports that the system chose.
+        for listener in
+            [Listener::Amqp, Listener::Amqps, Listener::Management, Listener::Prometheus]
+        {
+            options.addresses.insert(listener, ([127, 0, 0, 1], 0).into());
+        }
+        let read = || fs::read_to_string(folder.path().join("stdout")).unwrap();
         let stdout = File::create(folder.path().join("stdout")).unwrap();
-        let broker = Process::start(&folder, &options, stdout);
-        eventually("the last line", TIMEOUT, || read("stdout").contains(COMPLETE).then_some(()));
-        let port = read("stdout").split_once("TCP listener on 127.0.0.1:").unwrap().1.to_owned();
+        let broker = Broker::begin_with_stdout(&options, Some(stdout.into()));
+        eventually("the last line", TIMEOUT, || read().contains(COMPLETE).then_some(()));
+        let port = read().split_once("TCP listener on 127.0.0.1:").unwrap().1.to_owned();
         let port: u16 = port.split(['\n', '"']).next().unwrap().parse().unwrap();
         std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
-        broker.stop(&folder);
-        let (stdout, stderr) = (read("stdout"), read("stderr"));
+        let stderr = stop(broker);
+        let stdout = read();
         for line in [COMPLETE, "started TLS (SSL) listener on 127.0.0.1:"] {
             assert_eq!((stdout.matches(line).count(), stderr.matches(line).count()), (1, 0));
         }
@@ -90,11 +72,10 @@ fn ready_lines_appear_once_on_standard_output_at_any_level_and_format() {
 #[test]
 fn closed_standard_output_does_not_stop_the_broker() {
     for format in ["plain", "json"] {
-        let folder = Folder::new("closed-stdout");
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let options = Options::default().set("LEVERET_LOG_FORMAT", format);
-        Process::start(&folder, &options, writer).stop(&folder);
+        stop(Broker::begin_with_stdout(&options, Some(writer.into())));
     }
 }
 
@@ -133,9 +114,7 @@ fn control_socket_works_in_a_long_data_directory() {
     assert!(!ctl(&data_dir, &["ping"]));
     let (broker, _) = start(&Options { data_dir: Some(data_dir.clone()), ..Options::default() });
     assert_eq!(fs::metadata(data_dir.join("leveret.sock")).unwrap().mode() & 0o777, 0o600);
-    let mut backup = Command::new(leveret());
-    backup.args(["backup", "--data-dir"]).arg(&data_dir).arg("--to").arg(folder.path().join("b"));
-    assert!(backup.output().unwrap().status.success());
+    tool_ok("backup", &data_dir, &["--to", folder.path().join("b").to_str().unwrap()]);
     for verb in ["ping", "stop_app", "start_app", "list_queues", "stop"] {
         assert!(ctl(&data_dir, &[verb]), "{verb}");
     }
