@@ -15,8 +15,8 @@ import threading
 import time
 import urllib.request
 
+from brokers import cluster
 from frames import Connection, method, publish, short, table
-from nodes import cluster
 
 QUEUES = int(sys.argv[2]) if len(sys.argv) > 2 else 10_000
 IDLE_SECONDS = 20
@@ -32,12 +32,12 @@ def idle(nodes):
     queues = [{"name": f"q-{n}", "vhost": "/", "durable": True, "auto_delete": False, "arguments": {}} for n in range(QUEUES)]
     start = time.monotonic()
     for at in range(0, QUEUES, 1000):
-        nodes[0].ask("POST", "definitions", {"queues": queues[at : at + 1000]})
+        nodes[0].api("definitions", "POST", {"queues": queues[at : at + 1000]})
     print(f"{QUEUES:,} mirrored queues declared in {time.monotonic() - start:.1f} s", flush=True)
     time.sleep(10)
-    before = [node.processor() for node in nodes]
+    before = [node.cpu_seconds() for node in nodes]
     time.sleep(IDLE_SECONDS)
-    used = [(node.processor() - was) / IDLE_SECONDS * 100 for node, was in zip(nodes, before)]
+    used = [(node.cpu_seconds() - was) / IDLE_SECONDS * 100 for node, was in zip(nodes, before)]
     print("idle, percent of a core on each node:", each(used))
     print("bytes a queue on each node:", each((node.resident() - was) / QUEUES for node, was in zip(nodes, empty)), flush=True)
 
@@ -105,7 +105,7 @@ def kill(nodes):
     connection = Connection("127.0.0.1", nodes[1].amqp)
     connection.send(method(1, 90, 10, b""))
     connection.wait(90, 11)
-    led = [queue["name"] for queue in nodes[0].ask("GET", "queues?columns=name,node") if queue["node"] == nodes[0].name]
+    led = [queue["name"] for queue in nodes[0].api("queues?columns=name,node") if queue["node"] == nodes[0].name]
     commit(connection, led)
     nodes[0].process.send_signal(signal.SIGKILL)
     start = time.monotonic()
@@ -115,7 +115,7 @@ def kill(nodes):
 
 with tempfile.TemporaryDirectory() as folder, cluster(folder) as nodes:
     definition = {"ha-mode": "all", "ha-sync-mode": "automatic"}
-    nodes[0].ask("PUT", "policies/%2F/ha", {"pattern": "^q-", "apply-to": "queues", "definition": definition})
+    nodes[0].api("policies/%2F/ha", "PUT", {"pattern": "^q-", "apply-to": "queues", "definition": definition})
     idle(nodes)
     move(nodes)
     deliver(nodes)

@@ -14,10 +14,9 @@ import sys
 import tempfile
 import threading
 import time
-import urllib.request
 
+from brokers import Node, cluster, request, until
 from frames import Connection, method, publish, short, table
-from nodes import Node, cluster, until
 
 ROUNDS = int(sys.argv[2]) if len(sys.argv) > 2 else 3
 PUBLISH_INTERVAL_SECONDS = 0.01
@@ -35,8 +34,7 @@ EVENTS = [
 
 
 def is_raft_leader(node: Node) -> bool:
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.prometheus}/metrics", timeout=5) as page:
-        lines = page.read().decode().splitlines()
+    lines = request(node.metrics, "/metrics").decode().splitlines()
     return any(it.startswith("leveret_cluster_raft_leader") and it.endswith(" 1") for it in lines)
 
 
@@ -68,7 +66,7 @@ def measure(nodes: list[Node], sent: signal.Signals, hits_raft: bool) -> tuple[f
     others = [node for node in nodes if node is not raft_leader]
     victim, origin = raft_leader if hits_raft else others[0], others[1]
     arguments = {"x-queue-type": "quorum", "x-queue-leader-locator": "client-local"}
-    victim.ask("PUT", "queues/%2F/q", {"durable": True, "arguments": arguments})
+    victim.api("queues/%2F/q", "PUT", {"durable": True, "arguments": arguments})
 
     publisher, consumer = (Connection("127.0.0.1", origin.amqp) for _ in range(2))
     publisher.send(method(1, 85, 10, b"\0"))
@@ -81,7 +79,7 @@ def measure(nodes: list[Node], sent: signal.Signals, hits_raft: bool) -> tuple[f
         threading.Thread(target=record, args=watched, daemon=True).start()
 
     publish_for(publisher, WARM_UP_SECONDS)
-    if origin.ask("GET", "queues/%2F/q")["node"] != victim.name:
+    if origin.api("queues/%2F/q")["node"] != victim.name:
         sys.exit(f"{victim.name} does not lead the queue")
     since = time.monotonic()
     victim.process.send_signal(sent)

@@ -6,9 +6,8 @@
 
 Medians of several tries, as a client on the same machine sees them.
 """
-import base64
-import http.client
 import json
+import os
 import pathlib
 import socket
 import statistics
@@ -18,23 +17,17 @@ import tempfile
 import threading
 import time
 
-LEVERET = sys.argv[1]
-LOGIN = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
+from brokers import PROGRAM, Node, request
 
 
-def free_port():
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        return taken.getsockname()[1]
+class Broker(Node):
+    """A started broker, timed until it answers an AMQP header. Its log is discarded."""
 
-
-class Broker:
-    def __init__(self, folder):
-        self.amqp, self.api, self.metrics = free_port(), free_port(), free_port()
-        command = [LEVERET, "serve", "--data-dir", folder, "--amqp-listen", f"127.0.0.1:{self.amqp}",
-                   "--management-listen", f"127.0.0.1:{self.api}", "--prometheus-listen", f"127.0.0.1:{self.metrics}"]
+    def __init__(self, folder, number):
+        super().__init__(pathlib.Path(folder), number)
+        self.log = pathlib.Path(os.devnull)
         began = time.monotonic()
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.start()
         while True:
             try:
                 with socket.create_connection(("127.0.0.1", self.amqp)) as client:
@@ -46,28 +39,13 @@ class Broker:
         self.ready = time.monotonic() - began
 
     def ask(self, path, method="GET", body=None, port=None):
-        """The status, what is answered, and how long that takes."""
-        connection = http.client.HTTPConnection("127.0.0.1", port or self.api, timeout=60)
+        """Returns how long a request takes."""
         began = time.monotonic()
-        connection.request(method, path, body, LOGIN)
-        answer = connection.getresponse()
-        text = answer.read()
-        taken = time.monotonic() - began
-        connection.close()
-        if answer.status >= 300:
-            raise SystemExit(f"{method} {path}: {answer.status} {text[:200]}")
-        return text, taken
+        request(port or self.http, path, method, body)
+        return time.monotonic() - began
 
     def times(self, path, port=None, tries=9):
-        return statistics.median(self.ask(path, port=port)[1] for _ in range(tries))
-
-    def resident(self, kind="VmRSS"):
-        status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
-        return next(int(line.split()[1]) for line in status.splitlines() if line.startswith(kind)) / 1024
-
-    def end(self):
-        self.process.terminate()
-        self.process.wait(30)
+        return statistics.median(self.ask(path, port=port) for _ in range(tries))
 
 
 def definitions(vhost, queues):
@@ -88,15 +66,15 @@ def tell(what, value, unit):
 def figures(folder):
     starts = []
     for n in range(5):
-        broker = Broker(f"{folder}/{n}")
+        broker = Broker(folder, n)
         starts.append(broker.ready)
         time.sleep(3 if n == 4 else 0)
         if n < 4:
-            broker.end()
+            broker.stop()
     tell("a new broker is ready after", statistics.median(starts) * 1000, "ms")
-    tell("resident memory at rest", broker.resident(), "MiB")
-    tell("of it the program's file, which all brokers of a machine share", broker.resident("RssFile"), "MiB")
-    taken = broker.ask("/api/definitions", "POST", definitions("small", 10_000))[1]
+    tell("resident memory at rest", broker.resident() / 2**20, "MiB")
+    tell("of it the program's file, which all brokers of a machine share", broker.resident("RssFile") / 2**20, "MiB")
+    taken = broker.ask("/api/definitions", "POST", definitions("small", 10_000))
     tell("import of 10,000 queues, each with a binding", taken * 1000, "ms")
     tell("scrape with 10,000 queues, aggregated", broker.times("/metrics", broker.metrics) * 1000, "ms")
     tell("the same per object", broker.times("/metrics/per-object", broker.metrics) * 1000, "ms")
@@ -106,13 +84,13 @@ def figures(folder):
                         ("the same by length", "page=1&page_size=100&sort=messages&sort_reverse=true"),
                         ("the same of some names", "page=1&page_size=100&name=99&use_regex=false")]:
         tell(what, broker.times(f"/api/queues?{query}") * 1000, "ms")
-    broker.end()
+    broker.stop()
     tell("the same broker is ready again after", start_again(folder) * 1000, "ms")
 
 
 def start_again(folder):
-    broker = Broker(f"{folder}/4")
-    broker.end()
+    broker = Broker(folder, 4)
+    broker.stop()
     return broker.ready
 
 
@@ -127,7 +105,7 @@ def watch(broker, watched, over):
 
 
 def watched(folder, pairs=10, milliseconds=1500):
-    broker, on, over = Broker(folder), threading.Event(), threading.Event()
+    broker, on, over = Broker(folder, 0), threading.Event(), threading.Event()
     watcher = threading.Thread(target=watch, args=(broker, on, over))
     watcher.start()
     shares = []
@@ -135,14 +113,14 @@ def watched(folder, pairs=10, milliseconds=1500):
         rates = {}
         for state in (pair % 2 == 0, pair % 2 == 1):
             on.set() if state else on.clear()
-            command = [LEVERET, "perf", "--json", "--uri", f"amqp://guest:guest@127.0.0.1:{broker.amqp}/%2f",
+            command = [PROGRAM, "perf", "--json", "--uri", broker.uri(),
                        "--duration", f"{milliseconds}ms", "--warmup", "500ms"]
             done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=True)
             rates[state] = json.loads(done.stdout)["received_per_second"]
         shares.append(rates[True] / rates[False])
     over.set()
     watcher.join()
-    broker.end()
+    broker.stop()
     print(f"watched, of not watched: {statistics.median(shares):.3f} ({min(shares):.3f} to {max(shares):.3f})")
 
 

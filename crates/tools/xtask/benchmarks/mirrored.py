@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 
-from nodes import PROGRAM, cluster, standalone
+from brokers import PROGRAM, cluster, standalone
 
 FOLDER = sys.argv[2] if len(sys.argv) > 2 else "/tmp"
 LOADS = ["--confirms 1000 --consumers 0", "--confirms 100 --consumers 0", "--confirms 1000 --rate 1000"]
@@ -37,7 +37,7 @@ def stolen():
 
 def confirm_each(node):
     """The rate of one publisher that waits for the confirm of each message."""
-    load = ["--persistent", "--properties", "--durable", "--confirms", "1", "--consumers", "0", "--uri", node.uri]
+    load = ["--persistent", "--properties", "--durable", "--confirms", "1", "--consumers", "0", "--uri", node.uri()]
     return json.loads(subprocess.run([*PERF, *load], stdout=subprocess.PIPE, check=True).stdout)["throughput"]
 
 
@@ -52,13 +52,13 @@ def compare_with_single_node(folder, mirrored):
 
 def main():
     with tempfile.TemporaryDirectory(dir=FOLDER) as folder, cluster(folder) as nodes:
-        nodes[0].ask("PUT", "policies/%2F/all", {"pattern": "^perf", "definition": {"ha-mode": "all"}})
+        nodes[0].api("policies/%2F/all", "PUT", {"pattern": "^perf", "definition": {"ha-mode": "all"}})
         compare_with_single_node(folder, nodes[0])
         for number, load in enumerate(LOADS):
             rate, p99 = raw(folder, load)
             # The files that were removed keep the disk busy for a while.
             time.sleep(REST)
-            to = ["--uri", nodes[0].uri, "--queue", f"perf-{number}"]
+            to = ["--uri", nodes[0].uri(), "--queue", f"perf-{number}"]
             before = stolen()
             run = subprocess.run([*PERF, "--persistent", "--durable", *load.split(), *to], stdout=subprocess.PIPE, check=True)
             figures = json.loads(run.stdout)

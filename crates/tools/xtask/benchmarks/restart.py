@@ -13,11 +13,10 @@ import re
 import sys
 import tempfile
 import time
-import urllib.request
 from collections.abc import Iterable
 
+from brokers import Node, cluster, request
 from frames import Connection, method, publish
-from nodes import Node, cluster
 
 QUEUES = int(sys.argv[2]) if len(sys.argv) > 2 else 100_000
 QUEUES_PER_STEP = 2_000
@@ -37,10 +36,10 @@ def steps() -> Iterable[list[str]]:
 
 def declare(node: Node) -> None:
     definition = {"ha-mode": "all", "ha-sync-mode": "automatic"}
-    node.ask("PUT", "policies/%2F/ha", {"pattern": "^q-", "definition": definition})
+    node.api("policies/%2F/ha", "PUT", {"pattern": "^q-", "definition": definition})
     for names in steps():
         queues = [{"name": name, "vhost": "/", "durable": True} for name in names]
-        node.ask("POST", "definitions", {"queues": queues})
+        node.api("definitions", "POST", {"queues": queues})
 
 
 def publish_to_all(node: Node) -> None:
@@ -58,9 +57,7 @@ def publish_to_all(node: Node) -> None:
 def mirrors_in_sync(node: Node) -> int:
     """Returns the in-sync followers of the queues that the node leads; 0 if it does not answer."""
     try:
-        url = f"http://127.0.0.1:{node.prometheus}/metrics"
-        with urllib.request.urlopen(url, timeout=20) as response:
-            text = response.read().decode()
+        text = request(node.metrics, "/metrics").decode()
     except OSError:
         return 0
     found = re.search(r"^leveret_cluster_mirrors_in_sync\S* (\d+)", text, re.MULTILINE)
@@ -83,34 +80,33 @@ def fenced(witness: Node) -> set[str]:
 
 
 def report(step: str, start: float, nodes: list[Node], cpu_before: list[float]) -> None:
-    used = ", ".join(f"{n.processor() - was:.1f}" for n, was in zip(nodes, cpu_before))
+    used = ", ".join(f"{n.cpu_seconds() - was:.1f}" for n, was in zip(nodes, cpu_before))
     print(f"{step}: {time.monotonic() - start:.1f} s; CPU seconds: {used}", flush=True)
 
 
 def measure_idle(nodes: list[Node]) -> None:
     time.sleep(SETTLE_SECONDS)
-    before = [node.processor() for node in nodes]
+    before = [node.cpu_seconds() for node in nodes]
     time.sleep(IDLE_SECONDS)
-    shares = [(n.processor() - was) / IDLE_SECONDS for n, was in zip(nodes, before)]
+    shares = [(n.cpu_seconds() - was) / IDLE_SECONDS for n, was in zip(nodes, before)]
     print("idle, percent of a core:", ", ".join(f"{100 * it:.1f}" for it in shares))
     print("RSS, MiB:", ", ".join(f"{node.resident() >> 20:,}" for node in nodes))
 
 
 def run(nodes: list[Node]) -> bool:
     restarted, *healthy = nodes
-    start, cpu = time.monotonic(), [node.processor() for node in nodes]
+    start, cpu = time.monotonic(), [node.cpu_seconds() for node in nodes]
     declare(restarted)
     publish_to_all(healthy[0])
     is_synced = wait_for_sync(nodes)
     report(f"{QUEUES:,} mirrored queues declared and filled", start, nodes, cpu)
 
-    restarted.process.kill()
-    restarted.process.wait()
-    start, cpu = time.monotonic(), [node.processor() for node in healthy]
+    restarted.kill()
+    start, cpu = time.monotonic(), [node.cpu_seconds() for node in healthy]
     publish_to_all(healthy[0])
     report("leader killed, a message replicated in each queue", start, healthy, cpu)
 
-    start, cpu = time.monotonic(), [0.0, *(node.processor() for node in healthy)]
+    start, cpu = time.monotonic(), [0.0, *(node.cpu_seconds() for node in healthy)]
     restarted.start()
     is_synced = wait_for_sync(nodes) and is_synced
     report("restarted, " + ("in sync" if is_synced else "NOT in sync"), start, nodes, cpu)

@@ -17,8 +17,8 @@ import tempfile
 import time
 from collections.abc import Sequence
 
+from brokers import Node, cluster, standalone, until
 from frames import Connection, method, short, table
-from nodes import Node, cluster, standalone, until
 
 SUBSCRIPTIONS = int(sys.argv[2]) if len(sys.argv) > 2 else 100_000
 # Each channel has one request pending, like a client that connects.
@@ -47,7 +47,7 @@ def connect(node: Node) -> Connection:
 
 
 def cpu_seconds(nodes: Sequence[Node]) -> float:
-    return float(sum(node.processor() for node in nodes))
+    return float(sum(node.cpu_seconds() for node in nodes))
 
 
 def subscribe(nodes: Sequence[Node], is_named: bool) -> list[Connection]:
@@ -96,8 +96,7 @@ def restart(nodes: Sequence[Node]) -> bool:
     """Restarts the last node, and returns whether no node was fenced afterwards."""
     witness, restarted = nodes[0], nodes[-1]
     offset = os.path.getsize(witness.log)
-    restarted.process.kill()
-    restarted.process.wait()
+    restarted.kill()
     until(lambda: restarted.name in fenced(witness, offset))
     offset, start = os.path.getsize(witness.log), time.monotonic()
     restarted.start()

@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 
-from nodes import PROGRAM, cluster, until
+from brokers import PROGRAM, cluster, until
 
 RATE = ["--rate", sys.argv[2]] if len(sys.argv) > 2 else []
 MIRROR = {"pattern": "^big", "definition": {"ha-mode": "exactly", "ha-params": 2, "ha-sync-mode": "automatic"}}
@@ -22,7 +22,7 @@ ROUNDS = 7
 
 def load(node, *words, confirms=1000):
     shape = f"--consumers 0 --size 1k --persistent --durable --confirms {confirms} --queue big --keep --json --quiet".split()
-    return subprocess.Popen([PROGRAM, "perf", "--uri", node.uri, *shape, *words], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    return subprocess.Popen([PROGRAM, "perf", "--uri", node.uri(), *shape, *words], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
 
 
 def rate(node, confirms):
@@ -31,20 +31,20 @@ def rate(node, confirms):
 
 def catch_up(leader):
     publisher, start = load(leader, "--duration", "90s", *RATE), time.monotonic()
-    leader.ask("PUT", "policies/%2F/big", MIRROR)
-    until(lambda: leader.ask("GET", "queues/%2F/big")["synchronised_slave_nodes"])
+    leader.api("policies/%2F/big", "PUT", MIRROR)
+    until(lambda: leader.api("queues/%2F/big")["synchronised_slave_nodes"])
     print(f"in sync after {time.monotonic() - start:.1f} s" + ("" if publisher.poll() is None else ", when the publisher had ended"))
     publisher.kill()
     publisher.wait()
-    leader.ask("DELETE", "policies/%2F/big")
+    leader.api("policies/%2F/big", "DELETE")
 
 
 def compare(leader, confirms):
     alone, kept = [rate(leader, confirms)], []
     for _ in range(ROUNDS):
-        leader.ask("PUT", "policies/%2F/big", MIRROR)
+        leader.api("policies/%2F/big", "PUT", MIRROR)
         during = rate(leader, confirms)
-        leader.ask("DELETE", "policies/%2F/big")
+        leader.api("policies/%2F/big", "DELETE")
         alone.append(rate(leader, confirms))
         kept.append(during / statistics.mean(alone[-2:]))
     print(f"{confirms} in flight: of {statistics.median(alone):,.0f}/s it keeps {statistics.median(kept):.2f} ({min(kept):.2f} to {max(kept):.2f})")
