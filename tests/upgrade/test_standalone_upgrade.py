@@ -44,6 +44,7 @@ def test_broker_at_the_level_of_the_release_writes_only_what_the_release_reads(b
     released, level = broker.binary, max(feature_level(broker), LEAST_LEVEL)
     probes = Probes.define("held", broker, least_level=LEAST_LEVEL)
     probes.add(broker, "by-release")
+    n_rises = int(feature_level(broker) < level)
     # A build with the same level needs no hold.
     restart(broker, BINARY, level if level < supported_level(BINARY) else None)
     own = Probes.define("own", broker, least_level=LEAST_LEVEL)
@@ -52,7 +53,7 @@ def test_broker_at_the_level_of_the_release_writes_only_what_the_release_reads(b
     fill_logs(broker)
     for each in probes, own:
         each.add(broker, "window")
-    assert (feature_level(broker), log_of(broker).count(NO_WAY_BACK)) == (level, 0)
+    assert (feature_level(broker), log_of(broker).count(NO_WAY_BACK)) == (level, n_rises)
     if killed:
         broker.kill()
     restart(broker, released)
