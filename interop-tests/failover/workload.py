@@ -2,6 +2,7 @@
 import collections
 import contextlib
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -75,6 +76,17 @@ class Workload:
                 addresses.rotate()
                 name = f"{flow.queue}/{client}"
                 self.programs[flow].append(Program(name, CLIENTS[client], addresses, flow.queue, environment))
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Stops the clients' processes for a while. They reconnect if the broker has closed their connections."""
+        try:
+            for program in self.all_programs():
+                program.process.send_signal(signal.SIGSTOP)
+            yield
+        finally:
+            for program in self.all_programs():
+                program.process.send_signal(signal.SIGCONT)
 
     def all_programs(self) -> list[Program]:
         return [program for programs in self.programs.values() for program in programs]

@@ -46,16 +46,21 @@ def mirror(node, name, pattern):
     curl(node.http, f"policies/%2F/{name}", "PUT", {"pattern": pattern, "apply-to": "queues", "definition": MIRRORED})
 
 
-def await_replicas(nodes):
+def await_replicas(nodes, workload):
     """Waits as docs/reference/upgrading.md asks before a node is stopped."""
     for queue in "ha.work", DEAD_LETTERS:
         leader_when_in_sync(nodes, queue)
-    # A follower that was slow on a busy machine must keep up for as long as 80 s before it rejoins.
-    until(lambda: all(node.can_be_missed() for node in nodes), 200)
+    try:
+        until(lambda: all(node.can_be_missed() for node in nodes), 10)
+    except AssertionError:
+        # The release is built without optimisation, so on a busy machine it is a slow follower beside this build.
+        # Such a follower rejoins only after it has kept up for as long as 80 s.
+        with workload.suspended():
+            until(lambda: all(node.can_be_missed() for node in nodes), 200)
 
 
 def restart(nodes, node, workload, binary, level_max=None):
-    await_replicas(nodes)
+    await_replicas(nodes, workload)
     node.stop()
     start_as(node, binary, level_max)
     node.await_service()
@@ -147,7 +152,7 @@ def upgrade_for_good(nodes, workload, released, level):
     check_direct_reply(nodes[0], nodes[1])
 
     kept = fill_backlog(nodes[0], "kept")
-    await_replicas(nodes)
+    await_replicas(nodes, workload)
     nodes[0].stop()
     assert_release_refuses(nodes[0], released)
     assert_queue_holds(nodes[0], "kept", kept)
