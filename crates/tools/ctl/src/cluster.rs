@@ -213,7 +213,9 @@ fn format_status(status: &Value) -> String {
     let headers =
         ["node", "name", "address", "role", "state", "voter", "leaders", "replicas", "version"];
     let mut rows = vec![headers.map(str::to_owned)];
-    for node in status.nodes.unwrap_or_default() {
+    let nodes = status.nodes.unwrap_or_default();
+    let n_data_nodes = nodes.iter().filter(|node| node.role == "data").count();
+    for node in nodes {
         let voter = match (node.votes, node.leads_agreement) {
             (_, true) => "leader",
             (true, _) => "yes",
@@ -234,7 +236,7 @@ fn format_status(status: &Value) -> String {
         ]);
     }
     lines.extend(layout::columns(rows, 6));
-    lines.extend(under_replicated(status.under_replicated.unwrap_or_default()));
+    lines.extend(under_replicated(status.under_replicated.unwrap_or_default(), n_data_nodes));
     lines.join("\n")
 }
 
@@ -244,7 +246,8 @@ fn build(version: Option<&str>, commit: Option<&str>) -> Option<String> {
 }
 
 /// Formats the queues that have fewer in-sync replicas than their target, if there are any.
-fn under_replicated(UnderReplicated { count, queues }: UnderReplicated) -> Vec<String> {
+fn under_replicated(found: UnderReplicated, n_data_nodes: usize) -> Vec<String> {
+    let UnderReplicated { count, queues } = found;
     if count == 0 {
         return Vec::new();
     }
@@ -253,6 +256,9 @@ fn under_replicated(UnderReplicated { count, queues }: UnderReplicated) -> Vec<S
     for UnderReplicatedQueue { vhost, name, in_sync, target, restoring, reason } in queues {
         let next = reason.as_deref().unwrap_or(match restoring {
             true => "being restored",
+            false if target > n_data_nodes as u64 => {
+                "add a node, or lower its target with `leveret ctl delete_member` and then `add_member`"
+            }
             false => "start its nodes, add a node, or run `leveret ctl grow`",
         });
         lines.push(format!("  '{name}' in vhost '{vhost}': {in_sync} of {target} in sync; {next}"));
@@ -341,6 +347,17 @@ mod tests {
         assert!(text.ends_with(expected), "{text}");
         let queue = json!({"name": "q", "restoring": true, "reason": "too little disk space"});
         assert!(status(1, json!([queue])).ends_with("in sync; too little disk space"));
+    }
+
+    #[test]
+    fn status_does_not_advise_growing_a_queue_beyond_the_data_nodes() {
+        let advice = |roles: &[&str]| {
+            let nodes = Vec::from_iter(roles.iter().map(|role| json!({"role": role})));
+            let found = json!({"count": 1, "queues": [{"name": "q", "in_sync": 2, "target": 3}]});
+            format_status(&json!({"cluster": "0a", "nodes": nodes, "under_replicated": found}))
+        };
+        assert!(advice(&["data"; 3]).ends_with("or run `leveret ctl grow`"));
+        assert!(advice(&["data", "data", "witness"]).contains("lower its target"));
     }
 
     #[test]
