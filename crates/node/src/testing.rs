@@ -9,12 +9,23 @@ mod clients;
 mod consensus;
 mod network;
 mod receiver;
+mod socket;
 pub(crate) mod streams;
 mod world;
 
 pub(crate) use changes::{ChangeRequest, Edit, change_queue, set_number, set_type};
 pub(crate) use client::{Client, bodies};
 pub(crate) use clients::{Publisher, drain, get, get_content};
+pub(crate) use network::Impairment;
 pub(crate) use receiver::{Receiver, declare_with_sessions, send_to_session};
+pub(crate) use socket::Socket;
 pub(crate) use world::damage::Harm;
 pub(crate) use world::{Detail, Touched, World};
+
+/// Returns the seeds of a randomised test. `LEVERET_SEED` sets the first, and `LEVERET_SEEDS`
+/// overrides their number `n`.
+pub(crate) fn seeds(n: u64) -> std::ops::Range<u64> {
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().expect(name));
+    let first = number("LEVERET_SEED", 0);
+    first..first + number("LEVERET_SEEDS", n)
+}

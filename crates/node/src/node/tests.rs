@@ -1,6 +1,7 @@
 //! Gives unit tests access to the parts of a [`Node`], and tests the node as a whole.
 
-mod conservation;
+mod forwarding;
+mod sessions;
 
 use super::*;
 

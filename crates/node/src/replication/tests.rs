@@ -8,7 +8,6 @@ mod damage;
 mod dead_letters;
 mod deduplication;
 mod deleting;
-mod devices;
 mod disk_alarm;
 mod locks;
 mod losses;

@@ -180,3 +180,26 @@ fn retried_message_is_no_duplicate_of_itself() {
         }
     }
 }
+
+#[test]
+fn retried_letter_is_not_also_dead_lettered_by_its_full_target() {
+    let mut broker = Standalone::new();
+    let dead = broker.queue("dead", &[]);
+    let arguments = [
+        ("x-max-length", Value::Int(1)),
+        ("x-overflow", "reject-publish-dlx".into()),
+        ("x-dead-letter-exchange", "".into()),
+        ("x-dead-letter-routing-key", "dead".into()),
+    ];
+    let full = broker.queue("full", &arguments);
+    broker.apply(exchange("later", "x-delayed-message", &[("x-delayed-type", "fanout".into())]));
+    broker.apply(bind("later", "full"));
+    let mut client = broker.connect();
+    client.publish("", "full", &[]).publish("later", "", &[("x-delay", Value::Int(100))]);
+    client.flush(broker.now);
+    broker.pass(5_000);
+    assert_eq!(broker.node.purge_queue("/", "full", broker.now), Ok(1));
+    broker.pass(5_000);
+    let n_ready = |id| broker.node.state().queues().get(id).unwrap().queue.lock().counts().ready;
+    assert_eq!([full, dead].map(n_ready), [1, 0]);
+}

@@ -176,7 +176,6 @@ pub(crate) struct Amqp {
 /// A message that was delivered or fetched.
 #[derive(Default)]
 pub(crate) struct Received {
-    pub(crate) tag: u64,
     pub(crate) properties: Vec<u8>,
     pub(crate) body: Vec<u8>,
 }
@@ -335,11 +334,8 @@ impl Amqp {
     fn read_method(&mut self, payload: &[u8]) {
         match payload {
             [0, 60, 0, 50, ..] => self.n_returned += 1,
-            [0, 60, 0, id @ (60 | 71), rest @ ..] => {
-                // A delivery starts with its consumer tag.
-                let skipped = if *id == 60 { 1 + usize::from(rest[0]) } else { 0 };
-                let tag = u64::from_be_bytes(*rest[skipped..].first_chunk().unwrap());
-                self.received.push(Received { tag, ..Received::default() });
+            [0, 60, 0, 60 | 71, ..] => {
+                self.received.push(Received::default());
                 self.n_received += 1;
             }
             [0, 60, 0, id @ (80 | 120), tag @ .., flags] => {

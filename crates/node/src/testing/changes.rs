@@ -6,6 +6,7 @@ use std::task::Poll;
 use leveret_cluster::ProposalResult;
 use leveret_engine::command::QueueChange;
 use leveret_engine::topology::queue_changes::{ArgumentPatch, Requester};
+use leveret_engine::view::changes::ChangeImpact;
 use leveret_engine::{BrokerError, QueueId, QueueKind, Value};
 use parking_lot::Mutex;
 
@@ -21,6 +22,8 @@ pub(crate) struct ChangeRequest {
     node: Weak<Node>,
     queue: QueueId,
     becomes_quorum: bool,
+    /// The preview, if the node leads the queue.
+    pub(crate) impact: Option<ChangeImpact>,
     /// The command, until it is proposed.
     unproposed: Option<QueueChange>,
     outcome: Arc<Mutex<Option<ProposalResult>>>,
@@ -45,13 +48,12 @@ impl ChangeRequest {
         let rules = node.state().queues().rules();
         let after = topology.preview_queue_change(&change, &patch, rules)?.after;
         drop(topology);
-        // It must have no effect on the queue, in whatever state.
-        let _impact = node.browser().changes().impact(&after, now);
         Ok(Self {
             machine,
             node: Arc::downgrade(node),
             queue,
             becomes_quorum: after.kind == QueueKind::Quorum && before.kind != after.kind,
+            impact: node.browser().changes().impact(&after, now),
             unproposed: Some(change),
             outcome: Arc::default(),
         })

@@ -24,13 +24,29 @@ impl Traffic {
     }
 }
 
+/// A lasting defect of a link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Impairment {
+    /// A round trip takes this many milliseconds longer.
+    RoundTrip(u64),
+    /// The link carries this many bytes per millisecond.
+    Bandwidth(u64),
+    /// A frame above this size never arrives, and holds up the later ones of its connection.
+    BlackHole(usize),
+}
+
 #[derive(Clone, Copy, Default)]
 struct Path {
     cut: bool,
     /// Counts the connections on this peer connection; frames of an earlier one are lost.
     number: u32,
-    /// The arrival time of the last frame sent.
+    /// The arrival time of the last frame sent, without the delay of an impairment.
     last: u64,
+    /// The same with that delay.
+    last_delayed: u64,
+    impairment: Option<Impairment>,
+    /// Whether a black hole has taken a frame of the current connection.
+    is_stuck: bool,
     /// The time that the receiver takes for each replication frame, in milliseconds.
     frame_ms: u64,
 }
@@ -66,7 +82,36 @@ impl Network {
 
     /// Replaces the connection in one direction.
     pub(super) fn renew(&mut self, from: usize, to: usize) {
-        self.path(from, to).number += 1;
+        let path = self.path(from, to);
+        path.number += 1;
+        path.is_stuck = false;
+    }
+
+    /// Sets or removes the impairment of both directions.
+    pub(super) fn impair(&mut self, a: usize, b: usize, impairment: Option<Impairment>) {
+        self.path(a, b).impairment = impairment;
+        self.path(b, a).impairment = impairment;
+    }
+
+    pub(super) fn impairment(&self, from: usize, to: usize) -> Option<Impairment> {
+        self.paths.get(from)?.get(to)?.impairment
+    }
+
+    /// Returns the time that an impairment adds to a round trip, in milliseconds.
+    pub(super) fn round_trip_ms(&self, a: usize, b: usize) -> u64 {
+        match self.impairment(a, b) {
+            Some(Impairment::RoundTrip(ms)) => ms,
+            _ => 0,
+        }
+    }
+
+    /// Shows a frame of this size to a black hole. Returns whether it is the first that the current
+    /// connection loses.
+    pub(super) fn gets_stuck(&mut self, from: usize, to: usize, bytes: usize) -> bool {
+        let path = self.path(from, to);
+        let is_too_large =
+            matches!(path.impairment, Some(Impairment::BlackHole(max)) if bytes > max);
+        is_too_large && !std::mem::replace(&mut path.is_stuck, true)
     }
 
     /// Returns the arrival time of the last frame sent.
@@ -94,7 +139,7 @@ impl Network {
     }
 
     /// Returns the arrival time and connection number of a frame sent now; `None` if the peer
-    /// connection is cut.
+    /// connection is cut or stuck.
     pub(super) fn send(
         &mut self,
         from: usize,
@@ -102,12 +147,14 @@ impl Network {
         now: u64,
         delay: u64,
     ) -> Option<(u64, u32)> {
+        let one_way_ms = self.round_trip_ms(from, to) / 2;
         let path = self.path(from, to);
-        if path.cut {
+        if path.cut || path.is_stuck {
             return None;
         }
         path.last = path.last.max(now + delay);
-        Some((path.last, path.number))
+        path.last_delayed = path.last_delayed.max(path.last + one_way_ms);
+        Some((path.last_delayed, path.number))
     }
 
     /// Returns whether a frame sent on connection `number` arrives.

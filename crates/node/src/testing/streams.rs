@@ -35,13 +35,19 @@ const STORE_TICKET: u64 = 101;
 /// takes over from the first. Waits for its replicas.
 pub(crate) fn declare_partition(world: &mut World) -> QueueId {
     let queue = world.declare_as(0, "main", table(&[("x-queue-type", "stream".into())]));
-    world.commit_topology(0, exchange("super", "direct", &[("x-super-stream", true.into())]));
-    let Command::Bind(mut binding) = bind("super", "main") else { unreachable!() };
-    binding.arguments.insert("x-stream-partition-order", 1);
-    world.commit_topology(0, Command::Bind(binding));
+    make_partition(world, "main");
     world.run_until("all replicas in sync", |world| world.in_sync(queue).len() == world.len());
     world.run_for(1_000);
     queue
+}
+
+/// Makes a stream the second partition of a super stream of its own.
+pub(crate) fn make_partition(world: &mut World, stream: &str) {
+    let name = format!("super-{stream}");
+    world.commit_topology(0, exchange(&name, "direct", &[("x-super-stream", true.into())]));
+    let Command::Bind(mut binding) = bind(&name, stream) else { unreachable!() };
+    binding.arguments.insert("x-stream-partition-order", 1);
+    world.commit_topology(0, Command::Bind(binding));
 }
 
 /// Makes a call to a stream through one machine, and waits for the answer.
@@ -100,7 +106,6 @@ impl Connection {
 
 /// A publisher with a reference. Each entry has two messages, whose bodies are its id.
 pub(crate) struct Writer {
-    pub(crate) machine: usize,
     connection: Connection,
     publisher: StreamPublisher,
     /// The ids that are confirmed.
@@ -116,7 +121,7 @@ impl Writer {
         let publisher = connection
             .turn(|cx| StreamPublisher::declare(key, "main", reference, cx.client, cx.broker));
         let publisher = publisher.unwrap();
-        Self { machine, connection, publisher, stored: BTreeSet::new(), has_failed: false }
+        Self { connection, publisher, stored: BTreeSet::new(), has_failed: false }
     }
 
     /// Creates a writer, and waits until it may publish.

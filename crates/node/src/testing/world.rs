@@ -7,6 +7,7 @@ mod detail;
 mod disk;
 mod faults;
 mod levels;
+mod raft;
 mod snapshots;
 mod standalone;
 
@@ -18,7 +19,7 @@ use std::task::Waker;
 
 use leveret_cluster::LogCommand;
 use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
-use leveret_cluster::liveness::{Controller, LEASE_MS};
+use leveret_cluster::liveness::Controller;
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, Metadata, NodeRole};
 use leveret_cluster::replication::ReplicaMessage;
 use leveret_cluster::wire::{Frame, PeerFrame};
@@ -38,8 +39,8 @@ use crate::state::Membership;
 
 pub(crate) use self::detail::{Detail, Touched};
 
-/// The heartbeat interval, in milliseconds.
-const HEARTBEAT_MS: u64 = 500;
+/// The silence after which the transport ends a peer connection, in milliseconds.
+const SILENCE_MAX_MS: u64 = 4_000;
 
 /// The maximum time to establish a connection, in milliseconds.
 pub(crate) const CONNECT_MS: u64 = 300;
@@ -95,6 +96,8 @@ struct Machine {
     away: bool,
     /// No fsync completes before this time.
     slow_until: u64,
+    /// The least time that each fsync takes, in milliseconds.
+    fsync_ms: u64,
     /// An earlier state of the disk, for a rollback.
     backup: Option<MemoryStore>,
     /// The time of the next [`Event::Resume`].
@@ -153,6 +156,18 @@ enum Event {
         generation: u32,
     },
     Heartbeat,
+    /// The answer to a heartbeat arrives.
+    Lease {
+        of: usize,
+        generation: u32,
+        until: Timestamp,
+    },
+    /// A stuck connection from `of` to `to` has been silent for too long.
+    TimesOut {
+        of: usize,
+        to: usize,
+        path: u32,
+    },
     /// The connection from `of` to `to` ends, as seen by the sender.
     Down {
         of: usize,
@@ -179,8 +194,9 @@ impl Event {
             | Self::Apply { of, .. }
             | Self::Disk { of, .. }
             | Self::Resume { of }
+            | Self::Lease { of, .. }
             | Self::Tick { of, .. } => Some(of),
-            Self::Commit(_) | Self::Heartbeat | Self::Wakes { .. } => None,
+            Self::Commit(_) | Self::Heartbeat | Self::TimesOut { .. } | Self::Wakes { .. } => None,
         }
     }
 }
@@ -293,6 +309,7 @@ impl World {
             process: None,
             away: false,
             slow_until: 0,
+            fsync_ms: 0,
             backup: None,
             resumes_at: 0,
             clocks: Clocks::default(),
@@ -603,99 +620,13 @@ impl World {
                 }
             }
             Event::Heartbeat => self.heartbeat(),
-        }
-    }
-
-    fn commit_proposal(&mut self, proposal: Proposal) {
-        let Proposal { entry, from, at, waiting } = proposal;
-        let Some(of) = self.machines.iter().position(|machine| machine.id == from) else { return };
-        if self.machines[of].away {
-            // Retry until the machine reaches Raft again.
-            let again = Proposal { entry, from, at, waiting };
-            return self.at(100, Event::Commit(Box::new(again)));
-        }
-        let number = self.log.entries.len();
-        if let (Some(waiting), Some(process)) = (waiting, &self.machines[of].process) {
-            process.consensus.waiting.lock().insert(number, waiting);
-        }
-        match &entry {
-            LogCommand::Cluster(command) if self.traces => self.note(format!("{command:?}")),
-            LogCommand::Room(report) if self.traces => self.note(format!("{report:?}")),
-            LogCommand::Topology(command) if self.traces && self.detail.is_some() => {
-                self.note(format!("{of} commits {command:?}"))
-            }
-            _ => {}
-        }
-        self.log.add(entry, from, at);
-        self.broadcast_entries();
-    }
-
-    /// Schedules every machine to apply the committed entries, each after a random delay.
-    fn broadcast_entries(&mut self) {
-        let upto = self.log.entries.len();
-        for of in 0..self.machines.len() {
-            let generation = self.machines[of].generation;
-            let delay = self.random.random_range(1..20);
-            self.at(delay, Event::Apply { of, generation, upto });
-        }
-    }
-
-    fn apply_entries(&mut self, of: usize, generation: u32, upto: usize) {
-        let machine = &mut self.machines[of];
-        let Some(process) =
-            machine.process.as_mut().filter(|_| machine.generation == generation && !machine.away)
-        else {
-            return;
-        };
-        if self.detail.is_some_and(|it| process.n_applied + it.snapshot_lag <= upto) {
-            return self.install_snapshot(of);
-        }
-        while process.n_applied < upto {
-            let number = process.n_applied;
-            process.n_applied += 1;
-            let (consensus, committed) =
-                (Arc::clone(&process.consensus), self.log.entries[number].clone());
-            consensus.apply(number, &committed, self.detail.is_some());
-        }
-    }
-
-    fn heartbeat(&mut self) {
-        let now = self.time();
-        for of in 0..self.len() {
-            // A node gets a lease only after it has applied the committed log.
-            let (generation, upto) = (self.machines[of].generation, self.log.entries.len());
-            self.handle_event(Event::Apply { of, generation, upto });
-        }
-        for (of, machine) in self.machines.iter().enumerate().filter(|(_, it)| !it.away) {
-            if let Some(process) = machine.process.as_ref().filter(|it| it.missed.is_none()) {
-                let durable = machine.store.figures().durable.0;
-                self.controller.heartbeat(machine.id, process.incarnation, durable, now);
-                if self.reports_health && self.metadata().feature_level() >= FeatureLevel::V1 {
-                    let health = process.node.health();
-                    self.controller.report(
-                        machine.id,
-                        process.incarnation,
-                        health.report(now),
-                        now,
-                    );
-                    self.controller.partitions().inspect(|all| health.set_partitions(all, now));
-                }
-                if self.controller.grants_lease(machine.id) {
-                    process.node.set_lease(self.time_of(of).plus(LEASE_MS), self.time_of(of));
-                }
-                if self.reclaims {
-                    process.node.survey_disk();
-                    process.node.reclaim_disk();
+            Event::Lease { of, generation, until } => self.renew_lease(of, generation, until),
+            Event::TimesOut { of, to, path } => {
+                if self.network.arrives(of, to, path) {
+                    self.flap(of, to);
                 }
             }
         }
-        let is_gone = |node| {
-            self.machines.iter().any(|machine| machine.id == node && machine.process.is_none())
-        };
-        for command in self.controller.tick(&self.log.state.metadata, is_gone, now) {
-            self.command(command);
-        }
-        self.at(HEARTBEAT_MS, Event::Heartbeat);
     }
 
     /// Performs the pending IO of every running node: writes, reads, frames, proposals and timers.
@@ -751,7 +682,11 @@ impl World {
             self.network.traffic.add(bytes.len());
             self.copied += snapshot_part_bytes(&frame);
             let delay = self.random.random_range(1..6);
-            self.network.occupy(of, to, self.now, self.transmission_ms(bytes.len()));
+            if self.network.gets_stuck(of, to, bytes.len()) {
+                let path = self.network.number(of, to);
+                self.at(SILENCE_MAX_MS, Event::TimesOut { of, to, path });
+            }
+            self.network.occupy(of, to, self.now, self.transmission_ms(of, to, bytes.len()));
             self.network.occupy_receiver(of, to, self.now, &frame);
             if let Some((at, path)) = self.network.send(of, to, self.now, delay) {
                 let frame = Box::new(frame);
@@ -759,15 +694,6 @@ impl World {
             }
         }
         has_frames
-    }
-
-    fn propose(&mut self, of: usize) {
-        let Some(process) = &self.machines[of].process else { return };
-        let proposals = std::mem::take(&mut *process.consensus.proposals.lock());
-        for proposal in proposals {
-            let delay = self.random.random_range(1..20);
-            self.at(delay, Event::Commit(Box::new(proposal)));
-        }
     }
 
     fn set_tick(&mut self, of: usize) {

@@ -70,9 +70,7 @@ fn fail_leader(world: &mut World, leader: usize) {
 
 #[test]
 fn resent_publish_is_enqueued_once_and_confirmed_once() {
-    let seeds = std::env::var("LEVERET_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(40);
-    let first = std::env::var("LEVERET_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
-    for seed in first..first + seeds {
+    for seed in crate::testing::seeds(40) {
         if let Err(error) = run(seed, false) {
             panic!("{error}");
         }

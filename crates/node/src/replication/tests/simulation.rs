@@ -1,43 +1,41 @@
-//! The node simulator: whole nodes on one thread, in virtual time, determined by one seed.
+//! The simulation: whole nodes on one thread, in virtual time, determined by one seed.
 //!
-//! AMQP clients publish, consume, settle, declare, bind and delete while processes, disks and the
-//! network fail. Then a majority is healed and must make progress; finally all nodes are healed and
-//! must converge. A violation is a panic that names an invariant of `docs/internals/testing.md`.
+//! The seed draws which clients, queues, operations and faults take part. After the faults, a
+//! majority must make progress; then all nodes are healed and must converge. A violation is a panic
+//! that names an invariant of `docs/internals/testing.md`.
 //!
-//! | Module | Job |
+//! | Modules | Job |
 //! |---|---|
-//! | `plan` | what a seed selects |
-//! | `run`, `actions`, `faults`, `recovery` | the phases of a run |
-//! | `user`, `requests`, `socket` | the clients |
-//! | `ledger`, `routes` | checks of what clients observe |
+//! | `case`, `plan` | what a seed selects |
+//! | `search`, `known`, `coverage` | running and shrinking cases, known faults, states to reach |
+//! | `run`, `scene`, `recovery` | the phases of a run |
+//! | `actions`, `user`, `requests`, `numbers`, `wire` | the clients |
+//! | `devices` | the MQTT clients, with their checks |
+//! | `changes`, `workbench`, `runbook`, `disks` | the operator |
+//! | `faults`, `damage`, `forwarding` | the faults, and the queues that only pass messages on |
+//! | `ledger`, `routes`, `streams` | checks of what clients observe |
+//! | `progress`, `preview` | checks that need clients or an operation of their own |
 //! | `watch`, `rest` | checks inside the nodes: after each event, and at rest |
-//! | `receipts` | runs with receipts and visibility timeouts |
-//! | `workbench` | runs with an operator who removes chosen messages |
-//! | `operations` | runs with wrong clocks, and with a rise of the feature level |
-//! | `mirroring` | runs with every `ha-*` setting |
-//! | `changes` | runs with changes of queue types and arguments in place |
-//! | `forwarding` | runs with queues that forward to topics |
-//! | `disks` | runs with disks of different sizes |
-//! | `runbook` | runs in which an operator replaces every node |
-//! | `damage` | runs with corrupt and unreadable chunks |
-//! | `streams` | runs of their own, with sequences, stored offsets and groups |
-//! | `planted` | the bugs that the simulator must find |
+//! | `planted` | the bugs that the simulation must find |
 //!
-//! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
-//! fails prints its trace.
+//! `cargo xtask search` runs [`every_invariant_holds_whatever_fails`] with other seeds or a case.
 
 mod actions;
+mod case;
 mod changes;
+mod coverage;
 mod damage;
+mod devices;
 mod disks;
 mod faults;
 mod forwarding;
+mod known;
 mod ledger;
-mod mirroring;
-mod operations;
+mod numbers;
 mod plan;
 mod planted;
-mod receipts;
+mod preview;
+mod progress;
 mod recovery;
 mod requests;
 mod rest;
@@ -45,33 +43,26 @@ mod routes;
 mod run;
 mod runbook;
 mod scene;
-mod socket;
+mod search;
 mod streams;
 mod user;
 mod watch;
+mod wire;
 mod workbench;
 
-use std::hash::Hasher;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use leveret_cluster::rare::Rare;
-use leveret_engine::view::Registry;
-
+use self::case::Case;
+use self::coverage::PINNED;
+use self::known::KNOWN_FAULTS;
 use self::plan::Plan;
 use self::run::Run;
 use self::scene::Scene;
+use self::search::{Report, judge, shrink, signature, simulate};
 
-/// The number of seeds from which a run must reach every rare branch.
-const LONG_RUN_SEEDS: u64 = 5_000;
-
-/// States that even a long run may miss, each with a seed that reaches it.
-const RARE_STATES: [(Rare, u64); 4] = [
-    (Rare::ClaimsOfLostNodeReleased, 143),
-    (Rare::ElectedBeforeFirstEntry, 1591),
-    (Rare::DeposedWithRemoteDeliveries, 22),
-    (Rare::ResponseToPreviousProcess, 2884),
-];
+/// The number of seeds that every test run has, from 0 on.
+const FIXED_SEEDS: u64 = 800;
 
 /// Adds a line to the trace of a scene, if it has one.
 macro_rules! trace {
@@ -84,129 +75,104 @@ macro_rules! trace {
 }
 use trace;
 
-/// The result of one seed.
-#[derive(Debug, Default, PartialEq)]
-struct Report {
-    violation: Option<String>,
-    n_confirmed: usize,
-    /// The dead letters with a reason, and the visibility timeouts of the last processes.
-    n_reasons: u64,
-    n_timeouts: u64,
-    /// The dead letters that exceeded a delivery or requeue limit.
-    n_over_limit: u64,
-    /// The changes of queues that were proposed.
-    n_changes: u64,
-    /// The events and the final state, and a hash of all frames and commit records; if requested.
-    trace: String,
-    digest: u64,
-}
-
+/// Runs the fixed seeds, or those of `LEVERET_SEED` and `LEVERET_SEEDS`. `LEVERET_CASE` selects one
+/// case instead, `LEVERET_STATE` a state for which a case is wanted, and `LEVERET_OPTIONS` the
+/// options of every seed.
 #[test]
 fn every_invariant_holds_whatever_fails() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 200));
-    let (mut n_failed, mut n_confirmed) = (0, 0);
-    let mut missed = Rare::ALL.to_vec();
-    for seed in first..first + n {
-        let report = simulate(seed, n == 1);
-        for branch in missed.extract_if(.., |branch| branch.count() > 0) {
-            eprintln!("seed {seed} is the first to reach {branch:?}");
+    if let Ok(case) = std::env::var("LEVERET_CASE") {
+        let report = simulate(&case.parse().unwrap(), true);
+        eprintln!("{}", report.trace);
+        return assert_eq!(report.violation, None);
+    }
+    let seeds = crate::testing::seeds(FIXED_SEEDS);
+    let wanted_state = std::env::var("LEVERET_STATE").ok();
+    let options = std::env::var("LEVERET_OPTIONS").ok();
+    let options = options.map(|list| list.split_terminator(',').map(str::to_owned).collect());
+    let mut signatures = BTreeSet::new();
+    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    let mut n_confirmed = 0;
+    for seed in seeds.clone() {
+        let verdict = judge(Case { options: options.clone(), ..Case::of(seed) });
+        if let Some(violation) = &verdict.report.violation {
+            announce(&format!("seed {seed}: {violation}"));
+            let wanted = signature(violation);
+            if signatures.insert(wanted.clone()) {
+                let is_same = |report: &Report| {
+                    report.violation.as_deref().map(signature) == Some(wanted.clone())
+                };
+                announce(&format!("cargo xtask search --case {}", shrink(&verdict.case, is_same)));
+            }
+        } else if let Some(state) =
+            wanted_state.as_ref().filter(|it| verdict.report.reached.contains(*it))
+        {
+            let is_same =
+                |report: &Report| report.violation.is_none() && report.reached.contains(state);
+            return announce(&format!("{state} is reached by {}", shrink(&verdict.case, is_same)));
         }
-        n_confirmed += report.n_confirmed as u64;
-        if let Some(violation) = report.violation {
-            n_failed += 1;
-            // The test harness would hold back `eprintln!` until the run ends.
-            writeln!(std::io::stderr(), "{}seed {seed}: {violation}", report.trace).unwrap();
+        n_confirmed += verdict.report.n_confirmed as u64;
+        for name in
+            verdict.report.reached.into_iter().chain(verdict.known.into_iter().map(Into::into))
+        {
+            *counts.entry(name).or_default() += 1;
         }
     }
-    let counts = Vec::from_iter(Rare::ALL.iter().map(|branch| (branch, branch.count())));
-    eprintln!("{n_confirmed} messages confirmed; rare branches: {counts:?}");
-    assert_eq!(n_failed, 0, "run a single seed to see its trace");
-    assert!(n < 200 || n_confirmed > 40 * n, "the runs exercise too little");
-    missed.retain(|branch| RARE_STATES.iter().all(|(state, _)| state != branch));
-    assert!(n < LONG_RUN_SEEDS || missed.is_empty(), "no seed reaches {missed:?}");
+    eprintln!("{n_confirmed} messages confirmed; seeds by state and known fault: {counts:#?}");
+    assert!(signatures.is_empty(), "new faults: {signatures:#?}");
+    if seeds == (0..FIXED_SEEDS) && options.is_none() {
+        assert!(n_confirmed > 40 * FIXED_SEEDS, "the runs exercise too little");
+        let mut missed = coverage::all_states();
+        missed.retain(|state| !counts.contains_key(state));
+        missed.retain(|state| PINNED.iter().all(|(pinned, _)| pinned != state));
+        assert!(missed.is_empty(), "no seed reaches {missed:?}; see `coverage.rs`");
+    }
 }
 
 #[test]
 fn invariants_hold_in_rare_states() {
-    for (state, seed) in RARE_STATES {
-        let n_before = state.count();
-        assert_eq!(simulate(seed, false).violation, None, "seed {seed}");
+    for (state, case) in PINNED {
+        let report = simulate(&case.parse().unwrap(), false);
+        assert_eq!(report.violation, None, "{case}");
         assert!(
-            state.count() > n_before,
-            "seed {seed} no longer reaches {state:?}; `every_invariant_holds` prints one that does"
+            report.reached.contains(*state),
+            "{case} no longer reaches its state; run `cargo xtask search --state {state}`"
         );
     }
 }
 
 #[test]
-fn invariants_hold_with_message_groups() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 150));
-    let mut n_failed = 0;
-    for seed in first..first + n {
-        let report = simulate_with(seed, n == 1, Plan::add_groups);
-        if let Some(violation) = report.violation {
-            n_failed += 1;
-            writeln!(std::io::stderr(), "{}seed {seed}: {violation}", report.trace).unwrap();
-        }
+fn each_known_fault_still_shows_in_its_case() {
+    for known in KNOWN_FAULTS {
+        let case = known.case.parse().unwrap();
+        let report = simulate(&case, false);
+        assert!(
+            known.explains(&report, &Plan::of(&case).options),
+            "{case} no longer shows its fault: {} Remove its entry, and give it a new case if \
+             `cargo xtask search` then finds it. The violation is now {:?}.",
+            known.fault,
+            report.violation
+        );
     }
-    assert_eq!(n_failed, 0, "run a single seed to see its trace");
 }
 
 #[test]
-fn invariants_hold_with_a_requeue_limit() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 100));
-    let (mut failures, mut n_over_limit) = (String::new(), 0);
-    for seed in first..first + n {
-        let report = simulate_with(seed, n == 1, Plan::add_requeue_limits);
-        n_over_limit += report.n_over_limit;
-        if let Some(violation) = report.violation {
-            failures += &format!("{}seed {seed}: {violation}\n", report.trace);
+fn same_case_reproduces_the_run_byte_for_byte() {
+    for seed in 0..20 {
+        let drawn = Case::of(seed);
+        let spelt_out = Case { options: Some(Plan::of(&drawn).options), ..Case::of(seed) };
+        let [first, second] = [drawn, spelt_out].map(|case| simulate(&case, true));
+        for (line, repeated) in first.trace.lines().zip(second.trace.lines()) {
+            assert_eq!(line, repeated, "seed {seed}");
         }
+        // The MQTT service has maps with random hashers, so only its events are compared.
+        let has_devices = Plan::of(&Case::of(seed)).clients.has_devices;
+        assert!(has_devices || first == second, "seed {seed} has other frames or records");
     }
-    assert!(failures.is_empty(), "run a single seed to see its trace\n{failures}");
-    eprintln!("{n_over_limit} messages exceed the limit");
-    assert!(n < 100 || n_over_limit > n / 4, "the runs exercise too little");
+    assert!(simulate(&Case::of(0), true) != simulate(&Case::of(1), true));
 }
 
-#[test]
-fn same_seed_reproduces_the_run_byte_for_byte() {
-    for seed in 0..10 {
-        assert_eq!(simulate(seed, true), simulate(seed, true));
-    }
-    assert_ne!(simulate(0, true), simulate(1, true));
-}
-
-fn env_number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).ok().and_then(|n| n.parse().ok()).unwrap_or(default)
-}
-
-fn simulate(seed: u64, traces: bool) -> Report {
-    simulate_with(seed, traces, |_| {})
-}
-
-/// Runs a seed after `adjust` has changed its plan, to switch on a feature that no seed selects.
-fn simulate_with(seed: u64, traces: bool, adjust: impl FnOnce(&mut Plan)) -> Report {
-    let (mut run, mut plan) = (None, Plan::of(seed));
-    adjust(&mut plan);
-    let played = catch_unwind(AssertUnwindSafe(|| {
-        run.insert(Run::new(Scene::new(plan, seed, traces))).play()
-    }));
-    let violation = played.err().map(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
-        text.lines().next().unwrap_or_default().to_owned()
-    });
-    let mut report = Report { violation, ..Report::default() };
-    if let Some(Run { scene: Scene { plan, world, ledger, .. }, n_changes, .. }) = run {
-        report.n_changes = n_changes;
-        report.n_confirmed = ledger.n_confirmed();
-        (report.n_reasons, report.n_over_limit) = (ledger.n_reasons, ledger.n_over_limit);
-        let nodes = (0..world.len()).filter_map(|at| world.node(at));
-        report.n_timeouts = nodes.map(|node| node.visibility_timeouts()).sum();
-        if traces {
-            report.trace = format!("{plan:?}\n{}\n{}", world.history.join("\n"), world.copies());
-            report.digest = world.digest.finish();
-        }
-    }
-    report
+/// Prints a line that `cargo xtask search` passes on. The test harness would hold back `eprintln!`
+/// until the test ends.
+fn announce(line: &str) {
+    writeln!(std::io::stderr(), "simulation: {line}").unwrap();
 }

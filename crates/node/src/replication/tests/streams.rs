@@ -300,10 +300,9 @@ impl Run {
 
 #[test]
 fn offsets_are_stable_and_confirmed_messages_survive_faults() {
-    let seeds = std::env::var("LEVERET_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(10);
-    let first = std::env::var("LEVERET_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
     let (mut read, mut n_confirmed) = (0, 0);
-    for seed in first..first + seeds {
+    let seeds = crate::testing::seeds(10);
+    for seed in seeds.clone() {
         let mut run = Run::new(seed);
         (0..STEPS).for_each(|_| run.step());
         let Outcome { replicas, seen, confirmed } = run.end();
@@ -319,5 +318,9 @@ fn offsets_are_stable_and_confirmed_messages_survive_faults() {
         assert!(lost.is_empty(), "seed {seed} lost {lost:?}");
         (read, n_confirmed) = (read + seen.len() as u64, n_confirmed + confirmed.len() as u64);
     }
-    assert!(read > 20 * seeds && n_confirmed > 20 * seeds, "{read} read, {n_confirmed} confirmed");
+    let n_seeds = seeds.end - seeds.start;
+    assert!(
+        read > 20 * n_seeds && n_confirmed > 20 * n_seeds,
+        "{read} read, {n_confirmed} confirmed"
+    );
 }

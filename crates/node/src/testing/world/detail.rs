@@ -10,7 +10,7 @@ use leveret_cluster::limits::Limits;
 use leveret_engine::QueueId;
 
 use super::{Event, Scheduled, World};
-use crate::testing::network::Traffic;
+use crate::testing::network::{Impairment, Traffic};
 
 /// A connection takes no more frames while its earlier ones need this long to arrive, in
 /// milliseconds.
@@ -81,8 +81,11 @@ impl World {
     }
 
     /// Returns the time that a frame of this size occupies its peer connection, in milliseconds.
-    pub(super) fn transmission_ms(&self, bytes: usize) -> u64 {
-        self.detail.map_or(0, |detail| bytes as u64 / detail.path_rate)
+    pub(super) fn transmission_ms(&self, of: usize, to: usize, bytes: usize) -> u64 {
+        match self.network.impairment(of, to) {
+            Some(Impairment::Bandwidth(rate)) => bytes as u64 / rate,
+            _ => self.detail.map_or(0, |detail| bytes as u64 / detail.path_rate),
+        }
     }
 
     /// Returns whether a burst of frames ends its connection, as it did in release 0.1.0.

@@ -94,7 +94,8 @@ impl World {
     }
 
     fn disk_delay(&self, of: usize) -> u64 {
-        self.machines[of].slow_until.saturating_sub(self.now)
+        let machine = &self.machines[of];
+        machine.slow_until.saturating_sub(self.now).max(machine.fsync_ms)
     }
 
     /// Seals a group if the writer is free and one is due.

@@ -7,6 +7,7 @@ use leveret_engine::QueueId;
 use leveret_store::{MemoryStore, MessageStore};
 
 use super::World;
+use crate::testing::Impairment;
 
 impl World {
     /// Crashes a process. Its disk retains the first `kept` of the unsynced group commits.
@@ -97,6 +98,27 @@ impl World {
     pub(crate) fn starve(&mut self, of: usize, to: usize, ms: u64) {
         self.note(format!("starve {of} {to} by {ms}"));
         self.network.set_frame_ms(of, to, ms);
+    }
+
+    /// Gives the link between two machines a lasting defect.
+    pub(crate) fn impair_link(&mut self, a: usize, b: usize, impairment: Impairment) {
+        self.note(format!("impair {a} {b} with {impairment:?}"));
+        self.network.impair(a, b, Some(impairment));
+    }
+
+    /// Makes each fsync of a machine take at least `ms` milliseconds.
+    pub(crate) fn impair_disk(&mut self, of: usize, ms: u64) {
+        self.note(format!("impair the disk of {of} by {ms}"));
+        self.machines[of].fsync_ms = ms;
+    }
+
+    /// Removes the lasting defects of a machine's links and disk.
+    pub(crate) fn remove_impairments(&mut self, of: usize) {
+        self.note(format!("remove the impairments of {of}"));
+        self.machines[of].fsync_ms = 0;
+        for other in 0..self.len() {
+            self.network.impair(of, other, None);
+        }
     }
 
     /// Pauses a process for `ms` milliseconds, as with SIGSTOP.

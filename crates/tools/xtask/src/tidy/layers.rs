@@ -194,7 +194,8 @@ const LAYERS: &[Layer] = &[
 
 /// Further dependencies that a package may have only for its tests, so that a change in them does
 /// not rebuild it in the product. The tests of every package may also use [`FEATURES`].
-const FOR_TESTS: &[(&str, &str)] = &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE)];
+const FOR_TESTS: &[(&str, &str)] =
+    &[(DOCTOR, MANAGEMENT), (FRONTEND, ENGINE), (NODE, AMQP10), (NODE, CODEC), (NODE, SERVICE_BUS)];
 
 /// Checks the workspace dependencies of one member's manifest.
 pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {

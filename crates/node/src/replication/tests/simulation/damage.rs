@@ -1,8 +1,8 @@
-//! Runs with corrupt and unreadable chunks on several replicas at once.
+//! Corrupt and unreadable chunks on several replicas at once.
 //!
-//! The first test adds damage to the simulator's faults and leaves every message an intact copy,
-//! so D1 must hold. The second damages chunks at random: only a message without an intact copy may
-//! be lost (D1), and each lost one must be counted (D14).
+//! The simulation's fault leaves every message an intact copy, so D1 must hold. The test here
+//! damages chunks at random: only a message without an intact copy may be lost (D1), and each lost
+//! one must be counted (D14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,31 +14,17 @@ use leveret_store::{ChunkIndex, ChunkKey};
 use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
-use super::faults::Fault;
-use super::plan::{Feature, Plan};
-use super::{Run, env_number, simulate_with};
+use super::Run;
 use crate::replication::tests::streams::Reader;
 use crate::replication::tests::{text, wait_for_leader};
 use crate::testing::amqp::table;
-use crate::testing::{Client, Harm, World};
-
-#[test]
-fn invariants_hold_with_damaged_chunks() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 100));
-    let mut failures = Vec::new();
-    for seed in first..first + n {
-        let report = simulate_with(seed, n == 1, Plan::add_damage);
-        failures
-            .extend(report.violation.map(|text| format!("{}seed {seed}: {text}", report.trace)));
-    }
-    assert!(failures.is_empty(), "run a single seed to see its trace\n{}", failures.join("\n"));
-}
+use crate::testing::{Client, Harm, World, seeds};
 
 #[test]
 fn only_messages_without_an_intact_copy_are_lost_and_all_are_counted() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 60));
+    let n = seeds(60).count();
     let (mut failed, mut n_lost, mut n_saved) = (Vec::new(), 0, 0);
-    for seed in first..first + n {
+    for seed in seeds(60) {
         let mut trial = Trial::new(seed, n == 1);
         match catch_unwind(AssertUnwindSafe(|| trial.play())) {
             Ok(outcome) => {
@@ -54,32 +40,6 @@ fn only_messages_without_an_intact_copy_are_lost_and_all_are_counted() {
     assert_eq!(failed, [0; 0], "run a single seed to see its trace");
     eprintln!("{n_lost} messages were lost, and {n_saved} with a damaged copy were delivered");
     assert!(n < 20 || (n_lost > 0 && n_saved > 0), "the runs exercise too little");
-}
-
-impl Plan {
-    /// Adds damage to chunks, and removes everything that could take the last intact copy away.
-    fn add_damage(&mut self) {
-        use Fault::*;
-        let removes_replicas = [
-            ChangePolicy,
-            ChangeMembers,
-            WipeDisk,
-            RollBackDisk,
-            RestoreSnapshot,
-            CorruptFollower,
-            ReplaceNode,
-        ];
-        self.faults.retain(|fault| !removes_replicas.contains(fault));
-        self.faults.extend(vec![DamageChunks; 2 + self.faults.len() / 2]);
-        self.is_long = false;
-        self.memory_bytes = Some(0);
-        self.limits.paged_bytes_min = 1;
-        self.settle_probability /= 4.0;
-        let discards = [Feature::ManualSync, Feature::PromotesAlways, Feature::NonDurable];
-        for queue in &mut self.queues {
-            queue.features.retain(|feature| !discards.contains(feature));
-        }
-    }
 }
 
 impl Run {

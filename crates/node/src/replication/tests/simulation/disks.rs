@@ -1,22 +1,17 @@
-//! The simulator with disks of different sizes. During the faults, replicas that fall out of sync
+//! Disks of different sizes. During the faults, replicas that fall out of sync
 //! may not fit. Afterwards a node is replaced by one with a small disk while the clients rest, so
 //! that only copies fill it. No alarm is raised: a disk that exceeds its size stands for one.
 
 use leveret_cluster::metadata::{ReplicaRole, SyncMode};
-use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
 
-use super::mirroring::check_seeds;
-use super::plan::{ExchangeKind, Feature, Plan};
-use super::runbook::replicate_all;
 use super::{Run, trace};
 
 /// The size of a disk that no run fills, in bytes.
-const AMPLE_BYTES: u64 = 1 << 40;
+pub(super) const AMPLE_BYTES: u64 = 1 << 40;
 
 /// The sizes of the other disks, in bytes. A message has 6,000.
-const SMALL_BYTES: [u64; 4] = [60_000, 150_000, 400_000, 1_000_000];
+pub(super) const SMALL_BYTES: [u64; 4] = [60_000, 150_000, 400_000, 1_000_000];
 
 /// The space that the empty replicas of a run may take without room, in bytes.
 const EMPTY_REPLICAS_BYTES: u64 = 40_000;
@@ -42,7 +37,7 @@ impl Run {
         self.scene.disturb();
         let size = *SMALL_BYTES.choose(&mut self.scene.world.random).unwrap();
         trace!(self.scene, "machine {old} is replaced by one with {size} bytes");
-        self.scene.plan.disk_sizes.push(size);
+        self.scene.plan.resources.disk_sizes.push(size);
         let new = self.join();
         self.rename(new, name);
         self.watch_copies(new, size);
@@ -53,7 +48,7 @@ impl Run {
 
     fn enlarge_disks(&mut self) {
         trace!(self.scene, "all disks are enlarged");
-        self.scene.plan.disk_sizes = vec![AMPLE_BYTES; self.scene.world.len()];
+        self.scene.plan.resources.disk_sizes = vec![AMPLE_BYTES; self.scene.world.len()];
         self.serve_all();
     }
 
@@ -90,28 +85,4 @@ impl Run {
             }
         }
     }
-}
-
-fn draw_disks(plan: &mut Plan, seed: u64) {
-    replicate_all(plan, seed);
-    let random = &mut StdRng::seed_from_u64(seed.rotate_left(29));
-    for _ in 0..plan.roles.len() {
-        let small = *SMALL_BYTES.choose(random).unwrap();
-        plan.disk_sizes.push(if random.random() { small } else { AMPLE_BYTES });
-    }
-    plan.body_bytes = 6_000;
-    // A queue may lack its majority for as long as the faults last.
-    plan.is_long = false;
-    // These would move messages while the clients rest.
-    for queue in &mut plan.queues {
-        queue.features.retain(|feature| *feature != Feature::Expiry);
-    }
-    for exchange in plan.exchanges.iter_mut().filter(|other| other.kind == ExchangeKind::Delayed) {
-        exchange.kind = ExchangeKind::Fanout;
-    }
-}
-
-#[test]
-fn invariants_hold_with_disks_of_different_sizes() {
-    check_seeds(30, draw_disks);
 }

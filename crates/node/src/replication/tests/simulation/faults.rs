@@ -11,7 +11,7 @@ use super::ledger::Target;
 use super::plan::{Feature, Kind};
 use super::recovery::RECOVERY_MS;
 use super::{Run, trace};
-use crate::testing::World;
+use crate::testing::{Impairment, World};
 
 /// The maximum duration of a self-healing fault, in milliseconds; longer than the fencing timeout.
 const FAULT_MS_MAX: u64 = 6_000;
@@ -32,7 +32,10 @@ const CATCH_UP_MS: u64 = 12_000;
 /// The most machines in one run, including forgotten ones.
 const MACHINES_MAX: usize = 7;
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// The time that the frames of an impaired link need to arrive afterwards, in milliseconds.
+const IMPAIRED_BACKLOG_MS: u64 = 5_000;
+
+#[derive(Clone, Copy, Debug, Hash, PartialEq)]
 pub(super) enum Fault {
     MoveLeader,
     ResetConnection,
@@ -41,13 +44,13 @@ pub(super) enum Fault {
     ChangePolicy,
     /// Adds a member to a quorum queue or stream, or removes one.
     ChangeMembers,
-    /// Changes a queue in place. No seed selects it; see [`super::changes`].
+    /// Changes a queue in place. See [`super::changes`].
     ChangeQueue,
     Crash,
     Restart,
     /// Drains a node and restarts it.
     RollingRestart,
-    /// Drains a node and stops it. No seed selects it.
+    /// Drains a node and stops it.
     Shutdown,
     PowerCut,
     WipeDisk,
@@ -56,7 +59,7 @@ pub(super) enum Fault {
     RestoreSnapshot,
     /// Flips bits in the chunks of a follower, and runs its scrub.
     CorruptFollower,
-    /// Damages chunks on several replicas. No seed selects it; see [`super::damage`].
+    /// Damages chunks on several replicas. See [`super::damage`].
     DamageChunks,
     /// Restarts a machine with a wrong wall clock.
     SkewClock,
@@ -74,11 +77,25 @@ pub(super) enum Fault {
     StrandQueue,
     /// Lets the current faults last for more than a minute.
     Linger,
+    /// Raises the memory or disk alarm of a node.
+    Alarm,
+    /// Gives one link a round trip of up to a second.
+    SlowLink,
+    /// Does so with all links of a node.
+    DistantNode,
+    /// Gives the links of a node little bandwidth.
+    NarrowLinks,
+    /// Makes large frames vanish on the links of a node, while small ones pass.
+    BlackHole,
+    /// Makes each fsync of a node take up to a second.
+    SlowFsyncs,
+    /// Makes the clients of a node stop reading.
+    StalledReaders,
 }
 
 impl Fault {
     /// The faults that clients must not notice, with their weights.
-    pub(super) const GENTLE: &[(Self, usize)] = &[
+    pub(super) const GENTLE: &[(Self, u32)] = &[
         (Self::MoveLeader, 3),
         (Self::ResetConnection, 2),
         (Self::PageOut, 1),
@@ -88,10 +105,11 @@ impl Fault {
     ];
 
     /// The faults that can separate a client from a queue, with their weights.
-    pub(super) const HARSH: &[(Self, usize)] = &[
+    pub(super) const HARSH: &[(Self, u32)] = &[
         (Self::Crash, 2),
         (Self::Restart, 2),
         (Self::RollingRestart, 1),
+        (Self::Shutdown, 1),
         (Self::PowerCut, 1),
         (Self::WipeDisk, 1),
         (Self::RollBackDisk, 1),
@@ -108,6 +126,20 @@ impl Fault {
         (Self::StrandQueue, 1),
         (Self::Linger, 1),
     ];
+
+    /// The faults that last until the clients have been served beside them.
+    pub(super) const LASTING: &[(Self, u32)] = &[
+        (Self::SlowLink, 3),
+        (Self::DistantNode, 3),
+        (Self::NarrowLinks, 3),
+        (Self::BlackHole, 3),
+        (Self::SlowFsyncs, 3),
+        (Self::StalledReaders, 3),
+    ];
+
+    pub(super) fn is_lasting(self) -> bool {
+        Self::LASTING.iter().any(|(fault, _)| *fault == self)
+    }
 
     pub(super) fn is_gentle(self) -> bool {
         Self::GENTLE.iter().any(|(fault, _)| *fault == self)
@@ -128,17 +160,18 @@ impl Run {
             None => members.choose_multiple_array(random).unwrap(),
         };
         let ms = FAULT_MS_MAX >> random.random_range(0..6);
-        let faults = &self.scene.plan.faults;
-        let mut fault = faults.choose(random).filter(|_| random.random_ratio(3, 4)).copied();
+        let faults = &self.scene.plan.faults.mix;
+        let heals = random.random_ratio(1, 4);
+        let mut fault = if heals { None } else { faults.choose(random) };
         // A purge is rare, and only a peer connection reset makes the same leader get it twice.
-        if aim.is_some_and(|aim| aim.action == Action::Purge)
-            && faults.contains(&Fault::ResetConnection)
+        if aim.is_some_and(|aim| aim.action == Action::Purge) && faults.has(Fault::ResetConnection)
         {
             fault = fault.map(|_| Fault::ResetConnection);
         }
         match fault {
             Some(Fault::ChangeQueue) => self.change_queue(aim),
             Some(fault) if fault.is_gentle() => self.fail_gently(fault, (at, other), queue, ms),
+            Some(fault) if fault.is_lasting() => self.impair(fault, at),
             Some(fault) => {
                 self.scene.disturb();
                 self.fail_harshly(fault, (at, other), ms);
@@ -178,11 +211,14 @@ impl Run {
             Fault::PageOut => _ = world.running(at).inspect(|node| node.limit_memory(0)),
             Fault::SlowDisk => world.slow_disk(at, ms),
             Fault::ChangePolicy => {
-                let changing =
-                    plan.shared_queues().filter(|it| plan.queues[*it].kind == Kind::Changing);
-                if let Some(queue) = changing.choose(&mut world.random) {
-                    let policy = plan.policy(queue, Some(world.random.random_range(1..4)));
-                    world.change_policy(&plan.queues[queue].name, &policy);
+                let can_change = |queue: &usize| {
+                    let queue = &plan.queues[*queue];
+                    queue.kind == Kind::MirroredChanging || queue.has(Feature::BoundedByPolicy)
+                };
+                if let Some(queue) =
+                    plan.shared_queues().filter(can_change).choose(&mut world.random)
+                {
+                    self.change_policy(queue);
                 }
             }
             _ => self.change_members(queue, at),
@@ -247,8 +283,60 @@ impl Run {
             }
             Fault::ReplaceNode => self.replace_node(at),
             Fault::StrandQueue => self.strand_queue(),
-            _ if self.scene.plan.is_long => self.pass(70_000),
+            Fault::Alarm => self.raise_alarm(at),
+            _ if self.scene.plan.faults.are_long => self.pass(70_000),
             _ => {}
+        }
+    }
+
+    /// Starts a lasting fault on the impaired machine, which is `at` if there is none yet.
+    fn impair(&mut self, fault: Fault, at: usize) {
+        let at = *self.impaired.get_or_insert(at);
+        self.scene.disturb();
+        self.scene.ledger.stalled_until = u64::MAX;
+        let mut peers = self.scene.members();
+        peers.retain(|peer| *peer != at);
+        let world = &mut self.scene.world;
+        let ms = world.random.random_range(50..=1_000);
+        let impairment = match fault {
+            Fault::SlowLink => {
+                peers = vec![*peers.choose(&mut world.random).unwrap()];
+                Impairment::RoundTrip(ms)
+            }
+            Fault::DistantNode => Impairment::RoundTrip(ms),
+            Fault::NarrowLinks => Impairment::Bandwidth(world.random.random_range(250..2_500)),
+            Fault::BlackHole => Impairment::BlackHole(1_400),
+            Fault::SlowFsyncs => return world.impair_disk(at, ms),
+            Fault::StalledReaders => {
+                for user in self.users.iter_mut().flatten().filter(|user| user.machine == at) {
+                    user.set_reading(false, &mut self.scene);
+                }
+                return;
+            }
+            _ => unreachable!("{fault:?} does not last"),
+        };
+        for peer in peers {
+            world.impair_link(at, peer, impairment);
+        }
+    }
+
+    pub(super) fn end_lasting_faults(&mut self) {
+        let Some(at) = self.impaired.take() else { return };
+        self.scene.world.remove_impairments(at);
+        self.scene.ledger.stalled_until = self.scene.world.now + IMPAIRED_BACKLOG_MS;
+        for user in self.users.iter_mut().flatten() {
+            user.set_reading(true, &mut self.scene);
+        }
+    }
+
+    pub(super) fn raise_alarm(&mut self, at: usize) {
+        let world = &mut self.scene.world;
+        let reason = *["low on disk", "low on memory"].choose(&mut world.random).unwrap();
+        if let Some(node) = world.running(at) {
+            node.set_alarm(Some(reason.into()));
+            self.alarmed.insert(at);
+            world.pump_one(at);
+            trace!(self.scene, "machine {at} is {reason}");
         }
     }
 
@@ -263,6 +351,8 @@ impl Run {
         self.watch.before_crash(at, kept, &mut self.scene);
 
         self.scene.world.crash(at, kept);
+        self.abandoned.retain(|(machine, _)| *machine != at);
+        self.fleet.lose_process(at, &mut self.scene.world);
         for seat in 0..self.users.len() {
             if self.users[seat].as_ref().is_some_and(|user| user.machine == at) {
                 self.disconnect(seat);
@@ -311,8 +401,7 @@ impl Run {
         let copy = self.scene.world.copy_disk(at);
         for seat in 0..self.users.len() {
             let queue = self.scene.plan.shared_queues().choose(&mut self.scene.world.random);
-            let user = self.users[seat].as_mut().filter(|user| user.can_publish());
-            if let Some((user, queue)) = user.zip(queue) {
+            if let Some((user, queue)) = self.users[seat].as_mut().zip(queue) {
                 user.publish(Target::Queue(queue), 2, &mut self.scene);
             }
         }
@@ -408,7 +497,7 @@ impl Run {
         }
     }
 
-    /// Starts the machines, and connects them to each other and to Raft.
+    /// Starts the machines, ends their alarms, and connects them to each other and to Raft.
     pub(super) fn heal(&mut self, machines: &[usize]) {
         let world = &mut self.scene.world;
         for &at in machines {
@@ -417,14 +506,20 @@ impl Run {
                 world.set_raft_partitioned(at, false);
             }
             world.start(at);
+            if self.alarmed.remove(&at)
+                && let Some(node) = world.node(at)
+            {
+                node.set_alarm(None);
+                world.pump_one(at);
+            }
         }
     }
 
     /// Heals all machines. Pauses and stalls end by themselves.
     pub(super) fn heal_all(&mut self) {
         trace!(self.scene, "all are healed");
+        self.end_lasting_faults();
         self.heal(&self.scene.members());
-
         self.serve_all();
     }
 }

@@ -3,18 +3,34 @@
 //!
 //! A fault excuses only the messages that it can affect; the methods under "Excuses" say which.
 
+mod causes;
+mod drops;
+mod matching;
+mod message;
+
 use std::collections::BTreeMap;
 
-use super::plan::{DEAD, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, N_GROUPS, Plan, TTL_MS};
-use super::receipts::{DELAY_MS, VISIBILITY_MS};
+use leveret_engine::drops::DropCause;
+
+use self::causes::{Causes, Period};
+use self::drops::{Drops, Report};
+use self::message::{Arrival, Fate, Message};
+pub(super) use self::message::{Hold, Publication};
+use super::plan::{
+    Bounds, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, LARGE_BODY_BYTES, N_GROUPS, NUMBER_DIGITS,
+    Plan, VISIBILITY_MS,
+};
 use crate::testing::World;
 
 /// The time after a leader change in which a delivery may still come from the old leader, in
 /// milliseconds.
 const MOVED_AFTER_MS: u64 = 3_000;
 
-/// The number of digits of the message number at the start of a body.
-const DIGITS: usize = 6;
+/// The delay of an annotated requeue, in milliseconds.
+pub(super) const DELAY_MS: u64 = 400;
+
+/// The least size of a bystander's message, in bytes. It needs more than one packet.
+const BYSTANDER_BODY_BYTES: usize = 2_000;
 
 /// Identifies one publishing channel or one consumer within a run.
 pub(super) type Actor = u32;
@@ -34,10 +50,11 @@ pub(super) enum Outcome {
     Confirmed,
     Refused,
     RolledBack,
+    CommitFailed,
 }
 
 /// Why a message was dead-lettered.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Death {
     Rejected,
     Expired,
@@ -45,12 +62,22 @@ pub(super) enum Death {
     DeliveryLimit,
 }
 
+impl Death {
+    pub(super) const ALL: [Self; 4] =
+        [Self::Rejected, Self::Expired, Self::Overflowed, Self::DeliveryLimit];
+}
+
 /// How a client has ended a delivery.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Settled {
     Ack,
     Reject,
-    Requeue,
+    /// A requeue that counts as a failed delivery.
+    Fail,
+    /// A requeue that does not.
+    Return,
+    /// The message stays, and is received only by its sequence number.
+    Defer,
 }
 
 pub(super) struct Ledger {
@@ -63,74 +90,14 @@ pub(super) struct Ledger {
     pub(super) stalled_until: u64,
     /// The time of the last peer connection reset.
     pub(super) reset_at: u64,
-    /// The time of the last leader change of a delayed exchange.
-    delays_moved_at: u64,
-    /// The number of dead letters that had a reason.
-    pub(super) n_reasons: u64,
-    /// The number of dead letters that had exceeded a delivery or requeue limit.
-    pub(super) n_over_limit: u64,
+    /// The time of the last leader change of a queue that moves messages to another.
+    mover_changed_at: u64,
     messages: Vec<Message>,
     queues: Vec<QueueState>,
+    drops: Drops,
     /// The last first-time delivery for each consumer and publisher.
     last: BTreeMap<(Actor, Actor), usize>,
     n_actors: Actor,
-}
-
-struct Message {
-    publisher: Actor,
-    target: Target,
-    is_persistent: bool,
-    sent_at: u64,
-    outcome: Outcome,
-    /// Whether a client has published it again after its confirm.
-    is_repeated: bool,
-    /// Whether it was open while a queue that it may reach had been unavailable for a minute.
-    may_time_out: bool,
-    /// Its fate in each queue.
-    fates: Vec<Fate>,
-}
-
-/// The fate of one message in one queue.
-#[derive(Clone, Default)]
-struct Fate {
-    /// Whether a confirm promises that the queue has it.
-    is_promised: bool,
-    /// Whether it may be enqueued a second time.
-    may_repeat: bool,
-    /// Whether a purge may have removed it, and whether that purge may not have counted it.
-    may_be_purged: bool,
-    may_be_uncounted: bool,
-    /// The time of its first delivery.
-    delivered_at: Option<u64>,
-    /// For a delivered message of a delayed exchange: whether a crash may have undone its release,
-    /// and whether its route has been in doubt since the delivery.
-    may_be_released_again: bool,
-    has_lost_route: bool,
-    /// Whether it was delivered without `redelivered`.
-    is_delivered_as_new: bool,
-    /// The delivery that a client has not settled yet.
-    hold: Option<Hold>,
-    /// The delivery that a client has acked, until the next one.
-    acked: Option<Hold>,
-    n_requeues: u32,
-    is_acked: bool,
-    is_rejected: bool,
-    /// Whether it has come out of the dead-letter queue.
-    is_dead: bool,
-    n_deliveries: u32,
-    /// Whether a consumer has annotated it, and whether one has rejected it without doing so.
-    is_annotated: bool,
-    is_rejected_bare: bool,
-    /// The first delivery, if it was requeued with a delay, and the end of that delay.
-    delayed: Option<(Hold, u64)>,
-}
-
-/// A delivery to a client.
-#[derive(Clone, Copy)]
-pub(super) struct Hold {
-    pub(super) since: u64,
-    /// `None` for a `basic.get`, and once the consumer has ended.
-    pub(super) consumer: Option<Actor>,
 }
 
 #[derive(Clone, Default)]
@@ -140,8 +107,7 @@ struct QueueState {
     /// Whether an out-of-sync replica was promoted, which loses publishes and delivery state.
     is_unclean: bool,
     n_open_purges: u32,
-    /// The sum of the counts that purges have reported.
-    n_purged: u64,
+    periods: Vec<Period>,
     /// The single active consumer, and the time of its first delivery.
     active: Option<(Actor, u64)>,
     /// The latest message that was delivered, for each group and publisher.
@@ -151,17 +117,20 @@ struct QueueState {
 /// Publishes.
 impl Ledger {
     pub(super) fn new(plan: &Plan) -> Self {
+        let states = plan.queues.iter().map(|queue| QueueState {
+            periods: vec![Period { bounds: queue.bounds, since: 0, replaced_at: None }],
+            ..QueueState::default()
+        });
         Self {
             plan: plan.clone(),
             now: World::BEGINS,
             disturbed_until: 0,
             stalled_until: 0,
             reset_at: 0,
-            delays_moved_at: 0,
-            n_reasons: 0,
-            n_over_limit: 0,
+            mover_changed_at: 0,
             messages: Vec::new(),
-            queues: vec![QueueState::default(); plan.queues.len()],
+            queues: states.collect(),
+            drops: Drops::default(),
             last: BTreeMap::new(),
             n_actors: 0,
         }
@@ -176,27 +145,38 @@ impl Ledger {
         self.disturbed_until < since
     }
 
-    /// Records a publish and returns the message's number. `is_routed` says whether the target
+    /// Records a publish and returns the message's number. `is_routed` says whether a target
     /// certainly routes to a queue.
     pub(super) fn publish(
         &mut self,
-        publisher: Actor,
-        target: Target,
-        is_persistent: bool,
-        is_routed: impl Fn(usize) -> bool,
+        sent: Publication,
+        is_routed: impl Fn(Target, usize) -> bool,
     ) -> usize {
-        let since = self.disturbed_until.max(self.delays_moved_at + MOVED_AFTER_MS);
-        let may_repeat = self.is_delayed(target) && self.now <= since;
-        let fate = |queue| Fate { is_promised: is_routed(queue), may_repeat, ..Fate::default() };
+        let may_be_interrupted =
+            self.now <= self.disturbed_until.max(self.mover_changed_at + MOVED_AFTER_MS);
+        let mut fates: Vec<Fate> = Vec::new();
+        for queue in 0..self.queues.len() {
+            let previous =
+                self.plan.previous(queue).filter(|it| fates[*it].arrival != Arrival::Never);
+            let arrival = match sent.target {
+                _ if previous.is_some() => Arrival::DeadLettered,
+                Target::Queue(named) if named != queue => Arrival::Never,
+                target if self.is_delayed(target) => Arrival::Delayed,
+                _ => Arrival::Published,
+            };
+            let mut fate =
+                Fate { arrival, is_promised: is_routed(sent.target, queue), ..Fate::default() };
+            fate.may_lack_queue = previous.is_some() && !is_routed(Target::Queue(queue), queue);
+            fate.may_repeat = fate.is_moved() && may_be_interrupted;
+            fates.push(fate);
+        }
         self.messages.push(Message {
-            publisher,
-            target,
-            is_persistent,
+            sent,
             sent_at: self.now,
             outcome: Outcome::Open,
             is_repeated: false,
             may_time_out: false,
-            fates: (0..self.queues.len()).map(fate).collect(),
+            fates,
         });
         self.messages.len() - 1
     }
@@ -210,7 +190,7 @@ impl Ledger {
     /// exchange, which must then arrive, and confirmed ones to a deduplicating queue, which must
     /// not.
     pub(super) fn repeatable(&self) -> Vec<usize> {
-        let is_repeatable = |message: &Message| match (message.target, message.outcome) {
+        let is_repeatable = |message: &Message| match (message.sent.target, message.outcome) {
             (Target::Exchange(x), Outcome::Refused) => {
                 self.plan.exchanges[x].kind == ExchangeKind::Deduplication
             }
@@ -221,11 +201,12 @@ impl Ledger {
             _ => false,
         };
         let numbered = self.messages.iter().enumerate();
-        numbered.filter(|(_, it)| it.is_persistent && is_repeatable(it)).map(|(n, _)| n).collect()
+        let plain = numbered.filter(|(_, it)| it.sent.is_persistent && !it.sent.is_retry);
+        plain.filter(|(_, it)| is_repeatable(it)).map(|(n, _)| n).collect()
     }
 
-    /// Records that a message is published again, and returns its target.
-    pub(super) fn repeat(&mut self, number: usize) -> Target {
+    /// Records that a message is published again.
+    pub(super) fn repeat(&mut self, number: usize) {
         let message = &mut self.messages[number];
         if message.outcome == Outcome::Refused {
             // The queues that accepted it get it again.
@@ -234,16 +215,31 @@ impl Ledger {
         } else {
             message.is_repeated = true;
         }
-        message.target
+    }
+
+    pub(super) fn target(&self, number: usize) -> Target {
+        self.messages[number].sent.target
+    }
+
+    pub(super) fn publication(&self, number: usize) -> Publication {
+        self.messages[number].sent
     }
 
     pub(super) fn body(&self, number: usize) -> String {
-        format!("{number:0DIGITS$}").repeat(self.plan.body_bytes / DIGITS + 1)
+        let clients = &self.plan.clients;
+        let bytes = if self.target(number) == Target::Queue(self.plan.bystander_queue()) {
+            clients.body_bytes.max(BYSTANDER_BODY_BYTES)
+        } else if clients.has_large_messages && number % 8 == 7 {
+            LARGE_BODY_BYTES
+        } else {
+            clients.body_bytes
+        };
+        format!("{number:0NUMBER_DIGITS$}").repeat(bytes / NUMBER_DIGITS + 1)
     }
 
     /// Returns the number of a delivered message.
     pub(super) fn number(&self, body: &[u8]) -> usize {
-        let digits = body.get(..DIGITS).and_then(|digits| std::str::from_utf8(digits).ok());
+        let digits = body.get(..NUMBER_DIGITS).and_then(|digits| std::str::from_utf8(digits).ok());
         let number = digits.and_then(|digits| digits.parse().ok());
         let known = number.filter(|n| *n < self.messages.len() && self.body(*n).as_bytes() == body);
         known.expect("D2: a delivered message was never published")
@@ -263,6 +259,16 @@ impl Ledger {
         if message.outcome == Outcome::Open {
             message.outcome = outcome;
         }
+        message.check_is_not_withdrawn(number);
+    }
+
+    /// Returns the number of messages so far, which is the number of the next one.
+    pub(super) fn n_messages(&self) -> usize {
+        self.messages.len()
+    }
+
+    pub(super) fn is_confirmed(&self, number: usize) -> bool {
+        self.messages[number].outcome == Outcome::Confirmed
     }
 
     pub(super) fn n_confirmed(&self) -> usize {
@@ -282,15 +288,19 @@ impl Ledger {
         self.check_delay((queue, number));
         self.check_ack((queue, number));
         self.time_out(queue);
-        let is_delayed = self.is_delayed(self.messages[number].target);
+        let may_arrive = self.causes().may_arrive((queue, number));
         let (plan, state, message) =
             (&self.plan.queues[queue], &self.queues[queue], &mut self.messages[number]);
         let name = &plan.name;
-        assert!(message.may_reach(queue), "D2: {number} was not published to {name}");
-        assert!(message.outcome != Outcome::RolledBack, "D5: {number} was rolled back");
+        assert!(may_arrive, "D2: {number} was not published to {name}");
+        let is_early = message.sent.due_at > Some(self.now);
+        assert!(!is_early, "D12: {name} delivers {number} before it is due");
+        let is_ordered = message.is_ordered(queue);
+        let was_delivered = message.fates[queue].delivered_at.is_some();
+        message.fates[queue].delivered_at.get_or_insert(self.now);
+        message.check_is_not_withdrawn(number);
         let fate = &mut message.fates[queue];
-        let was_delivered = fate.delivered_at.is_some();
-        fate.delivered_at.get_or_insert(self.now);
+        fate.staged = None;
         let may_be_late = !fate.is_delivered_as_new && self.now <= self.stalled_until;
         fate.is_delivered_as_new |= !is_redelivered;
         fate.n_deliveries += 1;
@@ -317,10 +327,12 @@ impl Ledger {
                 "O5: {name} delivers {number} while a connected client holds it"
             );
         }
-        if let Some(consumer) = hold.consumer.filter(|_| !is_redelivered && !is_delayed) {
-            let last = self.last.insert((consumer, message.publisher), number);
+        if let Some(consumer) = hold.consumer.filter(|_| !is_redelivered && is_ordered) {
+            let last = self.last.insert((consumer, message.sent.publisher), number);
             assert!(
-                last < Some(number) || plan.has(Feature::Priorities) || plan.has(Feature::Groups),
+                last < Some(number)
+                    || plan.has(Feature::Priorities)
+                    || plan.has(Feature::MessageGroups),
                 "O1: {name} delivers {number} after {last:?}"
             );
         }
@@ -344,11 +356,10 @@ impl Ledger {
     /// Checks that a delivery neither goes back in its group, nor joins another one of that group.
     pub(super) fn check_group(&mut self, (queue, number): (usize, usize)) {
         self.time_out(queue);
-        let is_delayed = self.is_delayed(self.messages[number].target);
         let (plan, state) = (&self.plan.queues[queue], &mut self.queues[queue]);
         let (name, message, group) = (&plan.name, &self.messages[number], number % N_GROUPS);
         let fate = &message.fates[queue];
-        if !plan.has(Feature::Groups) || state.is_unclean || self.now <= self.stalled_until {
+        if !plan.has(Feature::MessageGroups) || state.is_unclean || self.now <= self.stalled_until {
             return;
         }
         for other in (group..self.messages.len()).step_by(N_GROUPS).filter(|it| *it != number) {
@@ -360,15 +371,16 @@ impl Ledger {
                 "O6: {name} delivers {number} while a client holds {other} of its group"
             );
         }
-        if fate.may_repeat || is_delayed || plan.has(Feature::Priorities) {
+        if fate.may_repeat || !message.is_ordered(queue) || plan.has(Feature::Priorities) {
             return;
         }
         // A group does not wait for the removal of a ready message, so a fault can undo that.
         let may_be_dropped = plan.has(Feature::DropsHead)
             || plan.has(Feature::Expiry)
+            || message.sent.ttl_ms.is_some()
             || fate.may_be_purged
             || state.n_open_purges > 0;
-        let latest = state.latest_in_group.entry((group, message.publisher)).or_default();
+        let latest = state.latest_in_group.entry((group, message.sent.publisher)).or_default();
         assert!(
             number >= *latest || may_be_dropped,
             "O6: {name} delivers {number} after {latest} of its group"
@@ -396,14 +408,52 @@ impl Ledger {
         }
     }
 
-    pub(super) fn settled(&mut self, (queue, number): (usize, usize), how: Settled) {
+    /// `may_be_link` is true for a consumer of AMQP 0-9-1. A link's returns count for no limit.
+    pub(super) fn settled(
+        &mut self,
+        (queue, number): (usize, usize),
+        how: Settled,
+        may_be_link: bool,
+    ) {
+        let counts = !(may_be_link && self.plan.clients.are_links);
         let fate = &mut self.messages[number].fates[queue];
         fate.acked = fate.hold.filter(|_| how == Settled::Ack);
         fate.hold = None;
         match how {
             Settled::Ack => fate.is_acked = true,
             Settled::Reject => fate.is_rejected = true,
-            Settled::Requeue => fate.n_requeues += 1,
+            Settled::Fail | Settled::Return => fate.n_requeues += u32::from(counts),
+            Settled::Defer => fate.n_returns += 1,
+        }
+    }
+
+    /// Records that a delivery has ended without a settlement, as with its connection.
+    pub(super) fn returned(&mut self, (queue, number): (usize, usize), may_be_link: bool) {
+        let counts = !(may_be_link && self.plan.clients.are_links);
+        let fate = &mut self.messages[number].fates[queue];
+        fate.hold = None;
+        // An ack may have been that of an earlier delivery, which had timed out.
+        fate.acked = None;
+        fate.n_returns += u32::from(counts);
+    }
+
+    /// Records an ack in a transaction whose commit is sent. The message returns if that fails.
+    pub(super) fn ack_staged(&mut self, (queue, number): (usize, usize)) {
+        let fate = &mut self.messages[number].fates[queue];
+        fate.staged = fate.hold.take();
+        fate.n_open_commits += 1;
+        fate.n_returns += 1;
+    }
+
+    /// Records the answer to that commit.
+    pub(super) fn staged_ack_ended(&mut self, (queue, number): (usize, usize), outcome: Outcome) {
+        let fate = &mut self.messages[number].fates[queue];
+        fate.n_open_commits -= 1;
+        if outcome == Outcome::Confirmed {
+            fate.is_acked = true;
+            fate.acked = fate.staged.take();
+        } else {
+            fate.has_failed_commit = true;
         }
     }
 
@@ -412,28 +462,43 @@ impl Ledger {
         self.messages[number].fates[queue].acked = None;
     }
 
-    /// Records a delivery from the dead-letter queue, and checks the reason for it.
-    pub(super) fn died(&mut self, (queue, number): (usize, usize), death: Death) {
-        let (plan, message) = (&self.plan.queues[queue], &mut self.messages[number]);
-        assert!(message.may_reach(queue), "D2: {number} was not published to {}", plan.name);
-        let fate = &mut message.fates[queue];
-        fate.is_dead = true;
-        self.n_over_limit += u64::from(death == Death::DeliveryLimit);
-        let has_reason = match death {
-            Death::Rejected => fate.is_rejected,
-            Death::Expired => plan.has(Feature::Expiry) && self.now >= message.sent_at + TTL_MS,
-            Death::Overflowed => plan.has(Feature::DropsHead),
-            Death::DeliveryLimit => {
-                // A rejection counts too, if a new leader has delivered the message again.
-                let n_failures = fate.n_requeues + u32::from(fate.is_rejected);
-                let may_be_late =
-                    plan.has(Feature::TimesOut) && self.now >= message.sent_at + VISIBILITY_MS;
-                n_failures > DELIVERY_LIMIT
-                    || may_be_late
-                    || message.sent_at <= self.disturbed_until
-            }
-        };
-        assert!(has_reason, "D9: {} dead-letters {number} wrongly as {death:?}", plan.name);
+    /// Checks an entry of a delivered message's `x-death`.
+    pub(super) fn check_death(&self, (queue, number): (usize, usize), death: Death) {
+        let plan = &self.plan.queues[queue];
+        let (name, causes) = (&plan.name, self.causes());
+        assert!(causes.may_arrive((queue, number)), "D2: {number} was not published to {name}");
+        let has_reason =
+            plan.dead_letter_route().is_some() && causes.may_die((queue, number), death);
+        assert!(has_reason, "D9: {name} dead-letters {number} wrongly as {death:?}");
+    }
+
+    /// Returns the queue of which a message is a dead letter, if it is one in this queue.
+    pub(super) fn source(&self, (queue, number): (usize, usize)) -> Option<usize> {
+        (self.messages[number].fates[queue].arrival == Arrival::DeadLettered).then(|| queue - 1)
+    }
+
+    /// Records a delivery from the dead-letter queue.
+    pub(super) fn died(&mut self, (queue, number): (usize, usize)) {
+        let message = &mut self.messages[number];
+        message.fates[queue].is_dead = true;
+        message.check_is_not_withdrawn(number);
+    }
+
+    /// Records a drop that a node has counted. The excuses cover the causes that end whole queues,
+    /// and a purge reports its count to its client.
+    pub(super) fn dropped(&mut self, queue: usize, cause: DropCause, n: u64) {
+        use DropCause::{Corrupt, NodeLost, Purged, QueueDeleted, QueueUnused, StalePromotion};
+        // S1 checks the duplicates of a stream, which must not stand for a lost message.
+        let is_resent =
+            cause == DropCause::Duplicate && self.plan.queues[queue].kind == Kind::Stream;
+        if !is_resent
+            && !matches!(
+                cause,
+                Purged | QueueDeleted | QueueUnused | NodeLost | StalePromotion | Corrupt
+            )
+        {
+            self.drops.add(Report { queue, cause, at: self.now }, n);
+        }
     }
 
     /// Forgets the acks of a stream, before it is read again.
@@ -443,41 +508,33 @@ impl Ledger {
 
     /// Returns whether every message that a queue must have has been acked.
     pub(super) fn is_all_acked(&self, queue: usize) -> bool {
-        self.missing(queue).next().is_none()
+        self.promised(queue).all(|number| self.messages[number].fates[queue].has_ended())
     }
 
-    fn missing(&self, queue: usize) -> impl Iterator<Item = (usize, &Fate)> {
-        let numbered = self.messages.iter().enumerate();
-        let confirmed = numbered.filter(|(_, message)| message.outcome == Outcome::Confirmed);
-        let fates = confirmed.map(move |(number, message)| (number, &message.fates[queue]));
-        fates.filter(|(_, fate)| fate.is_promised && !fate.is_acked && !fate.is_dead)
+    pub(super) fn is_acked(&self, (queue, number): (usize, usize)) -> bool {
+        self.messages[number].fates[queue].is_acked
     }
 
-    /// Checks that every promised message was acked, dead-lettered, purged or quarantined. All
-    /// queues must be empty.
-    pub(super) fn check_nothing_is_lost(&self, set_aside: &[Vec<u8>]) {
+    /// Returns the messages that a confirm has promised to a queue.
+    pub(super) fn promised(&self, queue: usize) -> impl Iterator<Item = usize> {
+        let is_promised =
+            move |n: &usize| self.is_confirmed(*n) && self.messages[*n].fates[queue].is_promised;
+        (0..self.messages.len()).filter(is_promised)
+    }
+
+    /// Checks that every promised message was acked, dead-lettered, purged, quarantined or dropped
+    /// for a reason. All queues must be empty.
+    pub(super) fn check_nothing_is_lost(&self, set_aside: &[Vec<u8>]) -> Result<(), String> {
         let is_any_unclean = self.queues.iter().any(|queue| queue.is_unclean);
         assert!(is_any_unclean || set_aside.is_empty(), "D1: a replica was quarantined needlessly");
         let set_aside = Vec::from_iter(set_aside.iter().map(|body| self.number(body)));
-        for (queue, state) in self.queues.iter().enumerate().filter(|(queue, _)| *queue != DEAD) {
-            let (name, mut n_purged) = (&self.plan.queues[queue].name, 0);
-            for (number, fate) in self.missing(queue) {
-                if state.n_open_purges > 0 || state.is_unclean && set_aside.contains(&number) {
-                    continue;
-                }
-                n_purged += u64::from(!fate.may_be_uncounted);
-                assert!(
-                    fate.may_be_purged || !fate.is_rejected,
-                    "D8: {number} was rejected from {name} and is in neither queue"
-                );
-                assert!(fate.may_be_purged, "D1: {number} was confirmed and is lost from {name}");
-            }
-            assert!(
-                n_purged <= state.n_purged,
-                "D1: purges of {name} report {} messages, and {n_purged} are gone",
-                state.n_purged
-            );
-        }
+        self.drops.check_reports(self.causes())?;
+        self.drops.check_messages(self.causes(), &set_aside)
+    }
+
+    fn causes(&self) -> Causes<'_> {
+        let Self { plan, queues, messages, disturbed_until, now, .. } = self;
+        Causes { plan, queues, messages, disturbed_until: *disturbed_until, now: *now }
     }
 
     fn fates(&mut self, queue: usize) -> impl Iterator<Item = &mut Fate> {
@@ -492,7 +549,7 @@ impl Ledger {
         let fate = &mut self.messages[number].fates[queue];
         fate.is_annotated |= has;
         fate.is_rejected_bare |= how == Settled::Reject && !has;
-        if how == Settled::Requeue && has && fate.n_deliveries == 1 {
+        if how != Settled::Reject && has && fate.n_deliveries == 1 {
             fate.delayed = fate.hold.map(|hold| (hold, self.now + DELAY_MS));
         }
     }
@@ -503,7 +560,6 @@ impl Ledger {
         assert!(!has || fate.is_annotated, "D11: {name} invents a reason for {n}");
         let needs_one = death == Death::Rejected && !fate.is_rejected_bare;
         assert!(has || !needs_one, "D11: {name} dead-letters {n} without its reason");
-        self.n_reasons += u64::from(has);
     }
 
     /// Checks that a message is not delivered before its delay ends, unless its requeue may have
@@ -538,6 +594,7 @@ impl Ledger {
     /// A deleted queue takes its messages and its deduplication keys along.
     pub(super) fn queue_deleted(&mut self, queue: usize) {
         self.queues[queue].active = None;
+        self.bounds_requested(queue, self.plan.queues[queue].bounds);
         for message in &mut self.messages {
             let fate = &mut message.fates[queue];
             fate.is_promised = false;
@@ -548,15 +605,14 @@ impl Ledger {
     /// A route that is in doubt affects the messages that may not be routed yet. `target` is `None`
     /// for all routes to the queue.
     pub(super) fn route_in_doubt(&mut self, queue: usize, target: Option<Target>) {
-        for number in 0..self.messages.len() {
-            let message = &self.messages[number];
-            let fate = &message.fates[queue];
-            let is_routed = match self.is_delayed(message.target) {
-                true => fate.delivered_at.is_some() && !fate.may_be_released_again,
-                false => message.outcome == Outcome::Confirmed,
+        for message in &mut self.messages {
+            let fate = &mut message.fates[queue];
+            let is_routed = match fate.arrival {
+                Arrival::Delayed => fate.delivered_at.is_some() && !fate.may_be_released_again,
+                _ => message.outcome == Outcome::Confirmed,
             };
-            if target.is_none_or(|target| target == message.target) {
-                let fate = &mut self.messages[number].fates[queue];
+            fate.may_lack_queue |= fate.arrival == Arrival::DeadLettered && target.is_none();
+            if target.is_none_or(|target| target == message.sent.target) {
                 fate.is_promised &= is_routed;
                 fate.has_lost_route |= is_routed;
             }
@@ -567,18 +623,42 @@ impl Ledger {
     /// `None` for the backing queue of an exchange.
     pub(super) fn unavailable_for_long(&mut self, queue: Option<usize>) {
         for message in self.messages.iter_mut().filter(|it| it.outcome == Outcome::Open) {
-            let is_to_exchange = matches!(message.target, Target::Exchange(_));
+            let is_to_exchange = matches!(message.sent.target, Target::Exchange(_));
             message.may_time_out |= queue.map_or(is_to_exchange, |queue| message.may_reach(queue));
         }
     }
 
-    /// A delayed message is sent again after a fault or a leader change of its exchange.
-    pub(super) fn delays_interrupted(&mut self) {
-        self.delays_moved_at = self.now;
-        for number in 0..self.messages.len() {
-            if self.is_delayed(self.messages[number].target) {
-                self.messages[number].fates.iter_mut().for_each(|fate| fate.may_repeat = true);
-            }
+    /// A delayed message or dead letter is sent again after a fault, or after a leader change of a
+    /// queue that moves it.
+    pub(super) fn moves_interrupted(&mut self) {
+        self.mover_changed_at = self.now;
+        for fate in self.messages.iter_mut().flat_map(|message| &mut message.fates) {
+            fate.may_repeat |= fate.is_moved();
+        }
+    }
+
+    /// An operator has given a queue a feature.
+    pub(super) fn add_feature(&mut self, queue: usize, feature: Feature) {
+        self.plan.queues[queue].features.push(feature);
+    }
+
+    /// An operator has asked for other bounds.
+    pub(super) fn bounds_requested(&mut self, queue: usize, bounds: Bounds) {
+        self.queues[queue].periods.push(Period { bounds, since: self.now, replaced_at: None });
+    }
+
+    /// The bounds that were requested at `asked_at` are committed, so earlier ones excuse no more.
+    pub(super) fn bounds_committed(&mut self, queue: usize, asked_at: u64) {
+        for period in self.queues[queue].periods.iter_mut().filter(|it| it.since < asked_at) {
+            period.replaced_at.get_or_insert(self.now);
+        }
+    }
+
+    /// A client's cancellation of a scheduled message has succeeded.
+    pub(super) fn cancelled(&mut self, (queue, number): (usize, usize), asked_at: u64) {
+        let message = &mut self.messages[number];
+        if message.sent.due_at > Some(self.now) {
+            message.fates[queue].acked = Some(Hold { since: asked_at, consumer: None });
         }
     }
 
@@ -602,7 +682,8 @@ impl Ledger {
         self.time_out(queue);
         let (state, disturbed_until) = (&mut self.queues[queue], self.disturbed_until);
         state.n_open_purges -= 1;
-        state.n_purged += count.unwrap_or(0);
+        self.drops
+            .add(Report { queue, cause: DropCause::Purged, at: self.now }, count.unwrap_or(0));
 
         for fate in self.messages.iter_mut().map(|message| &mut message.fates[queue]) {
             let is_held = |hold: Hold| hold.since < started_at && hold.is_kept(disturbed_until);
@@ -625,10 +706,8 @@ impl Ledger {
     /// A queue other than a stream delivers a delayed message before it has fsynced it. If a crash
     /// undoes the writes since `synced_at`, the message is released again, and needs its route.
     pub(super) fn releases_lost(&mut self, queue: usize, synced_at: u64) {
-        for number in 0..self.messages.len() {
-            let is_delayed = self.is_delayed(self.messages[number].target);
-            let fate = &mut self.messages[number].fates[queue];
-            if is_delayed && fate.delivered_at >= Some(synced_at) {
+        for fate in self.fates(queue) {
+            if fate.arrival == Arrival::Delayed && fate.delivered_at >= Some(synced_at) {
                 fate.may_be_released_again = true;
                 fate.is_promised &= !fate.has_lost_route;
             }
@@ -638,10 +717,11 @@ impl Ledger {
     /// A crash loses the transient messages that reached a queue while it had one replica, which
     /// was last the case at `single_until`. Unconfirmed ones are then resent.
     pub(super) fn memory_lost(&mut self, queue: usize, single_until: u64) {
-        let transient = self.messages.iter_mut().filter(|message| !message.is_persistent);
+        let transient = self.messages.iter_mut().filter(|message| !message.sent.is_persistent);
         for message in transient.filter(|message| message.sent_at <= single_until) {
             let fate = &mut message.fates[queue];
             fate.is_promised = false;
+            fate.may_lack_queue |= fate.arrival == Arrival::DeadLettered;
             fate.may_repeat |= message.outcome != Outcome::Confirmed;
         }
     }
@@ -649,6 +729,9 @@ impl Ledger {
     /// A leader change can undo a settlement that is not committed yet.
     pub(super) fn leader_moved(&mut self, queue: usize) {
         self.queues[queue].moves.push(self.now);
+        if self.plan.next(queue).is_some() || self.plan.previous(queue).is_some() {
+            self.moves_interrupted();
+        }
     }
 
     pub(super) fn promoted_unclean(&mut self, queue: usize) {
@@ -660,18 +743,5 @@ impl QueueState {
     /// Returns whether the settlement of a delivery at `since` must take effect.
     fn keeps_settlement(&self, since: u64, disturbed_until: u64) -> bool {
         disturbed_until < since && !self.moves.iter().any(|at| since <= at + MOVED_AFTER_MS)
-    }
-}
-
-impl Hold {
-    /// Returns whether the queue must still regard the delivery as unacknowledged.
-    fn is_kept(self, disturbed_until: u64) -> bool {
-        disturbed_until < self.since
-    }
-}
-
-impl Message {
-    fn may_reach(&self, queue: usize) -> bool {
-        !matches!(self.target, Target::Queue(other) if other != queue)
     }
 }

@@ -1,22 +1,30 @@
-//! The configuration that a seed selects for its run: nodes, queues, exchanges, limits and faults.
+//! [`Plan`]: the nodes, queues, clients, operators and faults that a case selects.
 //!
-//! Each seed enables only some features, actions and faults. Long sequences of a few kinds are then
-//! likely, and they find more than a uniform mix does.
+//! Each seed draws every option independently, and enables only some. Long sequences of a few kinds
+//! are then likely, and they find more than a uniform mix does. An option excludes another only
+//! where no guarantee holds for the two together.
+
+mod exchanges;
+mod limits;
+mod queues;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use leveret_cluster::limits::Limits;
-use leveret_cluster::metadata::{FeatureLevel, NodeRole};
-use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{Table, Value};
-use rand::rngs::StdRng;
+use leveret_cluster::metadata::NodeRole;
+use leveret_frontend::memory::MemoryLimits;
+use rand::Rng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
 
+pub(super) use self::exchanges::{ExchangeKind, ExchangePlan};
+pub(super) use self::queues::{Bounds, Feature, Kind, QueuePlan};
 use super::actions::Action;
+use super::case::{Case, Draws, Mix};
+use super::disks::{AMPLE_BYTES, SMALL_BYTES};
 use super::faults::Fault;
-use super::receipts::VISIBILITY_MS;
-use crate::replication::tests::text;
+use super::wire::Protocol;
 use crate::testing::Detail;
-use crate::testing::amqp::table;
 
 /// The index of the queue that receives all dead letters.
 pub(super) const DEAD: usize = 0;
@@ -26,6 +34,9 @@ pub(super) const DEAD_LETTER_EXCHANGE: &str = "amq.fanout";
 
 /// The message TTL of a queue that has one, in milliseconds.
 pub(super) const TTL_MS: u64 = 2_000;
+
+/// The visibility timeout of a queue that has one, in milliseconds.
+pub(super) const VISIBILITY_MS: u64 = 1_500;
 
 /// The delivery limit of a queue that has one.
 pub(super) const DELIVERY_LIMIT: u32 = 1;
@@ -37,399 +48,401 @@ pub(super) const N_GROUPS: usize = 3;
 /// A lag in Raft entries that no node reaches.
 pub(super) const NO_SNAPSHOTS: usize = 1 << 20;
 
-/// A queue's type and replication.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Kind {
-    #[default]
-    Single,
-    All,
-    Two,
-    /// The mirroring policy changes during the run.
-    Changing,
-    Quorum,
-    Stream,
-    /// The exclusive queue of one client.
-    Exclusive,
-}
+/// The size of the large messages of a run that has some, in bytes.
+pub(super) const LARGE_BODY_BYTES: usize = 300_000;
 
-/// An optional feature of a queue.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Feature {
-    NonDurable,
-    AutoDelete,
-    Priorities,
-    Expiry,
-    DropsHead,
-    Refuses,
-    RetriesLater,
-    SingleActive,
-    DeliveryLimit,
-    Deduplicates,
-    ManualSync,
-    /// An out-of-sync follower may be promoted.
-    PromotesAlways,
-    /// The policy has `ha-mode: nodes` instead of `exactly`. No seed selects it.
-    NamesNodes,
-    /// An out-of-sync follower may be promoted after a clean shutdown. No seed selects it.
-    PromotesOnShutdown,
-    /// The policy has a small `ha-sync-batch-size`. No seed selects it.
-    SyncsInBatches,
-    /// Message groups, which no seed selects; see [`Plan::add_groups`].
-    Groups,
-    /// The queue has a visibility timeout. No seed selects it.
-    TimesOut,
-    /// The queue has a requeue limit of [`DELIVERY_LIMIT`], and its clients requeue with a nack. No
-    /// seed selects it.
-    RequeueLimit,
-}
+/// The number of digits of the message number, of which a body consists.
+pub(super) const NUMBER_DIGITS: usize = 6;
 
-#[derive(Clone, Debug)]
-pub(super) struct QueuePlan {
-    pub(super) name: String,
-    pub(super) kind: Kind,
-    pub(super) features: Vec<Feature>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum ExchangeKind {
-    Direct,
-    Fanout,
-    Deduplication,
-    Delayed,
-    /// A topic behind a forwarding queue. No seed selects it.
-    Forwarded,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct ExchangePlan {
-    pub(super) name: String,
-    pub(super) kind: ExchangeKind,
-    pub(super) is_durable: bool,
-}
-
-/// A rise to the highest feature level during a run.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct LevelRise {
-    pub(super) from: FeatureLevel,
-    /// The step of the fault phase before which the level rises.
-    pub(super) at_step: usize,
-}
+/// The largest size of a message's properties, in bytes.
+const PROPERTIES_BYTES_MAX: usize = 1_500;
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    /// No seed selects it.
-    pub(super) level_rise: Option<LevelRise>,
+    /// The names of the options that take part.
+    pub(super) options: BTreeSet<String>,
     pub(super) roles: Vec<NodeRole>,
-    /// [`DEAD`], then the queues that all clients use, then the exclusive ones.
+    /// [`DEAD`], the queues that all clients use, the exclusive ones, and that of the bystanders.
     pub(super) queues: Vec<QueuePlan>,
     pub(super) exchanges: Vec<ExchangePlan>,
-    /// The number of clients, besides the owners of exclusive queues.
-    pub(super) n_clients: usize,
-    pub(super) limits: Limits,
-    pub(super) detail: Detail,
-    /// The memory limit for messages, which each node checks at every heartbeat.
-    pub(super) memory_bytes: Option<usize>,
+    pub(super) clients: Clients,
+    pub(super) operator: Operator,
+    pub(super) faults: Faults,
+    pub(super) resources: Resources,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Clients {
+    /// Their number, besides the owners of exclusive queues.
+    pub(super) n: usize,
+    pub(super) protocols: Mix<Protocol>,
+    pub(super) actions: Mix<Action>,
+    /// The probability that a client settles a delivery when it can; a low one builds a backlog.
+    pub(super) settle_probability: f64,
     /// With large bodies, a few messages are stored as a chunk inside their commit record.
     pub(super) body_bytes: usize,
+    pub(super) has_large_messages: bool,
     pub(super) has_transient_messages: bool,
-    /// Whether the controller pauses nodes with broken peer connections or stalled disks. Without
-    /// that, a partial partition lasts, as when no node can be spared.
-    pub(super) pauses_nodes: bool,
-    /// Whether faults may last for minutes, so that publishes time out and replicas are replaced.
-    pub(super) is_long: bool,
-    /// The enabled client actions and faults. A frequent one is listed several times.
-    pub(super) actions: Vec<Action>,
-    pub(super) faults: Vec<Fault>,
+    /// Whether clients that wait for their node move to another.
+    pub(super) give_up: bool,
+    /// Whether some messages have a TTL of their own.
+    pub(super) has_message_ttls: bool,
+    /// Whether the clients of AMQP 0-9-1 are links, which use up no limit or timeout.
+    pub(super) are_links: bool,
+    /// Whether MQTT clients take part.
+    pub(super) has_devices: bool,
+    /// Whether some clients publish in transactions.
+    pub(super) has_transactions: bool,
+    /// Whether some clients acknowledge a message and publish its results in one transaction.
+    pub(super) has_workers: bool,
+    /// Whether some consumers and gets are no-ack.
+    pub(super) has_no_ack: bool,
+    /// Whether consumers annotate their rejections and requeues.
+    pub(super) has_receipts: bool,
+    /// Whether some consumers of streams are members of a group.
+    pub(super) has_stream_groups: bool,
+    /// Whether AMQP 1.0 clients send without regard to their session's window.
+    pub(super) ignore_windows: bool,
+    /// Whether some clients of the stream protocol ask for small frames.
+    pub(super) has_small_frames: bool,
+    /// How a publisher of the stream protocol follows its predecessor, if they have a reference.
+    pub(super) succession: Option<Succession>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Succession {
+    /// It asks for the last publishing id, and gives its own messages the next ones.
+    Resumes,
+    /// It sends the unconfirmed messages and the last confirmed ones again, under their ids.
+    Resends,
+}
+
+/// The operator's procedures, besides the operations among the faults.
+#[derive(Clone, Debug)]
+pub(super) struct Operator {
+    /// The step before which the feature level rises, if the run starts below the highest.
+    pub(super) raises_level_at: Option<usize>,
+    /// Whether a classic queue may become a quorum queue, and back.
+    pub(super) changes_types: bool,
+    /// Whether it compares the preview of a change with the outcome, after the faults.
+    pub(super) checks_preview: bool,
+    /// Whether it replaces every node after the faults.
+    pub(super) replaces_nodes: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Faults {
+    pub(super) mix: Mix<Fault>,
     pub(super) steps_per_fault: u32,
     /// One in this many actions is followed by a fault while its frames are in flight.
     pub(super) actions_per_aimed_fault: u32,
-    /// The probability that a client settles a delivery when it can; a low one builds a backlog.
-    pub(super) settle_probability: f64,
-    /// Whether consumers annotate their rejections and requeues. No seed selects it.
-    pub(super) has_receipts: bool,
-    /// Whether an operator replaces every node after the faults. No seed selects it.
-    pub(super) replaces_nodes: bool,
-    /// The bytes that each machine's disk takes before its alarm. No seed selects any.
+    /// Whether faults may last for minutes, so that publishes time out and replicas are replaced.
+    pub(super) are_long: bool,
+    /// Whether the controller pauses nodes with broken peer connections or stalled disks. Without
+    /// that, a partial partition lasts, as when no node can be spared.
+    pub(super) pause_nodes: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Resources {
+    pub(super) limits: Limits,
+    pub(super) detail: Detail,
+    /// The memory limit for queued messages, which each node checks at every heartbeat.
+    pub(super) memory_bytes: Option<usize>,
+    pub(super) budget: Option<MemoryLimits>,
+    /// The bytes that each machine's disk takes before its alarm, if they are limited.
     pub(super) disk_sizes: Vec<u64>,
-    /// Whether a classic queue may become a quorum queue, and back. No seed selects it.
-    pub(super) changes_types: bool,
 }
 
-/// Keeps each item with the given probability, and repeats it by its weight.
-fn subset<T: Copy>(weighted: &[(T, usize)], probability: f64, random: &mut StdRng) -> Vec<T> {
-    let kept = weighted.iter().filter(|_| random.random_bool(probability));
-    kept.flat_map(|(item, weight)| std::iter::repeat_n(*item, *weight)).collect()
-}
-
-/// Returns limits of which about half are so small that a few messages reach them.
-fn shrunk_limits(random: &mut StdRng) -> Limits {
-    let mut limits = Limits::DEFAULT;
-    let mut shrink = |default: usize, small: [usize; 2]| {
-        *[default, default, small[0], small[1]].choose(random).unwrap()
-    };
-    macro_rules! shrink {
-        ($($field:ident: $small:expr,)*) => {
-            $(limits.$field = shrink(limits.$field as usize, $small) as _;)*
-        };
-    }
-    shrink! {
-        append_bytes: [64, 8 << 10],
-        follower_window_entries: [1, 4],
-        follower_window_bytes: [256, 16 << 10],
-        frame_bytes: [1, 8 << 10],
-        link_bytes: [512, 4 << 10],
-        snapshot_round_bytes: [1, 16 << 10],
-        snapshot_in_flight_bytes: [256, 16 << 10],
-        handover_ranges: [0, 1],
-        unconfirmed_bytes: [512, 32 << 10],
-        own_backlog_bytes: [256, 16 << 10],
-        letter_bytes_min: [1, 16 << 10],
-        consumer_window_bytes: [128, 16 << 10],
-        delivery_pass_records: [1, 2],
-        delivery_pass_bytes: [1, 8 << 10],
-        group_bytes: [256, 16 << 10],
-        early_group_bytes: [1, 1 << 10],
-        paged_bytes_min: [1, 256],
-        frame_messages: [1, 2],
-        isr_changes_in_flight: [1, 2],
-        queues_per_step: [1, 2],
-    }
-    limits.producer_sweep_ms = 2_000;
-    limits.commit_window_bytes = *[512, 4 << 10, 1 << 20].choose(random).unwrap();
-    limits
-}
-
-/// Shrinks the limits of the transient topology. Its own generator leaves the rest of a seed's plan
-/// as it is.
-fn shrunk_transient_limits(mut limits: Limits, seed: u64) -> Limits {
-    let random = &mut StdRng::seed_from_u64(seed);
-    let mut shrink = |limit: &mut usize, small: [usize; 2]| {
-        *limit = *[*limit, small[0], small[1]].choose(random).unwrap();
-    };
-    shrink(&mut limits.transient_entries_per_step, [1, 3]);
-    shrink(&mut limits.transient_page_bytes, [1, 256]);
-    shrink(&mut limits.transient_deferred_entries, [0, 4]);
-    limits
+/// The options that restrict the others, and are therefore drawn first.
+#[derive(Clone, Copy)]
+struct Themes {
+    damages_chunks: bool,
+    replaces_nodes: bool,
+    has_small_disks: bool,
+    has_small_budget: bool,
 }
 
 impl Plan {
-    pub(super) fn of(seed: u64) -> Self {
-        let random = &mut StdRng::seed_from_u64(!seed);
-        let mut roles = vec![NodeRole::Data; *[3, 3, 3, 4, 5, 5].choose(random).unwrap()];
-        if random.random_ratio(1, 8) {
-            roles[2] = NodeRole::Witness;
-        }
-        let has_transient_messages = random.random_ratio(1, 4);
-        let exchanges = Vec::from_iter(
-            (0..*[0, 1, 1, 2].choose(random).unwrap()).map(|n| ExchangePlan::random(n, random)),
-        );
-        // An unreplicated queue would lose transient dead letters in a crash.
-        let dead = &[Kind::All, Kind::Quorum, Kind::Single][..3 - has_transient_messages as usize];
-        let mut queues = vec![QueuePlan::plain("dead".into(), *dead.choose(random).unwrap())];
-        let n_queues = *[1, 1, 2, 2, 3, 4].choose(random).unwrap();
-        queues.extend((1..=n_queues).map(|n| QueuePlan::random(n, random)));
-        let n_exclusive = if exchanges.is_empty() { 0 } else { random.random_range(0..3) };
-        queues.extend((0..n_exclusive).map(|n| QueuePlan::plain(format!("s{n}"), Kind::Exclusive)));
-
-        let mut actions = subset(Action::USUAL, 1.0, random);
-        actions.extend(subset(Action::OPTIONAL, 0.4, random));
-        let share = *[1.0, 0.5, 0.25].choose(random).unwrap();
-        let faults = match random.random_ratio(1, 4) {
-            true => subset(Fault::GENTLE, 0.7, random),
-            false => subset(&[Fault::GENTLE, Fault::HARSH].concat(), share, random),
+    pub(super) fn of(case: &Case) -> Self {
+        let mut draws = Draws::new(case);
+        let themes = Themes::draw(&mut draws);
+        let raises_level_at = draw_level_rise(&mut draws);
+        let roles = draw_roles(&mut draws);
+        let exchanges = exchanges::draw(&mut draws);
+        let mut shared = queues::draw_shared(&mut draws);
+        let clients = Clients::draw(&shared, themes, &mut draws);
+        let faults = Faults::draw(themes, &mut draws);
+        let operator = Operator {
+            raises_level_at,
+            changes_types: faults.mix.has(Fault::ChangeQueue) && draws.flag("ChangeTypes", 0.75),
+            checks_preview: draws.flag("Preview", 0.15),
+            replaces_nodes: themes.replaces_nodes,
         };
+        let resources = Resources::draw(roles.len(), themes, &mut draws);
+        for queue in &mut shared {
+            let counts_properties = queue.kind == Kind::Quorum || operator.changes_types;
+            let properties = if counts_properties { PROPERTIES_BYTES_MAX } else { 0 };
+            queue.message_bytes = (clients.body_bytes + NUMBER_DIGITS + properties) as u64;
+            // At most once, a dead letter waits only for a while.
+            if faults.are_long && !queue.has(Feature::AtLeastOnce) {
+                queue.features.push(Feature::AtLeastOnce);
+            }
+        }
+
+        let mut queues =
+            vec![QueuePlan::plain("dead".to_owned(), draw_dead_kind(&clients, &mut draws))];
+        queues.extend(shared);
+        if !exchanges.is_empty() {
+            let n = draws.one_of("ExclusiveQueue", 0.66, &[1, 2]).unwrap_or(0);
+            queues
+                .extend((0..n).map(|n| QueuePlan::plain(format!("exclusive{n}"), Kind::Exclusive)));
+        }
+        queues.push(QueuePlan::plain("bystanders".to_owned(), Kind::Quorum));
         Self {
-            level_rise: None,
+            options: draws.taken,
             roles,
             queues,
             exchanges,
-            n_clients: random.random_range(2..6),
-            limits: shrunk_transient_limits(shrunk_limits(random), seed),
-            detail: Detail {
-                snapshot_lag: *[2, 4, NO_SNAPSHOTS].choose(random).unwrap(),
-                path_rate: *[2 << 10, 1 << 20, 1 << 20].choose(random).unwrap(),
-            },
-            memory_bytes: *[None, None, Some(0), Some(16 << 10)].choose(random).unwrap(),
-            body_bytes: *[0, 0, 0, 300, 300, 6_000].choose(random).unwrap(),
-            has_transient_messages,
-            pauses_nodes: random.random_ratio(2, 3),
-            is_long: random.random_ratio(1, 16),
-            actions,
+            clients,
+            operator,
             faults,
-            steps_per_fault: random.random_range(3..16),
-            actions_per_aimed_fault: *[3, 10, 30].choose(random).unwrap(),
-            settle_probability: random.random_range(0.1..1.0),
-            has_receipts: false,
-            replaces_nodes: false,
-            disk_sizes: Vec::new(),
-            changes_types: false,
-        }
-    }
-
-    /// Gives message groups to all shared queues that can have them.
-    pub(super) fn add_groups(&mut self) {
-        let shared = self.shared_queues();
-        for queue in self.queues[shared].iter_mut().filter(|queue| queue.kind != Kind::Stream) {
-            queue.features.push(Feature::Groups);
-        }
-    }
-
-    /// Gives a requeue limit to all shared queues that can have one, and makes requeues frequent.
-    pub(super) fn add_requeue_limits(&mut self) {
-        self.actions.extend([Action::Requeue; 24]);
-        let shared = self.shared_queues();
-        for queue in self.queues[shared].iter_mut().filter(|queue| queue.kind != Kind::Stream) {
-            queue.features.push(Feature::RequeueLimit);
+            resources,
         }
     }
 
     /// Returns the maximum length of the fault phase, in milliseconds. It is usually too short for
     /// a publish to time out.
     pub(super) fn fault_phase_ms(&self) -> u64 {
-        if self.is_long { 120_000 } else { 20_000 }
+        if self.faults.are_long { 120_000 } else { 20_000 }
     }
 
     /// Returns the indexes of the queues that all clients use.
-    pub(super) fn shared_queues(&self) -> std::ops::Range<usize> {
-        1..self.queues.iter().filter(|queue| queue.kind != Kind::Exclusive).count()
+    pub(super) fn shared_queues(&self) -> Range<usize> {
+        1..self.exclusive_queues().start
+    }
+
+    pub(super) fn exclusive_queues(&self) -> Range<usize> {
+        let n = self.queues.iter().filter(|queue| queue.kind == Kind::Exclusive).count();
+        self.bystander_queue() - n..self.bystander_queue()
+    }
+
+    /// Returns the index of the queue that only the checks of progress declare and use.
+    pub(super) fn bystander_queue(&self) -> usize {
+        self.queues.len() - 1
+    }
+
+    pub(super) fn index_of(&self, name: &str) -> Option<usize> {
+        self.queues.iter().position(|queue| queue.name == name)
     }
 
     pub(super) fn has_feature(&self, feature: Feature) -> bool {
         self.queues.iter().any(|queue| queue.has(feature))
     }
 
-    /// Returns a queue's policy. `n_replicas` overrides the number that its kind implies; 3 stands
-    /// for all nodes.
-    pub(super) fn policy(
-        &self,
-        queue: usize,
-        n_replicas: Option<usize>,
-    ) -> Vec<(&'static str, ParameterValue)> {
-        let (mut policy, plan) = (Vec::new(), &self.queues[queue]);
-        if queue != DEAD && plan.kind != Kind::Stream {
-            policy.push(("dead-letter-exchange", text(DEAD_LETTER_EXCHANGE)));
-            // The key tells the consumer where a dead letter comes from.
-            policy.push(("dead-letter-routing-key", text(&plan.name)));
-            if self.is_long {
-                policy.push(("dead-letter-strategy", text("at-least-once")));
-            }
-        }
-        match (n_replicas, plan.kind) {
-            (Some(2), _) | (None, Kind::Two) => policy
-                .extend([("ha-mode", text("exactly")), ("ha-params", ParameterValue::Integer(2))]),
-            (Some(3), _) | (None, Kind::All | Kind::Changing) => {
-                policy.push(("ha-mode", text("all")));
-            }
-            _ => return policy,
-        }
-        let sync = if plan.has(Feature::ManualSync) { "manual" } else { "automatic" };
-        let promote = if plan.has(Feature::PromotesAlways) { "always" } else { "when-synced" };
-        policy.extend([("ha-sync-mode", text(sync)), ("ha-promote-on-failure", text(promote))]);
-        super::mirroring::add_settings(&mut policy, plan, n_replicas);
-        policy
+    /// Returns the shared queue that gets the dead letters of a queue.
+    pub(super) fn next(&self, queue: usize) -> Option<usize> {
+        self.queues[queue].has(Feature::Chained).then_some(queue + 1)
+    }
+
+    /// Returns the queue whose dead letters a shared queue gets.
+    pub(super) fn previous(&self, queue: usize) -> Option<usize> {
+        queue.checked_sub(1).filter(|previous| self.next(*previous).is_some())
     }
 }
 
-impl QueuePlan {
-    fn plain(name: String, kind: Kind) -> Self {
-        Self { name, kind, features: Vec::new() }
-    }
-
-    fn random(n: usize, random: &mut StdRng) -> Self {
-        use Feature::*;
-        use Kind::*;
-        let kind = *[Single, Single, All, All, Two, Changing, Quorum, Quorum, Stream]
-            .choose(random)
-            .unwrap();
-        let common = [Expiry, DropsHead, Refuses, RetriesLater, SingleActive];
-        let classic = [NonDurable, AutoDelete, Priorities, Deduplicates];
-        let mut features = match kind {
-            Stream | Exclusive => Vec::new(),
-            Quorum => [&common[..], &[DeliveryLimit]].concat(),
-            Single => [&common[..], &classic].concat(),
-            All | Two | Changing => [&common[..], &classic, &[ManualSync, PromotesAlways]].concat(),
-        };
-        features.retain(|it| random.random_ratio(1, if *it == ManualSync { 3 } else { 5 }));
-        if features.contains(&Refuses) {
-            features.retain(|it| *it != DropsHead);
+impl Themes {
+    fn draw(draws: &mut Draws<'_>) -> Self {
+        let damages_chunks = draws.flag("DamageChunks", 0.08);
+        if damages_chunks {
+            // These could take the last intact copy away.
+            draws.exclude(&["ChangePolicy", "ChangeMembers", "ChangeTypes", "ReplaceNode"]);
+            draws.exclude(&["WipeDisk", "RollBackDisk", "RestoreSnapshot", "CorruptFollower"]);
+            draws.exclude(&["ManualSync", "PromotesAlways", "PromotesOnShutdown", "NonDurable"]);
+            draws.exclude(&["Runbook", "SmallDisks", "LongFaults", "LevelRise"]);
         }
-        Self { name: format!("q{n}"), kind, features }
-    }
-
-    pub(super) fn has(&self, feature: Feature) -> bool {
-        self.features.contains(&feature)
-    }
-
-    pub(super) fn is_classic(&self) -> bool {
-        !matches!(self.kind, Kind::Quorum | Kind::Stream)
-    }
-
-    pub(super) fn is_durable(&self) -> bool {
-        self.kind != Kind::Exclusive && !self.has(Feature::NonDurable)
-    }
-
-    pub(super) fn arguments(&self) -> Table {
-        let mut all: Vec<(&str, Value)> = match self.kind {
-            Kind::Quorum => vec![("x-queue-type", "quorum".into())],
-            Kind::Stream => vec![("x-queue-type", "stream".into())],
-            _ => Vec::new(),
-        };
-        if self.kind == Kind::Quorum {
-            let limit = if self.has(Feature::DeliveryLimit) { DELIVERY_LIMIT as i32 } else { -1 };
-            all.push(("x-delivery-limit", limit.into()));
+        let replaces_nodes = draws.flag("Runbook", 0.035);
+        let has_small_disks = draws.flag("SmallDisks", 0.03);
+        if replaces_nodes || has_small_disks {
+            // An unreplicated queue is lost with its disk.
+            draws.exclude(&[
+                "UnreplicatedQueue",
+                "MirroredChangingQueue",
+                "UnreplicatedDeadLetters",
+            ]);
+            // These leave queues with so few replicas that every node is critical.
+            draws.exclude(&["ReplaceNode", "ChangeMembers", "ChangeTypes"]);
         }
-        for feature in &self.features {
-            all.extend(match feature {
-                Feature::Priorities => vec![("x-max-priority", 3.into())],
-                Feature::Expiry => vec![("x-message-ttl", (TTL_MS as i32).into())],
-                Feature::DropsHead => vec![("x-max-length", 10.into())],
-                Feature::Refuses => {
-                    vec![("x-max-length", 10.into()), ("x-overflow", "reject-publish".into())]
-                }
-                Feature::RetriesLater => vec![
-                    ("x-delayed-retry-type", "all".into()),
-                    ("x-delayed-retry-min", 300.into()),
-                ],
-                Feature::TimesOut => vec![("x-visibility-timeout", (VISIBILITY_MS as i32).into())],
-                Feature::RequeueLimit => vec![("x-requeue-limit", (DELIVERY_LIMIT as i32).into())],
-                Feature::SingleActive => vec![("x-single-active-consumer", true.into())],
-                Feature::Groups => vec![("x-message-group-header", GROUP_HEADER.into())],
-                Feature::Deduplicates => {
-                    vec![("x-message-deduplication", true.into()), ("x-cache-size", 5_000.into())]
-                }
-                _ => Vec::new(),
-            });
+        if has_small_disks {
+            // A queue may lack its majority for as long as the faults last.
+            draws.exclude(&["LongFaults", "LevelRise", "SmallBudget"]);
+            // These would move messages while the clients rest.
+            draws.exclude(&["Expiry", "TimesOut", "DelayedExchange", "ForwardedExchange"]);
+            draws.exclude(&["MessageTtls", "Numbered", "Devices"]);
         }
-        table(&all)
+        let has_small_budget = draws.flag("SmallBudget", 0.06);
+        if has_small_budget {
+            // A large message would exceed such a limit by itself.
+            draws.exclude(&["LimitsBytes"]);
+        }
+        Self { damages_chunks, replaces_nodes, has_small_disks, has_small_budget }
+    }
+
+    fn needs_backlogs(self) -> bool {
+        self.damages_chunks || self.replaces_nodes || self.has_small_disks
     }
 }
 
-impl ExchangePlan {
-    fn random(n: usize, random: &mut StdRng) -> Self {
-        use ExchangeKind::*;
-        let kind =
-            *[Direct, Direct, Fanout, Fanout, Deduplication, Delayed].choose(random).unwrap();
-        Self { name: format!("x{n}"), kind, is_durable: kind == Delayed || random.random() }
-    }
+/// The run then starts at level 2, because earlier levels lack fixes on which the invariants rely.
+fn draw_level_rise(draws: &mut Draws<'_>) -> Option<usize> {
+    let step = draws.option("LevelRise", 0.08)?.random_range(0..40);
+    // These exist from level 3 on.
+    draws.exclude(&["ForwardedExchange", "Stream", "StreamGroups", "Devices"]);
+    Some(step)
+}
 
-    /// Returns the exchange's type and arguments.
-    pub(super) fn definition(&self) -> (&'static str, Table) {
-        match self.kind {
-            ExchangeKind::Direct => ("direct", Table::new()),
-            ExchangeKind::Fanout => ("fanout", Table::new()),
-            ExchangeKind::Forwarded => ("x-service-bus-topic", Table::new()),
-            ExchangeKind::Deduplication => {
-                ("x-message-deduplication", table(&[("x-cache-size", 5_000.into())]))
-            }
-            ExchangeKind::Delayed => {
-                ("x-delayed-message", table(&[("x-delayed-type", "fanout".into())]))
-            }
+fn draw_roles(draws: &mut Draws<'_>) -> Vec<NodeRole> {
+    let mut roles = vec![NodeRole::Data; draws.one_of("MoreNodes", 0.5, &[4, 5, 5]).unwrap_or(3)];
+    if draws.flag("Witness", 0.125) {
+        roles[2] = NodeRole::Witness;
+    }
+    roles
+}
+
+fn draw_dead_kind(clients: &Clients, draws: &mut Draws<'_>) -> Kind {
+    // An unreplicated queue would lose transient dead letters in a crash.
+    if !clients.has_transient_messages && draws.flag("UnreplicatedDeadLetters", 0.33) {
+        Kind::Unreplicated
+    } else if draws.flag("MirroredDeadLetters", 0.5) {
+        Kind::MirroredAll
+    } else {
+        Kind::Quorum
+    }
+}
+
+impl Clients {
+    fn draw(queues: &[QueuePlan], themes: Themes, draws: &mut Draws<'_>) -> Self {
+        let has_stream = queues.iter().any(|queue| queue.kind == Kind::Stream);
+        let mut protocols = Mix(vec![(Protocol::Amqp091, 1)]);
+        let others = [(Protocol::Amqp10, 2), (Protocol::ServiceBus, 1), (Protocol::Stomp, 1)];
+        draws.add_to(&mut protocols, &others, 0.25);
+        if has_stream {
+            draws.add_to(&mut protocols, &[(Protocol::Stream, 2)], 0.6);
+        }
+        let mut actions = Mix(Action::USUAL.to_vec());
+        draws.add_to(&mut actions, Action::OPTIONAL, 0.4);
+        draws.add_to(&mut actions, Action::UNUSUAL, 0.15);
+        if queues.iter().any(|queue| queue.has(Feature::Numbered)) {
+            protocols.0.retain(|(protocol, _)| *protocol != Protocol::ServiceBus);
+            protocols.0.push((Protocol::ServiceBus, 4));
+            actions.0.push((Action::UseNumbers, 6));
+        }
+        let are_links = draws.flag("Links", 0.08);
+        let has_devices = draws.flag("Devices", 0.06);
+        if has_devices {
+            draws.add_to(&mut actions, &[(Action::Roam, 1)], 0.5);
+        }
+
+        let mut random = draws.values("clients");
+        let n = random.random_range(2..6) + protocols.0.len() - 1;
+        let mut settle_probability = random.random_range(0.1..1.0);
+        if themes.needs_backlogs() {
+            settle_probability /= 4.0;
+        }
+        let body_bytes = if themes.has_small_budget {
+            draws.one_of("Bodies", 0.5, &[40_000]).unwrap_or(20_000)
+        } else if themes.has_small_disks {
+            6_000
+        } else {
+            draws.one_of("Bodies", 0.5, &[300, 300, 6_000]).unwrap_or(0)
+        };
+        let mut succession = None;
+        if protocols.has(Protocol::Stream) {
+            succession =
+                draws.one_of("References", 0.6, &[Succession::Resumes, Succession::Resends]);
+        }
+        Self {
+            n,
+            actions,
+            settle_probability,
+            body_bytes,
+            has_devices,
+            are_links,
+            give_up: draws.flag("GiveUp", 0.4),
+            has_message_ttls: draws.flag("MessageTtls", 0.15),
+            has_large_messages: themes.has_small_budget && draws.flag("LargeMessages", 0.2),
+            has_transient_messages: draws.flag("TransientMessages", 0.25),
+            has_transactions: draws.flag("Transactions", 0.3),
+            has_workers: draws.flag("Workers", 0.25),
+            has_no_ack: draws.flag("NoAck", 0.4),
+            has_receipts: !are_links && draws.flag("Receipts", 0.15),
+            has_stream_groups: has_stream && draws.flag("StreamGroups", 0.5),
+            ignore_windows: protocols.has(Protocol::Amqp10) && draws.flag("IgnoreWindows", 0.4),
+            has_small_frames: protocols.has(Protocol::Stream)
+                && !themes.has_small_budget
+                && draws.flag("SmallFrames", 0.2),
+            succession,
+            protocols,
         }
     }
+}
 
-    /// Returns whether clients may delete the exchange. That would discard the delayed messages or
-    /// the deduplication keys of the other kinds.
-    pub(super) fn is_stateless(&self) -> bool {
-        matches!(self.kind, ExchangeKind::Direct | ExchangeKind::Fanout | ExchangeKind::Forwarded)
+impl Faults {
+    fn draw(themes: Themes, draws: &mut Draws<'_>) -> Self {
+        let mut random = draws.values("faults");
+        // In a quarter of the runs, clients must not notice any fault.
+        let harsh_share = *[0.0, 0.25, 0.5, 1.0].choose(&mut random).unwrap();
+        let gentle_share = if harsh_share > 0.0 { harsh_share } else { 0.7 };
+        let mut mix = Mix(Vec::new());
+        draws.add_to(&mut mix, Fault::GENTLE, gentle_share);
+        draws.add_to(&mut mix, Fault::HARSH, harsh_share);
+        draws.add_to(&mut mix, Fault::LASTING, harsh_share.min(0.08));
+        draws.add_to(&mut mix, &[(Fault::Alarm, 3)], harsh_share.min(0.25));
+        draws.add_to(&mut mix, &[(Fault::ChangeQueue, 12)], 0.15);
+        if themes.damages_chunks {
+            let others: u32 = mix.0.iter().map(|(_, weight)| weight).sum();
+            mix.0.push((Fault::DamageChunks, 2 + others / 2));
+        }
+        Self {
+            steps_per_fault: random.random_range(3..16),
+            actions_per_aimed_fault: *[3, 10, 30].choose(&mut random).unwrap(),
+            are_long: draws.flag("LongFaults", 0.06),
+            // A lasting defect is the controller's to deal with.
+            pause_nodes: mix.0.iter().any(|(fault, _)| fault.is_lasting())
+                || draws.flag("PauseNodes", 0.66),
+            mix,
+        }
+    }
+}
+
+impl Resources {
+    fn draw(n_machines: usize, themes: Themes, draws: &mut Draws<'_>) -> Self {
+        let mut limits = limits::draw(draws);
+        let detail = Detail {
+            snapshot_lag: draws.one_of("RaftSnapshots", 0.66, &[2, 4]).unwrap_or(NO_SNAPSHOTS),
+            path_rate: if draws.flag("SlowNetwork", 0.33) { 2 << 10 } else { 1 << 20 },
+        };
+        let mut memory_bytes = draws.one_of("Paging", 0.5, &[0, 16 << 10]);
+        if themes.damages_chunks {
+            memory_bytes = Some(0);
+            limits.paged_bytes_min = 1;
+        }
+        let mut budget = None;
+        if themes.has_small_budget {
+            limits::fit_small_budget(&mut limits);
+            // As in the server, the total has room for the queues, their logs and the transit.
+            let queued =
+                *memory_bytes.get_or_insert(128 << 10) + limits.commit_window_bytes as usize;
+            budget = Some(MemoryLimits { total: queued + (512 << 10), overdraft: 256 << 10 });
+        }
+        let mut disk_sizes = Vec::new();
+        if themes.has_small_disks {
+            let mut random = draws.values("disks");
+            for _ in 0..n_machines {
+                let small = *SMALL_BYTES.choose(&mut random).unwrap();
+                disk_sizes.push(if random.random() { small } else { AMPLE_BYTES });
+            }
+        }
+        Self { limits, detail, memory_bytes, budget, disk_sizes }
     }
 }

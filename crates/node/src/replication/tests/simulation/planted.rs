@@ -1,14 +1,15 @@
-//! Checks the simulator itself: it must find each planted bug within [`SEEDS`] seeds.
+//! Checks the simulation itself: it must find each planted bug within [`SEEDS`] seeds.
 //!
 //! To save time, a search skips the seeds whose plan cannot show its bug.
 
 use leveret_cluster::bugs::{Bug, Regression};
 
 use super::actions::Action;
+use super::case::Case;
 use super::faults::Fault;
-use super::ledger::{Ledger, Outcome, Target};
+use super::ledger::{Ledger, Outcome, Publication, Target};
 use super::plan::{ExchangeKind, Feature, Kind, Plan, QueuePlan};
-use super::simulate;
+use super::search::{simulate, simulate_with};
 
 const SEEDS: u64 = 2_000;
 
@@ -18,22 +19,29 @@ fn search(
     name: &str,
     symptoms: &[&str],
     plant: impl Fn(bool),
+    options: Option<&str>,
     can_show: impl Fn(&Plan) -> bool,
 ) -> bool {
-    for (n_tried, seed) in (0..SEEDS).filter(|seed| can_show(&Plan::of(*seed))).enumerate() {
+    let case_of = |seed| {
+        options.map_or_else(|| Case::of(seed), |list| format!("{seed}:{list}").parse().unwrap())
+    };
+    let cases = (0..SEEDS).map(case_of).filter(|case| can_show(&Plan::of(case)));
+    for (n_tried, case) in cases.enumerate() {
         plant(true);
-        let violation = simulate(seed, false).violation;
-        let violation = violation.filter(|text| symptoms.iter().any(|it| text.contains(it)));
+        let violation = simulate(&case, false).violation;
         plant(false);
-        if let Some(violation) = violation.filter(|_| simulate(seed, false).violation.is_none()) {
-            eprintln!("{name}: seed {seed}, after {n_tried} others: {violation}");
+        if let Some(violation) = violation
+            && symptoms.iter().any(|symptom| violation.contains(symptom))
+            && simulate(&case, false).violation.is_none()
+        {
+            eprintln!("{name}: seed {case}, after {n_tried} others: {violation}");
             return true;
         }
     }
     false
 }
 
-/// Three bugs are too rare for this simulator, and the model checker of `leveret-cluster` finds
+/// Three bugs are too rare for this simulation, and the model checker of `leveret-cluster` finds
 /// them: `AddsWithoutCheck`, `JoinsWithoutEpochStart` and `ActsUnregistered`.
 #[test]
 fn planted_bugs_in_the_replication_rules_are_found() {
@@ -58,6 +66,7 @@ fn planted_bugs_in_the_replication_rules_are_found() {
             &format!("{bug:?}"),
             &[""],
             |is_on| Bug::plant(is_on.then_some(bug)),
+            None,
             |plan| can_show_bug(bug, plan),
         )
     });
@@ -76,7 +85,7 @@ fn planted_bugs_of_release_0_1_0_are_found() {
         (Regression::TimersMultiply, &["timers"]),
         (Regression::MajorityCannotElect, &["with a majority"]),
         (Regression::EarlyBindingIsLost, &["D6", "T3"]),
-        (Regression::SubscriberMissesGap, &["is lost from s"]),
+        (Regression::SubscriberMissesGap, &["is lost from exclusive"]),
         (Regression::ResetFailsDeliveries, &["O5", "D9"]),
         (Regression::MoveSwitchesActiveConsumer, &["O3"]),
         (Regression::RemembersRefusedKey, &["is lost"]),
@@ -96,36 +105,124 @@ fn planted_bugs_that_no_fault_excuses_are_found() {
         (Regression::ShortOutageRefuses, &["is refused"]),
         (Regression::TrustsRestoredLog, &["D1"]),
         (Regression::ForgetsHeldMessages, &["O5"]),
+        (Regression::LaterClockWins, &["Expired"]),
     ];
     retain_missed(&mut missed);
     assert_eq!(missed, []);
 }
 
+/// The ledger is told of a setting that the broker does not get.
 #[test]
-#[should_panic(expected = "is refused")]
-fn age_of_a_run_does_not_excuse_a_nack() {
-    let mut plans = (0..SEEDS).map(Plan::of);
-    let mut ledger = Ledger::new(&plans.find(|it| !it.has_feature(Feature::Refuses)).unwrap());
-    ledger.now += 120_000;
-    let publisher = ledger.new_actor();
-    let number = ledger.publish(publisher, Target::Queue(1), true, |queue| queue == 1);
-    ledger.answered(number, Outcome::Refused);
-}
-
-/// Removes the faults that the simulator finds, each by one of its symptoms.
-fn retain_missed(missed: &mut Vec<(Regression, &[&str])>) {
-    missed.retain(|&(fault, symptoms)| {
-        let plant = |is_on: bool| Regression::plant(is_on.then_some(fault));
-        !search(&format!("{fault:?}"), symptoms, plant, |plan| can_show_regression(fault, plan))
+fn settings_that_the_broker_does_not_follow_are_found() {
+    find_misbelief("early expiry", "Expired", |plan| {
+        let mut ttls =
+            plan.queues.iter_mut().filter_map(|queue| queue.bounds.ttl_ms.as_mut()).peekable();
+        let has_ttl = ttls.peek().is_some();
+        ttls.for_each(|ms| *ms += *ms / 10);
+        has_ttl
+    });
+    find_misbelief("a drop in place of a refusal", "Overflowed", |plan| {
+        change_queues(plan, Feature::DropsHead, |features| features.push(Feature::Refuses))
+    });
+    find_misbelief("at most once", "DeadLetterRefused", |plan| {
+        plan.has_feature(Feature::Refuses)
+            && change_queues(plan, Feature::Chained, |features| features.push(Feature::AtLeastOnce))
+    });
+    find_misbelief("no dead letters", "D15", |plan| {
+        change_queues(plan, Feature::DropsLetters, |features| {
+            features.retain(|it| *it != Feature::DropsLetters)
+        })
+    });
+    find_misbelief("links use up a limit", "DeliveryLimit", |plan| {
+        plan.clients.are_links = true;
+        plan.has_feature(Feature::RequeueLimit)
     });
 }
 
+/// `mislead` changes a plan, and returns whether that can show.
+fn find_misbelief(name: &str, symptom: &str, mislead: impl Fn(&mut Plan) -> bool) {
+    find(name, symptom, |case| {
+        let mut believed = Plan::of(case);
+        mislead(&mut believed)
+            .then(|| simulate_with(case, Plan::of(case), &believed, false).violation)?
+    });
+}
+
+fn change_queues(plan: &mut Plan, having: Feature, change: impl Fn(&mut Vec<Feature>)) -> bool {
+    let has_any = plan.has_feature(having);
+    plan.queues
+        .iter_mut()
+        .filter(|queue| queue.has(having))
+        .for_each(|queue| change(&mut queue.features));
+    has_any
+}
+
+/// Shows that the runs reach the moments in which only a send id prevents a repeat.
+#[test]
+fn repeat_of_an_mqtt_message_below_feature_level_3_is_found() {
+    find("level 2", "Q1: QoS 2", |case| {
+        let mut plan = Plan::of(case);
+        plan.operator.raises_level_at = Some(usize::MAX);
+        plan.clients
+            .has_devices
+            .then(|| simulate_with(case, plan.clone(), &plan, false).violation)?
+    });
+}
+
+/// Asserts that a seed has a symptom `with_bug`, and passes without it.
+fn find(name: &str, symptom: &str, with_bug: impl Fn(&Case) -> Option<String>) {
+    let shows = |case: &Case| {
+        with_bug(case).is_some_and(|violation| violation.contains(symptom))
+            && simulate(case, false).violation.is_none()
+    };
+    let case =
+        (0..SEEDS).map(Case::of).find(shows).unwrap_or_else(|| panic!("{name} goes unnoticed"));
+    eprintln!("{name}: seed {case}");
+}
+
+#[test]
+#[should_panic(expected = "is refused")]
+fn age_of_a_run_does_not_excuse_a_nack() {
+    let mut plans = (0..SEEDS).map(|seed| Plan::of(&Case::of(seed)));
+    let mut ledger = Ledger::new(&plans.find(|it| !it.has_feature(Feature::Refuses)).unwrap());
+    ledger.now += 120_000;
+    let sent = Publication {
+        publisher: ledger.new_actor(),
+        target: Target::Queue(1),
+        is_persistent: true,
+        ttl_ms: None,
+        due_at: None,
+        is_retry: false,
+    };
+    let number = ledger.publish(sent, |_, queue| queue == 1);
+    ledger.answered(number, Outcome::Refused);
+}
+
+/// Removes the faults that the simulation finds, each by one of its symptoms.
+fn retain_missed(missed: &mut Vec<(Regression, &[&str])>) {
+    missed.retain(|&(fault, symptoms)| {
+        let plant = |is_on: bool| Regression::plant(is_on.then_some(fault));
+        !search(&format!("{fault:?}"), symptoms, plant, options_for(fault), |plan| {
+            can_show_regression(fault, plan)
+        })
+    });
+}
+
+/// Returns the options of every seed, for the bugs that too few drawn plans show.
+fn options_for(fault: Regression) -> Option<&'static str> {
+    match fault {
+        Regression::ForgetsPositions => Some("Burst,Restart,UnreplicatedQueue"),
+        Regression::LaterClockWins => Some("DropsLetters,Expiry,PowerCut,SkewClock"),
+        _ => None,
+    }
+}
+
 fn has_fault(plan: &Plan, any_of: &[Fault]) -> bool {
-    any_of.iter().any(|fault| plan.faults.contains(fault))
+    any_of.iter().any(|fault| plan.faults.mix.has(*fault))
 }
 
 fn has_queue(plan: &Plan, holds: impl Fn(&QueuePlan) -> bool) -> bool {
-    plan.queues[1..].iter().any(holds)
+    plan.queues[1..plan.bystander_queue()].iter().any(holds)
 }
 
 /// The faults that get a running node fenced.
@@ -143,18 +240,18 @@ fn can_show_bug(bug: Bug, plan: &Plan) -> bool {
 }
 
 fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
-    let does = |action| plan.actions.contains(&action);
-    let is_calm = plan.faults.iter().all(|fault| fault.is_gentle());
+    let does = |action| plan.clients.actions.has(action);
+    let is_calm = plan.faults.mix.0.iter().all(|(fault, _)| fault.is_gentle());
     let moves = is_calm && has_fault(plan, &[Fault::MoveLeader]);
     let resets = is_calm && has_fault(plan, &[Fault::ResetConnection]);
     let replicated = |feature| {
-        has_queue(plan, |it| it.has(feature) && it.is_durable() && it.kind != Kind::Single)
+        has_queue(plan, |it| it.has(feature) && it.is_durable() && it.kind != Kind::Unreplicated)
     };
     let redeclares = does(Action::Redeclare) && has_fault(plan, FENCING);
     match fault {
         Regression::SnapshotDropsBindings => {
             redeclares
-                && plan.detail.snapshot_lag < 10
+                && plan.resources.detail.snapshot_lag < 10
                 && plan.exchanges.iter().any(|it| it.is_durable)
         }
         Regression::EarlyBindingIsLost => {
@@ -162,17 +259,19 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
         }
         Regression::MoveCancelsConsumers => moves && replicated(Feature::AutoDelete),
         Regression::MoveSwitchesActiveConsumer => moves && replicated(Feature::SingleActive),
-        Regression::FullTargetDropsLetters => plan.limits.own_backlog_bytes < 1 << 20,
-        Regression::FullLinkResets => plan.limits.link_bytes < 1 << 20 && plan.body_bytes > 0,
+        Regression::FullTargetDropsLetters => plan.resources.limits.own_backlog_bytes < 1 << 20,
+        Regression::FullLinkResets => {
+            plan.resources.limits.link_bytes < 1 << 20 && plan.clients.body_bytes > 0
+        }
         Regression::StalledQueuePinsWindow => {
-            plan.limits.commit_window_bytes < 1 << 20
+            plan.resources.limits.commit_window_bytes < 1 << 20
                 && has_fault(plan, &[Fault::StrandQueue])
-                && has_queue(plan, |it| matches!(it.kind, Kind::All | Kind::Single))
+                && has_queue(plan, |it| matches!(it.kind, Kind::MirroredAll | Kind::Unreplicated))
                 && has_queue(plan, |it| !it.is_classic())
         }
         Regression::ForgetsPositions => {
             has_fault(plan, CRASHING)
-                && has_queue(plan, |it| it.kind == Kind::Single && it.is_durable())
+                && has_queue(plan, |it| it.kind == Kind::Unreplicated && it.is_durable())
         }
         Regression::SubscriberMissesGap => {
             has_fault(plan, FENCING) && has_queue(plan, |it| it.kind == Kind::Exclusive)
@@ -186,6 +285,9 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
             has_fault(plan, &[Fault::ReplaceNode]) && has_queue(plan, |it| !it.is_classic())
         }
         Regression::TrustsRestoredLog => has_fault(plan, &[Fault::RestoreSnapshot]),
+        Regression::LaterClockWins => {
+            has_fault(plan, &[Fault::SkewClock]) && plan.has_feature(Feature::Expiry)
+        }
         Regression::ForgetsHeldMessages => moves && does(Action::Get),
         Regression::ShortOutageRefuses => has_fault(plan, CRASHING),
         Regression::DelayedMessageRepeats => {

@@ -6,10 +6,13 @@ use leveret_engine::QueueId;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
+use super::faults::Fault;
 use super::ledger::{Settled, Target};
 use super::plan::{DEAD, Feature, Kind};
-use super::user::{Style, User};
-use super::{Run, rest, trace};
+use super::requests::Request;
+use super::user::User;
+use super::wire::{Protocol, Style};
+use super::{Run, devices, forwarding, numbers, preview, progress, rest, trace};
 
 /// The time allowed for work to resume after healing, in milliseconds. It covers a fault that ends
 /// by itself, unfencing a node and the expiry of a lease.
@@ -22,7 +25,16 @@ impl Run {
         }
         self.heal_all();
         self.wait_for_responses();
-        self.declare_forwarding_targets();
+        forwarding::declare_topics(self);
+        if self.scene.plan.clients.has_devices {
+            devices::check(self);
+        }
+        if self.scene.plan.faults.mix.has(Fault::Alarm) {
+            progress::check_alarm(self);
+        }
+        if self.scene.plan.operator.checks_preview {
+            preview::check(self);
+        }
         if self.toss() {
             self.sync_replicas(true);
         }
@@ -30,7 +42,11 @@ impl Run {
             self.cut_power_and_heal();
         }
         self.drain();
-        self.scene.ledger.check_nothing_is_lost(&self.scene.world.set_aside);
+        // The reader of a stream may still lack its last dead letters.
+        self.wait_until(RECOVERY_MS, |run| {
+            run.scene.ledger.check_nothing_is_lost(&run.scene.world.set_aside)
+        });
+        self.check_groups_catch_up();
         self.sync_replicas(false);
         self.check_deduplication_survives_a_move();
         (0..self.users.len()).for_each(|seat| self.disconnect(seat));
@@ -66,14 +82,6 @@ impl Run {
         serving.retain(|at| scene.world.node(*at).unwrap().state().is_current(scene.world.time()));
         let machine = *serving.choose(&mut scene.world.random)?;
         Some(self.add_user_at(machine))
-    }
-
-    pub(super) fn add_user_at(&mut self, machine: usize) -> usize {
-        let mut user =
-            User::connect(machine, Style { prefetch: 50, ..Style::default() }, &mut self.scene);
-        user.is_draining = true;
-        self.users.push(Some(user));
-        self.users.len() - 1
     }
 
     /// Checks liveness (L1) with a minority of the machines down and the others healed.
@@ -136,7 +144,7 @@ impl Run {
     /// Checks that all nodes are in service, and answer every publish and request (L1, O4).
     pub(super) fn wait_for_responses(&mut self) {
         // A node that was paused repeatedly stays out for up to a minute.
-        let probation_ms = if self.scene.plan.is_long { 64_000 } else { 0 };
+        let probation_ms = if self.scene.plan.faults.are_long { 64_000 } else { 0 };
         self.wait_until(RECOVERY_MS + probation_ms, |run| {
             run.users.iter_mut().flatten().for_each(|it| it.end_transaction(true, &mut run.scene));
             run.serve_all();
@@ -147,6 +155,9 @@ impl Run {
                 if !is_current || !world.metadata().is_live(world.id(at)) {
                     return Err(format!("L1: machine {at} does not return to service"));
                 }
+            }
+            if !run.abandoned.is_empty() {
+                return Err("L1: a closed socket is not read to its end".to_owned());
             }
             match run.users.iter().flatten().find_map(User::waits_for) {
                 Some(what) => Err(format!("L1: a client still waits for {what}")),
@@ -218,6 +229,7 @@ impl Run {
         self.wait_until(2 * RECOVERY_MS, |run| {
             (0..seats.len()).for_each(|queue| run.keep_consuming(queue, &mut seats[queue]));
             run.serve_all();
+            numbers::drain(run);
             if let Some(stream) = streams.iter().find(|it| !run.scene.ledger.is_all_acked(**it)) {
                 return Err(format!("D1: stream {stream} lacks a confirmed message"));
             }
@@ -225,11 +237,13 @@ impl Run {
         });
     }
 
-    /// Makes sure that a queue has a consumer, if it exists: its owner or the client in `seat`.
+    /// Makes sure that a queue has a consumer, if it exists: its owner or the client in `seat`. A
+    /// queue for which dead letters may wait is declared again.
     fn keep_consuming(&mut self, queue: usize, seat: &mut Option<usize>) {
         let plan = &self.scene.plan.queues[queue];
         let node = self.scene.serving().first().and_then(|at| self.scene.world.node(*at));
-        if node.is_none_or(|node| node.find_queue("/", &plan.name).is_err()) {
+        let exists = node.is_some_and(|node| node.find_queue("/", &plan.name).is_ok());
+        if !exists && self.scene.plan.previous(queue).is_none() {
             return;
         }
         if plan.kind == Kind::Exclusive {
@@ -239,10 +253,41 @@ impl Run {
         } else if seat.is_none_or(|seat| self.users[seat].is_none()) {
             *seat = self.add_user();
         }
-        if let Some(user) = seat.and_then(|seat| self.users[seat].as_mut())
-            && !user.consumes(queue)
-        {
+        let Some(user) = seat.and_then(|seat| self.users[seat].as_mut()) else { return };
+        if !exists {
+            user.request(vec![Request::DeclareQueue(queue)], &mut self.scene);
+        } else if !user.consumes(queue) {
             user.consume(queue, false, &mut self.scene);
+        }
+    }
+
+    /// Checks that a new member lets each group of a stream process all its messages (S4).
+    fn check_groups_catch_up(&mut self) {
+        let plan = &self.scene.plan;
+        let is_checked = |queue: &usize| {
+            plan.queues[*queue].kind == Kind::Stream && self.scene.streams.is_checked(*queue)
+        };
+        if !plan.clients.has_stream_groups {
+            return;
+        }
+        for stream in Vec::from_iter(plan.shared_queues().filter(is_checked)) {
+            for protocol in [Protocol::Amqp091, Protocol::Stream] {
+                let style =
+                    Style { protocol, prefetch: 50, frame_bytes_max: 1 << 20, ..Style::default() };
+                let seat = self.add_user_with(self.scene.serving()[0], style);
+                let (user, scene) = self.user(seat);
+                user.is_draining = true;
+                user.join_group(stream, scene);
+                self.serve_all();
+                let group = protocol.stream_group().unwrap();
+                // A group waits for up to 70 s for a member on a node that was unreachable.
+                self.wait_until(RECOVERY_MS + 70_000, |run| {
+                    match run.scene.streams.unprocessed(stream, group, &run.scene.ledger) {
+                        Some(number) => Err(format!("S4: {group} does not get message {number}")),
+                        None => Ok(()),
+                    }
+                });
+            }
         }
     }
 

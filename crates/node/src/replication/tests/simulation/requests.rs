@@ -6,8 +6,10 @@ use leveret_engine::Table;
 use super::Scene;
 use super::plan::{Feature, Kind};
 use super::routes::Version;
-use super::socket::{Arg, Incoming, Socket};
-use super::user::{KEY, TOPOLOGY};
+use super::user::KEY;
+use super::wire::Fields;
+use super::wire::amqp091::{self, Arg, TOPOLOGY};
+use crate::testing::Socket;
 
 /// A request about the queues and exchanges of the plan, by index.
 #[derive(Clone, Copy, Debug)]
@@ -21,9 +23,9 @@ pub(super) enum Request {
     Unbind { exchange: usize, queue: usize },
 }
 
-/// A request without a response. If it never gets one, it may take effect at any later time.
+/// A request without a response.
 pub(super) struct OpenRequest {
-    request: Request,
+    pub(super) request: Request,
     sent_at: u64,
     /// The version of the route that it creates.
     version: Option<Version>,
@@ -33,13 +35,13 @@ pub(super) struct OpenRequest {
 
 impl Request {
     pub(super) fn send(self, socket: &mut Socket, scene: &mut Scene) -> OpenRequest {
-        let Scene { plan, routes, ledger, .. } = scene;
+        let Scene { plan, routes, ledger, streams, .. } = scene;
         let of_queue = |queue: usize| Arg::Name(&plan.queues[queue].name);
         let of_exchange = |exchange: usize| Arg::Name(&plan.exchanges[exchange].name);
         let (none, empty, mut version) = (Arg::Bits(0), Table::new(), None);
         let mut send = |id, arguments: Vec<Arg<'_>>| {
             let all = Vec::from_iter([Arg::Short(0)].into_iter().chain(arguments));
-            socket.method(TOPOLOGY, id, &all);
+            amqp091::send(socket, TOPOLOGY, id, &all);
         };
         match self {
             Self::DeclareQueue(queue) => {
@@ -54,6 +56,7 @@ impl Request {
                 let bits = u8::from(if_unused) | u8::from(if_empty) << 1;
                 send((50, 40), vec![of_queue(queue), Arg::Bits(bits)]);
                 routes.delete_started(queue);
+                streams.delete_started(queue);
             }
             Self::Purge(queue) => {
                 send((50, 30), vec![of_queue(queue), none]);
@@ -86,7 +89,7 @@ impl Request {
 
 impl OpenRequest {
     /// Records the response that a client on `machine` has received.
-    pub(super) fn answered(self, machine: usize, mut response: Incoming, scene: &mut Scene) {
+    pub(super) fn answered(self, machine: usize, mut response: Fields, scene: &mut Scene) {
         match self.request {
             Request::DeclareQueue(queue) => {
                 let name = &scene.plan.queues[queue].name;
@@ -124,7 +127,8 @@ impl OpenRequest {
         }
     }
 
-    fn ended(self, scene: &mut Scene) {
+    /// Records that the request can no longer take effect.
+    pub(super) fn ended(self, scene: &mut Scene) {
         match self.request {
             Request::DeleteQueue { queue, .. } => {
                 scene.look_for_deletions();

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use leveret_engine::{Command, QueueKind};
 
 use super::Scene;
+use super::watch::MEMORY_USES;
 use crate::node::Node;
 use crate::state::{QueueCell, attempt_of, connection_of, node_of_id, own_connection};
 
@@ -25,7 +26,17 @@ pub(super) fn check(scene: &Scene) -> Result<(), String> {
     for at in scene.members() {
         let node = world.running(at).ok_or("L1: a machine does not run")?;
         ensure!(world.is_caught_up(at) && world.is_disk_idle(at), "L2: machine {at} stays busy");
-        check_no_sessions(node, scene).map_err(|kept| format!("L2: machine {at} keeps {kept}"))?;
+        // The consumers of the MQTT store last as long as their process.
+        if !scene.plan.clients.has_devices {
+            check_no_sessions(node, scene)
+                .map_err(|kept| format!("L2: machine {at} keeps {kept}"))?;
+        }
+        // A stream keeps its messages, but need not do so in memory.
+        node.limit_memory(0);
+        for purpose in MEMORY_USES {
+            let bytes = node.memory().used_for(purpose);
+            ensure!(bytes == 0, "M3: machine {at} keeps {bytes} bytes for {purpose:?}");
+        }
         let n_slots = world.n_slots(at);
         let has_slot = |cell: &&std::sync::Arc<QueueCell>| cell.journal.slot().is_some();
         let n_stored = node.state().queues().all().iter().filter(has_slot).count();
@@ -103,8 +114,8 @@ pub(super) fn check_replicas_are_equal(scene: &Scene) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that no queue but a stream has a message, in any state, and that no dead letter is on its
-/// way to one.
+/// Checks that only streams and the queues of MQTT have a message, in any state, and that no dead
+/// letter is on its way.
 pub(super) fn check_queues_are_empty(scene: &Scene) -> Result<(), String> {
     for at in scene.members() {
         let node = scene.world.running(at).ok_or("L1: a machine does not run")?;
@@ -113,11 +124,13 @@ pub(super) fn check_queues_are_empty(scene: &Scene) -> Result<(), String> {
             ensure!(scene.leader(cell.id).is_some(), "L1: {} has no leader", meta.name);
             let n_bytes = node.origin().publishes().own_backlog(cell.id);
             ensure!(n_bytes == 0, "L2: machine {at} keeps letters for {}", meta.name);
-            if scene.leader(cell.id) == Some(at) && meta.kind != QueueKind::Stream {
+            let keeps_messages = meta.kind == QueueKind::Stream || meta.name.contains("mqtt");
+            if scene.leader(cell.id) == Some(at) && !keeps_messages {
                 let queue = cell.queue.lock();
                 let is_settled = cell.replica.lock().as_ref().is_none_or(|driver| {
                     driver.replica().is_some_and(|it| it.commit() == it.log().end().index)
                 });
+                ensure!(queue.counts().dead == 0, "L2: {} keeps dead letters", meta.name);
                 let is_empty = queue.is_leader() && is_settled && queue.n_messages() == 0;
                 ensure!(is_empty, "L2: {} does not become empty: {:?}", meta.name, queue.counts());
             }

@@ -23,6 +23,8 @@ struct QueueRoutes {
     bindings: Vec<Route>,
     /// The number of deletes that may still take effect.
     n_open_deletes: u32,
+    /// Whether a client other than a link has ever asked for a consumer.
+    was_consumed: bool,
     /// The running consumers, each with the time of its `basic.consume`.
     consumers: Vec<(Actor, u64)>,
 }
@@ -142,6 +144,10 @@ impl Routes {
         self.queues[queue].n_open_deletes -= 1;
     }
 
+    pub(super) fn consumer_requested(&mut self, queue: usize, is_link: bool) {
+        self.queues[queue].was_consumed |= !is_link;
+    }
+
     pub(super) fn consumer_started(&mut self, queue: usize, consumer: Actor, asked_at: u64) {
         self.queues[queue].consumers.push((consumer, asked_at));
     }
@@ -160,7 +166,7 @@ impl Routes {
         assert!(
             routes.n_open_deletes > 0
                 || life.is_orphaned
-                || plan.has(Feature::AutoDelete) && !is_used,
+                || plan.has(Feature::AutoDelete) && routes.was_consumed && !is_used,
             "T1: {} is deleted without a reason",
             plan.name
         );

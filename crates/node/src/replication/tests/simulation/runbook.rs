@@ -1,4 +1,4 @@
-//! The simulator with an operator who replaces every node in turn, as `docs/guide/lost-node.md`
+//! An operator who replaces every node in turn, as `docs/guide/lost-node.md`
 //! says. The operator knows nothing about the replicas, and goes on as soon as the two waits pass
 //! on any one node.
 
@@ -10,9 +10,6 @@ use leveret_cluster::metadata::{ClusterCommand, Metadata, NodeRole};
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-use super::faults::Fault;
-use super::mirroring::{check_seeds, draw_settings};
-use super::plan::{Kind, Plan};
 use super::recovery::RECOVERY_MS;
 use super::{Run, trace};
 
@@ -171,7 +168,7 @@ impl Run {
                 false => Ok(()),
             }
         });
-        if self.scene.plan.is_long && self.scene.world.random.random() {
+        if self.scene.plan.faults.are_long && self.scene.world.random.random() {
             self.pass(REPLACE_AFTER_MS);
         }
         self.scene.world.forget(at);
@@ -190,25 +187,4 @@ fn is_safe_to_stop(metadata: &Metadata, node: NodeId) -> bool {
         };
         !is_critical && !metadata.redundancy(queue).is_some_and(|found| found.is_restoring)
     })
-}
-
-/// Replicates every queue, since an unreplicated one is lost with its disk, and builds backlogs.
-pub(super) fn replicate_all(plan: &mut Plan, seed: u64) {
-    draw_settings(plan, seed);
-    for queue in &mut plan.queues {
-        if matches!(queue.kind, Kind::Single | Kind::Changing) {
-            queue.kind = Kind::All;
-        }
-    }
-    plan.settle_probability /= 4.0;
-    // These leave queues with so few replicas that every node is critical.
-    plan.faults.retain(|fault| !matches!(fault, Fault::ReplaceNode | Fault::ChangeMembers));
-}
-
-#[test]
-fn replacing_every_node_by_the_runbook_loses_nothing() {
-    check_seeds(40, |plan, seed| {
-        replicate_all(plan, seed);
-        plan.replaces_nodes = true;
-    });
 }

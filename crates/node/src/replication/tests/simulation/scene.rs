@@ -8,9 +8,13 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::metadata::{Metadata, NodeRole};
 use leveret_engine::QueueId;
 
+use super::coverage::Milestone;
 use super::ledger::Ledger;
 use super::plan::{DEAD, DEAD_LETTER_EXCHANGE, NO_SNAPSHOTS, Plan};
+use super::requests::{OpenRequest, Request};
 use super::routes::Routes;
+use super::streams::{Member, Streams, Turn};
+use super::wire::Delivery;
 use crate::state::is_created_by;
 use crate::testing::amqp::bind;
 use crate::testing::{Detail, World};
@@ -18,24 +22,38 @@ use crate::testing::{Detail, World};
 /// The time in which a healed cluster may still give up on consumers, in milliseconds.
 const CALM_AFTER_MS: u64 = 12_000;
 
+/// The time in which an abandoned request may still take effect, in milliseconds. It is two leases.
+const ABANDONED_FOR_MS: u64 = 5_000;
+
+/// The time without a lease after which the server closes client connections, in milliseconds.
+const CLOSE_CLIENTS_AFTER_MS: u64 = 10_000;
+
 pub(super) struct Scene {
     pub(super) plan: Plan,
     pub(super) world: World,
     pub(super) ledger: Ledger,
     pub(super) routes: Routes,
+    pub(super) streams: Streams,
+    /// The names of the milestones so far.
+    pub(super) reached: BTreeSet<String>,
+    /// The requests that their clients have given up, each with the end of its effect.
+    abandoned: Vec<(u64, OpenRequest)>,
     /// The queues that have or had an assignment in the Raft state.
     pub(super) assigned: BTreeSet<QueueId>,
 }
 
 impl Scene {
-    /// Builds the nodes, the policies and the dead-letter queue.
-    pub(super) fn new(plan: Plan, seed: u64, traces: bool) -> Self {
-        Limits::set(|limits| *limits = plan.limits);
-        let level = plan.level_rise.map_or(FeatureLevel::SUPPORTED, |rise| rise.from);
+    /// Builds the nodes, the policies and the dead-letter queue. The ledger judges them by the
+    /// `believed` plan, which differs only where a test plants a bug.
+    pub(super) fn new(plan: Plan, believed: &Plan, seed: u64, traces: bool) -> Self {
+        Limits::set(|limits| *limits = plan.resources.limits);
+        let level =
+            plan.operator.raises_level_at.map_or(FeatureLevel::SUPPORTED, |_| FeatureLevel::V2);
         let mut world = World::at_level(&plan.roles, seed, level);
-        (world.traces, world.reclaims, world.reports_health) = (traces, true, plan.pauses_nodes);
+        (world.traces, world.reclaims, world.reports_health) =
+            (traces, true, plan.faults.pause_nodes);
         for queue in 0..plan.shared_queues().end {
-            let policy = plan.policy(queue, None);
+            let policy = plan.queues[queue].policy(None, plan.queues[queue].bounds);
             if !policy.is_empty() {
                 world.change_policy(&plan.queues[queue].name, &policy);
             }
@@ -43,31 +61,95 @@ impl Scene {
         let dead = &plan.queues[DEAD];
         let id = world.declare_as(1, &dead.name, dead.arguments());
         world.commit_topology(0, bind(DEAD_LETTER_EXCHANGE, &dead.name));
-        super::forwarding::declare_sources(&plan, &mut world);
-        world.detail = Some(Detail { snapshot_lag: NO_SNAPSHOTS, ..plan.detail });
-        let (mut ledger, mut routes) = (Ledger::new(&plan), Routes::new(&plan));
+        super::forwarding::declare_queues(&plan, &mut world);
+        world.detail = Some(Detail { snapshot_lag: NO_SNAPSHOTS, ..plan.resources.detail });
+        let (mut ledger, mut routes) = (Ledger::new(believed), Routes::new(&plan));
         routes.declared(DEAD, id, routes.queue_version(DEAD), &mut ledger);
-        Self { plan, world, ledger, routes, assigned: BTreeSet::new() }
+        Self {
+            plan,
+            world,
+            ledger,
+            routes,
+            streams: Streams::default(),
+            reached: BTreeSet::new(),
+            abandoned: Vec::new(),
+            assigned: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn reach(&mut self, milestone: Milestone) {
+        self.reached.insert(format!("{milestone:?}"));
+    }
+
+    pub(super) fn abandon(&mut self, request: OpenRequest) {
+        self.abandoned.push((self.world.now + ABANDONED_FOR_MS, request));
+    }
+
+    /// Tells the checkers about the abandoned requests that justify no further removal.
+    pub(super) fn expire_abandoned_requests(&mut self) {
+        let now = self.world.now;
+        let expired = Vec::from_iter(self.abandoned.extract_if(.., |(until, _)| *until <= now));
+        for (_, open) in expired {
+            match open.request {
+                Request::Purge(_) => self.reach(Milestone::PurgeAbandoned),
+                Request::Unbind { .. } | Request::DeleteExchange(_) => {
+                    self.reach(Milestone::UnbindAbandoned)
+                }
+                _ => {}
+            }
+            open.ended(self);
+        }
+    }
+
+    /// Records and checks a delivery to a member of a stream's group.
+    pub(super) fn check_group_delivery(
+        &mut self,
+        member: Member,
+        machine: usize,
+        number: usize,
+        delivery: &Delivery,
+    ) {
+        let offset = delivery.offset.expect("D2: a stream's message has no offset");
+        let is_calm =
+            self.ledger.is_calm_since(World::BEGINS) && self.streams.is_checked(member.stream);
+        assert!(
+            delivery.is_redelivered || !is_calm || !self.streams.is_requeued(member, offset),
+            "D4: a group gets the requeued message {number} without the flag"
+        );
+        let world = &self.world;
+        let is_stalled = world.now <= self.ledger.stalled_until;
+        let may_be_out = |machine| is_stalled || closes_clients(world, machine);
+        if self.streams.delivered(member, Turn { machine, offset }, may_be_out) {
+            self.reach(Milestone::Handover);
+        }
     }
 
     /// Records the start of a harsh fault. Only then can a node lag far enough for a Raft snapshot.
     pub(super) fn disturb(&mut self) {
         self.ledger.disturbed_until = u64::MAX;
-        self.ledger.delays_interrupted();
-        self.world.detail = Some(self.plan.detail);
+        self.ledger.moves_interrupted();
+        self.world.detail = Some(self.plan.resources.detail);
     }
 
     /// Records that all nodes are healed and in service.
     pub(super) fn calm_down(&mut self) {
         self.ledger.disturbed_until =
             self.ledger.disturbed_until.min(self.world.now + CALM_AFTER_MS);
-        self.world.detail = Some(Detail { snapshot_lag: NO_SNAPSHOTS, ..self.plan.detail });
+        self.world.detail =
+            Some(Detail { snapshot_lag: NO_SNAPSHOTS, ..self.plan.resources.detail });
     }
 
     /// Returns the machines that are not forgotten.
     pub(super) fn members(&self) -> Vec<usize> {
         let is_member = |at: &usize| !self.world.metadata().is_forgotten(self.world.id(*at));
         (0..self.world.len()).filter(is_member).collect()
+    }
+
+    /// Returns the members that are no witnesses.
+    pub(super) fn data_members(&self) -> Vec<usize> {
+        let mut members = self.members();
+        members.retain(|at| self.plan.roles.get(*at) != Some(&NodeRole::Witness));
+        members
     }
 
     /// Returns the data nodes that accept connections.
@@ -83,7 +165,7 @@ impl Scene {
         let known = (0..self.plan.queues.len()).find(|queue| self.routes.id(*queue) == Some(id));
         known.or_else(|| {
             let name = &self.world.committed_topology().queue_by_id(id)?.name;
-            self.plan.queues.iter().position(|queue| *queue.name == **name)
+            self.plan.index_of(name)
         })
     }
 
@@ -137,4 +219,10 @@ impl Scene {
         let record = self.world.metadata().queue(self.routes.id(queue)?);
         Some(record.map(|record| record.epoch).unwrap_or_default())
     }
+}
+
+/// Returns whether the server closes a machine's clients, because it has had no lease for long.
+pub(super) fn closes_clients(world: &World, machine: usize) -> bool {
+    let lease_until = world.node(machine).map_or(0, |node| node.state().lease_until().0);
+    lease_until > 0 && lease_until + CLOSE_CLIENTS_AFTER_MS <= world.now
 }

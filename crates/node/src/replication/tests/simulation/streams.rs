@@ -1,254 +1,144 @@
-//! Runs with one stream: a publisher with a reference, and two groups whose members come and go.
-//! The members of one acknowledge their messages, and those of the other store offsets.
-//!
-//! The invariants are S1 to S4 of `docs/internals/testing.md`.
+//! [`Streams`]: checks the publishers with a reference and the groups of streams (S1 to S4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_engine::QueueId;
-use leveret_engine::queue::tracking::{StreamAnswer, StreamCall};
-use rand::Rng;
+use super::ledger::{Actor, Ledger, Settled};
 
-use super::env_number;
-use super::run::CLOSE_CLIENTS_AFTER_MS;
-use crate::testing::World;
-use crate::testing::streams::{Member, Progress, Received, Writer, ask_stream, declare_partition};
+/// The confirmed messages that a publisher sends again after its predecessor.
+const N_RESENT: usize = 2;
 
-const STEPS: usize = 200;
-const N_MACHINES: usize = 3;
-
-/// The longest time between two polls of the clients, in milliseconds.
-const POLL_MS: u64 = 50;
-
-/// The time in which a healed cluster must have processed everything, in milliseconds.
-const RECOVERY_MS: u64 = 200_000;
-
-struct Run {
-    world: World,
-    queue: QueueId,
-    writer: Option<Writer>,
-    /// The id that the writer sends next, the number of ids ever sent, and that of confirmed ones.
-    next_id: u64,
-    n_sent: u64,
-    n_confirmed: u64,
-    groups: [Group; 2],
-    n_handovers: u64,
+#[derive(Default)]
+pub(super) struct Streams {
+    /// The messages of each reference, in order.
+    sent: BTreeMap<String, Vec<usize>>,
+    /// The offset at which each of those was seen.
+    offsets: BTreeMap<usize, Option<u64>>,
+    /// By stream and name.
+    groups: BTreeMap<(usize, &'static str), Group>,
+    /// The streams that a client has begun to delete, so that an offset may have two meanings.
+    deleted: BTreeSet<usize>,
 }
 
+/// A consumer in a group.
+#[derive(Clone, Copy)]
+pub(super) struct Member {
+    pub(super) stream: usize,
+    pub(super) group: &'static str,
+    pub(super) actor: Actor,
+}
+
+/// A delivery to a member.
+#[derive(Clone, Copy)]
+pub(super) struct Turn {
+    pub(super) machine: usize,
+    pub(super) offset: u64,
+}
+
+#[derive(Default)]
 struct Group {
-    name: &'static str,
-    progress: Progress,
-    members: BTreeMap<u64, Member>,
-    n_joined: u64,
-    /// The member that has received the last message.
-    last_served: Option<u64>,
-    /// The offsets that some member has acknowledged or stored.
-    processed: BTreeSet<u64>,
+    /// The unsettled deliveries, by member and offset.
+    held: BTreeMap<(Actor, u64), Turn>,
+    /// The message at each offset that a member has acknowledged, rejected or stored.
+    processed: BTreeMap<u64, usize>,
+    /// The offsets that a member has requeued, until their next delivery.
+    requeued: BTreeSet<u64>,
+    last_served: Option<Actor>,
 }
 
-impl Group {
-    fn new(name: &'static str, progress: Progress) -> Self {
-        let (members, n_joined, last_served, processed) = Default::default();
-        Self { name, progress, members, n_joined, last_served, processed }
+impl Streams {
+    pub(super) fn published(&mut self, reference: &str, number: usize) {
+        self.sent.entry(reference.to_owned()).or_default().push(number);
+        self.offsets.insert(number, None);
     }
 
-    /// Checks the messages that a member has just received.
-    fn check(&self, id: u64, received: &[Received]) {
-        let (name, own) = (self.name, &self.members[&id].held);
-        for Received { offset, number } in received {
-            assert_eq!(offset / 2, *number, "S1: an entry is repeated, missing or incomplete");
-        }
-        let holds_any = |member: &Member| !member.is_out && !member.held.is_empty();
-        let other = self.members.iter().find(|(other, it)| **other != id && holds_any(it));
-        assert_eq!(other.map(|(id, _)| id), None, "S3: member {id} of {name} is not alone");
-        // A member with acks may have requeued a message, which it reads again in its next turn.
-        if self.last_served != Some(id) || self.progress == Progress::Stores {
-            let is_skipped =
-                |offset: &u64| !self.processed.contains(offset) && !own.contains(offset);
-            let skipped = (0..received[0].offset).find(is_skipped);
-            assert_eq!(skipped, None, "S2: {name} has skipped an offset");
-        }
-    }
-}
-
-impl Run {
-    fn new(seed: u64, traces: bool) -> Self {
-        let mut world = World::new(N_MACHINES, seed);
-        world.traces = traces;
-        let queue = declare_partition(&mut world);
-        world.set_window(4_096);
-        let groups = [Group::new("acks", Progress::Acks), Group::new("stores", Progress::Stores)];
-        let (next_id, n_sent, n_confirmed, n_handovers) = Default::default();
-        Self { world, queue, writer: None, next_id, n_sent, n_confirmed, groups, n_handovers }
+    /// Returns the messages of a reference that are unconfirmed, or among its last.
+    pub(super) fn to_resend(&self, reference: &str, ledger: &Ledger) -> Vec<usize> {
+        let sent = self.sent.get(reference).map_or(&[][..], Vec::as_slice);
+        let last = &sent[sent.len().saturating_sub(N_RESENT)..];
+        let is_due = |number: &usize| !ledger.is_confirmed(*number) || last.contains(number);
+        sent.iter().copied().filter(is_due).collect()
     }
 
-    /// Returns whether the server has closed the clients of a machine, or will before they act.
-    fn is_cut_off(world: &World, machine: usize) -> bool {
-        let lease_until = world.node(machine).map(|node| node.state().lease_until().0);
-        lease_until.is_none_or(|until| until + CLOSE_CLIENTS_AFTER_MS <= world.time().0)
+    pub(super) fn delete_started(&mut self, queue: usize) {
+        self.deleted.insert(queue);
     }
 
-    fn pass(&mut self, ms: u64) {
-        for step in (0..ms).step_by(POLL_MS as usize) {
-            self.world.pump();
-            self.world.run_for(POLL_MS.min(ms - step));
-            self.poll_writer();
-            (0..self.groups.len()).for_each(|group| self.poll_group(group));
+    pub(super) fn is_checked(&self, stream: usize) -> bool {
+        !self.deleted.contains(&stream)
+    }
+
+    /// Checks that a stream has a message with a reference only once.
+    pub(super) fn check_offset(&mut self, stream: usize, number: usize, offset: u64) {
+        if self.is_checked(stream)
+            && let Some(known) = self.offsets.get_mut(&number)
+        {
+            let first = *known.get_or_insert(offset);
+            assert!(first == offset, "S1: {number} is stored at the offsets {first} and {offset}");
         }
     }
 
-    fn poll_writer(&mut self) {
-        let Some(writer) = &mut self.writer else { return };
-        if self.world.running(writer.machine).is_some() {
-            writer.poll(&self.world);
-            self.n_confirmed = self.n_confirmed.max(writer.stored.last().map_or(0, |id| id + 1));
-            self.writer.take_if(|writer| writer.has_failed).into_iter().for_each(Writer::leave);
-        }
+    /// Returns whether the member's group has requeued an offset, and has not got it back yet.
+    pub(super) fn is_requeued(&mut self, member: Member, offset: u64) -> bool {
+        self.group(member).requeued.contains(&offset)
     }
 
-    fn poll_group(&mut self, group: usize) {
-        let (world, group) = (&mut self.world, &mut self.groups[group]);
-        for member in group.members.values_mut().filter(|it| Self::is_cut_off(world, it.machine)) {
-            member.is_out = true;
-        }
-        for id in Vec::from_iter(group.members.keys().copied()) {
-            let member = group.members.get_mut(&id).unwrap();
-            if world.running(member.machine).is_none() {
-                continue;
-            }
-            let received = member.poll(world);
-            let (name, machine, is_out) = (group.name, member.machine, member.is_out);
-            if world.traces && (is_out || !received.is_empty()) {
-                let (first, n) = (received.first().map(|it| it.offset), received.len());
-                world.note(format!("{name} {id} on {machine}: {n} from {first:?}, out: {is_out}"));
-            }
-            if is_out {
-                group.members.remove(&id).unwrap().leave();
-            } else if !received.is_empty() {
-                group.check(id, &received);
-                self.n_handovers += u64::from(group.last_served.replace(id) != Some(id));
+    /// Records and checks a delivery, and returns whether it follows a handover. `may_be_out` says
+    /// whether a machine may have ended its members without their knowledge.
+    pub(super) fn delivered(
+        &mut self,
+        member: Member,
+        turn: Turn,
+        may_be_out: impl Fn(usize) -> bool,
+    ) -> bool {
+        let is_checked = self.is_checked(member.stream);
+        let name = member.group;
+        let group = self.group(member);
+        if is_checked {
+            let is_rival = |((actor, _), other): (&(Actor, u64), &Turn)| {
+                *actor != member.actor && !may_be_out(other.machine)
+            };
+            assert!(!group.held.iter().any(is_rival), "S3: two members of {name} hold messages");
+            for offset in 0..turn.offset {
+                assert!(
+                    group.processed.contains_key(&offset)
+                        || group.requeued.contains(&offset)
+                        || group.held.contains_key(&(member.actor, offset)),
+                    "S2: {name} has skipped offset {offset}"
+                );
             }
         }
+        group.requeued.remove(&turn.offset);
+        group.held.insert((member.actor, turn.offset), turn);
+        group.last_served.replace(member.actor).is_some_and(|last| last != member.actor)
     }
 
-    /// Publishes new entries. A new writer starts again with the last confirmed ones.
-    fn publish(&mut self, machine: usize, n_new: u64) {
-        if let Some(writer) = &mut self.writer {
-            if self.world.running(writer.machine).is_some() && writer.poll(&self.world) {
-                self.n_sent += n_new;
-                writer.publish(self.next_id..self.n_sent);
-                self.next_id = self.n_sent;
-            }
-        } else if self.world.running(machine).is_some() {
-            self.writer = Some(Writer::new(&self.world, machine, "w"));
-            self.next_id = self.n_confirmed.saturating_sub(2);
+    pub(super) fn settled(&mut self, member: Member, offset: u64, number: usize, how: Settled) {
+        let group = self.group(member);
+        group.held.remove(&(member.actor, offset));
+        match how {
+            Settled::Ack | Settled::Reject => _ = group.processed.insert(offset, number),
+            Settled::Fail | Settled::Return | Settled::Defer => _ = group.requeued.insert(offset),
         }
     }
 
-    fn join(&mut self, group: usize, machine: usize) {
-        let (world, group) = (&self.world, &mut self.groups[group]);
-        if world.running(machine).is_some() && group.members.len() < 3 {
-            let member = Member::new(world, machine, self.queue, group.name, group.progress);
-            group.members.insert(group.n_joined, member);
-            group.n_joined += 1;
-        }
+    /// Records that a member has lost its turn, and its unsettled messages.
+    pub(super) fn dismissed(&mut self, member: Member) {
+        self.group(member).held.retain(|(actor, _), _| *actor != member.actor);
     }
 
-    fn leave(&mut self, group: usize, machine: usize) {
-        let members = &mut self.groups[group].members;
-        let is_running = self.world.running(machine).is_some();
-        let leaving = members.extract_if(.., |_, it| is_running && it.machine == machine).next();
-        leaving.into_iter().for_each(|(_, member)| member.leave());
+    /// Returns a confirmed message of a stream that a group has not processed.
+    pub(super) fn unprocessed(
+        &self,
+        stream: usize,
+        name: &'static str,
+        ledger: &Ledger,
+    ) -> Option<usize> {
+        let group = self.groups.get(&(stream, name));
+        let processed = BTreeSet::from_iter(group.iter().flat_map(|it| it.processed.values()));
+        ledger.promised(stream).find(|number| !processed.contains(number))
     }
 
-    /// Lets each member that can act process up to `n` messages, and then maybe requeue one.
-    fn process(&mut self, group: usize, n: usize, requeues: bool) {
-        let Group { members, processed, progress, .. } = &mut self.groups[group];
-        for member in members.values_mut().filter(|it| self.world.running(it.machine).is_some()) {
-            for _ in 0..n.min(member.held.len()) {
-                processed.insert(member.process());
-            }
-            if requeues && *progress == Progress::Acks && !member.held.is_empty() {
-                member.requeue();
-            }
-        }
+    fn group(&mut self, member: Member) -> &mut Group {
+        self.groups.entry((member.stream, member.group)).or_default()
     }
-
-    fn crash(&mut self, machine: usize, kept: usize) {
-        if (0..N_MACHINES).all(|other| self.world.node(other).is_some()) {
-            self.world.crash(machine, kept);
-            self.writer.take_if(|writer| writer.machine == machine);
-            self.groups.iter_mut().for_each(|it| it.members.retain(|_, it| it.machine != machine));
-        }
-    }
-
-    fn step(&mut self) {
-        let random = &mut self.world.random;
-        let (machine, group) = (random.random_range(0..N_MACHINES), random.random_range(0..2));
-        let (next, n) = ((machine + 1) % N_MACHINES, random.random_range(1..6));
-        let pause = if random.random_ratio(1, 20) { 8_000 } else { random.random_range(1..40) };
-        match random.random_range(0..100) {
-            0..20 => self.publish(machine, n as u64),
-            20..53 => self.process(group, 2 * n, false),
-            53..55 => self.process(group, n, true),
-            55..67 => self.join(group, machine),
-            67..73 => self.leave(group, machine),
-            73..76 => self.crash(machine, n % 3),
-            76..84 => self.world.start(machine),
-            84..86 => self.world.cut(machine, next),
-            86..92 => self.world.heal_between(machine, next),
-            92..95 => self.world.flap(machine, next),
-            95..99 => self.world.move_leader(self.queue, machine),
-            _ => self.world.hang(machine, n as u64 * 4_000),
-        }
-        self.pass(pause);
-    }
-
-    /// Heals all faults, and checks that the members that are left process everything.
-    fn recover(&mut self) {
-        for machine in 0..N_MACHINES {
-            self.world.heal_between(machine, (machine + 1) % N_MACHINES);
-            self.world.start(machine);
-        }
-        self.n_sent += 1;
-        let until = self.world.now + RECOVERY_MS;
-        let is_done = |run: &Self| {
-            let n_processed = run.groups.iter().map(|it| it.processed.len() as u64).min();
-            run.n_confirmed == run.n_sent && n_processed == Some(2 * run.n_sent)
-        };
-        while !is_done(self) {
-            assert!(self.world.now < until, "S4: a group or the publisher is stuck");
-            self.publish(0, 0);
-            for group in 0..self.groups.len() {
-                if self.groups[group].members.is_empty() {
-                    self.join(group, 1);
-                }
-                self.process(group, usize::MAX, false);
-            }
-            self.pass(POLL_MS);
-        }
-        let query = StreamCall::QuerySequence { reference: "w".into() };
-        let sequence = ask_stream(&mut self.world, 2, self.queue, query);
-        assert_eq!(sequence, Ok(StreamAnswer::Sequence(Some(self.n_sent - 1))), "S1");
-    }
-}
-
-#[test]
-fn invariants_hold_with_sequences_offsets_and_groups() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 40));
-    let (mut failures, mut n_handovers) = (String::new(), 0);
-    for seed in first..first + n {
-        let mut run = Run::new(seed, n == 1);
-        let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            (0..STEPS).for_each(|_| run.step());
-            run.recover();
-        }));
-        if played.is_err() {
-            let trace = if n == 1 { run.world.history.join("\n") } else { String::new() };
-            failures += &format!("{trace}\nseed {seed} fails");
-        }
-        n_handovers += run.n_handovers;
-    }
-    assert!(failures.is_empty(), "run a single seed to see its trace\n{failures}");
-    assert!(n < 40 || n_handovers > 4 * n, "the runs exercise too little: {n_handovers}");
 }

@@ -1,286 +1,170 @@
-//! A simulated AMQP client. It reports everything that it sends and receives to the checkers.
-//!
-//! It has one channel each for consuming, publishing and changing the topology, and reopens a
-//! channel that the node closes.
+//! [`User`]: a simulated client of any protocol. It reports everything that it sends and receives
+//! to the checkers.
 
-use std::collections::{BTreeMap, VecDeque};
+mod consuming;
+mod publishing;
 
-use leveret_engine::{QueueId, Table};
-use rand::Rng;
+use std::collections::VecDeque;
 
-use super::ledger::{Actor, Death, Hold, Outcome, Settled, Target};
-use super::plan::{DEAD, Feature, GROUP_HEADER, Kind, N_GROUPS};
+use leveret_engine::{Table, Value};
+
+use self::consuming::Consuming;
+use self::publishing::Publishing;
+use super::coverage::Milestone;
+use super::ledger::{Actor, Outcome, Settled, Target};
+use super::plan::{DEAD, Feature, Kind, Plan};
 use super::requests::{OpenRequest, Request};
-use super::socket::{Arg, Incoming, Socket};
-use super::{Scene, receipts, trace};
-use crate::testing::amqp::table;
-
-const CONSUMING: u8 = 1;
-const PUBLISHING: u8 = 2;
-pub(super) const TOPOLOGY: u8 = 3;
+use super::wire::{self, Closure, Event, Protocol, Style, Transacted, Wire};
+use super::{Scene, trace};
+use crate::testing::Socket;
 
 /// The routing key of all bindings.
 pub(super) const KEY: &str = "k";
 
 pub(super) struct User {
-    /// The client's name in the trace.
-    name: Actor,
     pub(super) machine: usize,
-    socket: Socket,
     /// The client's exclusive queue, if it has one.
     pub(super) own_queue: Option<usize>,
     /// Whether it acks each delivery at once.
     pub(super) is_draining: bool,
     /// Whether the node has closed the connection.
     pub(super) is_closed: bool,
-    prefetch: u16,
-    /// Whether the prefetch limit applies to the channel instead of each consumer.
-    is_global: bool,
-
-    consumer: Option<Consumer>,
-    /// The queue of a pending `basic.get`, and whether it is no-ack.
-    get: Option<(usize, bool)>,
-    /// The unsettled deliveries: delivery tag, queue and message.
-    held: Vec<(u64, (usize, usize))>,
-    /// The receipts of those that have one, by delivery tag.
-    receipts: BTreeMap<u64, String>,
-    /// The acks that the node has yet to read from the socket.
-    unread_acks: Vec<(usize, usize)>,
-    /// The acks that follow an unanswered method on their channel. If that closes the channel, AMQP
-    /// has the node discard them.
-    queued_acks: Vec<(usize, usize)>,
-
-    publisher: Actor,
-    is_transactional: bool,
-    last_tag: u64,
-    /// The messages that wait for a confirm or the end of a transaction, by publish tag.
-    unconfirmed: BTreeMap<u64, usize>,
-    is_ending_transaction: bool,
-
+    line: Line,
+    publishing: Publishing,
+    consuming: Consuming,
     request: Option<OpenRequest>,
     /// The requests that follow, unless one fails.
     script: VecDeque<Request>,
 }
 
-struct Consumer {
-    actor: Actor,
-    queue: usize,
-    /// The queue's id and the time when the consumer was requested.
-    asked: (Option<QueueId>, u64),
-    no_ack: bool,
-    phase: Phase,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Phase {
-    Starting,
-    Running,
-    Cancelling,
-}
-
-/// How a client is set up.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Style {
-    pub(super) own_queue: Option<usize>,
-    pub(super) is_transactional: bool,
-    pub(super) prefetch: u16,
-    pub(super) is_global: bool,
+/// A client's connection.
+struct Line {
+    /// The client's name in the trace.
+    name: Actor,
+    style: Style,
+    socket: Socket,
+    wire: Box<dyn Wire>,
 }
 
 /// Actions.
 impl User {
     /// Connects to a machine that is running.
-    pub(super) fn connect(machine: usize, style: Style, scene: &mut Scene) -> Self {
-        let Style { own_queue, is_transactional, prefetch, is_global } = style;
-        let mut user = Self {
-            name: scene.ledger.new_actor(),
+    pub(super) fn connect(machine: usize, mut style: Style, scene: &mut Scene) -> Self {
+        style.is_link = scene.plan.clients.are_links && style.protocol == Protocol::Amqp091;
+        let name = scene.ledger.new_actor();
+        trace!(scene, "c{name} connects to {machine}: {:?} {:?}", style.protocol, style.transacted);
+        let node = scene.world.running(machine).unwrap();
+        let (socket, wire) = wire::connect(node, &style, scene.world.time_of(machine));
+        let mut line = Line { name, style, socket, wire };
+        Self {
             machine,
-            socket: Socket::open(
-                scene.world.running(machine).unwrap(),
-                scene.world.time_of(machine),
-            ),
-            own_queue,
+            own_queue: None,
             is_draining: false,
             is_closed: false,
-            prefetch,
-            is_global,
-            consumer: None,
-            get: None,
-            held: Vec::new(),
-            receipts: BTreeMap::new(),
-            unread_acks: Vec::new(),
-            queued_acks: Vec::new(),
-            publisher: 0,
-            is_transactional,
-            last_tag: 0,
-            unconfirmed: BTreeMap::new(),
-            is_ending_transaction: false,
+            publishing: Publishing::start(&mut line, scene),
+            consuming: Consuming::default(),
+            line,
             request: None,
             script: VecDeque::new(),
-        };
-        trace!(scene, "c{} connects to {machine}", user.name);
-        [CONSUMING, PUBLISHING, TOPOLOGY].into_iter().for_each(|it| user.open_channel(it, scene));
-        user
-    }
-
-    fn open_channel(&mut self, channel: u8, scene: &mut Scene) {
-        self.socket.method(channel, (20, 10), &[Arg::Name("")]);
-        if channel == CONSUMING {
-            let qos = [Arg::Long(0), Arg::Short(self.prefetch), Arg::Bits(self.is_global.into())];
-            self.socket.method(channel, (60, 10), &qos);
-        } else if channel == PUBLISHING {
-            (self.publisher, self.last_tag) = (scene.ledger.new_actor(), 0);
-            match self.is_transactional {
-                true => self.socket.method(channel, (90, 10), &[]),
-                false => self.socket.method(channel, (85, 10), &[Arg::Bits(0)]),
-            }
         }
     }
 
-    /// Returns whether the client may publish: the node reads, and no transaction is ending.
-    pub(super) fn can_publish(&self) -> bool {
-        !self.is_ending_transaction && !self.socket.is_blocked()
-    }
-
+    /// Publishes new messages, unless the client has to wait.
     pub(super) fn publish(&mut self, target: Target, n: usize, scene: &mut Scene) {
-        for _ in 0..n {
-            let may_be_transient =
-                scene.plan.has_transient_messages && !scene.ledger.is_delayed(target);
-            let is_persistent = !may_be_transient || scene.world.random.random();
-            let is_routed = |queue| scene.routes.is_certain(target, queue);
-            let number = scene.ledger.publish(self.publisher, target, is_persistent, is_routed);
-            self.send_message(number, target, is_persistent, scene);
+        if self.can_publish() && self.can_reach(target, &scene.plan) {
+            for _ in 0..n {
+                self.publishing.publish(&mut self.line, target, Table::new(), scene);
+            }
         }
     }
 
     /// Publishes an earlier message again, outside a transaction.
     pub(super) fn repeat(&mut self, number: usize, scene: &mut Scene) {
-        if !self.is_transactional {
-            let target = scene.ledger.repeat(number);
-            self.send_message(number, target, true, scene);
+        let is_plain = self.line.style.transacted == Transacted::Nothing;
+        if is_plain && self.can_reach(scene.ledger.target(number), &scene.plan) {
+            scene.ledger.repeat(number);
+            self.publishing.send(&mut self.line, number, Table::new(), scene);
         }
     }
 
-    fn send_message(&mut self, number: usize, to: Target, is_persistent: bool, scene: &mut Scene) {
-        let source;
-        let (exchange, key) = match to {
-            Target::Queue(queue) => ("", &*scene.plan.queues[queue].name),
-            Target::Exchange(exchange) => {
-                let plan = &scene.plan.exchanges[exchange];
-                source = super::forwarding::source_of(plan);
-                source.as_deref().map_or((&*plan.name, KEY), |queue| ("", queue))
-            }
+    /// Publishes a dead letter to its queue again, as a new message with the headers of its deaths,
+    /// and acknowledges it. Without a dead letter, the client starts to consume them.
+    pub(super) fn retry(&mut self, scene: &mut Scene) {
+        let Some(letter) = self.consuming.dead_letter() else {
+            return self.consume(DEAD, false, scene);
         };
-        trace!(scene, "c{} publishes {number} to '{exchange}' {key} {is_persistent}", self.name);
-        let address = [Arg::Short(0), Arg::Name(exchange), Arg::Name(key), Arg::Bits(0)];
-        self.socket.method(PUBLISHING, (60, 40), &address);
-        let mut headers = vec![("x-deduplication-header", (number as i32).into())];
-        if scene.plan.has_feature(Feature::Groups) {
-            headers.push((GROUP_HEADER, ((number % N_GROUPS) as i32).into()));
+        let first_death = letter.headers.get("x-first-death-queue").and_then(Value::as_str);
+        let source = first_death
+            .and_then(|name| scene.plan.index_of(name))
+            .expect("D9: a dead letter has no origin");
+        if self.can_publish() && scene.plan.shared_queues().contains(&source) {
+            let mut headers = letter.headers.clone();
+            headers.0.retain(|(name, _)| name.contains("-death"));
+            self.publishing.publish(&mut self.line, Target::Queue(source), headers, scene);
+            self.end_transaction(true, scene);
+            self.consuming.ack_dead_letter(&mut self.line, scene);
+            scene.reach(Milestone::Retry);
         }
-        if scene.ledger.is_delayed(to) {
-            headers.push(("x-delay", scene.world.random.random_range(1..1_500_i32).into()));
-        }
-        let (mode, priority) = (1 + u8::from(is_persistent), scene.world.random.random_range(0..4));
-        let has_priorities = scene.plan.queues.iter().all(|queue| queue.kind != Kind::Quorum);
-        let priority = if has_priorities { priority } else { 0 };
-        // A priority that a quorum queue sorts into another level than a classic queue does.
-        let priority = Arg::Bits(if scene.plan.changes_types { 4 } else { priority });
-        let (headers, body) = (table(&headers), scene.ledger.body(number));
-        let properties = [Arg::Table(&headers), Arg::Bits(mode), priority];
-        self.socket.content(PUBLISHING, 0x3800, &properties, body.as_bytes());
-        self.last_tag += 1;
-        self.unconfirmed.insert(self.last_tag, number);
     }
 
     /// Commits or rolls back the open transaction, if there is one.
     pub(super) fn end_transaction(&mut self, commits: bool, scene: &mut Scene) {
-        if !self.is_transactional || self.is_ending_transaction || self.unconfirmed.is_empty() {
-            return;
-        }
-        self.is_ending_transaction = true;
-        self.socket.method(PUBLISHING, (90, if commits { 20 } else { 30 }), &[]);
-        if !commits {
-            self.answer_publishes(u64::MAX, true, Outcome::RolledBack, scene);
+        if self.publishing.has_open_transaction(&self.line) {
+            self.publishing.end_transaction(&mut self.line, commits, scene);
         }
     }
 
-    /// Starts a consumer, unless there is one.
+    /// Starts a consumer, unless there is one. It reads a stream alone.
     pub(super) fn consume(&mut self, queue: usize, no_ack: bool, scene: &mut Scene) {
-        if self.consumer.is_some() || self.get.is_some() {
-            return;
+        if self.can_consume(queue, &scene.plan) {
+            let no_ack =
+                no_ack && !self.is_worker() && scene.plan.queues[queue].kind != Kind::Stream;
+            self.consuming.consume(&mut self.line, queue, no_ack, None, scene);
         }
-        let (plan, actor) = (&scene.plan.queues[queue], scene.ledger.new_actor());
-        let (no_ack, arguments) = match plan.kind {
-            Kind::Stream => (false, table(&[("x-stream-offset", "first".into())])),
-            _ if scene.plan.has_receipts => (no_ack, table(&[("x-receipts", true.into())])),
-            _ => (no_ack, Table::new()),
-        };
-        trace!(scene, "c{} consumes {}, no-ack: {no_ack}", self.name, plan.name);
-        let (tag, bits) = (actor.to_string(), Arg::Bits(u8::from(no_ack) << 1));
-        let consume =
-            [Arg::Short(0), Arg::Name(&plan.name), Arg::Name(&tag), bits, Arg::Table(&arguments)];
-        self.socket.method(CONSUMING, (60, 20), &consume);
-        let asked = (scene.routes.id(queue), scene.world.now);
-        self.consumer = Some(Consumer { actor, queue, asked, no_ack, phase: Phase::Starting });
+    }
+
+    /// Like [`Self::consume`], as a member of the group of its protocol.
+    pub(super) fn join_group(&mut self, stream: usize, scene: &mut Scene) {
+        if self.can_consume(stream, &scene.plan) {
+            let group = self.line.style.protocol.stream_group();
+            self.consuming.consume(&mut self.line, stream, false, group, scene);
+        }
     }
 
     pub(super) fn cancel(&mut self, scene: &mut Scene) {
-        let running = self.consumer.as_mut().filter(|it| it.phase == Phase::Running);
-        let Some(consumer) = running.filter(|_| self.get.is_none()) else { return };
-        trace!(scene, "c{} cancels", self.name);
-        consumer.phase = Phase::Cancelling;
-        consumer.end(scene);
-        let tag = consumer.actor.to_string();
-        self.socket.method(CONSUMING, (60, 30), &[Arg::Name(&tag), Arg::Bits(0)]);
-    }
-
-    pub(super) fn get(&mut self, queue: usize, no_ack: bool, scene: &mut Scene) {
-        let plan = &scene.plan.queues[queue];
-        if !self.is_calling() && plan.kind != Kind::Stream {
-            trace!(scene, "c{} gets from {}, no-ack: {no_ack}", self.name, plan.name);
-            let get = [Arg::Short(0), Arg::Name(&plan.name), Arg::Bits(no_ack.into())];
-            self.socket.method(CONSUMING, (60, 70), &get);
-            self.get = Some((queue, no_ack));
+        // The cancel could overtake the acks of an open commit.
+        if !self.publishing.is_ending_transaction() {
+            self.consuming.cancel(&mut self.line, scene);
         }
     }
 
-    /// Settles up to `n` random deliveries.
+    pub(super) fn get(&mut self, queue: usize, no_ack: bool, scene: &mut Scene) {
+        if self.is_amqp091() && !self.is_worker() && scene.plan.queues[queue].kind != Kind::Stream {
+            self.consuming.get(&mut self.line, queue, no_ack, scene);
+        }
+    }
+
+    /// Settles up to `n` deliveries. A worker only acknowledges, and commits that.
     pub(super) fn settle(&mut self, n: usize, how: Settled, scene: &mut Scene) {
-        for _ in 0..n.min(self.held.len()) {
-            let index = scene.world.random.random_range(0..self.held.len());
-            let (tag, (queue, number)) = self.held.swap_remove(index);
-            let plan = &scene.plan.queues[queue];
-            let only_acks = queue == DEAD || matches!(plan.kind, Kind::Stream | Kind::Exclusive);
-            let how = if only_acks { Settled::Ack } else { how };
-            trace!(scene, "c{} settles {number} of {} with {how:?}", self.name, plan.name);
-            let requeue = how == Settled::Requeue;
-            let (id, bits) = match how {
-                Settled::Ack => ((60, 80), 0),
-                Settled::Requeue if plan.has(Feature::RequeueLimit) => ((60, 120), 0b10),
-                Settled::Reject | Settled::Requeue => ((60, 90), requeue.into()),
-            };
-            let receipt = self.receipts.remove(&tag).filter(|_| how != Settled::Ack);
-            if let Some(receipt) = &receipt {
-                receipts::annotate(&mut self.socket, CONSUMING, receipt, number);
-            }
-            scene.ledger.annotated((queue, number), how, receipt.is_some());
-            self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(bits)]);
-            scene.ledger.settled((queue, number), how);
-            let acked = (how == Settled::Ack).then_some((queue, number));
-            self.unread_acks.extend(acked);
-            self.queued_acks.extend(acked.filter(|_| self.is_calling()));
+        if !self.is_worker() {
+            self.consuming.settle(&mut self.line, n, how, scene);
+        } else if how == Settled::Ack && n > 0 && self.has_work() {
+            self.consuming.stage_acks(&mut self.line, n, scene);
+            self.publishing.end_transaction(&mut self.line, true, scene);
         }
     }
 
     /// Forgets the deliveries that have a visibility timeout, without settling them.
     pub(super) fn leave_to_timeouts(&mut self, scene: &Scene) {
-        self.held.retain(|(_, (queue, _))| !scene.plan.queues[*queue].has(Feature::TimesOut));
+        // Only there does a timeout return the delivery's share of the prefetch limit.
+        if self.is_amqp091() && !self.line.style.is_link {
+            self.consuming.forget(|queue| scene.plan.queues[queue].has(Feature::TimesOut));
+        }
     }
 
     /// Sends requests one after another, unless others are still open.
     pub(super) fn request(&mut self, script: Vec<Request>, scene: &mut Scene) {
-        if self.request.is_none() {
+        if self.is_amqp091() && self.request.is_none() {
             self.script = script.into();
             self.next_request(scene);
         }
@@ -288,54 +172,124 @@ impl User {
 
     fn next_request(&mut self, scene: &mut Scene) {
         self.request = self.script.pop_front().map(|request| {
-            trace!(scene, "c{} requests {request:?}", self.name);
-            request.send(&mut self.socket, scene)
+            trace!(scene, "c{} requests {request:?}", self.line.name);
+            request.send(&mut self.line.socket, scene)
         });
     }
 
-    fn is_calling(&self) -> bool {
-        self.get.is_some() || self.consumer.as_ref().is_some_and(|it| it.phase != Phase::Running)
+    /// Stops or resumes reading. The messages of a no-ack consumer could be lost in its socket, so
+    /// such a client reads on.
+    pub(super) fn set_reading(&mut self, is_reading: bool, scene: &mut Scene) {
+        if is_reading != self.is_reading() && !self.consuming.is_no_ack() {
+            trace!(scene, "c{} reads: {is_reading}", self.line.name);
+            self.line.socket.set_reading(is_reading);
+        }
     }
 
-    /// Returns whether the client has a consumer on a queue.
-    pub(super) fn consumes(&self, queue: usize) -> bool {
-        self.consumer.as_ref().is_some_and(|consumer| consumer.queue == queue)
-    }
-
-    /// Returns whether the client can leave without a request whose outcome is then unknown.
-    pub(super) fn can_leave(&self) -> bool {
-        self.request.is_none() && self.get.is_none_or(|(_, no_ack)| !no_ack)
-    }
-
-    /// Describes the first thing that the client waits for.
-    pub(super) fn waits_for(&self) -> Option<&'static str> {
-        let all = [
-            (self.socket.is_blocked(), "the node to read"),
-            (!self.unconfirmed.is_empty() || self.is_ending_transaction, "a confirm"),
-            (self.is_calling(), "the response to a consume, cancel or get"),
-            (self.request.is_some(), "the response to a declare, bind, delete or purge"),
-        ];
-        all.into_iter().find_map(|(waits, what)| waits.then_some(what))
-    }
-
-    /// Ends the connection. The node notices unless it has crashed.
+    /// Resets the connection. The node notices unless it has crashed.
     pub(super) fn leave(mut self, scene: &mut Scene) {
-        trace!(scene, "c{} leaves", self.name);
-        self.forget_deliveries(scene);
-        self.unread_acks.iter().for_each(|acked| scene.ledger.ack_never_arrived(*acked));
-        self.own_queue.inspect(|queue| scene.routes.orphan(*queue));
+        trace!(scene, "c{} leaves", self.line.name);
+        self.end(scene);
         if scene.world.running(self.machine).is_some() {
-            self.socket.close(scene.world.time_of(self.machine));
+            self.line.socket.close(scene.world.time_of(self.machine));
         } else if let Some(request) = self.request {
             request.lost_with_its_node(scene);
         }
     }
 
-    fn forget_deliveries(&mut self, scene: &mut Scene) {
-        self.consumer.take().inspect(|consumer| _ = consumer.end(scene));
-        self.get = None;
-        self.receipts.clear();
-        self.held.drain(..).for_each(|(_, held)| scene.ledger.settled(held, Settled::Requeue));
+    /// Closes the connection in order. Returns the socket, in which the node can still read what
+    /// the client has written, the client's style, and the requests that have no response.
+    pub(super) fn give_up(mut self, scene: &mut Scene) -> (Socket, Style, Vec<Request>) {
+        trace!(scene, "c{} gives up", self.line.name);
+        self.end(scene);
+        if let Some(open) = self.request {
+            self.script.push_front(open.request);
+            scene.abandon(open);
+        }
+        (self.line.socket, self.line.style, self.script.into())
+    }
+
+    fn end(&mut self, scene: &mut Scene) {
+        self.consuming.lose_connection(scene);
+        if let Some(queue) = self.own_queue {
+            scene.routes.orphan(queue);
+        }
+    }
+}
+
+/// Questions.
+impl User {
+    fn is_amqp091(&self) -> bool {
+        self.line.style.protocol == Protocol::Amqp091
+    }
+
+    fn is_worker(&self) -> bool {
+        self.line.style.transacted == Transacted::PublishesAndAcks
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.line.socket.is_reading()
+    }
+
+    /// Returns whether the client is a worker that holds a delivery and can commit.
+    pub(super) fn has_work(&self) -> bool {
+        self.is_worker() && self.consuming.holds_any() && self.can_publish()
+    }
+
+    /// Returns whether the client may publish: the node reads, and no transaction is ending.
+    pub(super) fn can_publish(&self) -> bool {
+        !self.publishing.is_ending_transaction() && !self.line.socket.is_blocked()
+    }
+
+    pub(super) fn can_reach(&self, target: Target, plan: &Plan) -> bool {
+        let is_stream = |queue: usize| plan.queues[queue].kind == Kind::Stream;
+        match (self.line.style.protocol, target) {
+            (Protocol::Stream, Target::Queue(queue)) => is_stream(queue),
+            (Protocol::ServiceBus, Target::Queue(queue)) => !is_stream(queue),
+            (Protocol::Stream | Protocol::ServiceBus, Target::Exchange(_)) => false,
+            _ => true,
+        }
+    }
+
+    pub(super) fn can_consume(&self, queue: usize, plan: &Plan) -> bool {
+        if queue == DEAD {
+            return self.is_amqp091() && !self.is_worker();
+        }
+        // A refusal ends a STOMP subscription before the client can read the error.
+        let may_end_unseen =
+            self.line.style.protocol == Protocol::Stomp && plan.has_feature(Feature::Refuses);
+        if may_end_unseen && queue != plan.bystander_queue() {
+            return false;
+        }
+        let is_stream = plan.queues[queue].kind == Kind::Stream;
+        self.can_reach(Target::Queue(queue), plan) && !(is_stream && self.is_worker())
+    }
+
+    /// Returns whether the client has a consumer on a queue.
+    pub(super) fn consumes(&self, queue: usize) -> bool {
+        self.consuming.queue() == Some(queue)
+    }
+
+    /// Returns whether the client can leave without an operation whose outcome is then unknown.
+    pub(super) fn can_leave(&self) -> bool {
+        self.request.is_none() && !self.consuming.has_no_ack_get()
+    }
+
+    /// Returns whether the client waits for the node, and loses no message if it stops that.
+    pub(super) fn can_give_up(&self) -> bool {
+        self.waits_for().is_some() && self.own_queue.is_none() && !self.consuming.is_no_ack()
+    }
+
+    /// Describes the first thing that the client waits for.
+    pub(super) fn waits_for(&self) -> Option<&'static str> {
+        let all = [
+            (self.line.socket.is_blocked(), "the node to read"),
+            (self.line.wire.has_backlog(), "permission to send"),
+            (self.publishing.is_waiting(), "a confirm"),
+            (self.consuming.is_calling(), "the response to a consume, cancel or get"),
+            (self.request.is_some(), "the response to a declare, bind, delete or purge"),
+        ];
+        all.into_iter().find_map(|(waits, what)| waits.then_some(what))
     }
 }
 
@@ -343,22 +297,23 @@ impl User {
 impl User {
     /// Runs the connection if it is due. Returns whether it was.
     pub(super) fn poll(&mut self, scene: &mut Scene) -> bool {
-        if !self.socket.is_due(scene.world.time_of(self.machine)) {
+        let now = scene.world.time_of(self.machine);
+        if !self.line.socket.is_due(now) {
             return false;
         }
-        let output = self.socket.poll(scene.world.time_of(self.machine));
-        if !self.socket.is_blocked() {
-            self.unread_acks.clear();
+        let is_open = self.line.socket.poll(now);
+        let is_read = !self.line.socket.is_blocked();
+        for event in self.line.wire.receive(&mut self.line.socket) {
+            self.handle(event, scene);
         }
-        if !self.is_calling() {
-            self.queued_acks.clear();
+        if !is_open && !self.is_closed {
+            self.handle(Event::Closed(Closure::Outage, "without a reason".to_owned()), scene);
         }
-        if output.is_none() {
-            assert!(!scene.ledger.is_calm_since(scene.world.now), "L1: a connection is dropped");
-            self.is_closed = true;
+        if self.is_closed {
+            return true;
         }
-        for incoming in output.unwrap_or_default() {
-            self.receive(incoming, scene);
+        if is_read {
+            self.consuming.note_input_is_read();
         }
         if self.is_draining {
             self.settle(usize::MAX, Settled::Ack, scene);
@@ -366,160 +321,70 @@ impl User {
         true
     }
 
-    fn receive(&mut self, mut method: Incoming, scene: &mut Scene) {
-        match (method.channel, method.id) {
-            (_, (20, 11) | (60, 11) | (85, 11) | (90, 11)) => {}
-            (0, (10, 50)) => {
-                let (code, text) = (method.number(2), method.name());
-                trace!(scene, "c{} is closed: {text}", self.name);
+    fn handle(&mut self, event: Event, scene: &mut Scene) {
+        let line = &mut self.line;
+        match event {
+            Event::Answered(number, outcome) => {
+                self.publishing.answered(line, number, outcome, scene)
+            }
+            Event::TransactionEnded(outcome) => {
+                self.publishing.transaction_ended(line, outcome, scene);
+                self.consuming.transaction_ended(outcome, scene);
+                // Its deliveries may be in any state, so a worker starts anew.
+                self.is_closed |= outcome == Outcome::CommitFailed && self.is_worker();
+            }
+            Event::PublishingFailed => {
+                trace!(scene, "c{} loses its channel for publishes", line.name);
+                self.publishing = Publishing::start(line, scene);
+            }
+            Event::ConsumerStarted => self.consuming.started(scene),
+            Event::ConsumerEnded => {
+                self.consuming.ended();
+                // The locks of a Service Bus receiver outlast its link, but not its connection.
+                self.is_closed |= line.style.protocol == Protocol::ServiceBus;
+            }
+            Event::ConsumerCancelled => self.consuming.cancelled(line, scene),
+            Event::TurnEnded => self.consuming.drop_deliveries(scene),
+            Event::ConsumingFailed => {
+                trace!(scene, "c{} loses its channel for deliveries", line.name);
+                self.consuming.lose_channel(scene);
+            }
+            Event::Delivered(delivery) => {
+                self.consuming.delivered(line, self.machine, delivery, scene)
+            }
+            Event::Got(delivery) => self.consuming.got(line, delivery, scene),
+            Event::Response(response) => {
+                let request = self.request.take().expect("O4: a response without a request");
+                trace!(
+                    scene,
+                    "c{} gets {:?}",
+                    line.name,
+                    response.as_ref().map(|method| method.id)
+                );
+                match response {
+                    Ok(method) => {
+                        request.answered(self.machine, method.arguments, scene);
+                        self.next_request(scene);
+                    }
+                    Err(text) => request.refused(&text, scene),
+                }
+            }
+            Event::Closed(closure, text) => {
+                trace!(scene, "c{} is closed: {text}", line.name);
                 let is_calm = scene.ledger.is_calm_since(scene.world.now);
+                let has_reason = match closure {
+                    Closure::Missing => true,
+                    Closure::Refusal => !is_calm || scene.plan.has_feature(Feature::Refuses),
+                    Closure::Outage => !is_calm,
+                    Closure::Other => false,
+                };
                 assert!(
-                    matches!(code, 320 | 541) && !is_calm,
-                    "L1: a connection is closed: {text}"
+                    has_reason,
+                    "L1: a connection of {:?} is closed: {text}",
+                    line.style.protocol
                 );
                 self.is_closed = true;
             }
-            (channel, (20, 40)) => self.channel_closed(channel, method, scene),
-            (PUBLISHING, (60, id @ (80 | 120))) => {
-                let (tag, is_multiple) = (method.number(8), method.number(1) & 1 == 1);
-                assert!(self.unconfirmed.contains_key(&tag), "O4: a confirm without a publish");
-                let outcome = if id == 80 { Outcome::Confirmed } else { Outcome::Refused };
-                self.answer_publishes(tag, is_multiple, outcome, scene);
-            }
-            (PUBLISHING, (90, 21 | 31)) => {
-                assert!(std::mem::take(&mut self.is_ending_transaction), "O4: an unasked commit");
-                self.answer_publishes(u64::MAX, true, Outcome::Confirmed, scene);
-            }
-            (CONSUMING, _) => self.receive_consuming(method, scene),
-            (TOPOLOGY, _) => {
-                trace!(scene, "c{} gets the response {:?}", self.name, method.id);
-                let request = self.request.take().expect("O4: a response without a request");
-                request.answered(self.machine, method, scene);
-                self.next_request(scene);
-            }
-            (channel, id) => panic!("an unexpected method {id:?} on channel {channel}"),
         }
-    }
-
-    fn receive_consuming(&mut self, mut method: Incoming, scene: &mut Scene) {
-        const UNASKED: &str = "O4: a response or delivery without a request";
-        match method.id {
-            (60, 21) => {
-                let consumer = self.consumer.as_mut().expect(UNASKED);
-                let (queue, (id, asked_at)) = (consumer.queue, consumer.asked);
-                consumer.phase = Phase::Running;
-                if id.is_some() && id == scene.routes.id(queue) {
-                    scene.routes.consumer_started(queue, consumer.actor, asked_at);
-                }
-            }
-            (60, 30) => {
-                trace!(scene, "c{} is cancelled", self.name);
-                let running = self.consumer.take_if(|it| it.phase == Phase::Running);
-                if let Some(consumer) = running.filter(|consumer| consumer.end(scene)) {
-                    let is_calm = scene.ledger.is_calm_since(consumer.asked.1);
-                    let exists = consumer.asked.0.is_some_and(|id| scene.exists(id));
-                    assert!(!is_calm || !exists, "O5: a consumer is cancelled without a reason");
-                }
-            }
-            (60, 31) => _ = self.consumer.take().expect(UNASKED),
-            (60, 60) => {
-                let consumer = self.consumer.as_ref().expect(UNASKED);
-                let (queue, actor, no_ack) = (consumer.queue, consumer.actor, consumer.no_ack);
-                assert_eq!(method.name(), actor.to_string(), "{UNASKED}");
-                if consumer.phase == Phase::Running {
-                    scene.ledger.served(queue, actor);
-                }
-                self.receive_message(method, (queue, no_ack), Some(actor), scene);
-            }
-            (60, 71) => {
-                let get = self.get.take().expect(UNASKED);
-                self.receive_message(method, get, None, scene);
-            }
-            (60, 72) => _ = self.get.take().expect(UNASKED),
-            id => panic!("an unexpected method {id:?}"),
-        }
-    }
-
-    fn receive_message(
-        &mut self,
-        mut method: Incoming,
-        (queue, no_ack): (usize, bool),
-        consumer: Option<Actor>,
-        scene: &mut Scene,
-    ) {
-        let (tag, is_redelivered) = (method.number(8), method.number(1) == 1);
-        let (number, name) = (scene.ledger.number(&method.body), &scene.plan.queues[queue].name);
-        trace!(
-            scene,
-            "c{} receives {number} from {name}, redelivered: {is_redelivered}", self.name
-        );
-        if queue == DEAD {
-            let (_exchange, key) = (method.name(), method.name());
-            let source = scene.plan.queues.iter().position(|queue| queue.name == key).unwrap();
-            let reasons = [
-                ("rejected", Death::Rejected),
-                ("expired", Death::Expired),
-                ("maxlen", Death::Overflowed),
-                ("delivery_limit", Death::DeliveryLimit),
-            ];
-            let reason = reasons.iter().find(|(reason, _)| method.mentions(reason));
-            let death = reason.expect("an x-death header").1;
-            scene.ledger.died((source, number), death);
-            let has_reason = method.mentions("x-dead-letter-reason");
-            let is_own = method.mentions(&receipts::reason(number));
-            assert_eq!(has_reason, is_own, "D11: {number} has the reason of another message");
-            scene.ledger.check_reason((source, number), death, has_reason);
-        } else {
-            let running = self.consumer.as_ref().is_some_and(|it| it.phase == Phase::Running);
-            let hold = Hold { since: scene.world.now, consumer: consumer.filter(|_| running) };
-            scene.ledger.check_group((queue, number));
-            scene.ledger.delivered((queue, number), hold, is_redelivered);
-        }
-        if no_ack {
-            scene.ledger.settled((queue, number), Settled::Ack);
-        } else {
-            self.held.push((tag, (queue, number)));
-            self.receipts.extend(receipts::receipt_of(&method).map(|receipt| (tag, receipt)));
-        }
-    }
-
-    fn answer_publishes(&mut self, tag: u64, is_multiple: bool, how: Outcome, scene: &mut Scene) {
-        let tags = if is_multiple { 0..=tag } else { tag..=tag };
-        for (_, number) in self.unconfirmed.extract_if(tags, |_, _| true) {
-            trace!(scene, "{number} is {how:?}");
-            scene.ledger.answered(number, how);
-        }
-    }
-
-    fn channel_closed(&mut self, channel: u8, mut method: Incoming, scene: &mut Scene) {
-        let (code, text) = (method.number(2), method.name());
-        trace!(scene, "c{} loses channel {channel}: {text}", self.name);
-        let is_expected = match code {
-            404 | 405 => true,
-            406 => ["in use", "not empty", "partial tx"].iter().any(|it| text.contains(it)),
-            _ => false,
-        };
-        assert!(is_expected, "L1: a channel is closed: {text}");
-        match channel {
-            CONSUMING => {
-                self.queued_acks.drain(..).for_each(|acked| scene.ledger.ack_never_arrived(acked));
-                self.forget_deliveries(scene);
-            }
-            PUBLISHING => (self.unconfirmed, self.is_ending_transaction) = Default::default(),
-            _ => {
-                let request = self.request.take().expect("O4: a response without a request");
-                request.refused(&text, scene);
-            }
-        }
-        self.socket.method(channel, (20, 41), &[]);
-        self.open_channel(channel, scene);
-    }
-}
-
-impl Consumer {
-    /// Tells the checkers that the consumer is ending. Returns whether its queue still exists.
-    fn end(&self, scene: &mut Scene) -> bool {
-        scene.ledger.consumer_ended(self.queue, self.actor);
-        scene.routes.consumer_ended(self.queue, self.actor)
     }
 }

@@ -7,12 +7,15 @@ use std::sync::Arc;
 use leveret_cluster::ids::{Incarnation, NodeId, Position};
 use leveret_cluster::limits::Limits;
 use leveret_cluster::liveness::LEASE_MS;
+use leveret_engine::drops::DropSite;
 use leveret_engine::{BindingSpec, Destination, QueueId, Table};
+use leveret_frontend::memory::MemoryUse;
 
-use super::Scene;
+use super::coverage::Milestone;
 use super::ledger::Target;
 use super::plan::Kind;
 use super::user::KEY;
+use super::{Scene, trace};
 use crate::node::Node;
 use crate::state::{Leads, QueueCell};
 
@@ -25,6 +28,10 @@ const NODE_TIMERS_MAX: usize = 7;
 
 /// The time after which a node nacks the publishes to a queue that it cannot use, in milliseconds.
 const REFUSED_AFTER_MS: u64 = 60_000;
+
+/// All uses of the memory budget.
+pub(super) const MEMORY_USES: [MemoryUse; 4] =
+    [MemoryUse::Uploads, MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Output];
 
 #[derive(Default)]
 pub(super) struct Watch {
@@ -83,7 +90,7 @@ impl Watch {
             {
                 match scene.index_of(id) {
                     Some(queue) => scene.ledger.leader_moved(queue),
-                    None => scene.ledger.delays_interrupted(),
+                    None => scene.ledger.moves_interrupted(),
                 }
             }
             let process = |node| Some((node, scene.world.metadata().node(node)?.incarnation));
@@ -138,6 +145,7 @@ impl Watch {
         if scene.world.survives_crash(machine, 0) {
             self.synced_at.insert(machine, scene.world.now);
         }
+        note_drops(&node, scene);
         let (mut log_bytes, cells) = (0, node.state().queues().all());
         for cell in &cells {
             log_bytes += self.check_replica(machine, cell, scene);
@@ -147,6 +155,11 @@ impl Watch {
             *peak = log_bytes;
             let ever = self.log_bytes_ever.entry(machine).or_default();
             *ever = log_bytes.max(*ever);
+        }
+        if let Some(limits) = scene.plan.resources.budget {
+            let held: usize = MEMORY_USES.iter().map(|it| node.memory().used_for(*it)).sum();
+            let max = limits.total + limits.overdraft;
+            assert!(held <= max, "M1: machine {machine} holds {held} bytes with a budget of {max}");
         }
         let n_timers = node.state().timers().len();
         assert!(
@@ -166,7 +179,7 @@ impl Watch {
             if cell.is_deleting() {
                 scene.routes.doubt_queue(queue, &mut scene.ledger);
             }
-            if scene.plan.has_transient_messages && n_replicas(&node, id) <= 1 {
+            if scene.plan.clients.has_transient_messages && n_replicas(&node, id) <= 1 {
                 self.single_until.insert(queue, scene.world.now);
             }
         }
@@ -305,6 +318,7 @@ impl Watch {
             *peak = bytes.max(*peak);
         }
         let node = Arc::clone(scene.world.node(machine).unwrap());
+        note_drops(&node, scene);
         let inherited = self.n_waiting_at_crash.entry(machine).or_default();
         *inherited = n_groups_waiting(machine, &node, scene).max(*inherited);
         for cell in node.state().queues().all() {
@@ -363,6 +377,19 @@ impl Watch {
             }
         }
         scene.look_for_deletions();
+    }
+}
+
+/// Tells the ledger about the drops that a node has counted since the last call.
+fn note_drops(node: &Node, scene: &mut Scene) {
+    for (dropped, _) in std::mem::take(&mut *node.stats().drops().history.lock()) {
+        trace!(scene, "{dropped:?}");
+        if let DropSite::Queue(name) = &dropped.site
+            && let Some(queue) = scene.plan.index_of(name)
+        {
+            scene.ledger.dropped(queue, dropped.cause, dropped.n);
+            scene.reach(Milestone::Drop(dropped.cause));
+        }
     }
 }
 

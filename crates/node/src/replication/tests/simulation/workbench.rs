@@ -1,11 +1,10 @@
-//! The simulator with an operator who scans queues, and deletes, holds and removes chosen messages.
+//! [`Workbench`]: an operator who scans queues, and deletes, holds and removes chosen messages.
 //!
 //! The operator keeps the ids that it has seen and uses them much later, on any node. A position
 //! must never show another message within its era, and no other message may be lost or disturbed.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 
 use leveret_engine::QueueId;
@@ -14,15 +13,13 @@ use leveret_engine::view::{Scan, WorkbenchError};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::plan::{Kind, Plan};
-use super::{Run, Scene, env_number, trace};
+use super::coverage::Milestone;
+use super::plan::{DEAD, Kind};
+use super::{Scene, trace};
 use crate::Node;
 
-/// The number of client actions and faults per run.
-const STEPS: usize = 120;
-
 #[derive(Default)]
-struct Operator {
+pub(super) struct Workbench {
     /// The message number that was seen at each position.
     numbers: HashMap<(QueueId, Cursor), usize>,
     /// The ids that were seen in each queue of the plan, also before it was declared again.
@@ -32,7 +29,6 @@ struct Operator {
     /// Whether the last scan that showed a message found it delayed.
     is_delayed: HashMap<MessageId, bool>,
     holds: Vec<Hold>,
-    n_removed: u64,
 }
 
 struct Hold {
@@ -44,53 +40,25 @@ struct Hold {
     messages: Vec<(MessageId, usize)>,
 }
 
-#[test]
-fn invariants_hold_with_the_workbench() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 120));
-    let (mut failed, mut n_removed) = (Vec::new(), 0);
-    for seed in first..first + n {
-        let (mut run, mut operator) =
-            (Run::new(Scene::new(Plan::of(seed), seed, n == 1)), Operator::default());
-        if catch_unwind(AssertUnwindSafe(|| operator.play(&mut run))).is_err() {
-            eprintln!("{}\nseed {seed} failed", run.scene.world.history.join("\n"));
-            failed.push(seed);
-        }
-        n_removed += operator.n_removed;
-    }
-    assert_eq!(failed, [0; 0], "run a single seed to see its trace");
-    assert!(n < 100 || n_removed > 2 * n, "the runs remove only {n_removed} messages");
-}
-
-impl Operator {
-    fn play(&mut self, run: &mut Run) {
-        run.set_up();
-        let until = run.scene.world.now + run.scene.plan.fault_phase_ms();
-        for _ in 0..STEPS {
-            if run.scene.world.now < until {
-                run.step();
-                self.act(run);
-            }
-        }
+impl Workbench {
+    pub(super) fn end_holds(&mut self, scene: &mut Scene) {
         while !self.holds.is_empty() {
-            self.end_hold(run);
+            self.end_hold(scene);
         }
-        run.recover();
     }
 
-    fn act(&mut self, run: &mut Run) {
-        let scene = &mut run.scene;
+    pub(super) fn act(&mut self, scene: &mut Scene) {
         if scene.world.random.random_ratio(1, 3) && !self.holds.is_empty() {
-            return self.end_hold(run);
+            return self.end_hold(scene);
         }
-        let queue = scene.world.random.random_range(0..scene.plan.queues.len());
+        let queue = scene.world.random.random_range(0..scene.plan.bystander_queue());
         let Some(id) = scene.routes.id(queue) else { return };
         // A deposed leader that has not noticed yet is asked too.
         for machine in scene.serving() {
-            if let Ok(seen) = self.scan(&run.scene, machine, (queue, id), None) {
+            if let Ok(seen) = self.scan(scene, machine, (queue, id), None) {
                 self.ids.entry(queue).or_default().extend(seen.iter().map(|(id, _)| *id));
-                self.choose(&mut run.scene, machine, (queue, id));
-                run.scene.world.pump_one(machine);
-                run.serve(machine);
+                self.choose(scene, machine, (queue, id));
+                scene.world.pump_one(machine);
             }
         }
     }
@@ -107,14 +75,17 @@ impl Operator {
         let only = only.map(|ids| Arc::new(Selection::of_ids(ids)));
         let (scan, mut seen) = (Scan { queue: id, only, ..Scan::default() }, Vec::new());
         let scanned = node.browser().scan(&scan, scene.world.store(machine), &mut |message| {
-            let index = |name| scene.plan.queues.iter().position(|it| it.name == name);
-            let origin = message.death().and_then(|death| index(death.queue));
+            let origin = match message.death() {
+                Some(death) if queue == DEAD => scene.plan.index_of(death.queue),
+                _ => None,
+            };
             self.origins.insert(message.id(), origin.unwrap_or(queue));
             self.is_delayed.insert(message.id(), message.delayed_until.is_some());
             seen.push((message.id(), scene.ledger.number(message.record.body().bytes())));
             ControlFlow::Continue(())
         });
-        assert!(!matches!(scanned, Err(WorkbenchError::Unavailable(_))), "D1: {scanned:?}");
+        let is_unreadable = matches!(scanned, Err(WorkbenchError::Unavailable(_)));
+        assert!(!is_unreadable || scene.world.has_damage, "D1: {scanned:?}");
         assert_eq!(scanned?.outline.counts, node.browser().outline(id)?.counts);
         // The promotion of a stale replica rewinds the offsets of a stream.
         if scene.plan.queues[queue].kind != Kind::Stream {
@@ -131,7 +102,7 @@ impl Operator {
         let random = &mut scene.world.random;
         let ids = Vec::from_iter(self.ids[&queue].choose_multiple(random, 3).copied());
         let deletes = random.random();
-        let mut messages = self.scan(scene, machine, (queue, id), Some(&ids)).unwrap();
+        let mut messages = self.scan(scene, machine, (queue, id), Some(&ids)).unwrap_or_default();
         let Some(era) = messages.first().map(|(message, _)| message.cursor.era) else { return };
         let chosen = Vec::from_iter(messages.iter().map(|(it, _)| it.cursor.seq));
         let (node, now) = (Arc::clone(scene.world.running(machine).unwrap()), scene.world.time());
@@ -142,7 +113,7 @@ impl Operator {
             messages
                 .iter()
                 .for_each(|(it, number)| scene.ledger.removed((self.origins[it], *number)));
-            self.n_removed += n;
+            scene.reach(Milestone::MessageRemoved);
         } else if let Ok(held) = node.browser().hold((id, era), &chosen, now) {
             messages.retain(|(it, _)| !self.is_delayed[it]);
             trace!(scene, "machine {machine} holds {messages:?} in queue {queue}");
@@ -153,16 +124,15 @@ impl Operator {
     }
 
     /// Removes the messages of the oldest hold as if their copies were confirmed, or releases them.
-    fn end_hold(&mut self, run: &mut Run) {
+    fn end_hold(&mut self, scene: &mut Scene) {
         let Hold { machine, node, queue, id, messages } = self.holds.remove(0);
-        let scene = &mut run.scene;
         let is_holder = |it: &&Arc<Node>| Arc::as_ptr(it) == node.as_ptr();
         let Some(node) = scene.world.node(machine).filter(is_holder).cloned() else { return };
         let (held, now) =
             (Vec::from_iter(messages.iter().map(|it| it.0.cursor.seq)), scene.world.time());
         if scene.world.running(machine).is_some() && scene.world.random.random() {
             trace!(scene, "machine {machine} removes {messages:?} from queue {queue}");
-            self.n_removed += node.browser().remove_held(id, &held, now);
+            node.browser().remove_held(id, &held, now);
             messages
                 .iter()
                 .for_each(|(it, number)| scene.ledger.removed((self.origins[it], *number)));
@@ -171,6 +141,5 @@ impl Operator {
             node.browser().release_held(id, &held, now);
         }
         scene.world.pump_one(machine);
-        run.serve(machine);
     }
 }

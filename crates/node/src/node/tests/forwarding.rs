@@ -1,4 +1,4 @@
-//! The conservation of messages that are forwarded, or scheduled on a topic.
+//! Messages that are forwarded, or scheduled on a topic, under random faults.
 //!
 //! ```text
 //!  source ──▶ relay ──▶ topic ──▶ short, long
@@ -18,9 +18,8 @@ use leveret_engine::{ConfirmOutcome, QueueId, Settlement, Value};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::env_number;
 use crate::testing::amqp::{bind, exchange, table};
-use crate::testing::{Client, World, bodies, get_content};
+use crate::testing::{Client, World, bodies, get_content, seeds};
 
 const STEPS: usize = 60;
 
@@ -51,9 +50,8 @@ struct Run {
 
 #[test]
 fn forwarded_and_scheduled_messages_can_be_found_and_reach_every_subscription() {
-    let first = env_number("LEVERET_SEED", 0);
     let mut n_confirmed = 0;
-    for seed in first..first + env_number("LEVERET_SEEDS", 20) {
+    for seed in seeds(20) {
         eprintln!("seed {seed}");
         let mut run = Run::new(seed);
         for _ in 0..STEPS {

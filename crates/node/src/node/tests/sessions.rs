@@ -1,4 +1,4 @@
-//! The conservation of a queue with sessions, which the AMQP 0-9-1 workers cannot consume.
+//! A queue with sessions, under random faults.
 //!
 //! Receivers come and go on three nodes while leaders move, connections reset and nodes crash. No
 //! session may have two owners, no message may overtake an earlier one of its session, and every
@@ -10,8 +10,7 @@ use leveret_engine::session::SessionClaim;
 use leveret_engine::{ConfirmOutcome, QueueId};
 use rand::Rng;
 
-use super::env_number;
-use crate::testing::{Client, Receiver, World, declare_with_sessions, send_to_session};
+use crate::testing::{Client, Receiver, World, declare_with_sessions, seeds, send_to_session};
 
 const SESSIONS: [&str; 3] = ["a", "b", "c"];
 const STEPS: usize = 80;
@@ -29,9 +28,8 @@ struct Run {
 
 #[test]
 fn sessions_keep_one_owner_their_order_and_their_messages() {
-    let first = env_number("LEVERET_SEED", 0);
     let mut n_acked = 0;
-    for seed in first..first + env_number("LEVERET_SEEDS", 20) {
+    for seed in seeds(20) {
         eprintln!("seed {seed}");
         let mut world = World::new(3, seed);
         let queue = declare_with_sessions(&mut world);

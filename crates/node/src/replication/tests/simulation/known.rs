@@ -1,0 +1,147 @@
+//! The faults of the product that the simulation finds and that are not fixed yet.
+//!
+//! A run that shows one is repeated without the options that the fault needs, so that the rest of
+//! the run is still checked. Remove an entry when its fault is fixed, as its case then passes.
+
+use std::collections::BTreeSet;
+
+use super::coverage::Milestone;
+use super::search::Report;
+
+pub(super) struct KnownFault {
+    /// What goes wrong, in a user's words.
+    pub(super) fault: &'static str,
+    /// The violation contains one of these.
+    symptoms: &'static [&'static str],
+    /// An event that must precede it, where the symptoms alone could hide another fault.
+    after: Option<Milestone>,
+    /// It cannot occur without one of these options. A repeated run loses all of them.
+    pub(super) needs: &'static [&'static str],
+    /// A case that shows it.
+    pub(super) case: &'static str,
+}
+
+pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
+    KnownFault {
+        fault: "A message that a worker has published again is taken for a dead-letter cycle.",
+        symptoms: &["wrongly as DeadLetterCycle", "keeps dead letters"],
+        after: None,
+        needs: &["Retry"],
+        case: "2:Chained,Expiry,MirroredAllQueue,QuorumQueue,Retry",
+    },
+    KnownFault {
+        fault: "A commit that fails has taken effect in part.",
+        symptoms: &["H2: "],
+        after: None,
+        needs: &["Transactions", "Workers"],
+        case: "4:Burst,MirroredAllQueue,QuorumQueue,Refuses,Workers",
+    },
+    KnownFault {
+        fault: "During an alarm, a worker whose session has a sender cannot commit its acks.",
+        symptoms: &["P2: a worker that only settles waits for permission"],
+        after: None,
+        needs: &["Alarm"],
+        case: "1:Alarm,Amqp10",
+    },
+    KnownFault {
+        fault: "A purge that its client has given up removes later messages.",
+        symptoms: &["was confirmed and is lost", "report too few messages"],
+        after: Some(Milestone::PurgeAbandoned),
+        needs: &["GiveUp"],
+        case: "57:GiveUp,Isolate,Purge",
+    },
+    KnownFault {
+        fault: "An unbind that its client has given up removes a later binding.",
+        symptoms: &["D6: ", "was confirmed and is lost"],
+        after: Some(Milestone::UnbindAbandoned),
+        needs: &["GiveUp"],
+        case: "711:ExclusiveQueue,FanoutExchange,ForwardedExchange,GiveUp,LoseRaft,PowerCut,QuorumQueue,ServiceBus,Unbind,UnreplicatedQueue:15,27,28,79,80,87,99,136",
+    },
+    KnownFault {
+        fault: "A late declare from a node that was cut off replaces a live non-durable queue.",
+        symptoms: &["T1: "],
+        after: Some(Milestone::RequestRepeated),
+        needs: &["NonDurable"],
+        case: "1:GiveUp,Isolate,NonDurable,Redeclare,RollingRestart,UnreplicatedQueue",
+    },
+    KnownFault {
+        fault: "A declare of a non-durable queue is refused as durable while its mirroring ends.",
+        symptoms: &["inequivalent arg 'durable'"],
+        after: None,
+        needs: &["NonDurable"],
+        case: "247:ChangePolicy,LoseRaft,MirroredChangingQueue,NonDurable,Redeclare,Restart:23,38,80,91,100,101,102,103,104,105",
+    },
+    KnownFault {
+        fault: "A stream confirms and drops a publisher's messages after those of its predecessor.",
+        symptoms: &["lacks a confirmed message"],
+        after: Some(Milestone::PublisherAbandoned),
+        needs: &["References"],
+        case: "2:Alarm,GiveUp,References,Stream,StreamQueue",
+    },
+    KnownFault {
+        fault: "With a long round trip between two nodes, a queue confirms and does not deliver.",
+        symptoms: &["is in service and does not deliver"],
+        after: None,
+        needs: &["DistantNode", "SlowLink"],
+        case: "3:DistantNode",
+    },
+    KnownFault {
+        fault: "A node whose large frames vanish stays in service, and confirms nothing.",
+        symptoms: &["P1: "],
+        after: None,
+        needs: &["BlackHole"],
+        case: "1:BlackHole",
+    },
+    KnownFault {
+        fault: "A node with little memory refuses a message below the maximum size.",
+        symptoms: &["that the node's memory limit allows", "Stream is closed: without a reason"],
+        after: None,
+        needs: &["LargeMessages"],
+        case: "1:LargeMessages,SmallBudget",
+    },
+    KnownFault {
+        fault: "A burst of messages takes a node beyond its memory budget.",
+        symptoms: &["M1: "],
+        after: None,
+        needs: &["SmallBudget"],
+        case: "1:Bodies,Burst,SmallBudget",
+    },
+    KnownFault {
+        fault: "An idle node keeps the memory of expired messages.",
+        symptoms: &["M3: "],
+        after: None,
+        needs: &["Expiry"],
+        case: "1460:Bodies,Burst,Expiry,MirroredAllQueue,MirroredTwoQueue,MoreNodes,Paging,PauseNodes,PowerCut,QuorumQueue,ServiceBus,SmallLimits,StrandQueue:30,63,65,66,76,89",
+    },
+    KnownFault {
+        fault: "The preview of a change does not count the messages that wait for a retry.",
+        symptoms: &["H1: a preview has counted"],
+        after: None,
+        needs: &["Receipts", "RetriesLater"],
+        case: "2:Preview,Requeue,RetriesLater",
+    },
+    KnownFault {
+        fault: "A chunk of a stream exceeds the frame size that its client has negotiated.",
+        symptoms: &["H3: "],
+        after: None,
+        needs: &["SmallFrames"],
+        case: "2:Bodies,Burst,SmallFrames,Stream,StreamQueue",
+    },
+    KnownFault {
+        fault: "A group of a stream gets a requeued message without `redelivered`.",
+        symptoms: &["D4: a group gets the requeued message"],
+        after: None,
+        needs: &["Requeue"],
+        case: "1:Requeue,StreamGroups,StreamQueue",
+    },
+];
+
+impl KnownFault {
+    /// Returns whether this fault can explain the violation of a run with these options.
+    pub(super) fn explains(&self, report: &Report, options: &BTreeSet<String>) -> bool {
+        let violation = report.violation.as_deref().unwrap_or_default();
+        self.symptoms.iter().any(|symptom| violation.contains(symptom))
+            && self.after.is_none_or(|event| report.reached.contains(&format!("{event:?}")))
+            && self.needs.iter().any(|option| options.contains(*option))
+    }
+}

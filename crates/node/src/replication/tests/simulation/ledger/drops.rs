@@ -1,0 +1,163 @@
+//! [`Drops`]: pairs the messages that are gone with the removals that the broker has reported.
+//!
+//! A report names a queue, a cause and a time, but no message. Every promised message must have
+//! ended at a client or have a report of its own (D1), and every report needs a message (D15).
+
+use leveret_engine::drops::DropCause;
+
+use super::causes::Causes;
+use super::matching::first_unmatched;
+use super::{Death, Outcome};
+use crate::replication::tests::simulation::plan::{DEAD, Feature};
+
+#[derive(Default)]
+pub(super) struct Drops {
+    /// One for each message.
+    reports: Vec<Report>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Report {
+    pub(super) queue: usize,
+    pub(super) cause: DropCause,
+    pub(super) at: u64,
+}
+
+/// A queue and a message in it.
+type Place = (usize, usize);
+
+impl Drops {
+    pub(super) fn add(&mut self, report: Report, n: u64) {
+        self.reports.extend((0..n).map(|_| report));
+    }
+
+    /// Checks that the settings justify every drop. Only a fault or a new leader counts one twice.
+    pub(super) fn check_reports(&self, causes: Causes<'_>) -> Result<(), String> {
+        let n_messages = causes.messages.len();
+        let is_calm =
+            causes.disturbed_until == 0 && causes.queues.iter().all(|it| it.moves.is_empty());
+        for queue in 0..causes.queues.len() {
+            let is_checked = |it: &&Report| it.queue == queue && it.cause != DropCause::Purged;
+            let own = Vec::from_iter(self.reports.iter().filter(is_checked));
+            let fits = |report: usize, number| own[report].fits(number, causes);
+            let may_repeat = |number: usize| {
+                let message = &causes.messages[number];
+                !is_calm || message.is_repeated || message.fates[queue].may_repeat
+            };
+            // An ack may follow the visibility timeout of its delivery.
+            let keeps_acks = !causes.plan.queues[queue].has(Feature::TimesOut);
+            let is_acked =
+                |number: usize| keeps_acks && causes.messages[number].fates[queue].acked.is_some();
+            let single =
+                (0..own.len()).filter(|it| !(0..n_messages).any(|n| may_repeat(n) && fits(*it, n)));
+            if let Some(report) =
+                first_unmatched(single, n_messages, |it, n| !is_acked(n) && fits(it, n))
+            {
+                let (name, cause) = (&causes.plan.queues[queue].name, own[report].cause);
+                return Err(format!("D15: {name} drops a message wrongly as {cause:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each promised message has ended, is excused, or has a report. `set_aside` has
+    /// the messages in quarantine.
+    pub(super) fn check_messages(
+        &self,
+        causes: Causes<'_>,
+        set_aside: &[usize],
+    ) -> Result<(), String> {
+        let mut missing = Vec::new();
+        for (number, message) in causes.messages.iter().enumerate() {
+            let is_promised = |queue: &usize| *queue != DEAD && message.fates[*queue].is_promised;
+            if message.outcome == Outcome::Confirmed {
+                missing.extend(
+                    (0..message.fates.len()).filter(is_promised).map(|queue| (queue, number)),
+                );
+            }
+        }
+        missing.retain(|place| {
+            !way_from(*place, causes).any(|it| needs_no_report(it, causes, set_aside))
+        });
+        let fits = |index: usize, report: usize| {
+            let report = self.reports[report];
+            way_from(missing[index], causes)
+                .any(|(queue, number)| queue == report.queue && report.fits(number, causes))
+        };
+        match first_unmatched(0..missing.len(), self.reports.len(), fits) {
+            Some(index) => Err(describe_loss(missing[index], causes)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Report {
+    /// Returns whether this may be the report of a message, and its owner has asked for that.
+    fn fits(self, number: usize, causes: Causes<'_>) -> bool {
+        let causes = Causes { now: self.at, ..causes };
+        let (queue, message) = (self.queue, &causes.messages[number]);
+        let (plan, place) = (&causes.plan.queues[queue], (queue, number));
+        let next = causes.plan.next(queue);
+        let may_lack_target = || next.is_some_and(|next| message.fates[next].may_lack_queue);
+        let may_lose_letter = || !plan.has(Feature::AtLeastOnce) && causes.may_leave(place);
+        let is_fatal = |death| plan.dead_letter_route().is_none() && causes.may_die(place, death);
+        let is_justified = match self.cause {
+            DropCause::Expired => is_fatal(Death::Expired),
+            DropCause::MaxLength => is_fatal(Death::Overflowed),
+            DropCause::Rejected => is_fatal(Death::Rejected),
+            DropCause::DeliveryLimit => is_fatal(Death::DeliveryLimit),
+            DropCause::DeadLetterUnroutable => may_lack_target() && may_lose_letter(),
+            DropCause::DeadLetterRefused => {
+                let may_refuse =
+                    next.is_some_and(|next| causes.plan.queues[next].has(Feature::Refuses));
+                (may_refuse || may_lack_target()) && may_lose_letter()
+            }
+            // The dead letter of a refused message has no source that could keep it.
+            DropCause::Refused => {
+                let previous = causes.plan.previous(queue).map(|it| &causes.plan.queues[it]);
+                message.outcome != Outcome::Confirmed
+                    || previous.is_some_and(|it| it.has(Feature::DeadLettersRefused))
+            }
+            DropCause::Duplicate => {
+                plan.has(Feature::Deduplicates)
+                    && (message.is_repeated || message.fates[queue].may_repeat)
+            }
+            DropCause::Purged => message.fates[queue].may_be_purged,
+            _ => false,
+        };
+        is_justified && causes.may_arrive(place)
+    }
+}
+
+/// Returns a place, and those to which the message may have been dead-lettered from there.
+fn way_from(first: Place, causes: Causes<'_>) -> impl Iterator<Item = Place> {
+    std::iter::successors(Some(first), move |&(queue, number)| {
+        let next = causes.plan.next(queue)?;
+        causes.may_leave((queue, number)).then_some((next, number))
+    })
+}
+
+fn needs_no_report((queue, number): Place, causes: Causes<'_>, set_aside: &[usize]) -> bool {
+    let (state, fate) = (&causes.queues[queue], &causes.messages[number].fates[queue]);
+    fate.has_ended()
+        || fate.may_lack_queue
+        || fate.may_be_purged && fate.may_be_uncounted
+        || state.n_open_purges > 0
+        || state.is_unclean && set_aside.contains(&number)
+}
+
+fn describe_loss(first: Place, causes: Causes<'_>) -> String {
+    let (queue, number) = first;
+    let name = &causes.plan.queues[queue].name;
+    let fates =
+        Vec::from_iter(way_from(first, causes).map(|(it, _)| &causes.messages[number].fates[it]));
+    if fates.iter().any(|fate| fate.has_failed_commit) {
+        format!("H2: a failed commit has removed {number} from {name}")
+    } else if fates.iter().any(|fate| fate.may_be_purged) {
+        format!("D1: the purges of {name} report too few messages, and {number} is gone")
+    } else if fates.iter().any(|fate| fate.is_rejected) {
+        format!("D8: {number} was rejected from {name} and is in neither queue")
+    } else {
+        format!("D1: {number} was confirmed and is lost from {name}")
+    }
+}

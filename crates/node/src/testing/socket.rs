@@ -1,0 +1,207 @@
+//! [`Socket`]: a client's TCP connection, with the task that the server runs for it on the node.
+
+use std::io::IoSlice;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Wake, Waker};
+
+use leveret_engine::Timestamp;
+use leveret_frontend::Peer;
+use leveret_frontend::contract::Protocol;
+
+use crate::client::{ClientSession, OutputState};
+use crate::node::Node;
+use crate::state::Endpoints;
+
+/// The most bytes that the task reads at once.
+const READ_BYTES: usize = 256 * 1024;
+
+/// A connection of any protocol.
+pub(crate) struct Socket {
+    task: Box<dyn AnyTask>,
+    buffers: Buffers,
+}
+
+#[derive(Default)]
+struct Buffers {
+    /// The bytes that the client has written and the node has not read.
+    unread: Vec<u8>,
+    /// The bytes that the node has written and the client has not taken.
+    received: Vec<u8>,
+    /// Whether the client has stopped reading, so that the node's output stays in the node.
+    is_full: bool,
+}
+
+struct Task<P> {
+    session: ClientSession<P>,
+    /// The bytes that the task has read and the session has not consumed.
+    pending: Vec<u8>,
+    /// Whether the session wants more bytes before it consumes those.
+    needs_more: bool,
+    is_woken: Arc<Flag>,
+}
+
+/// A [`Task`] without the type of its protocol.
+trait AnyTask {
+    fn is_due(&self, buffers: &Buffers, now: Timestamp) -> bool;
+    fn run(&mut self, buffers: &mut Buffers, now: Timestamp) -> bool;
+    fn wake(&self);
+    fn wants_read(&self, now: Timestamp) -> bool;
+    fn has_pending_input(&self) -> bool;
+    fn disconnect(&mut self, now: Timestamp);
+}
+
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Socket {
+    /// Connects over loopback. `configure` gives the protocol its settings, as its listener does.
+    pub(crate) fn open<P: Protocol + 'static>(
+        node: &Node,
+        now: Timestamp,
+        configure: impl FnOnce(&mut P),
+    ) -> Self {
+        let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
+        let mut session =
+            node.open_session(peer, Endpoints { local: "test".into(), tls: None }, now);
+        configure(session.protocol_mut());
+        Self::of(session)
+    }
+
+    /// Runs a session that is open already.
+    pub(crate) fn of<P: Protocol + 'static>(session: ClientSession<P>) -> Self {
+        let task = Task {
+            session,
+            pending: Vec::new(),
+            needs_more: false,
+            is_woken: Arc::new(Flag(AtomicBool::new(true))),
+        };
+        Self { task: Box::new(task), buffers: Buffers::default() }
+    }
+
+    /// Returns the buffer to which the client appends its bytes.
+    pub(crate) fn output(&mut self) -> &mut Vec<u8> {
+        &mut self.buffers.unread
+    }
+
+    pub(crate) fn write(&mut self, bytes: &[u8]) {
+        self.buffers.unread.extend_from_slice(bytes);
+    }
+
+    /// Takes the bytes that the node has written. They end with a complete frame.
+    pub(crate) fn read(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.buffers.received)
+    }
+
+    /// Stops or resumes the client's reading.
+    pub(crate) fn set_reading(&mut self, is_reading: bool) {
+        self.buffers.is_full = !is_reading;
+        self.task.wake();
+    }
+
+    pub(crate) fn is_reading(&self) -> bool {
+        !self.buffers.is_full
+    }
+
+    /// Returns whether the node has not consumed everything that the client has written.
+    pub(crate) fn is_blocked(&self) -> bool {
+        !self.buffers.unread.is_empty() || self.task.has_pending_input()
+    }
+
+    /// Returns whether the node would now read the end of the input, if its client had closed it.
+    pub(crate) fn is_at_end(&self, now: Timestamp) -> bool {
+        !self.is_blocked() && self.task.wants_read(now)
+    }
+
+    /// Returns whether the server would run the connection's task now.
+    pub(crate) fn is_due(&self, now: Timestamp) -> bool {
+        self.task.is_due(&self.buffers, now)
+    }
+
+    /// Runs the connection's task once. Returns whether the node keeps the socket open.
+    pub(crate) fn poll(&mut self, now: Timestamp) -> bool {
+        self.task.run(&mut self.buffers, now)
+    }
+
+    /// Resets the connection, which discards the bytes that the node has not read.
+    pub(crate) fn close(mut self, now: Timestamp) {
+        self.task.disconnect(now);
+    }
+}
+
+impl<P: Protocol> Task<P> {
+    fn can_read(&self, buffers: &Buffers) -> bool {
+        !buffers.unread.is_empty() && self.session.read_limit() > 0
+    }
+
+    fn can_receive(&self, buffers: &Buffers, now: Timestamp) -> bool {
+        let has_frames = !self.pending.is_empty() && !self.needs_more;
+        self.session.wants_read(now) && (has_frames || self.can_read(buffers))
+    }
+
+    fn receive(&mut self, buffers: &mut Buffers, now: Timestamp) {
+        let n_bytes = buffers.unread.len().min(self.session.read_limit()).min(READ_BYTES);
+        self.pending.extend(buffers.unread.drain(..n_bytes));
+        let n_used = self.session.receive(&self.pending, now);
+        self.pending.drain(..n_used);
+        self.needs_more = n_used == 0 && self.session.wants_read(now);
+    }
+
+    fn write(&mut self, received: &mut Vec<u8>) {
+        let output = self.session.output();
+        while !output.is_empty() {
+            let mut slices = [IoSlice::new(&[])];
+            output.chunks(&mut slices);
+            let len = slices[0].len();
+            received.extend_from_slice(&slices[0]);
+            output.advance(len);
+            // The session counts its output when it runs.
+            self.is_woken.wake_by_ref();
+        }
+    }
+}
+
+impl<P: Protocol> AnyTask for Task<P> {
+    fn is_due(&self, buffers: &Buffers, now: Timestamp) -> bool {
+        self.is_woken.0.load(Ordering::Relaxed)
+            || self.session.has_work()
+            || self.session.next_deadline().is_some_and(|at| at <= now)
+            || self.can_receive(buffers, now)
+    }
+
+    fn run(&mut self, buffers: &mut Buffers, now: Timestamp) -> bool {
+        self.is_woken.0.store(false, Ordering::Relaxed);
+        if self.can_receive(buffers, now) {
+            self.receive(buffers, now);
+        }
+        self.session.run(now, &Waker::from(Arc::clone(&self.is_woken)));
+        match self.session.output_state(|| now) {
+            OutputState::Writable if buffers.is_full => {}
+            OutputState::Writable => self.write(&mut buffers.received),
+            OutputState::Held => return true,
+            OutputState::Stale => return false,
+        }
+        !self.session.is_closed()
+    }
+
+    fn wake(&self) {
+        self.is_woken.wake_by_ref();
+    }
+
+    fn wants_read(&self, now: Timestamp) -> bool {
+        self.session.wants_read(now)
+    }
+
+    fn has_pending_input(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    fn disconnect(&mut self, now: Timestamp) {
+        self.session.disconnect(now);
+    }
+}

@@ -1,0 +1,147 @@
+//! The events of the stand-in for Raft: proposals, commits, heartbeats and leases.
+
+use std::sync::Arc;
+
+use leveret_cluster::LogCommand;
+use leveret_cluster::liveness::{HEARTBEAT_MS, LEASE_MS};
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_engine::Timestamp;
+use leveret_store::MessageStore;
+use rand::Rng;
+
+use super::{Event, World};
+use crate::testing::consensus::Proposal;
+
+impl World {
+    pub(super) fn commit_proposal(&mut self, proposal: Proposal) {
+        let Proposal { entry, from, at, waiting } = proposal;
+        let Some(of) = self.machines.iter().position(|machine| machine.id == from) else { return };
+        if self.machines[of].away {
+            // Retry until the machine reaches Raft again.
+            let again = Proposal { entry, from, at, waiting };
+            return self.at(100, Event::Commit(Box::new(again)));
+        }
+        let number = self.log.entries.len();
+        if let (Some(waiting), Some(process)) = (waiting, &self.machines[of].process) {
+            process.consensus.waiting.lock().insert(number, waiting);
+        }
+        match &entry {
+            LogCommand::Cluster(command) if self.traces => self.note(format!("{command:?}")),
+            LogCommand::Room(report) if self.traces => self.note(format!("{report:?}")),
+            LogCommand::Topology(command) if self.traces && self.detail.is_some() => {
+                self.note(format!("{of} commits {command:?}"))
+            }
+            _ => {}
+        }
+        self.log.add(entry, from, at);
+        self.broadcast_entries();
+    }
+
+    /// Schedules every machine to apply the committed entries, each after a random delay.
+    pub(super) fn broadcast_entries(&mut self) {
+        let upto = self.log.entries.len();
+        for of in 0..self.machines.len() {
+            let generation = self.machines[of].generation;
+            let delay = self.random.random_range(1..20);
+            self.at(delay, Event::Apply { of, generation, upto });
+        }
+    }
+
+    pub(super) fn apply_entries(&mut self, of: usize, generation: u32, upto: usize) {
+        let machine = &mut self.machines[of];
+        let Some(process) =
+            machine.process.as_mut().filter(|_| machine.generation == generation && !machine.away)
+        else {
+            return;
+        };
+        if self.detail.is_some_and(|it| process.n_applied + it.snapshot_lag <= upto) {
+            return self.install_snapshot(of);
+        }
+        while process.n_applied < upto {
+            let number = process.n_applied;
+            process.n_applied += 1;
+            let (consensus, committed) =
+                (Arc::clone(&process.consensus), self.log.entries[number].clone());
+            consensus.apply(number, &committed, self.detail.is_some());
+        }
+    }
+
+    pub(super) fn heartbeat(&mut self) {
+        let now = self.time();
+        for of in 0..self.len() {
+            // A node gets a lease only after it has applied the committed log.
+            let (generation, upto) = (self.machines[of].generation, self.log.entries.len());
+            self.handle_event(Event::Apply { of, generation, upto });
+        }
+        let mut late_leases = Vec::new();
+        for (of, machine) in self.machines.iter().enumerate().filter(|(_, it)| !it.away) {
+            if let Some(process) = machine.process.as_ref().filter(|it| it.missed.is_none()) {
+                let durable = machine.store.figures().durable.0;
+                self.controller.heartbeat(machine.id, process.incarnation, durable, now);
+                if self.reports_health && self.metadata().feature_level() >= FeatureLevel::V1 {
+                    let health = process.node.health();
+                    self.controller.report(
+                        machine.id,
+                        process.incarnation,
+                        health.report(now),
+                        now,
+                    );
+                    self.controller.partitions().inspect(|all| health.set_partitions(all, now));
+                }
+                if self.controller.grants_lease(machine.id) {
+                    let until = self.time_of(of).plus(LEASE_MS);
+                    let generation = machine.generation;
+                    match self.raft_call_ms(of) {
+                        0 => self.renew_lease(of, generation, until),
+                        ms => late_leases.push((ms, Event::Lease { of, generation, until })),
+                    }
+                }
+                if self.reclaims {
+                    process.node.survey_disk();
+                    process.node.reclaim_disk();
+                }
+            }
+        }
+        for (ms, lease) in late_leases {
+            self.at(ms, lease);
+        }
+        let is_gone = |node| {
+            self.machines.iter().any(|machine| machine.id == node && machine.process.is_none())
+        };
+        for command in self.controller.tick(&self.log.state.metadata, is_gone, now) {
+            self.command(command);
+        }
+        self.at(HEARTBEAT_MS, Event::Heartbeat);
+    }
+
+    pub(super) fn propose(&mut self, of: usize) {
+        let Some(process) = &self.machines[of].process else { return };
+        let proposals = std::mem::take(&mut *process.consensus.proposals.lock());
+        for proposal in proposals {
+            let delay = self.random.random_range(1..20) + self.raft_call_ms(of);
+            self.at(delay, Event::Commit(Box::new(proposal)));
+        }
+    }
+
+    pub(super) fn renew_lease(&self, of: usize, generation: u32, until: Timestamp) {
+        if let Some(node) = self.node(of)
+            && self.machines[of].generation == generation
+            && node.state().lease_until() <= until
+        {
+            node.set_lease(until, self.time_of(of));
+        }
+    }
+
+    /// Returns the time that slow links add to a heartbeat or proposal of a machine, in
+    /// milliseconds: a round trip to the Raft leader, and one from there to a majority. The first
+    /// machine that reaches Raft is its leader.
+    fn raft_call_ms(&self, of: usize) -> u64 {
+        let is_voting = |at: &usize| self.node(*at).is_some() && !self.machines[*at].away;
+        let voters = Vec::from_iter((0..self.len()).filter(is_voting));
+        let Some(&leader) = voters.first() else { return 0 };
+        let round_trip_ms = |at: &usize| self.network.round_trip_ms(leader, *at);
+        let mut round_trips = Vec::from_iter(voters.iter().map(round_trip_ms));
+        round_trips.sort_unstable();
+        round_trip_ms(&of) + round_trips[voters.len() / 2]
+    }
+}
