@@ -14,6 +14,15 @@ jobs:
     with:
       all: true
 
+  search:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo xtask search --minutes 180
+
   seeds:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
@@ -23,8 +32,6 @@ jobs:
         include:
           # Without a filter, so that no seeded test depends on its name to run.
           - { crate: leveret-node, test: "", seeds: 2000 }
-          - { crate: leveret-node, test: every_invariant_holds, seeds: 10000 }
-          - { crate: leveret-node, test: one_justified_fate, seeds: 10000 }
           - { crate: leveret-cluster, test: delivered_despite_faults, seeds: 10000 }
           - { crate: leveret-cluster, test: members_agree, seeds: 100 }
     env:

@@ -35,6 +35,7 @@ mod process;
 mod programs;
 mod release;
 mod run;
+mod search;
 mod setup;
 mod soak;
 mod tally;
@@ -85,6 +86,8 @@ enum Command {
     Api,
     /// Run the Rust tests: unit, property, simulation, black-box and doc tests.
     Unit(unit::Options),
+    /// Run the simulation with new seeds, or repeat one of its cases.
+    Search(search::Options),
     /// Fuzz every parser for a short time.
     Fuzz(fuzz::Options),
     /// Run third-party client tests against a broker.
@@ -139,6 +142,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             | Command::Programs
             | Command::Api
             | Command::Unit(_)
+            | Command::Search(_)
             | Command::Fuzz(_)
             | Command::Interop(_)
             | Command::Differential(_)
@@ -164,6 +168,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Programs => programs::run(&checkout),
         Command::Api => api::run(&checkout),
         Command::Unit(options) => unit::run(&checkout, &options),
+        Command::Search(options) => search::run(&checkout, &options),
         Command::Fuzz(options) => fuzz::run(&checkout, &options),
         Command::Interop(options) => interop::run(&checkout, &options),
         Command::Differential(options) => differential::run(&checkout, &options),
