@@ -31,7 +31,7 @@ const PREFETCH: u16 = 4;
 const QUERY_TICKET: u64 = 100;
 const STORE_TICKET: u64 = 101;
 
-/// Declares the stream on machine 0 as partition 1 of `super`, so that the second member of a group
+/// Declares the stream on machine 0 as a second partition, so that the second member of a group
 /// takes over from the first. Waits for its replicas.
 pub(crate) fn declare_partition(world: &mut World) -> QueueId {
     let queue = world.declare_as(0, "main", table(&[("x-queue-type", "stream".into())]));
@@ -252,7 +252,7 @@ impl Member {
                     from: Start::First,
                     filter: None,
                     group: Some(group),
-                    super_stream: Some("super"),
+                    super_stream: Some("super-main"),
                     properties: Table::new(),
                 };
                 let reader = StreamReader::subscribe(key, request, cx).unwrap();
