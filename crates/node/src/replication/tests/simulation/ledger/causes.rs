@@ -29,7 +29,7 @@ pub(super) struct Causes<'a> {
 }
 
 impl Causes<'_> {
-    /// Returns whether a queue may have ended a message in this way by now.
+    /// Returns whether a queue may have ended a message in this way at or before `self.now`.
     pub(super) fn may_die(self, (queue, number): (usize, usize), death: Death) -> bool {
         let (plan, message) = (&self.plan.queues[queue], &self.messages[number]);
         let fate = &message.fates[queue];
@@ -59,13 +59,13 @@ impl Causes<'_> {
         }
     }
 
-    /// Returns whether a queue may have dead-lettered a message by now.
+    /// Returns whether a queue may have dead-lettered a message at or before `self.now`.
     pub(super) fn may_leave(self, (queue, number): (usize, usize)) -> bool {
         self.plan.queues[queue].dead_letter_route().is_some()
             && Death::ALL.into_iter().any(|death| self.may_die((queue, number), death))
     }
 
-    /// Returns whether a message may have reached a queue by now.
+    /// Returns whether a message may have reached a queue at or before `self.now`.
     pub(super) fn may_arrive(self, (queue, number): (usize, usize)) -> bool {
         let message = &self.messages[number];
         match message.fates[queue].arrival {
@@ -77,7 +77,7 @@ impl Causes<'_> {
         }
     }
 
-    /// Returns the bounds that a queue may have had at some time from `start` to now.
+    /// Returns the bounds that a queue may have had at some time from `start` to `self.now`.
     fn bounds_since(self, queue: usize, start: u64) -> impl Iterator<Item = Bounds> {
         let has_ended = move |at: u64| self.disturbed_until < at && at + APPLIED_AFTER_MS < start;
         let periods = self.queues[queue].periods.iter();
