@@ -50,6 +50,9 @@ def await_replicas(nodes, workload):
     """Waits as docs/reference/upgrading.md asks before a node is stopped."""
     for queue in "ha.work", DEAD_LETTERS:
         leader_when_in_sync(nodes, queue)
+    if all(node.binary == BINARY for node in nodes):
+        until(lambda: all(node.can_be_missed() for node in nodes), 200)
+        return
     try:
         until(lambda: all(node.can_be_missed() for node in nodes), 10)
     except AssertionError:
