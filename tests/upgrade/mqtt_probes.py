@@ -288,7 +288,8 @@ class MqttSendIds(Probe):
         with self.sender(broker, taking) as sender:
             sent = sender.publish(taking.replace(".", "/"), "once", qos=2)
             until(lambda: api(broker, "GET", "queues", "/", taking)["messages"])
-            assert not sent.is_published()
+            # The refusal closes the connection, which paho can notice before `publish` returns.
+            assert sent.rc == MQTTErrorCode.MQTT_ERR_NO_CONN or not sent.is_published()
         return {"queue": taking}
 
     def check(self, broker: Broker) -> None:
