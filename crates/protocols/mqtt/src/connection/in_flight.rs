@@ -213,8 +213,12 @@ impl InFlight {
         self.reservations.iter_mut().for_each(|all| all.saved = save);
     }
 
+    /// Returns the reservations by id, so that the stored session does not depend on a hasher.
     pub(super) fn reserved(&self) -> Vec<Released> {
-        self.reservations.iter().flat_map(|all| all.by_id.values()).map(|it| it.message).collect()
+        let reservations = self.reservations.iter().flat_map(|all| all.by_id.values());
+        let mut all: Vec<_> = reservations.map(|it| it.message).collect();
+        all.sort_unstable_by_key(|it| it.id);
+        all
     }
 
     /// Returns a free id for a message of a shared queue.
