@@ -50,6 +50,8 @@ struct Search<'a> {
     next_seed: AtomicU64,
     has_found_fault: AtomicBool,
     has_found_state: AtomicBool,
+    /// A job could not run its seeds, so the others stop too.
+    has_failed: AtomicBool,
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
@@ -66,6 +68,7 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         next_seed: AtomicU64::new(first),
         has_found_fault: AtomicBool::new(false),
         has_found_state: AtomicBool::new(false),
+        has_failed: AtomicBool::new(false),
     };
     let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
     let n_jobs = options.jobs.unwrap_or(n_cores).max(1);
@@ -85,8 +88,13 @@ impl Search<'_> {
     /// Runs at least one batch.
     fn run_batches(&self) -> anyhow::Result<()> {
         loop {
-            self.run_batch(self.next_seed.fetch_add(BATCH_SEEDS, Ordering::Relaxed))?;
-            if Instant::now() >= self.ends_at || self.has_found_state.load(Ordering::Relaxed) {
+            let first = self.next_seed.fetch_add(BATCH_SEEDS, Ordering::Relaxed);
+            self.run_batch(first)
+                .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
+            if Instant::now() >= self.ends_at
+                || self.has_found_state.load(Ordering::Relaxed)
+                || self.has_failed.load(Ordering::Relaxed)
+            {
                 return Ok(());
             }
         }
