@@ -20,7 +20,8 @@ pub(crate) use network::Impairment;
 pub(crate) use receiver::{Receiver, declare_with_sessions, send_to_session};
 pub(crate) use socket::Socket;
 pub(crate) use world::damage::Harm;
-pub(crate) use world::{Detail, Touched, World};
+pub(crate) use world::manual::{Cluster, NOW};
+pub(crate) use world::{Detail, Touched, World, durable};
 
 /// Returns the seeds of a randomised test. `LEVERET_SEED` sets the first, and `LEVERET_SEEDS`
 /// overrides their number `n`.

@@ -12,7 +12,6 @@ mod outages;
 mod pauses;
 mod repeats;
 mod seeds;
-mod support;
 mod transient;
 
 use leveret_cluster::ids::{Incarnation, NodeId};
@@ -24,7 +23,7 @@ use leveret_frontend::contract::Call;
 use leveret_frontend::{Answer, Counts};
 
 use crate::state::Leads;
-use support::{Client, Cluster, bodies, durable};
+use crate::testing::{Client, Cluster, NOW, bodies, durable};
 
 fn counts(client: &mut Client, cluster: &Cluster, queue: leveret_engine::QueueId) -> Counts {
     client.call(Call::Counts { queue });
@@ -197,7 +196,7 @@ fn redeclare_of_remote_queue_returns_its_counts() {
 fn requests_are_resent_once_the_leader_applies_the_declare() {
     let cluster = Cluster::new(2);
     let declare = MetadataEntry::Topology(Command::DeclareQueue(durable("q")));
-    let applies = |n| cluster.node(n).apply(&declare, NodeId(1), support::NOW);
+    let applies = |n| cluster.node(n).apply(&declare, NodeId(1), NOW);
     let Applied::Topology(settled) = applies(2) else { panic!("expected a topology result") };
     let Ok(Outcome::QueueDeclared { queue, .. }) = settled.outcome else { panic!("not declared") };
     let mut client = cluster.client(2);
@@ -230,7 +229,7 @@ fn publishes_lost_with_a_connection_are_resent_and_enqueued_once() {
     // The confirm is lost.
     client.publish(queue, &["e"]);
     for (to, frame) in cluster.node(2).take_frames(std::task::Waker::noop()) {
-        cluster.node(to.0).receive_frame(NodeId(2), frame, support::NOW);
+        cluster.node(to.0).receive_frame(NodeId(2), frame, NOW);
     }
     cluster.cut(1, 2);
     cluster.heal_between(1, 2);
@@ -293,7 +292,7 @@ fn leaderless_queue_fails_requests_and_retains_publishes() {
     let Answer::Got(Err(error)) = client.answer() else { panic!("expected an error") };
     assert_eq!(
         error.explain(),
-        "home node 'rabbit@1' of durable queue 'q' in vhost '/' is down or inaccessible"
+        "home node 'rabbit@0' of durable queue 'q' in vhost '/' is down or inaccessible"
     );
     assert!(matches!(client.answer(), Answer::Consuming(Err(_))));
     client.call(Call::Counts { queue });
@@ -309,10 +308,10 @@ fn request_to_unreachable_leader_fails_after_a_minute() {
     cluster.cut(1, 2);
     client.call(Call::Purge { queue });
     for waited in [0, 59_999] {
-        node.origin().failover().apply_timeouts(support::NOW.plus(waited));
+        node.origin().failover().apply_timeouts(NOW.plus(waited));
     }
     assert!(!client.has_response());
-    node.origin().failover().apply_timeouts(support::NOW.plus(60_000));
+    node.origin().failover().apply_timeouts(NOW.plus(60_000));
     assert!(matches!(client.answer(), Answer::Purged(Err(BrokerError::HomeNodeDown { .. }))));
 }
 
@@ -376,7 +375,7 @@ fn client_with_blocked_get(cluster: &Cluster) -> Client {
         ClusterCommand::Fence { node: NodeId(1), incarnation: Incarnation(1), lease_over: false };
     cluster.node(2).propose_cluster_command(
         fence,
-        support::NOW,
+        NOW,
         Box::new(|decided| assert!(decided.is_ok())),
     );
     cluster.flow();
@@ -391,7 +390,7 @@ fn get_waits_until_the_new_leader_may_deliver() {
     let cluster = Cluster::new(3);
     let mut client = client_with_blocked_get(&cluster);
     for node in [2, 3] {
-        cluster.node(node).tick(support::NOW.plus(2 * LEASE_MS));
+        cluster.node(node).tick(NOW.plus(2 * LEASE_MS));
     }
     cluster.flow();
     assert!(matches!(client.answer(), Answer::Got(Ok(_))));

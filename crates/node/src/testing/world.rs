@@ -7,6 +7,7 @@ mod detail;
 mod disk;
 mod faults;
 mod levels;
+pub(super) mod manual;
 mod raft;
 mod snapshots;
 mod standalone;
@@ -201,6 +202,21 @@ impl Event {
     }
 }
 
+/// Returns the declare of a durable queue without arguments.
+pub(crate) fn durable(name: &str) -> QueueDeclare {
+    QueueDeclare {
+        vhost: "/".into(),
+        name: name.into(),
+        server_named: false,
+        durable: true,
+        exclusive_owner: None,
+        auto_delete: false,
+        arguments: Table::default(),
+        user: "guest".into(),
+        id: None,
+    }
+}
+
 fn policy(prefix: &str, definition: &[(&str, ParameterValue)]) -> Command {
     Command::PutPolicy(PolicySpec {
         vhost: "/".into(),
@@ -257,6 +273,14 @@ impl World {
 
     /// Like [`Self::of`], at a feature level.
     pub(crate) fn at_level(roles: &[NodeRole], seed: u64, level: FeatureLevel) -> Self {
+        let mut world = Self::unconnected(roles, seed, level);
+        world.at(0, Event::Heartbeat);
+        world.run_for(CONNECT_MS);
+        world
+    }
+
+    /// Like [`Self::at_level`], before any event.
+    fn unconnected(roles: &[NodeRole], seed: u64, level: FeatureLevel) -> Self {
         let mut world = Self {
             now: Self::BEGINS,
             random: StdRng::seed_from_u64(seed),
@@ -288,8 +312,6 @@ impl World {
         for at in 0..roles.len() {
             world.start(at);
         }
-        world.at(0, Event::Heartbeat);
-        world.run_for(CONNECT_MS);
         world
     }
 
@@ -405,17 +427,7 @@ impl World {
 
     /// Like [`World::declare`], with queue arguments.
     pub(crate) fn declare_as(&mut self, on: usize, name: &str, arguments: Table) -> QueueId {
-        let declare = QueueDeclare {
-            vhost: "/".into(),
-            name: name.into(),
-            server_named: false,
-            durable: true,
-            exclusive_owner: None,
-            auto_delete: false,
-            arguments,
-            user: "guest".into(),
-            id: None,
-        };
+        let declare = QueueDeclare { arguments, ..durable(name) };
         self.commit_topology(on, Command::DeclareQueue(declare));
         let vhost = self.log.state.topology.vhost("/").unwrap();
         vhost.queues().find(|queue| &*queue.name == name).unwrap().id

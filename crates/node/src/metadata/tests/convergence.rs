@@ -11,17 +11,13 @@ use leveret_engine::command::{ApplyTo, PolicySpec};
 use rand::Rng;
 
 use super::*;
+use crate::testing::seeds;
 
 const STEPS: usize = 250;
 
 /// Few names, so that changes collide. Each is declared with any durability.
 const QUEUES: [&str; 3] = ["q0", "q1", "q2"];
 const EXCHANGES: [&str; 3] = ["x0", "x1", "x2"];
-
-/// Returns the number of seeds to run; `LEVERET_SEEDS` overrides it.
-fn seeds() -> u64 {
-    std::env::var("LEVERET_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(40)
-}
 
 struct Run {
     world: World,
@@ -191,17 +187,17 @@ impl Run {
 #[test]
 fn routing_tables_converge_under_faults() {
     let mut n_confirmed = 0;
-    for seed in 0..seeds() {
+    for seed in seeds(40) {
         let mut run = Run::new(ready(World::new(3 + seed as usize % 2 * 2, seed)), seed);
         (0..STEPS).for_each(|step| run.step(step, true));
         n_confirmed += run.end();
     }
-    assert!(n_confirmed as u64 > seeds(), "only {n_confirmed} bindings were answered");
+    assert!(n_confirmed > seeds(40).count(), "only {n_confirmed} bindings were answered");
 }
 
 #[test]
 fn routing_tables_converge_when_the_feature_level_rises_under_load() {
-    for seed in 0..seeds() / 2 {
+    for seed in seeds(20) {
         let mut run = Run::new(ready(World::at_v0(3, seed)), seed);
         (0..STEPS / 2).for_each(|step| run.step(step, false));
         run.world.raise_feature_level();
@@ -212,7 +208,7 @@ fn routing_tables_converge_when_the_feature_level_rises_under_load() {
 
 #[test]
 fn routing_tables_converge_at_level_1_and_when_it_rises_under_faults() {
-    for seed in 0..seeds() / 2 {
+    for seed in seeds(20) {
         let mut run = Run::new(ready(World::at_v1(3, seed)), seed);
         (0..STEPS / 2).for_each(|step| run.step(step, true));
         run.world.raise_feature_level();
@@ -224,7 +220,7 @@ fn routing_tables_converge_at_level_1_and_when_it_rises_under_faults() {
 
 #[test]
 fn routing_tables_converge_while_queues_and_exchanges_become_mirrored() {
-    for seed in 0..seeds() / 2 {
+    for seed in seeds(20) {
         let world = if seed % 2 == 0 { World::at_v0(3, seed) } else { World::new(5, seed) };
         let mut run = Run { mirrors: true, ..Run::new(ready(world), seed) };
         (0..STEPS / 4).for_each(|step| run.step(step, false));

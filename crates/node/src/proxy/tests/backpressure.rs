@@ -12,10 +12,9 @@ use leveret_engine::{
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
 
-use super::support::{Client, Cluster, NOW, bodies, durable};
 use crate::routing::{BROKER, InternalMessage};
 use crate::state::Turn;
-use crate::testing::World;
+use crate::testing::{Client, Cluster, NOW, World, bodies, durable};
 
 const MIB: usize = 1 << 20;
 

@@ -2,7 +2,7 @@
 
 use leveret_engine::{Delivery, QueueId, Settlement};
 
-use super::support::{Client, Cluster, NOW, bodies};
+use crate::testing::{Client, Cluster, NOW, bodies};
 
 /// Returns a client on `node` that consumes from `queues` with a shared prefetch of 1.
 fn worker(cluster: &Cluster, node: u64, queues: &[QueueId]) -> Client {

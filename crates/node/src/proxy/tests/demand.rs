@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use leveret_engine::{Command, ConsumerSpec, Outcome, QueueId, Settlement};
 
-use super::support::{Cluster, durable};
 use crate::state::{DemandWatch, Leads};
+use crate::testing::{Cluster, durable};
 
 /// A watch and the values that it has received.
 struct Watched {

@@ -5,8 +5,7 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{BrokerError, Command, ConsumerId, QueueId};
 use leveret_frontend::Answer;
 
-use super::support::durable;
-use crate::testing::{Client, World, bodies};
+use crate::testing::{Client, World, bodies, durable};
 
 /// Returns three nodes and a mirrored queue that node 0 leads.
 fn mirrored(declare: QueueDeclare) -> (World, QueueId) {

@@ -10,8 +10,7 @@ use leveret_engine::{
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
 
-use super::support::{Cluster, NOW, durable};
-use crate::testing::{Client, World, bodies, get};
+use crate::testing::{Client, Cluster, NOW, World, bodies, durable, get};
 
 /// Three nodes with one replicated queue, which node 0 leads.
 pub(super) struct Fixture {

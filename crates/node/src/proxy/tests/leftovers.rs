@@ -10,9 +10,8 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueDeclare, QueueId};
 use leveret_frontend::Answer;
 
-use super::support::{Cluster, NOW};
 use crate::testing::amqp::queue;
-use crate::testing::{Client, World};
+use crate::testing::{Client, Cluster, NOW, World};
 
 fn n_producers(world: &World, queue: QueueId) -> usize {
     let cell = world.node(world.leader(queue).unwrap()).unwrap().state().queues().get(queue);

@@ -8,7 +8,7 @@ use leveret_engine::{Delivery, QueueId};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
 
-use super::support::{Client, Cluster, NOW, bodies};
+use crate::testing::{Client, Cluster, NOW, bodies};
 
 /// Returns two nodes, and a queue on node 1 with the messages `a` and `b`.
 fn cluster() -> (Cluster, QueueId) {

@@ -8,7 +8,7 @@ use leveret_frontend::Answer;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::support::{Client, Cluster, bodies};
+use crate::testing::{Client, Cluster, bodies};
 
 const SEEDS: u64 = 60;
 const STEPS: usize = 150;

@@ -14,9 +14,9 @@ use leveret_frontend::contract::{Broker as _, Call};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::support::{Cluster, NOW, bodies, durable};
 use crate::metadata::EXPECTED_MS;
 use crate::state::Leads;
+use crate::testing::{Cluster, NOW, bodies, durable};
 
 fn transient(name: &str) -> QueueDeclare {
     QueueDeclare { durable: false, ..durable(name) }

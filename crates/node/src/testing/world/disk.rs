@@ -81,6 +81,15 @@ impl World {
         }
     }
 
+    /// Like [`Self::run_storage`], and completes each fsync at once.
+    pub(super) fn finish_storage(&mut self, of: usize) {
+        self.run_storage(of);
+        while !self.is_disk_idle(of) {
+            self.sync(of);
+            self.run_storage(of);
+        }
+    }
+
     pub(super) fn finish_disk_step(&mut self, of: usize, step: DiskStep) {
         match step {
             DiskStep::Write => self.write(of),

@@ -123,6 +123,25 @@ impl World {
         }
     }
 
+    /// Commits the proposals of all machines and applies them everywhere, without any delay.
+    /// Returns whether there were any.
+    pub(super) fn commit_at_once(&mut self) -> bool {
+        let n_entries = self.log.entries.len();
+        loop {
+            for of in 0..self.len() {
+                self.apply_entries(of, self.machines[of].generation, self.log.entries.len());
+            }
+            let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+            let proposals =
+                processes.flat_map(|it| std::mem::take(&mut *it.consensus.proposals.lock()));
+            let proposals = Vec::from_iter(proposals);
+            if proposals.is_empty() {
+                return self.log.entries.len() > n_entries;
+            }
+            proposals.into_iter().for_each(|proposal| self.commit_proposal(proposal));
+        }
+    }
+
     pub(super) fn renew_lease(&self, of: usize, generation: u32, until: Timestamp) {
         if let Some(node) = self.node(of)
             && self.machines[of].generation == generation
