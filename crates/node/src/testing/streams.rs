@@ -65,6 +65,7 @@ pub(crate) fn ask_stream(
         found = client.found();
         found.is_some()
     });
+    client.leave();
     found.unwrap().map(|found| match found {
         Found::Stream(answer) => answer,
         other => panic!("{other:?}"),

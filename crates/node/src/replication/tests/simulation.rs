@@ -50,8 +50,7 @@ mod watch;
 mod wire;
 mod workbench;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
+use std::collections::BTreeSet;
 
 use self::case::Case;
 use self::coverage::PINNED;
@@ -59,7 +58,7 @@ use self::known::KNOWN_FAULTS;
 use self::plan::Plan;
 use self::run::Run;
 use self::scene::Scene;
-use self::search::{Report, judge, shrink, signature, simulate};
+use self::search::{find_faults, find_state, simulate};
 
 /// The number of seeds that every test run has, from 0 on.
 const FIXED_SEEDS: u64 = 800;
@@ -75,57 +74,43 @@ macro_rules! trace {
 }
 use trace;
 
-/// Runs the fixed seeds, or those of `LEVERET_SEED` and `LEVERET_SEEDS`. `LEVERET_CASE` selects one
-/// case instead, `LEVERET_STATE` a state for which a case is wanted, and `LEVERET_OPTIONS` the
-/// options of every seed.
+/// Runs the fixed seeds, or what `cargo xtask search` asks for: the case `LEVERET_CASE`, or the
+/// seeds of `LEVERET_SEED` and `LEVERET_SEEDS`, with the options `LEVERET_OPTIONS` and until one
+/// reaches the state `LEVERET_STATE`.
 #[test]
 fn every_invariant_holds_whatever_fails() {
-    if let Ok(case) = std::env::var("LEVERET_CASE") {
-        let report = simulate(&case.parse().unwrap(), true);
+    let variable = |name| std::env::var(name).ok();
+    if let Some(case) = variable("LEVERET_CASE") {
+        let report = simulate(&parse_case(&case), true);
         eprintln!("{}", report.trace);
         return assert_eq!(report.violation, None);
     }
     let seeds = crate::testing::seeds(FIXED_SEEDS);
-    let wanted_state = std::env::var("LEVERET_STATE").ok();
-    let options = std::env::var("LEVERET_OPTIONS").ok();
-    let options = options.map(|list| list.split_terminator(',').map(str::to_owned).collect());
-    let mut signatures = BTreeSet::new();
-    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-    let mut n_confirmed = 0;
-    for seed in seeds.clone() {
-        let verdict = judge(Case { options: options.clone(), ..Case::of(seed) });
-        if let Some(violation) = &verdict.report.violation {
-            announce(&format!("seed {seed}: {violation}"));
-            let wanted = signature(violation);
-            if signatures.insert(wanted.clone()) {
-                let is_same = |report: &Report| {
-                    report.violation.as_deref().map(signature) == Some(wanted.clone())
-                };
-                announce(&format!("cargo xtask search --case {}", shrink(&verdict.case, is_same)));
-            }
-        } else if let Some(state) =
-            wanted_state.as_ref().filter(|it| verdict.report.reached.contains(*it))
-        {
-            let is_same =
-                |report: &Report| report.violation.is_none() && report.reached.contains(state);
-            return announce(&format!("{state} is reached by {}", shrink(&verdict.case, is_same)));
-        }
-        n_confirmed += verdict.report.n_confirmed as u64;
-        for name in
-            verdict.report.reached.into_iter().chain(verdict.known.into_iter().map(Into::into))
-        {
-            *counts.entry(name).or_default() += 1;
-        }
+    let options = variable("LEVERET_OPTIONS").and_then(|it| parse_case(&format!("0:{it}")).options);
+    let cases = seeds.clone().map(|seed| Case { options: options.clone(), ..Case::of(seed) });
+    if let Some(state) = variable("LEVERET_STATE") {
+        return find_state(&state, cases);
     }
-    eprintln!("{n_confirmed} messages confirmed; seeds by state and known fault: {counts:#?}");
-    assert!(signatures.is_empty(), "new faults: {signatures:#?}");
+    let tally = find_faults(cases);
+    eprintln!("{tally:#?}");
+    assert!(tally.new_faults.is_empty(), "new faults: {:#?}", tally.new_faults);
     if seeds == (0..FIXED_SEEDS) && options.is_none() {
-        assert!(n_confirmed > 40 * FIXED_SEEDS, "the runs exercise too little");
+        assert!(tally.n_confirmed > 40 * FIXED_SEEDS, "the runs exercise too little");
         let mut missed = coverage::all_states();
-        missed.retain(|state| !counts.contains_key(state));
+        missed.retain(|state| !tally.n_seeds.contains_key(state));
         missed.retain(|state| PINNED.iter().all(|(pinned, _)| pinned != state));
         assert!(missed.is_empty(), "no seed reaches {missed:?}; see `coverage.rs`");
     }
+}
+
+/// Parses a case that a person has typed.
+fn parse_case(text: &str) -> Case {
+    let case: Case = text.parse().unwrap();
+    let all = BTreeSet::from_iter((0..FIXED_SEEDS).flat_map(|it| Plan::of(&Case::of(it)).options));
+    for option in case.options.iter().flatten() {
+        assert!(all.contains(option), "`{option}` is none of the options {all:?}");
+    }
+    case
 }
 
 #[test]
@@ -164,15 +149,7 @@ fn same_case_reproduces_the_run_byte_for_byte() {
         for (line, repeated) in first.trace.lines().zip(second.trace.lines()) {
             assert_eq!(line, repeated, "seed {seed}");
         }
-        // The MQTT service has maps with random hashers, so only its events are compared.
-        let has_devices = Plan::of(&Case::of(seed)).clients.has_devices;
-        assert!(has_devices || first == second, "seed {seed} has other frames or records");
+        assert!(first == second, "seed {seed} has other frames or records");
     }
     assert!(simulate(&Case::of(0), true) != simulate(&Case::of(1), true));
-}
-
-/// Prints a line that `cargo xtask search` passes on. The test harness would hold back `eprintln!`
-/// until the test ends.
-fn announce(line: &str) {
-    writeln!(std::io::stderr(), "simulation: {line}").unwrap();
 }

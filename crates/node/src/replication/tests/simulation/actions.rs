@@ -231,6 +231,11 @@ fn perform(action: Action, user: &mut User, scene: &mut Scene) -> usize {
     let is_rare = random.random_ratio(1, 8);
     let is_stream = plan.queues[queue].kind == Kind::Stream;
     match action {
+        Action::Publish | Action::Ack if user.has_work() => {
+            user.publish(target, n - 1, scene);
+            user.settle(n_settled.max(1), Settled::Ack, scene);
+        }
+        Action::Ack if user.is_worker() => user.consume(queue, false, scene),
         Action::Publish | Action::Burst => {
             user.publish(target, if action == Action::Burst { 6 * n } else { n }, scene);
             if n > 1 {
@@ -250,12 +255,7 @@ fn perform(action: Action, user: &mut User, scene: &mut Scene) -> usize {
         Action::Consume => user.consume(queue, no_ack, scene),
         Action::Cancel => user.cancel(scene),
         Action::Get => user.get(queue, no_ack, scene),
-        Action::Ack => {
-            if user.has_work() && n_settled > 0 {
-                user.publish(target, n - 1, scene);
-            }
-            user.settle(n_settled, Settled::Ack, scene);
-        }
+        Action::Ack => user.settle(n_settled, Settled::Ack, scene),
         Action::Requeue if n > 2 => user.settle(n_settled, Settled::Fail, scene),
         Action::Requeue => user.settle(n_settled, Settled::Return, scene),
         Action::Reject => user.settle(n_settled, Settled::Reject, scene),

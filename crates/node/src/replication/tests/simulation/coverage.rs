@@ -21,14 +21,17 @@ pub(super) const PINNED: &[(&str, &str)] = &[
     ),
 ];
 
-const DROP_CAUSES: [DropCause; 9] = [
+const DROP_CAUSES: [DropCause; 12] = [
     DropCause::Expired,
     DropCause::MaxLength,
     DropCause::Rejected,
     DropCause::DeliveryLimit,
     DropCause::Duplicate,
     DropCause::Purged,
+    DropCause::QueueDeleted,
     DropCause::QueueUnused,
+    DropCause::Unroutable,
+    DropCause::DelayedUnroutable,
     DropCause::DeadLetterRefused,
     DropCause::DeadLetterUnroutable,
 ];
@@ -49,6 +52,9 @@ pub(super) enum Milestone {
     ReceivedByNumber,
     ReasonGiven,
     VisibilityTimeout,
+    /// A worker commits an ack, or fails to.
+    AckCommitted,
+    AckFailsWithItsCommit,
     /// A dead letter is published again.
     Retry,
     /// A publisher with a reference sends its predecessor's message again.
@@ -57,7 +63,8 @@ pub(super) enum Milestone {
     Handover,
     /// A client gives up a request, and repeats it on another node.
     RequestRepeated,
-    /// A purge or an unbind that its client has given up can justify no further removal.
+    /// A request that its client has given up can justify no further removal.
+    DeleteAbandoned,
     PurgeAbandoned,
     UnbindAbandoned,
     /// A publisher with a reference gives up its connection.
@@ -69,7 +76,7 @@ pub(super) enum Milestone {
     MessageRemoved,
     /// A bystander is served beside a lasting fault.
     BystanderServed,
-    /// Every MQTT publisher has continued its session on another connection.
+    /// Every MQTT publisher has sent ten messages, and continued its session on another connection.
     DevicesReconnected,
 }
 
@@ -81,10 +88,13 @@ pub(super) fn all_states() -> Vec<String> {
         Milestone::ReceivedByNumber,
         Milestone::ReasonGiven,
         Milestone::VisibilityTimeout,
+        Milestone::AckCommitted,
+        Milestone::AckFailsWithItsCommit,
         Milestone::Retry,
         Milestone::Resend,
         Milestone::Handover,
         Milestone::RequestRepeated,
+        Milestone::DeleteAbandoned,
         Milestone::PurgeAbandoned,
         Milestone::UnbindAbandoned,
         Milestone::PublisherAbandoned,

@@ -45,10 +45,11 @@ pub(super) fn check(run: &mut Run) {
     check_messages(&run.fleet.devices);
     check_retained(run);
     check_wills(run);
-    if run.fleet.devices[PUBLISHERS].iter().all(|device| device.n_connections > 1) {
+    let publishers = &run.fleet.devices[PUBLISHERS];
+    if publishers.iter().all(|device| device.n_connections > 1 && device.n_published >= 10) {
         run.scene.reach(Milestone::DevicesReconnected);
     }
-    std::mem::take(&mut run.fleet).dismiss(&run.scene.world);
+    run.fleet.dismiss(&run.scene.world);
     run.scene.world.pump();
 }
 

@@ -7,6 +7,7 @@ mod causes;
 mod drops;
 mod matching;
 mod message;
+mod tests;
 
 use std::collections::BTreeMap;
 
@@ -104,6 +105,10 @@ pub(super) struct Ledger {
 struct QueueState {
     /// The times of the leader changes.
     moves: Vec<u64>,
+    /// Whether a replica has crashed.
+    has_crashed: bool,
+    /// The time of the first request for a delivery.
+    first_read_at: Option<u64>,
     /// Whether an out-of-sync replica was promoted, which loses publishes and delivery state.
     is_unclean: bool,
     n_open_purges: u32,
@@ -166,7 +171,7 @@ impl Ledger {
             };
             let mut fate =
                 Fate { arrival, is_promised: is_routed(sent.target, queue), ..Fate::default() };
-            fate.may_lack_queue = previous.is_some() && !is_routed(Target::Queue(queue), queue);
+            fate.may_lack_queue = !is_routed(Target::Queue(queue), queue);
             fate.may_repeat = fate.is_moved() && may_be_interrupted;
             fates.push(fate);
         }
@@ -278,6 +283,11 @@ impl Ledger {
 
 /// Deliveries.
 impl Ledger {
+    /// Records that a client has asked for a consumer or a single message.
+    pub(super) fn read_requested(&mut self, queue: usize) {
+        self.queues[queue].first_read_at.get_or_insert(self.now);
+    }
+
     /// Records and checks a delivery.
     pub(super) fn delivered(
         &mut self,
@@ -301,6 +311,7 @@ impl Ledger {
         message.check_is_not_withdrawn(number);
         let fate = &mut message.fates[queue];
         fate.staged = None;
+        fate.has_failed_commit = false;
         let may_be_late = !fate.is_delivered_as_new && self.now <= self.stalled_until;
         fate.is_delivered_as_new |= !is_redelivered;
         fate.n_deliveries += 1;
@@ -484,21 +495,30 @@ impl Ledger {
         message.check_is_not_withdrawn(number);
     }
 
-    /// Records a drop that a node has counted. The excuses cover the causes that end whole queues,
-    /// and a purge reports its count to its client.
+    /// Records a drop that a node has counted for a queue.
     pub(super) fn dropped(&mut self, queue: usize, cause: DropCause, n: u64) {
-        use DropCause::{Corrupt, NodeLost, Purged, QueueDeleted, QueueUnused, StalePromotion};
-        // S1 checks the duplicates of a stream, which must not stand for a lost message.
-        let is_resent =
-            cause == DropCause::Duplicate && self.plan.queues[queue].kind == Kind::Stream;
-        if !is_resent
-            && !matches!(
-                cause,
-                Purged | QueueDeleted | QueueUnused | NodeLost | StalePromotion | Corrupt
-            )
-        {
+        let is_checked_elsewhere = match cause {
+            // The excuses cover the losses of unknown size, and a purge has its client's count.
+            DropCause::NodeLost | DropCause::StalePromotion | DropCause::Purged => true,
+            // D14 checks these.
+            DropCause::Corrupt => true,
+            // S1 checks these.
+            DropCause::Duplicate => self.plan.queues[queue].kind == Kind::Stream,
+            _ => false,
+        };
+        if !is_checked_elsewhere {
             self.drops.add(Report { queue, cause, at: self.now }, n);
         }
+    }
+
+    /// Records a drop at an exchange of the plan, or with `None` at the default exchange.
+    pub(super) fn dropped_at_exchange(
+        &mut self,
+        exchange: Option<usize>,
+        cause: DropCause,
+        n: u64,
+    ) {
+        self.drops.add_at_exchange(exchange, cause, n);
     }
 
     /// Forgets the acks of a stream, before it is read again.
@@ -529,7 +549,14 @@ impl Ledger {
         assert!(is_any_unclean || set_aside.is_empty(), "D1: a replica was quarantined needlessly");
         let set_aside = Vec::from_iter(set_aside.iter().map(|body| self.number(body)));
         self.drops.check_reports(self.causes())?;
-        self.drops.check_messages(self.causes(), &set_aside)
+        self.drops.check_exchanges(self.causes())?;
+        self.drops.check_messages(self.causes(), &set_aside)?;
+        // After a timeout the outcome is unknown.
+        let has_failed = |it: &Message| it.outcome == Outcome::CommitFailed && !it.may_time_out;
+        match self.messages.iter().position(|it| has_failed(it) && it.was_seen()) {
+            Some(number) => Err(format!("H2: a failed commit has published {number}")),
+            None => Ok(()),
+        }
     }
 
     fn causes(&self) -> Causes<'_> {
@@ -595,23 +622,36 @@ impl Ledger {
     pub(super) fn queue_deleted(&mut self, queue: usize) {
         self.queues[queue].active = None;
         self.bounds_requested(queue, self.plan.queues[queue].bounds);
+        self.may_have_gone(queue, |_| true);
         for message in &mut self.messages {
             let fate = &mut message.fates[queue];
-            fate.is_promised = false;
+            fate.was_promised |= std::mem::take(&mut fate.is_promised);
             fate.may_repeat |= message.is_repeated;
+        }
+    }
+
+    /// Notes the time in those of the chosen messages that may have reached a queue.
+    fn may_have_gone(&mut self, queue: usize, is_chosen: impl Fn(&Message) -> bool) {
+        for number in 0..self.messages.len() {
+            if is_chosen(&self.messages[number]) && self.causes().may_arrive((queue, number)) {
+                self.messages[number].fates[queue].gone_at = Some(self.now);
+            }
         }
     }
 
     /// A route that is in doubt affects the messages that may not be routed yet. `target` is `None`
     /// for all routes to the queue.
     pub(super) fn route_in_doubt(&mut self, queue: usize, target: Option<Target>) {
+        if target.is_none() {
+            self.may_have_gone(queue, |it| it.fates[queue].arrival == Arrival::DeadLettered);
+        }
         for message in &mut self.messages {
             let fate = &mut message.fates[queue];
             let is_routed = match fate.arrival {
                 Arrival::Delayed => fate.delivered_at.is_some() && !fate.may_be_released_again,
                 _ => message.outcome == Outcome::Confirmed,
             };
-            fate.may_lack_queue |= fate.arrival == Arrival::DeadLettered && target.is_none();
+            fate.may_lack_queue |= target.is_none();
             if target.is_none_or(|target| target == message.sent.target) {
                 fate.is_promised &= is_routed;
                 fate.has_lost_route |= is_routed;
@@ -717,11 +757,11 @@ impl Ledger {
     /// A crash loses the transient messages that reached a queue while it had one replica, which
     /// was last the case at `single_until`. Unconfirmed ones are then resent.
     pub(super) fn memory_lost(&mut self, queue: usize, single_until: u64) {
-        let transient = self.messages.iter_mut().filter(|message| !message.sent.is_persistent);
-        for message in transient.filter(|message| message.sent_at <= single_until) {
+        let is_lost = |it: &Message| !it.sent.is_persistent && it.sent_at <= single_until;
+        self.may_have_gone(queue, is_lost);
+        for message in self.messages.iter_mut().filter(|message| is_lost(message)) {
             let fate = &mut message.fates[queue];
             fate.is_promised = false;
-            fate.may_lack_queue |= fate.arrival == Arrival::DeadLettered;
             fate.may_repeat |= message.outcome != Outcome::Confirmed;
         }
     }
@@ -732,6 +772,11 @@ impl Ledger {
         if self.plan.next(queue).is_some() || self.plan.previous(queue).is_some() {
             self.moves_interrupted();
         }
+    }
+
+    /// A crash can undo a drop, which is then counted again.
+    pub(super) fn replica_crashed(&mut self, queue: usize) {
+        self.queues[queue].has_crashed = true;
     }
 
     pub(super) fn promoted_unclean(&mut self, queue: usize) {

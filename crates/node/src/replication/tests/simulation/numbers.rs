@@ -70,6 +70,7 @@ fn receive(run: &mut Run, queue: usize, message: &FoundMessage, how: Settled) {
     let (place, numbers) = ((queue, number_of(message, &run.scene)), vec![message.number]);
     let hold = Hold { since: run.scene.world.now, consumer: None };
     let lock = Lookup::Lock { numbers: numbers.clone(), holder: HOLDER, session: None };
+    run.scene.ledger.read_requested(queue);
     if look_up(run, queue, lock).is_err() {
         return;
     }

@@ -128,6 +128,8 @@ pub(super) struct Operator {
     pub(super) checks_preview: bool,
     /// Whether it replaces every node after the faults.
     pub(super) replaces_nodes: bool,
+    /// A planted bug: a release in the workbench removes the messages.
+    pub(super) loses_releases: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -166,9 +168,10 @@ struct Themes {
 impl Plan {
     pub(super) fn of(case: &Case) -> Self {
         let mut draws = Draws::new(case);
+        let is_one_node = draw_one_node(&mut draws);
         let themes = Themes::draw(&mut draws);
         let raises_level_at = draw_level_rise(&mut draws);
-        let roles = draw_roles(&mut draws);
+        let roles = if is_one_node { vec![NodeRole::Data] } else { draw_roles(&mut draws) };
         let exchanges = exchanges::draw(&mut draws);
         let mut shared = queues::draw_shared(&mut draws);
         let clients = Clients::draw(&shared, themes, &mut draws);
@@ -178,6 +181,7 @@ impl Plan {
             changes_types: faults.mix.has(Fault::ChangeQueue) && draws.flag("ChangeTypes", 0.75),
             checks_preview: draws.flag("Preview", 0.15),
             replaces_nodes: themes.replaces_nodes,
+            loses_releases: false,
         };
         let resources = Resources::draw(roles.len(), themes, &mut draws);
         for queue in &mut shared {
@@ -291,6 +295,20 @@ impl Themes {
     fn needs_backlogs(self) -> bool {
         self.damages_chunks || self.replaces_nodes || self.has_small_disks
     }
+}
+
+fn draw_one_node(draws: &mut Draws<'_>) -> bool {
+    let is_one_node = draws.flag("OneNode", 0.08);
+    if is_one_node {
+        // These need a second node, or a second copy.
+        draws.exclude(&["DamageChunks", "Runbook", "SmallDisks", "NamesNodes", "ChangeMembers"]);
+        draws.exclude(&["MoveLeader", "ResetConnection", "StallConnection", "StrandQueue"]);
+        draws.exclude(&["PartialPartition", "OneWayPartition", "LoseRaft", "Isolate"]);
+        draws.exclude(&["SlowLink", "DistantNode", "NarrowLinks", "BlackHole", "ReplaceNode"]);
+        // A single node has no majority that could outvote its clock.
+        draws.exclude(&["SkewClock"]);
+    }
+    is_one_node
 }
 
 /// The run then starts at level 2, because earlier levels lack fixes on which the invariants rely.

@@ -7,38 +7,38 @@ use leveret_cluster::bugs::{Bug, Regression};
 use super::actions::Action;
 use super::case::Case;
 use super::faults::Fault;
-use super::ledger::{Ledger, Outcome, Publication, Target};
 use super::plan::{ExchangeKind, Feature, Kind, Plan, QueuePlan};
 use super::search::{simulate, simulate_with};
 
 const SEEDS: u64 = 2_000;
 
-/// Finds a seed that fails with a bug and passes without it. `plant` switches the bug on or off,
-/// and the violation must contain one of `symptoms`.
-fn search(
+/// Returns whether a seed fails `with_bug`, with one of `symptoms`, and passes without it.
+/// `with_bug` also returns `None` for a case that it skips. `options` replace those of the seeds.
+fn is_found(
     name: &str,
     symptoms: &[&str],
-    plant: impl Fn(bool),
     options: Option<&str>,
-    can_show: impl Fn(&Plan) -> bool,
+    with_bug: impl Fn(&Case) -> Option<String>,
 ) -> bool {
-    let case_of = |seed| {
-        options.map_or_else(|| Case::of(seed), |list| format!("{seed}:{list}").parse().unwrap())
-    };
-    let cases = (0..SEEDS).map(case_of).filter(|case| can_show(&Plan::of(case)));
-    for (n_tried, case) in cases.enumerate() {
-        plant(true);
-        let violation = simulate(&case, false).violation;
-        plant(false);
-        if let Some(violation) = violation
+    for seed in 0..SEEDS {
+        let case = options.map_or(Case::of(seed), |list| format!("{seed}:{list}").parse().unwrap());
+        if let Some(violation) = with_bug(&case)
             && symptoms.iter().any(|symptom| violation.contains(symptom))
             && simulate(&case, false).violation.is_none()
         {
-            eprintln!("{name}: seed {case}, after {n_tried} others: {violation}");
+            eprintln!("{name}: {case}: {violation}");
             return true;
         }
     }
     false
+}
+
+/// Returns the violation of a case while `plant` has switched a bug on.
+fn violation_with(case: &Case, plant: impl Fn(bool)) -> Option<String> {
+    plant(true);
+    let violation = simulate(case, false).violation;
+    plant(false);
+    violation
 }
 
 /// Three bugs are too rare for this simulation, and the model checker of `leveret-cluster` finds
@@ -62,13 +62,10 @@ fn planted_bugs_in_the_replication_rules_are_found() {
         Bug::CheckpointsEarly,
     ];
     missed.retain(|&bug| {
-        !search(
-            &format!("{bug:?}"),
-            &[""],
-            |is_on| Bug::plant(is_on.then_some(bug)),
-            None,
-            |plan| can_show_bug(bug, plan),
-        )
+        !is_found(&format!("{bug:?}"), &[""], None, |case| {
+            let plant = |is_on: bool| Bug::plant(is_on.then_some(bug));
+            can_show_bug(bug, &Plan::of(case)).then(|| violation_with(case, plant))?
+        })
     });
     assert_eq!(missed, []);
 }
@@ -141,11 +138,12 @@ fn settings_that_the_broker_does_not_follow_are_found() {
 
 /// `mislead` changes a plan, and returns whether that can show.
 fn find_misbelief(name: &str, symptom: &str, mislead: impl Fn(&mut Plan) -> bool) {
-    find(name, symptom, |case| {
+    let with_bug = |case: &Case| {
         let mut believed = Plan::of(case);
         mislead(&mut believed)
             .then(|| simulate_with(case, Plan::of(case), &believed, false).violation)?
-    });
+    };
+    assert!(is_found(name, &[symptom], None, with_bug), "{name} goes unnoticed");
 }
 
 fn change_queues(plan: &mut Plan, having: Feature, change: impl Fn(&mut Vec<Feature>)) -> bool {
@@ -160,50 +158,30 @@ fn change_queues(plan: &mut Plan, having: Feature, change: impl Fn(&mut Vec<Feat
 /// Shows that the runs reach the moments in which only a send id prevents a repeat.
 #[test]
 fn repeat_of_an_mqtt_message_below_feature_level_3_is_found() {
-    find("level 2", "Q1: QoS 2", |case| {
+    assert!(is_found("level 2", &["Q1: QoS 2"], None, |case| {
         let mut plan = Plan::of(case);
         plan.operator.raises_level_at = Some(usize::MAX);
         plan.clients
             .has_devices
             .then(|| simulate_with(case, plan.clone(), &plan, false).violation)?
-    });
-}
-
-/// Asserts that a seed has a symptom `with_bug`, and passes without it.
-fn find(name: &str, symptom: &str, with_bug: impl Fn(&Case) -> Option<String>) {
-    let shows = |case: &Case| {
-        with_bug(case).is_some_and(|violation| violation.contains(symptom))
-            && simulate(case, false).violation.is_none()
-    };
-    let case =
-        (0..SEEDS).map(Case::of).find(shows).unwrap_or_else(|| panic!("{name} goes unnoticed"));
-    eprintln!("{name}: seed {case}");
+    }));
 }
 
 #[test]
-#[should_panic(expected = "is refused")]
-fn age_of_a_run_does_not_excuse_a_nack() {
-    let mut plans = (0..SEEDS).map(|seed| Plan::of(&Case::of(seed)));
-    let mut ledger = Ledger::new(&plans.find(|it| !it.has_feature(Feature::Refuses)).unwrap());
-    ledger.now += 120_000;
-    let sent = Publication {
-        publisher: ledger.new_actor(),
-        target: Target::Queue(1),
-        is_persistent: true,
-        ttl_ms: None,
-        due_at: None,
-        is_retry: false,
-    };
-    let number = ledger.publish(sent, |_, queue| queue == 1);
-    ledger.answered(number, Outcome::Refused);
+fn release_that_removes_its_messages_is_found() {
+    assert!(is_found("lost release", &["is lost"], Some("Workbench"), |case| {
+        let mut plan = Plan::of(case);
+        plan.operator.loses_releases = true;
+        simulate_with(case, plan.clone(), &plan, false).violation
+    }));
 }
 
 /// Removes the faults that the simulation finds, each by one of its symptoms.
 fn retain_missed(missed: &mut Vec<(Regression, &[&str])>) {
     missed.retain(|&(fault, symptoms)| {
         let plant = |is_on: bool| Regression::plant(is_on.then_some(fault));
-        !search(&format!("{fault:?}"), symptoms, plant, options_for(fault), |plan| {
-            can_show_regression(fault, plan)
+        !is_found(&format!("{fault:?}"), symptoms, options_for(fault), |case| {
+            can_show_regression(fault, &Plan::of(case)).then(|| violation_with(case, plant))?
         })
     });
 }

@@ -42,7 +42,9 @@ pub(super) fn check(run: &mut Run) {
     let scene = &mut run.scene;
     let Some(id) = scene.routes.id(queue) else { return };
     let Some(machine) = scene.leader(id) else { return };
-    let (feature, bounds) = if scene.world.random.random() {
+    // The messages of a Service Bus queue keep their expiry.
+    let takes_ttl = !scene.plan.queues[queue].has(Feature::Numbered);
+    let (feature, bounds) = if scene.world.random.random() && takes_ttl {
         (Feature::Expiry, Bounds { ttl_ms: Some(TTL_MS), length_max: None })
     } else {
         (Feature::DropsHead, Bounds { ttl_ms: None, length_max: Some(LENGTH_MAX) })

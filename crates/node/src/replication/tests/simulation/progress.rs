@@ -3,12 +3,14 @@
 //! The bystanders have a quorum queue of their own, which is declared for the check.
 
 use leveret_cluster::liveness::FENCE_AFTER_MS;
+use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::coverage::Milestone;
 use super::ledger::{Settled, Target};
 use super::recovery::RECOVERY_MS;
 use super::requests::Request;
+use super::user::User;
 use super::wire::{Protocol, Style, Transacted};
 use super::{Run, Scene, trace};
 
@@ -141,8 +143,13 @@ fn check_publisher_waits(run: &mut Run, machine: usize) {
     let queue = run.scene.plan.bystander_queue();
     let style = draw_style(|protocol| protocol != Protocol::Stream, &mut run.scene);
     let protocol = style.protocol;
-    let seat = run.add_user_with(machine, style);
     let first = run.scene.ledger.n_messages();
+    let mut user = User::connect(machine, style, &mut run.scene);
+    if run.scene.world.random.random() {
+        user.publish_ahead(Target::Queue(queue), &mut run.scene);
+    }
+    let seat = run.users.len();
+    run.users.push(Some(user));
     for _ in 0..5 {
         run.serve(machine);
         run.pass(200);

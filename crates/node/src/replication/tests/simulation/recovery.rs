@@ -3,16 +3,18 @@
 
 use leveret_cluster::metadata::{ClusterCommand, NodeRole, QueueAssignment, SyncMode};
 use leveret_engine::QueueId;
+use leveret_engine::queue::tracking::{StreamAnswer, StreamCall};
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::faults::Fault;
 use super::ledger::{Settled, Target};
-use super::plan::{DEAD, Feature, Kind};
+use super::plan::{DEAD, Feature, Kind, Succession};
 use super::requests::Request;
 use super::user::User;
 use super::wire::{Protocol, Style};
 use super::{Run, devices, forwarding, numbers, preview, progress, rest, trace};
+use crate::testing::streams::ask_stream;
 
 /// The time allowed for work to resume after healing, in milliseconds. It covers a fault that ends
 /// by itself, unfencing a node and the expiry of a lease.
@@ -20,7 +22,8 @@ pub(super) const RECOVERY_MS: u64 = 25_000;
 
 impl Run {
     pub(super) fn recover(&mut self) {
-        if !self.scene.ledger.is_calm_since(self.scene.world.now) && self.toss() {
+        let is_disturbed = !self.scene.ledger.is_calm_since(self.scene.world.now);
+        if is_disturbed && self.scene.members().len() > 2 && self.toss() {
             self.check_majority_makes_progress();
         }
         self.heal_all();
@@ -51,7 +54,8 @@ impl Run {
         self.check_deduplication_survives_a_move();
         (0..self.users.len()).for_each(|seat| self.disconnect(seat));
         self.serve_all();
-        self.wait_until(RECOVERY_MS, |run| rest::check(&run.scene));
+        self.check_sequences();
+        self.wait_until(RECOVERY_MS, |run| rest::check(&run.scene, &run.fleet.workers()));
         if self.scene.world.random.random_ratio(1, 4) {
             self.check_acks_are_durable();
         }
@@ -287,6 +291,28 @@ impl Run {
                         None => Ok(()),
                     }
                 });
+            }
+        }
+    }
+
+    /// Checks that a stream knows the id of each reference's last message (S1). Publishers that
+    /// resend use the message's number as its id.
+    fn check_sequences(&mut self) {
+        let scene = &mut self.scene;
+        if scene.plan.clients.succession != Some(Succession::Resends) {
+            return;
+        }
+        for stream in scene.plan.shared_queues().filter(|it| scene.streams.is_checked(*it)) {
+            let is_stream = scene.plan.queues[stream].kind == Kind::Stream;
+            let Some(id) = scene.routes.id(stream).filter(|_| is_stream) else { continue };
+            for (reference, last) in scene.streams.last_stored(stream, &scene.ledger) {
+                let machine = *scene.serving().choose(&mut scene.world.random).unwrap();
+                let query = StreamCall::QuerySequence { reference: reference.as_str().into() };
+                let answer = ask_stream(&mut scene.world, machine, id, query);
+                assert!(
+                    answer == Ok(StreamAnswer::Sequence(last.map(|number| number as u64))),
+                    "S1: the last message of {reference} is {last:?}, and the stream says {answer:?}"
+                );
             }
         }
     }

@@ -2,12 +2,15 @@
 
 use std::fmt::Debug;
 
-use leveret_engine::{Command, QueueKind};
+use leveret_engine::{Command, ConnectionId, QueueKind};
 
 use super::Scene;
 use super::watch::MEMORY_USES;
 use crate::node::Node;
 use crate::state::{QueueCell, attempt_of, connection_of, node_of_id, own_connection};
+
+/// The stream that the MQTT store's tasks read.
+const MQTT_STORE: &str = "amq.mqtt.store";
 
 /// Returns an error with the formatted text unless the condition holds.
 macro_rules! ensure {
@@ -20,17 +23,15 @@ macro_rules! ensure {
 }
 
 /// Checks a cluster without clients: all nodes route alike, and keep nothing of former clients.
-pub(super) fn check(scene: &Scene) -> Result<(), String> {
+/// `workers` are the connections that the nodes keep for themselves.
+pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), String> {
     let world = &scene.world;
     let mut transient = None;
     for at in scene.members() {
         let node = world.running(at).ok_or("L1: a machine does not run")?;
         ensure!(world.is_caught_up(at) && world.is_disk_idle(at), "L2: machine {at} stays busy");
-        // The consumers of the MQTT store last as long as their process.
-        if !scene.plan.clients.has_devices {
-            check_no_sessions(node, scene)
-                .map_err(|kept| format!("L2: machine {at} keeps {kept}"))?;
-        }
+        check_no_sessions(node, scene, workers)
+            .map_err(|kept| format!("L2: machine {at} keeps {kept}"))?;
         // A stream keeps its messages, but need not do so in memory.
         node.limit_memory(0);
         for purpose in MEMORY_USES {
@@ -70,17 +71,22 @@ fn difference<T: Debug + PartialEq>(a: &[T], b: &[T]) -> Option<String> {
     lacking(a, b).or_else(|| lacking(b, a))
 }
 
-fn check_no_sessions(node: &Node, scene: &Scene) -> Result<(), String> {
-    ensure!(node.connection_count() == 0, "a connection");
+fn check_no_sessions(node: &Node, scene: &Scene, workers: &[ConnectionId]) -> Result<(), String> {
+    let connections = node.state().connections().all();
+    ensure!(connections.iter().all(|it| workers.contains(&it.id)), "a connection");
+    let is_store = |queue| node.state().queue_meta(queue).is_some_and(|it| &*it.name == MQTT_STORE);
     for other in (0..scene.world.len()).map(|at| scene.world.id(at)) {
-        ensure!(
-            node.remote().consumers().queues_of(other).is_empty(),
-            "a consumer of node {other}"
-        );
+        let consumed = node.remote().consumers().queues_of(other);
+        ensure!(consumed.into_iter().all(is_store), "a consumer of node {other}");
     }
     for cell in node.state().queues().all() {
+        let n_readers_max = if is_store(cell.id) { workers.len() } else { 0 };
         let queue = cell.queue.lock();
-        ensure!(queue.counts().consumers == 0, "a consumer of {}", queue.name());
+        ensure!(
+            queue.counts().consumers as usize <= n_readers_max,
+            "a consumer of {}",
+            queue.name()
+        );
         let mut producers = node.remote().producers().flattened_producers(cell.id);
         if let Some(replica) = cell.replica.lock().as_ref().and_then(|driver| driver.replica()) {
             producers.extend(replica.open_producers().map(|producer| (producer, 0)));
@@ -88,6 +94,7 @@ fn check_no_sessions(node: &Node, scene: &Scene) -> Result<(), String> {
         // A node's own producers, which send dead letters, last as long as its process.
         let of_client = producers.iter().find(|(it, _)| {
             connection_of(*it) != own_connection(node_of_id(it.channel), attempt_of(*it))
+                && !workers.contains(&connection_of(*it))
         });
         ensure!(of_client.is_none(), "a producer of {}: {of_client:?}", queue.name());
     }

@@ -167,7 +167,8 @@ impl Routes {
             routes.n_open_deletes > 0
                 || life.is_orphaned
                 || plan.has(Feature::AutoDelete) && routes.was_consumed && !is_used,
-            "T1: {} is deleted without a reason",
+            "T1: the {} queue {} is deleted without a reason",
+            if plan.is_durable() { "durable" } else { "non-durable" },
             plan.name
         );
         self.doubt_queue(queue, ledger);

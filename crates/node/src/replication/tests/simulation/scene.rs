@@ -59,7 +59,7 @@ impl Scene {
             }
         }
         let dead = &plan.queues[DEAD];
-        let id = world.declare_as(1, &dead.name, dead.arguments());
+        let id = world.declare_as(1 % world.len(), &dead.name, dead.arguments());
         world.commit_topology(0, bind(DEAD_LETTER_EXCHANGE, &dead.name));
         super::forwarding::declare_queues(&plan, &mut world);
         world.detail = Some(Detail { snapshot_lag: NO_SNAPSHOTS, ..plan.resources.detail });
@@ -91,6 +91,7 @@ impl Scene {
         let expired = Vec::from_iter(self.abandoned.extract_if(.., |(until, _)| *until <= now));
         for (_, open) in expired {
             match open.request {
+                Request::DeleteQueue { .. } => self.reach(Milestone::DeleteAbandoned),
                 Request::Purge(_) => self.reach(Milestone::PurgeAbandoned),
                 Request::Unbind { .. } | Request::DeleteExchange(_) => {
                     self.reach(Milestone::UnbindAbandoned)

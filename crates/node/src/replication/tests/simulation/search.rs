@@ -1,12 +1,14 @@
 //! Runs cases, tells new faults from known ones, and shrinks a case to what its outcome needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
+use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use leveret_cluster::rare::Rare;
 
 use super::case::{Case, STEPS};
+use super::coverage::all_states;
 use super::known::KNOWN_FAULTS;
 use super::plan::Plan;
 use super::run::Run;
@@ -26,12 +28,59 @@ pub(super) struct Report {
 }
 
 /// The result of a case after the known faults are taken out of it.
-pub(super) struct Verdict {
+struct Verdict {
     /// The case of the last run.
-    pub(super) case: Case,
-    pub(super) report: Report,
+    case: Case,
+    report: Report,
     /// The known faults that have ended the earlier runs.
-    pub(super) known: Vec<&'static str>,
+    known: Vec<&'static str>,
+}
+
+/// The results of many cases.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) n_confirmed: u64,
+    /// By state and by known fault.
+    pub(super) n_seeds: BTreeMap<String, u64>,
+    /// The signatures of the other violations.
+    pub(super) new_faults: BTreeSet<String>,
+}
+
+/// Runs cases. It announces each new violation, and shrinks the first case of each kind.
+pub(super) fn find_faults(cases: impl Iterator<Item = Case>) -> Tally {
+    let mut tally = Tally::default();
+    for Verdict { case, report, known } in cases.map(judge) {
+        if let Some(violation) = &report.violation {
+            announce(&format!("seed {}: {violation}", case.seed));
+            let wanted = signature(violation);
+            let is_same =
+                |it: &Report| it.violation.as_deref().is_some_and(|it| signature(it) == wanted);
+            if tally.new_faults.insert(wanted.clone()) {
+                announce(&format!("cargo xtask search --case {}", shrink(&case, is_same)));
+            }
+        }
+        tally.n_confirmed += report.n_confirmed as u64;
+        for name in report.reached.into_iter().chain(known.into_iter().map(Into::into)) {
+            *tally.n_seeds.entry(name).or_default() += 1;
+        }
+    }
+    tally
+}
+
+/// Announces the first case that passes and reaches a state, after shrinking it.
+pub(super) fn find_state(state: &str, cases: impl Iterator<Item = Case>) {
+    let all = all_states();
+    assert!(all.iter().any(|it| it == state), "`{state}` is none of the states {all:?}");
+    let reaches = |report: &Report| report.violation.is_none() && report.reached.contains(state);
+    if let Some(verdict) = cases.map(judge).find(|verdict| reaches(&verdict.report)) {
+        announce(&format!("{state} is reached by {}", shrink(&verdict.case, reaches)));
+    }
+}
+
+/// Prints a line that `cargo xtask search` passes on. The test harness would hold back `eprintln!`
+/// until the test ends.
+fn announce(line: &str) {
+    writeln!(std::io::stderr(), "simulation: {line}").unwrap();
 }
 
 pub(super) fn simulate(case: &Case, traces: bool) -> Report {
@@ -70,7 +119,7 @@ pub(super) fn simulate_with(case: &Case, plan: Plan, believed: &Plan, traces: bo
 }
 
 /// Runs a case until it passes, or fails in a way that no known fault explains.
-pub(super) fn judge(mut case: Case) -> Verdict {
+fn judge(mut case: Case) -> Verdict {
     let mut known = Vec::new();
     loop {
         let report = simulate(&case, false);
@@ -85,13 +134,13 @@ pub(super) fn judge(mut case: Case) -> Verdict {
 }
 
 /// Returns a violation without its numbers, which differ between the runs that show one fault.
-pub(super) fn signature(violation: &str) -> String {
+fn signature(violation: &str) -> String {
     let (invariant, text) = violation.split_at(violation.find(' ').unwrap_or(0));
     format!("{invariant}{}", text.replace(|c: char| c.is_ascii_digit(), ""))
 }
 
 /// Removes options and steps from a case for as long as its report still `holds`.
-pub(super) fn shrink(case: &Case, holds: impl Fn(&Report) -> bool) -> Case {
+fn shrink(case: &Case, holds: impl Fn(&Report) -> bool) -> Case {
     let with = |options: &BTreeSet<String>, steps: &BTreeSet<usize>| Case {
         seed: case.seed,
         options: Some(options.clone()),

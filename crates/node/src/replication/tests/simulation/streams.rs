@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ledger::{Actor, Ledger, Settled};
+use super::ledger::{Actor, Ledger, Settled, Target};
 
 /// The confirmed messages that a publisher sends again after its predecessor.
 const N_RESENT: usize = 2;
@@ -77,6 +77,19 @@ impl Streams {
         }
     }
 
+    /// Returns each reference with the last of its messages that was seen in a stream.
+    pub(super) fn last_stored(
+        &self,
+        stream: usize,
+        ledger: &Ledger,
+    ) -> Vec<(String, Option<usize>)> {
+        let is_stored = |number: &&usize| {
+            ledger.target(**number) == Target::Queue(stream) && self.offsets[*number].is_some()
+        };
+        let last_of = |sent: &[usize]| sent.iter().rfind(is_stored).copied();
+        self.sent.iter().map(|(reference, sent)| (reference.clone(), last_of(sent))).collect()
+    }
+
     /// Returns whether the member's group has requeued an offset, and has not got it back yet.
     pub(super) fn is_requeued(&mut self, member: Member, offset: u64) -> bool {
         self.group(member).requeued.contains(&offset)
@@ -93,6 +106,8 @@ impl Streams {
         let is_checked = self.is_checked(member.stream);
         let name = member.group;
         let group = self.group(member);
+        let is_handover =
+            group.last_served.replace(member.actor).is_some_and(|it| it != member.actor);
         if is_checked {
             let is_rival = |((actor, _), other): (&(Actor, u64), &Turn)| {
                 *actor != member.actor && !may_be_out(other.machine)
@@ -101,7 +116,7 @@ impl Streams {
             for offset in 0..turn.offset {
                 assert!(
                     group.processed.contains_key(&offset)
-                        || group.requeued.contains(&offset)
+                        || group.requeued.contains(&offset) && !is_handover
                         || group.held.contains_key(&(member.actor, offset)),
                     "S2: {name} has skipped offset {offset}"
                 );
@@ -109,7 +124,7 @@ impl Streams {
         }
         group.requeued.remove(&turn.offset);
         group.held.insert((member.actor, turn.offset), turn);
-        group.last_served.replace(member.actor).is_some_and(|last| last != member.actor)
+        is_handover
     }
 
     pub(super) fn settled(&mut self, member: Member, offset: u64, number: usize, how: Settled) {

@@ -78,6 +78,11 @@ impl User {
         }
     }
 
+    /// Publishes a message right behind the handshake, without waiting for its answers.
+    pub(super) fn publish_ahead(&mut self, target: Target, scene: &mut Scene) {
+        self.publishing.publish(&mut self.line, target, Table::new(), scene);
+    }
+
     /// Publishes an earlier message again, outside a transaction.
     pub(super) fn repeat(&mut self, number: usize, scene: &mut Scene) {
         let is_plain = self.line.style.transacted == Transacted::Nothing;
@@ -223,7 +228,7 @@ impl User {
         self.line.style.protocol == Protocol::Amqp091
     }
 
-    fn is_worker(&self) -> bool {
+    pub(super) fn is_worker(&self) -> bool {
         self.line.style.transacted == Transacted::PublishesAndAcks
     }
 

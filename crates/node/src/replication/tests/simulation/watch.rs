@@ -7,7 +7,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{Incarnation, NodeId, Position};
 use leveret_cluster::limits::Limits;
 use leveret_cluster::liveness::LEASE_MS;
-use leveret_engine::drops::DropSite;
+use leveret_engine::drops::{DropSite, Dropped};
 use leveret_engine::{BindingSpec, Destination, QueueId, Table};
 use leveret_frontend::memory::MemoryUse;
 
@@ -332,6 +332,7 @@ impl Watch {
             if !is_assigned && !cell.replica.is_present() && !node.state().peers().leads(cell.id) {
                 continue;
             }
+            scene.ledger.replica_crashed(queue);
             let driver = cell.replica.lock();
             let log = driver.as_ref().and_then(|driver| driver.replica()).map(|it| it.log());
             let is_synced = log.map_or_else(
@@ -384,12 +385,21 @@ impl Watch {
 fn note_drops(node: &Node, scene: &mut Scene) {
     for (dropped, _) in std::mem::take(&mut *node.stats().drops().history.lock()) {
         trace!(scene, "{dropped:?}");
-        if let DropSite::Queue(name) = &dropped.site
-            && let Some(queue) = scene.plan.index_of(name)
-        {
-            scene.ledger.dropped(queue, dropped.cause, dropped.n);
-            scene.reach(Milestone::Drop(dropped.cause));
+        let Dropped { site, cause, n, .. } = dropped;
+        match site {
+            DropSite::Queue(name) => {
+                let Some(queue) = scene.plan.index_of(&name) else { continue };
+                scene.ledger.dropped(queue, cause, n);
+            }
+            DropSite::Exchange(name) => {
+                let exchange = scene.plan.exchanges.iter().position(|it| *it.name == *name);
+                if exchange.is_none() && !name.is_empty() {
+                    continue;
+                }
+                scene.ledger.dropped_at_exchange(exchange, cause, n);
+            }
         }
+        scene.reach(Milestone::Drop(cause));
     }
 }
 

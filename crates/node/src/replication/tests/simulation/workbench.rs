@@ -136,6 +136,8 @@ impl Workbench {
             messages
                 .iter()
                 .for_each(|(it, number)| scene.ledger.removed((self.origins[it], *number)));
+        } else if scene.plan.operator.loses_releases {
+            node.browser().remove_held(id, &held, now);
         } else {
             trace!(scene, "machine {machine} releases {messages:?} in queue {queue}");
             node.browser().release_held(id, &held, now);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_engine::ConnectionId;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -115,15 +116,18 @@ impl Fleet {
         }
     }
 
-    /// Ends all connections and services. Every machine must be running.
-    pub(super) fn dismiss(self, world: &World) {
-        let links = self.lines.into_iter().filter_map(|line| line.link);
-        for link in links.chain(self.abandoned.into_iter().map(|(link, _)| link)) {
+    /// Ends all devices. Every machine must be running.
+    pub(super) fn dismiss(&mut self, world: &World) {
+        self.devices.clear();
+        let links = self.lines.drain(..).filter_map(|line| line.link);
+        for link in links.chain(self.abandoned.drain(..).map(|(link, _)| link)) {
             link.socket.close(world.time_of(link.machine));
         }
-        for (machine, service) in self.services {
-            service.worker.close(world.time_of(machine));
-        }
+    }
+
+    /// Returns the connections of the MQTT store's tasks, which last as long as their processes.
+    pub(crate) fn workers(&self) -> Vec<ConnectionId> {
+        self.services.values().map(|service| service.worker_id).collect()
     }
 
     fn connect(&mut self, at: usize, serving: &[usize], world: &mut World) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::metadata::FeatureLevel;
-use leveret_engine::{Timestamp, User};
+use leveret_engine::{ConnectionId, Timestamp, User};
 use leveret_protocol_mqtt::{Connection, Hub, Settings, StoreWorker, testing};
 
 use crate::client::ClientSession;
@@ -14,6 +14,7 @@ pub(super) struct Service {
     pub(super) node: Arc<Node>,
     /// The task that stores wills, sessions and retained messages.
     pub(super) worker: Socket,
+    pub(super) worker_id: ConnectionId,
     hub: Arc<Hub>,
 }
 
@@ -30,7 +31,8 @@ impl Service {
         let mut session: ClientSession<StoreWorker> =
             node.open_internal_session(&Arc::new(User::operator()), now);
         session.protocol_mut().serve(Arc::clone(&hub));
-        Self { node: Arc::clone(node), worker: Socket::of(session), hub }
+        let worker_id = node.state().connections().all().iter().map(|it| it.id).max().unwrap();
+        Self { node: Arc::clone(node), worker_id, worker: Socket::of(session), hub }
     }
 
     pub(super) fn accept(&self, now: Timestamp) -> Socket {

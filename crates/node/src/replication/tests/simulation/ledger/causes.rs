@@ -46,13 +46,16 @@ impl Causes<'_> {
                 let mut limits =
                     self.bounds_since(queue, message.sent_at).filter_map(|it| it.length_max);
                 (!plan.has(Feature::Refuses) || plan.has(Feature::DeadLettersRefused))
-                    && limits.any(|max| self.may_have_had_more(queue, max))
+                    && limits.any(|max| self.may_have_had_more(queue, max, message.sent_at))
             }
             Death::DeliveryLimit => {
                 // A rejection counts too, if a new leader has delivered the message again.
                 let n_failures = fate.n_requeues + fate.n_returns + u32::from(fate.is_rejected);
                 let may_be_late = plan.has(Feature::TimesOut) && is_over(Some(VISIBILITY_MS));
-                let may_have_failed = may_be_late || message.sent_at <= self.disturbed_until;
+                // A fault can fail a delivery that no client has seen, if one has asked for it.
+                let first_read_at = self.queues[queue].first_read_at.unwrap_or(u64::MAX);
+                let may_be_unseen = first_read_at.max(message.sent_at) <= self.disturbed_until;
+                let may_have_failed = first_read_at <= self.now && (may_be_late || may_be_unseen);
                 (plan.has(Feature::DeliveryLimit) || plan.has(Feature::RequeueLimit))
                     && (n_failures > DELIVERY_LIMIT || may_have_failed)
             }
@@ -88,13 +91,29 @@ impl Causes<'_> {
             .map(|period| period.bounds)
     }
 
-    fn may_have_had_more(self, queue: usize, n: u64) -> bool {
+    /// Returns the time of the delivery with which a message has certainly left its queue.
+    pub(super) fn consumed_at(self, (queue, number): (usize, usize)) -> Option<u64> {
+        let (state, fate) = (&self.queues[queue], &self.messages[number].fates[queue]);
+        let since = fate.acked?.since;
+        // An ack may follow the visibility timeout of its delivery.
+        let is_final = !self.plan.queues[queue].has(Feature::TimesOut)
+            && !fate.may_repeat
+            && state.keeps_settlement(since, self.disturbed_until);
+        is_final.then_some(since)
+    }
+
+    /// Returns whether a queue may have had more than `n` messages from `start` to `self.now`.
+    fn may_have_had_more(self, queue: usize, n: u64, start: u64) -> bool {
         let mut n_rivals = 0;
-        self.messages.iter().filter(|it| it.may_reach(queue) && it.sent_at <= self.now).any(
-            |rival| {
+        for (number, rival) in self.messages.iter().enumerate() {
+            let has_left = self.consumed_at((queue, number)).is_some_and(|at| at < start);
+            if rival.may_reach(queue) && rival.sent_at <= self.now && !has_left {
                 n_rivals += 1;
-                n_rivals > n || rival.fates[queue].may_repeat
-            },
-        )
+                if n_rivals > n || rival.fates[queue].may_repeat {
+                    return true;
+                }
+            }
+        }
+        false
     }
 }

@@ -46,8 +46,12 @@ pub(super) struct Fate {
     pub(super) arrival: Arrival,
     /// Whether a confirm promises that the queue has it.
     pub(super) is_promised: bool,
-    /// For a dead letter: whether it may have missed the queue, or have gone with it.
+    /// Whether it was promised to a queue that is deleted, which must then have counted it.
+    pub(super) was_promised: bool,
+    /// Whether the queue may have been missing at some time since the publish.
     pub(super) may_lack_queue: bool,
+    /// The last time at which it may have gone with the queue, or with the queue's memory.
+    pub(super) gone_at: Option<u64>,
     /// Whether it may be enqueued a second time.
     pub(super) may_repeat: bool,
     /// Whether a purge may have removed it, and whether that purge may not have counted it.
@@ -67,7 +71,8 @@ pub(super) struct Fate {
     pub(super) acked: Option<Hold>,
     /// The delivery whose ack is in a transaction, until the next one.
     pub(super) staged: Option<Hold>,
-    /// The commits with an ack of it that have no answer, and whether one has failed.
+    /// The commits with an ack of it that have no answer, and whether one has failed since its last
+    /// delivery.
     pub(super) n_open_commits: u32,
     pub(super) has_failed_commit: bool,
     /// The requeues that its consumers have asked for, and its other returns to the queue.
@@ -94,14 +99,15 @@ pub(crate) struct Hold {
 }
 
 impl Message {
-    /// Checks that no queue has shown a message of a transaction that did not commit.
+    /// Checks that no queue has shown a message of a transaction that was rolled back.
     pub(super) fn check_is_not_withdrawn(&self, number: usize) {
-        if self.fates.iter().any(|fate| fate.delivered_at.is_some() || fate.is_dead) {
-            assert!(self.outcome != Outcome::RolledBack, "D5: {number} was rolled back");
-            // After a timeout the outcome is unknown.
-            let has_failed = self.outcome == Outcome::CommitFailed && !self.may_time_out;
-            assert!(!has_failed, "H2: a failed commit has published {number}");
-        }
+        let is_withdrawn = self.outcome == Outcome::RolledBack;
+        assert!(!is_withdrawn || !self.was_seen(), "D5: {number} was rolled back");
+    }
+
+    /// Returns whether any queue has delivered it.
+    pub(super) fn was_seen(&self) -> bool {
+        self.fates.iter().any(|fate| fate.delivered_at.is_some() || fate.is_dead)
     }
 
     pub(super) fn may_reach(&self, queue: usize) -> bool {

@@ -80,6 +80,7 @@ impl Consuming {
         let subscription =
             Subscription { actor, queue: &plan.name, is_stream, group, no_ack, wants_receipts };
         scene.routes.consumer_requested(queue, line.style.is_link);
+        scene.ledger.read_requested(queue);
         line.wire.consume(&mut line.socket, &subscription);
         trace!(scene, "c{} consumes {}, no-ack: {no_ack}, group: {group:?}", line.name, plan.name);
         self.consumer = Some(Consumer {
@@ -116,6 +117,7 @@ impl Consuming {
             trace!(scene, "c{} gets from {name}, no-ack: {no_ack}", line.name);
             amqp091::get(&mut line.socket, name, no_ack);
             self.get = Some((queue, no_ack));
+            scene.ledger.read_requested(queue);
         }
     }
 
@@ -313,6 +315,10 @@ impl Consuming {
     pub(super) fn transaction_ended(&mut self, outcome: Outcome, scene: &mut Scene) {
         for acked in self.staged_acks.drain(..) {
             scene.ledger.staged_ack_ended(acked, outcome);
+            scene.reach(match outcome {
+                Outcome::Confirmed => Milestone::AckCommitted,
+                _ => Milestone::AckFailsWithItsCommit,
+            });
         }
     }
 

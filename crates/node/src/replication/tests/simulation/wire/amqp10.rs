@@ -265,8 +265,14 @@ impl Amqp10 {
             put(socket.output(), attach);
             Sender { handle: new_handle, n_sent: 0, n_sent_max: 0 }
         });
-        let has_window = self.n_frames < self.n_frames_max || self.style.ignores_window;
-        if link.n_sent >= link.n_sent_max || !has_window {
+        let has_window = self.n_frames < self.n_frames_max;
+        // A session that begins with a closed window gets no credit either.
+        let is_attached = self.handles.values().any(|handle| *handle == link.handle);
+        let may_send = match has_window {
+            true => link.n_sent < link.n_sent_max,
+            false => self.style.ignores_window && is_attached,
+        };
+        if !may_send {
             return false;
         }
         let tag = self.n_deliveries.to_be_bytes();

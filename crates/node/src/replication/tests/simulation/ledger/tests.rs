@@ -1,0 +1,142 @@
+//! Histories that the ledger must refuse, although a fault or a drop is at hand as an excuse.
+
+use leveret_engine::drops::DropCause;
+
+use super::{Death, Hold, Ledger, Outcome, Publication, Settled, Target};
+use crate::replication::tests::simulation::plan::{Bounds, Feature, Plan};
+
+/// The queue to which the tests publish, and the one that can get its dead letters.
+const SOURCE: usize = 1;
+const TARGET: usize = 2;
+
+fn ledger_with(features: &[Feature]) -> Ledger {
+    let mut plan = Plan::of(&"1:QuorumQueue,UnreplicatedQueue".parse().unwrap());
+    plan.queues[SOURCE].features = features.to_vec();
+    Ledger::new(&plan)
+}
+
+/// Publishes a message while only the source exists.
+fn publish(ledger: &mut Ledger) -> usize {
+    let sent = Publication {
+        publisher: ledger.new_actor(),
+        target: Target::Queue(SOURCE),
+        is_persistent: true,
+        ttl_ms: None,
+        due_at: None,
+        is_retry: false,
+    };
+    ledger.publish(sent, |target, queue| target == Target::Queue(queue) && queue == SOURCE)
+}
+
+fn store(ledger: &mut Ledger) -> usize {
+    let number = publish(ledger);
+    ledger.answered(number, Outcome::Confirmed);
+    number
+}
+
+fn consume(ledger: &mut Ledger, number: usize, how: Settled) {
+    ledger.read_requested(SOURCE);
+    ledger.delivered((SOURCE, number), Hold { since: ledger.now, consumer: None }, false);
+    ledger.settled((SOURCE, number), how, false);
+    ledger.now += 1_000;
+}
+
+#[track_caller]
+fn assert_violates(ledger: &Ledger, invariant: &str) {
+    let violation = ledger.check_nothing_is_lost(&[]).unwrap_err();
+    assert!(violation.starts_with(invariant), "{violation}");
+}
+
+#[test]
+#[should_panic(expected = "is refused")]
+fn age_of_a_run_does_not_excuse_a_nack() {
+    let mut ledger = ledger_with(&[]);
+    ledger.now += 120_000;
+    let number = publish(&mut ledger);
+    ledger.answered(number, Outcome::Refused);
+}
+
+#[test]
+fn drop_of_a_duplicate_does_not_account_for_its_original() {
+    let mut ledger = ledger_with(&[Feature::Deduplicates]);
+    let number = store(&mut ledger);
+    ledger.repeat(number);
+    ledger.dropped(SOURCE, DropCause::Duplicate, 1);
+    assert_violates(&ledger, "D1:");
+    consume(&mut ledger, number, Settled::Ack);
+    assert_eq!(ledger.check_nothing_is_lost(&[]), Ok(()));
+}
+
+#[test]
+fn missing_target_excuses_only_a_counted_drop_at_most_once() {
+    for is_at_least_once in [false, true] {
+        let mut ledger = ledger_with(&[Feature::Chained]);
+        if is_at_least_once {
+            ledger.add_feature(SOURCE, Feature::AtLeastOnce);
+        }
+        let number = store(&mut ledger);
+        ledger.route_in_doubt(TARGET, None);
+        consume(&mut ledger, number, Settled::Reject);
+        ledger.disturbed_until = ledger.now;
+        assert_violates(&ledger, "D8:");
+        ledger.dropped(SOURCE, DropCause::DeadLetterUnroutable, 1);
+        assert_eq!(ledger.check_nothing_is_lost(&[]).is_err(), is_at_least_once);
+    }
+}
+
+#[test]
+fn deleted_queue_counts_each_of_its_messages_once() {
+    let mut ledger = ledger_with(&[]);
+    store(&mut ledger);
+    ledger.route_in_doubt(SOURCE, None);
+    ledger.queue_deleted(SOURCE);
+    assert_violates(&ledger, "D1:");
+    ledger.dropped(SOURCE, DropCause::QueueDeleted, 1);
+    assert_eq!(ledger.check_nothing_is_lost(&[]), Ok(()));
+    ledger.dropped(SOURCE, DropCause::QueueDeleted, 1);
+    assert_violates(&ledger, "D15:");
+}
+
+#[test]
+fn only_a_fault_of_its_own_queue_lets_a_drop_count_twice() {
+    let mut ledger = ledger_with(&[Feature::DropsLetters]);
+    let number = store(&mut ledger);
+    consume(&mut ledger, number, Settled::Reject);
+    ledger.disturbed_until = ledger.now;
+    ledger.dropped(SOURCE, DropCause::Rejected, 2);
+    ledger.leader_moved(TARGET);
+    assert_violates(&ledger, "D15:");
+    ledger.replica_crashed(SOURCE);
+    assert_eq!(ledger.check_nothing_is_lost(&[]), Ok(()));
+}
+
+#[test]
+fn exchange_drops_no_message_that_has_a_route() {
+    let mut ledger = ledger_with(&[]);
+    let number = store(&mut ledger);
+    consume(&mut ledger, number, Settled::Ack);
+    ledger.dropped_at_exchange(None, DropCause::Unroutable, 1);
+    assert_violates(&ledger, "D15:");
+}
+
+#[test]
+#[should_panic(expected = "wrongly as Overflowed")]
+fn consumed_messages_do_not_fill_a_queue() {
+    let mut ledger = ledger_with(&[Feature::DropsHead]);
+    ledger.bounds_requested(SOURCE, Bounds { ttl_ms: None, length_max: Some(1) });
+    let first = store(&mut ledger);
+    consume(&mut ledger, first, Settled::Ack);
+    let second = store(&mut ledger);
+    ledger.check_death((SOURCE, second), Death::Overflowed);
+}
+
+#[test]
+#[should_panic(expected = "wrongly as DeliveryLimit")]
+fn fault_fails_no_delivery_in_a_queue_that_nobody_reads() {
+    let mut ledger = ledger_with(&[Feature::DeliveryLimit]);
+    let number = store(&mut ledger);
+    ledger.disturbed_until = ledger.now;
+    ledger.now += 1_000;
+    ledger.read_requested(SOURCE);
+    ledger.check_death((SOURCE, number), Death::DeliveryLimit);
+}
