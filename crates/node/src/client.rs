@@ -11,6 +11,7 @@ mod flush;
 mod leased;
 mod memory;
 mod session;
+mod waiting_declares;
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use leveret_frontend::contract::Protocol;
 use leveret_frontend::{ConnectionConfig, Mechanism, Peer};
 
 use self::commands::ClientCommands;
+use self::waiting_declares::WaitingDeclares;
 use crate::alarms::Alarms;
 use crate::auth::Authenticator;
 use crate::dedup::Deduplicator;
@@ -59,6 +61,7 @@ pub(crate) struct ClientServices {
     router: Arc<Router>,
     dispatcher: Arc<Dispatcher>,
     commands: Arc<ClientCommands>,
+    waiting_declares: WaitingDeclares,
     config: NamedConfig,
 }
 
@@ -102,8 +105,13 @@ impl ClientServices {
             router: Arc::clone(router),
             dispatcher: Arc::clone(dispatcher),
             commands,
+            waiting_declares: WaitingDeclares::new(state, executor),
             config: NamedConfig::default(),
         })
+    }
+
+    pub(crate) fn waiting_declares(&self) -> &WaitingDeclares {
+        &self.waiting_declares
     }
 
     /// Returns the configuration for a new connection, with the cluster name in effect.

@@ -169,6 +169,7 @@ impl Node {
             match timer {
                 Timer::Queue(queue) => self.replicas.tick_queue(queue, &mut turn),
                 Timer::Alarms => self.alarms.tick(now),
+                Timer::Declares => self.clients.waiting_declares().tick(&mut turn),
                 Timer::Dedup => self.dedup.sharing().tick(now),
                 Timer::DropLog => self.stats.drops().tick(now),
                 Timer::Letters => self.letters.grants().run_round(&mut turn),

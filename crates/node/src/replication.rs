@@ -277,6 +277,9 @@ impl ReplicaManager {
         let now = turn.now;
         // The replica first: a leader whose lease has ended must not let its queue expire.
         self.tick_replica(&cell, turn);
-        self.executor.with_step(&cell, turn, |queue, fx| queue.tick(now, fx));
+        self.executor.with_step(&cell, turn, |queue, fx| {
+            queue.postpone_overdue_expiry(now);
+            queue.tick(now, fx);
+        });
     }
 }

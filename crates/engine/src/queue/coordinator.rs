@@ -61,6 +61,13 @@ use std::sync::Arc;
 
 pub use publish::Attempt;
 
+/// The delay of an expiry by `x-expires` from which its node counts as having been out of service,
+/// in milliseconds. The queue then waits as long again for its clients.
+const OVERDUE_MS: u64 = 50;
+
+/// The longest such wait, in milliseconds.
+const GRACE_MS_MAX: u64 = 30_000;
+
 /// A classic queue, quorum queue or stream.
 #[derive(Debug)]
 pub struct Queue {
@@ -336,8 +343,21 @@ impl Queue {
     /// Also cancels an auto-delete that is held back. Had the queue been deleted at once, the
     /// declare would have created a new one, which waits for its first consumer.
     pub fn renew(&mut self, now: Timestamp) {
-        self.last_used = now;
+        // A declare that has waited has the time of its arrival.
+        self.last_used = self.last_used.max(now);
         self.consumer_left &= self.replica.consumer_wait() != ConsumerWait::None;
+    }
+
+    /// Postpones an expiry that is overdue, because the node was paused or had no lease. Requests
+    /// that would have renewed the queue may be waiting. Call it before [`Self::tick`].
+    #[doc(hidden)]
+    pub fn postpone_overdue_expiry(&mut self, now: Timestamp) {
+        let Some((until, expires)) = self.unused_until().zip(self.settings.expires) else { return };
+        let overdue_ms = now.since(until);
+        if overdue_ms >= OVERDUE_MS {
+            let grace_ms = overdue_ms.min(expires).min(GRACE_MS_MAX);
+            self.last_used = self.last_used.plus(overdue_ms + grace_ms);
+        }
     }
 
     /// Records that a consumer was cancelled on a node that could not notify the leader.

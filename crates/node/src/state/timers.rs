@@ -46,6 +46,8 @@ pub(crate) enum Timer {
     Lookups,
     /// The next expiry of a lock whose consumer has ended.
     Locks,
+    /// The next renewal of the queues whose declares wait.
+    Declares,
 }
 
 /// The owner's cache of its deadline, which lets [`Timers::arm`] skip the lock.

@@ -361,6 +361,17 @@ fn unused_queue_expires_despite_publishes() {
     assert!(bench.deaths().is_empty(), "nothing is dead-lettered");
 }
 
+#[test]
+fn overdue_expiry_waits_as_long_again_within_its_bounds() {
+    let cases = [(1000, 49, 0), (1000, 50, 50), (1000, 9000, 1000), (60_000, 50_000, 30_000)];
+    for (expires, overdue_ms, grace_ms) in cases {
+        let mut bench = Bench::new(QueueSettings { expires: Some(expires), ..<_>::default() });
+        let now = bench.now.plus(expires + overdue_ms);
+        bench.queue.postpone_overdue_expiry(now);
+        assert_eq!(bench.queue.next_deadline().map(|at| at.since(now)), Some(grace_ms));
+    }
+}
+
 // ---- limits ---------------------------------------------------------------------------------
 
 #[test]

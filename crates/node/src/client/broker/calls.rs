@@ -201,7 +201,8 @@ impl NodeBroker<'_, '_> {
         self.note_former_arguments(&declare);
         let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
         let (declare, now) = (Arc::new(declare), self.turn.now);
-        self.services.commands.propose_for_client(
+        let waiting = Arc::downgrade(&declare);
+        let answer = self.services.commands.propose_for_client(
             self.handle,
             channel,
             command,
@@ -210,7 +211,11 @@ impl NodeBroker<'_, '_> {
                 Ok(outcome) => commands.answer_declare((&handle, channel), &declare, outcome, now),
                 Err(error) => Some(Answer::Declared(Err(error))),
             },
-        )
+        );
+        if answer.is_none() {
+            self.services.waiting_declares.add(waiting, self.turn);
+        }
+        answer
     }
 
     /// Lists this client for operators if it declares the former arguments of a changed queue.

@@ -1,8 +1,9 @@
-//! Tests which declares renew the `x-expires` of a quorum queue.
+//! Tests which declares renew `x-expires`, and that a pause of a node does not use it up.
 
 use leveret_engine::Value;
 
 use super::*;
+use crate::testing::Detail;
 
 fn delay_queue() -> QueueDeclare {
     let mut declare = durable_queue("delay");
@@ -36,4 +37,43 @@ fn passive_declare_on_any_node_does_not_renew_a_quorum_queue() {
     }
     world.run_for(3000);
     assert_eq!(route(&world, 0, "", "delay"), []);
+}
+
+/// Returns a queue that expires sooner than a declare waits for a silent node.
+fn short_lived(kind: &str) -> QueueDeclare {
+    let mut declare = durable_queue("short");
+    declare.arguments.insert("x-queue-type", kind);
+    declare.arguments.insert("x-expires", Value::Int(1500));
+    declare
+}
+
+#[test]
+fn queue_does_not_expire_while_its_declare_waits_for_a_paused_node() {
+    for (kind, on) in [("classic", 0), ("classic", 1), ("quorum", 0), ("quorum", 1)] {
+        let mut world = ready(World::new(3, 1));
+        world.detail = Some(Detail { snapshot_lag: 1 << 20, path_rate: 1 << 20 });
+        let queue = declare(&mut world, 0, short_lived(kind));
+        world.hang(2, 3000);
+        let asked_at = world.now;
+        assert_eq!(declare(&mut world, on, short_lived(kind)), queue, "{kind} on node {on}");
+        assert!(world.now > asked_at + 1500, "the declare has not waited");
+        world.run_for(1000);
+        assert_eq!(route(&world, 0, "", "short"), [queue]);
+        world.run_for(6000);
+        assert_eq!(route(&world, 0, "", "short"), []);
+    }
+}
+
+#[test]
+fn node_that_wakes_from_a_pause_serves_its_clients_before_it_expires_a_queue() {
+    for n_nodes in [1, 3] {
+        let mut world = ready(World::new(n_nodes, 1));
+        let queue = declare(&mut world, 0, short_lived("classic"));
+        world.hang(0, 2000);
+        world.run_for(2100);
+        assert_eq!(declare(&mut world, 0, short_lived("classic")), queue, "{n_nodes} nodes");
+        world.hang(0, 2000);
+        world.run_for(6000);
+        assert_eq!(route(&world, 0, "", "short"), []);
+    }
 }
