@@ -11,7 +11,6 @@ mod pace;
 
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::delivery::grant::Watch;
-use crate::queue::delivery::resting;
 use crate::queue::features::stream::Reader;
 use crate::queue::positions;
 use crate::time::Timestamp;
@@ -234,10 +233,10 @@ impl Consumers {
         true
     }
 
-    /// Selects the next single active consumer. A released one yields to any other that comes.
+    /// Selects the next single active consumer. One that is cut off yields to any other that comes.
     fn activate_next(&mut self) {
         let mut keys = self.candidates.iter().map(|(.., key)| *key);
-        let served = keys.clone().find(|key| !self.get(*key).is_some_and(resting::is_released));
+        let served = keys.clone().find(|key| !self.get(*key).is_some_and(Consumer::is_cut_off));
         self.active = served.or_else(|| keys.next());
         self.is_yielding = self.active != served;
         served.into_iter().for_each(|key| self.add_to_ring(key));

@@ -7,7 +7,8 @@
 //! The consumer also still holds the deliveries that have timed out. Until it has caught up it is
 //! *late*, and gets two deliveries at a time, a *probe*. It gets none once as many probes have
 //! timed out as its prefetch allows, or [`LATE_PROBES_MIN`](crate::limits::LATE_PROBES_MIN). A
-//! lone delivery that times out does not count, because the message may be at fault.
+//! lone delivery that times out does not count, because the message may be at fault. A single
+//! active consumer that is cut off makes way for the next.
 //!
 //! A consumer whose deliveries an operator has *released* is cut off in the same way, whether or
 //! not others are served, until its client settles one of them.
@@ -48,6 +49,10 @@ pub(in crate::queue) fn rest(
         late.note_timeout()
     } else {
         late.lost_probes = None
+    }
+    if settings.single_active_consumer && late.is_cut_off() {
+        consumers.make_way(key);
+        return true;
     }
     let (id, may_rest) = (Some(late.spec.id), ms > 0 && !settings.single_active_consumer);
     consumers.rests.remove(&key);

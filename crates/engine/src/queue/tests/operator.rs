@@ -3,6 +3,8 @@
 use super::disk::Disk;
 use super::support::{Bench, spec};
 use crate::ids::ConsumerId;
+use crate::limits::LATE_PROBES_MIN;
+use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::settle::Settlement;
 use crate::queue::effects::DeleteCause;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
@@ -102,6 +104,25 @@ fn released_consumer_gets_nothing_until_it_settles_and_makes_way_for_another() {
         rest(&mut bench, 1, 0);
         assert_eq!(bench.take_numbers(1), [3]);
     }
+}
+
+#[test]
+fn single_active_consumer_that_is_cut_off_makes_way_for_the_next() {
+    let mut bench = Bench::new(QueueSettings { single_active_consumer: true, ..<_>::default() });
+    bench.consume(ConsumerSpec { prefetch: 2, ..spec(1) });
+    bench.consume(spec(2));
+    bench.publish(1..3);
+    for _ in 0..=LATE_PROBES_MIN {
+        assert_eq!(bench.take_numbers(1).len(), 2);
+        rest(&mut bench, 1, 1000);
+        bench.settle(1, 0, 2, Settlement::RequeueFailed);
+    }
+    assert_eq!(bench.take_numbers(2), [-1, -2]);
+    bench.cancel(2);
+    bench.publish(3..4);
+    assert_eq!(bench.ready(), 1);
+    rest(&mut bench, 1, 0);
+    assert_eq!(bench.take_numbers(1), [3]);
 }
 
 #[test]
