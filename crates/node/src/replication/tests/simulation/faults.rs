@@ -170,6 +170,7 @@ impl Run {
         }
         match fault {
             Some(Fault::ChangeQueue) => self.change_queue(aim),
+            Some(Fault::Pause) => self.scene.pause(at, ms),
             Some(fault) if fault.is_gentle() => self.fail_gently(fault, (at, other), queue, ms),
             Some(fault) if fault.is_lasting() => self.impair(fault, at),
             Some(fault) => {
@@ -268,7 +269,6 @@ impl Run {
                 world.skew_clock(at, SKEWS_MS[other % SKEWS_MS.len()]);
                 self.restart(at);
             }
-            Fault::Pause => world.hang(at, ms),
             Fault::PartialPartition => world.cut(at, other),
             Fault::OneWayPartition => world.cut_one_way(at, other),
             Fault::StallConnection => {

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use leveret_engine::drops::DropCause;
+
 use super::coverage::Milestone;
 use super::search::Report;
 
@@ -114,8 +116,8 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "1:BlackHole",
     },
     KnownFault {
-        fault: "A sound node fails its health check beside one whose large frames vanish.",
-        symptoms: &["fails its health check"],
+        fault: "A sound node is out of service beside one whose large frames vanish.",
+        symptoms: &["fails its health check", "declares no queue"],
         after: None,
         needs: &["BlackHole"],
         case: "1659:Amqp10,BlackHole,Bodies,DeadLettersRefused,Get,RaftSnapshots,Refuses,Reject,ServiceBus,TransientMessages,UnreplicatedQueue,WipeDisk:3,4,5,16,17,18,19,20,21,22,23,24,32",
@@ -128,11 +130,25 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "1:LargeMessages,SmallBudget",
     },
     KnownFault {
-        fault: "Large messages or a burst take a node beyond its memory budget.",
-        symptoms: &["M1: "],
+        fault: "Messages take a node somewhat beyond its memory budget.",
+        symptoms: &["M1: a machine has held up to half as much again as its budget"],
         after: None,
-        needs: &["Bodies", "Burst", "LargeMessages"],
+        needs: &["SmallBudget"],
         case: "1:Bodies,Burst,SmallBudget",
+    },
+    KnownFault {
+        fault: "A burst of messages takes a node far beyond its memory budget.",
+        symptoms: &["bytes with a budget of"],
+        after: None,
+        needs: &["Burst", "LargeMessages"],
+        case: "244:Bodies,Burst,DirectExchange,QuorumQueue,SmallBudget:29",
+    },
+    KnownFault {
+        fault: "A node with little memory stops reading a publisher whose queue it has deleted.",
+        symptoms: &["a client still waits for the node to read"],
+        after: Some(Milestone::Drop(DropCause::QueueDeleted)),
+        needs: &["SmallBudget"],
+        case: "1798673462763:Bodies,OneNode,Paging,Redeclare,Retry,SmallBudget,SmallLimits,SmallWindow:77,78,79,83,84,85,86,88,89,90,93",
     },
     KnownFault {
         fault: "An idle node keeps the memory of messages that are gone.",

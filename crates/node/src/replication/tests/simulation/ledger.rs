@@ -583,8 +583,14 @@ impl Ledger {
 
     /// Checks that a dead letter has the reason of its rejection, and none that was not given.
     pub(super) fn check_reason(&mut self, (queue, n): (usize, usize), death: Death, has: bool) {
-        let (fate, name) = (&self.messages[n].fates[queue], &self.plan.queues[queue].name);
-        assert!(!has || fate.is_annotated, "D11: {name} invents a reason for {n}");
+        let (fates, name) = (&self.messages[n].fates, &self.plan.queues[queue].name);
+        let fate = &fates[queue];
+        // A chain passes the reason of an earlier death on.
+        let mut way = std::iter::successors(Some(queue), |it| self.source((*it, n)));
+        assert!(
+            !has || way.any(|it| fates[it].is_annotated),
+            "D11: {name} invents a reason for {n}"
+        );
         let needs_one = death == Death::Rejected && !fate.is_rejected_bare;
         assert!(has || !needs_one, "D11: {name} dead-letters {n} without its reason");
     }

@@ -38,6 +38,9 @@ pub(super) const TTL_MS: u64 = 2_000;
 /// The visibility timeout of a queue that has one, in milliseconds.
 pub(super) const VISIBILITY_MS: u64 = 1_500;
 
+/// The `x-expires` of a queue that has one, in milliseconds.
+pub(super) const UNUSED_MS: u64 = 2_000;
+
 /// The delivery limit of a queue that has one.
 pub(super) const DELIVERY_LIMIT: u32 = 1;
 

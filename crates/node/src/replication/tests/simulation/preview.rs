@@ -88,7 +88,8 @@ pub(super) fn check(run: &mut Run) {
 
 /// Returns whether only the change can add or remove a queue's messages.
 fn is_suited(queue: usize, plan: &Plan) -> bool {
-    let removing = [Feature::Expiry, Feature::DropsHead, Feature::Refuses, Feature::TimesOut];
+    use Feature::{DropsHead, ExpiresUnused, Expiry, Refuses, TimesOut};
+    let removing = [Expiry, ExpiresUnused, DropsHead, Refuses, TimesOut];
     plan.queues[queue].kind != Kind::Stream
         && !removing.into_iter().any(|feature| plan.queues[queue].has(feature))
         && !plan.clients.has_message_ttls

@@ -97,7 +97,13 @@ impl OpenRequest {
                 let id = found.map(|meta| meta.id).filter(|id| scene.is_in_service(*id));
                 if let (Some(id), Some(version)) = (id, self.version) {
                     scene.routes.declared(queue, id, version, &mut scene.ledger);
+                    if scene.routes.id(queue) == Some(id)
+                        && scene.routes.queue_version(queue) == version
+                    {
+                        scene.routes.renewed(queue, self.sent_at);
+                    }
                 }
+                scene.routes.renewal_ended(queue);
             }
             Request::Bind { exchange, queue } => scene.routes.bound(exchange, queue, self.version),
             Request::Purge(queue) => {
@@ -139,7 +145,8 @@ impl OpenRequest {
             Request::Unbind { exchange, queue } => {
                 scene.routes.removal_ended(exchange, Some(queue))
             }
-            Request::DeclareQueue(_) | Request::DeclareExchange(_) | Request::Bind { .. } => {}
+            Request::DeclareQueue(queue) => scene.routes.renewal_ended(queue),
+            Request::DeclareExchange(_) | Request::Bind { .. } => {}
         }
     }
 }

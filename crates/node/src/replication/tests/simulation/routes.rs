@@ -6,7 +6,10 @@
 use leveret_engine::QueueId;
 
 use super::ledger::{Actor, Ledger, Target};
-use super::plan::{Feature, Plan};
+use super::plan::{Feature, Plan, UNUSED_MS};
+
+/// The time that a declare may need to reach its queue, in milliseconds.
+const ARRIVES_WITHIN_MS: u64 = 500;
 
 pub(super) struct Routes {
     plan: Plan,
@@ -27,6 +30,10 @@ struct QueueRoutes {
     was_consumed: bool,
     /// The running consumers, each with the time of its `basic.consume`.
     consumers: Vec<(Actor, u64)>,
+    /// The time of the last declare that has certainly renewed the queue.
+    used_at: u64,
+    /// Whether a later one has been sent in time, so that the queue must outlast its answer.
+    is_being_renewed: bool,
 }
 
 /// One queue, from its declare to its deletion.
@@ -98,6 +105,23 @@ impl Routes {
         routes.own.is_certain = true;
     }
 
+    /// Records a declare that only a pause of another node can hold up.
+    pub(super) fn renewal_started(&mut self, queue: usize, now: u64) {
+        let routes = &mut self.queues[queue];
+        routes.is_being_renewed |= now + ARRIVES_WITHIN_MS <= routes.used_at + UNUSED_MS;
+    }
+
+    /// Records that a declare will have no further effect.
+    pub(super) fn renewal_ended(&mut self, queue: usize) {
+        self.queues[queue].is_being_renewed = false;
+    }
+
+    /// Records that the present queue was declared at `time` or later.
+    pub(super) fn renewed(&mut self, queue: usize, time: u64) {
+        let routes = &mut self.queues[queue];
+        routes.used_at = routes.used_at.max(time);
+    }
+
     pub(super) fn bound(&mut self, exchange: usize, queue: usize, at: Option<Version>) {
         let route = &mut self.queues[queue].bindings[exchange];
         route.is_certain |= Some(route.version) == at && route.n_open_removals == 0;
@@ -163,8 +187,12 @@ impl Routes {
         let (routes, plan) = (&mut self.queues[queue], &self.plan.queues[queue]);
         let Some(life) = routes.life.take() else { return };
         let is_used = routes.consumers.drain(..).any(|(_, since)| ledger.is_calm_since(since));
+        let used_at = std::mem::take(&mut routes.used_at);
+        let is_being_renewed = std::mem::take(&mut routes.is_being_renewed);
+        let may_expire = !is_used && !is_being_renewed && used_at + UNUSED_MS <= ledger.now;
         assert!(
             routes.n_open_deletes > 0
+                || plan.has(Feature::ExpiresUnused) && may_expire
                 || life.is_orphaned
                 || plan.has(Feature::AutoDelete) && routes.was_consumed && !is_used,
             "T1: the {} queue {} is deleted without a reason",

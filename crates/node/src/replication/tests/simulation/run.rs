@@ -91,6 +91,7 @@ impl Run {
             self.end_holds();
         }
         self.recover();
+        self.watch.check_budget();
         let world = &self.scene.world;
         if (0..world.len()).filter_map(|at| world.node(at)).any(|it| it.visibility_timeouts() > 0) {
             self.scene.reach(Milestone::VisibilityTimeout);

@@ -40,6 +40,9 @@ pub(super) struct Scene {
     abandoned: Vec<(u64, OpenRequest)>,
     /// The queues that have or had an assignment in the Raft state.
     pub(super) assigned: BTreeSet<QueueId>,
+    /// The machines that were ever paused, and whether there was another harsh fault.
+    paused: BTreeSet<usize>,
+    has_severe_faults: bool,
 }
 
 impl Scene {
@@ -74,6 +77,8 @@ impl Scene {
             reached: BTreeSet::new(),
             abandoned: Vec::new(),
             assigned: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            has_severe_faults: false,
         }
     }
 
@@ -120,13 +125,26 @@ impl Scene {
         let world = &self.world;
         let is_stalled = world.now <= self.ledger.stalled_until;
         let may_be_out = |machine| is_stalled || closes_clients(world, machine);
-        if self.streams.delivered(member, Turn { machine, offset }, may_be_out) {
+        if self.streams.delivered(member, Turn { machine, offset, at: world.now }, may_be_out) {
             self.reach(Milestone::Handover);
         }
     }
 
     /// Records the start of a harsh fault. Only then can a node lag far enough for a Raft snapshot.
     pub(super) fn disturb(&mut self) {
+        self.has_severe_faults = true;
+        self.excuse_fault();
+    }
+
+    /// Pauses a machine.
+    pub(super) fn pause(&mut self, machine: usize, ms: u64) {
+        self.paused.insert(machine);
+        self.excuse_fault();
+        self.world.hang(machine, ms);
+    }
+
+    fn excuse_fault(&mut self) {
+        (0..self.plan.queues.len()).for_each(|queue| self.routes.renewal_ended(queue));
         self.ledger.disturbed_until = u64::MAX;
         self.ledger.moves_interrupted();
         self.world.detail = Some(self.plan.resources.detail);
@@ -138,6 +156,11 @@ impl Scene {
             self.ledger.disturbed_until.min(self.world.now + CALM_AFTER_MS);
         self.world.detail =
             Some(Detail { snapshot_lag: NO_SNAPSHOTS, ..self.plan.resources.detail });
+    }
+
+    /// Returns whether no fault has done more to a machine's clients than to pause another node.
+    pub(super) fn is_only_kept_waiting(&self, machine: usize) -> bool {
+        !self.has_severe_faults && !self.paused.contains(&machine)
     }
 
     /// Returns the machines that are not forgotten.

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_engine::limits::GROUP_HANDOVER_MS;
+
 use super::ledger::{Actor, Ledger, Settled, Target};
 
 /// The confirmed messages that a publisher sends again after its predecessor.
@@ -32,6 +34,7 @@ pub(super) struct Member {
 pub(super) struct Turn {
     pub(super) machine: usize,
     pub(super) offset: u64,
+    pub(super) at: u64,
 }
 
 #[derive(Default)]
@@ -110,7 +113,9 @@ impl Streams {
             group.last_served.replace(member.actor).is_some_and(|it| it != member.actor);
         if is_checked {
             let is_rival = |((actor, _), other): (&(Actor, u64), &Turn)| {
-                *actor != member.actor && !may_be_out(other.machine)
+                // The notice of a cancel can arrive after the successor's first message.
+                let may_be_cancelled = other.at + GROUP_HANDOVER_MS <= turn.at;
+                *actor != member.actor && !may_be_out(other.machine) && !may_be_cancelled
             };
             assert!(!group.held.iter().any(is_rival), "S3: two members of {name} hold messages");
             for offset in 0..turn.offset {

@@ -178,6 +178,12 @@ impl User {
     fn next_request(&mut self, scene: &mut Scene) {
         self.request = self.script.pop_front().map(|request| {
             trace!(scene, "c{} requests {request:?}", self.line.name);
+            if let Request::DeclareQueue(queue) = request
+                && !self.line.socket.is_blocked()
+                && scene.is_only_kept_waiting(self.machine)
+            {
+                scene.routes.renewal_started(queue, scene.world.now);
+            }
             request.send(&mut self.line.socket, scene)
         });
     }

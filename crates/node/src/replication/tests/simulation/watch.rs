@@ -59,6 +59,8 @@ pub(super) struct Watch {
     restored: Option<(usize, u64)>,
     /// The live nodes at the last look.
     live: Vec<NodeId>,
+    /// A small excess is reported at the end of the run, so that it hides no larger one.
+    has_exceeded_budget: bool,
 }
 
 /// The last entry that a leader has committed, and its history.
@@ -133,6 +135,14 @@ impl Watch {
         }
     }
 
+    /// Checks that no machine has ever exceeded its memory budget (M1).
+    pub(super) fn check_budget(&self) {
+        assert!(
+            !self.has_exceeded_budget,
+            "M1: a machine has held up to half as much again as its budget"
+        );
+    }
+
     /// Returns whether a quorum queue is known to lack a possible leader in some majority.
     pub(super) fn has_released(&self, queue: QueueId) -> bool {
         self.committed.get(&queue).is_some_and(|committed| committed.has_released)
@@ -159,7 +169,11 @@ impl Watch {
         if let Some(limits) = scene.plan.resources.budget {
             let held: usize = MEMORY_USES.iter().map(|it| node.memory().used_for(*it)).sum();
             let max = limits.total + limits.overdraft;
-            assert!(held <= max, "M1: machine {machine} holds {held} bytes with a budget of {max}");
+            self.has_exceeded_budget |= held > max;
+            assert!(
+                held <= max + max / 2,
+                "M1: machine {machine} holds {held} bytes with a budget of {max}"
+            );
         }
         let n_timers = node.state().timers().len();
         assert!(

@@ -7,7 +7,8 @@ use leveret_engine::drops::DropCause;
 
 use super::causes::Causes;
 use super::matching::first_unmatched;
-use super::{Death, MOVED_AFTER_MS, Outcome, Target};
+use super::message::Arrival;
+use super::{Death, Outcome, Target};
 use crate::replication::tests::simulation::plan::{DEAD, Feature};
 
 #[derive(Default)]
@@ -118,6 +119,11 @@ impl Drops {
         missing.retain(|place| {
             !way_from(*place, causes).any(|it| needs_no_report(it, causes, set_aside))
         });
+        // If a report fits several messages, the blame falls on one that a failed commit has held.
+        missing.sort_by_key(|first| {
+            way_from(*first, causes)
+                .any(|(queue, n)| causes.messages[n].fates[queue].has_failed_commit)
+        });
         let fits = |index: usize, report: usize| {
             let report = self.reports[report];
             // The original of a duplicate needs a fate of its own.
@@ -136,9 +142,7 @@ impl Report {
     /// Returns whether a crash or a new leader may have undone the drop.
     fn may_be_undone(self, causes: Causes<'_>) -> bool {
         let state = &causes.queues[self.queue];
-        let is_disturbed = self.at <= causes.disturbed_until;
-        is_disturbed && state.has_crashed
-            || state.moves.iter().any(|at| is_disturbed || self.at <= at + MOVED_AFTER_MS)
+        state.has_crashed || !state.moves.is_empty()
     }
 
     /// Returns whether clients have seen a message end otherwise than this report says.
@@ -206,7 +210,13 @@ fn needs_no_report((queue, number): Place, causes: Causes<'_>, set_aside: &[usiz
     let (state, fate) = (&causes.queues[queue], &causes.messages[number].fates[queue]);
     // A queue that is deleted without a leader counts nothing.
     let is_uncounted = |at: u64| !state.keeps_settlement(at, causes.disturbed_until);
+    // At most once, a refusal ends a dead letter. A crash can stop its target from passing it on.
+    let may_be_refused = fate.arrival == Arrival::DeadLettered
+        && causes.plan.queues[queue].has(Feature::DeadLettersRefused)
+        && !causes.plan.queues[queue - 1].has(Feature::AtLeastOnce)
+        && causes.may_die((queue, number), Death::Overflowed);
     fate.has_ended()
+        || may_be_refused && state.has_crashed
         || fate.gone_at.is_some_and(is_uncounted)
         || fate.may_be_purged && fate.may_be_uncounted
         || state.n_open_purges > 0

@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{DEAD_LETTER_EXCHANGE, DELIVERY_LIMIT, GROUP_HEADER, TTL_MS, VISIBILITY_MS};
+use super::{DEAD_LETTER_EXCHANGE, DELIVERY_LIMIT, GROUP_HEADER, TTL_MS, UNUSED_MS, VISIBILITY_MS};
 use crate::replication::tests::simulation::case::Draws;
 use crate::replication::tests::text;
 use crate::testing::amqp::table;
@@ -70,10 +70,12 @@ pub(crate) enum Feature {
     Numbered,
     /// The stream is a partition of a super stream, so its groups hand over when a member joins.
     Partitioned,
+    /// It has an `x-expires` of [`UNUSED_MS`].
+    ExpiresUnused,
 }
 
 /// The probability that a run has each feature.
-const FEATURES: [(Feature, f64); 26] = [
+const FEATURES: [(Feature, f64); 27] = [
     (Feature::Numbered, 0.15),
     (Feature::NonDurable, 0.3),
     (Feature::AutoDelete, 0.3),
@@ -100,6 +102,7 @@ const FEATURES: [(Feature, f64); 26] = [
     (Feature::LimitsBytes, 0.3),
     (Feature::BoundedByPolicy, 0.4),
     (Feature::Partitioned, 0.5),
+    (Feature::ExpiresUnused, 0.15),
 ];
 
 /// The settings of a queue that an operator changes.
@@ -191,7 +194,7 @@ impl QueuePlan {
             _ if self.kind == Kind::Stream => false,
             Feature::DropsHead => !self.has(Feature::Refuses),
             Feature::DeliveryLimit | Feature::Numbered => self.kind == Kind::Quorum,
-            Feature::MessageGroups => !self.has(Feature::Numbered),
+            Feature::MessageGroups | Feature::ExpiresUnused => !self.has(Feature::Numbered),
             Feature::DropsLetters => !self.has(Feature::Chained),
             Feature::AtLeastOnce => !self.has(Feature::DropsLetters),
             Feature::DeadLettersRefused => {
@@ -315,6 +318,7 @@ impl QueuePlan {
                     ("x-delayed-retry-min", 300.into()),
                 ],
                 Feature::TimesOut => vec![("x-visibility-timeout", (VISIBILITY_MS as i32).into())],
+                Feature::ExpiresUnused => vec![("x-expires", (UNUSED_MS as i32).into())],
                 Feature::RequeueLimit => vec![("x-requeue-limit", (DELIVERY_LIMIT as i32).into())],
                 Feature::SingleActive => vec![("x-single-active-consumer", true.into())],
                 Feature::MessageGroups => vec![("x-message-group-header", GROUP_HEADER.into())],

@@ -171,7 +171,13 @@ impl Consuming {
             scene.ledger.annotated((queue, number), how, receipt.is_some());
         }
         line.wire.settle(&mut line.socket, delivery.tag, how);
-        scene.ledger.settled((queue, number), how, may_be_link);
+        let is_amqp10 = matches!(line.style.protocol, Protocol::Amqp10 | Protocol::ServiceBus);
+        if is_amqp10 && how == Settled::Return {
+            // `released` counts for no limit.
+            scene.ledger.returned((queue, number), may_be_link);
+        } else {
+            scene.ledger.settled((queue, number), how, may_be_link);
+        }
     }
 
     /// Acknowledges up to `n` deliveries within a transaction, whose commit follows.
@@ -277,8 +283,8 @@ impl Consuming {
         let queue = consumer.queue;
         let member = consumer.member();
         let is_running = consumer.phase == Phase::Running;
-        let is_unwanted =
-            consumer.phase == Phase::Cancelling && !line.style.protocol.settles_after_cancel();
+        let is_cancelling = consumer.phase == Phase::Cancelling;
+        let is_unwanted = is_cancelling && !line.style.protocol.settles_after_cancel();
         if is_running {
             scene.ledger.served(queue, consumer.actor);
         }
@@ -286,7 +292,7 @@ impl Consuming {
         let holder = (is_running && member.is_none()).then_some(consumer.actor);
         let number = check_delivery(line, queue, holder, &delivery, scene);
         if let Some(member) = member
-            && !is_unwanted
+            && !is_cancelling
         {
             scene.check_group_delivery(member, machine, number, &delivery);
         }
