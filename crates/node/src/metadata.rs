@@ -276,7 +276,7 @@ impl MetadataApplier {
             leader: Arc::clone(leader),
             coordinator: Arc::clone(coordinator),
             router: Arc::clone(router),
-            recent: RecentObjects::default(),
+            recent: RecentObjects::new(state.peers().membership().is_some()),
             changes,
             transient,
             mirroring: Mirroring::new(state, proposer, deletions),

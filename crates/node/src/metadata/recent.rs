@@ -14,7 +14,6 @@ use leveret_engine::{Applied, Command, Destination, Outcome, Timestamp};
 use parking_lot::Mutex;
 
 /// The recently created objects, by a hash of their names. A collision only costs a Raft entry.
-#[derive(Default)]
 pub(crate) struct RecentObjects {
     inner: Mutex<Inner>,
 }
@@ -32,6 +31,16 @@ struct Inner {
 }
 
 impl RecentObjects {
+    /// A member of a cluster starts as after a snapshot: its last process may have applied a change
+    /// a moment ago.
+    pub(super) fn new(is_member: bool) -> Self {
+        let recent = Self { inner: Mutex::default() };
+        if is_member {
+            recent.note_snapshot();
+        }
+        recent
+    }
+
     /// Records the object of a committed command, if the command has created it.
     pub(super) fn note_applied(&self, command: &Command, applied: &Applied) {
         if !applied.changes.is_empty()

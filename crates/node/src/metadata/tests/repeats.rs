@@ -29,6 +29,21 @@ fn repeat_of_a_recent_change_goes_through_raft_until_all_leases_are_newer() {
 }
 
 #[test]
+fn restarted_node_takes_every_change_for_recent_at_first() {
+    let mut world = ready(World::new(3, 1));
+    let command = Command::DeclareQueue(durable_queue("orders"));
+    world.commit_topology(0, command.clone());
+    world.crash(1, 0);
+    world.start(1);
+    for is_recent in [true, false] {
+        let node = world.node(1).unwrap();
+        let answer = node.propose(command.clone(), world.time(), Box::new(|_| {}));
+        assert_eq!(answer.is_none(), is_recent);
+        world.run_for(LEASE_OVER_MS + 1_000);
+    }
+}
+
+#[test]
 fn repeat_of_a_recent_mirrored_declare_goes_through_raft_too() {
     let mut world = ready(World::new(3, 1));
     world.set_policy("jobs", &[("ha-mode", ParameterValue::String("all".into()))]);
