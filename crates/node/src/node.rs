@@ -3,6 +3,7 @@
 mod config;
 mod delegate;
 mod liveness;
+mod timers;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -53,7 +54,7 @@ use crate::replication::ReplicaManager;
 use crate::routing::{DeadLetterRouter, Router};
 use crate::state::{
     ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, Membership, NodeState, Peers,
-    Removal, Sender, StateConfig, Timer, Turn,
+    Removal, Sender, StateConfig, Turn,
 };
 use crate::stats::{Spans, Stats};
 use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser, StreamDesk};
@@ -166,21 +167,7 @@ impl Node {
     pub fn tick(&self, now: Timestamp) {
         self.state.for_each_blocking(&self.state.timers().due(now), |&timer| {
             let mut turn = Turn::new(now);
-            match timer {
-                Timer::Queue(queue) => self.replicas.tick_queue(queue, &mut turn),
-                Timer::Alarms => self.alarms.tick(now),
-                Timer::Declares => self.clients.waiting_declares().tick(&mut turn),
-                Timer::Dedup => self.dedup.sharing().tick(now),
-                Timer::DropLog => self.stats.drops().tick(now),
-                Timer::Letters => self.letters.grants().run_round(&mut turn),
-                Timer::Lease => self.replicas.tick_lease(now),
-                Timer::Locks => self.origin.locks().tick(&mut turn),
-                Timer::Lookups => self.origin.lookups().tick(&mut turn),
-                Timer::Assignments => self.applier.backlog().step(now),
-                Timer::Rebuilds => self.replicas.tick_rebuilds(),
-                Timer::Repairs => self.replicas.repair().tick(now),
-                Timer::Transients => self.applier.transient().step(now),
-            }
+            timers::fire(self, timer, &mut turn);
             self.dispatcher.finish(&mut turn);
         });
     }

@@ -38,6 +38,7 @@ use crate::queue::features::carryover::Carryover;
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::Groups;
 use crate::queue::features::groups::sessions::Sessions;
+use crate::queue::features::last_use::LastUse;
 use crate::queue::features::limits::Backlog;
 use crate::queue::features::lookups::Lookups;
 use crate::queue::features::parked::Parked;
@@ -60,13 +61,6 @@ use leveret_model::behaviour::{Behaviour, Behaviours};
 use std::sync::Arc;
 
 pub use publish::Attempt;
-
-/// The delay of an expiry by `x-expires` from which its node counts as having been out of service,
-/// in milliseconds. The queue then waits as long again for its clients.
-const OVERDUE_MS: u64 = 50;
-
-/// The longest such wait, in milliseconds.
-const GRACE_MS_MAX: u64 = 30_000;
 
 /// A classic queue, quorum queue or stream.
 #[derive(Debug)]
@@ -109,7 +103,7 @@ pub struct Queue {
     /// Whether delivery waits until expired messages at the head are dead-lettered.
     head_waits: bool,
     /// The last use of the queue, as defined by `x-expires`.
-    last_used: Timestamp,
+    last_used: LastUse,
     /// Whether the last known consumer of an auto-delete queue has left, and the deletion is held
     /// back.
     consumer_left: bool,
@@ -171,7 +165,7 @@ impl Queue {
             has_excess: false,
             behaviours: settings.behaviours,
             head_waits: false,
-            last_used: now,
+            last_used: LastUse::at(now),
             consumer_left: false,
             closed: false,
             format: QueueFormat::Legacy,
@@ -317,12 +311,12 @@ impl Queue {
                 && expiry::head_level(&self.messages).is_some()
         {
             // Any time in the past makes the next step due.
-            return Some(self.last_used);
+            return Some(self.last_used.time());
         }
         let may_expire = self.replica.is_serving() && !is_blocked;
         let head =
             if may_expire { expiry::head_expiry(&self.messages, &self.settings) } else { None };
-        let parked = self.parked.next_deadline(&self.settings, self.last_used);
+        let parked = self.parked.next_deadline(&self.settings, self.last_used.time());
         let parked = parked.filter(|_| self.replica.is_delivery_enabled());
         let rest = self.consumers.as_deref().and_then(resting::next_end);
         [head, self.unused_until(), parked, rest].into_iter().flatten().min()
@@ -333,7 +327,7 @@ impl Queue {
     // rabbitmq: seen with 4.3 and 3.10
     pub fn touch(&mut self, now: Timestamp) {
         if !self.settings.quorum_consumers {
-            self.last_used = now;
+            self.last_used = LastUse::at(now);
         }
     }
 
@@ -344,19 +338,18 @@ impl Queue {
     /// declare would have created a new one, which waits for its first consumer.
     pub fn renew(&mut self, now: Timestamp) {
         // A declare that has waited has the time of its arrival.
-        self.last_used = self.last_used.max(now);
+        self.last_used = LastUse::at(self.last_used.time().max(now));
         self.consumer_left &= self.replica.consumer_wait() != ConsumerWait::None;
     }
 
-    /// Postpones an expiry that is overdue, because the node was paused or had no lease. Requests
-    /// that would have renewed the queue may be waiting. Call it before [`Self::tick`].
+    /// Postpones an overdue expiry. The node may have been paused or without a lease, so that
+    /// requests which renew the queue are waiting. Call it before [`Self::tick`].
     #[doc(hidden)]
     pub fn postpone_overdue_expiry(&mut self, now: Timestamp) {
-        let Some((until, expires)) = self.unused_until().zip(self.settings.expires) else { return };
-        let overdue_ms = now.since(until);
-        if overdue_ms >= OVERDUE_MS {
-            let grace_ms = overdue_ms.min(expires).min(GRACE_MS_MAX);
-            self.last_used = self.last_used.plus(overdue_ms + grace_ms);
+        if let Some(expires) = self.settings.expires
+            && self.unused_until().is_some()
+        {
+            self.last_used.postpone_if_overdue(expires, now);
         }
     }
 
@@ -409,7 +402,7 @@ impl Queue {
     // rabbitmq: ttl, queue ttl
     fn unused_until(&self) -> Option<Timestamp> {
         let expires = self.settings.expires.filter(|_| !self.replica.is_paused())?;
-        let until = self.last_used.plus(expires);
+        let until = self.last_used.time().plus(expires);
         if !self.replica.knows_consumers()
             || self.counts().consumers > 0
             || self.owes_dead_letters()

@@ -7,6 +7,7 @@ pub mod deduplication;
 pub(super) mod delays;
 pub(super) mod expiry;
 pub(super) mod groups;
+pub(super) mod last_use;
 pub(super) mod limits;
 pub(super) mod lookups;
 pub mod parked;

@@ -3,12 +3,13 @@
 //! A declare restarts `x-expires` when it is answered. That can take seconds if a node is slow, and
 //! the client cannot use the queue meanwhile.
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyRequest;
-use leveret_engine::QueueId;
 use leveret_engine::command::QueueDeclare;
+use leveret_engine::{QueueId, Timestamp};
 use parking_lot::Mutex;
 
 use crate::executor::QueueExecutor;
@@ -24,9 +25,20 @@ const UNANSWERED: u64 = 0;
 pub(crate) struct WaitingDeclares {
     state: Arc<NodeState>,
     executor: Arc<QueueExecutor>,
-    /// A declare is dropped with its answer. Each channel has at most one that waits.
-    declares: Mutex<Vec<Weak<QueueDeclare>>>,
+    declares: Mutex<Vec<Waiting>>,
     timer: Armed,
+}
+
+struct Waiting {
+    /// Whatever will answer the declare holds another reference.
+    declare: Arc<QueueDeclare>,
+    since: Timestamp,
+}
+
+impl Waiting {
+    fn is_answered(&self) -> bool {
+        Arc::strong_count(&self.declare) == 1
+    }
 }
 
 impl WaitingDeclares {
@@ -39,25 +51,29 @@ impl WaitingDeclares {
         }
     }
 
-    pub(super) fn add(&self, declare: Weak<QueueDeclare>, turn: &Turn<'_>) {
-        self.declares.lock().push(declare);
+    /// Renews the queue of a declare, now and until that is answered.
+    pub(super) fn add(&self, declare: Arc<QueueDeclare>, turn: &mut Turn<'_>) {
+        if let Some(queue) = self.expiring_queue(&declare) {
+            self.renew(queue, turn);
+        }
+        self.declares.lock().push(Waiting { declare, since: turn.now });
         self.arm(turn);
     }
 
     /// Renews the queues of the declares that still wait.
     pub(crate) fn tick(&self, turn: &mut Turn<'_>) {
         self.timer.reset();
-        let waiting: Vec<_> = {
-            let mut declares = self.declares.lock();
-            declares.retain(|declare| declare.strong_count() > 0);
-            declares.iter().filter_map(Weak::upgrade).collect()
-        };
-        for declare in &waiting {
-            if let Some(queue) = self.expiring_queue(declare) {
-                self.renew(queue, turn);
-            }
+        let mut all = std::mem::take(&mut *self.declares.lock());
+        // A new queue counts from its proposal, so a slow declare renews it after its answer too.
+        let is_slow = |waiting: &Waiting| turn.now.since(waiting.since) > 2 * RENEW_EVERY_MS;
+        let due = all.iter().filter(|waiting| !waiting.is_answered() || is_slow(waiting));
+        let queues = BTreeSet::from_iter(due.filter_map(|it| self.expiring_queue(&it.declare)));
+        for queue in queues {
+            self.renew(queue, turn);
         }
-        if !waiting.is_empty() {
+        all.retain(|waiting| !waiting.is_answered());
+        if !all.is_empty() {
+            self.declares.lock().append(&mut all);
             self.arm(turn);
         }
     }
@@ -73,7 +89,6 @@ impl WaitingDeclares {
         queue.settings.expires.map(|_| queue.id)
     }
 
-    /// A queue does not expire while its leader is missing, or cannot reach this node.
     fn renew(&self, queue: QueueId, turn: &mut Turn<'_>) {
         let (peers, now) = (self.state.peers(), turn.now);
         match peers.route(queue) {
@@ -86,6 +101,7 @@ impl WaitingDeclares {
                 let request = ProxyRequest::Counts { request: UNANSWERED, queue };
                 peers.send_frame(leader, Frame::Ask(epoch, request));
             }
+            // The queue does not expire while its leader is missing, or cannot reach this node.
             Route::There(..) | Route::Nowhere(_) => {}
         }
     }

@@ -132,6 +132,10 @@ impl ChangeHandler {
         match change {
             Change::QueueAdded(queue) => {
                 self.state.queues().add(&queue, now);
+                // It expires even if nothing ever uses it, as after a declare over HTTP.
+                let expires_at = now.plus(queue.settings.expires?);
+                let cell = self.state.queues().get(queue.id)?;
+                self.state.timers().arm(Timer::Queue(queue.id), &cell.armed, Some(expires_at));
                 None
             }
             Change::QueueRemoved(queue) => {

@@ -3,6 +3,7 @@
 use super::Queue;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::effects::Effects;
+use crate::queue::features::last_use::LastUse;
 use crate::queue::features::limits::{Backlog, n_to_free};
 use crate::queue::storage::ops::Persistence;
 use crate::settings::{DeadLetterStrategy, EffectiveSettings, Overflow, QueueKind, QueueSettings};
@@ -30,7 +31,7 @@ impl Queue {
         if self.carryover.rules() != Some(rules) {
             self.carryover.follow(rules);
             // The time for which it was unused must not count against a new `x-expires`.
-            self.last_used = now;
+            self.last_used = LastUse::at(now);
         }
         self.configure(settings, now, fx);
     }

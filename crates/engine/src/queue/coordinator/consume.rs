@@ -10,6 +10,7 @@ use crate::queue::delivery::failover::Resumed;
 use crate::queue::delivery::{assign, in_order, resting, take};
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::expiry;
+use crate::queue::features::last_use::LastUse;
 use crate::queue::features::stream::{Reader, Readers};
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
@@ -92,7 +93,7 @@ impl Queue {
         self.consumers.iter_mut().for_each(|consumers| consumers.forget_if_done(key));
         self.consumers.take_if(|consumers| consumers.is_vacant());
         if n_left == 0 {
-            self.last_used = now;
+            self.last_used = LastUse::at(now);
             if !is_link {
                 self.note_consumer_left(fx);
             }
@@ -143,7 +144,8 @@ impl Queue {
 
     /// Assigns nothing to a consumer for `ms` milliseconds, or ends its rest if `ms` is 0. If all
     /// other consumers rest, it takes their place. A sole or single active consumer never rests.
-    /// Any consumer with a prefetch limit is late from such a call until one with an `ms` of 0.
+    /// Any consumer with a prefetch limit is late from such a call until one with an `ms` of 0. A
+    /// single active one that stays late for too many calls makes way for the next.
     ///
     /// After a rest of `u64::MAX` milliseconds has begun, even a sole consumer gets nothing until
     /// that call, and a single active one makes way for the next.
@@ -341,7 +343,7 @@ impl Queue {
     }
 
     fn fetch(&mut self, now: Timestamp, fx: &mut Effects) -> Option<Delivery> {
-        self.last_used = now;
+        self.last_used = LastUse::at(now);
         let may_deliver = self.replica.is_serving() && !self.replica.is_paused();
         let head = if may_deliver { self.head(1, now, fx) } else { None };
         let delivery = head.and_then(|(at, range)| {

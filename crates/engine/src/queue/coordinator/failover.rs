@@ -12,6 +12,7 @@ use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::Effects;
 use crate::queue::features::groups::sessions::Sessions;
 use crate::queue::features::groups::sessions::states::SessionStates;
+use crate::queue::features::last_use::LastUse;
 use crate::queue::identity::Identity;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::messages::transition::{Return, Taker, Transition};
@@ -119,7 +120,7 @@ impl Queue {
         if !self.is_stream() {
             self.mark_all_redelivered();
         }
-        self.last_used = now;
+        self.last_used = LastUse::at(now);
         self.inherit_session_states(now);
         self.review_backlog();
         let keys =
@@ -173,7 +174,7 @@ impl Queue {
         }
         if self.replica.replace_consumer_wait(wait) != wait || awaited_owners {
             // Clients that the outage kept away get the whole of `x-expires` to come back.
-            self.last_used = now;
+            self.last_used = LastUse::at(now);
             self.delete_if_abandoned(fx);
             self.assign(now, fx);
             self.enforce_suspended_limits(now, fx);

@@ -13,6 +13,7 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::limits::LOCK_BYTES_MAX;
 use crate::queue::delivery::numbered::{self, Shown, position};
 use crate::queue::effects::Effects;
+use crate::queue::features::last_use::LastUse;
 use crate::queue::features::lookups::{self, LEVEL, Lock};
 use crate::queue::lookup::{
     DeferredSettlement, FIRST_ID, Found, Lookup, LookupError, Progress, State,
@@ -55,7 +56,7 @@ impl Queue {
         let is_settled = self.replica.is_serving() && self.replica.knows_consumers();
         let is_used = counts.consumers > 0 || counts.unacked > 0 || self.replica.is_paused();
         let has_work = self.n_scheduled() > 0 || self.owes_dead_letters();
-        (is_settled && !is_used && !has_work).then_some(self.last_used)
+        (is_settled && !is_used && !has_work).then_some(self.last_used.time())
     }
 }
 
@@ -76,7 +77,7 @@ impl Queue {
             return Ok(Progress::Waiting);
         }
         if !is_peek || is_numbered {
-            self.last_used = now;
+            self.last_used = LastUse::at(now);
         }
         match lookup {
             Lookup::Peek { from, n, session } => {

@@ -6,6 +6,7 @@ use crate::ids::Seq;
 use crate::queue::delivery::resting;
 use crate::queue::delivery::settle::Settle;
 use crate::queue::effects::Effects;
+use crate::queue::features::last_use::LastUse;
 use crate::record::Record;
 use crate::time::Timestamp;
 use crate::view::holders::Troubles;
@@ -26,7 +27,7 @@ impl Queue {
     /// Ends a pause, and restarts the `x-expires` timer.
     pub fn resume_deliveries(&mut self, now: Timestamp, fx: &mut Effects) {
         self.replica.set_paused(false);
-        self.last_used = now;
+        self.last_used = LastUse::at(now);
         self.assign(now, fx);
     }
 

@@ -272,7 +272,7 @@ impl Queue {
     pub(super) fn stream_deadline(&self) -> Option<Timestamp> {
         let stream = self.stream.as_ref()?;
         if stream.groups.have_changed() {
-            return Some(self.last_used);
+            return Some(self.last_used.time());
         }
         let handover = stream.groups.next_deadline().map(|(at, _)| at);
         let retention = stream.segments.deadline(self.settings.stream.as_ref()?);

@@ -201,7 +201,7 @@ impl NodeBroker<'_, '_> {
         self.note_former_arguments(&declare);
         let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
         let (declare, now) = (Arc::new(declare), self.turn.now);
-        let waiting = Arc::downgrade(&declare);
+        let waiting = Arc::clone(&declare);
         let answer = self.services.commands.propose_for_client(
             self.handle,
             channel,

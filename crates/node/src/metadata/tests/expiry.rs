@@ -4,6 +4,7 @@ use leveret_engine::Value;
 
 use super::*;
 use crate::testing::Detail;
+use crate::testing::amqp::Standalone;
 
 fn delay_queue() -> QueueDeclare {
     let mut declare = durable_queue("delay");
@@ -61,6 +62,30 @@ fn queue_does_not_expire_while_its_declare_waits_for_a_paused_node() {
         assert_eq!(route(&world, 0, "", "short"), [queue]);
         world.run_for(6000);
         assert_eq!(route(&world, 0, "", "short"), []);
+    }
+}
+
+#[test]
+fn new_queue_lasts_from_the_answer_to_its_slow_declare() {
+    let mut world = ready(World::new(3, 1));
+    let mut client = client(&world, 0);
+    world.set_raft_partitioned(0, true);
+    send(&mut world, &mut client, Call::DeclareQueue(short_lived("classic")));
+    world.run_for(1000);
+    world.set_raft_partitioned(0, false);
+    assert!(matches!(answer(&mut world, &mut client), Answer::Declared(Ok(_))));
+    world.run_for(1200);
+    assert_eq!(route(&world, 0, "", "short").len(), 1);
+}
+
+#[test]
+fn untouched_queue_expires_although_its_timers_are_always_late() {
+    let mut broker = Standalone::new();
+    broker.queue("q", &[("x-expires", Value::Int(100))]);
+    for exists in [true, false] {
+        broker.now = broker.now.plus(1000);
+        broker.pass(0);
+        assert_eq!(broker.node.find_queue("/", "q").is_ok(), exists);
     }
 }
 
