@@ -114,7 +114,7 @@ impl Cluster {
     }
 
     pub(crate) fn propose(&self, n: u64, command: Command) -> Outcome {
-        let (sender, receiver) = mpsc::channel();
+        let (sender, receiver) = mpsc::sync_channel(1);
         let done = Box::new(move |outcome| sender.send(outcome).unwrap());
         let at_once = self.node(n).propose(command, NOW, done);
         self.commit();

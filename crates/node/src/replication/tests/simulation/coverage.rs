@@ -9,6 +9,10 @@ use super::wire::Protocol;
 /// The states that the fixed seeds miss, each with a case that reaches it.
 /// `cargo xtask search --state NAME` finds a new one.
 pub(super) const PINNED: &[(&str, &str)] = &[
+    (
+        "ClaimsOfLostNodeReleased",
+        "98:Crash,Get,Isolate,MirroredAllQueue,MoveLeader,QuorumQueue:0,5,6,33,36,41,45,52,55,56,71,73",
+    ),
     ("DeletionSuperseded", "1:Delete,MirroredAllQueue,MoveLeader:1,2"),
     ("Drop(DeliveryLimit)", "1:DropsLetters,Requeue,RequeueLimit:3,5,6,7,59"),
     (
@@ -69,6 +73,7 @@ pub(super) enum Milestone {
     UnbindAbandoned,
     /// A publisher with a reference gives up its connection.
     PublisherAbandoned,
+    Crash,
     QueueChanged,
     /// A change removes messages, as its preview has said.
     PreviewedRemoval,
@@ -98,6 +103,7 @@ pub(super) fn all_states() -> Vec<String> {
         Milestone::PurgeAbandoned,
         Milestone::UnbindAbandoned,
         Milestone::PublisherAbandoned,
+        Milestone::Crash,
         Milestone::QueueChanged,
         Milestone::PreviewedRemoval,
         Milestone::MessageRemoved,

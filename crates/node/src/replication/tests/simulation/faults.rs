@@ -7,6 +7,7 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
 use super::actions::{Action, Aim};
+use super::coverage::Milestone;
 use super::ledger::Target;
 use super::plan::{Feature, Kind};
 use super::recovery::RECOVERY_MS;
@@ -347,6 +348,7 @@ impl Run {
             return;
         }
         self.scene.disturb();
+        self.scene.reach(Milestone::Crash);
         let kept = self.scene.world.random.random_range(0..3);
         self.watch.before_crash(at, kept, &mut self.scene);
 

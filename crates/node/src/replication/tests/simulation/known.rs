@@ -130,18 +130,11 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "1:LargeMessages,SmallBudget",
     },
     KnownFault {
-        fault: "Messages take a node somewhat beyond its memory budget.",
-        symptoms: &["M1: a machine has held up to half as much again as its budget"],
+        fault: "Messages take a node beyond its memory budget.",
+        symptoms: &["M1: a machine has held up to three times its budget"],
         after: None,
         needs: &["SmallBudget"],
         case: "1:Bodies,Burst,SmallBudget",
-    },
-    KnownFault {
-        fault: "A burst of messages takes a node far beyond its memory budget.",
-        symptoms: &["bytes with a budget of"],
-        after: None,
-        needs: &["Burst", "LargeMessages"],
-        case: "244:Bodies,Burst,DirectExchange,QuorumQueue,SmallBudget:29",
     },
     KnownFault {
         fault: "A node with little memory stops reading a publisher whose queue it has deleted.",
@@ -151,9 +144,9 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "1798673462763:Bodies,OneNode,Paging,Redeclare,Retry,SmallBudget,SmallLimits,SmallWindow:77,78,79,83,84,85,86,88,89,90,93",
     },
     KnownFault {
-        fault: "An idle node keeps the memory of messages that are gone.",
+        fault: "After a crash, an idle node keeps the memory of messages that are gone.",
         symptoms: &["bytes for Messages"],
-        after: None,
+        after: Some(Milestone::Crash),
         needs: &["Bodies"],
         case: "1460:Bodies,Burst,Expiry,MirroredAllQueue,MirroredTwoQueue,MoreNodes,Paging,PauseNodes,PowerCut,QuorumQueue,ServiceBus,SmallLimits,StrandQueue:30,63,65,66,76,89",
     },

@@ -12,6 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use leveret_engine::drops::DropCause;
+use leveret_engine::limits::LATE_PROBES_MIN;
 
 use self::causes::{Causes, Period};
 use self::drops::{Drops, Report};
@@ -26,6 +27,9 @@ use crate::testing::World;
 /// The time after a leader change in which a delivery may still come from the old leader, in
 /// milliseconds.
 const MOVED_AFTER_MS: u64 = 3_000;
+
+/// The least time in which a stuck consumer loses all its probes, in milliseconds.
+const CUT_OFF_AFTER_MS: u64 = LATE_PROBES_MIN as u64 * VISIBILITY_MS / 2;
 
 /// The delay of an annotated requeue, in milliseconds.
 pub(super) const DELAY_MS: u64 = 400;
@@ -406,8 +410,14 @@ impl Ledger {
         }
         let active = &mut self.queues[queue].active;
         if let Some((_, since)) = active.take_if(|(active, _)| *active != consumer) {
-            let name = &self.plan.queues[queue].name;
-            assert!(since <= self.disturbed_until, "O3: {name} switches its active consumer");
+            let plan = &self.plan.queues[queue];
+            let may_be_cut_off =
+                plan.has(Feature::TimesOut) && since + CUT_OFF_AFTER_MS <= self.now;
+            assert!(
+                since <= self.disturbed_until || may_be_cut_off,
+                "O3: {} switches its active consumer",
+                plan.name
+            );
         }
         active.get_or_insert((consumer, self.now));
     }
@@ -430,6 +440,8 @@ impl Ledger {
         let fate = &mut self.messages[number].fates[queue];
         fate.acked = fate.hold.filter(|_| how == Settled::Ack);
         fate.hold = None;
+        // A staged ack was then that of an earlier delivery, which had timed out.
+        fate.staged = None;
         match how {
             Settled::Ack => fate.is_acked = true,
             Settled::Reject => fate.is_rejected = true,
@@ -445,6 +457,7 @@ impl Ledger {
         fate.hold = None;
         // An ack may have been that of an earlier delivery, which had timed out.
         fate.acked = None;
+        fate.staged = None;
         fate.n_returns += u32::from(counts);
     }
 

@@ -96,7 +96,8 @@ fn number_of(message: &FoundMessage, scene: &Scene) -> usize {
 
 fn look_up(run: &mut Run, queue: usize, lookup: Lookup) -> Result<Found, LookupError> {
     let scene = &mut run.scene;
-    let id = scene.routes.id(queue).ok_or(LookupError::QueueDeleted)?;
+    let found = scene.world.committed_topology().queue("/", &scene.plan.queues[queue].name);
+    let id = found.ok_or(LookupError::QueueDeleted)?.id;
     let machine =
         *scene.serving().choose(&mut scene.world.random).ok_or(LookupError::Unavailable)?;
     trace!(scene, "{machine} asks {} for {lookup:?}", scene.plan.queues[queue].name);

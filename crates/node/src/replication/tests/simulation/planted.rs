@@ -21,7 +21,8 @@ fn is_found(
     with_bug: impl Fn(&Case) -> Option<String>,
 ) -> bool {
     for seed in 0..SEEDS {
-        let case = options.map_or(Case::of(seed), |list| format!("{seed}:{list}").parse().unwrap());
+        let case = options
+            .map_or_else(|| Case::of(seed), |list| format!("{seed}:{list}").parse().unwrap());
         if let Some(violation) = with_bug(&case)
             && symptoms.iter().any(|symptom| violation.contains(symptom))
             && simulate(&case, false).violation.is_none()

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use leveret_engine::{Command, ConnectionId, QueueKind};
 
 use super::Scene;
+use super::plan::Feature;
 use super::watch::MEMORY_USES;
 use crate::node::Node;
 use crate::state::{QueueCell, attempt_of, connection_of, node_of_id, own_connection};
@@ -45,6 +46,10 @@ pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), Strin
     }
     let lacking = world.committed_topology().missing_schedule_queues();
     ensure!(lacking.is_empty(), "L1: a topic lacks its schedule queue");
+    for (queue, plan) in scene.plan.queues.iter().enumerate() {
+        let is_gone = scene.routes.id(queue).is_none();
+        ensure!(is_gone || !plan.has(Feature::ExpiresUnused), "L2: {} does not expire", plan.name);
+    }
     let durable = world.committed_topology().snapshot();
     for at in scene.members() {
         let node = world.node(at).unwrap();

@@ -30,7 +30,7 @@ struct QueueRoutes {
     was_consumed: bool,
     /// The running consumers, each with the time of its `basic.consume`.
     consumers: Vec<(Actor, u64)>,
-    /// The time of the last declare that has certainly renewed the queue.
+    /// The last time at which a declare or a consumer has certainly used the queue.
     used_at: u64,
     /// Whether a later one has been sent in time, so that the queue must outlast its answer.
     is_being_renewed: bool,
@@ -116,7 +116,7 @@ impl Routes {
         self.queues[queue].is_being_renewed = false;
     }
 
-    /// Records that the present queue was declared at `time` or later.
+    /// Records that the present queue was used at `time` or later.
     pub(super) fn renewed(&mut self, queue: usize, time: u64) {
         let routes = &mut self.queues[queue];
         routes.used_at = routes.used_at.max(time);

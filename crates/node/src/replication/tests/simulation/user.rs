@@ -348,7 +348,7 @@ impl User {
                 trace!(scene, "c{} loses its channel for publishes", line.name);
                 self.publishing = Publishing::start(line, scene);
             }
-            Event::ConsumerStarted => self.consuming.started(scene),
+            Event::ConsumerStarted => self.consuming.started(line, scene),
             Event::ConsumerEnded => {
                 self.consuming.ended();
                 // The locks of a Service Bus receiver outlast its link, but not its connection.

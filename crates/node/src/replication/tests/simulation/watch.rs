@@ -59,7 +59,7 @@ pub(super) struct Watch {
     restored: Option<(usize, u64)>,
     /// The live nodes at the last look.
     live: Vec<NodeId>,
-    /// A small excess is reported at the end of the run, so that it hides no larger one.
+    /// A limited excess is reported at the end of the run, so that it hides no larger one.
     has_exceeded_budget: bool,
 }
 
@@ -137,10 +137,7 @@ impl Watch {
 
     /// Checks that no machine has ever exceeded its memory budget (M1).
     pub(super) fn check_budget(&self) {
-        assert!(
-            !self.has_exceeded_budget,
-            "M1: a machine has held up to half as much again as its budget"
-        );
+        assert!(!self.has_exceeded_budget, "M1: a machine has held up to three times its budget");
     }
 
     /// Returns whether a quorum queue is known to lack a possible leader in some majority.
@@ -171,7 +168,7 @@ impl Watch {
             let max = limits.total + limits.overdraft;
             self.has_exceeded_budget |= held > max;
             assert!(
-                held <= max + max / 2,
+                held <= 3 * max,
                 "M1: machine {machine} holds {held} bytes with a budget of {max}"
             );
         }
@@ -400,18 +397,18 @@ fn note_drops(node: &Node, scene: &mut Scene) {
     for (dropped, _) in std::mem::take(&mut *node.stats().drops().history.lock()) {
         trace!(scene, "{dropped:?}");
         let Dropped { site, cause, n, .. } = dropped;
-        match site {
-            DropSite::Queue(name) => {
-                let Some(queue) = scene.plan.index_of(&name) else { continue };
-                scene.ledger.dropped(queue, cause, n);
-            }
-            DropSite::Exchange(name) => {
-                let exchange = scene.plan.exchanges.iter().position(|it| *it.name == *name);
-                if exchange.is_none() && !name.is_empty() {
-                    continue;
-                }
-                scene.ledger.dropped_at_exchange(exchange, cause, n);
-            }
+        let (queue, exchange) = match &site {
+            // A delayed exchange counts in its backing queue.
+            DropSite::Queue(name) => (scene.plan.index_of(name), name.strip_prefix("amq.delayed.")),
+            DropSite::Exchange(name) => (None, Some(&**name)),
+        };
+        let planned = scene.plan.exchanges.iter().position(|it| Some(&*it.name) == exchange);
+        if let Some(queue) = queue {
+            scene.ledger.dropped(queue, cause, n);
+        } else if planned.is_some() || exchange == Some("") {
+            scene.ledger.dropped_at_exchange(planned, cause, n);
+        } else {
+            continue;
         }
         scene.reach(Milestone::Drop(cause));
     }

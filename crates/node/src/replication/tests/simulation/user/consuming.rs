@@ -241,10 +241,14 @@ impl Consuming {
         }
     }
 
-    pub(super) fn started(&mut self, scene: &mut Scene) {
+    pub(super) fn started(&mut self, line: &Line, scene: &mut Scene) {
         let consumer = self.consumer.as_mut().expect(UNASKED);
         consumer.phase = Phase::Running;
-        if consumer.id.is_some() && consumer.id == scene.routes.id(consumer.queue) {
+        // A publish to a missing exchange ends a STOMP subscription before the error is sent.
+        let may_end_unseen =
+            line.style.protocol == Protocol::Stomp && !scene.plan.exchanges.is_empty();
+        let is_known = consumer.id.is_some() && consumer.id == scene.routes.id(consumer.queue);
+        if is_known && !may_end_unseen {
             scene.routes.consumer_started(consumer.queue, consumer.actor, consumer.asked_at);
         }
     }
@@ -366,7 +370,11 @@ impl Consumer {
     /// Tells the checkers that the consumer is ending. Returns whether its queue still exists.
     fn end(&self, scene: &mut Scene) -> bool {
         scene.ledger.consumer_ended(self.queue, self.actor);
-        scene.routes.consumer_ended(self.queue, self.actor)
+        let exists = scene.routes.consumer_ended(self.queue, self.actor);
+        if exists && scene.ledger.is_calm_since(self.asked_at) {
+            scene.routes.renewed(self.queue, scene.world.now);
+        }
+        exists
     }
 }
 
