@@ -4,7 +4,7 @@
 pub(super) mod clients;
 pub(super) mod super_streams;
 
-use super::{ApiResult, App, Request, connections, no_content, queues, reply};
+use super::{ApiResult, App, Request, connections, no_content, queues, redrives, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::{Key, ListQuery, Rows};
@@ -149,6 +149,8 @@ pub(super) async fn truncate(request: Request) -> ApiResult {
     authorize(&request.app, &request.caller, &stream, Permission::Configure).await?;
     let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
+    // A misspelt `dry_run` must not remove messages.
+    redrives::check_known(&fields, &["before", "dry_run"])?;
     let before = start_of(|key| fields.get("before")?.get(key).filter(|value| !value.is_null()))?;
     let is_dry_run = fields.flag("dry_run")?;
     let Tracking { stats, offsets, .. } = ask_tracking(&app, &stream).await?;

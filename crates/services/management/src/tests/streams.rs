@@ -58,6 +58,8 @@ async fn truncation_needs_one_position_within_the_stream() {
         let body = json!({"before": before});
         expect(&fake, "POST", &format!("{STREAM}/truncate"), Some(body), 400).await;
     }
+    let misspelt = json!({"before": {"offset": 1}, "dryrun": true});
+    expect(&fake, "POST", &format!("{STREAM}/truncate"), Some(misspelt), 400).await;
 }
 
 #[tokio::test]

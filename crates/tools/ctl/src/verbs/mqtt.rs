@@ -4,7 +4,6 @@
 
 use super::table::Table;
 use super::traffic::{self, TailLimits};
-use super::workbench::print_note;
 use super::{CtlArgs, Options, Verb, path_segment};
 use crate::output::print_json;
 use clap::builder::{NonEmptyStringValueParser, PossibleValue};
@@ -287,10 +286,7 @@ impl DeleteRetainedArgs {
         let message = format!("Retained messages deleted: {}", result.deleted);
         options.print_result(&message, to_json(&result));
         if result.refused > 0 {
-            print_note(&format!(
-                "topics kept for lack of the write permission: {}",
-                result.refused
-            ));
+            anyhow::bail!("topics kept for lack of the write permission: {}", result.refused);
         }
         Ok(())
     }

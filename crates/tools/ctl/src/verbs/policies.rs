@@ -189,14 +189,19 @@ impl PolicyArgs {
 /// definition lifts no limit.
 fn vhost_limits(definition: &str, base_path: &str) -> anyhow::Result<Vec<Request>> {
     let (mut requests, given) =
-        (limits(definition, base_path)?, parse_json("definition", definition)?);
+        (limits(definition, base_path, &VHOST_LIMITS)?, parse_json("definition", definition)?);
     let others = VHOST_LIMITS.into_iter().filter(|name| given.get(name).is_none());
     requests.extend(others.map(|name| delete(format!("{base_path}/{name}"))));
     Ok(requests)
 }
 
-/// Builds one request per limit in a JSON definition.
-pub(super) fn limits(definition: &str, base_path: &str) -> anyhow::Result<Vec<Request>> {
+/// Builds one request per limit in a JSON definition. Those that the broker may refuse come first,
+/// so that a refused definition sets no limit.
+pub(super) fn limits(
+    definition: &str,
+    base_path: &str,
+    names: &[&str],
+) -> anyhow::Result<Vec<Request>> {
     let definition = parse_json("definition", definition)?;
     let Some(limits) = definition.as_object() else {
         bail!("limits must be a JSON object such as {{\"max-connections\": 10}}");
@@ -204,5 +209,7 @@ pub(super) fn limits(definition: &str, base_path: &str) -> anyhow::Result<Vec<Re
     let request = |(name, value): (&String, &Value)| {
         put(format!("{base_path}/{}", path_segment(name)), &ValueRequest { value: value.clone() })
     };
-    Ok(limits.iter().map(request).collect())
+    let mut limits = Vec::from_iter(limits);
+    limits.sort_by_key(|(name, value)| names.contains(&name.as_str()) && value.is_i64());
+    Ok(limits.into_iter().map(request).collect())
 }

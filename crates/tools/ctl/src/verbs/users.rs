@@ -12,6 +12,8 @@ use leveret_api::{
 use leveret_client::http::Method;
 use serde_json::json;
 
+const USER_LIMITS: [&str; 2] = ["max-connections", "max-channels"];
+
 /// Verbs for users and their permissions.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
@@ -186,10 +188,10 @@ impl UserVerb {
             }
             Self::SetUserLimits { user, definition } => (
                 format!("Setting user limits to \"{definition}\" for user \"{user}\" ..."),
-                super::policies::limits(definition, &path("user-limits", user))?,
+                super::policies::limits(definition, &path("user-limits", user), &USER_LIMITS)?,
             ),
             Self::ClearUserLimits { user, limit } => {
-                let all = ["max-connections", "max-channels"];
+                let all = USER_LIMITS;
                 let selected = all.iter().filter(|name| limit == "all" || **name == limit);
                 let of = path("user-limits", user);
                 let selected: Vec<_> =
