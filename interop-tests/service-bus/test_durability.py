@@ -22,7 +22,7 @@ def test_a_kill_and_a_restart_lose_no_service_bus_message(tmp_path):
 
 def test_a_leader_kill_loses_no_service_bus_message(tmp_path):
     with running_cluster(tmp_path, BusBroker) as (leader, other, _):
-        until(lambda: "feature level 3" in leader.cluster("status").lower())
+        until(lambda: "feature level 4" in leader.cluster("status").lower())
         create_queues(leader)
         until(lambda: [queue["leader"] for queue in curl(other.http, "queues")] == [leader.name] * 8)
         race_for_names(leader, other)

@@ -75,7 +75,7 @@ def test_a_new_lock_duration_applies_to_an_open_receiver(bus):
 
 def test_a_receiver_on_another_node_renews_and_settles_through_a_leader_kill(tmp_path):
     with running_cluster(tmp_path, BusBroker) as (leader, *others), contextlib.ExitStack() as stack:
-        until(lambda: "feature level 3" in leader.cluster("status").lower())
+        until(lambda: "feature level 4" in leader.cluster("status").lower())
         with leader.admin() as admin:
             admin.create_queue("tasks")
         until(lambda: all([queue["leader"] for queue in curl(node.http, "queues")] == [leader.name] * 2 for node in others))

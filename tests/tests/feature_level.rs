@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 const HOLD: &str = "LEVERET_CLUSTER_FEATURE_LEVEL_MAX";
-const HIGHEST: u64 = 3;
+const HIGHEST: u64 = 4;
 const NO_WAY_BACK: &str = "there is no way back";
 
 fn held(level: u64) -> Options {

@@ -110,6 +110,9 @@ pub enum Regression {
     /// Of two starting nodes, the one with the later clock sets the cluster time.
     #[doc(hidden)]
     LaterClockWins,
+    /// A target cannot recognise a move that is repeated after a failover.
+    #[doc(hidden)]
+    MovesHaveNoIds,
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]

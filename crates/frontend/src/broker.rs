@@ -10,6 +10,8 @@ use std::task::Waker;
 use leveret_model::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::ExchangeCounters;
+use leveret_model::format::QueueFormat;
+use leveret_model::queue::lookup::{Demand, Found, LookupError};
 use leveret_model::record::sections::Sections;
 use leveret_model::topology::{RouteVersions, Vhost};
 use leveret_model::view::BoxFuture;
@@ -196,6 +198,22 @@ pub trait Broker: ReleasedMethods {
     /// Returns whether messages may have a [`SendId`](leveret_model::record::send_id::SendId), and
     /// streams sequences and stored offsets, which is from feature level 3 on.
     fn supports_send_ids(&self) -> bool;
+
+    /// Returns the newest format that queues may be given, which follows the feature level.
+    fn queue_format(&self) -> QueueFormat;
+
+    /// Sends a queue a [`Lookup::CheckRoom`](leveret_model::queue::lookup::Lookup::CheckRoom).
+    /// `None` means that the result will arrive as an [`Event::Found`], whose ticket is the queue.
+    fn check_room(
+        &mut self,
+        channel: ChannelKey,
+        queue: QueueId,
+        demand: Demand,
+    ) -> Option<Result<Found, LookupError>>;
+
+    /// Returns whether a queue has only this node's commit log, and has the connection's publishes.
+    /// What the connection does to such queues reaches the disk in order.
+    fn is_in_local_log(&mut self, queue: QueueId) -> bool;
 
     /// Returns whether queues can be changed in place, which is from feature level 3 on.
     fn supports_queue_changes(&self) -> bool {

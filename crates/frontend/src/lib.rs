@@ -28,6 +28,7 @@
 //! | `subscriber::Consumers` | connection | finds the consumer of a delivery; timers |
 //! | [`Publisher`] | channel | admission, routing and publisher confirms |
 //! | `StagedMessages` | transaction | publishes that wait for a commit |
+//! | `Commit` | transaction | the checks and the publishing of a commit |
 //! | `Subscriber` | channel | consumers, prefetch, settlements, timeouts and receipts |
 //! | `Declarer` | channel | declare, delete, purge, bind and unbind |
 //! | `stream::StreamPublisher` | channel | publishes to a stream, with deduplication |
@@ -102,6 +103,8 @@ pub use protocol::Put;
 #[doc(hidden)]
 pub use publisher::TopicKeys;
 #[doc(hidden)]
+pub use publisher::commit::{Commit, CommitHooks};
+#[doc(hidden)]
 pub use publisher::interceptors::{Interceptors, StampMode};
 pub use publisher::message::{
     Message, PlainMessage, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
@@ -113,7 +116,7 @@ pub use publisher::reserved::permitted_headers;
 #[doc(hidden)]
 pub use publisher::route::{publish_copies, route_deferred_at};
 #[doc(hidden)]
-pub use publisher::staged::{CommitHooks, StagedMessages, StagingFailure};
+pub use publisher::staged::{StagedMessages, StagingFailure};
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
 pub use renamed::{Broker, Call, CloseReason, Event, Protocol, route_deferred};
 pub use stats::{ChannelStats, ExchangeIndex};

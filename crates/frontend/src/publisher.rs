@@ -5,6 +5,7 @@
 //! [`Broker::publish`] per queue, with no allocation, lock or formatting. Other messages take the
 //! slow path in `publisher/route.rs`.
 
+pub(crate) mod commit;
 pub(crate) mod interceptors;
 pub(crate) mod message;
 pub(crate) mod outcomes;

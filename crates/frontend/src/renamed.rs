@@ -31,5 +31,5 @@ pub fn route_deferred<B: contract::Broker>(
     broker: &mut B,
     on_routed: impl FnOnce(&Routed),
 ) -> Screening {
-    route_deferred_at(stored, record, Timestamp(0), client, broker, on_routed)
+    route_deferred_at(stored, record, Screening::default(), Timestamp(0), client, broker, on_routed)
 }

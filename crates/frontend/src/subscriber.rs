@@ -359,6 +359,15 @@ impl Subscriber {
         self.outstanding.is_unacked(tag)
     }
 
+    /// Checks that [`Self::settle`] would accept a tag.
+    ///
+    /// # Errors
+    /// The tag is unknown, or `is_settled` by an earlier part of the same commit.
+    #[doc(hidden)]
+    pub fn check_tag(&self, tag: u64, is_settled: bool) -> Result<(), Box<ErrorReply>> {
+        self.outstanding.check_tag(tag, is_settled)
+    }
+
     /// Requeues all unacknowledged deliveries that are not settled in an open transaction.
     // rabbitmq: recover
     pub fn recover<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
@@ -375,6 +384,12 @@ impl Subscriber {
     pub fn commit<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
         let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
         self.outstanding.commit(cx, |queue, all| prefetch.free(queue, by_tag, all));
+    }
+
+    /// Returns the queues of those settlements, with repeats.
+    #[doc(hidden)]
+    pub fn uncommitted_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.outstanding.uncommitted_queues()
     }
 
     /// Discards them, which makes their deliveries unacknowledged again.
@@ -463,6 +478,16 @@ impl Subscriber {
     /// channel. Abandons a pending request and a transaction. Returns the number of consumers.
     pub fn close<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) -> u32 {
         self.close_with(Settlement::RequeueFailed, cx)
+    }
+
+    /// Like [`Self::close`], after a commit has failed. That is no failure of any delivery, so it
+    /// uses up no delivery limit.
+    #[doc(hidden)]
+    pub fn close_after_failed_commit<B: Broker>(
+        &mut self,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> u32 {
+        self.close_with(Settlement::Requeue, cx)
     }
 
     fn close_with<B: Broker>(&mut self, how: Settlement, cx: &mut SubscribeContext<'_, B>) -> u32 {

@@ -61,6 +61,9 @@ pub struct FakeNode {
     /// The result of [`Broker::supports_send_ids`].
     #[doc(hidden)]
     pub supports_send_ids: bool,
+    /// Whether a commit finds its queues on other nodes.
+    #[doc(hidden)]
+    pub is_remote: bool,
     /// The result of [`Broker::reserved_header`].
     #[doc(hidden)]
     pub reserved_header: Option<&'static str>,
@@ -112,6 +115,7 @@ impl FakeNode {
             is_locked_out: false,
             n_invalid_signatures: 0.into(),
             supports_send_ids: true,
+            is_remote: false,
             reserved_header: None,
             changes_queues: true,
             memory: None,

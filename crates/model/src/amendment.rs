@@ -8,6 +8,7 @@ use crate::annotation::{Annotation, DEFER_MS};
 use crate::block::Block;
 use crate::ids::{ChannelKey, ConsumerId};
 use crate::limits::{AMENDED_HEADER_BYTES_MAX, DELAY_MS_MAX, QUEUE_REASON_BYTES_MAX};
+use crate::record::hops::Hops;
 use crate::record::{NewRecord, Record};
 use leveret_codec::{Change, Properties, PropertyChanges, TableView, TableWriter, rewrite};
 use serde::{Deserialize, Serialize};
@@ -121,7 +122,7 @@ pub(crate) fn with_properties(record: &Record<'_>, properties: &[u8]) -> Block {
         body: record.body(),
     };
     let mut block = Block::new();
-    block.push_with(&new, record.sections().carried());
+    block.push_with(&new, Hops::keep(record.sections()).view());
     if record.failed_before() {
         block.mark_redelivered(0, record.failures());
     }

@@ -9,6 +9,7 @@ mod stored;
 mod tests;
 
 use crate::record::sections::{SectionKind, Sections, arrival_section};
+use crate::record::send_id::SendId;
 use crate::record::{
     self, Body, EXPIRES, FAILURES, FLAGS, HEAD, HOLE_BYTES, NewRecord, PRIORITY, Record,
 };
@@ -474,6 +475,28 @@ impl Block {
         self.append_each(other, range, &arrival_section(at));
     }
 
+    /// Returns whether a queue must accept any of the records beyond its limits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn any_admitted(&self) -> bool {
+        (0..self.len()).any(|at| self.record(at).sections().is_admitted())
+    }
+
+    /// Returns a copy of a block whose only record gets this id. It must have neither an id nor an
+    /// arrival time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_send_id(&self, id: SendId) -> Self {
+        debug_assert!(self.len() == 1 && !self.record(0).has_send_id());
+        let mut section = Vec::with_capacity(64);
+        id.write_section(&mut section);
+        let mut block = Self::with_capacity(self.bytes.len() + section.len(), 1);
+        block.append_each(self, 0..1, &section);
+        debug_assert_eq!(SendId::of(block.record(0).sections()), Some(id));
+        block.may_have_send_ids = true;
+        block
+    }
+
     /// Updates the summary fields for the records that [`Self::append_from`] is about to copy.
     fn note_summary(&mut self, other: &Self, range: &Range<u32>) {
         self.may_have_send_ids |= other.may_have_send_ids;
@@ -499,9 +522,9 @@ impl Block {
         }
     }
 
-    /// Copies records one by one, because their shared bodies must be renumbered or they get
-    /// the section `arrival`.
-    fn append_each(&mut self, other: &Self, range: Range<u32>, arrival: &[u8]) {
+    /// Copies records one by one, because their shared bodies must be renumbered, or because those
+    /// without an arrival time get `section` as their first.
+    fn append_each(&mut self, other: &Self, range: Range<u32>, section: &[u8]) {
         self.may_have_send_ids |= other.may_have_send_ids;
         for at in range {
             let record = other.record(at);
@@ -512,7 +535,7 @@ impl Block {
             let bytes = &other.bytes[other.span(at)];
             let has_own =
                 other.is_hole(at) || record.sections().get(SectionKind::ARRIVAL).is_some();
-            let added = if has_own { &[] } else { arrival };
+            let added = if has_own { &[] } else { section };
             let (total, (front, back)) =
                 (bytes.len() + added.len(), bytes.split_at(record.sections_offset()));
             self.make_room(total);

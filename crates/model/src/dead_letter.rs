@@ -3,6 +3,7 @@
 
 #[doc(hidden)]
 pub mod forward;
+mod hops;
 mod origin;
 mod republish;
 #[cfg(test)]

@@ -11,4 +11,6 @@ pub enum QueueFormat {
     V2,
     /// Feature level 3: the stored offsets and publisher sequences of streams.
     V3,
+    /// Feature level 4: the hops of a message, the send ids of moves, and the marks of commits.
+    V4,
 }

@@ -103,14 +103,18 @@ pub const HISTORY_BYTES_MAX: usize = 64 << 20;
 /// 100 bytes each, this is a gigabyte.
 pub const SEEN_KEYS_MAX: usize = 10_000_000;
 
-/// The most send ids that a queue remembers, at about 200 bytes each. Beyond it the oldest is
-/// forgotten, and a repeat of its message is queued again.
+/// The most send ids that a queue remembers, at about 200 bytes each; consecutive moves count as
+/// one. Beyond it the oldest is forgotten, and a repeat of its message is queued again.
 #[doc(hidden)]
 pub const SEND_IDS_MAX: usize = 65_536;
 
 /// The time since its last use after which a queue may forget a send id, in milliseconds.
 #[doc(hidden)]
 pub const SEND_ID_MS: u64 = 2 * 3_600_000;
+
+/// The same for the id of a move, whose source may be stopped for much longer.
+#[doc(hidden)]
+pub const MOVE_ID_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The maximum number of messages waiting in one delayed message exchange. Each costs about 100
 /// bytes of memory, even if the message itself is on disk.

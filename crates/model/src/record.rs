@@ -13,6 +13,7 @@
 //!
 //! In a stream, where nothing expires, `expires` holds the arrival time.
 
+pub(crate) mod hops;
 mod keys;
 #[doc(hidden)]
 pub mod sections;

@@ -19,7 +19,7 @@ use leveret_engine::view::{Alarm, PeerAlarm};
 use leveret_frontend::contract::Event;
 use parking_lot::Mutex;
 
-use crate::state::{Armed, ConnectionHandle, NodeState, Peers, Timer};
+use crate::state::{Armed, NodeState, Peers, Timer};
 
 /// How often a node repeats its alarm and reviews those of its peers, in milliseconds.
 const REPEAT_MS: u64 = 500;
@@ -77,17 +77,7 @@ impl Alarms {
         })
     }
 
-    /// Notifies a new client of the current alarm, if any. Posts under the lock, so that the end of
-    /// the alarm cannot overtake its start.
-    pub(crate) fn notify_client(&self, client: &ConnectionHandle) {
-        let raised = self.raised.lock();
-        if let Some(reason) = raised.reason() {
-            client.mailbox.post(Event::Alarm(Some(reason)));
-        }
-    }
-
     /// Returns the reason that blocked publishers are given, if there is an alarm.
-    #[cfg(test)]
     pub(crate) fn reason(&self) -> Option<Arc<str>> {
         self.raised.lock().reason()
     }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use leveret_engine::auth::User;
 use leveret_engine::{Command, Timestamp};
-use leveret_frontend::contract::Protocol;
+use leveret_frontend::contract::{Event, Protocol};
 use leveret_frontend::{ConnectionConfig, Mechanism, Peer};
 
 use self::commands::ClientCommands;
@@ -141,8 +141,13 @@ impl ClientServices {
         let connection = P::new(id, self.config_for(&peer), peer, now);
         let handle = Arc::new(ConnectionHandle::new(id, P::NAME, endpoints));
         self.state.connections().add(&handle);
-        self.alarms.notify_client(&handle);
-        ClientSession::new(Arc::clone(self), connection, handle)
+        let mut session = ClientSession::new(Arc::clone(self), connection, handle);
+        // Mail could come after the first input, which may log in and publish. Later changes of the
+        // alarm are mailed, because the connection is registered.
+        if let Some(reason) = self.alarms.reason() {
+            session.handle_events(vec![Event::Alarm(Some(reason))], now);
+        }
+        session
     }
 
     /// Unregisters a closed connection after its session has released its messages and consumers,

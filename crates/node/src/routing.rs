@@ -14,8 +14,10 @@ use std::sync::Arc;
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
 use leveret_engine::event::EventMessage;
+use leveret_engine::exchange::ExchangeState;
 use leveret_engine::exchange::rules::RuleInput;
 use leveret_engine::queue::Attempt;
+use leveret_engine::record::send_id::SendId;
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{
@@ -65,8 +67,17 @@ struct Targets {
 
 impl Targets {
     /// Returns the blocks to publish to one of the queues, each with one record.
-    fn blocks<'a>(&'a self, queue: QueueId, message: &InternalMessage<'a>) -> &'a [Block] {
-        self.copies.get(&queue).map_or_else(|| std::slice::from_ref(message.block), Vec::as_slice)
+    fn blocks<'a>(
+        &'a self,
+        queue: QueueId,
+        message: &'a InternalMessage<'a>,
+    ) -> impl ExactSizeIterator<Item = Block> {
+        let copies = self.copies.get(&queue);
+        let blocks = copies.map_or_else(|| std::slice::from_ref(message.block), Vec::as_slice);
+        blocks.iter().enumerate().map(|(n, block)| match message.id {
+            Some(id) => block.with_send_id(id.of_copy(n as u64)),
+            None => block.clone(),
+        })
     }
 
     /// Returns the number of publishes to all queues.
@@ -82,9 +93,20 @@ pub(crate) struct InternalMessage<'a> {
     /// A block with the message as its only record.
     pub(crate) block: &'a Block,
     pub(crate) source: Source<&'a str>,
+    /// The id of a message that may be sent again.
+    id: Option<SendId>,
 }
 
-impl InternalMessage<'_> {
+impl<'a> InternalMessage<'a> {
+    pub(crate) fn new(
+        exchange: &'a str,
+        keys: &'a [&'a [u8]],
+        block: &'a Block,
+        source: Source<&'a str>,
+    ) -> Self {
+        Self { exchange, keys, block, source, id: None }
+    }
+
     /// Whether `exchange` is a topic that has held the message until it was due. The topic has
     /// remembered its key when it was sent, and would now take it for its own duplicate.
     fn is_released_by(&self, exchange: &Exchange) -> bool {
@@ -184,14 +206,14 @@ impl Router {
     fn publish_each(
         &self,
         cell: &Arc<QueueCell>,
-        blocks: &[Block],
+        blocks: impl Iterator<Item = Block>,
         confirm: Option<ConfirmRun>,
         attempt: Attempt,
         turn: &mut Turn<'_>,
     ) {
         for block in blocks {
             let confirms = SmallVec::from_iter(confirm);
-            let incoming = PublishBatch { block: block.clone(), confirms };
+            let incoming = PublishBatch { block, confirms };
             self.origin.publish(cell, None, incoming, attempt, turn);
         }
     }
@@ -214,7 +236,9 @@ impl Router {
         }
         let record = message.block.record(0);
         let routable = Routable::from_record(&record, message.keys);
-        let mut routed = Routed::new(self.state.random_seed());
+        // A random exchange must choose the same queue for a repeat.
+        let seed = message.id.map_or_else(|| self.state.random_seed(), SendId::seed);
+        let mut routed = Routed::new(seed);
         let pass = |exchange: &Exchange| {
             if message.is_released_by(exchange) {
                 return RouteDecision::Route;
@@ -288,7 +312,8 @@ impl Router {
             return RouteDecision::Route;
         };
         let candidate = cell.candidate(properties, now);
-        if screening.is_preview && (candidate.is_some() || cell.state.lock().history().is_some()) {
+        let retains = |state: &ExchangeState| state.history().is_some() && !state.holds(properties);
+        if screening.is_preview && (candidate.is_some() || retains(&cell.state.lock())) {
             screening.is_deferred = true;
             return RouteDecision::Route;
         }
@@ -333,7 +358,6 @@ impl Router {
 impl EventSink for Router {
     fn publish_event(&self, vhost: &str, message: &EventMessage, turn: &mut Turn<'_>) {
         let EventMessage { exchange, key, block } = message;
-        let message = InternalMessage { exchange, keys: &[key], block, source: BROKER };
-        self.send_diagnostic(vhost, &message, turn);
+        self.send_diagnostic(vhost, &InternalMessage::new(exchange, &[key], block, BROKER), turn);
     }
 }

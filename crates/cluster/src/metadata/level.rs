@@ -29,8 +29,11 @@ impl FeatureLevel {
     /// The formats and rules of leveret 0.4.0.
     #[doc(hidden)]
     pub const V3: Self = Self(3);
+    /// The formats and rules of leveret 0.5.0.
+    #[doc(hidden)]
+    pub const V4: Self = Self(4);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::V3;
+    pub const SUPPORTED: Self = Self::V4;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -26,8 +26,11 @@ const VERSION_5: u16 = 5;
 /// The protocol version of feature level 3.
 const VERSION_6: u16 = 6;
 
+/// The protocol version of feature level 4.
+const VERSION_7: u16 = 7;
+
 /// The newest protocol version that this build speaks.
-pub const VERSION_MAX: u16 = VERSION_6;
+pub const VERSION_MAX: u16 = VERSION_7;
 
 impl FeatureLevel {
     /// Returns the protocol version that every member supports at this level. A node with an older
@@ -38,7 +41,8 @@ impl FeatureLevel {
             Self::V0 => VERSION,
             Self::V1 => VERSION_4,
             Self::V2 => VERSION_5,
-            _ => VERSION_6,
+            Self::V3 => VERSION_6,
+            _ => VERSION_7,
         }
     }
 }
@@ -78,6 +82,19 @@ impl PeerFrame {
         match self {
             Self::Basic(frame) => frame.min_version(),
             Self::Proxy(message) => match **message {
+                ProxyMessage::Call(ProxyCall::Lookup {
+                    lookup:
+                        Lookup::CheckRoom(_) | Lookup::FindScheduled(_) | Lookup::CancelBefore { .. },
+                    ..
+                })
+                | ProxyMessage::Notice(ProxyNotice::Looked {
+                    progress:
+                        Progress::Answered(
+                            Ok(Found::Scheduled(_))
+                            | Err(LookupError::Full | LookupError::NotScheduled(_)),
+                        ),
+                    ..
+                }) => VERSION_7,
                 ProxyMessage::Call(
                     ProxyCall::HoldDeliveries { .. }
                     | ProxyCall::RequestMemory
@@ -206,8 +223,8 @@ mod tests {
         assert_eq!(check(offers(3, 3)), Ok(3));
         assert_eq!(check(offers(3, 4)), Ok(4));
         assert_eq!(check(offers(3, 5)), Ok(5));
-        assert_eq!(check(offers(4, 7)), Ok(6));
-        for theirs in [offers(1, 2), offers(7, 8), offers(4, 3)] {
+        assert_eq!(check(offers(4, 8)), Ok(7));
+        for theirs in [offers(1, 2), offers(8, 9), offers(4, 3)] {
             assert!(matches!(check(theirs), Err(HandshakeRefusal::Version { .. })));
         }
     }

@@ -10,6 +10,8 @@ pub(super) mod groups;
 pub(super) mod last_use;
 pub(super) mod limits;
 pub(super) mod lookups;
+#[doc(hidden)]
+pub mod moves;
 pub mod parked;
 pub(super) mod priorities;
 pub(crate) mod repeats;

@@ -1,5 +1,5 @@
-//! The record of what has gone wrong in a queue: lost dead letters, and messages that are requeued
-//! again and again. Most queues have none.
+//! The record of what has gone wrong in a queue: lost or held dead letters, and messages that are
+//! requeued again and again. Most queues have none.
 
 use crate::drops::DropCause;
 use crate::ids::{Seq, SeqRange};
@@ -19,10 +19,15 @@ const WATCH_MS: u64 = 60_000;
 /// The number of requeues from which a message is in a loop.
 const LOOP_REQUEUES_MIN: u64 = 5;
 
+/// The time without a failed retry after which dead letters no longer count as held.
+const HELD_MS: u64 = 30_000;
+
 #[derive(Debug, Default)]
 pub(super) struct Mishaps {
     watched: Vec<RequeueLoop>,
     lost_letters: Option<LostLetters>,
+    /// The cause and the time of the last attempt that found no target for a dead letter.
+    held_letters: Option<(DropCause, Timestamp)>,
 }
 
 impl Mishaps {
@@ -67,6 +72,17 @@ impl Mishaps {
 
     pub(super) fn lost_letters(&self) -> Option<LostLetters> {
         self.lost_letters
+    }
+
+    /// Returns whether no dead letters were held before.
+    pub(super) fn note_held_letter(&mut self, cause: DropCause, now: Timestamp) -> bool {
+        let is_first = self.held_letters(now).is_none();
+        self.held_letters = Some((cause, now));
+        is_first
+    }
+
+    pub(super) fn held_letters(&self, now: Timestamp) -> Option<DropCause> {
+        self.held_letters.filter(|(_, at)| now.since(*at) < HELD_MS).map(|(cause, _)| cause)
     }
 }
 

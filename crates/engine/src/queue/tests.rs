@@ -31,6 +31,7 @@ mod released_level_1;
 mod released_level_2;
 mod released_level_3;
 mod repeats;
+mod room;
 mod rules;
 mod samples;
 mod sections;

@@ -361,12 +361,12 @@ fn route_levels<B: Broker, H>(
 pub fn route_deferred_at<B: Broker>(
     stored: &Record<'_>,
     record: &NewRecord<'_>,
+    mut screening: Screening,
     now: Timestamp,
     client: &mut ClientState,
     broker: &mut B,
     on_routed: impl FnOnce(&Routed),
 ) -> Screening {
-    let mut screening = Screening::default();
     let mut scratch = client.take_scratch(broker);
     let name = String::from_utf8_lossy(stored.exchange());
     let keys = stored.routing_keys();
@@ -395,7 +395,11 @@ pub fn publish_copies<B: Broker>(
     }
     let sections = SectionsBuf::from(broker.sections());
     for copy in copies {
-        broker.set_sections(copy.sections.view());
+        if sections.view().is_admitted() {
+            broker.set_sections(copy.sections.view().admitted().view());
+        } else {
+            broker.set_sections(copy.sections.view());
+        }
         broker.publish(copy.queue, &copy.record(record), confirm);
     }
     broker.set_sections(sections.view());

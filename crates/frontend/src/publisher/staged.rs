@@ -4,20 +4,13 @@
 //! message for a stateful exchange is routed again then, because a transaction that is rolled back
 //! must not change the exchange's state.
 
-use std::sync::Arc;
-
-use leveret_model::exchange::rules::RuleCopy;
 use leveret_model::record::sections::Sections;
-use leveret_model::{
-    Block, Body, ChannelKey, NewRecord, QueueId, Record, Timestamp, Topology, session,
-};
+use leveret_model::{Block, Body, BrokerError, NewRecord, Permission, QueueId, Record};
 use smallvec::SmallVec;
 
-use super::message::message_ttl;
-use super::outcomes::{PublishOutcome, RefusalReason};
-use super::route::{publish_copies, route_deferred_at};
-use super::{Publisher, Staged};
-use crate::broker::{Broker, Screening};
+use super::Staged;
+use crate::access::Access;
+use crate::broker::Broker;
 use crate::client::ClientState;
 use crate::limits::TRANSACTION_BYTES_MAX;
 use crate::objects::{ObjectCharge, ObjectRefusal};
@@ -50,38 +43,17 @@ pub enum StagingFailure {
     Refused,
 }
 
-/// The protocol's part of a commit.
-pub trait CommitHooks {
-    /// Registers a message that waits for `n_answers` responses, and returns its confirm.
-    fn register(&mut self, record: &NewRecord<'_>, n_answers: usize) -> (ChannelKey, u64);
-
-    /// Returns a mandatory message that has reached no queue to its publisher.
-    fn return_message(&mut self, address: &[u8], record: &NewRecord<'_>);
-
-    /// Reports that an exchange has no room for a message. The others are still published.
-    fn refuse(&mut self);
-}
-
 #[derive(Debug, Default)]
-struct StagedRoute {
-    targets: SmallVec<[QueueId; 2]>,
-    mandatory: bool,
+pub(super) struct StagedRoute {
+    pub(super) targets: SmallVec<[QueueId; 2]>,
+    pub(super) mandatory: bool,
     /// Whether the only targets are the internal queues of delayed-message exchanges. The publisher
     /// sees such a message as unroutable.
-    only_delayed: bool,
+    pub(super) only_delayed: bool,
     /// The token of the direct reply-to consumer, if the message is a reply.
-    reply: Option<Box<str>>,
+    pub(super) reply: Option<Box<str>>,
     /// Whether the message is routed again at the commit.
-    is_deferred: bool,
-}
-
-/// The results of routing a message again, besides its queues.
-#[derive(Default)]
-struct Rerouted {
-    screening: Screening,
-    /// The copies that the rules of topics have made.
-    copies: Vec<RuleCopy>,
-    is_refused: bool,
+    pub(super) is_deferred: bool,
 }
 
 impl StagedMessages {
@@ -151,189 +123,72 @@ impl StagedMessages {
         self.failure
     }
 
-    /// Returns the outcome of the first message that, by the topology alone, no queue would store:
-    /// its queues or its exchange are deleted, or it names a queue whose session id it lacks.
-    #[must_use]
-    pub fn foreseen_refusal(&self, vhost: &str, topology: &Topology) -> Option<PublishOutcome> {
-        let mut all = records(&self.blocks).zip(&self.routes);
-        all.find_map(|(record, route)| {
-            if route.is_deferred {
-                let exchange =
-                    topology.exchange(vhost, &String::from_utf8_lossy(record.exchange()));
-                let is_gone = exchange.is_none() && !record.exchange().is_empty();
-                return is_gone.then_some(PublishOutcome::Released);
-            }
-            if route.targets.is_empty() {
-                return None;
-            }
-            let Some(queue) = route.targets.iter().find_map(|id| topology.queue_by_id(*id)) else {
-                return Some(PublishOutcome::Released);
-            };
-            let lacks_session = record.exchange().is_empty()
-                && queue.requires_session()
-                && session::id_of(record.properties()).is_none();
-            lacks_session.then(|| PublishOutcome::Rejected {
-                queue: Some(Arc::clone(&queue.name)),
-                reason: RefusalReason::SessionRequired,
-            })
-        })
-    }
-
-    /// Passes the messages to their queues. The transaction must have no [failure](Self::failure).
-    pub fn commit<B: Broker>(
-        self,
-        hooks: &mut impl CommitHooks,
-        client: &mut ClientState,
-        broker: &mut B,
-        now: Timestamp,
-    ) {
-        assert_eq!(self.failure, None, "a failed transaction is not committed");
-        for (stored, route) in records(&self.blocks).zip(self.routes) {
-            let sections = stored.sections();
-            if !sections.is_empty() {
-                broker.set_sections(sections);
-            }
-            route.publish(&stored, hooks, client, broker, now);
-            if !sections.is_empty() {
-                broker.set_sections(Sections::NONE);
+    /// Checks that the client may still send the messages that reach a queue or a consumer. It
+    /// checks all of them, so that an external backend is asked in one inquiry.
+    ///
+    /// # Errors
+    /// The first refusal, by a permission or by the status of a destination.
+    pub fn check_rights<B: Broker>(
+        &self,
+        client: &ClientState,
+        broker: &B,
+    ) -> Result<(), BrokerError> {
+        let topology = broker.topology();
+        let access = Access::new(client, &topology);
+        let mut result = Ok(());
+        let mut checked = None;
+        for (record, _) in self.iter().filter(|(_, route)| route.has_effect()) {
+            let destination = (record.exchange(), record.routing_keys());
+            if checked.as_ref() != Some(&destination) {
+                let exchange = String::from_utf8_lossy(destination.0);
+                let own = check_destination(access, &exchange, &destination.1);
+                result = result.and(own);
+                checked = Some(destination);
             }
         }
+        result
+    }
+
+    /// Returns each message with its route.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Record<'_>, &StagedRoute)> {
+        let records = |block| (0..Block::len(block)).map(move |at| block.record(at));
+        self.blocks.iter().flat_map(records).zip(&self.routes)
     }
 }
 
 impl StagedRoute {
-    fn publish<B: Broker>(
-        mut self,
-        stored: &Record<'_>,
-        hooks: &mut impl CommitHooks,
-        client: &mut ClientState,
-        broker: &mut B,
-        now: Timestamp,
-    ) {
-        let record = record_at_commit(stored, now);
-        let mut rerouted = Rerouted::default();
-        // If the exchange has been deleted, the earlier route stands.
-        if self.is_deferred {
-            let screening = route_deferred_at(stored, &record, now, client, broker, |routed| {
-                self.targets = SmallVec::from_slice(routed.queues());
-                self.only_delayed = routed.is_only_delayed();
-                rerouted.copies = routed.copies().to_vec();
-                rerouted.is_refused = routed.is_refused();
-            });
-            rerouted.screening = screening;
-        }
-        let Rerouted { screening, copies, is_refused } = rerouted;
-        if is_refused {
-            if let Some(ticket) = screening.ticket {
-                broker.track(ticket, 0, None);
-            }
-            return hooks.refuse();
-        }
-        let n_queues = self.targets.len() + copies.len();
-        if copies.is_empty() && self.is_returned(broker) {
-            hooks.return_message(stored.address(), &record);
-        }
-        let is_dropped = match &self.reply {
-            Some(token) => !broker.reply(token, &record),
-            None => n_queues == 0 && !self.mandatory,
-        };
-        if is_dropped {
-            let cause = screening.drop_cause();
-            broker.dropped_message(&client.vhost, stored.exchange(), &record, cause);
-        }
-        let n_answers = screening.n_answers(n_queues);
-        let mut confirm = (n_answers > 0).then(|| hooks.register(&record, n_answers));
-        if let Some(ticket) = screening.ticket {
-            confirm = broker.track(ticket, n_queues, confirm);
-        }
-        for queue in &self.targets {
-            broker.publish(*queue, &record, confirm);
-        }
-        publish_copies(broker, &record, &copies, confirm);
-    }
-
-    /// Returns whether the message goes back to the publisher. That includes a mandatory message
-    /// whose queues were all deleted before the commit.
-    // rabbitmq: seen with 3.10
-    fn is_returned<B: Broker>(&self, broker: &B) -> bool {
-        if !self.mandatory || self.only_delayed {
-            return self.mandatory;
-        }
-        let topology = broker.topology();
-        !self.targets.iter().any(|queue| topology.queue_by_id(*queue).is_some())
+    fn has_effect(&self) -> bool {
+        !self.targets.is_empty() || self.is_deferred || self.reply.is_some()
     }
 }
 
-#[doc(hidden)]
-impl Publisher {
-    /// Commits messages that are not mandatory, and turns on outcomes. Each that has a queue or is
-    /// refused gets one.
-    pub fn commit<B: Broker>(
-        &mut self,
-        messages: StagedMessages,
-        client: &mut ClientState,
-        broker: &mut B,
-        now: Timestamp,
-    ) {
-        self.enable_outcomes(broker);
-        let n_earlier = self.unconfirmed();
-        messages.commit(&mut Outcomes(self), client, broker, now);
-        client.unconfirmed += self.unconfirmed() - n_earlier;
+fn check_destination(
+    access: Access<'_>,
+    exchange: &str,
+    keys: &[&[u8]],
+) -> Result<(), BrokerError> {
+    let mut result = access.check_exchange(Permission::Write, exchange);
+    for key in keys {
+        let own = access.check_topic(exchange, key);
+        result = result.and(own);
     }
-}
-
-/// Reports the fates of a commit's messages as the outcomes of a publisher.
-struct Outcomes<'a>(&'a mut Publisher);
-
-impl CommitHooks for Outcomes<'_> {
-    fn register(&mut self, record: &NewRecord<'_>, n_answers: usize) -> (ChannelKey, u64) {
-        self.0.note_session(record.properties);
-        let tag = self.0.confirms.get_or_insert_default().register(0, n_answers);
-        (self.0.key, tag)
-    }
-
-    fn return_message(&mut self, _address: &[u8], _record: &NewRecord<'_>) {
-        unreachable!("no message is mandatory");
-    }
-
-    fn refuse(&mut self) {
-        self.0.confirms.get_or_insert_default().register_refused();
-        let reason = RefusalReason::MaxLength;
-        self.0.note_outcome(PublishOutcome::Rejected { queue: None, reason });
-    }
-}
-
-fn records(blocks: &[Block]) -> impl Iterator<Item = Record<'_>> {
-    blocks.iter().flat_map(|block| (0..block.len()).map(|at| block.record(at)))
-}
-
-/// Returns the record to publish for a staged message. Its TTL starts at the commit.
-// rabbitmq: seen with 4.3 and 3.10
-fn record_at_commit<'a>(record: &Record<'a>, now: Timestamp) -> NewRecord<'a> {
-    NewRecord {
-        address: record.whole_address(),
-        properties: record.properties(),
-        persistent: record.persistent(),
-        priority: record.priority(),
-        expires_at: message_ttl(record.properties()).map(|ttl| now.plus(ttl)),
-        body: record.body(),
-    }
+    result?;
+    access.vhost().map_or(Ok(()), |vhost| vhost.check_sends(exchange, keys))
 }
 
 #[cfg(test)]
 mod tests {
-    use leveret_model::ConnectionId;
+    use leveret_model::{ConnectionId, Timestamp};
 
     use super::*;
-    use crate::Peer;
     use crate::testing::FakeNode;
+    use crate::{Commit, Peer, Screening};
 
     #[test]
     fn message_that_is_routed_at_the_commit_needs_its_exchange() {
-        let node = FakeNode::new(Timestamp(0));
-        for (address, outcome) in
-            [(&b"\x09amq.topic\0"[..], None), (b"\x04gone\0", Some(PublishOutcome::Released))]
-        {
+        let mut node = FakeNode::new(Timestamp(0));
+        let mut client = ClientState::new(ConnectionId(1), Peer::default());
+        for (address, is_lost) in [(&b"\x09amq.topic\0"[..], false), (b"\x04gone\0", true)] {
             let record = NewRecord {
                 address,
                 properties: &[0, 0],
@@ -347,7 +202,9 @@ mod tests {
                 Staged::Routed { targets: &[], mandatory: false, only_delayed: false, screening };
             let mut messages = StagedMessages::default();
             messages.stage(&record, Sections::NONE, staged);
-            assert_eq!(messages.foreseen_refusal("/", &node.topology()), outcome);
+            let commit =
+                Commit::begin(client.key(), messages, &mut client, &mut node, Timestamp(0));
+            assert_eq!(commit.has_lost_destination("/", &node.topology()), is_lost);
         }
     }
 

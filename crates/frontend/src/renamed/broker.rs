@@ -7,6 +7,8 @@ use std::task::Waker;
 use leveret_model::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::ExchangeCounters;
+use leveret_model::format::QueueFormat;
+use leveret_model::queue::lookup::{Demand, Found, LookupError};
 use leveret_model::record::sections::Sections;
 use leveret_model::topology::{RouteVersions, Vhost};
 use leveret_model::view::BoxFuture;
@@ -252,6 +254,26 @@ pub trait Broker {
     }
 
     #[doc(hidden)]
+    fn queue_format(&self) -> QueueFormat {
+        QueueFormat::Legacy
+    }
+
+    #[doc(hidden)]
+    fn check_room(
+        &mut self,
+        _channel: ChannelKey,
+        _queue: QueueId,
+        _demand: Demand,
+    ) -> Option<Result<Found, LookupError>> {
+        Some(Ok(Found::Done))
+    }
+
+    #[doc(hidden)]
+    fn is_in_local_log(&mut self, _queue: QueueId) -> bool {
+        false
+    }
+
+    #[doc(hidden)]
     fn supports_send_ids(&self) -> bool {
         false
     }
@@ -411,6 +433,10 @@ macro_rules! forward_shared_methods {
             fn is_shutting_down(&Self) -> bool;
             fn supports_sections(&Self) -> bool;
             fn supports_send_ids(&Self) -> bool;
+            fn queue_format(&Self) -> QueueFormat;
+            fn check_room(&mut Self, channel: ChannelKey, queue: QueueId, demand: Demand)
+                -> Option<Result<Found, LookupError>>;
+            fn is_in_local_log(&mut Self, queue: QueueId) -> bool;
             fn supports_queue_changes(&Self) -> bool;
             fn reserved_header(&Self) -> Option<&'static str>;
             fn interceptors(&Self) -> Option<&Interceptors>;

@@ -216,6 +216,11 @@ impl Outstanding {
         Ok(())
     }
 
+    pub(super) fn check_tag(&self, tag: u64, is_settled: bool) -> Result<(), Box<ErrorReply>> {
+        let is_known = !is_settled && self.unacked.contains(tag) || self.is_late(tag);
+        if is_known { Ok(()) } else { Err(unknown_tag(tag)) }
+    }
+
     /// Returns whether a tag that is not outstanding may have timed out or been released.
     fn is_late(&self, tag: u64) -> bool {
         self.timed_out.as_ref().is_some_and(|timed_out| timed_out.contains(tag))
@@ -476,6 +481,10 @@ impl Outstanding {
 
     pub(super) fn enable_transactions(&mut self) {
         self.staged.get_or_insert_default();
+    }
+
+    pub(super) fn uncommitted_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.staged.iter().flatten().map(|(run, _)| source_of(run).0)
     }
 
     /// Applies the staged settlements. Consecutive ones of the same kind go in delivery order.

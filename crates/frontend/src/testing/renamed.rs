@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 
 use leveret_model::auth::{Credentials, LoginRequest, PeerAddress, User};
 use leveret_model::exchange::ExchangeCounters;
+use leveret_model::format::QueueFormat;
+use leveret_model::queue::lookup::{Demand, Found, Lookup, LookupError};
 use leveret_model::record::sections::Sections;
 use leveret_model::topology::RouteVersions;
 use leveret_model::{
@@ -118,6 +120,28 @@ impl Broker for FakeNode {
 
     fn supports_queue_changes(&self) -> bool {
         self.changes_queues
+    }
+
+    fn queue_format(&self) -> QueueFormat {
+        QueueFormat::V4
+    }
+
+    fn check_room(
+        &mut self,
+        channel: ChannelKey,
+        queue: QueueId,
+        demand: Demand,
+    ) -> Option<Result<Found, LookupError>> {
+        let result = self.look_up(queue, Lookup::CheckRoom(demand));
+        if !self.is_remote {
+            return Some(result);
+        }
+        self.post(channel.connection, contract::Event::Found { channel, ticket: queue.0, result });
+        None
+    }
+
+    fn is_in_local_log(&mut self, _queue: QueueId) -> bool {
+        !self.is_remote
     }
 
     fn supports_send_ids(&self) -> bool {

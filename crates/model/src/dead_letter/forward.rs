@@ -4,16 +4,19 @@
 //! confirmed it, as any at-least-once dead letter does. The node then sends it to the forwarding
 //! target, without a death. A queue whose forwarding ends dead-letters those that are still parked.
 
+use super::hops::{read_hops, stored_hops};
 use super::{DeadLetter, DeathReason};
 use crate::annotation::Reason;
 use crate::block::Block;
+use crate::format::QueueFormat;
+use crate::record::hops::Hops;
 use crate::record::sections::SectionKind;
 use crate::record::{NewRecord, Record};
 use crate::settings::DeadLetterTarget;
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, rewrite};
 
-/// The most times that a message is forwarded without a consumer's rejection in between.
-pub const FORWARDS_MAX: i64 = 4;
+/// The most times that a message is forwarded without a client's publish or rejection in between.
+pub const FORWARDS_MAX: u8 = 4;
 
 /// The reason of the dead letter of a message that has reached [`FORWARDS_MAX`].
 pub const HOP_LIMIT_REASON: &str = "MaxTransferHopCountExceeded";
@@ -33,11 +36,15 @@ pub enum Forwarded {
 impl DeadLetter {
     /// Returns the fate of each message, in order, if the source queue forwards them to `target`.
     #[doc(hidden)]
-    pub fn forward(&self, target: &DeadLetterTarget) -> impl Iterator<Item = Forwarded> {
+    pub fn forward(
+        &self,
+        target: &DeadLetterTarget,
+        format: QueueFormat,
+    ) -> impl Iterator<Item = Forwarded> {
         debug_assert_eq!(self.reason, DeathReason::Rejected, "other letters are deaths");
         (0..self.n).map(move |n| {
             let record = self.block.record(self.first + n);
-            if let Some(block) = onward(&record, target) {
+            if let Some(block) = onward(&record, target, format) {
                 return Forwarded::Onward(block);
             }
             let held_at = self.held_at.map(|first| first.plus(n.into()));
@@ -56,7 +63,8 @@ impl DeadLetter {
     pub fn unscheduled(&self) -> impl Iterator<Item = Block> {
         (self.first..self.first + self.n).map(|at| {
             let record = self.block.record(at);
-            let sections = record.sections().carried().replacing(SectionKind::SCHEDULE, None);
+            let kept = Hops::keep(record.sections());
+            let sections = kept.view().replacing(SectionKind::SCHEDULE, None);
             let sections = sections.unwrap_or_else(|_| unreachable!("fewer sections are valid"));
             let mut block = Block::new();
             block.push_with(&record.to_new(), sections.view());
@@ -69,18 +77,19 @@ impl DeadLetter {
 }
 
 /// Returns the message with its new address and count, unless it has reached the limit.
-fn onward(record: &Record<'_>, target: &DeadLetterTarget) -> Option<Block> {
+fn onward(record: &Record<'_>, target: &DeadLetterTarget, format: QueueFormat) -> Option<Block> {
     let headers = Properties::new(record.properties()).headers().unwrap_or_default();
-    let n_before = headers.get(FORWARD_COUNT).and_then(|it| it.as_i64()).unwrap_or(0).max(0);
-    if n_before >= FORWARDS_MAX {
+    let before = read_hops(record, format);
+    if before.n_forwards >= FORWARDS_MAX {
         return None;
     }
+    let hops = Hops { n_forwards: before.n_forwards + 1, ..before };
     let mut table = Vec::with_capacity(headers.as_bytes().len() + 32);
     let mut writer = TableWriter::new(&mut table);
     for field in headers.fields().map_while(Result::ok).filter(|it| it.key != FORWARD_COUNT) {
         writer.copy(&field);
     }
-    writer.long(FORWARD_COUNT, n_before + 1);
+    writer.long(FORWARD_COUNT, hops.n_forwards.into());
     let changes = PropertyChanges { headers: Change::Set(&table), ..PropertyChanges::default() };
     let mut properties = Vec::with_capacity(record.properties().len() + 32);
     rewrite(record.properties(), &changes, &mut properties).ok()?;
@@ -92,7 +101,7 @@ fn onward(record: &Record<'_>, target: &DeadLetterTarget) -> Option<Block> {
     }
     let mut block = Block::new();
     let new = NewRecord { address: &address, properties: &properties, ..record.to_new() };
-    block.push_with(&new, record.sections().carried());
+    block.push_with(&new, stored_hops(hops, format).before(record.sections()).view());
     block.mark_cc_spent(0);
     Some(block)
 }

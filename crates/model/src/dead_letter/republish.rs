@@ -1,9 +1,12 @@
 //! Builds the republished form of a dead letter: new address, properties with `x-death`, same body.
 
 use super::forward::FORWARD_COUNT;
+use super::hops::{read_hops, stored_hops};
 use super::{DeadLetter, DeathReason};
 use crate::block::Block;
 use crate::death::{X_DEATH, tables, text};
+use crate::format::QueueFormat;
+use crate::record::hops::Hops;
 use crate::record::{NewRecord, Record};
 use crate::time::Timestamp;
 use leveret_codec::{
@@ -12,8 +15,6 @@ use leveret_codec::{
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
-
-const REJECTED: &[u8] = b"rejected";
 
 /// The prefixes of the headers that describe the first and the last death.
 const FIRST: &str = "x-first-death-";
@@ -30,31 +31,67 @@ pub struct Republished<'a> {
     properties: Vec<u8>,
     redelivered: bool,
     failures: u16,
-    reason: DeathReason,
-    /// Each death's queue and whether it was a rejection, most recent first.
-    deaths: Vec<(Vec<u8>, bool)>,
+    /// The queues that would close a cycle.
+    died_in: SmallVec<[&'a [u8]; 4]>,
+    hops: Hops,
 }
 
 impl DeadLetter {
     /// Returns the messages to publish, in order.
     pub fn republish(&self, now: Timestamp) -> impl Iterator<Item = Republished<'_>> {
-        (self.first..self.first + self.n).map(move |at| self.republish_one(at, now))
+        self.republish_in(QueueFormat::V4, now)
     }
 
-    fn republish_one(&self, at: u32, now: Timestamp) -> Republished<'_> {
+    /// Like [`Self::republish`], for a broker that may write only this format.
+    #[doc(hidden)]
+    pub fn republish_in(
+        &self,
+        format: QueueFormat,
+        now: Timestamp,
+    ) -> impl Iterator<Item = Republished<'_>> {
+        (self.first..self.first + self.n).map(move |at| self.republish_one(at, format, now))
+    }
+
+    fn republish_one(&self, at: u32, format: QueueFormat, now: Timestamp) -> Republished<'_> {
         let record = self.block.record(at);
-        let (properties, deaths) = self.properties(&record, now);
+        let headers = Properties::new(record.properties()).headers().unwrap_or_default();
+        let x_death = match headers.get(X_DEATH) {
+            Some(ValueView::Array(array)) => array,
+            _ => ArrayView::default(),
+        };
+        let before = read_hops(&record, format);
+        let died_in = self.automatic_deaths(x_death, before);
+        let hops = Hops {
+            n_deaths: u16::try_from(died_in.len()).unwrap_or(u16::MAX),
+            n_forwards: if self.has_reached_consumer() { 0 } else { before.n_forwards },
+        };
         Republished {
             record,
             exchange: self.target.exchange.clone(),
             routing_key: self.target.routing_key.clone(),
             address: self.address(&record),
-            properties,
+            properties: self.properties(&record, headers, x_death, now),
             redelivered: self.failures > 0 || record.failed_before(),
             failures: record.failures().saturating_add(self.failures),
-            reason: self.reason,
-            deaths,
+            died_in,
+            hops: stored_hops(hops, format),
         }
+    }
+
+    /// Returns the queues of the deaths since the last publish or rejection, in the order of the
+    /// new `x-death`.
+    fn automatic_deaths<'a>(
+        &'a self,
+        x_death: ArrayView<'a>,
+        before: Hops,
+    ) -> SmallVec<[&'a [u8]; 4]> {
+        if self.reason == DeathReason::Rejected {
+            return SmallVec::new();
+        }
+        let earlier = tables(x_death).take(before.n_deaths.into());
+        let others = earlier.filter(|death| !self.is_same_death(*death));
+        let queues = others.map(|death| text(death, "queue").unwrap_or_default());
+        std::iter::once(self.queue.as_bytes()).chain(queues).collect()
     }
 
     /// Builds the new address. Hidden keys are kept only if the routing key is.
@@ -71,31 +108,28 @@ impl DeadLetter {
         address
     }
 
-    /// Returns the new properties and the list of all deaths.
+    /// Returns the new properties.
     ///
     /// The properties record this death and omit `expiration`, so that the message does not expire
     /// again in its target. An `x-death` without `x-first-death-queue` was written by a client; in
     /// that case only `x-death` is updated.
     // rabbitmq: dead lettering
-    fn properties(&self, record: &Record<'_>, now: Timestamp) -> (Vec<u8>, Vec<(Vec<u8>, bool)>) {
-        let before = Properties::new(record.properties());
-        let headers = before.headers().unwrap_or_default();
-        let x_death = match headers.get(X_DEATH) {
-            Some(ValueView::Array(array)) => array,
-            _ => ArrayView::default(),
-        };
+    fn properties(
+        &self,
+        record: &Record<'_>,
+        headers: TableView<'_>,
+        x_death: ArrayView<'_>,
+        now: Timestamp,
+    ) -> Vec<u8> {
         let mut table = Vec::with_capacity(headers.as_bytes().len() + 256);
-        let mut deaths = vec![(self.queue.as_bytes().to_vec(), self.is_rejection())];
         let mut writer = TableWriter::new(&mut table);
         for field in headers.fields().map_while(Result::ok).filter(|field| !is_death(field)) {
             if field.key != FORWARD_COUNT || !self.has_reached_consumer() {
                 writer.copy(&field);
             }
         }
-        writer.array(X_DEATH, |array| {
-            self.write_deaths(array, x_death, record, now, &mut deaths);
-        });
-        let died_before = deaths.len() > 1 || self.died_here_before(x_death);
+        writer.array(X_DEATH, |array| self.write_deaths(array, x_death, record, now));
+        let died_before = tables(x_death).next().is_some();
         if !died_before || text(headers, "x-first-death-queue").is_some() {
             self.write_first(&mut writer, headers, died_before, record);
             write_facts(&mut writer, LAST, self.facts(record));
@@ -110,16 +144,12 @@ impl DeadLetter {
             // Unreachable in practice: the properties were validated on publish.
             after = record.properties().to_vec();
         }
-        (after, deaths)
+        after
     }
 
     /// Whether a consumer has caused the death, so that the count of forwards starts again.
     fn has_reached_consumer(&self) -> bool {
         matches!(self.reason, DeathReason::Rejected | DeathReason::DeliveryLimit)
-    }
-
-    fn is_rejection(&self) -> bool {
-        self.reason == DeathReason::Rejected
     }
 
     /// Returns the exchange, queue and reason of this death.
@@ -132,11 +162,6 @@ impl DeadLetter {
             && text(death, "reason") == Some(self.reason.as_str().as_bytes())
     }
 
-    /// Whether the message already died in this queue for this reason.
-    fn died_here_before(&self, x_death: ArrayView<'_>) -> bool {
-        tables(x_death).any(|death| self.is_same_death(death))
-    }
-
     /// Writes `x-death` with this death first, as a new entry or with its count incremented. The
     /// other entries follow unchanged, even if a client wrote them: clients that republish a
     /// message with its headers rely on the count continuing.
@@ -146,7 +171,6 @@ impl DeadLetter {
         x_death: ArrayView<'_>,
         record: &Record<'_>,
         now: Timestamp,
-        deaths: &mut Vec<(Vec<u8>, bool)>,
     ) {
         match tables(x_death).find(|death| self.is_same_death(*death)) {
             Some(death) => array.table(|table| increment_count(table, death)),
@@ -154,8 +178,6 @@ impl DeadLetter {
         }
         for death in tables(x_death).filter(|death| !self.is_same_death(*death)) {
             array.value(ValueView::Table(death));
-            let queue = text(death, "queue").unwrap_or_default();
-            deaths.push((queue.to_vec(), text(death, "reason") == Some(REJECTED)));
         }
     }
 
@@ -223,15 +245,11 @@ impl Republished<'_> {
     }
 
     /// Whether routing to `queue` would close a fully automatic cycle: the message died there
-    /// before and has not been rejected since. Such a message is dropped.
+    /// before, and no client has rejected or published it since. It is not sent to that queue.
     // rabbitmq: dead lettering/cycles
     #[must_use]
     pub fn is_cycle(&self, queue: &str) -> bool {
-        if self.reason == DeathReason::Rejected {
-            return false;
-        }
-        let upto = self.deaths.iter().position(|(died, _)| died == queue.as_bytes());
-        upto.is_some_and(|upto| !self.deaths[..=upto].iter().any(|(_, rejected)| *rejected))
+        self.died_in.contains(&queue.as_bytes())
     }
 
     /// Appends the message to a block.
@@ -244,7 +262,7 @@ impl Republished<'_> {
             expires_at: None,
             body: self.record.body(),
         };
-        block.push_with(&new, self.record.sections().carried());
+        block.push_with(&new, self.hops.before(self.record.sections()).view());
         if self.redelivered {
             block.mark_redelivered(block.len() - 1, self.failures);
         }

@@ -2,6 +2,7 @@
 
 use super::{DeadLetter, DeathReason, Republished};
 use crate::block::Block;
+use crate::format::QueueFormat;
 use crate::record::{Body, NewRecord};
 use crate::settings::DeadLetterTarget;
 use crate::time::Timestamp;
@@ -245,6 +246,27 @@ fn only_a_cycle_without_a_rejection_is_detected() {
     let in_a = die(in_b, "b", DeathReason::Rejected, "", Some("a"));
     let at_a_again = letter(in_a, "a", DeathReason::Expired, "", Some("b"));
     assert!(!republished(&at_a_again).is_cycle("b"), "rejected in b since it was there last");
+}
+
+#[test]
+fn deaths_before_a_publish_close_no_cycle_from_level_4_on() {
+    let expire = |block, queue| die(block, queue, DeathReason::Expired, "", None);
+    let received = expire(expire(message(b"\x00\x01a", &properties(None, None)), "a"), "b");
+    let published = message(b"\x00\x01a", received.record(0).properties());
+    let at_a = letter(published.clone(), "a", DeathReason::Expired, "", None);
+    assert!(!republished(&at_a).is_cycle("b"));
+    assert!(at_a.republish_in(QueueFormat::V3, Timestamp(0)).all(|it| it.is_cycle("b")));
+
+    let at_b = letter(expire(published, "a"), "b", DeathReason::Expired, "", None);
+    assert!(republished(&at_b).is_cycle("a"), "it has died there since");
+}
+
+#[test]
+fn level_3_stores_no_hops() {
+    let at_a = letter(message(b"\0\0", &[0, 0]), "a", DeathReason::Expired, "", None);
+    let mut block = Block::new();
+    at_a.republish_in(QueueFormat::V3, Timestamp(0)).for_each(|it| it.push_to(&mut block));
+    assert!(block.record(0).sections().is_empty());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Messages that an exchange retains in its history or until they are due.
 
 use crate::block::Block;
+use crate::record::hops::Hops;
 use crate::record::{NewRecord, Record};
 use crate::time::Timestamp;
 use leveret_codec::Properties;
@@ -21,7 +22,7 @@ pub(super) fn republish_block(message: &Record<'_>, properties: &[u8], now: Time
         expires_at: ttl.map(|ttl| now.plus(ttl)),
         body: message.body(),
     };
-    block.push_with(&new, message.sections().carried());
+    block.push_with(&new, Hops::keep(message.sections()).view());
     block
 }
 

@@ -87,7 +87,7 @@ impl ExchangeState {
         keep: impl FnOnce() -> Block,
     ) -> RouteDecision {
         let headers = Properties::new(properties).headers();
-        if self.delays && delay_of(headers).is_some() {
+        if self.holds(properties) {
             return RouteDecision::Held;
         }
         if let Some(seen) = &mut self.seen
@@ -104,6 +104,13 @@ impl ExchangeState {
             }
         }
         RouteDecision::Route
+    }
+
+    /// Whether the exchange would hold a message until it is due.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holds(&self, properties: &[u8]) -> bool {
+        self.delays && delay_of(Properties::new(properties).headers()).is_some()
     }
 
     /// Returns the history, if the exchange has one.

@@ -20,6 +20,7 @@ use crate::record::sections::{Section, SectionError, SectionKind, Sections, Sect
 use crate::session::{SessionAnswer, SessionCall, SessionError};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
 pub use crate::annotation::DEFER_MS;
@@ -65,6 +66,15 @@ impl Schedule {
             return Err(LookupError::TooFarAhead);
         }
         Ok(Self { due, id: FIRST_ID + u128::from_le_bytes(random) as u64 % FIRST_ID })
+    }
+
+    /// Returns what stands for the random bytes of [`Self::new`] where duplicates are detected. A
+    /// duplicate thus has the id of its original, by which that is found.
+    #[must_use]
+    pub fn seed_of(message_id: &[u8], due: Timestamp) -> [u8; 16] {
+        let hash = Sha256::new().chain_update(due.0.to_le_bytes()).chain_update(message_id);
+        let hash = hash.finalize();
+        std::array::from_fn(|at| hash[at])
     }
 
     /// Returns the schedule of a message, if it has one.
@@ -148,6 +158,30 @@ pub enum Lookup {
     ConfirmRemoval(Vec<u64>),
     /// A request to a stream. It needs feature level 3.
     Stream(StreamCall),
+    /// Asks whether any queue would accept the messages of a commit. The answer is [`Found::Done`]
+    /// or [`LookupError::Full`]. This and the following ones need feature level 4 between nodes.
+    CheckRoom(Demand),
+    /// Asks which of these sequence numbers or ids name a scheduled message.
+    FindScheduled(Vec<u64>),
+    /// Like [`Self::Cancel`], but fails and removes nothing from the time `due` on. Until then, a
+    /// message that is missing has been removed, perhaps by an earlier attempt.
+    CancelBefore {
+        /// The sequence numbers or ids, at least one.
+        numbers: Vec<u64>,
+        /// The earliest due time among their messages.
+        due: Timestamp,
+    },
+}
+
+/// The messages that a commit has for one queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Demand {
+    /// Their number.
+    pub n: u64,
+    /// The bytes of their bodies.
+    pub bytes: u64,
+    /// How many of them are scheduled for later.
+    pub n_scheduled: u64,
 }
 
 impl Lookup {
@@ -178,10 +212,12 @@ impl Lookup {
             Self::Stream(call) if call.reference().is_some_and(|it| !is_valid_reference(it)) => {
                 return Err(StreamError::InvalidReference.into());
             }
-            Self::Peek { .. } | Self::Session(_) | Self::Stream(_) => true,
+            Self::Peek { .. } | Self::Session(_) | Self::Stream(_) | Self::CheckRoom(_) => true,
             Self::Lock { numbers, .. } => numbers.len() <= LOOKUP_MESSAGES_MAX as usize,
             Self::Locate(numbers)
             | Self::Cancel(numbers)
+            | Self::FindScheduled(numbers)
+            | Self::CancelBefore { numbers, .. }
             | Self::ConfirmRemoval(numbers)
             | Self::Renew { numbers, .. }
             | Self::Settle { numbers, .. } => numbers.len() <= LOOKUP_NUMBERS_MAX,
@@ -218,6 +254,8 @@ pub enum Found {
     Session(SessionAnswer),
     /// For [`Lookup::Stream`].
     Stream(StreamAnswer),
+    /// For [`Lookup::FindScheduled`]: the numbers that it has found, each with its due time.
+    Scheduled(Vec<(u64, Timestamp)>),
 }
 
 /// A copy of a message that stays in its queue.
@@ -334,6 +372,12 @@ pub enum LookupError {
     /// A call to a stream is refused.
     #[error(transparent)]
     Stream(#[from] StreamError),
+    /// The queue would refuse a message of the commit.
+    #[error("the queue is full")]
+    Full,
+    /// The message was never scheduled, has been cancelled, or is due already.
+    #[error("no scheduled message has the sequence number {0}")]
+    NotScheduled(u64),
 }
 
 /// The result of one step of a lookup.

@@ -33,6 +33,11 @@ impl SectionKind {
     pub const FILTER_VALUE: Self = Self(4);
     /// The bytes around the body with which a stream returns an entry as it was published.
     pub const ENTRY: Self = Self(5);
+    /// The deaths and forwards with which the message has reached this queue.
+    pub const HOPS: Self = Self(6);
+    /// Marks the message of a commit for which its queue had room, and which it therefore accepts
+    /// beyond its limits. It has no content, and needs feature level 4.
+    pub const ADMITTED: Self = Self(7);
     /// Kinds from this one on belong to the message, and follow it into other queues. Lower kinds
     /// describe its stay in one queue.
     pub const FIRST_CARRIED: Self = Self(16);
@@ -159,9 +164,31 @@ impl<'a> Sections<'a> {
         self.get(SectionKind::SEND_ID).is_some()
     }
 
+    /// Returns whether there is a [`SectionKind::ADMITTED`].
+    #[must_use]
+    pub fn is_admitted(self) -> bool {
+        self.get(SectionKind::ADMITTED).is_some()
+    }
+
+    /// Returns a [`SectionKind::ADMITTED`], followed by the sections that the message carries.
+    #[must_use]
+    pub fn admitted(self) -> SectionsBuf {
+        self.carried().after(Section { kind: SectionKind::ADMITTED, version: 1, content: &[] })
+    }
+
     /// Returns these sections with `added` instead of any other of its kind.
     pub(crate) fn with(self, added: Section<'a>) -> Result<SectionsBuf, SectionError> {
         self.replacing(added.kind, Some(added))
+    }
+
+    /// Returns these sections after a short one, whose kind is below theirs and is not carried.
+    pub(crate) fn after(self, first: Section<'_>) -> SectionsBuf {
+        debug_assert!(first.kind < SectionKind::FIRST_CARRIED);
+        debug_assert_eq!(self.starting_at(SectionKind(first.kind.0 + 1)), self, "kinds ascend");
+        let mut bytes = Vec::with_capacity(SECTION_HEAD + first.content.len() + self.0.len());
+        first.write(&mut bytes).unwrap_or_else(|_| unreachable!("the section is short"));
+        bytes.extend_from_slice(self.0);
+        SectionsBuf(bytes)
     }
 
     /// Returns the sections with `new` in place of the one of this kind.

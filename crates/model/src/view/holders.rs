@@ -162,6 +162,8 @@ pub struct Troubles {
     pub requeue_loop: Option<RequeueLoop>,
     /// The latest loss of dead letters.
     pub lost_letters: Option<LostLetters>,
+    /// Why the dead letters that stay in the queue have no target, if that is why they stay.
+    pub held_letters: Option<DropCause>,
     /// The tag of a consumer that gets no messages since its deliveries were released.
     pub released: Option<Arc<str>>,
 }

@@ -218,6 +218,11 @@ impl Batches {
         }
     }
 
+    /// Returns whether no publish and no settle waits for a flush.
+    pub(super) fn is_flushed(&self) -> bool {
+        !self.published && self.settled.is_empty()
+    }
+
     /// Records that all batches are flushed.
     pub(super) fn mark_flushed(&mut self) {
         self.published = false;

@@ -15,13 +15,14 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
+use leveret_engine::queue::lookup::{Demand, Found, LookupError};
 use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
     Annotation, AuthError, Block, Body, BrokerError, ChannelKey, ConsumerId, Exchange, NewRecord,
-    QueueDeclare, QueueId, RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext,
-    TraceSampler,
+    QueueDeclare, QueueFormat, QueueId, RouteDecision, Routed, Seq, Settle, Timestamp, Topology,
+    TraceContext, TraceSampler,
 };
 use leveret_frontend::Interceptors;
 use leveret_frontend::contract::{Broker, Call, Event};
@@ -323,6 +324,35 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.auth.interceptors()
     }
 
+    fn queue_format(&self) -> QueueFormat {
+        self.services.peers.queue_format()
+    }
+
+    fn check_room(
+        &mut self,
+        channel: ChannelKey,
+        queue: QueueId,
+        demand: Demand,
+    ) -> Option<Result<Found, LookupError>> {
+        if !self.batches.is_flushed() {
+            self.flush();
+        }
+        self.services.origin.lookups().check_room(channel, queue, demand, self.turn)
+    }
+
+    fn is_in_local_log(&mut self, queue: QueueId) -> bool {
+        let ClientServices { state, peers, origin, .. } = self.services;
+        if peers.membership().is_none() {
+            return true;
+        }
+        // Only then is it known which way the publishes have taken.
+        if !self.batches.is_flushed() {
+            self.flush();
+        }
+        let cell = state.queues().get(queue);
+        cell.is_none_or(|cell| !origin.publishes().uses_proxy(&cell, Some(self.handle)))
+    }
+
     fn supports_send_ids(&self) -> bool {
         self.services.peers.feature_level() >= FeatureLevel::V3
     }
@@ -422,6 +452,6 @@ impl Wake for ChannelWaker {
 
 fn block_of(record: &NewRecord<'_>, sections: &SectionsBuf) -> Block {
     let mut block = Block::with_capacity(record.stored_len(), 1);
-    block.push_with(record, sections.view());
+    block.push_with(record, sections.view().carried());
     block
 }

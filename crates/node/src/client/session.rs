@@ -344,7 +344,7 @@ impl<P: Protocol> ClientSession<P> {
         now: Timestamp,
     ) {
         self.turn(now, |connection, broker, out| {
-            broker.set_sections(sections.carried());
+            broker.set_sections(sections);
             connection.put(channel, put, now, broker, out);
             broker.set_sections(Sections::NONE);
         });
@@ -548,7 +548,7 @@ impl<P: Protocol> ClientSession<P> {
         result
     }
 
-    fn handle_events(&mut self, events: Vec<Event>, now: Timestamp) {
+    pub(super) fn handle_events(&mut self, events: Vec<Event>, now: Timestamp) {
         for event in &events {
             if let Event::Settled(confirm) = event
                 && let Some((ms, n)) = self.batches.confirm_sampler().on_confirm(confirm, now)

@@ -12,6 +12,7 @@ mod disk_alarm;
 mod locks;
 mod losses;
 mod majority;
+mod moves;
 mod positions;
 mod procedures;
 mod resent;

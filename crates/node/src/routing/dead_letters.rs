@@ -14,9 +14,12 @@ use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::queue::features::parked::{LetterAnswer, LetterTarget};
 use leveret_engine::settings::{DeadLetterStrategy, DeadLetterTarget};
 use leveret_engine::view::traffic::{Source, SourceKind};
-use leveret_engine::{Block, DeadLetter, DeathReason, QueueId, QueueMeta, Resource, Seq};
+use leveret_engine::{
+    Block, DeadLetter, DeathReason, QueueId, QueueMeta, Resource, Seq, Timestamp,
+};
 use leveret_frontend::Screening;
 use smallvec::SmallVec;
+use tracing::warn;
 
 use super::grants::{LetterGrants, size_of_copy};
 use super::{InternalMessage, Router, Targets};
@@ -72,11 +75,9 @@ impl DeadLetterRouter {
     fn release_scheduled(&self, due: &DeadLetter, first: Seq, topic: &str, turn: &mut Turn<'_>) {
         let source = Source::internal(SourceKind::Delayed, topic);
         for (block, n) in due.unscheduled().zip(0..) {
-            let (queue, position) = (due.source, first.plus(n));
-            let letter =
-                Letter { queue, position, retry_policy: RetryPolicy::WhileRejected, target: None };
+            let letter = Letter::new(due.source, first.plus(n), RetryPolicy::WhileRejected);
             let keys = block.record(0).routing_keys();
-            let message = InternalMessage { exchange: topic, keys: &keys, block: &block, source };
+            let message = InternalMessage::new(topic, &keys, &block, source);
             self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
         }
     }
@@ -84,7 +85,7 @@ impl DeadLetterRouter {
     /// Passes on the parked messages of a forwarding queue, from the position `first`.
     fn forward(&self, dead: &DeadLetter, first: Seq, to: &DeadLetterTarget, turn: &mut Turn<'_>) {
         let source = Source::internal(SourceKind::DeadLetter, &dead.queue);
-        for (forwarded, n) in dead.forward(to).zip(0..) {
+        for (forwarded, n) in dead.forward(to, self.state.peers().queue_format()).zip(0..) {
             let block = match forwarded {
                 Forwarded::Onward(block) => block,
                 Forwarded::Exhausted(dead) => {
@@ -97,34 +98,31 @@ impl DeadLetterRouter {
                 .is_some_and(|exchange| exchange.has_rules());
             let retry_policy =
                 if is_topic { RetryPolicy::WhileRejected } else { RetryPolicy::UntilAccepted };
-            let (queue, position) = (dead.source, first.plus(n));
-            let letter = Letter { queue, position, retry_policy, target: None };
+            let letter = Letter::new(dead.source, first.plus(n), retry_policy);
             let keys = &[block.record(0).routing_key()];
-            let message = InternalMessage { exchange: &to.exchange, keys, block: &block, source };
+            let message = InternalMessage::new(&to.exchange, keys, &block, source);
             self.send_tracked(&dead.vhost, &message, |_| true, letter, turn);
         }
     }
 
     fn republish(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
         let held_at = |n: u64| {
-            let (queue, position) = (dead.source, dead.held_at?.plus(n));
-            Some(Letter { queue, position, retry_policy: self.retry_policy(queue), target: None })
+            Some(Letter::new(dead.source, dead.held_at?.plus(n), self.retry_policy(dead.source)))
         };
         let is_flushed =
             dead.held_at.is_none() && self.state.letters().deleted_source(dead.source).is_some();
         let source = Source::internal(SourceKind::DeadLetter, &dead.queue);
-        for (letter, n) in dead.republish(turn.now).zip(0..) {
+        let format = self.state.peers().queue_format();
+        for (letter, n) in dead.republish_in(format, turn.now).zip(0..) {
             let mut block = Block::new();
             letter.push_to(&mut block);
             let keys = letter.routing_keys();
-            let message =
-                InternalMessage { exchange: letter.exchange(), keys: &keys, block: &block, source };
+            let message = InternalMessage::new(letter.exchange(), &keys, &block, source);
             let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
             match held_at(n) {
                 None if is_flushed => {
                     // No queue is left to look the position up.
-                    let (queue, position, retry_policy) = (dead.source, Seq(0), RetryPolicy::Once);
-                    let flushed = Letter { queue, position, retry_policy, target: None };
+                    let flushed = Letter::new(dead.source, Seq(0), RetryPolicy::Once);
                     self.send_orphan(&dead.vhost, &message, wanted, flushed, turn);
                 }
                 None => {
@@ -152,11 +150,8 @@ impl DeadLetterRouter {
     pub(crate) fn release_delayed(&self, due: &DueMessage, turn: &mut Turn<'_>) {
         let (block, keys) = (due.released(turn.now), due.routing_keys());
         let source = Source::internal(SourceKind::Delayed, &due.exchange);
-        let message =
-            InternalMessage { exchange: &due.exchange, keys: &keys, block: &block, source };
-        let (queue, position) = (due.source, due.position);
-        let letter =
-            Letter { queue, position, retry_policy: RetryPolicy::WhileRejected, target: None };
+        let message = InternalMessage::new(&due.exchange, &keys, &block, source);
+        let letter = Letter::new(due.source, due.position, RetryPolicy::WhileRejected);
         if Regression::DelayedMessageRepeats.is_planted() {
             self.router.send(&due.vhost, &message, |_| true, turn);
         }
@@ -187,13 +182,30 @@ impl DeadLetterRouter {
                 .executor
                 .with_queue(&source, turn, |queue, _| queue.postpone_letter(position, now));
         }
-        let is_resent = source.queue.lock().is_letter_resent(position);
+        let letter = Letter { epoch: self.state.peers().own_epoch(source.id), ..letter };
+        let mut queue = source.queue.lock();
+        let has_id = self.state.peers().identifies_move(&queue, message.block.is_persistent(0))
+            && !Regression::MovesHaveNoIds.is_planted();
+        let is_resent = queue.is_letter_resent(position);
+        let id = if has_id { queue.letter_id(position, letter.epoch.0, now) } else { None };
+        drop(queue);
+        if has_id && id.is_none() {
+            // The queue has stepped down, and its next leader sends the letter.
+            return self.executor.with_queue(&source, turn, |queue, fx| {
+                queue.end_letter_routing(position, now, fx)
+            });
+        }
+        let message = &InternalMessage { id, ..*message };
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let targets = self.router.targets(vhost, message, wanted, screening, now);
         if targets.is_closed && letter.retry_policy != RetryPolicy::Once {
             return self
                 .executor
                 .with_queue(&source, turn, |queue, _| queue.postpone_letter(position, now));
+        }
+        let has_no_target = targets.cells.is_empty() && !targets.screening.is_duplicate;
+        if has_no_target && letter.retry_policy == RetryPolicy::UntilAccepted {
+            report_held(&source, message.exchange, targets.if_none, now);
         }
         if let Some(throttle) = throttle {
             let bytes = size_of_copy(message.block.record(0));
@@ -224,7 +236,7 @@ impl DeadLetterRouter {
             return self.send_to_all(&targets, message, letter, turn);
         }
         for cell in &targets.cells {
-            self.send_to_one(cell, targets.blocks(cell.id, message), letter, turn);
+            self.send_to_one(cell, &targets, message, letter, turn);
         }
     }
 
@@ -254,7 +266,7 @@ impl DeadLetterRouter {
                 turn.letter_outcomes.push(LetterOutcome { letter, is_done, dropped: None });
                 continue;
             }
-            self.send_to_one(cell, routed.blocks(id, message), letter, turn);
+            self.send_to_one(cell, routed, message, letter, turn);
         }
         // Report refusals now, or the next letter could overtake this one.
         let from = n_outcomes.min(turn.letter_outcomes.len());
@@ -266,11 +278,13 @@ impl DeadLetterRouter {
     fn send_to_one(
         &self,
         cell: &Arc<QueueCell>,
-        blocks: &[Block],
+        targets: &Targets,
+        message: &InternalMessage<'_>,
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
         let letter = Letter { target: Some(cell.id), ..letter };
+        let blocks = targets.blocks(cell.id, message);
         let confirm = self.state.letters().send(letter, blocks.len());
         self.router.publish_each(cell, blocks, Some(confirm), letter.retry_policy.attempt(), turn);
     }
@@ -320,7 +334,14 @@ impl DeadLetterRouter {
     }
 
     pub(crate) fn complete_letter(&self, outcome: LetterOutcome, turn: &mut Turn<'_>) {
-        let LetterOutcome { letter, is_done, dropped } = outcome;
+        let LetterOutcome { letter, mut is_done, mut dropped } = outcome;
+        // A target refuses the letters of an earlier epoch, which this node may have led too.
+        if dropped == Some(DropCause::DeadLetterRefused)
+            && letter.epoch < self.state.peers().own_epoch(letter.queue)
+        {
+            is_done = false;
+            dropped = None;
+        }
         // A letter that its target has refused and dead-lettered lives on.
         let is_passed_on = || {
             let target = letter.target.and_then(|id| self.state.queue_meta(id));
@@ -352,4 +373,24 @@ impl DeadLetterRouter {
             queue.confirm_dead_letter(letter.position, is_done, now, fx);
         });
     }
+}
+
+/// Notes that a letter stays in its queue because it has no target, and logs the first of a series.
+fn report_held(source: &QueueCell, exchange: &str, cause: DropCause, now: Timestamp) {
+    let mut queue = source.queue.lock();
+    if !queue.note_held_letter(cause, now) {
+        return;
+    }
+    let (vhost, name) = (Arc::clone(queue.vhost()), Arc::clone(queue.name()));
+    drop(queue);
+    let why = match cause {
+        DropCause::DeadLetterCycle => "their route is a cycle",
+        _ => "they have no route",
+    };
+    warn!(
+        vhost = &*vhost,
+        queue = &*name,
+        exchange,
+        "dead letters or forwards stay in their queue: {why}"
+    );
 }

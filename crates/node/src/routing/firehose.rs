@@ -13,12 +13,7 @@ impl Router {
         let connection = format!("{} -> {local}", tap.peer);
         let Some(trace) = self.trace_message(tap, &connection) else { return };
         let keys = [trace.routing_key.as_slice()];
-        let message = InternalMessage {
-            exchange: EXCHANGE,
-            keys: &keys,
-            block: &trace.block,
-            source: BROKER,
-        };
+        let message = InternalMessage::new(EXCHANGE, &keys, &trace.block, BROKER);
         self.send_diagnostic(tap.vhost, &message, turn);
     }
 

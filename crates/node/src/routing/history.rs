@@ -80,12 +80,7 @@ impl Router {
                 // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
                 for message in replay.messages.iter().rev() {
                     let (block, keys) = (message.to_replay_block(now), message.routing_keys());
-                    let message = InternalMessage {
-                        exchange: name,
-                        keys: &keys,
-                        block: &block,
-                        source: BROKER,
-                    };
+                    let message = InternalMessage::new(name, &keys, &block, BROKER);
                     self.send(&replay.vhost, &message, |_| true, turn);
                 }
             }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_cluster::ids::Epoch;
 use leveret_engine::drops::DropCause;
 use leveret_engine::queue::Attempt;
 use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, ConfirmRun, ConnectionId, QueueId, Seq};
@@ -24,6 +25,15 @@ pub(crate) struct Letter {
     pub(crate) retry_policy: RetryPolicy,
     /// The queue whose answer is tracked, or `None` for one answer that covers all targets.
     pub(crate) target: Option<QueueId>,
+    /// The epoch in which this node led the source queue when it sent the letter.
+    pub(crate) epoch: Epoch,
+}
+
+impl Letter {
+    /// Creates a letter that is not sent yet.
+    pub(crate) fn new(queue: QueueId, position: Seq, retry_policy: RetryPolicy) -> Self {
+        Self { queue, position, retry_policy, target: None, epoch: Epoch::default() }
+    }
 }
 
 /// When an undelivered letter is sent again.
@@ -154,10 +164,8 @@ mod tests {
     #[test]
     fn letter_completes_after_its_last_confirm() {
         let letters = LetterTracker::default();
-        let letter = |index| {
-            let (queue, position) = (QueueId(1), Seq::new(0, index));
-            Letter { queue, position, retry_policy: RetryPolicy::UntilAccepted, target: None }
-        };
+        let letter =
+            |index| Letter::new(QueueId(1), Seq::new(0, index), RetryPolicy::UntilAccepted);
         let runs = [letters.send(letter(0), 2), letters.send(letter(1), 1)];
         assert_ne!(runs[0].first_tag, runs[1].first_tag);
         let mut outcomes = Vec::new();

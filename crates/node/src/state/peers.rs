@@ -21,7 +21,7 @@ use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::transfer::{Transfer, TransferBody};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_engine::command::Change;
-use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_engine::{Command, Queue, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
 use super::ids::{is_created_by, node_of_id};
@@ -339,9 +339,25 @@ impl Peers {
     #[inline]
     pub(crate) fn queue_format(&self) -> QueueFormat {
         match self.feature_level() {
-            level if level >= FeatureLevel::V3 => QueueFormat::V3,
+            level if level >= FeatureLevel::V4 => QueueFormat::V4,
+            FeatureLevel::V3 => QueueFormat::V3,
             FeatureLevel::V2 => QueueFormat::V2,
             _ => QueueFormat::Legacy,
+        }
+    }
+
+    /// Returns whether a message that moves from `source` to another queue gets a send id. One that
+    /// has no op does not outlive its leader, and a later message may get its position.
+    pub(crate) fn identifies_move(&self, source: &Queue, is_persistent: bool) -> bool {
+        self.feature_level() >= FeatureLevel::V4
+            && (is_persistent || source.logs_transient_messages())
+    }
+
+    /// Returns the epoch in which this node leads a queue, or 0.
+    pub(crate) fn own_epoch(&self, queue: QueueId) -> Epoch {
+        match self.route(queue) {
+            Route::Here(epoch) => epoch,
+            Route::There(..) | Route::Nowhere(_) => Epoch::default(),
         }
     }
 

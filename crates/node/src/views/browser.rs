@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use leveret_engine::browse::{Cursor, Era, START, Slice};
+use leveret_engine::browse::{BrowsedMessage, Cursor, Era, START, Slice};
+use leveret_engine::queue::features::moves::MoveNumbers;
+use leveret_engine::record::send_id::{MoveNumber, Moved, SendId};
 use leveret_engine::view::traffic::{TailPage, TailPosition, Target, TooManyTails};
 use leveret_engine::view::{
     DropGroup, DropQuery, MessageState, QueueOutline, Scan, Scanned, Visitor, WorkbenchError,
@@ -125,6 +127,28 @@ impl QueueBrowser {
         visit: Visitor<'_>,
     ) -> Result<Scanned, WorkbenchError> {
         self.scan_slices(Queue::stored_slice, scan, store, visit)
+    }
+
+    /// Tells a job's numbers that it has removed its messages with a serial below `serial`.
+    pub(crate) fn note_moved_below(&self, queue: QueueId, serial: u64, numbers: &mut MoveNumbers) {
+        if let Some(cell) = self.state.queues().get(queue) {
+            cell.queue.lock().note_moved_below(serial, numbers);
+        }
+    }
+
+    /// Returns the id by which a target recognises a second copy of a message, if it gets one.
+    pub(crate) fn move_id(
+        &self,
+        queue: QueueId,
+        message: &BrowsedMessage<'_>,
+        number: MoveNumber,
+    ) -> Option<SendId> {
+        let peers = self.state.peers();
+        let moved = Moved { epoch: peers.own_epoch(queue).0, arrived_at: *message.arrived.start() };
+        let id = SendId::of_move(queue, message.cursor.seq, number, moved);
+        let source = self.state.queues().get(queue)?;
+        let has_id = peers.identifies_move(&source.queue.lock(), message.record.persistent());
+        has_id.then_some(id)
     }
 
     /// Returns the state of a message, or `None` if it has left its queue.

@@ -4,6 +4,7 @@ use super::job::{Job, JobPlan};
 use crate::node::Node;
 use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key_in};
 use leveret_engine::dead_letter::{Death, may_come_from};
+use leveret_engine::queue::features::moves::MoveNumbers;
 use leveret_engine::record::sections::{SectionKind, SectionsBuf};
 use leveret_engine::view::{
     MessageState, Properties, Redrive, RedriveFailure, Registry as _, Scan, WorkbenchError,
@@ -57,6 +58,8 @@ pub struct Selector {
     job: Arc<Job>,
     scan: Scan,
     n_examined: u64,
+    /// A copy's serial is its position among the examined messages.
+    numbers: MoveNumbers,
 }
 
 /// The target queue that was looked up last. Neighbouring messages usually share it.
@@ -76,16 +79,23 @@ impl MessageCopy {
 
 impl Selector {
     pub fn new(node: Arc<Node>, job: Arc<Job>) -> Self {
-        Self { node, scan: job.plan().scan.clone(), job, n_examined: 0 }
+        let numbers = MoveNumbers::new(job.view().started);
+        Self { node, scan: job.plan().scan.clone(), job, n_examined: 0, numbers }
     }
 
-    /// Scans until a batch is full. It reads `store`, and asks `clock` for the time as it goes.
+    /// Scans until a batch is full. It reads `store`, and asks `clock` for the time as it goes. The
+    /// caller has finished the previous batch.
     pub fn next_batch(
         &mut self,
         store: &dyn MessageStore,
         clock: impl Fn() -> Timestamp,
     ) -> Result<Batch, WorkbenchError> {
         let (plan, now) = (self.job.plan(), clock());
+        // A message whose copy was nacked stays, and the copy may still arrive.
+        if self.job.view().failed == 0 {
+            let finished_below = self.n_examined + 1;
+            self.node.browser().note_moved_below(plan.source.id, finished_below, &mut self.numbers);
+        }
         let size = if plan.scope.deletes { BATCH_DELETIONS } else { BATCH_COPIES };
         let size = plan.request.rate.map_or(size, |rate| size.min(rate.max(1) as usize));
         let bytes_max = BATCH_BYTES.min(self.node.memory().limits().total / BATCH_SHARE);
@@ -117,7 +127,7 @@ impl Selector {
         last_target: &mut LastTarget,
         batch: &mut Batch,
     ) {
-        let JobPlan { request, scope, replay, .. } = self.job.plan();
+        let JobPlan { request, scope, replay, source, .. } = self.job.plan();
         let (seq, record) = (message.cursor.seq, message.record);
         if self.is_in_transfer(seq) {
             let reason = "it waits to be forwarded; restore its target, or end the forwarding";
@@ -158,6 +168,11 @@ impl Selector {
         let sections = if body.is_some() {
             let kept = SectionsBuf::new(record.sections().get(SectionKind::AMQP_10).as_slice());
             kept.unwrap_or_else(|error| unreachable!("a stored section is valid: {error}"))
+        } else if replay.is_none()
+            && let Some(id) =
+                self.node.browser().move_id(source.id, message, self.numbers.of(position))
+        {
+            id.before(record.sections())
         } else {
             record.sections().carried().into()
         };

@@ -121,6 +121,53 @@ fn rejected_publish_fails_the_commit() {
 }
 
 #[test]
+fn refused_commit_changes_nothing_and_fails_no_delivery() {
+    check(
+        "
+        C1: queue.declare queue=in durable arguments={x-queue-type=S:quorum, x-delivery-limit=I:0}
+        S1: queue.declare-ok queue=in
+        C1: queue.declare queue=free
+        S1: queue.declare-ok queue=free
+        C1: queue.declare queue=small arguments={x-max-length=I:1, x-overflow=S:reject-publish}
+        S1: queue.declare-ok queue=small
+        C1: publish key=in body=job
+        C1: tx.select
+        S1: tx.select-ok
+        C1: basic.get queue=in
+        S1: basic.get-ok delivery=1 key=in | | job
+        C1: basic.ack delivery=1
+        C1: publish key=free body=1
+        C1: publish key=small body=2
+        C1: publish key=small body=3
+        C1: tx.commit
+        S1: channel.close code=406 text='PRECONDITION_FAILED - partial tx completion' class=90 method=20
+        holds
+        # in: 1 ready, 0 unacked
+        # free: 0 ready, 0 unacked
+        # small: 0 ready, 0 unacked
+        ",
+    );
+}
+
+#[test]
+fn commit_needs_the_write_permission_still() {
+    check(
+        "
+        C1: queue.declare queue=q
+        S1: queue.declare-ok queue=q
+        C1: tx.select
+        S1: tx.select-ok
+        C1: publish key=q body=1
+        permit guest '.*' '' '.*'
+        C1: tx.commit
+        S1: channel.close code=403 text='ACCESS_REFUSED - write access to exchange 'amq.default' in vhost '/' refused for user 'guest'' class=90 method=20
+        holds
+        # q: 0 ready, 0 unacked
+        ",
+    );
+}
+
+#[test]
 fn commit_and_rollback_need_select() {
     let error = "code=406 text='PRECONDITION_FAILED - channel is not transactional'";
     check(&format!(

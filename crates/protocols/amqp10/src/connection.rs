@@ -226,7 +226,7 @@ impl Control {
         let (result, n_used) = match Frame::split(input, cx.shared.frame_max()) {
             Ok(None) => return 0,
             Ok(Some((frame, _)))
-                if !cx.shared.core.alarm.is_clear() && self.sessions.lacks_credit(&frame) =>
+                if !cx.shared.core.alarm.is_clear() && self.sessions.must_wait(&frame) =>
             {
                 cx.shared.core.alarm.on_publish();
                 return 0;
@@ -407,6 +407,8 @@ impl Control {
             {
                 responder.wake(key, Wake::Answer(answer), &mut self.sessions, cx);
             }
+            Event::Found { ticket, result, .. }
+                if cx.shared.transactions.on_found(key, ticket, &result, &*cx.broker) => {}
             // Without a responder, the request has ended.
             Event::Found { result, .. } => {
                 if let Some(responder) = &mut self.responder {

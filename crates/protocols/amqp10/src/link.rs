@@ -71,6 +71,14 @@ pub(crate) struct Identity {
     estimated_bytes: usize,
 }
 
+impl Identity {
+    /// Returns the addresses for which a Service Bus link needs a token.
+    pub(crate) fn token_addresses(&self) -> impl Iterator<Item = &str> {
+        let all = self.address.iter().chain(&self.destination).map(String::as_str);
+        all.filter(|address| !is_token_link(Some(address)))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum State {
     Attaching(Box<Attaching>),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leveret_amqp10::condition::{NOT_ALLOWED, RESOURCE_LIMIT_EXCEEDED};
 use leveret_amqp10::{Converted, Inbound, InboundOptions, Message, Role};
-use leveret_codec::ReplyCode;
+use leveret_codec::{Properties, ReplyCode};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::objects::{SCHEDULED_BYTES, admit_stored};
 use leveret_frontend::{
@@ -203,7 +203,11 @@ fn prepare<'a>(
         Some(due) if due > now => return Err(cannot_schedule(place)),
         _ => return Ok((converted, None)),
     };
-    let schedule = Schedule::new(due, now, broker.random())?;
+    let seed = match Properties::new(converted.properties).message_id() {
+        Some(id) if place.detects_duplicates && !id.is_empty() => Schedule::seed_of(id, due),
+        _ => broker.random(),
+    };
+    let schedule = Schedule::new(due, now, seed)?;
     let sections = schedule.added_to(sections_of(&converted)?).map_err(too_large)?;
     Ok((converted, Some((schedule.id, sections))))
 }

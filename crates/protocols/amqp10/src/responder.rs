@@ -11,6 +11,7 @@
 //! | `staging` | the requests that belong to a transaction |
 //! | `response` | reads requests and writes responses |
 
+mod cancellation;
 mod locks;
 mod operation;
 mod response;

@@ -412,17 +412,31 @@ impl Amqp10Session {
             }
             self.flush_marked(cx)?;
         }
-        // A Service Bus receiver needs transfers for its tokens and locks, and may clear the alarm.
-        // So may any receiver that needs them for its commits.
-        let is_closed = !cx.shared.core.alarm.is_clear()
-            && (self.may_publish() || !(cx.shared.bus.is_some() || self.has_coordinator()));
+        let is_closed = !cx.shared.core.alarm.is_clear() && !self.keeps_window(cx);
         self.channel.update_window(is_closed, cx.out);
         Ok(())
     }
 
-    pub(crate) fn lacks_credit(&mut self, handle: u32) -> bool {
+    /// Returns whether the window stays open during an alarm. A receiver may clear the alarm, and
+    /// needs transfers for its commits, and in Service Bus for its tokens and locks.
+    #[cold]
+    fn keeps_window<B>(&mut self, cx: &mut Context<'_, B>) -> bool {
+        if !self.has_coordinator() {
+            return cx.shared.bus.is_some() && !self.may_publish();
+        }
+        // A client keeps a message for which it has no credit, and lets the commit overtake it.
+        for link in self.links.values_mut().filter_map(Link::incoming) {
+            link.restore_credit(&self.channel, cx.out);
+        }
+        true
+    }
+
+    /// Returns whether a transfer on this link waits for the end of an alarm: it has no credit, or
+    /// no closed window will stop those that follow.
+    pub(crate) fn must_wait(&mut self, handle: u32) -> bool {
+        let is_open = self.has_coordinator();
         let link = self.links.get_mut(&handle).and_then(Link::incoming);
-        link.is_some_and(|link| link.publisher().is_some() && !link.may_publish())
+        link.is_some_and(|link| link.publisher().is_some() && (is_open || !link.may_publish()))
     }
 
     fn may_publish(&mut self) -> bool {

@@ -18,6 +18,7 @@ use crate::channel::Channel;
 use crate::dialect::Dialect;
 use crate::fault::{Fault, Handled, Scope};
 use crate::limits::DELETED_DETACH_MS;
+use crate::link::Identity;
 use crate::link::QueueFeed;
 use crate::session::{Amqp10Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
@@ -77,7 +78,7 @@ impl Sessions {
                     None => Transfer::decode(body)?,
                 };
                 if let Some(id) = TransactionId::of(transfer.state.as_ref()) {
-                    self.note_transactional(channel, transfer.handle, id, cx.shared);
+                    self.note_transactional(channel, transfer.handle, id, cx);
                 }
                 self.with_session(channel, cx, |it, cx| it.on_transfer(&transfer, payload, cx))
             }
@@ -103,31 +104,36 @@ impl Sessions {
 
     /// Tells a transaction that a message begins, even if its link or session has ended.
     #[inline(never)]
-    fn note_transactional(
+    fn note_transactional<B: Broker>(
         &mut self,
         channel: u16,
         handle: u32,
         id: TransactionId,
-        shared: &mut Shared,
+        cx: &mut Context<'_, B>,
     ) {
-        let session = self.by_channel.get_mut(&channel);
-        if session.and_then(|session| session.partial_transaction(handle)) != Some(id)
-            && let Ok(work) = shared.transactions.find(id)
+        let mut session = self.by_channel.get_mut(&channel);
+        let Shared { transactions, client, bus, .. } = &mut *cx.shared;
+        if session.as_mut().and_then(|session| session.partial_transaction(handle)) != Some(id)
+            && let Ok(work) = transactions.find(id)
         {
             work.begin_transfer();
+            let identity = session.filter(|_| bus.is_some()).and_then(|it| it.identity_at(handle));
+            for address in identity.into_iter().flat_map(Identity::token_addresses) {
+                work.note_address(address, client, &*cx.broker);
+            }
         }
     }
 
-    /// Returns whether a frame begins a message for a queue on a link without credit. The Python
-    /// SDK of Service Bus sends regardless, so during an alarm it must wait instead of failing.
+    /// Returns whether a frame has a message for a queue that waits for the end of an alarm. The
+    /// Python SDK of Service Bus sends without credit, and must then wait instead of failing.
     #[cold]
-    pub(crate) fn lacks_credit(&mut self, frame: &Frame<'_>) -> bool {
+    pub(crate) fn must_wait(&mut self, frame: &Frame<'_>) -> bool {
         if descriptor_code(frame.body) != Ok(Transfer::CODE) {
             return false;
         }
         let Ok((transfer, _)) = Transfer::decode(frame.body) else { return false };
         let session = self.by_channel.get_mut(&frame.channel);
-        session.is_some_and(|session| session.lacks_credit(transfer.handle))
+        session.is_some_and(|session| session.must_wait(transfer.handle))
     }
 
     #[inline(never)]

@@ -19,12 +19,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_amqp10::condition::{
     RESOURCE_LIMIT_EXCEEDED, TRANSACTION_ROLLBACK, TRANSACTION_TIMEOUT, TRANSACTION_UNKNOWN_ID,
 };
-use leveret_amqp10::{DeliveryState, Outcome, TransactionalState};
+use leveret_amqp10::{DeliveryState, Outcome, Role, TransactionalState};
+use leveret_codec::ReplyCode;
 use leveret_frontend::contract::Broker;
-use leveret_frontend::{ClientState, Output, Unstored};
+use leveret_frontend::{ClientState, ErrorReply, Output, Unstored};
+use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
 
 use self::commit::Commit;
+use crate::dialect::service_bus::condition::ENTITY_DISABLED;
 use crate::fault::{Fault, Handled};
 use crate::limits::{TRANSACTION_MS_MAX, TRANSACTIONS_MAX};
 use crate::link::{put_outcome, reject};
@@ -155,6 +158,26 @@ pub(crate) fn declare<B: Broker>(
     Ok(id)
 }
 
+/// Checks that the client may still send what it has sent in an open transaction.
+pub(crate) fn check_rights<B: Broker>(id: TransactionId, cx: &Context<'_, B>) -> Handled {
+    let Some(Transaction { work, .. }) = cx.shared.transactions.open.get(&id).map(|it| &**it)
+    else {
+        return Ok(());
+    };
+    if let Some(bus) = &cx.shared.bus {
+        let mut addresses = work.addresses.iter();
+        addresses.try_for_each(|address| bus.tokens.check_link(address, Role::Sender, cx.now))?;
+    }
+    let Some(messages) = &work.messages else { return Ok(()) };
+    let Err(error) = messages.check_rights(&cx.shared.client, &*cx.broker) else { return Ok(()) };
+    Err(match ErrorReply::from(error) {
+        reply if reply.code == ReplyCode::PRECONDITION_FAILED && cx.shared.bus.is_some() => {
+            Fault::link(ENTITY_DISABLED, reply.text)
+        }
+        reply => reply.into(),
+    })
+}
+
 /// Answers a message that was just staged. A pre-settled one that has failed fails the commit.
 pub(crate) fn answer_staged<B>(
     id: TransactionId,
@@ -252,6 +275,28 @@ impl Transactions {
         commit.on_confirm(confirm, unstored, client, broker);
         self.due.insert(id);
         true
+    }
+
+    /// Takes the result of a lookup if it is for a commit, and returns whether it is.
+    pub(crate) fn on_found<B: Broker>(
+        &mut self,
+        key: ChannelKey,
+        ticket: u64,
+        result: &Result<Found, LookupError>,
+        broker: &B,
+    ) -> bool {
+        let id = TransactionId { nonce: self.nonce, serial: key.incarnation };
+        let Some(commit) = self.commits.get_mut(&id) else { return false };
+        commit.on_found(ticket, result, broker);
+        self.due.insert(id);
+        true
+    }
+
+    /// Returns whether a transaction has scheduled the message with this id, and not stored it yet.
+    pub(crate) fn is_scheduling(&self, id: TransactionId, schedule_id: u64) -> bool {
+        let open = self.open.get(&id).map(|transaction| &transaction.work);
+        let work = open.or_else(|| self.commits.get(&id).map(|commit| &commit.work));
+        work.is_some_and(|work| work.schedule_ids.contains(&schedule_id))
     }
 
     /// Returns whether [`advance`] has work.

@@ -429,6 +429,10 @@ impl Protocol for Connection {
                 self.run_if_open(now, out);
             }
             Event::Answer { answer, .. } => result = self.on_own_answer(answer, now, broker, out),
+            Event::Found { ticket, result: found, .. } => {
+                let (session, mut cx) = self.split(broker, now);
+                result = session.on_found(ticket, &found, &mut cx);
+            }
             Event::Cancelled { consumer, .. } => {
                 result = self.session.on_cancelled(consumer, &mut self.consumers);
             }

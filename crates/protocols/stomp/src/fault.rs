@@ -35,6 +35,12 @@ impl Fault {
         Self::refuse(message, detail).into_fatal()
     }
 
+    pub(crate) fn rejected() -> Box<Self> {
+        let detail =
+            "A queue or an exchange has refused the message, for example at its length limit";
+        Self::fatal("Message rejected", detail)
+    }
+
     pub(crate) fn missing_header(name: &str) -> Box<Self> {
         Self::refuse("Missing header", format!("The frame must include the '{name}' header"))
     }

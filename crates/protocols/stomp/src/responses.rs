@@ -43,9 +43,9 @@ pub(crate) struct Responses {
 }
 
 impl Responses {
-    /// Counts a publish that the publisher has given a tag.
-    pub(crate) fn note_publish(&mut self) {
-        self.last_tag += 1;
+    /// Counts publishes that the publisher has given a tag.
+    pub(crate) fn note_publishes(&mut self, n: u64) {
+        self.last_tag += n;
     }
 
     pub(crate) fn push(&mut self, response: Response) {
@@ -68,10 +68,8 @@ impl Responses {
             return None;
         }
         self.rejected = Some(tag);
-        let detail =
-            "A queue or an exchange has refused the message, for example at its length limit";
         let at = self.waiting.partition_point(|(after, _)| *after < tag);
-        Some(self.discard_from(at, Fault::fatal("Message rejected", detail)))
+        Some(self.discard_from(at, Fault::rejected()))
     }
 
     /// Discards all responses, and returns `fault` with the first receipt among them.

@@ -16,10 +16,12 @@ use leveret_frontend::declarer::{Binding, Step, TopologyRequest};
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::subscriber::{self, Consumers, Input, SubscribeContext, Tags};
 use leveret_frontend::{
-    Access, Answer, ChannelInfo, ChannelStats, ClientState, Confirmation, ConnectionConfig,
-    Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put, Subscriber,
-    check_body_size,
+    Access, Answer, ChannelInfo, ChannelStats, ClientState, Commit, Confirmation, ConnectionConfig,
+    Declarer, Message, Output, PublishContext, PublishHooks, Publisher, Put, Staged,
+    StagedMessages, StagingFailure, Subscriber, check_body_size,
 };
+use leveret_model::queue::lookup::{Found, LookupError};
+use leveret_model::record::sections::Sections;
 use leveret_model::view::DeleteConditions;
 use leveret_model::{
     BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Command, Confirm, ConsumerId, Delivery,
@@ -61,20 +63,31 @@ impl<B> Context<'_, B> {
     fn for_publisher<'s>(
         &'s mut self,
         stats: &'s mut ChannelStats,
-    ) -> PublishContext<'s, B, Hooks> {
+        staged: Option<&'s mut StagedMessages>,
+    ) -> PublishContext<'s, B, Hooks<'s>> {
         PublishContext {
             client: self.client,
             stats,
             broker: self.broker,
-            hooks: Hooks,
+            hooks: Hooks { staged },
             now: self.now,
         }
     }
 }
 
-struct Hooks;
+struct Hooks<'a> {
+    staged: Option<&'a mut StagedMessages>,
+}
 
-impl PublishHooks for Hooks {
+impl PublishHooks for Hooks<'_> {
+    fn is_transactional(&self) -> bool {
+        self.staged.is_some()
+    }
+
+    fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {
+        self.staged.iter_mut().for_each(|all| all.stage(record, Sections::NONE, staged));
+    }
+
     fn return_message(&mut self, _address: &[u8], _record: &NewRecord<'_>) {
         unreachable!("no message is mandatory");
     }
@@ -86,6 +99,8 @@ enum Op {
     Send(StoredFrame),
     /// A SEND whose queues have been declared.
     Publish(StoredFrame),
+    /// Checks and publishes the messages that the SENDs of a COMMIT have staged.
+    Commit,
     /// Waits until all publishes are confirmed.
     AwaitConfirms,
     Settle(Settle),
@@ -115,6 +130,8 @@ struct NewSubscription {
 enum Wait {
     Open,
     Topology,
+    /// The queues of a COMMIT are asked for room.
+    Room(Box<Commit>),
     Subscribe(Subscription),
     Unsubscribe(Arc<str>),
     Leave,
@@ -138,6 +155,10 @@ pub(crate) struct StompSession {
     stats: ChannelStats,
     subscriptions: Subscriptions,
     transactions: Transactions,
+    /// The messages of the COMMIT that is being executed, until they are checked.
+    staged: Option<Box<StagedMessages>>,
+    /// Whether the broker has refused a COMMIT, or is checking one.
+    is_commit_refused: bool,
     pub(crate) responses: Responses,
     encoder: PropertiesEncoder,
     address: Vec<u8>,
@@ -164,6 +185,8 @@ impl StompSession {
             stats: ChannelStats::default(),
             subscriptions: Subscriptions::default(),
             transactions: Transactions::default(),
+            staged: None,
+            is_commit_refused: false,
             responses: Responses::default(),
             encoder: PropertiesEncoder::default(),
             address: Vec::new(),
@@ -296,6 +319,7 @@ impl StompSession {
                 let reply_queue = self.reply_queue(frame.view())?.and_then(Result::ok);
                 return self.publish(frame.view(), &Destination::parse(&header)?, reply_queue, cx);
             }
+            Op::Commit => return self.begin_commit(cx),
             Op::AwaitConfirms => return self.collect_confirms(cx.client),
             Op::Settle(settle) => return self.settle(settle, cx),
             Op::Uncharge { .. } => return Ok(()),
@@ -465,29 +489,79 @@ impl StompSession {
             .then(|| assembly::share(frame.body, cx.assembled));
         let body = shared.as_ref().map_or(Body::Inline(frame.body), Body::Shared);
         let message = Message { address: &self.address, mandatory: false, properties, body };
-        self.publisher.publish(&message, &mut cx.for_publisher(&mut self.stats))?;
-        self.responses.note_publish();
+        let context = &mut cx.for_publisher(&mut self.stats, self.staged.as_deref_mut());
+        self.publisher.publish(&message, context)?;
+        self.responses.note_publishes(self.staged.is_none().into());
         Ok(())
     }
 
     pub(crate) fn put<B: Broker>(&mut self, put: &Put<'_>, cx: &mut Context<'_, B>) -> Outcome {
-        self.publisher.put(put, &mut cx.for_publisher(&mut self.stats))?;
-        self.responses.note_publish();
+        self.publisher.put(put, &mut cx.for_publisher(&mut self.stats, None))?;
+        self.responses.note_publishes(1);
         Ok(())
     }
 
-    /// Plans a COMMIT. The settlements wait for the confirms, so that a message that was consumed
-    /// is not lost with the one that was made from it.
+    /// Plans a COMMIT in the steps of a [`Commit`]. Its frames are charged already.
     fn plan_commit(&mut self, frame: Frame<'_>) -> Outcome {
         let transaction = self.transactions.take(frame)?;
-        for send in transaction.sends {
-            let receipt = send.view().get("receipt").map(|id| Op::Receipt(id.into_owned()));
-            self.ops.extend([Op::Send(send)].into_iter().chain(receipt));
-        }
+        let checked = self.subscriptions.check_settles(&transaction.settles, &self.subscriber);
+        checked.map_err(Fault::into_fatal)?;
+        let receipt_of = |send: &StoredFrame| send.view().get("receipt").map(Vec::from);
+        let receipts = Vec::from_iter(transaction.sends.iter().filter_map(receipt_of));
+        self.staged = Some(Box::default());
+        self.ops.extend(transaction.sends.into_iter().map(Op::Send));
+        self.ops.push_back(Op::Commit);
+        self.ops.extend(receipts.into_iter().map(Op::Receipt));
         self.ops.extend((!transaction.settles.is_empty()).then_some(Op::AwaitConfirms));
         self.ops.extend(transaction.settles.into_iter().map(Op::Settle));
         self.ops.push_back(Op::Uncharge { _charge: transaction.charge });
         Ok(())
+    }
+
+    fn begin_commit<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Outcome {
+        let Some(staged) = self.staged.as_deref() else { unreachable!("a COMMIT stages") };
+        // A transaction that is too large would be so every time, so its deliveries do fail.
+        self.is_commit_refused = matches!(staged.failure(), None | Some(StagingFailure::Refused));
+        match staged.failure() {
+            None => staged.check_rights(cx.client, &*cx.broker)?,
+            Some(StagingFailure::Refused) => return Err(Fault::rejected()),
+            Some(_) => {
+                return Err(Fault::fatal("Transaction too large", "Its messages do not fit"));
+            }
+        }
+        let staged = *self.staged.take().unwrap_or_default();
+        let commit = Commit::begin(self.key, staged, cx.client, cx.broker, cx.now);
+        self.advance_commit(Box::new(commit), cx)
+    }
+
+    /// Publishes the messages of a commit once all their queues have room.
+    fn advance_commit<B: Broker>(
+        &mut self,
+        mut commit: Box<Commit>,
+        cx: &mut Context<'_, B>,
+    ) -> Outcome {
+        if commit.check(cx.broker).map_err(|_| Fault::rejected())? {
+            let n = commit.publish_with(&mut self.publisher, cx.client, cx.broker, cx.now);
+            self.responses.note_publishes(n);
+            self.is_commit_refused = false;
+        } else {
+            self.wait = Some(Wait::Room(commit));
+        }
+        Ok(())
+    }
+
+    /// Handles a queue's answer to the check of a commit.
+    pub(crate) fn on_found<B: Broker>(
+        &mut self,
+        ticket: u64,
+        result: &Result<Found, LookupError>,
+        cx: &mut Context<'_, B>,
+    ) -> Outcome {
+        // Otherwise the session has stopped.
+        let waiting = self.wait.take_if(|wait| matches!(wait, Wait::Room(_)));
+        let Some(Wait::Room(mut commit)) = waiting else { return Ok(()) };
+        commit.on_found(ticket, result, &*cx.broker);
+        self.advance_commit(commit, cx).map_err(|fault| self.of_pending_frame(fault))
     }
 
     fn settle<B: Broker>(&mut self, settle: &Settle, cx: &mut Context<'_, B>) -> Outcome {
@@ -662,11 +736,17 @@ impl StompSession {
     /// messages. Confirms still arrive.
     pub(crate) fn stop<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
         (self.ops, self.wait) = (VecDeque::new(), None);
+        self.staged = None;
         self.second_attempt = Vec::new();
         self.operations = Operations::default();
         (self.transactions, self.subscriptions) = Default::default();
         if std::mem::take(&mut self.is_counted) {
-            let consumers = self.subscriber.close(&mut cx.for_subscriber(&mut self.stats));
+            let context = &mut cx.for_subscriber(&mut self.stats);
+            let consumers = if self.is_commit_refused {
+                self.subscriber.close_after_failed_commit(context)
+            } else {
+                self.subscriber.close(context)
+            };
             let call = Call::CloseChannel { user: cx.client.user_name.clone(), consumers };
             cx.client.call(self.key, call, cx.broker);
             cx.client.counters.channels_closed += 1;

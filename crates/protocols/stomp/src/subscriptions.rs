@@ -1,13 +1,13 @@
 //! The subscriptions of a connection, the MESSAGE frames that they receive, and the deliveries that
 //! an ACK or NACK covers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use leveret_codec::SHORT_STRING_MAX;
-use leveret_frontend::Output;
 use leveret_frontend::subscriber::{Consumer, DeliverySink, Outgoing};
+use leveret_frontend::{Output, Subscriber};
 use leveret_model::{Body, Delivery, Settlement};
 
 use crate::destination::{self, TEMP_QUEUE};
@@ -138,6 +138,21 @@ impl Subscriptions {
         };
         let known = self.by_tag.get_key_value(consumer).map(|(known, _)| Arc::clone(known));
         Ok(Settle { consumer: known.unwrap_or_else(|| consumer.into()), tag, how })
+    }
+
+    /// Fails if one of the settlements would, after those before it.
+    pub(crate) fn check_settles(&self, settles: &[Settle], subscriber: &Subscriber) -> Outcome {
+        let mut earlier = BTreeSet::new();
+        for settle in settles {
+            let consumer = &*settle.consumer;
+            let is_cumulative = self.unsettled.contains_key(consumer);
+            let last = if is_cumulative { u64::MAX } else { settle.tag };
+            let is_covered =
+                earlier.range((consumer, settle.tag)..=(consumer, last)).next().is_some();
+            subscriber.check_tag(settle.tag, is_covered).map_err(|error| *error)?;
+            earlier.insert((consumer, settle.tag));
+        }
+        Ok(())
     }
 
     /// Passes the earlier deliveries that `settle` covers to `cover`, and forgets them. Those are

@@ -297,6 +297,38 @@ fn commit_acknowledges_only_if_its_messages_are_confirmed() {
 }
 
 #[test]
+fn failed_commit_publishes_nothing() {
+    for is_remote in [false, true] {
+        let mut world = World::connected();
+        world.node.is_remote = is_remote;
+        world.declare_full();
+        let frames = world.ask(&[
+            "BEGIN transaction:t",
+            "SEND transaction:t destination:out receipt:1",
+            "COMMIT transaction:t",
+            "BEGIN transaction:t",
+            "SEND transaction:t destination:out receipt:2",
+            "SEND transaction:t destination:full",
+            "COMMIT transaction:t",
+        ]);
+        assert_eq!(summary(&frames), ["RECEIPT 1", "ERROR Message rejected"]);
+        assert_eq!(world.counts("out"), Some((1, 0)));
+    }
+}
+
+#[test]
+fn commit_with_an_unknown_ack_has_no_effect() {
+    let mut world = World::connected();
+    let message =
+        world.ask(&["SEND destination:q", "SUBSCRIBE id:s destination:q ack:client"]).remove(0);
+    let ack = format!("ACK transaction:t id:{}", header(&message, "ack").unwrap());
+    let send = "SEND transaction:t destination:out";
+    world.ask(&["BEGIN transaction:t", send, &ack, &ack, "COMMIT transaction:t"]);
+    assert!(world.closes());
+    assert_eq!((world.counts("q"), world.counts("out")), (Some((1, 0)), None));
+}
+
+#[test]
 fn oversized_transactions_close_without_effect() {
     let mut world = World::connected();
     world.ask(&["BEGIN transaction:t"]);

@@ -134,7 +134,10 @@ pub(crate) async fn put(
         session.wait_for_memory(messages.iter().map(|(put, _)| put.body.len()).sum()).await;
         for (PutMessage { exchange, routing_key, properties, body }, sections) in &messages {
             let address = &encode_address(exchange, routing_key);
-            session.put(&Put { queue: queue.id, address, properties, body }, sections.view());
+            session.put(
+                &Put { queue: queue.id, address, properties, body },
+                sections.view().carried(),
+            );
         }
         let mut unconfirmed: Vec<u64> = (1..=messages.len() as u64).collect();
         while !unconfirmed.is_empty() {

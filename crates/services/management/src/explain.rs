@@ -93,7 +93,7 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
         let unavailable = replicas::availability(facts);
         if let Some(leader) = leader {
             replicas::replication(facts, leader, &mut findings);
-            consumers::limits(&facts.settings, &leader.flow, &mut findings);
+            consumers::limits(&facts.settings, leader, &mut findings);
             consumers::parked(&facts.settings, leader, &mut findings);
             findings.extend(troubles::of_consumers(&leader.troubles, leader.flow.counts.ready));
             findings.extend(troubles::dead_letters(

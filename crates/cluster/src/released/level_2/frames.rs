@@ -1,7 +1,7 @@
 //! The frames that peer protocols 5 and 6 added, with every variant nested in them.
 
 use leveret_model::queue::lookup::{
-    DEFER_MS, DeferredSettlement, Found, FoundMessage, Lookup, LookupError, Progress, State,
+    DEFER_MS, DeferredSettlement, Demand, Found, FoundMessage, Lookup, LookupError, Progress, State,
 };
 use leveret_model::queue::membership::{MemberNotice, Membership, Mode, Standing};
 use leveret_model::queue::tracking::{
@@ -229,7 +229,11 @@ fn lookups() -> Vec<Lookup> {
         L::Settle { .. } => deferred_settlements.into_iter().map(settle),
         L::Session(_) => of_sessions.into_iter().map(L::Session),
         L::ConfirmRemoval(_) => [L::ConfirmRemoval(numbers())],
-        L::Stream(_) => stream_calls().into_iter().map(L::Stream),
+        L::Stream(_) => stream_calls().into_iter().map(L::Stream);
+        unreleased:
+        L::CheckRoom(_) => [L::CheckRoom(Demand { n: 1, bytes: 300, n_scheduled: 1 })],
+        L::FindScheduled(_) => [L::FindScheduled(numbers())],
+        L::CancelBefore { .. } => [L::CancelBefore { numbers: numbers(), due: AT }],
     ]
 }
 
@@ -328,7 +332,8 @@ fn progress() -> Vec<Progress> {
         Found::LockedUntil(_) => [Found::LockedUntil(AT)],
         Found::Done => [Found::Done],
         Found::Session(_) => of_sessions.into_iter().map(Found::Session),
-        Found::Stream(_) => stream_answers().into_iter().map(Found::Stream),
+        Found::Stream(_) => stream_answers().into_iter().map(Found::Stream);
+        unreleased: Found::Scheduled(_) => [Found::Scheduled(vec![(1, AT)])],
     ];
     let answers = found.into_iter().map(Ok).chain(lookup_errors().into_iter().map(Err));
     samples![
@@ -432,6 +437,7 @@ fn lookup_errors() -> Vec<LookupError> {
         E::TooFarAhead => [E::TooFarAhead],
         E::AnnotationRefused => [E::AnnotationRefused],
         E::Session(_) => of_sessions.into_iter().map(E::Session),
-        E::Stream(_) => of_streams.into_iter().map(E::Stream),
+        E::Stream(_) => of_streams.into_iter().map(E::Stream);
+        unreleased: E::Full => [E::Full], E::NotScheduled(_) => [E::NotScheduled(1)],
     ]
 }

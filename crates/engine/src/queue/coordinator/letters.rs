@@ -7,12 +7,14 @@ use crate::limits::DELAYED_RETRY_STEP_MESSAGES;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::features::delays;
+use crate::queue::features::moves::MoveNumbers;
 use crate::queue::features::parked::{LetterAnswer, LetterSource, LetterTarget, drop_reason};
 use crate::queue::features::throttle::{LetterFlow, grant_of};
 use crate::queue::lookup::DEFERRED;
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::QueueOp;
 use crate::queue::{deaths, positions};
+use crate::record::send_id::{Moved, SendId};
 use crate::settings::DeadLetterStrategy;
 use crate::time::Timestamp;
 use smallvec::SmallVec;
@@ -41,6 +43,29 @@ impl Queue {
     #[must_use]
     pub fn is_letter_resent(&self, position: Seq) -> bool {
         self.parked.is_resend(position)
+    }
+
+    /// Returns whether the queue's log, and so a later leader, has its transient messages too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn logs_transient_messages(&self) -> bool {
+        self.replica.is_replicated()
+    }
+
+    /// Returns the id by which targets recognise the repeats of a letter that was just handed out,
+    /// or `None` if the hand-out is void. The queue is led in `epoch`.
+    #[doc(hidden)]
+    pub fn letter_id(&mut self, position: Seq, epoch: u64, now: Timestamp) -> Option<SendId> {
+        let number = self.parked.number(position, &self.log, now)?;
+        let level = self.messages.level(position.level());
+        let arrived_at = level.and_then(|it| it.arrived_at(position.index())).unwrap_or_default();
+        Some(SendId::of_move(self.identity.id, position, number, Moved { epoch, arrived_at }))
+    }
+
+    /// Tells the numbers of a job that it has removed its messages with a serial below `serial`.
+    #[doc(hidden)]
+    pub fn note_moved_below(&self, serial: u64, numbers: &mut MoveNumbers) {
+        numbers.note_removed_below(serial, &self.log);
     }
 
     /// Returns those of a letter's targets to which it is published now. For the others it waits

@@ -16,7 +16,7 @@ use crate::queue::effects::Effects;
 use crate::queue::features::last_use::LastUse;
 use crate::queue::features::lookups::{self, LEVEL, Lock};
 use crate::queue::lookup::{
-    DeferredSettlement, FIRST_ID, Found, Lookup, LookupError, Progress, State,
+    DeferredSettlement, Demand, FIRST_ID, Found, Lookup, LookupError, Progress, State,
 };
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::{AckRanges, DropReason, QueueOp, ReturnCause};
@@ -71,6 +71,8 @@ impl Queue {
             return Err(LookupError::QueueDeleted);
         } else if let Lookup::Stream(call) = lookup {
             return Ok(self.step_stream_call(call, now, fx)?);
+        } else if let Lookup::CheckRoom(demand) = lookup {
+            return self.check_room(*demand);
         } else if !is_numbered && !needs_no_numbers && (!is_peek || self.is_stream()) {
             return Err(LookupError::NotNumbered);
         } else if !self.replica.is_serving() {
@@ -89,13 +91,19 @@ impl Queue {
                 Ok(numbered::peek(level, (*from, *n), shown, &self.lookups, now, fx))
             }
             Lookup::Locate(ids) => Ok(self.index_for(ids, fx).unwrap_or_else(|| {
-                let locate = |id: &u64| self.scheduled(*id, now).first().map_or(*id, |at| at + 1);
+                let locate =
+                    |id: &u64| self.scheduled(*id, now).into_iter().max().map_or(*id, |at| at + 1);
                 answer(Found::Numbers(ids.iter().map(locate).collect()))
             })),
             Lookup::Session(call) => Ok(self.step_session_call(call, now, fx)?),
-            Lookup::Stream(_) => unreachable!("it has been answered"),
+            Lookup::Stream(_) | Lookup::CheckRoom(_) => unreachable!("it has been answered"),
             Lookup::ConfirmRemoval(positions) => Ok(self.confirm_removal(positions)),
             Lookup::Cancel(numbers) => Ok(self.cancel_scheduled(numbers, now, fx)),
+            Lookup::FindScheduled(numbers) => Ok(self.find_scheduled(numbers, now, fx)),
+            Lookup::CancelBefore { numbers, due } => match numbers.first() {
+                Some(number) if now >= *due => Err(LookupError::NotScheduled(*number)),
+                _ => Ok(self.cancel_scheduled(numbers, now, fx)),
+            },
             Lookup::Lock { numbers, holder, session } => {
                 self.lock_deferred(numbers, *holder, session.as_deref(), now, fx)
             }
@@ -104,6 +112,19 @@ impl Queue {
                 let held = self.held_by(*holder, numbers, now)?;
                 self.settle_deferred(&held, *holder, (how, headers), now, fx)
             }
+        }
+    }
+
+    fn check_room(&self, demand: Demand) -> Step {
+        if !self.replica.is_leader() {
+            Ok(Progress::Waiting)
+        } else if self.has_room_for(demand) {
+            Ok(answer(Found::Done))
+        } else if self.replica.holds_deliveries() {
+            // The messages that consumers hold count as ready meanwhile.
+            Ok(Progress::Waiting)
+        } else {
+            Err(LookupError::Full)
         }
     }
 
@@ -121,6 +142,18 @@ impl Queue {
         all.push(position(number));
         all.retain(|at| self.is_in_state(*at, State::Scheduled, now));
         all
+    }
+
+    fn find_scheduled(&mut self, numbers: &[u64], now: Timestamp, fx: &mut Effects) -> Progress {
+        if let Some(progress) = self.index_for(numbers, fx) {
+            return progress;
+        }
+        let with_due = |number: &u64| {
+            let positions = self.scheduled(*number, now);
+            let marks = self.messages.level(LEVEL)?.marks.as_ref()?;
+            Some((*number, positions.into_iter().filter_map(|at| marks.due(at)).min()?))
+        };
+        answer(Found::Scheduled(numbers.iter().filter_map(with_due).collect()))
     }
 
     fn cancel_scheduled(&mut self, numbers: &[u64], now: Timestamp, fx: &mut Effects) -> Progress {

@@ -50,6 +50,7 @@ impl Queue {
         Troubles {
             requeue_loop: mishaps.and_then(|it| it.requeue_loop(&self.messages, now)),
             lost_letters: mishaps.and_then(|it| it.lost_letters()),
+            held_letters: mishaps.and_then(|it| it.held_letters(now)),
             released: released.next().map(|it| Arc::clone(&it.spec.tag)),
         }
     }
@@ -57,6 +58,11 @@ impl Queue {
     /// Records that `n` of the queue's dead letters have reached no target.
     pub fn note_lost_letters(&mut self, cause: DropCause, n: u64, now: Timestamp) {
         self.discards.mishaps_mut().note_lost_letters(cause, n, now);
+    }
+
+    /// Records that a dead letter stays because it has no target. Returns whether that is news.
+    pub fn note_held_letter(&mut self, cause: DropCause, now: Timestamp) -> bool {
+        self.discards.mishaps_mut().note_held_letter(cause, now)
     }
 
     /// Returns the message at a position, in any state, unless it is gone or paged out.

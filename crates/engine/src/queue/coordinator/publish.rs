@@ -16,7 +16,10 @@ use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::features::repeats::Verdict;
 use crate::queue::features::{delays, lookups, priorities};
+use crate::queue::lookup::Demand;
+use crate::queue::stats::Amount;
 use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause, Visibility};
+use crate::record::send_id::SendId;
 use crate::settings::Overflow;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -97,7 +100,8 @@ impl Queue {
                 }
                 Verdict::Repeat => {
                     let original = self.log.last().unwrap_or_default();
-                    self.drop_duplicate(block, at, confirms, original, fx);
+                    self.confirm_copy(at, confirms, original, fx);
+                    self.report_duplicate(block, at, fx);
                     at += 1;
                 }
                 Verdict::Outdated => {
@@ -154,7 +158,11 @@ impl Queue {
                     // A recovered replica does not know which op that was, nor if it is committed.
                     let last = self.log.last().filter(|_| self.replica.is_replicated());
                     let original = last.unwrap_or_else(|| repeats.last_op());
-                    self.drop_duplicate(block, at, confirms, original, fx);
+                    self.confirm_copy(at, confirms, original, fx);
+                    // A move that the broker repeats is no publisher's duplicate.
+                    if SendId::of(block.record(at).sections()).is_none_or(|id| id.moved.is_none()) {
+                        self.report_duplicate(block, at, fx);
+                    }
                     at += 1;
                 }
                 Verdict::Outdated => {
@@ -196,6 +204,20 @@ impl Queue {
         self.replica.holds_deliveries() && self.n_accepted(block, 0).is_some()
     }
 
+    /// Returns whether the queue would accept all the messages of a commit.
+    pub(super) fn has_room_for(&self, demand: Demand) -> bool {
+        let n_delayed = u32::try_from(demand.n).unwrap_or(u32::MAX);
+        self.backlog().has_room_for(Amount { n: demand.n, bytes: demand.bytes })
+            && !self.is_full_of_scheduled(demand.n_scheduled)
+            && !self.parked.is_full_of_delayed(n_delayed, &self.settings)
+    }
+
+    fn is_full_of_scheduled(&self, n_more: u64) -> bool {
+        n_more > 0
+            && self.schedules_messages()
+            && self.n_scheduled() + n_more > SCHEDULED_MESSAGES_MAX
+    }
+
     /// Publishes the messages of a batch that are not duplicates. Duplicates are dropped but still
     /// confirmed.
     fn publish_deduplicated(
@@ -211,7 +233,8 @@ impl Queue {
             let n = seen.n_unseen(&self.identity.name, block, at, &self.messages, now);
             if n == 0 {
                 let original = seen.last_op();
-                self.drop_duplicate(block, at, confirms, original, fx);
+                self.confirm_copy(at, confirms, original, fx);
+                self.report_duplicate(block, at, fx);
                 at += 1;
                 continue;
             }
@@ -220,10 +243,9 @@ impl Queue {
         }
     }
 
-    /// Drops record `at`, and confirms it once the op `original` has made its first copy durable.
-    fn drop_duplicate(
+    /// Confirms the dropped record `at` once the op `original` has made its first copy durable.
+    fn confirm_copy(
         &mut self,
-        block: &Block,
         at: u32,
         confirms: &[ConfirmRun],
         original: OpIndex,
@@ -233,6 +255,9 @@ impl Queue {
         let original = if is_durable { original } else { OpIndex::default() };
         let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
         self.log.confirm_after(original, answers, fx);
+    }
+
+    fn report_duplicate(&mut self, block: &Block, at: u32, fx: &mut Effects) {
         self.discards.counts_mut().duplicates += 1;
         self.report_drop(DropCause::Duplicate, 1, fx);
         self.copy_dropped(DropCause::Duplicate, block, at..at + 1, |_| true);
@@ -253,7 +278,7 @@ impl Queue {
         let mut is_full_of_scheduled = false;
         if self.schedules_messages() {
             let n = lookups::start_ttls(&mut block, self.settings.message_ttl, now);
-            is_full_of_scheduled = n > 0 && self.n_scheduled() + n > SCHEDULED_MESSAGES_MAX;
+            is_full_of_scheduled = self.is_full_of_scheduled(n);
         } else if let Some(ttl) = self.settings.message_ttl {
             block.limit_expiry(now.plus(ttl));
         }
@@ -275,7 +300,9 @@ impl Queue {
         {
             block.hide_redelivered();
         }
-        if is_full_of_scheduled || self.parked.is_full_of_delayed(block.len(), &self.settings) {
+        let is_full =
+            is_full_of_scheduled || self.parked.is_full_of_delayed(block.len(), &self.settings);
+        if is_full && !block.any_admitted() {
             self.refuse_records(&block, 0..block.len(), &confirms, fx);
             self.discards.counts_mut().refused += u64::from(block.len());
             return;
@@ -360,6 +387,7 @@ impl Queue {
         while first < block.len() {
             let n = self.n_accepted(block, first).unwrap_or(block.len() - first);
             let n = if one_by_one { n.min(1) } else { n };
+            let n = if n == 0 && block.record(first).sections().is_admitted() { 1 } else { n };
             if n == 0 {
                 self.refuse(block, first, confirms, attempt, fx);
                 first += 1;

@@ -62,6 +62,23 @@ impl Backlog<'_> {
         (n < n_offered).then_some(n)
     }
 
+    /// Returns whether the queue would accept all these messages. Those that consumers take at once
+    /// need no room.
+    pub(in crate::queue) fn has_room_for(&self, offered: Amount) -> bool {
+        if self.settings.overflow == Overflow::DropHead {
+            return true;
+        } else if self.settings.quorum_consumers {
+            return !self.should_reject();
+        }
+        let claimed = self.claimed_hidden();
+        let takers = self.takers.into_iter().flat_map(Consumers::eligible);
+        let credit: u64 = takers.map(|consumer| u64::from(consumer.room())).sum();
+        let n = offered.n.saturating_sub(credit.saturating_sub(claimed.n));
+        let staying = Amount { n, bytes: offered.bytes * n / offered.n.max(1) };
+        let total = self.ready - claimed + self.parked.delayed_retries(self.settings) + staying;
+        total.n <= self.max().n && total.bytes <= self.max().bytes
+    }
+
     /// Returns whether a further message of average size would exceed a length limit.
     pub(in crate::queue) fn is_full(&self) -> bool {
         let Amount { n, bytes } = match self.settings.overflow {

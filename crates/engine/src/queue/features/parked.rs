@@ -23,10 +23,12 @@ use crate::queue::Queue;
 use crate::queue::lookup::DEFERRED;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::{Finished, Level};
+use crate::queue::storage::log::OpLog;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::messages::transition::Parking;
 use crate::queue::storage::ops::DropReason;
 use crate::queue::{positions, push_seq_ranges};
+use crate::record::send_id::MoveNumber;
 use crate::seq::RangeSet;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
@@ -430,6 +432,15 @@ impl Parked {
 impl Parked {
     pub(in crate::queue) fn is_resend(&self, position: Seq) -> bool {
         self.0.as_ref().is_some_and(|parked| parked.letters.is_resend(position))
+    }
+
+    pub(in crate::queue) fn number(
+        &mut self,
+        position: Seq,
+        log: &OpLog,
+        now: Timestamp,
+    ) -> Option<MoveNumber> {
+        self.0.as_mut()?.letters.number(position, log, now)
     }
 
     pub(in crate::queue) fn admit(

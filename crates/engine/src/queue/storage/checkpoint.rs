@@ -262,7 +262,9 @@ impl StateSources<'_> {
         };
         let (version, mut folded) = match self.format {
             QueueFormat::Legacy => (legacy::CHECKPOINT_VERSION, legacy::fold(&parts)),
-            QueueFormat::V2 | QueueFormat::V3 => (VERSION, FoldedParts::default()),
+            QueueFormat::V2 | QueueFormat::V3 | QueueFormat::V4 => {
+                (VERSION, FoldedParts::default())
+            }
         };
         out.push(version);
         put_varint(out, self.last.0);

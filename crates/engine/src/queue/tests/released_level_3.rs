@@ -23,8 +23,15 @@ use std::sync::Arc;
 pub(super) const PUBLISHER: PublisherNumber = PublisherNumber(300);
 
 const SEND_IDS: [SendId; 2] = [
-    SendId { sender: 1 << 60, term: 3, serial: 300, key: u64::MAX, finished_below: 299 },
-    SendId { sender: 7, term: 0, serial: 1, key: 70_000, finished_below: 0 },
+    SendId {
+        sender: 1 << 60,
+        term: 3,
+        serial: 300,
+        key: u64::MAX,
+        finished_below: 299,
+        moved: None,
+    },
+    SendId { sender: 7, term: 0, serial: 1, key: 70_000, finished_below: 0, moved: None },
 ];
 
 /// A single message with the id 5, and a batch of three with the id 70,000.

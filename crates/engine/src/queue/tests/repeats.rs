@@ -2,14 +2,15 @@
 
 use super::disk::Disk;
 use super::support::{self, Bench, spec};
-use crate::limits::{SEND_ID_MS, SEND_IDS_MAX};
+use crate::limits::{MOVE_ID_MS, SEND_ID_MS, SEND_IDS_MAX};
 use crate::queue::Settlement;
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::record::sections::Sections;
-use crate::record::send_id::SendId;
+use crate::record::send_id::{Moved, SendId};
 use crate::record::{Body, NewRecord};
 use crate::settings::{EffectiveSettings, Overflow, QueueSettings};
+use crate::time::Timestamp;
 use ConfirmOutcome::{Accepted, Rejected};
 use leveret_model::behaviour::Behaviour;
 
@@ -17,7 +18,12 @@ const LOG: LogMode =
     LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
 
 fn id(key: u64) -> SendId {
-    SendId { sender: 7, term: 1, serial: key, key, finished_below: 0 }
+    SendId { sender: 7, term: 1, serial: key, key, finished_below: 0, moved: None }
+}
+
+/// Returns the id of a move in a term whose epoch has the same number.
+fn moved(term: u64, key: u64) -> SendId {
+    SendId { term, moved: Some(Moved { epoch: term, arrived_at: Timestamp(0) }), ..id(key) }
 }
 
 fn batch(ids: &[SendId]) -> PublishBatch {
@@ -114,9 +120,10 @@ fn ids_are_bounded_in_number_and_age() {
 
 #[test]
 fn ids_survive_a_crash_after_their_messages_have_left() {
+    let other = |key| SendId { sender: 8, ..moved(1, key) };
     for has_checkpoint in [false, true] {
         let (mut bench, mut disk) = (durable(), Disk::default());
-        send(&mut bench, &[id(1)]);
+        send(&mut bench, &[id(1), other(1), other(2)]);
         bench.queue.purge(&mut bench.fx);
         disk.emitted(bench.queue.take_ops());
         if has_checkpoint {
@@ -126,9 +133,68 @@ fn ids_survive_a_crash_after_their_messages_have_left() {
         bench.fx = Effects::default();
         let settings = bench.queue.settings().clone();
         bench.queue = disk.recover(settings, Persistence::All, bench.now, &mut bench.fx);
-        assert_eq!(send(&mut bench, &[id(1), id(2)]), [Accepted]);
+        assert_eq!(send(&mut bench, &[id(1), other(1), other(2), id(2)]), [Accepted; 3]);
         assert_eq!(bench.ready(), 1);
     }
+}
+
+#[test]
+fn next_term_repeats_no_move_and_ends_the_earlier_one() {
+    let mut bench = Bench::new(QueueSettings::default());
+    send(&mut bench, &[moved(1, 1), moved(1, 2), SendId { finished_below: 2, ..moved(1, 3) }]);
+    send(&mut bench, &[SendId { finished_below: 9, ..moved(2, 9) }]);
+    assert_eq!(send(&mut bench, &[moved(2, 2), moved(2, 3)]), [Accepted; 2]);
+    assert_eq!((bench.ready(), bench.queue.discarded().duplicates), (4, 0));
+    assert_eq!(send(&mut bench, &[moved(1, 4)]), [Rejected]);
+    send(&mut bench, &[moved(2, 1)]);
+    assert_eq!(bench.ready(), 5, "a finished move is forgotten");
+}
+
+#[test]
+fn move_is_accepted_after_its_clock_or_its_epoch_has_gone_back() {
+    let mut bench = Bench::new(QueueSettings::default());
+    send(&mut bench, &[moved(5, 1)]);
+    assert_eq!(send(&mut bench, &[SendId { term: 4, ..moved(5, 2) }]), [Accepted]);
+    assert_eq!(send(&mut bench, &[SendId { term: 6, ..moved(1, 3) }]), [Accepted]);
+    assert_eq!(bench.ready(), 3);
+}
+
+#[test]
+fn later_message_at_a_remembered_position_is_new() {
+    let mut bench = Bench::new(QueueSettings::default());
+    send(&mut bench, &[moved(1, 1), moved(1, 2)]);
+    bench.tick(60_000);
+    let later = SendId { moved: Some(Moved { epoch: 2, arrived_at: bench.now }), ..moved(2, 2) };
+    send(&mut bench, &[later]);
+    send(&mut bench, &[later]);
+    assert_eq!(bench.ready(), 3);
+}
+
+#[test]
+fn consecutive_moves_count_as_one_id_and_last_a_week() {
+    let mut bench = Bench::new(QueueSettings::default());
+    let most = SEND_IDS_MAX as u64;
+    send(&mut bench, &Vec::from_iter((1..=2 * most).map(|key| moved(1, key))));
+    bench.queue.purge(&mut bench.fx);
+    bench.tick(MOVE_ID_MS - 1);
+    send(&mut bench, &[moved(2, 3 * most), moved(2, 1), moved(2, 2 * most)]);
+    assert_eq!(bench.ready(), 1);
+    bench.tick(1);
+    send(&mut bench, &[moved(2, 4 * most)]);
+    send(&mut bench, &[moved(2, 1)]);
+    assert_eq!(bench.ready(), 3);
+}
+
+#[test]
+fn old_moves_make_room_for_a_clients_id() {
+    let mut bench = Bench::new(QueueSettings::default());
+    let apart = |n| SendId { sender: 8, ..moved(1, 2 * n) };
+    send(&mut bench, &Vec::from_iter((1..=SEND_IDS_MAX as u64).map(apart)));
+    bench.queue.purge(&mut bench.fx);
+    bench.tick(1);
+    send(&mut bench, &[id(1)]);
+    send(&mut bench, &[id(1)]);
+    assert_eq!(bench.ready(), 1);
 }
 
 #[test]

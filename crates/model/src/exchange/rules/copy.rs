@@ -4,6 +4,7 @@ use super::RuleInput;
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::QueueId;
+use crate::record::hops::Hops;
 use crate::record::sections::SectionsBuf;
 use crate::record::{NewRecord, Record};
 use crate::time::Timestamp;
@@ -48,7 +49,8 @@ impl RuleCopy {
     #[must_use]
     pub fn block(&self, original: &Record<'_>) -> Block {
         let mut block = Block::new();
-        block.push_with(&self.record(&original.to_new()), self.sections.view());
+        let sections = Hops::of(original.sections()).before(self.sections.view());
+        block.push_with(&self.record(&original.to_new()), sections.view());
         if original.cc_spent() {
             block.mark_cc_spent(0);
         }

@@ -3,7 +3,7 @@
 //!
 //! The checks read the topology, so their caller must not hold a queue's lock.
 
-use leveret_engine::queue::lookup::{Found, Lookup, Progress, Schedule};
+use leveret_engine::queue::lookup::{Found, Lookup, LookupError, Progress, Schedule};
 use leveret_engine::session::{SessionAnswer, SessionCall, SessionError};
 use leveret_engine::{Block, Effects, Queue, QueueId, Timestamp};
 use leveret_frontend::objects::{SCHEDULED_BYTES, SESSION_STATE_BYTES};
@@ -19,15 +19,21 @@ pub(super) fn admits_block(
 ) -> bool {
     let schedules = (0..block.len()).filter_map(|at| Schedule::of(&block.record(at)));
     let n_scheduled = schedules.filter(|schedule| schedule.due > now).count();
-    n_scheduled == 0 || admits(node, queue, n_scheduled * SCHEDULED_BYTES)
+    n_scheduled == 0 || admits(node, queue, n_scheduled * SCHEDULED_BYTES) || block.any_admitted()
 }
 
-/// Counts the session state that a lookup sets, and returns whether there is room for it.
+/// Counts the session state that a lookup sets, or the scheduled messages that it announces, and
+/// returns whether there is room for them.
 pub(super) fn admits_lookup(node: &NodeState, queue: QueueId, lookup: &Lookup) -> bool {
-    let Lookup::Session(SessionCall::SetState { state: Some(state), .. }) = lookup else {
-        return true;
-    };
-    admits(node, queue, SESSION_STATE_BYTES + state.len())
+    match lookup {
+        Lookup::Session(SessionCall::SetState { state: Some(state), .. }) => {
+            admits(node, queue, SESSION_STATE_BYTES + state.len())
+        }
+        Lookup::CheckRoom(demand) if demand.n_scheduled > 0 => {
+            admits(node, queue, demand.n_scheduled as usize * SCHEDULED_BYTES)
+        }
+        _ => true,
+    }
 }
 
 /// Returns whether a stream may get another reference, if the lookup names one.
@@ -44,13 +50,16 @@ fn admits(node: &NodeState, queue: QueueId, bytes: usize) -> bool {
     node.objects().admit_forwarded(queue, bytes, &node.topology().read()).is_ok()
 }
 
-/// Does a step of a lookup, unless that would enlarge a session's state.
+/// Does a step of a lookup, unless it needs room, as a larger state of a session does.
 pub(super) fn look_up_without_room(
     queue: &mut Queue,
     lookup: &Lookup,
     now: Timestamp,
     fx: &mut Effects,
 ) -> Progress {
+    if let Lookup::CheckRoom(_) = lookup {
+        return Progress::Answered(Err(LookupError::Full));
+    }
     if let Lookup::Session(SessionCall::SetState { owner, state: Some(new) }) = lookup {
         let read = Lookup::Session(SessionCall::GetState { owner: *owner });
         let old = match queue.look_up(&read, now, fx) {

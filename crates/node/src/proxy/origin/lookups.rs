@@ -14,7 +14,7 @@ use leveret_cluster::ids::{Epoch, Incarnation};
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::{ProxyCall, ProxyNotice};
 use leveret_engine::limits::STREAM_REFERENCE_BYTES_MAX;
-use leveret_engine::queue::lookup::{Found, Lookup, LookupError, OpenLookup, Progress};
+use leveret_engine::queue::lookup::{Demand, Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, StreamError};
 use leveret_engine::session::SessionCall;
@@ -31,6 +31,9 @@ use crate::state::{Armed, Leads, LockCall, LockCallId, NodeState, Timer, Turn, n
 
 /// The most unanswered lookups of one connection. Further ones fail.
 const OPEN_LOOKUPS_MAX: u32 = 4096;
+
+/// The most queues that the commits of one connection may wait for. A further commit is refused.
+const OPEN_ROOM_CHECKS_MAX: u32 = 65_536;
 
 /// How many of those a lookup counts for if its answer has messages.
 const READ_WEIGHT: u32 = 16;
@@ -70,7 +73,7 @@ struct Inner {
     /// The lookups between two attempts, by [`Open::step`], each with the time of its next attempt.
     waiting: BTreeMap<u64, (Timestamp, Open)>,
     /// The weight of each connection's lookups.
-    weights: BTreeMap<ConnectionId, u32>,
+    weights: BTreeMap<(ConnectionId, Pool), u32>,
     writes: LatestWrites,
 }
 
@@ -125,6 +128,24 @@ impl Lookups {
         self.open(Asker::Client { channel, ticket }, queue, work, turn);
     }
 
+    /// Like [`Self::start`] for a [`Lookup::CheckRoom`], but returns the result if it is known now.
+    pub(crate) fn check_room(
+        &self,
+        channel: ChannelKey,
+        queue: QueueId,
+        demand: Demand,
+        turn: &mut Turn<'_>,
+    ) -> Option<Result<Found, LookupError>> {
+        let lookup = Lookup::CheckRoom(demand);
+        if let (_, Progress::Answered(result)) =
+            self.leader.lookups().step(queue, &lookup, None, turn)
+        {
+            return Some(result);
+        }
+        self.start((channel, queue.0), queue, lookup, turn);
+        None
+    }
+
     /// Makes a call to a stream for an operator. `answer` may run before this returns.
     pub(crate) fn ask_stream(
         &self,
@@ -157,9 +178,9 @@ impl Lookups {
     fn open(&self, asker: Asker, queue: QueueId, work: Work, turn: &mut Turn<'_>) {
         let (step, is_over) = {
             let mut inner = self.inner.lock();
-            let total = inner.weights.entry(asker.connection()).or_default();
+            let total = inner.weights.entry((asker.connection(), work.pool())).or_default();
             *total += work.weight();
-            let is_over = *total > OPEN_LOOKUPS_MAX;
+            let is_over = *total > work.pool().limit();
             (inner.next_step(), is_over)
         };
         let fails_at = turn.now.plus(TIMEOUT_MS);
@@ -337,6 +358,10 @@ impl Lookups {
                     {
                         Lookup::Session(SessionCall::List { skip, top })
                     }
+                    // An older leader can be reached, which is all that it can tell.
+                    Lookup::CheckRoom(_) if !peers.is_cluster_at(FeatureLevel::V4) => {
+                        return self.finish(open, Ok(Found::Done));
+                    }
                     lookup => lookup,
                 };
                 // It must be in the table before the response can arrive.
@@ -374,15 +399,16 @@ impl Lookups {
     }
 
     fn finish(&self, open: Open, result: Result<Found, LookupError>) {
+        let account = (open.asker.connection(), open.work.pool());
         {
             let Inner { weights, writes, .. } = &mut *self.inner.lock();
             open.target.iter().for_each(|target| writes.finish(target, open.first_step));
-            let Some(total) = weights.get_mut(&open.asker.connection()) else {
+            let Some(total) = weights.get_mut(&account) else {
                 unreachable!("an open lookup is counted")
             };
             *total -= open.work.weight();
             if *total == 0 {
-                weights.remove(&open.asker.connection());
+                weights.remove(&account);
             }
         }
         if let (Some(StreamCall::StoreOffset { reference, .. }), Err(error)) =
@@ -440,7 +466,30 @@ impl Asker {
     }
 }
 
+/// The lookups of a connection that share a limit. A commit must not fail for its other work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pool {
+    Commits,
+    Others,
+}
+
+impl Pool {
+    fn limit(self) -> u32 {
+        match self {
+            Self::Commits => OPEN_ROOM_CHECKS_MAX,
+            Self::Others => OPEN_LOOKUPS_MAX,
+        }
+    }
+}
+
 impl Work {
+    fn pool(&self) -> Pool {
+        match self {
+            Self::Lookup(lookup) if matches!(lookup.step(), Lookup::CheckRoom(_)) => Pool::Commits,
+            Self::Lookup(_) | Self::Lock(_) => Pool::Others,
+        }
+    }
+
     fn stream_call(&self) -> Option<&StreamCall> {
         let Self::Lookup(lookup) = self else { return None };
         if let Lookup::Stream(call) = lookup.step() { Some(call) } else { None }

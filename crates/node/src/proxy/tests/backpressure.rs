@@ -132,7 +132,7 @@ fn own_backlog_shrinks_with_the_memory() {
     cluster.flow();
     node.set_write_backlog(MIB);
     let block = block_of(Limits::get().own_backlog_bytes / 16);
-    let message = InternalMessage { exchange: "", keys: &[b"dead"], block: &block, source: BROKER };
+    let message = InternalMessage::new("", &[b"dead"], &block, BROKER);
     let mut turn = Turn::new(NOW);
     for is_throttled in [false, false, true] {
         node.router().send("/", &message, |_| true, &mut turn);
@@ -147,7 +147,7 @@ fn beyond_its_own_backlog_a_node_throttles_dead_letters_and_drops_only_diagnosti
     let (node, queue) = (cluster.node(1), cluster.declare(2, "dead"));
     cluster.flow();
     let block = block_of(Limits::get().own_backlog_bytes / 2);
-    let message = InternalMessage { exchange: "", keys: &[b"dead"], block: &block, source: BROKER };
+    let message = InternalMessage::new("", &[b"dead"], &block, BROKER);
     let mut turn = Turn::new(NOW);
     for is_throttled in [false, false, true] {
         node.router().send("/", &message, |_| true, &mut turn);

@@ -38,5 +38,5 @@ fn sections_survive_forwarding_failover_and_dead_lettering() {
     client.settle(queue, &delivery, Settlement::Reject);
     let mut client = consumer(&mut world, 1, dead);
     let letter = next(&mut world, &mut client);
-    assert_eq!(letter.block.record(letter.first).sections(), sections.view());
+    assert_eq!(letter.block.record(letter.first).sections().carried(), sections.view());
 }

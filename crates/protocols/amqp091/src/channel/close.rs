@@ -69,8 +69,13 @@ impl Channel {
         self.content.take(&mut context.shared.incomplete);
         self.close_replies(context);
         self.waiting = None;
+        let has_failed_commit = self.transaction.as_ref().is_some_and(|it| it.has_failed());
         let (subscriber, mut cx, _) = self.subscriber(context);
-        let consumers = subscriber.close(&mut cx);
+        let consumers = if has_failed_commit {
+            subscriber.close_after_failed_commit(&mut cx)
+        } else {
+            subscriber.close(&mut cx)
+        };
         self.publisher.close(&mut context.shared.client);
         self.transaction = None;
         self.stats.close(self.key, &context.shared.client, context.broker);

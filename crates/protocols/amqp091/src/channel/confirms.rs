@@ -36,9 +36,8 @@ impl Channel {
         response: &Confirm,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        if let Some(transaction) = &mut self.transaction {
-            let finished = transaction.on_confirm(response);
-            return if finished { self.finish_commit(context) } else { Ok(()) };
+        if self.transaction.is_some() {
+            return self.on_commit_confirm(response, context);
         }
         self.publisher.on_confirm(response, &mut context.shared.client, &mut self.stats);
         self.mark_confirms(context);

@@ -5,13 +5,14 @@ use leveret_codec::ReplyCode;
 use leveret_codec::amqp::{AMQPClass, tx};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{
-    CommitHooks, ConfirmTracker, ErrorReply, Output, Staged, StagedMessages, StagingFailure,
+    Commit, CommitHooks, ConfirmTracker, ErrorReply, Output, Staged, StagedMessages, StagingFailure,
 };
+use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::record::sections::Sections;
 use leveret_model::{ChannelKey, Confirm, ConfirmOutcome, NewRecord};
 
-use crate::channel::Channel;
 use crate::channel::deliver::put_unroutable;
+use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, Fault};
 
@@ -19,14 +20,22 @@ use crate::error::{ChannelError, Fault};
 #[derive(Debug)]
 pub(crate) struct Transaction {
     messages: StagedMessages,
-    /// The publishes of a commit in progress that wait for their queues.
-    committing: Option<ConfirmTracker>,
-    /// Whether a queue has refused one of them.
-    refused: bool,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    Open,
+    /// The commit waits for its queues to have room.
+    Checking(Commit),
+    /// It waits for their confirms.
+    Storing(ConfirmTracker),
+    /// The commit is taking a step, or that step has failed and the channel closes.
+    Failed,
 }
 
 /// The channel's part in the publishing of a transaction.
-struct Commit<'a> {
+struct Hooks<'a> {
     key: ChannelKey,
     frame_max: u32,
     out: &'a mut Output,
@@ -34,7 +43,7 @@ struct Commit<'a> {
     is_refused: bool,
 }
 
-impl CommitHooks for Commit<'_> {
+impl CommitHooks for Hooks<'_> {
     fn register(&mut self, _record: &NewRecord<'_>, n_answers: usize) -> (ChannelKey, u64) {
         (self.key, self.confirms.register(0, n_answers))
     }
@@ -51,7 +60,7 @@ impl CommitHooks for Commit<'_> {
 impl Transaction {
     fn new<B: Broker>(context: &Context<'_, B>) -> Self {
         let messages = StagedMessages::new(&context.shared.client, &*context.broker);
-        Self { messages, committing: None, refused: false }
+        Self { messages, state: State::Open }
     }
 
     /// Buffers a routed message until the commit. A refused message makes the commit fail.
@@ -64,13 +73,8 @@ impl Transaction {
         self.messages.n_messages()
     }
 
-    /// Applies a queue's response to the commit's publishes. Returns whether all queues have
-    /// responded.
-    pub(crate) fn on_confirm(&mut self, confirm: &Confirm) -> bool {
-        let Some(confirms) = &mut self.committing else { return false };
-        self.refused |= confirm.outcome == ConfirmOutcome::Rejected;
-        confirms.apply(confirm, |_, _| ());
-        confirms.outstanding() == 0
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(self.state, State::Failed)
     }
 }
 
@@ -88,65 +92,130 @@ impl Channel {
         Ok(())
     }
 
-    /// Handles tx.commit: publishes first, then settlements. commit-ok is sent once every queue has
-    /// responded.
+    /// Handles tx.commit. It has no effect before its rights are checked, so it can be repeated
+    /// once a backend has decided.
     // rabbitmq: tx
     pub(crate) fn tx_commit<B: Broker>(
         &mut self,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let Some(slot) = &mut self.transaction else {
+        let Some(transaction) = &mut self.transaction else {
             return Err(ChannelError::NotTransactional.into());
         };
-        if let Some(failure) = slot.messages.failure() {
+        let failure = transaction.messages.failure();
+        // A transaction that is too large would be so every time, so its deliveries do fail.
+        if matches!(failure, None | Some(StagingFailure::Refused)) {
+            transaction.state = State::Failed;
+        }
+        if let Some(failure) = failure {
             return Err(error_of(failure).into());
         }
+        transaction.messages.check_rights(&context.shared.client, &*context.broker)?;
         let Transaction { messages, .. } =
-            std::mem::replace(&mut **slot, Transaction::new(context));
-        let mut commit = Commit {
+            std::mem::replace(&mut **transaction, Transaction::new(context));
+        let client = &mut context.shared.client;
+        let commit = Commit::begin(self.key, messages, client, context.broker, context.now);
+        self.advance_commit(State::Checking(commit), context)
+    }
+
+    /// Handles a queue's answer to the check of a commit.
+    pub(crate) fn on_found<B: Broker>(
+        &mut self,
+        ticket: u64,
+        result: &Result<Found, LookupError>,
+        context: &mut Context<'_, B>,
+    ) -> Result<(), Fault> {
+        // Otherwise an earlier answer has closed the channel.
+        let Some(State::Checking(mut commit)) = self.take_commit() else { return Ok(()) };
+        commit.on_found(ticket, result, &*context.broker);
+        self.advance_commit(State::Checking(commit), context)
+    }
+
+    /// Handles a queue's response to the publishes of a commit.
+    pub(super) fn on_commit_confirm<B: Broker>(
+        &mut self,
+        confirm: &Confirm,
+        context: &mut Context<'_, B>,
+    ) -> Result<(), Fault> {
+        let Some(State::Storing(mut confirms)) = self.take_commit() else {
+            unreachable!("only a commit publishes with confirms");
+        };
+        if confirm.outcome == ConfirmOutcome::Rejected {
+            return Err(ChannelError::PartialTx.into());
+        }
+        confirms.apply(confirm, |_, _| ());
+        self.advance_commit(State::Storing(confirms), context)
+    }
+
+    /// Takes the state of the commit, which counts as failed until it is advanced.
+    fn take_commit(&mut self) -> Option<State> {
+        Some(std::mem::replace(&mut self.transaction.as_mut()?.state, State::Failed))
+    }
+
+    /// Continues a commit as far as possible.
+    fn advance_commit<B: Broker>(
+        &mut self,
+        state: State,
+        context: &mut Context<'_, B>,
+    ) -> Result<(), Fault> {
+        let next = self.next_state(state, context);
+        let Some(transaction) = &mut self.transaction else { unreachable!("it is committing") };
+        transaction.state = State::Failed;
+        transaction.state = next?;
+        if !matches!(transaction.state, State::Open) {
+            self.waiting = Some(PendingCall::Commit);
+            return Ok(());
+        }
+        self.waiting = None;
+        self.settle_transaction(context);
+        self.reply(AMQPClass::Tx(tx::AMQPMethod::CommitOk(tx::CommitOk {})), context);
+        self.send_deferred_cancels(context);
+        Ok(())
+    }
+
+    fn next_state<B: Broker>(
+        &mut self,
+        mut state: State,
+        context: &mut Context<'_, B>,
+    ) -> Result<State, ChannelError> {
+        if let State::Checking(commit) = &mut state
+            && commit.check(context.broker).map_err(|_| ChannelError::PartialTx)?
+        {
+            state = State::Storing(self.publish_commit(commit, context)?);
+        }
+        match state {
+            State::Storing(confirms) if confirms.outstanding() == 0 => Ok(State::Open),
+            waiting => Ok(waiting),
+        }
+    }
+
+    /// Publishes the messages of a checked commit, and returns their confirms.
+    fn publish_commit<B: Broker>(
+        &mut self,
+        commit: &mut Commit,
+        context: &mut Context<'_, B>,
+    ) -> Result<ConfirmTracker, ChannelError> {
+        let mut hooks = Hooks {
             key: self.key,
             frame_max: context.shared.frame_max,
             out: context.out,
             confirms: ConfirmTracker::default(),
             is_refused: false,
         };
-        messages.commit(&mut commit, &mut context.shared.client, context.broker, context.now);
-        let Commit { confirms, is_refused, .. } = commit;
+        commit.publish(&mut hooks, &mut context.shared.client, context.broker, context.now);
+        let Hooks { confirms, is_refused, .. } = hooks;
         if is_refused {
-            return Err(ChannelError::PartialTx.into());
+            return Err(ChannelError::PartialTx);
         }
+        if commit.may_settle_early(self.subscriber.uncommitted_queues(), context.broker) {
+            self.settle_transaction(context);
+        }
+        Ok(confirms)
+    }
+
+    fn settle_transaction<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         let (subscriber, mut cx, _) = self.subscriber(context);
         subscriber.commit(&mut cx);
-        if confirms.outstanding() == 0 {
-            self.commit_ok(context);
-            return Ok(());
-        }
-        if let Some(slot) = &mut self.transaction {
-            slot.committing = Some(confirms);
-        }
-        self.waiting = Some(crate::channel::PendingCall::Commit);
-        Ok(())
-    }
-
-    /// Completes a commit after every queue has responded.
-    pub(crate) fn finish_commit<B: Broker>(
-        &mut self,
-        context: &mut Context<'_, B>,
-    ) -> Result<(), Fault> {
-        let Some(transaction) = &mut self.transaction else { return Ok(()) };
-        let refused = std::mem::take(&mut transaction.refused);
-        transaction.committing = None;
-        self.waiting = None;
-        if refused {
-            return Err(ChannelError::PartialTx.into());
-        }
-        self.commit_ok(context);
-        self.send_deferred_cancels(context);
-        Ok(())
-    }
-
-    fn commit_ok<B: Broker>(&self, context: &mut Context<'_, B>) {
-        self.reply(AMQPClass::Tx(tx::AMQPMethod::CommitOk(tx::CommitOk {})), context);
     }
 
     pub(crate) fn tx_rollback<B: Broker>(

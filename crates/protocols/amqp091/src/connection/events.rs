@@ -48,6 +48,11 @@ impl Connection {
                     });
                 }
             }
+            Event::Found { channel, ticket, result } => {
+                self.on_channel(channel, now, broker, out, |channel, context| {
+                    channel.on_found(ticket, &result, context)
+                });
+            }
             Event::Cancelled { channel, consumer } => {
                 self.on_channel(channel, now, broker, out, |channel, context| {
                     channel.on_consumer_cancelled(consumer, context);

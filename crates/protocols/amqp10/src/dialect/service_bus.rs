@@ -93,6 +93,8 @@ pub(crate) struct Place {
     pub(crate) can_schedule: bool,
     /// Whether it has sessions, or passes its messages on to entities that may.
     pub(crate) may_have_sessions: bool,
+    /// Whether it drops a message whose id it has seen.
+    pub(crate) detects_duplicates: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use leveret_model::ChannelKey;
 use super::publishing::{put_outcome, reject};
 use crate::fault::{Fault, Handled};
 use crate::shared::{Context, Receipt};
-use crate::transactions::{Discharge, TransactionId, declare};
+use crate::transactions::{Discharge, TransactionId, check_rights, declare};
 
 pub(super) const CAPABILITIES: &[&str] =
     &["amqp:local-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn"];
@@ -39,6 +39,12 @@ pub(super) fn accept<B: Broker>(
         }
         Some(TransactionCommand::Discharge { txn_id, fail }) => {
             let id = TransactionId::from_wire(txn_id);
+            if !fail && let Err(fault) = check_rights(id, cx) {
+                if cx.hold_if_undecided(link, receipt, payload) {
+                    return Ok(());
+                }
+                cx.shared.transactions.fail(id, &fault);
+            }
             cx.shared.transactions.discharge(id, fail, Discharge { link, delivery_id })
         }
         None => Err(Fault::link(DECODE_ERROR, "a coordinator takes a declare or a discharge")),

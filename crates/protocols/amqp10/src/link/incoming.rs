@@ -8,8 +8,8 @@ use leveret_amqp10::condition::{
     TRANSFER_LIMIT_EXCEEDED,
 };
 use leveret_amqp10::{Attach, BATCH_FORMAT, Flow, SenderSettleMode, Transfer};
-use leveret_frontend::Publisher;
 use leveret_frontend::contract::Broker;
+use leveret_frontend::{Output, Publisher};
 use leveret_model::ChannelKey;
 use leveret_model::view::sessions::{IncomingLinkView, LinkState};
 
@@ -311,10 +311,26 @@ impl Incoming {
             (self.credit, self.owes_flow) = (allowed, true);
         }
         if std::mem::take(&mut self.owes_flow) {
-            let (delivery_count, link_credit) = (Some(self.delivery_count), Some(self.credit));
-            Flow { handle: Some(self.handle), delivery_count, link_credit, ..channel.flow() }
-                .put(cx.out.buf(), channel.number);
+            self.put_flow(channel, cx.out);
         }
+    }
+
+    /// Gives a sender its credit although an alarm is active.
+    pub(crate) fn restore_credit(&mut self, channel: &Channel, out: &mut Output) {
+        if self.publisher().is_some() && self.credit <= PUBLISHER_CREDIT / 2 {
+            self.credit = PUBLISHER_CREDIT;
+            self.put_flow(channel, out);
+        }
+    }
+
+    fn put_flow(&self, channel: &Channel, out: &mut Output) {
+        Flow {
+            handle: Some(self.handle),
+            delivery_count: Some(self.delivery_count),
+            link_credit: Some(self.credit),
+            ..channel.flow()
+        }
+        .put(out.buf(), channel.number);
     }
 
     pub(super) fn release<B: Broker>(mut self, channel: &mut Channel, cx: &mut Context<'_, B>) {

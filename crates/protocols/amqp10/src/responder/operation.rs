@@ -11,19 +11,25 @@ use leveret_frontend::contract::{Broker, Call};
 use leveret_frontend::objects::{SESSION_STATE_BYTES, StoredRefusal, admit_stored};
 use leveret_frontend::subscriber::{SessionLock, failed_deliveries};
 use leveret_frontend::{Answer, ChannelStats};
+use leveret_model::format::QueueFormat;
 use leveret_model::limits::LOOKUP_NUMBERS_MAX;
 use leveret_model::queue::lookup::{self, Found, FoundMessage, Lookup};
 use leveret_model::session::{SessionAnswer, SessionCall, SessionError, SessionId};
 use leveret_model::{ChannelKey, Command, ConsumerId, Permission, QueueId, Timestamp};
-use leveret_service_bus::{Address, read};
+use leveret_service_bus::Address;
 
 use super::Wake;
+use super::cancellation::{CancelRun, Cancellation};
 use super::locks::LockWork;
 use super::response::{Reply, field, items};
 use super::rules::Rules;
 use crate::dialect::Environment;
-use crate::dialect::service_bus::condition::{ARGUMENT_ERROR, SERVER_BUSY, entity_not_found};
-use crate::dialect::service_bus::locks::{LockToken, shown_session_id, stored_session_id};
+use crate::dialect::service_bus::condition::{
+    ARGUMENT_ERROR, SERVER_BUSY, entity_not_found, lock_lost,
+};
+use crate::dialect::service_bus::locks::{
+    LockToken, holder_in, shown_session_id, stored_session_id,
+};
 use crate::dialect::service_bus::message::{self, Facts, timestamp};
 use crate::dialect::service_bus::{
     Place, PlaceKind, Request, RequestNode, access, arrival, settlement, tokens,
@@ -75,6 +81,8 @@ pub(super) enum Then {
     ListSessions { skip: u32 },
     /// The only result is a session's state. `state` replaces it unless that is larger.
     Replace { queue: QueueId, owner: ConsumerId, state: Vec<u8>, refusal: StoredRefusal },
+    /// The results say which messages of a cancellation are scheduled.
+    Cancel(Cancellation),
     /// The only result has the deferred messages that are now locked.
     Receive { queue: QueueId, holder: u64, keeps_locks: bool },
 }
@@ -102,7 +110,10 @@ impl<B: Broker> Operation<'_, '_, B> {
             "update-disposition" => self.settle(place, body),
             "peek-message" => self.peek(place, body),
             "schedule-message" => self.schedule(place, body, None),
-            "cancel-scheduled-message" => self.cancel_scheduled(place, body),
+            "cancel-scheduled-message" => {
+                let run = request.enlistment.map_or(CancelRun::Whole, |_| CancelRun::Removal);
+                self.cancel_scheduled(place, sequence_numbers(body)?, run)
+            }
             "receive-by-sequence-number" => self.receive_deferred(place, body),
             "renew-session-lock" => self.renew_session(place, body),
             "get-session-state" => {
@@ -232,22 +243,47 @@ impl<B: Broker> Operation<'_, '_, B> {
             (Then::Receive { queue, holder, keeps_locks }, Found::Messages(found)) => {
                 return self.on_locked(&found, queue, holder, keeps_locks);
             }
+            (Then::Cancel(mut cancellation), Found::Scheduled(found)) => {
+                cancellation.note_found(&found);
+                Then::Cancel(cancellation)
+            }
             (Then::Reply(reply), Found::Done) => Then::Reply(reply),
             _ => return Err(unexpected()),
         };
-        wait_for(n_open, then)
+        match then {
+            Then::Cancel(cancellation) if n_open == 0 => {
+                self.look_up(cancellation.removals()?.map(Some), Then::Reply(Reply::empty()))
+            }
+            then => wait_for(n_open, then),
+        }
     }
 
     pub(super) fn renew_locks(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
-        let (queue, tokens) = (self.readable(place)?, lock_tokens(body)?);
+        let queue = self.readable(place)?;
+        let tokens = self.lock_tokens(queue, body)?;
         Ok(LockWork::new(self.key, queue, tokens, None).advance(self.cx))
     }
 
     fn settle(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
-        let (queue, tokens) = (self.readable(place)?, lock_tokens(body)?);
+        let queue = self.readable(place)?;
+        let tokens = self.lock_tokens(queue, body)?;
         let plan = settlement::of_request(body)?;
         let settlement = settlement::by_token(plan, queue, &self.cx.shared.client, self.cx.broker)?;
         Ok(LockWork::new(self.key, queue, tokens, Some(settlement)).advance(self.cx))
+    }
+
+    /// Reads the tokens of a request, and fails for that of a deferred message in another queue.
+    fn lock_tokens(&self, queue: QueueId, body: Map<'_>) -> Handled<Vec<LockToken>> {
+        let tokens =
+            named_messages(body, "lock-tokens", |it| it.as_uuid().map(LockToken::from_uuid))?;
+        // An older node gives random holders, and the holder in a session is its owner.
+        let topology = self.cx.broker.topology();
+        let names_queue = self.cx.broker.queue_format() >= QueueFormat::V4
+            && topology.queue_by_id(queue).is_some_and(|it| !it.requires_session());
+        if names_queue && tokens.iter().any(|token| token.is_of_other_queue(queue)) {
+            return Err(lock_lost());
+        }
+        Ok(tokens)
     }
 
     fn peek(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
@@ -338,27 +374,23 @@ impl<B: Broker> Operation<'_, '_, B> {
         }
     }
 
-    fn cancel_scheduled(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
-        let (numbers, (exchange, _)) = (sequence_numbers(body)?, place.target()?);
-        // Only an id can name a message that waits in the subscriptions, as it does before the
-        // topic has a schedule queue.
-        let ids = Vec::from_iter(numbers.iter().copied().filter(|n| *n >= lookup::FIRST_ID));
-        let lookups = self.cx.plan(|env| -> Handled<_> {
-            env.access.check_exchange(Permission::Write, exchange)?;
-            let missing = || entity_not_found(&place.name);
-            let own = scheduling_queue(place, env).map(|queue| (queue, Lookup::Cancel(numbers)));
-            if place.kind == PlaceKind::Queue {
-                return Ok(vec![own.ok_or_else(missing)?]);
-            }
-            let vhost = env.topology.vhost(env.access.vhost_name()).ok_or_else(missing)?;
-            if own.is_some() && ids.is_empty() {
-                return Ok(Vec::from_iter(own));
-            }
-            let subscriptions = read::subscriptions(vhost, &place.name)?.into_iter();
-            let copies = subscriptions.map(|(_, queue)| (queue.id, Lookup::Cancel(ids.clone())));
-            Ok(copies.chain(own).collect())
-        })?;
-        self.look_up(lookups.into_iter().map(Some), Then::Reply(Reply::empty()))
+    /// Cancels all these scheduled messages or none.
+    pub(super) fn cancel_scheduled(
+        &mut self,
+        place: &Place,
+        numbers: Vec<u64>,
+        run: CancelRun,
+    ) -> Handled<Step> {
+        let cancellation = self.cx.plan(|env| Cancellation::plan(place, numbers, run, env))?;
+        if run == CancelRun::Removal || self.cx.broker.queue_format() < QueueFormat::V4 {
+            return self
+                .look_up(cancellation.blind_removals().map(Some), Then::Reply(Reply::empty()));
+        }
+        let searches = cancellation.searches();
+        if searches.is_empty() {
+            return cancellation.removals().map(|_| Step::Done(Reply::empty()));
+        }
+        self.look_up(searches.into_iter().map(Some), Then::Cancel(cancellation))
     }
 
     fn receive_deferred(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
@@ -375,7 +407,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         // The leader keeps the locks of a session's owner for as long as it has the session.
         let holder = match owner {
             Some(owner) => owner.0,
-            None => u128::from_le_bytes(self.cx.broker.random()) as u64,
+            None => holder_in(queue, u128::from_le_bytes(self.cx.broker.random()) as u64),
         };
         let lookup = Lookup::Lock { numbers, holder, session: session.map(Box::from) };
         self.look_up([Some((queue, lookup))], Then::Receive { queue, holder, keeps_locks })
@@ -532,6 +564,7 @@ fn wait_for(n_open: usize, then: Then) -> Handled<Step> {
         | Then::PeekTransfers { .. }
         | Then::ListSessions { .. }
         | Then::Replace { .. }
+        | Then::Cancel(_)
         | Then::Receive { .. } => {
             return Err(unexpected());
         }
@@ -539,7 +572,7 @@ fn wait_for(n_open: usize, then: Then) -> Handled<Step> {
 }
 
 /// Returns the queue in which the scheduled messages of a queue or a topic wait.
-fn scheduling_queue(place: &Place, env: &Environment<'_>) -> Option<QueueId> {
+pub(super) fn scheduling_queue(place: &Place, env: &Environment<'_>) -> Option<QueueId> {
     if place.kind == PlaceKind::Topic {
         let vhost = env.topology.vhost(env.access.vhost_name())?;
         return vhost.schedule_queue(&place.name).map(|queue| queue.id);
@@ -562,10 +595,6 @@ fn list_ids(ids: &[SessionId], skip: u32) -> Reply {
         map.string("sessions-ids");
         map.array(|array| ids.iter().for_each(|id| array.string(shown_session_id(id))));
     }))
-}
-
-fn lock_tokens(body: Map<'_>) -> Handled<Vec<LockToken>> {
-    named_messages(body, "lock-tokens", |token| token.as_uuid().map(LockToken::from_uuid))
 }
 
 pub(super) fn sequence_numbers(body: Map<'_>) -> Handled<Vec<u64>> {

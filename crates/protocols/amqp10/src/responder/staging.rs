@@ -7,10 +7,10 @@
 use leveret_amqp10::condition::NOT_ALLOWED;
 use leveret_amqp10::{Map, Message, Value};
 use leveret_frontend::contract::Broker;
-use leveret_model::Permission;
 use leveret_model::queue::lookup::Lookup;
 use leveret_model::session::SessionCall;
 
+use super::cancellation::CancelRun;
 use super::operation::{Operation, Step, sequence_numbers, session_state};
 use super::response::Reply;
 use crate::dialect::service_bus::{Place, Request, settlement};
@@ -55,18 +55,17 @@ impl<B: Broker> Operation<'_, '_, B> {
         let enlistment = request.enlistment.filter(|own| own.run != RequestRun::Apply)?;
         Some(match Change::of(request)? {
             Change::Schedule => self.schedule(place, body, Some(enlistment.transaction)),
-            Change::Cancel => self.check_cancel(place, body),
+            Change::Cancel => self.check_cancel(place, body, enlistment.transaction),
             Change::SetState => self.check_state(place, body),
             Change::Settle => self.check_settlement(place, body),
             Change::Rule => Err(Fault::link(NOT_ALLOWED, "A transaction cannot change rules.")),
         })
     }
 
-    fn check_cancel(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
-        sequence_numbers(body)?;
-        let (exchange, _) = place.target()?;
-        self.cx.plan(|env| env.access.check_exchange(Permission::Write, exchange))?;
-        Ok(Step::Done(Reply::empty()))
+    fn check_cancel(&mut self, place: &Place, body: Map<'_>, id: TransactionId) -> Handled<Step> {
+        let mut numbers = sequence_numbers(body)?;
+        numbers.retain(|number| !self.cx.shared.transactions.is_scheduling(id, *number));
+        self.cancel_scheduled(place, numbers, CancelRun::Search)
     }
 
     fn check_state(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {

@@ -15,7 +15,7 @@ use crate::channel::Sent;
 use crate::dialect::SettlementPlan;
 use crate::dialect::service_bus::settlement;
 use crate::fault::{Fault, Handled};
-use crate::link::{Link, QueueFeed, State};
+use crate::link::{Identity, Link, QueueFeed, State};
 use crate::shared::{Context, Shared};
 use crate::transactions::{DeliveryKey, StagedSettlement, TransactionId, delivery_lost};
 
@@ -138,6 +138,10 @@ impl Amqp10Session {
     /// Returns the transaction of a link's incomplete message.
     pub(crate) fn partial_transaction(&mut self, handle: u32) -> Option<TransactionId> {
         self.links.get_mut(&handle)?.incoming()?.partial_transaction()
+    }
+
+    pub(crate) fn identity_at(&self, handle: u32) -> Option<&Identity> {
+        self.links.get(&handle).map(|link| &link.identity)
     }
 
     pub(super) fn has_coordinator(&mut self) -> bool {

@@ -4,6 +4,7 @@ mod access;
 mod links;
 mod locks;
 mod messages;
+mod schedules;
 mod sources;
 mod transactions;
 
@@ -36,6 +37,8 @@ const HOUR_S: u64 = 3600;
 const LOCK_MS: u64 = 5000;
 const UNAUTHORIZED: &str = "401 amqp:unauthorized-access";
 const REFUSED: [&str; 2] = ["refusal", "detach amqp:unauthorized-access"];
+
+const NOT_FOUND: &str = "404 com.microsoft:message-not-found";
 
 fn key(user: &str) -> SasKey {
     SasKey::new(user, "secret", user, "/")
@@ -140,6 +143,41 @@ fn complete(world: &mut World, tokens: &[[u8; 16]]) -> Vec<String> {
     });
     manage(world, "update-disposition", &body);
     answers(world)
+}
+
+/// Returns what `read` finds in the body of a response.
+fn in_response<T>(
+    world: &mut World,
+    key: &str,
+    read: impl Fn(Value<'_>) -> Option<T>,
+) -> Option<T> {
+    let frames = world.take_frames();
+    frames.iter().find_map(|(_, frame)| read(message_in(frame)?.body.value()?.as_map()?.get(key)?))
+}
+
+/// Returns a request to schedule a message with this id for a minute after the start.
+fn scheduling(message_id: &str) -> MapBuf {
+    let due = Value::Timestamp((START_S as i64 + 60) * 1000);
+    let annotations = MapBuf::new(|map| map.entry("x-opt-scheduled-enqueue-time", due));
+    let mut head = Head { annotations: annotations.view(), ..Head::default() };
+    head.properties.message_id = Value::String(message_id);
+    let scheduled = message(&head, b"s");
+    let entry = MapBuf::new(|map| map.string_entry("message", Value::Binary(&scheduled)));
+    MapBuf::new(|map| {
+        map.string("messages");
+        map.list(|list| list.value(entry.view()));
+    })
+}
+
+fn first_number(world: &mut World) -> i64 {
+    in_response(world, "sequence-numbers", |numbers| numbers.as_items()?.next()?.as_i64()).unwrap()
+}
+
+fn naming(numbers: &[i64]) -> MapBuf {
+    MapBuf::new(|map| {
+        map.string("sequence-numbers");
+        map.array(|array| numbers.iter().for_each(|number| array.long(*number)));
+    })
 }
 
 fn message_in(frame: &[u8]) -> Option<Message<'_>> {

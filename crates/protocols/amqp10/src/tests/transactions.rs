@@ -10,7 +10,7 @@ use leveret_frontend::limits::TRANSACTION_BYTES_MAX;
 use leveret_frontend::testing::loopback_peer;
 
 use super::*;
-use crate::limits::{TRANSACTION_MS_MAX, TRANSACTIONS_MAX};
+use crate::limits::{PUBLISHER_CREDIT, TRANSACTION_MS_MAX, TRANSACTIONS_MAX};
 use crate::testing::ID;
 
 /// The coordinator's link has a session of its own, as with the .NET SDK of Service Bus.
@@ -283,12 +283,29 @@ fn committed_message_keeps_the_sections_that_only_amqp_10_has() {
 
 #[test]
 fn full_queue_fails_the_commit_and_returns_the_delivery_uncounted() {
+    for is_remote in [false, true] {
+        let mut world = relay(&[]);
+        world.node.is_remote = is_remote;
+        let id = world.begin();
+        world.settle_in(&id, 0);
+        (0..3).for_each(|_| assert_eq!(world.send_in(&id, TO_OUT, &text("a")), [STAGED]));
+        assert_eq!(world.commit(&id), [ROLLED_BACK]);
+        assert_eq!((redelivery_count(&mut world), world.depth("out")), (0, (0, 0)));
+    }
+}
+
+#[test]
+fn queue_that_fills_after_the_check_takes_the_whole_transaction() {
     let mut world = relay(&[]);
     let id = world.begin();
-    world.settle_in(&id, 0);
-    (0..3).for_each(|_| assert_eq!(world.send_in(&id, TO_OUT, &text("a")), [STAGED]));
-    assert_eq!(world.commit(&id), [ROLLED_BACK]);
-    assert_eq!(redelivery_count(&mut world), 0);
+    (0..2).for_each(|_| assert_eq!(world.send_in(&id, TO_OUT, &text("a")), [STAGED]));
+    world.node.is_remote = true;
+    world.holds_events = true;
+    assert_eq!(world.commit(&id), NONE);
+    world.transfer(transfer(TO_OUT, 1), &text("b"));
+    assert_eq!(world.depth("out"), (1, 0));
+    assert!(world.release_events().contains(&ACCEPTED.to_owned()));
+    assert_eq!(world.depth("out"), (3, 0));
 }
 
 #[test]
@@ -464,6 +481,23 @@ fn alarm_leaves_a_receiver_the_window_for_its_commits() {
     world.settle_in(&id, 0);
     assert_eq!(world.commit(&id), [ACCEPTED]);
     assert_eq!(world.depth("q"), (0, 0));
+}
+
+#[test]
+fn sender_beside_a_coordinator_has_credit_in_an_alarm_but_its_message_waits() {
+    let mut world = relay(&[]);
+    world.node.post(ID, Event::Alarm(Some("low on memory".into())));
+    world.send([]);
+    world.take_frames();
+    world.put_control(sender(1, Some("/queues/out")));
+    assert!(world.lines().contains(&format!("credit {PUBLISHER_CREDIT} after 0")));
+    let mut bytes = Vec::new();
+    transfer(1, 0).put(&mut bytes, CONTROL_CHANNEL, &text("a"));
+    world.send(bytes);
+    assert_eq!(world.depth("out"), (0, 0));
+    world.node.post(ID, Event::Alarm(None));
+    world.send([]);
+    assert_eq!(world.depth("out"), (1, 0));
 }
 
 #[test]

@@ -1,12 +1,11 @@
-//! The steps of a commit: check, store, settle.
+//! The steps of a [commit](leveret_frontend::Commit), with the deliveries and requests of AMQP 1.0.
 //!
-//! Queues on different nodes cannot change in one step. *Invariant:* no delivery is settled before
-//! every message of the transaction is confirmed. A failure in between can therefore repeat a
-//! message, but cannot lose one.
+//! *Invariant:* no delivery is settled before every message of the transaction is confirmed.
 
 use leveret_amqp10::condition::NOT_FOUND;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ChannelStats, ClientState, PublishOutcome, Publisher, Unstored};
+use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::{ChannelKey, Confirm};
 
 use super::{Discharge, Enlistment, RequestRun, TransactionId, Work, deliveries};
@@ -25,6 +24,9 @@ pub(super) struct Commit {
     n_started: usize,
     /// The result of the last of them, or `None` while it runs.
     request_result: Option<Handled>,
+    /// `None` without messages, and before the first step.
+    messages: Option<leveret_frontend::Commit>,
+    key: ChannelKey,
     publisher: Publisher,
     /// A session has counted the messages when it staged them.
     unused_stats: ChannelStats,
@@ -54,8 +56,10 @@ impl Commit {
             discharge,
             step: Step::Check,
             n_started: 0,
-            request_result: Some(work.check_complete()),
+            request_result: Some(Ok(())),
             work,
+            messages: None,
+            key,
             publisher: Publisher::new(key),
             unused_stats: ChannelStats::default(),
         }
@@ -68,7 +72,7 @@ impl Commit {
         cx: &mut Context<'_, B>,
     ) -> Handled<bool> {
         if self.step == Step::Check {
-            if !self.run_requests(RequestRun::Check, cx)? {
+            if !self.check_room(cx)? || !self.run_requests(RequestRun::Check, cx)? {
                 return Ok(false);
             }
             deliveries::renew(&self.work, sessions, cx)?;
@@ -81,16 +85,37 @@ impl Commit {
         })
     }
 
-    fn publish<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
-        let Some(messages) = self.work.messages.take() else { return Ok(()) };
-        if let Some(outcome) =
-            messages.foreseen_refusal(&cx.shared.client.vhost, &cx.broker.topology())
-        {
-            result_of(&outcome, cx.shared.terms.dialect)?;
+    /// Returns whether the queues of all messages have room for them.
+    fn check_room<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled<bool> {
+        self.work.check_complete()?;
+        if let Some(staged) = self.work.messages.take() {
+            let client = &mut cx.shared.client;
+            let begun =
+                leveret_frontend::Commit::begin(self.key, staged, client, cx.broker, cx.now);
+            self.messages = Some(begun);
         }
-        // Earlier acks may free room in a length-limited queue.
-        cx.shared.client.flush_settles(cx.broker);
-        self.publisher.commit(messages, &mut cx.shared.client, cx.broker, cx.now);
+        let Some(messages) = &mut self.messages else { return Ok(true) };
+        let dialect = cx.shared.terms.dialect;
+        messages.check(cx.broker).map_err(|refusal| fault_of(&refusal, dialect))
+    }
+
+    pub(super) fn on_found<B: Broker>(
+        &mut self,
+        ticket: u64,
+        result: &Result<Found, LookupError>,
+        broker: &B,
+    ) {
+        let Some(messages) = &mut self.messages else { unreachable!("only messages need room") };
+        messages.on_found(ticket, result, broker);
+    }
+
+    fn publish<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
+        let Some(mut messages) = self.messages.take() else { return Ok(()) };
+        if messages.has_lost_destination(&cx.shared.client.vhost, &cx.broker.topology()) {
+            return Err(fault_of(&PublishOutcome::Released, cx.shared.terms.dialect));
+        }
+        self.publisher.enable_outcomes(cx.broker);
+        messages.publish_with(&mut self.publisher, &mut cx.shared.client, cx.broker, cx.now);
         Ok(())
     }
 
@@ -122,8 +147,10 @@ impl Commit {
             &mut cx.shared.client,
             &mut self.unused_stats,
             |_, outcome| {
-                if result.is_ok() {
-                    result = result_of(outcome, dialect);
+                // A queue that is deleted after the check takes its messages along, as it would
+                // after the commit. A failure could not take back the others.
+                if result.is_ok() && matches!(outcome, PublishOutcome::Rejected { .. }) {
+                    result = Err(fault_of(outcome, dialect));
                 }
             },
         );
@@ -166,14 +193,12 @@ impl Commit {
     }
 }
 
-fn result_of(outcome: &PublishOutcome, dialect: &dyn Dialect) -> Handled {
-    match outcome {
-        PublishOutcome::Accepted => Ok(()),
+fn fault_of(refusal: &PublishOutcome, dialect: &dyn Dialect) -> Box<Fault> {
+    match refusal {
+        PublishOutcome::Accepted => unreachable!("it is a refusal"),
         PublishOutcome::Released => {
-            Err(Fault::link(NOT_FOUND, "the queue of a message has been deleted"))
+            Fault::link(NOT_FOUND, "the queue of a message has been deleted")
         }
-        PublishOutcome::Rejected { queue, reason } => {
-            Err(dialect.refusal(queue.as_deref(), *reason).0)
-        }
+        PublishOutcome::Rejected { queue, reason } => dialect.refusal(queue.as_deref(), *reason).0,
     }
 }

@@ -3,7 +3,7 @@
 //! *Invariant:* a transaction commits all that its client has sent in it, or fails. Many clients do
 //! not wait for the outcomes of their messages, so one that is refused or ignored fails the commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_amqp10::Outcome;
@@ -12,6 +12,7 @@ use leveret_frontend::contract::Broker;
 use leveret_frontend::limits::TRANSACTION_BYTES_MAX;
 use leveret_frontend::objects::ObjectCharge;
 use leveret_frontend::{ClientState, Staged, StagedMessages, StagingFailure};
+use leveret_model::queue::lookup::Schedule;
 use leveret_model::record::sections::Sections;
 use leveret_model::{ChannelKey, NewRecord};
 
@@ -26,6 +27,10 @@ pub(crate) struct Work {
     pub(super) messages: Option<StagedMessages>,
     pub(super) settlements: BTreeMap<DeliveryKey, StagedSettlement>,
     pub(super) requests: Vec<StagedRequest>,
+    /// The addresses of the Service Bus links that have sent in it, each of which needs a token.
+    pub(super) addresses: BTreeSet<Box<str>>,
+    /// The ids of its scheduled messages.
+    pub(super) schedule_ids: BTreeSet<u64>,
     failure: Option<Box<Fault>>,
     /// The transfers that have begun, and are neither staged nor aborted.
     n_unfinished: u64,
@@ -33,7 +38,7 @@ pub(crate) struct Work {
     n_unanswered: u64,
     /// Whether the last message has reached no queue.
     is_unroutable: bool,
-    /// The estimated memory of `settlements` and `requests`.
+    /// The estimated memory of `settlements`, `requests` and `addresses`.
     bytes: usize,
     /// `None` until the login.
     charge: Option<ObjectCharge>,
@@ -84,6 +89,22 @@ impl Work {
         self.n_unfinished += 1;
     }
 
+    /// Notes the address of a Service Bus link that sends in the transaction.
+    pub(crate) fn note_address<B: Broker>(
+        &mut self,
+        address: &str,
+        client: &ClientState,
+        broker: &B,
+    ) {
+        if self.failure.is_some() || self.addresses.contains(address) {
+            return;
+        }
+        match self.reserve(STAGED_ITEM_BYTES + address.len(), client, broker) {
+            Ok(()) => _ = self.addresses.insert(address.into()),
+            Err(fault) => self.fail(fault),
+        }
+    }
+
     /// Notes that a transfer is staged or aborted, and returns its outcome.
     pub(crate) fn finish_transfer(&mut self) -> Handled<Outcome<'static>> {
         self.n_unfinished = self.n_unfinished.saturating_sub(1);
@@ -107,6 +128,7 @@ impl Work {
     ) {
         let Some(messages) = &mut self.messages else { return };
         messages.stage(record, sections, staged);
+        self.schedule_ids.extend(Schedule::in_sections(sections).map(|schedule| schedule.id));
         self.is_unroutable = matches!(
             staged,
             Staged::Routed { targets: [], screening, .. } if !screening.is_deferred
@@ -165,6 +187,7 @@ impl Work {
     pub(crate) fn fail(&mut self, fault: Box<Fault>) {
         self.failure.get_or_insert(fault);
         self.messages = None;
+        self.schedule_ids.clear();
         let requests = std::mem::take(&mut self.requests);
         self.release(requests.iter().map(StagedRequest::bytes).sum());
     }
@@ -187,6 +210,7 @@ impl Work {
     /// Empties a transaction that has ended or failed, and returns its settlements.
     pub(super) fn take_settlements(&mut self) -> BTreeMap<DeliveryKey, StagedSettlement> {
         self.requests.clear();
+        self.addresses.clear();
         self.release(self.bytes);
         std::mem::take(&mut self.settlements)
     }

@@ -130,6 +130,7 @@ impl SendIds {
         let are_resends_finished = !self.expects_resends && self.last_resent <= answers.n_sent;
         let content = u64::from(publish.id) << u32::BITS | u64::from(digest);
         SendId {
+            moved: None,
             sender: self.labels.sender,
             term: self.term,
             serial,
@@ -179,6 +180,9 @@ mod tests {
         let publish = Publish { id: 0x0102, is_dup: false, message };
         let id = ids.of(&publish, 0x0304_0508, Answers { n_sent: 4, n_open: 1 });
         let key = 0x0102_0304_0506;
-        assert_eq!(id, SendId { sender: 7, term: 3, serial: 6, key, finished_below: 5 });
+        assert_eq!(
+            id,
+            SendId { sender: 7, term: 3, serial: 6, key, finished_below: 5, moved: None }
+        );
     }
 }

@@ -42,6 +42,13 @@ impl WillIds {
             *self.sender.get_or_insert_with(|| u128::from_le_bytes(broker.random()) as u64);
         let serial = *self.serials.entry((Arc::clone(key), stamp)).or_insert(self.n_wills + 1);
         self.n_wills = self.n_wills.max(serial);
-        Some(SendId { sender, term: 0, serial, key: serial, finished_below: self.finished_below })
+        Some(SendId {
+            sender,
+            term: 0,
+            serial,
+            key: serial,
+            finished_below: self.finished_below,
+            moved: None,
+        })
     }
 }

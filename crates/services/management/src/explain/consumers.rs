@@ -1,12 +1,14 @@
 //! Findings about a queue's consumers and limits, which need no cluster.
 
 use super::{Cause, Finding, LeaderFacts, count};
+use leveret_model::drops::DropCause;
 use leveret_model::session;
 use leveret_model::view::{ConsumerFlow, ConsumerState, GroupFlow, QueueFlow};
 use leveret_model::{Overflow, QueueSettings};
 
 /// Adds the findings about length limits and waiting dead letters.
-pub(super) fn limits(settings: &QueueSettings, flow: &QueueFlow, findings: &mut Vec<Finding>) {
+pub(super) fn limits(settings: &QueueSettings, leader: &LeaderFacts, findings: &mut Vec<Finding>) {
+    let flow = &leader.flow;
     if flow.is_full {
         let limits = [(settings.max_length, "message"), (settings.max_length_bytes, "byte")];
         let limits = limits.into_iter().filter_map(|(max, unit)| Some(count(max?, unit)));
@@ -21,10 +23,25 @@ pub(super) fn limits(settings: &QueueSettings, flow: &QueueFlow, findings: &mut 
         ));
     }
     if flow.counts.dead > 0 {
-        findings.push(Cause::DeadLettersWaiting.finding(
-            format!("Its targets have not confirmed {}.", count(flow.counts.dead, "dead letter")),
-            "Check that the dead-letter exchange routes them to queues that are up and have room.",
-        ));
+        let (why, advice) = match leader.troubles.held_letters {
+            Some(DropCause::DeadLetterCycle) => (
+                " Their route is a cycle: it leads back to a queue that has expired or dropped \
+                 them.",
+                "Route them to a queue outside that cycle.",
+            ),
+            Some(_) => (
+                " They have no route.",
+                "Declare their target and bind it, or correct the exchange and the routing key.",
+            ),
+            None => (
+                "",
+                "Check that the dead-letter exchange routes them to queues that are up and have \
+                 room.",
+            ),
+        };
+        let letters = count(flow.counts.dead, "dead letter");
+        let problem = format!("Its targets have not confirmed {letters}.{why}");
+        findings.push(Cause::DeadLettersWaiting.finding(problem, advice));
     }
 }
 

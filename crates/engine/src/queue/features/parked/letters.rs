@@ -14,7 +14,10 @@ use crate::limits::{
     DEAD_LETTER_RETRY_MS, DEAD_LETTER_STEP_MESSAGES, DEAD_LETTERS_SENT_BYTES_MAX,
     DEAD_LETTERS_SENT_MAX, LETTER_OVERDUE_MS, LETTER_RETRY_MIN_MS, LETTERS_HELD_MAX,
 };
+use crate::queue::features::moves::Serials;
 use crate::queue::stats::Amount;
+use crate::queue::storage::log::OpLog;
+use crate::record::send_id::MoveNumber;
 use crate::time::Timestamp;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,6 +29,7 @@ pub(super) struct Letters {
     by_position: BTreeMap<Seq, Letter>,
     /// The number of letters so far, which ranks the next one.
     n_ranked: u64,
+    serials: Serials,
     /// The letters in flight that limit further new ones.
     window: Amount,
     /// The limit on the bytes of the window and of each lane, once the memory limit is known.
@@ -57,6 +61,8 @@ pub(super) struct Letters {
 #[derive(Debug, Default)]
 struct Letter {
     rank: u64,
+    /// `None` while no target can have it.
+    serial: Option<u64>,
     bytes: u64,
     /// The number of lanes that hold it or wait for its confirm.
     n_lanes: u32,
@@ -290,6 +296,29 @@ impl Letters {
         self.find_hand_out(position).is_some_and(|at| self.routing[at].lane.is_some())
     }
 
+    /// Returns the number of a letter that was handed out.
+    pub(super) fn number(
+        &mut self,
+        position: Seq,
+        log: &OpLog,
+        now: Timestamp,
+    ) -> Option<MoveNumber> {
+        let letter = self.by_position.get_mut(&position)?;
+        let serial = *letter.serial.get_or_insert_with(|| self.serials.begin());
+        Some(self.serials.number(serial, log, now))
+    }
+
+    /// Ends the serial of a letter that now waits, unless another target may have it. Otherwise the
+    /// targets of all later letters would have to remember those for as long as it waits.
+    fn set_aside(&mut self, position: Seq) {
+        if let Some(letter) = self.by_position.get_mut(&position)
+            && letter.n_lanes <= 1
+            && !letter.is_answered
+        {
+            self.serials.end(letter.serial.take());
+        }
+    }
+
     /// Returns the targets to which a letter is published now. It is held for the others.
     pub(super) fn admit(
         &mut self,
@@ -310,6 +339,9 @@ impl Letters {
             None => {
                 let is_sent = |target: &&LetterTarget| self.admit_new(position, **target);
                 admitted.extend(targets.iter().filter(is_sent).map(|target| target.queue));
+                if admitted.is_empty() {
+                    self.set_aside(position);
+                }
             }
         }
         admitted
@@ -345,6 +377,7 @@ impl Letters {
         lane.remove_sent(position);
         if target.is_some() {
             lane.held.insert(rank, position);
+            self.set_aside(position);
         } else if let Some(letter) = self.by_position.get_mut(&position) {
             letter.n_lanes -= 1;
         }
@@ -437,6 +470,7 @@ impl Letters {
                 if !lane.is_paused {
                     self.resumes.insert((now.plus(lane.pause()), id));
                 }
+                self.set_aside(position);
             }
             (Some(letter), LetterAnswer::Accepted | LetterAnswer::Dropped(_)) => {
                 if let LetterAnswer::Dropped(cause) = answer {
@@ -468,6 +502,7 @@ impl Letters {
         letter.leave(&mut self.window);
         self.retries.insert(letter.rank, position);
         self.retry_at.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
+        self.set_aside(position);
         self.end_unreported_routing(position);
     }
 
@@ -478,6 +513,7 @@ impl Letters {
         {
             letter.leave(&mut self.window);
             self.retries.remove(&letter.rank);
+            self.serials.end(letter.serial);
             if letter.is_retry {
                 // Retries continue without a pause for as long as they succeed.
                 self.n_retries_due = (self.n_retries_due + 1).min(self.retries.len());

@@ -9,12 +9,13 @@
 //!   session states: their number, each as in the session state op
 //!   send ids: their number, each: sender, key, term, serial, time of its last use
 //!   references of a stream: see `features::stream::references`
+//!   runs of moves: their number, each: as a send id, then epoch and length
 //! ```
 
 use crate::annotation::Reason;
 use crate::ids::Seq;
 use crate::queue::features::groups::sessions::states::SessionStates;
-use crate::queue::features::repeats::Repeats;
+use crate::queue::features::repeats::{IdKind, Repeats};
 use crate::queue::features::stream::references::References;
 use crate::queue::storage::ops::encode::{
     read_amended, read_message_reason, write_amended, write_message_reason,
@@ -31,6 +32,8 @@ const SESSION_STATES: u8 = 5;
 const SEND_IDS: u8 = 6;
 /// From feature level 3 on.
 const REFERENCES: u8 = 7;
+/// From feature level 4 on, like the ids of moves themselves.
+const MOVES: u8 = 8;
 
 /// The decoded parts of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,8 +89,9 @@ impl Parts {
             !inherited_failures.is_empty(),
             !amended.is_empty(),
             !session_states.is_empty(),
-            !repeats.is_empty(),
+            repeats.has(IdKind::Client),
             !references.is_empty(),
+            repeats.has(IdKind::Move),
         ];
         put_varint(out, has.into_iter().map(u64::from).sum());
         if !reasons.is_empty() {
@@ -116,13 +120,17 @@ impl Parts {
             out.push(SESSION_STATES);
             session_states.write(out);
         }
-        if !repeats.is_empty() {
+        if repeats.has(IdKind::Client) {
             out.push(SEND_IDS);
-            repeats.write(out);
+            repeats.write(IdKind::Client, out);
         }
         if !references.is_empty() {
             out.push(REFERENCES);
             references.write(out);
+        }
+        if repeats.has(IdKind::Move) {
+            out.push(MOVES);
+            repeats.write(IdKind::Move, out);
         }
     }
 
@@ -147,8 +155,9 @@ impl Parts {
                     parts.amended = amended.collect::<Result<_, _>>()?;
                 }
                 SESSION_STATES => parts.session_states = SessionStates::read(reader)?,
-                SEND_IDS => parts.repeats = Repeats::read(reader)?,
+                SEND_IDS => parts.repeats.read(IdKind::Client, reader)?,
                 REFERENCES => parts.references = References::read(reader)?,
+                MOVES => parts.repeats.read(IdKind::Move, reader)?,
                 _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
             }
         }

@@ -25,41 +25,6 @@ pub(super) struct KnownFault {
 
 pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
-        fault: "A message that a worker has published again is taken for a dead-letter cycle.",
-        symptoms: &["wrongly as DeadLetterCycle", "keeps dead letters"],
-        after: Some(Milestone::Retry),
-        needs: &["Retry"],
-        case: "2:Chained,Expiry,MirroredAllQueue,QuorumQueue,Retry",
-    },
-    KnownFault {
-        fault: "A commit that fails has acknowledged its deliveries.",
-        symptoms: &["H2: a failed commit has removed"],
-        after: None,
-        needs: &["Workers"],
-        case: "5:MirroredAllQueue,QuorumQueue,Refuses,UnreplicatedQueue,Workers",
-    },
-    KnownFault {
-        fault: "A commit that fails has published some of its messages.",
-        symptoms: &["H2: a failed commit has published"],
-        after: None,
-        needs: &["Transactions", "Workers"],
-        case: "4:Burst,MirroredAllQueue,QuorumQueue,Refuses,Workers",
-    },
-    KnownFault {
-        fault: "During an alarm, a worker whose session has a sender cannot commit its acks.",
-        symptoms: &["P2: a worker that only settles waits for permission"],
-        after: None,
-        needs: &["Alarm"],
-        case: "1:Alarm,Amqp10",
-    },
-    KnownFault {
-        fault: "An AMQP 1.0 link that attaches right behind its login may publish during an alarm.",
-        symptoms: &["messages of Amqp10 are stored during an alarm"],
-        after: None,
-        needs: &["IgnoreWindows"],
-        case: "2:Alarm,Amqp10,IgnoreWindows",
-    },
-    KnownFault {
         fault: "A purge that its client has given up removes later messages.",
         symptoms: &["was confirmed and is lost", "report too few messages"],
         after: Some(Milestone::PurgeAbandoned),
@@ -142,13 +107,6 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         after: Some(Milestone::Drop(DropCause::QueueDeleted)),
         needs: &["SmallBudget"],
         case: "1798673462763:Bodies,OneNode,Paging,Redeclare,Retry,SmallBudget,SmallLimits,SmallWindow:77,78,79,83,84,85,86,88,89,90,93",
-    },
-    KnownFault {
-        fault: "After a crash, an idle node keeps the memory of messages that are gone.",
-        symptoms: &["bytes for Messages"],
-        after: Some(Milestone::Crash),
-        needs: &["Bodies"],
-        case: "1460:Bodies,Burst,Expiry,MirroredAllQueue,MirroredTwoQueue,MoreNodes,Paging,PauseNodes,PowerCut,QuorumQueue,ServiceBus,SmallLimits,StrandQueue:30,63,65,66,76,89",
     },
     KnownFault {
         fault: "The preview of a change does not count the messages that wait for a retry.",

@@ -19,8 +19,8 @@ use self::drops::{Drops, Report};
 use self::message::{Arrival, Fate, Message};
 pub(super) use self::message::{Hold, Publication};
 use super::plan::{
-    Bounds, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, LARGE_BODY_BYTES, N_GROUPS, NUMBER_DIGITS,
-    Plan, VISIBILITY_MS,
+    Bounds, DEAD, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, LARGE_BODY_BYTES, N_GROUPS,
+    NUMBER_DIGITS, Plan, VISIBILITY_MS,
 };
 use crate::testing::World;
 
@@ -161,8 +161,6 @@ impl Ledger {
         sent: Publication,
         is_routed: impl Fn(Target, usize) -> bool,
     ) -> usize {
-        let may_be_interrupted =
-            self.now <= self.disturbed_until.max(self.mover_changed_at + MOVED_AFTER_MS);
         let mut fates: Vec<Fate> = Vec::new();
         for queue in 0..self.queues.len() {
             let previous =
@@ -176,7 +174,6 @@ impl Ledger {
             let mut fate =
                 Fate { arrival, is_promised: is_routed(sent.target, queue), ..Fate::default() };
             fate.may_lack_queue = !is_routed(Target::Queue(queue), queue);
-            fate.may_repeat = fate.is_moved() && may_be_interrupted;
             fates.push(fate);
         }
         self.messages.push(Message {
@@ -185,9 +182,14 @@ impl Ledger {
             outcome: Outcome::Open,
             is_repeated: false,
             may_time_out: false,
+            may_be_recounted: false,
             fates,
         });
-        self.messages.len() - 1
+        let number = self.messages.len() - 1;
+        if self.now <= self.disturbed_until.max(self.mover_changed_at + MOVED_AFTER_MS) {
+            self.interrupt_moves(number);
+        }
+        number
     }
 
     pub(super) fn is_delayed(&self, target: Target) -> bool {
@@ -502,8 +504,19 @@ impl Ledger {
     }
 
     /// Records a delivery from the dead-letter queue.
-    pub(super) fn died(&mut self, (queue, number): (usize, usize)) {
+    pub(super) fn died(&mut self, (queue, number): (usize, usize), is_redelivered: bool) {
         let message = &mut self.messages[number];
+        let fate = &mut message.fates[queue];
+        if !is_redelivered {
+            let is_excused = fate.may_repeat
+                || fate.may_leave_twice
+                || self.queues[queue].is_unclean
+                || self.queues[DEAD].is_unclean;
+            let name = &self.plan.queues[queue].name;
+            let is_first = fate.dead_as_new_at.is_none();
+            assert!(is_first || is_excused, "D8: {name} dead-letters {number} twice");
+            fate.dead_as_new_at.get_or_insert(self.now);
+        }
         message.fates[queue].is_dead = true;
         message.check_is_not_withdrawn(number);
     }
@@ -645,8 +658,10 @@ impl Ledger {
         for message in &mut self.messages {
             let fate = &mut message.fates[queue];
             fate.was_promised |= std::mem::take(&mut fate.is_promised);
-            fate.may_repeat |= message.is_repeated;
+            // The next queue of this name does not know the moves that this one has had.
+            fate.may_repeat |= message.is_repeated || fate.is_moved();
         }
+        (0..self.messages.len()).for_each(|number| self.pass_on_repeats(number));
     }
 
     /// Notes the time in those of the chosen messages that may have reached a queue.
@@ -691,8 +706,41 @@ impl Ledger {
     /// queue that moves it.
     pub(super) fn moves_interrupted(&mut self) {
         self.mover_changed_at = self.now;
-        for fate in self.messages.iter_mut().flat_map(|message| &mut message.fates) {
-            fate.may_repeat |= fate.is_moved();
+        (0..self.messages.len()).for_each(|number| self.interrupt_moves(number));
+    }
+
+    /// From feature level 4 on a target recognises the repeat, unless it has refused the message.
+    fn interrupt_moves(&mut self, number: usize) {
+        self.messages[number].may_be_recounted = true;
+        let has_ids = self.plan.operator.raises_level_at.is_none();
+        for (fate, plan) in self.messages[number].fates.iter_mut().zip(&self.plan.queues) {
+            fate.may_repeat |= fate.is_moved() && !has_ids;
+            fate.may_leave_twice |= !has_ids || plan.has(Feature::DeadLettersRefused);
+        }
+        self.pass_on_repeats(number);
+    }
+
+    /// A message that may be in a queue twice may be dead-lettered twice.
+    fn pass_on_repeats(&mut self, number: usize) {
+        let fates = &mut self.messages[number].fates;
+        for queue in 0..fates.len() {
+            let Some(previous) = self.plan.previous(queue) else { continue };
+            let Fate { may_repeat, may_leave_twice, .. } = fates[previous];
+            fates[queue].may_repeat |= fates[queue].arrival == Arrival::DeadLettered
+                && (may_repeat || may_leave_twice || self.queues[previous].is_unclean);
+        }
+    }
+
+    /// Ends the excuses for a crash. It can undo the unconfirmed publish to an exchange that has
+    /// passed the message on already.
+    pub(super) fn crash_recorded(&mut self) {
+        for number in 0..self.messages.len() {
+            let Message { outcome, fates, .. } = &mut self.messages[number];
+            for fate in fates {
+                fate.may_repeat |=
+                    fate.arrival == Arrival::Delayed && *outcome != Outcome::Confirmed;
+            }
+            self.pass_on_repeats(number);
         }
     }
 
@@ -759,13 +807,22 @@ impl Ledger {
         for message in self.messages.iter_mut().filter(|it| it.outcome != Outcome::Confirmed) {
             let fate = &mut message.fates[queue];
             fate.may_repeat |= is_replicated || fate.delivered_at.is_some();
+            fate.may_leave_twice = true;
         }
     }
 
-    /// A queue other than a stream delivers a delayed message before it has fsynced it. If a crash
-    /// undoes the writes since `synced_at`, the message is released again, and needs its route.
+    /// A queue other than a stream delivers or passes on a moved message before it has fsynced it.
+    /// If a crash undoes the writes since `synced_at`, the message is moved again, and a delayed
+    /// one needs its route.
     pub(super) fn releases_lost(&mut self, queue: usize, synced_at: u64) {
+        if queue == DEAD {
+            for fate in self.messages.iter_mut().flat_map(|message| &mut message.fates) {
+                fate.may_leave_twice |= fate.dead_as_new_at >= Some(synced_at);
+            }
+        }
         for fate in self.fates(queue) {
+            fate.may_repeat |= fate.is_moved() && fate.delivered_at >= Some(synced_at);
+            fate.may_leave_twice |= fate.is_moved();
             if fate.arrival == Arrival::Delayed && fate.delivered_at >= Some(synced_at) {
                 fate.may_be_released_again = true;
                 fate.is_promised &= !fate.has_lost_route;
@@ -781,7 +838,10 @@ impl Ledger {
         for message in self.messages.iter_mut().filter(|message| is_lost(message)) {
             let fate = &mut message.fates[queue];
             fate.is_promised = false;
-            fate.may_repeat |= message.outcome != Outcome::Confirmed;
+            fate.may_repeat |= message.outcome != Outcome::Confirmed || fate.is_moved();
+            if queue == DEAD {
+                message.fates.iter_mut().for_each(|fate| fate.may_leave_twice = true);
+            }
         }
     }
 
@@ -800,6 +860,7 @@ impl Ledger {
 
     pub(super) fn promoted_unclean(&mut self, queue: usize) {
         self.queues[queue].is_unclean = true;
+        (0..self.messages.len()).for_each(|number| self.pass_on_repeats(number));
     }
 }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::metadata::NodeRole;
 use leveret_frontend::memory::MemoryLimits;
 use rand::Rng;
@@ -125,6 +126,8 @@ pub(super) enum Succession {
 pub(super) struct Operator {
     /// The step before which the feature level rises, if the run starts below the highest.
     pub(super) raises_level_at: Option<usize>,
+    /// The level at which such a run starts.
+    pub(super) low_level: FeatureLevel,
     /// Whether a classic queue may become a quorum queue, and back.
     pub(super) changes_types: bool,
     /// Whether it compares the preview of a change with the outcome, after the faults.
@@ -173,7 +176,8 @@ impl Plan {
         let mut draws = Draws::new(case);
         let is_one_node = draw_one_node(&mut draws);
         let themes = Themes::draw(&mut draws);
-        let raises_level_at = draw_level_rise(&mut draws);
+        let raises_level_at = draws.option("LevelRise", 0.08).map(|mut it| it.random_range(0..40));
+        let low_level = raises_level_at.map_or(FeatureLevel::V2, |_| draw_low_level(&mut draws));
         let roles = if is_one_node { vec![NodeRole::Data] } else { draw_roles(&mut draws) };
         let exchanges = exchanges::draw(&mut draws);
         let mut shared = queues::draw_shared(&mut draws);
@@ -181,6 +185,7 @@ impl Plan {
         let faults = Faults::draw(themes, &mut draws);
         let operator = Operator {
             raises_level_at,
+            low_level,
             changes_types: faults.mix.has(Fault::ChangeQueue) && draws.flag("ChangeTypes", 0.75),
             checks_preview: draws.flag("Preview", 0.15),
             replaces_nodes: themes.replaces_nodes,
@@ -315,11 +320,13 @@ fn draw_one_node(draws: &mut Draws<'_>) -> bool {
 }
 
 /// The run then starts at level 2, because earlier levels lack fixes on which the invariants rely.
-fn draw_level_rise(draws: &mut Draws<'_>) -> Option<usize> {
-    let step = draws.option("LevelRise", 0.08)?.random_range(0..40);
+fn draw_low_level(draws: &mut Draws<'_>) -> FeatureLevel {
+    if draws.flag("FromLevel3", 0.5) {
+        return FeatureLevel::V3;
+    }
     // These exist from level 3 on.
     draws.exclude(&["ForwardedExchange", "Stream", "StreamGroups", "Devices"]);
-    Some(step)
+    FeatureLevel::V2
 }
 
 fn draw_roles(draws: &mut Draws<'_>) -> Vec<NodeRole> {

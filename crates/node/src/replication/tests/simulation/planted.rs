@@ -3,6 +3,7 @@
 //! To save time, a search skips the seeds whose plan cannot show its bug.
 
 use leveret_cluster::bugs::{Bug, Regression};
+use leveret_cluster::metadata::FeatureLevel;
 
 use super::actions::Action;
 use super::case::Case;
@@ -99,6 +100,7 @@ fn planted_bugs_that_no_fault_excuses_are_found() {
     let mut missed: Vec<(Regression, &[&str])> = vec![
         (Regression::ReplicasStayLost, &["regain its replicas"]),
         (Regression::DelayedMessageRepeats, &["D4", "after its ack"]),
+        (Regression::MovesHaveNoIds, &["D4", "twice"]),
         (Regression::ResetDropsAcks, &["after its ack"]),
         (Regression::ShortOutageRefuses, &["is refused"]),
         (Regression::TrustsRestoredLog, &["D1"]),
@@ -162,6 +164,7 @@ fn repeat_of_an_mqtt_message_below_feature_level_3_is_found() {
     assert!(is_found("level 2", &["Q1: QoS 2"], None, |case| {
         let mut plan = Plan::of(case);
         plan.operator.raises_level_at = Some(usize::MAX);
+        plan.operator.low_level = FeatureLevel::V2;
         plan.clients
             .has_devices
             .then(|| simulate_with(case, plan.clone(), &plan, false).violation)?
@@ -192,6 +195,13 @@ fn options_for(fault: Regression) -> Option<&'static str> {
     match fault {
         Regression::ForgetsPositions => Some("Burst,Restart,UnreplicatedQueue"),
         Regression::LaterClockWins => Some("DropsLetters,Expiry,PowerCut,SkewClock"),
+        Regression::SnapshotDropsBindings => {
+            Some("DirectExchange,FanoutExchange,LoseRaft,QuorumQueue,RaftSnapshots,Redeclare")
+        }
+        Regression::MajorityCannotElect => Some("Crash,Isolate,LongFaults,MoreNodes,QuorumQueue"),
+        Regression::RemembersRefusedKey => {
+            Some("DeduplicationExchange,Refuses,Repeat,UnreplicatedQueue")
+        }
         _ => None,
     }
 }
@@ -271,6 +281,9 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
         Regression::ShortOutageRefuses => has_fault(plan, CRASHING),
         Regression::DelayedMessageRepeats => {
             is_calm && plan.exchanges.iter().any(|it| it.kind == ExchangeKind::Delayed)
+        }
+        Regression::MovesHaveNoIds => {
+            has_fault(plan, CRASHING) && has_queue(plan, |it| it.has(Feature::DropsHead))
         }
         Regression::ResetFailsDeliveries | Regression::ResetDropsAcks => resets,
         Regression::PurgeRepeats => resets && does(Action::Purge),

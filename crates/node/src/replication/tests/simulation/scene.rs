@@ -50,8 +50,10 @@ impl Scene {
     /// `believed` plan, which differs only where a test plants a bug.
     pub(super) fn new(plan: Plan, believed: &Plan, seed: u64, traces: bool) -> Self {
         Limits::set(|limits| *limits = plan.resources.limits);
-        let level =
-            plan.operator.raises_level_at.map_or(FeatureLevel::SUPPORTED, |_| FeatureLevel::V2);
+        let level = plan
+            .operator
+            .raises_level_at
+            .map_or(FeatureLevel::SUPPORTED, |_| plan.operator.low_level);
         let mut world = World::at_level(&plan.roles, seed, level);
         (world.traces, world.reclaims, world.reports_health) =
             (traces, true, plan.faults.pause_nodes);

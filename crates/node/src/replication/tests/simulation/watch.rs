@@ -361,6 +361,7 @@ impl Watch {
                 scene.ledger.memory_lost(queue, *until);
             }
         }
+        scene.ledger.crash_recorded();
     }
 
     /// Records what is lost now that a node has crashed or is fenced: its non-durable queues, and

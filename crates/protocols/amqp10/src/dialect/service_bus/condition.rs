@@ -69,7 +69,10 @@ impl From<LookupError> for Box<Fault> {
             | LookupError::SeveralPriorities
             | LookupError::Stream(_)
             | LookupError::NoDeadLetterExchange => NOT_ALLOWED,
-            LookupError::NotFound(_) | LookupError::Locked(_) => MESSAGE_NOT_FOUND,
+            LookupError::NotFound(_) | LookupError::NotScheduled(_) | LookupError::Locked(_) => {
+                MESSAGE_NOT_FOUND
+            }
+            LookupError::Full => RESOURCE_LIMIT_EXCEEDED,
             LookupError::LockLost(_) => MESSAGE_LOCK_LOST,
             LookupError::TooManyNumbers
             | LookupError::TooLarge

@@ -49,7 +49,18 @@ pub(crate) enum Lock {
     Deferred { number: u64, holder: u64 },
 }
 
+/// Returns the holder of deferred messages in a queue without sessions. It names the queue, because
+/// a new leader knows no locks, and would settle its own message for the token of another queue.
+pub(crate) fn holder_in(queue: QueueId, random: u64) -> u64 {
+    random << u32::BITS | u64::from(queue.0 as u32)
+}
+
 impl LockToken {
+    /// Returns whether [`holder_in`] has made its holder for another queue.
+    pub(crate) fn is_of_other_queue(self, queue: QueueId) -> bool {
+        matches!(self.lock(), Lock::Deferred { holder, .. } if holder as u32 != queue.0 as u32)
+    }
+
     pub(crate) fn of_deferred(number: u64, holder: u64) -> Self {
         Self { holder, number }
     }

@@ -6,6 +6,7 @@ use leveret_amqp10::condition::NOT_ALLOWED;
 use leveret_amqp10::{Attach, MapBuf, Role, Value};
 use leveret_codec::Table;
 use leveret_frontend::subscriber::SessionLock;
+use leveret_model::exchange::rules;
 use leveret_model::{BrokerError, QueueKind, QueueMeta};
 use leveret_service_bus::{Address, Entity, Right, SubQueue, path_of};
 
@@ -135,7 +136,14 @@ fn place_of(entity: &Entity, address: &Address<'_>) -> Place {
         Entity::Topic(topic) => topic.has_rules(),
         Entity::EmptyQueue(_) => false,
     };
-    Place { name: Arc::clone(name), kind, can_schedule, may_have_sessions }
+    let detects_duplicates = match entity {
+        Entity::Queue(queue) => {
+            queue.effective_settings(Default::default()).deduplicates_message_id
+        }
+        Entity::Topic(topic) => rules::deduplicates(&topic.arguments),
+        Entity::EmptyQueue(_) => false,
+    };
+    Place { name: Arc::clone(name), kind, can_schedule, may_have_sessions, detects_duplicates }
 }
 
 fn to_request_node(role: Role, node: RequestNode) -> LinkPlan {

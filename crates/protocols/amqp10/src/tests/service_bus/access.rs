@@ -111,3 +111,15 @@ fn disabled_entity_refuses_links_and_requests() {
         assert_eq!(ask_for(&mut world, operation), ["403 com.microsoft:entity-disabled"]);
     }
 }
+
+#[test]
+fn commit_into_a_disabled_entity_fails() {
+    let mut world = with_token();
+    world.attach_coordinator();
+    world.attach(&sender(TO_QUEUE, Some("q")));
+    let id = world.begin();
+    world.send_in(&id, TO_QUEUE, &message(&Head::default(), b"a"));
+    update(&mut world, &Description { status: Status::SendDisabled, ..Description::default() });
+    assert_eq!(world.commit(&id), ["0..=0 rejected com.microsoft:entity-disabled"]);
+    assert_eq!(counts(&world), (0, 0));
+}

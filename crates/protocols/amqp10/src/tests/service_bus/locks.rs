@@ -5,6 +5,7 @@ use leveret_frontend::subscriber::{DETACHED_LOCK_BYTES, FORMER_CONSUMER_BYTES};
 use leveret_model::ConnectionId;
 
 use super::*;
+use crate::dialect::service_bus::locks::{LockToken, holder_in};
 use crate::{Connection, Transport};
 
 const LOST: [&str; 1] = ["410 com.microsoft:message-lock-lost"];
@@ -143,4 +144,18 @@ fn lock_without_a_lock_duration_outlasts_its_link_but_not_its_connection() {
     assert!(world.node.contents().contains(&("plain".to_owned(), 0, 1)));
     reconnect(&mut world);
     assert!(world.node.contents().contains(&("plain".to_owned(), 1, 0)));
+}
+
+#[test]
+fn token_of_a_deferred_message_settles_none_in_another_queue() {
+    let mut world = with_locks(1);
+    let deferral = leveret_amqp10::Modified { undeliverable_here: true, ..Default::default() };
+    world.put(outcome(1, DeliveryState::Modified(deferral)));
+    attach_pair(&mut world, MANAGEMENT, "q/$management");
+    world.take_frames();
+    let own = world.node.topology().queue("/", "q").unwrap().id;
+    let token_in = |queue| LockToken::of_deferred(1, holder_in(queue, 7)).to_uuid();
+    let foreign = token_in(leveret_model::QueueId(own.0 + 1));
+    assert_eq!(complete(&mut world, &[foreign]), ["410 com.microsoft:message-lock-lost"]);
+    assert_eq!(complete(&mut world, &[token_in(own)]), ["200"]);
 }

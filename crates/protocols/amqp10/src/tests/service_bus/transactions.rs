@@ -55,28 +55,10 @@ fn completion(token: [u8; 16]) -> MapBuf {
     })
 }
 
-/// Returns what `read` finds in the body of a response.
-fn in_response<T>(
-    world: &mut World,
-    key: &str,
-    read: impl Fn(Value<'_>) -> Option<T>,
-) -> Option<T> {
-    let frames = world.take_frames();
-    frames.iter().find_map(|(_, frame)| read(message_in(frame)?.body.value()?.as_map()?.get(key)?))
-}
-
 /// Schedules a message on `q` for a minute after the start, and returns its number.
 fn schedule_in(world: &mut World, id: &[u8]) -> i64 {
-    let due = Value::Timestamp((START_S as i64 + 60) * 1000);
-    let annotations = MapBuf::new(|map| map.entry("x-opt-scheduled-enqueue-time", due));
-    let scheduled = message(&Head { annotations: annotations.view(), ..Head::default() }, b"s");
-    let entry = MapBuf::new(|map| map.string_entry("message", Value::Binary(&scheduled)));
-    let body = MapBuf::new(|map| {
-        map.string("messages");
-        map.list(|list| list.value(entry.view()));
-    });
-    ask_in(world, id, "schedule-message", &body);
-    in_response(world, "sequence-numbers", |numbers| numbers.as_items()?.next()?.as_i64()).unwrap()
+    ask_in(world, id, "schedule-message", &scheduling("m"));
+    first_number(world)
 }
 
 #[test]
@@ -204,19 +186,14 @@ fn dead_lettering_waits_for_the_commit() {
 
 #[test]
 fn scheduling_and_cancelling_wait_for_the_commit() {
-    for (keeps_schedule, keeps_cancel, n_due) in
-        [(false, false, 0), (true, false, 1), (true, true, 0)]
-    {
+    for (keeps_cancel, n_due) in [(false, 1), (true, 0)] {
         let (mut world, token) = relay();
         complete(&mut world, &[token]);
         let id = world.begin();
         let number = schedule_in(&mut world, &id);
-        world.discharge(&id, !keeps_schedule);
+        world.discharge(&id, false);
         let id = world.begin();
-        let body = MapBuf::new(|map| {
-            map.string("sequence-numbers");
-            map.array(|array| array.long(number));
-        });
+        let body = naming(&[number]);
         assert_eq!(manage_in(&mut world, &id, "cancel-scheduled-message", &body), ["200"]);
         world.discharge(&id, !keeps_cancel);
         assert_eq!(world.responses(), [ACCEPTED]);
@@ -224,6 +201,36 @@ fn scheduling_and_cancelling_wait_for_the_commit() {
         world.pass(61_000);
         assert_eq!(counts(&world).0, n_due);
     }
+}
+
+#[test]
+fn cancellation_in_a_transaction_needs_a_message_that_is_stored_or_its_own() {
+    let (mut world, _) = relay();
+    let id = world.begin();
+    let rolled_back = naming(&[schedule_in(&mut world, &id)]);
+    world.roll_back(&id);
+    let id = world.begin();
+    assert_eq!(manage_in(&mut world, &id, "cancel-scheduled-message", &rolled_back), [NOT_FOUND]);
+    let id = world.begin();
+    let own = naming(&[schedule_in(&mut world, &id)]);
+    assert_eq!(manage_in(&mut world, &id, "cancel-scheduled-message", &own), ["200"]);
+    assert_eq!(world.commit(&id), [ACCEPTED]);
+    manage(&mut world, "cancel-scheduled-message", &own);
+    assert_eq!(answers(&mut world), [NOT_FOUND]);
+}
+
+#[test]
+fn commit_needs_the_tokens_of_its_senders() {
+    let mut world = without_token();
+    put_token(&mut world, &token(&key("guest"), "q", 5), "q");
+    world.attach_coordinator();
+    world.attach(&sender(TO_QUEUE, Some("q")));
+    let id = world.begin();
+    assert_eq!(world.send_in(&id, TO_QUEUE, &text("a")), [STAGED]);
+    world.pass(5000);
+    world.take_frames();
+    assert_eq!(world.commit(&id), ["0..=0 rejected amqp:unauthorized-access"]);
+    assert_eq!(counts(&world), (0, 0));
 }
 
 #[test]
@@ -275,7 +282,7 @@ fn requests_beyond_the_size_fail_the_commit() {
     let (id, padding) = (world.begin(), vec![0; 2_000_000]);
     let body = MapBuf::new(|map| {
         map.string("sequence-numbers");
-        map.array(|array| array.long(1));
+        map.array(|_| {});
         map.string_entry("padding", Value::Binary(&padding));
     });
     for _ in 0..TRANSACTION_BYTES_MAX / padding.len() {

@@ -86,8 +86,12 @@ impl Drops {
             is_addressed && is_justified
         };
         let n_messages = causes.messages.len();
+        let has_many = |report: usize, number: usize| {
+            let is_move = self.at_exchanges[report].1 == DropCause::DelayedUnroutable;
+            may_repeat(number) || is_move && causes.messages[number].may_be_recounted
+        };
         let single = (0..self.at_exchanges.len())
-            .filter(|report| !(0..n_messages).any(|n| may_repeat(n) && fits(*report, n)));
+            .filter(|report| !(0..n_messages).any(|n| has_many(*report, n) && fits(*report, n)));
         match first_unmatched(single, n_messages, fits) {
             Some(report) => {
                 let (_, cause) = self.at_exchanges[report];

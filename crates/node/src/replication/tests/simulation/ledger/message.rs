@@ -24,6 +24,8 @@ pub(super) struct Message {
     pub(super) is_repeated: bool,
     /// Whether it was open while a queue that it may reach had been unavailable for a minute.
     pub(super) may_time_out: bool,
+    /// Whether a fault may have interrupted a move of it, whose drop is then counted again.
+    pub(super) may_be_recounted: bool,
     /// Its fate in each queue.
     pub(super) fates: Vec<Fate>,
 }
@@ -54,6 +56,8 @@ pub(super) struct Fate {
     pub(super) gone_at: Option<u64>,
     /// Whether it may be enqueued a second time.
     pub(super) may_repeat: bool,
+    /// Whether its one copy may reach the next queue twice.
+    pub(super) may_leave_twice: bool,
     /// Whether a purge may have removed it, and whether that purge may not have counted it.
     pub(super) may_be_purged: bool,
     pub(super) may_be_uncounted: bool,
@@ -82,6 +86,8 @@ pub(super) struct Fate {
     pub(super) is_rejected: bool,
     /// Whether it has come out of the dead-letter queue.
     pub(super) is_dead: bool,
+    /// The time at which it first did so without `redelivered`.
+    pub(super) dead_as_new_at: Option<u64>,
     pub(super) n_deliveries: u32,
     /// Whether a consumer has annotated it, and whether one has rejected it without doing so.
     pub(super) is_annotated: bool,
@@ -121,7 +127,7 @@ impl Message {
 }
 
 impl Fate {
-    /// Returns whether the broker moves the message to the queue, which a fault may repeat.
+    /// Returns whether the broker moves the message to the queue.
     pub(super) fn is_moved(&self) -> bool {
         matches!(self.arrival, Arrival::Delayed | Arrival::DeadLettered)
     }

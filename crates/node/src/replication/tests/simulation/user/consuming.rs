@@ -443,7 +443,7 @@ fn check_deaths((last, number): (usize, usize), delivery: &Delivery, scene: &Sce
 fn check_dead_letter(number: usize, delivery: &Delivery, scene: &mut Scene) {
     let source = scene.plan.index_of(&delivery.key).expect("D2: a dead letter has an unknown key");
     let death = check_deaths((source, number), delivery, scene);
-    scene.ledger.died((source, number));
+    scene.ledger.died((source, number), delivery.is_redelivered);
     scene.reach(Milestone::DeadLetter(death));
     let reason = delivery.headers.get("x-dead-letter-reason").and_then(Value::as_str);
     if let Some(reason) = reason {
