@@ -381,7 +381,8 @@ fn report_held(source: &QueueCell, exchange: &str, cause: DropCause, now: Timest
     if !queue.note_held_letter(cause, now) {
         return;
     }
-    let (vhost, name) = (Arc::clone(queue.vhost()), Arc::clone(queue.name()));
+    let vhost = Arc::clone(queue.vhost());
+    let name = Arc::clone(queue.name());
     drop(queue);
     let why = match cause {
         DropCause::DeadLetterCycle => "their route is a cycle",

@@ -18,7 +18,6 @@ use crate::channel::Channel;
 use crate::dialect::Dialect;
 use crate::fault::{Fault, Handled, Scope};
 use crate::limits::DELETED_DETACH_MS;
-use crate::link::Identity;
 use crate::link::QueueFeed;
 use crate::session::{Amqp10Session, on_orphan};
 use crate::shared::{Context, Shared, channel_of};
@@ -117,9 +116,12 @@ impl Sessions {
             && let Ok(work) = transactions.find(id)
         {
             work.begin_transfer();
-            let identity = session.filter(|_| bus.is_some()).and_then(|it| it.identity_at(handle));
-            for address in identity.into_iter().flat_map(Identity::token_addresses) {
-                work.note_address(address, client, &*cx.broker);
+            if bus.is_some()
+                && let Some(identity) = session.and_then(|it| it.identity_at(handle))
+            {
+                for address in identity.token_addresses() {
+                    work.note_address(address, client, &*cx.broker);
+                }
             }
         }
     }

@@ -21,7 +21,7 @@ pub(super) enum CancelRun {
     Whole,
     /// A transaction checks the request.
     Search,
-    /// A commit applies it. Its messages are stored by now, so it must not fail any more.
+    /// A commit runs the request after it has stored its messages, when failing is too late.
     Removal,
 }
 
