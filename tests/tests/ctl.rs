@@ -127,6 +127,8 @@ fn failures_use_rabbitmqctl_exit_codes() {
         assert!(ended == code && error.contains(output_text), "{arguments:?}: {ended} {error}");
     }
     assert_eq!(ctl(&data, &["list_users"]), users, "the password and tags of guest are as before");
+    assert_ne!(exit_of(&["set_vhost_limits", r#"{"max-queues":1,"max-typos":1}"#]).0, 0);
+    assert!(!ctl(&data, &["list_vhost_limits", "-s"]).contains("max-queues"), "none is set");
     ctl(&data, &["authenticate_user", "guest", "guest"]);
     ctl(&data, &["-n", "leveret@localhost", "delete_user", "nobody"]);
 }

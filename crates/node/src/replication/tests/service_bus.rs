@@ -1,7 +1,7 @@
 //! Tests of Service Bus queues with the client on any node, through restarts and failovers.
 
 use leveret_engine::queue::lookup::{
-    DeferredSettlement, Found, Lookup, LookupError, State, enqueued_at, sequence_number,
+    DeferredSettlement, Demand, Found, Lookup, LookupError, State, enqueued_at, sequence_number,
 };
 use leveret_engine::view::Registry;
 use leveret_engine::{Command, QueueId, Settlement};
@@ -157,6 +157,19 @@ fn answered_change_survives_a_crash_of_the_leader_at_any_moment() {
         assert_eq!(answer(&mut world, &mut client), Ok(Found::Done));
         assert_eq!(peek(&mut world, 2, queue), [(2, State::Scheduled), (3, State::Scheduled)]);
     }
+}
+
+#[test]
+fn checks_for_room_have_a_limit_of_their_own() {
+    let (mut world, queue) = world_of(3);
+    [0, 1].into_iter().for_each(|machine| world.crash(machine, 0));
+    let mut client = client(&world, 2);
+    (0..256).for_each(|_| client.look_up(queue, lock(7)));
+    let check = || Lookup::CheckRoom(Demand::default());
+    (0..65_536).for_each(|_| client.look_up(queue, check()));
+    assert_eq!(client.found(), None);
+    client.look_up(queue, check());
+    assert_eq!(client.found(), Some(Err(LookupError::TooManyOpen)));
 }
 
 #[test]

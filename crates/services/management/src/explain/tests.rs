@@ -301,6 +301,20 @@ fn pause_replaces_the_findings_about_consumers_and_warns_of_drops() {
 }
 
 #[test]
+fn held_dead_letters_name_their_cause() {
+    let mut facts = healthy();
+    leader(&mut facts).flow.counts.dead = 2;
+    for (cause, text) in [
+        (None, "have not confirmed 2 dead letters"),
+        (Some(DropCause::DeadLetterCycle), "Their route is a cycle"),
+        (Some(DropCause::DeadLetterUnroutable), "They have no route"),
+    ] {
+        leader(&mut facts).troubles.held_letters = cause;
+        assert_finds(&facts, &[(Cause::DeadLettersWaiting, text)]);
+    }
+}
+
+#[test]
 fn lost_dead_letters_name_the_exchange_until_the_loss_is_old() {
     let mut facts = Facts { is_dead_letter_exchange_missing: true, ..healthy() };
     let target = DeadLetterTarget { exchange: "dlx".into(), routing_key: Some("key".into()) };
