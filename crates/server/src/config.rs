@@ -12,14 +12,14 @@ pub(crate) mod shovels;
 #[expect(deprecated, reason = "re-exports a released name")]
 pub use leveret_config::renamed::Notices;
 // The product uses `leveret_config::Config`, which has every key, instead of these.
-pub use leveret_config::renamed::{Auth, Config, Definitions, LdapAuth, Management, OAuth2};
+pub use leveret_config::renamed::{Amqp, Auth, Config, Definitions, LdapAuth, Management, OAuth2};
 pub use leveret_config::{
-    Amqp, AuthCache, BackendTls, ByteSize, CertLoginFrom, Cluster, ClusterRole, ClusterTls,
-    ConfigError, CrlCheck, DefaultQueueType, Events, Flags, HttpAuth, LdapBind, LdapQueries,
-    Limits, ListenerTls, Log, LogFormat, MemoryWatermark, MetricsAuthentication, Network,
-    NewLimits, NewPolicy, NewUser, NewVhosts, OAuthProvider, PasswordHashing, Permissions,
-    Prometheus, ResourceServer, Resources, SanLogin, SanType, Secret, ShovelSettings, Tls, Traces,
-    Verify, Webhook, values,
+    AuthCache, BackendTls, ByteSize, CertLoginFrom, Cluster, ClusterRole, ClusterTls, ConfigError,
+    CrlCheck, DefaultQueueType, Events, Flags, HttpAuth, LdapBind, LdapQueries, Limits,
+    ListenerTls, Log, LogFormat, MemoryWatermark, MetricsAuthentication, Network, NewLimits,
+    NewPolicy, NewUser, NewVhosts, OAuthProvider, PasswordHashing, Permissions, Prometheus,
+    ResourceServer, Resources, SanLogin, SanType, Secret, ShovelSettings, Tls, Traces, Verify,
+    Webhook, values,
 };
 pub(crate) use leveret_config::{
     aliases, amqp10, changes, data_files, data_location, definitions, files, formation, mqtt,

@@ -242,6 +242,7 @@ impl Server {
             context: Arc::clone(&serving.context),
             workers: serving.workers.clone(),
             secondaries: None,
+            tcp_keepalive: self.live.config.borrow().amqp.tcp_keepalive,
         }
     }
 

@@ -202,6 +202,10 @@ pub struct Amqp {
     /// Listen backlog in connections; the kernel caps it at `net.core.somaxconn`. Raise it if
     /// thousands of clients reconnect at once.
     pub backlog: u32,
+    /// Whether the kernel probes idle clients of every protocol, at the intervals of
+    /// `net.ipv4.tcp_keepalive_*`, and closes the connection of one that is gone. Set it if clients
+    /// turn heartbeats off.
+    pub tcp_keepalive: bool,
     /// Time in milliseconds to complete the AMQP handshake, after which the connection is closed.
     /// Lower it on untrusted networks.
     pub handshake_timeout: u64,
@@ -607,6 +611,7 @@ impl Default for Amqp {
             proxy_protocol: false,
             trusted_proxies: Vec::new(),
             backlog: 1024,
+            tcp_keepalive: false,
             handshake_timeout: 10_000,
             send_timeout: 30_000,
             heartbeat: 60,

@@ -3,10 +3,10 @@
 
 use crate::load::Validated;
 use crate::{
-    Amqp, AuthCache, BackendTls, ByteSize, Cluster, DefaultQueueType, Events, HttpAuth, LdapBind,
+    AuthCache, BackendTls, ByteSize, Cluster, DefaultQueueType, Events, HttpAuth, LdapBind,
     LdapQueries, LdapTls, Limits, ListenerTls, Log, Network, NewVhosts, OAuthProvider,
-    PasswordHashing, Permissions, Prometheus, ResourceServer, Resources, Secret, ShovelSettings,
-    Tls, Traces, network, values,
+    PasswordHashing, Permissions, Prometheus, ResourceServer, Resources, SanLogin, Secret,
+    ShovelSettings, Tls, Traces, network, values,
 };
 use leveret_model::QueueKind;
 use schemars::{JsonSchema, Schema};
@@ -81,6 +81,37 @@ released_section! {
         notices: Events,
         traces: Traces,
         cluster_formation: BTreeMap<String, String>,
+    }
+}
+
+released_section! {
+    /// The `[amqp]` section.
+    Amqp from crate::Amqp {
+        #[serde(deserialize_with = "values::one_or_many")]
+        listen: Vec<String>,
+        #[serde(deserialize_with = "values::one_or_many")]
+        tls_listen: Vec<String>,
+        proxy_protocol: bool,
+        #[serde(deserialize_with = "network::list")]
+        #[schemars(with = "Vec<String>")]
+        trusted_proxies: Vec<Network>,
+        backlog: u32,
+        handshake_timeout: u64,
+        send_timeout: u64,
+        heartbeat: u16,
+        frame_max: u32,
+        initial_frame_max: u32,
+        channel_max: u16,
+        connection_max: u64,
+        max_message_size: ByteSize,
+        consumer_max_per_channel: u32,
+        default_consumer_prefetch: u16,
+        consumer_timeout: u64,
+        product_version: String,
+        #[serde(deserialize_with = "values::one_or_many")]
+        auth_mechanisms: Vec<String>,
+        tls: ListenerTls,
+        cert_login_san: SanLogin,
     }
 }
 

@@ -12,6 +12,7 @@ use leveret_client::socket;
 use leveret_frontend::contract::Protocol;
 use leveret_protocol::Connection;
 use mio::net::TcpStream;
+use socket2::SockRef;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -131,6 +132,7 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
                 context,
                 workers,
                 secondaries: None,
+                tcp_keepalive: false,
             };
             acceptor.run::<P>(listener).await;
         }
@@ -162,6 +164,8 @@ pub(crate) struct Acceptor {
     pub(crate) workers: Workers,
     /// The further protocols that [`Self::run`] serves.
     pub(crate) secondaries: Option<Arc<[SecondaryProtocol]>>,
+    /// Whether the kernel probes idle clients.
+    pub(crate) tcp_keepalive: bool,
 }
 
 impl Acceptor {
@@ -195,7 +199,7 @@ impl Acceptor {
             let Some(slot) = self.slots.acquire(port, &mut last_full_warning).await else { return };
             let accepted = listener.accept().await;
             let start = |(stream, remote)| {
-                let peer = prepare(&stream, remote)?;
+                let peer = prepare(&stream, remote, self.tcp_keepalive)?;
                 spawn(&self, stream, peer, slot)
             };
             match accepted.and_then(start) {
@@ -248,8 +252,11 @@ impl Acceptor {
 }
 
 /// Sets the options of an accepted stream, and returns its endpoints.
-fn prepare(stream: &TcpStream, remote: SocketAddr) -> io::Result<Peer> {
+fn prepare(stream: &TcpStream, remote: SocketAddr, tcp_keepalive: bool) -> io::Result<Peer> {
     let local = stream.local_addr()?;
+    if tcp_keepalive {
+        SockRef::from(stream).set_keepalive(true)?;
+    }
     if let Err(error) = socket::prepare(stream) {
         debug!(%remote, %error, "cannot set socket options");
     }

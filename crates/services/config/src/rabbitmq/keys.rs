@@ -67,7 +67,7 @@ const DIRECT: [(&str, &str); 46] = [
 ];
 
 /// RabbitMQ keys that need a conversion. `$` matches any segment.
-const CONVERTED: [&str; 52] = [
+const CONVERTED: [&str; 53] = [
     "auth_mechanisms.$",
     "default_limits.vhosts.$.max_connections",
     "default_limits.vhosts.$.max_queues",
@@ -119,6 +119,7 @@ const CONVERTED: [&str; 52] = [
     "prometheus.tcp.ip",
     "prometheus.tcp.listener",
     "prometheus.tcp.port",
+    "tcp_listen_options.keepalive",
     "vm_memory_high_watermark.relative",
 ];
 
@@ -227,6 +228,16 @@ impl Translator {
     /// # Errors
     /// Returns the reason why the value is invalid.
     pub(super) fn add(&mut self, words: &[&str], value: &str) -> Result<bool, String> {
+        if let ["tcp_listen_options", "keepalive"]
+        | ["mqtt" | "stomp" | "stream", "tcp_listen_options", "keepalive"] = words
+        {
+            // All listeners share one key, which any of these turns on. Its default is off, and no
+            // other value has ever stopped a start.
+            if value == "true" {
+                self.set("amqp.tcp_keepalive", value)?;
+            }
+            return Ok(true);
+        }
         if self.oauth2.add(words, value)? || sign_on::add(&mut self.translated.table, words, value)?
         {
             return Ok(true);

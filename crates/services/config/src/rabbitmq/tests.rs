@@ -49,6 +49,7 @@ heartbeat = 20\nframe_max = 65536\nchannel_max = 0\nconnection_max = infinity
 max_message_size = 1048576\nconsumer_timeout = undefined\nhandshake_timeout = 5000
 tcp_listen_options.backlog = 4096\nvhost_max = 10\ncluster_name = hares
 tcp_listen_options.send_timeout = 15000
+tcp_listen_options.keepalive = false\nmqtt.tcp_listen_options.keepalive = true
 default_queue_type = quorum
 quorum_queue.property_equivalence.relaxed_checks_on_redeclaration = true
 default_user = anna\ndefault_pass = 'se#cret'\ndefault_vhost = jobs
@@ -71,6 +72,7 @@ load_definitions = /etc/rabbitmq/definitions.json\n",
     assert_eq!((config.amqp.consumer_timeout, config.amqp.handshake_timeout), (0, 5000));
     assert_eq!((config.amqp.backlog, config.limits.vhost_max), (4096, 10));
     assert_eq!(config.amqp.send_timeout, 15_000);
+    assert!(config.amqp.tcp_keepalive);
     assert_eq!(config.cluster_name, "hares");
     assert_eq!(config.default_queue_type, DefaultQueueType::Quorum);
     assert!(config.quorum_relaxed_checks_on_redeclaration);
