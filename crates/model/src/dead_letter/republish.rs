@@ -16,9 +16,12 @@ use leveret_codec::{
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// The prefixes of the headers that describe the first and the last death.
-const FIRST: &str = "x-first-death-";
-const LAST: &str = "x-last-death-";
+/// The headers with the exchange, queue and reason of the first and of the last death.
+const FIRST: [&str; 3] = ["x-first-death-exchange", "x-first-death-queue", "x-first-death-reason"];
+const LAST: [&str; 3] = ["x-last-death-exchange", "x-last-death-queue", "x-last-death-reason"];
+
+/// The room for the headers that a first death adds, in bytes.
+const DEATH_BYTES: usize = 512;
 
 /// A dead letter that is ready to route. It is not mandatory and needs no permission check.
 #[derive(Debug)]
@@ -121,7 +124,7 @@ impl DeadLetter {
         x_death: ArrayView<'_>,
         now: Timestamp,
     ) -> Vec<u8> {
-        let mut table = Vec::with_capacity(headers.as_bytes().len() + 256);
+        let mut table = Vec::with_capacity(headers.as_bytes().len() + DEATH_BYTES);
         let mut writer = TableWriter::new(&mut table);
         for field in headers.fields().map_while(Result::ok).filter(|field| !is_death(field)) {
             if field.key != FORWARD_COUNT || !self.has_reached_consumer() {
@@ -206,9 +209,8 @@ impl DeadLetter {
         died_before: bool,
         record: &Record<'_>,
     ) {
-        let kept = |fact: &str| text(headers, &format!("{FIRST}{fact}")).filter(|_| died_before);
-        let first = match (kept("exchange"), kept("queue"), kept("reason")) {
-            (Some(exchange), Some(queue), Some(reason)) => [exchange, queue, reason],
+        let first = match FIRST.map(|key| text(headers, key)) {
+            [Some(exchange), Some(queue), Some(reason)] if died_before => [exchange, queue, reason],
             _ => self.facts(record),
         };
         write_facts(writer, FIRST, first);
@@ -274,17 +276,13 @@ impl Republished<'_> {
 
 /// Whether a header is one that dead-lettering writes.
 fn is_death(field: &Field<'_>) -> bool {
-    field.key == X_DEATH
-        || [FIRST, LAST].iter().any(|kind| {
-            let fact = field.key.strip_prefix(kind.as_bytes());
-            matches!(fact, Some(b"exchange" | b"queue" | b"reason"))
-        })
+    field.key == X_DEATH || FIRST.iter().chain(&LAST).any(|key| field.key == key.as_bytes())
 }
 
-fn write_facts(writer: &mut TableWriter<'_>, kind: &str, [exchange, queue, reason]: [&[u8]; 3]) {
-    writer.string(format!("{kind}exchange"), exchange);
-    writer.string(format!("{kind}queue"), queue);
-    writer.string(format!("{kind}reason"), reason);
+fn write_facts(writer: &mut TableWriter<'_>, keys: [&str; 3], facts: [&[u8]; 3]) {
+    for (key, fact) in keys.into_iter().zip(facts) {
+        writer.string(key, fact);
+    }
 }
 
 /// Copies an `x-death` entry with its count incremented.

@@ -217,8 +217,12 @@ impl Repeats {
     }
 
     fn oldest(&self, kind: IdKind) -> Option<(Timestamp, Name)> {
-        let first = (kind, Timestamp(0), Name { sender: 0, key: 0 });
-        let (found, seen_at, name) = *self.by_age.range(first..).next()?;
+        let (found, seen_at, name) = match *self.by_age.first()? {
+            (found, ..) if found < kind => {
+                *self.by_age.range((kind, Timestamp(0), Name { sender: 0, key: 0 })..).next()?
+            }
+            first => first,
+        };
         (found == kind).then_some((seen_at, name))
     }
 
