@@ -64,6 +64,7 @@ impl Metadata {
         } else {
             let as_reported = replica.rid == change.rid
                 && self.is_live(node)
+                && self.suspect_on(queue, node).is_none()
                 && self
                     .nodes
                     .get(&node)

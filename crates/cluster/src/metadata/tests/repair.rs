@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::legacy::repaired_store::{Preparation, prepare};
+use crate::metadata::FeatureLevel;
 use crate::metadata::suspects::Suspects;
 
 const REPAIRED: DataDirId = DataDirId(99);
@@ -15,6 +16,16 @@ fn stopped(mut meta: TestMetadata, nodes: &[u64]) -> (TestMetadata, Arc<QueueMet
 
 fn id_on_3(meta: &TestMetadata, queue: &QueueMeta) -> ReplicaId {
     meta.assignment(queue).replica(NodeId(3)).unwrap().rid
+}
+
+#[test]
+fn repaired_replica_does_not_join_the_isr_before_it_is_discarded() {
+    let (mut meta, queue) = stopped(TestMetadata::at_v2(3), &[3]);
+    meta.raise_to(FeatureLevel::V3);
+    meta.execute(ClusterCommand::Register { node: NodeId(3), store: REPAIRED, durable: 1 })
+        .unwrap();
+    let addition = ClusterCommand::Alter(meta.isr_change(&queue, 3, true));
+    assert_eq!(meta.execute(addition), Ok(ClusterReply::Declined));
 }
 
 #[test]
