@@ -27,6 +27,10 @@ pub type ProposalResult = Result<Outcome, BrokerError>;
 /// Receives the result of a topology command that was not applied at once.
 pub type ProposalCallback = Box<dyn FnOnce(ProposalResult) + Send>;
 
+/// Returns whether a proposal is still wanted at the given time.
+#[doc(hidden)]
+pub type Interest = Box<dyn Fn(Timestamp) -> bool + Send + Sync>;
+
 /// The result of a proposed [`ClusterCommand`].
 pub type ClusterResult = Result<ClusterReply, ClusterCommandError>;
 
@@ -191,6 +195,19 @@ pub trait MetaConsensus: Send + Sync {
             Ok(command) => self.propose(command, now, done),
             Err(error) => Some(Err(error)),
         }
+    }
+
+    /// Like [`MetaConsensus::propose_command`], but the command fails instead of being sent, or
+    /// sent again, once `interest` has ended. The default suits a consensus that never waits.
+    #[doc(hidden)]
+    fn propose_while(
+        &self,
+        command: TopologyCommand,
+        _interest: Option<Interest>,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
+        self.propose_command(command, now, done)
     }
 
     /// [`MetaConsensus::decide`] for any command whose result is [`ApplyResult::Cluster`]. The

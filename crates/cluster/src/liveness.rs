@@ -13,6 +13,6 @@ mod restorer;
 pub use controller::LEASE_AFTER_FENCE_MS;
 pub use controller::{Controller, FENCE_AFTER_MS, GONE_AFTER_MS, HEARTBEAT_MS, REPLACE_AFTER_MS};
 pub use health::{HealthReport, Partitions};
-#[doc(hidden)]
-pub use lease::delivery_end;
 pub use lease::{LEASE_MS, LEASE_OVER_MS, Lease};
+#[doc(hidden)]
+pub use lease::{LongLease, delivery_end};

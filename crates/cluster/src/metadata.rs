@@ -40,6 +40,8 @@ pub use command::{
     TimedEvent,
 };
 pub use level::FeatureLevel;
+#[doc(hidden)]
+pub use mirrored::late_declare_error;
 pub use placement::{HaMode, LeaderLocator, Placement, PromotionPolicy, sync_batch_size};
 pub use records::{
     Handover, LeaderRef, NodeInfo, NodeRole, NodeState, QueueAssignment, ReplicaAssignment,

@@ -24,8 +24,10 @@ mod incumbents;
 mod listen;
 mod outbox;
 mod pacing;
+mod path_check;
 mod peer;
 mod read_lag;
+mod resolver;
 mod sighting;
 #[cfg(test)]
 pub(crate) mod simulated;
@@ -50,7 +52,7 @@ use tokio::task::JoinHandle;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use self::handshake::{ConnectionKind, PeerMismatch};
+use self::handshake::{ConnectionKind, HANDSHAKE_TIMEOUT, PeerMismatch};
 use self::peer::{Peer, Reachability};
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::{
@@ -442,6 +444,27 @@ impl Transport {
     #[must_use]
     pub fn is_gone(&self, node: NodeId) -> bool {
         self.peers.lock().get(&node).is_some_and(|peer| peer.is(Reachability::ConnectionRefused))
+    }
+
+    /// Returns the protocol version of the last call connection to a node, or 0.
+    pub(crate) fn version_of(&self, node: NodeId) -> u16 {
+        self.peers.lock().get(&node).map_or(0, Peer::version)
+    }
+
+    /// Extends a timeout that suits a local network by twice the time that the connection to the
+    /// most distant peer took, and by 5 s at most.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allowing_for_distance(&self, timeout: Duration) -> Duration {
+        let slowest = self.peers.lock().values().map(Peer::connect_time).max().unwrap_or_default();
+        timeout + HANDSHAKE_TIMEOUT.min(2 * slowest)
+    }
+
+    /// Closes the connection of this kind that a node has dialled. The kernel of a node that is cut
+    /// off repeats its data for minutes, and the requests in it must not arrive that late.
+    fn close_inbound(&self, node: NodeId, kind: ConnectionKind) {
+        let incoming = self.incoming.lock();
+        incoming.iter().filter(|(key, _)| *key == (node, kind)).for_each(|(_, task)| task.abort());
     }
 
     /// Closes all connections, and opens no new ones. Peers would take those for the connections

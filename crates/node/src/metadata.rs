@@ -323,9 +323,9 @@ impl MetadataApplier {
         now: Timestamp,
     ) -> TopologyOutcome {
         let basic = command.basic();
-        if basic.is_some_and(|basic| self.peers.with_metadata(|all| all.supersedes(basic))) {
+        if let Some(outcome) = self.peers.with_metadata(|all| all.outcome_if_late(command, from)) {
             self.transient.change_transients(now, |update| update.committed(command, from, None));
-            return TopologyOutcome::skipped();
+            return outcome;
         }
         let (mut auto_deleted, mut converted) = (None, Vec::new());
         let outcome = self.change(command, CommandSource::Committed(from), now, |topology| {

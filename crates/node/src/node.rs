@@ -12,8 +12,8 @@ use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{
-    ApplyResult, ClusterCallback, DurableState, LogCommand, MetadataEntry, ProposalCallback,
-    ProposalResult, StateMachine, StateSnapshot, TopologyOutcome,
+    ApplyResult, ClusterCallback, DurableState, Interest, LogCommand, MetadataEntry,
+    ProposalCallback, ProposalResult, StateMachine, StateSnapshot, TopologyOutcome,
 };
 use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
 use leveret_engine::drops::DropTotal;
@@ -295,10 +295,17 @@ impl Node {
     }
 
     /// Like [`Node::propose_command`], but reports a transient change only once every node that
-    /// serves clients has acknowledged it. `done` is called exactly once, possibly at once.
+    /// serves clients has acknowledged it. `done` is called exactly once, possibly at once. A
+    /// change that waits for Raft is withdrawn when `interest` ends.
     #[doc(hidden)]
-    pub fn propose_and_ack(&self, command: TopologyCommand, at: Timestamp, done: ProposalCallback) {
-        self.acks.propose_acked(command, at, done);
+    pub fn propose_and_ack(
+        &self,
+        command: TopologyCommand,
+        interest: Option<Interest>,
+        at: Timestamp,
+        done: ProposalCallback,
+    ) {
+        self.acks.propose_acked(command, interest, at, done);
     }
 
     /// Proposes a change of the nodes or the queue assignments, and calls `done` with the outcome.
@@ -583,7 +590,7 @@ impl Node {
     /// Extends the lease after an answered heartbeat. Until `until`, this node may serve clients
     /// and deliver from replicated queues. Also runs the cluster's periodic work.
     pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
-        self.liveness().extend_lease(until, now);
+        self.liveness().extend_lease(until, Timestamp(0), now);
         self.liveness().run_lease_work(now);
     }
 
@@ -630,7 +637,7 @@ impl Node {
                 return self.replicas.repair().receive(from, *message, now);
             }
             PeerFrame::Transfer(message) => return transient.receive_transfer(from, *message, now),
-            PeerFrame::ReadLag { .. } => return,
+            PeerFrame::ReadLag { .. } | PeerFrame::Padding(_) => return,
         };
         match frame {
             Frame::Copies(messages) => self.replicas.receive_messages(from, messages, now),

@@ -8,7 +8,8 @@ use std::sync::{Arc, Weak};
 
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, IsrChange, RoomReport};
 use leveret_cluster::{
-    ClusterCallback, LogCommand, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
+    ClusterCallback, Interest, LogCommand, MetaConsensus, ProposalCallback, ProposalResult,
+    StateMachine,
 };
 use leveret_engine::{BrokerError, Command, Outcome, Timestamp, TopologyCommand};
 use parking_lot::Mutex;
@@ -44,7 +45,17 @@ impl MetadataProposer {
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
-        let command: TopologyCommand = command.into();
+        self.propose_while(command.into(), None, now, done)
+    }
+
+    /// Like [`Self::propose`]. A command that waits for Raft is withdrawn when `interest` ends.
+    pub(crate) fn propose_while(
+        &self,
+        command: TopologyCommand,
+        interest: Option<Interest>,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let strict =
             command.basic().filter(|basic| matches!(basic.inner(), Command::DeclareQueue(_)));
         let strict = strict.and_then(|basic| self.state.topology().read().strict_declare(basic));
@@ -60,7 +71,7 @@ impl MetadataProposer {
             return Some(Err(error));
         }
         let Some(basic) = command.basic() else {
-            return self.meta.propose_command(command, now, done);
+            return self.meta.propose_while(command, interest, now, done);
         };
         let may_mirror = self.state.peers().is_cluster_at(FeatureLevel::V1);
         let may_have_old_peers = !may_mirror && self.state.peers().membership().is_some();
@@ -90,7 +101,7 @@ impl MetadataProposer {
             self.declare_after(deletion, command, now, done);
             return None;
         }
-        self.meta.propose_command(mirrored.map_or(command, Into::into), now, done)
+        self.meta.propose_while(mirrored.map_or(command, Into::into), interest, now, done)
     }
 
     /// Matches the policy patterns that a command needs, under no lock and without stalling other
@@ -146,15 +157,21 @@ impl MetadataProposer {
     ) {
         let me = self.me.clone();
         let then = move |deleted: ProposalResult| match (deleted, me.upgrade()) {
-            (Ok(_), Some(me)) => me.propose_then(declare, now, done),
+            (Ok(_), Some(me)) => me.propose_then(declare, None, now, done),
             (Ok(_), None) => done(Err(BrokerError::ShuttingDown)),
             (Err(error), _) => done(Err(error)),
         };
-        self.propose_then(deletion.into(), now, Box::new(then));
+        self.propose_then(deletion.into(), None, now, Box::new(then));
     }
 
-    /// Like [`Self::propose`], but calls `done` for an immediate outcome too.
-    fn propose_then(&self, command: TopologyCommand, now: Timestamp, done: ProposalCallback) {
+    /// Like [`Self::propose_while`], but calls `done` for an immediate outcome too.
+    fn propose_then(
+        &self,
+        command: TopologyCommand,
+        interest: Option<Interest>,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) {
         let slot = Arc::new(Mutex::new(Some(done)));
         let call = move |outcome| {
             let done = slot.lock().take();
@@ -162,7 +179,7 @@ impl MetadataProposer {
                 done(outcome);
             }
         };
-        if let Some(outcome) = self.propose(command, now, Box::new(call.clone())) {
+        if let Some(outcome) = self.propose_while(command, interest, now, Box::new(call.clone())) {
             call(outcome);
         }
     }

@@ -35,5 +35,5 @@ mod tests;
 pub(crate) use self::confirms::ConfirmRelay;
 pub(crate) use self::coordinator::ProxyCoordinator;
 pub(crate) use self::leader::LeaderProxy;
-pub(crate) use self::origin::{OriginProxy, PendingRequest, RequestKind};
+pub(crate) use self::origin::{OriginProxy, PendingRequest, RequestKind, overwrites};
 pub(crate) use self::table::ProxyTable;

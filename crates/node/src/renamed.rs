@@ -234,7 +234,7 @@ impl Node {
     /// Like [`Node::propose`], but reports a transient change only once every node that serves
     /// clients has acknowledged it. `done` is called exactly once, possibly before this returns.
     pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
-        self.propose_and_ack(TopologyCommand::from_legacy(command), now, done);
+        self.propose_and_ack(TopologyCommand::from_legacy(command), None, now, done);
     }
 }
 

@@ -19,6 +19,7 @@ mod mailbox;
 mod memory_grants;
 mod outbox;
 mod peers;
+mod presence;
 mod queue_watchers;
 mod queues;
 mod ranges;
@@ -92,6 +93,7 @@ pub(crate) use self::mailbox::{Errand, LockCall, LockCallId, Mail, Ready, Retry,
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
+pub(crate) use self::presence::{abandoned_error, can_undo_work};
 pub(crate) use self::queues::{
     Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, is_state_stream,
 };
@@ -647,12 +649,17 @@ impl NodeState {
         &self.disk
     }
 
-    /// Sets the end of the lease and returns the previous one.
-    pub(crate) fn set_lease(&self, until: Timestamp, now: Timestamp) -> Timestamp {
+    /// Sets the ends of the lease and of deliveries, and returns the previous end of the lease.
+    pub(crate) fn set_lease(
+        &self,
+        until: Timestamp,
+        delivers_until: Timestamp,
+        now: Timestamp,
+    ) -> Timestamp {
         if now.since(self.lease_until()) >= INTERRUPTED_AFTER_MS {
             self.note_interruption();
         }
-        self.lease.renew(until)
+        self.lease.renew(until, delivers_until)
     }
 
     /// Returns the configuration for new connections.

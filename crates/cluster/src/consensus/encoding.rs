@@ -170,6 +170,11 @@ impl Batch {
         Ok(Self { batch_id, changes: changes.into(), bytes: bytes.into() })
     }
 
+    /// Returns a batch with the same id and no changes.
+    pub(super) fn emptied(&self) -> Result<Self, FormatError> {
+        Self::collect(self.batch_id, &mut std::iter::empty(), 0, 0)
+    }
+
     /// Decodes a batch.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let (batch_id, rest) = postcard::take_from_bytes(bytes)?;

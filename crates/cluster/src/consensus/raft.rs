@@ -53,8 +53,8 @@ use self::network::{Network, TRANSFER_TIMEOUT};
 use self::proposals::Proposals;
 use self::shared::Shared;
 use super::{
-    ApplyResult, ClusterCallback, LogCommand, MetaConsensus, ProposalCallback, ProposalResult,
-    RaftState, StateMachine,
+    ApplyResult, ClusterCallback, Interest, LogCommand, MetaConsensus, ProposalCallback,
+    ProposalResult, RaftState, StateMachine,
 };
 use crate::ids::{DataDirId, Incarnation, NodeId};
 use crate::legacy::raft::StoredChange;
@@ -266,6 +266,12 @@ impl RaftConsensus {
         Timestamp(self.lease.load(Ordering::Acquire))
     }
 
+    /// Returns the expiry of the latest lease in all of which this node may deliver.
+    #[doc(hidden)]
+    pub fn long_lease_until(&self) -> Timestamp {
+        self.shared.long_lease.lock().until()
+    }
+
     /// Unparks `watcher` after each renewal of the lease.
     #[doc(hidden)]
     pub fn watch_lease(&self, watcher: std::thread::Thread) {
@@ -344,10 +350,20 @@ impl MetaConsensus for RaftConsensus {
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
+        self.propose_while(command, None, now, done)
+    }
+
+    fn propose_while(
+        &self,
+        command: TopologyCommand,
+        interest: Option<Interest>,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else {
             return Some(Err(BrokerError::ShuttingDown));
         };
-        self.proposals.propose(&machine, command, now, done)
+        self.proposals.propose(&machine, command, interest, now, done)
     }
 
     fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {

@@ -8,6 +8,7 @@ use super::{ClusterCommandError, ClusterResult, TopologyOutcome};
 use crate::ids::NodeId;
 use crate::metadata::{
     ClusterCommand, ClusterReply, Metadata, MetadataChanges, MetadataError, RoomReport,
+    late_declare_error,
 };
 
 /// One change in the Raft log. Variants are encoded by position, so add new ones at the end. A new
@@ -88,6 +89,21 @@ impl Metadata {
         let Command::DeleteQueue { id: Some(queue), .. } = **command else { return false };
         self.queue(queue).is_some_and(|assignment| assignment.epoch.0 > *epoch)
     }
+
+    /// Returns the outcome of a committed command that has come too late to be applied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outcome_if_late(
+        &self,
+        command: &TopologyCommand,
+        from: NodeId,
+    ) -> Option<TopologyOutcome> {
+        let basic = command.basic()?;
+        if self.supersedes(basic) {
+            return Some(TopologyOutcome::skipped());
+        }
+        self.is_late_declare(basic, from).then(|| Err(late_declare_error()).into())
+    }
 }
 
 /// The state that the Raft log produces: topology and cluster metadata.
@@ -143,8 +159,8 @@ impl RaftState {
     }
 
     fn apply_topology(&mut self, command: &TopologyCommand, from: NodeId) -> TopologyOutcome {
-        if command.basic().is_some_and(|basic| self.metadata.supersedes(basic)) {
-            return TopologyOutcome::skipped();
+        if let Some(outcome) = self.metadata.outcome_if_late(command, from) {
+            return outcome;
         }
         let applied = self.topology.commit_command(command);
         if let Ok(applied) = &applied {

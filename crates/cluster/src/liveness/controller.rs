@@ -56,6 +56,8 @@ pub struct Controller {
     liveness: BTreeMap<NodeId, NodeLiveness>,
     /// How much longer than [`FENCE_AFTER_MS`] a node may be silent, in milliseconds.
     extra_timeout_ms: u64,
+    /// The last time at which each node may have been granted a long lease.
+    long_leases: BTreeMap<NodeId, Timestamp>,
     health: HealthMonitor,
     restorer: Restorer,
 }
@@ -148,6 +150,12 @@ impl Controller {
         }
     }
 
+    /// Records that a node may deliver for the whole of a lease that is granted now.
+    #[doc(hidden)]
+    pub fn note_long_lease(&mut self, node: NodeId, now: Timestamp) {
+        self.long_leases.insert(node, now);
+    }
+
     /// Records the state of a node's connections and disk.
     pub fn report(
         &mut self,
@@ -213,8 +221,9 @@ impl Controller {
             let lease_over = silent >= FENCE_AFTER_MS || is_unfit;
             let overdue = silent.saturating_sub(self.extra_timeout_ms);
             let timed_out = overdue >= FENCE_AFTER_MS || is_unfit;
-            liveness.is_being_fenced =
-                node.is_live() && (timed_out || silent >= GONE_AFTER_MS && is_gone(id));
+            let may_deliver = silent < GONE_AFTER_MS
+                || self.long_leases.get(&id).is_some_and(|at| now.since(*at) < LEASE_OVER_MS);
+            liveness.is_being_fenced = node.is_live() && (timed_out || !may_deliver && is_gone(id));
             if liveness.is_being_fenced {
                 // Only heartbeats after the fencing count towards unfencing.
                 liveness.alive = false;
@@ -352,6 +361,16 @@ mod tests {
         // The cause was a firewall, which is then fixed.
         let done = run(&mut controller, &mut meta, &[1, 2, 3], 8_000..10_500);
         assert!(done.contains(&"10000 unfence 3".to_owned()), "{done:?}");
+    }
+
+    #[test]
+    fn node_with_a_long_lease_is_not_fenced_before_that_is_over() {
+        let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
+        assert!(run(&mut controller, &mut meta, &[1, 2, 3], 0..5_000).is_empty());
+        controller.note_long_lease(NodeId(3), Timestamp(4_500));
+        let gone = |id| id == NodeId(3);
+        let done = run_with(&mut controller, &mut meta, &[1, 2], 5_000..8_000, gone);
+        assert_eq!(done, ["7500 fence early 3"]);
     }
 
     #[test]

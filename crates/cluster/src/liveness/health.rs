@@ -300,6 +300,20 @@ impl HealthMonitor {
         !is_majority(n_live(metadata) + returning.len(), metadata)
             || !self.faults.keys().any(matters)
                 && !self.probations.get(&node).is_some_and(is_on_probation)
+            || returning.is_empty() && self.can_replace_culprit(node, metadata)
+    }
+
+    /// Returns whether one live node has all the faults, and stays only because the others are no
+    /// majority without the fenced `node`.
+    fn can_replace_culprit(&self, node: NodeId, metadata: &Metadata) -> bool {
+        let Some(first) = self.unresolved.first() else { return false };
+        let serves = |it: &NodeId| *it == node || metadata.is_live(*it);
+        let among_serving = || self.faults.keys().filter(|it| it.nodes().iter().all(serves));
+        let is_culprit = |other: &NodeId| {
+            among_serving().all(|fault| fault.involves(*other))
+                && n_queues_down_without(*other, metadata).is_some()
+        };
+        self.reports.contains_key(&node) && first.nodes().iter().any(is_culprit)
     }
 
     /// Returns the partial partitions, or `None` if this monitor has not watched long enough to

@@ -4,7 +4,7 @@
 //! The lease only prevents duplicate deliveries. The safety of confirmed messages does not depend
 //! on clocks.
 
-use super::GONE_AFTER_MS;
+use super::{GONE_AFTER_MS, HEARTBEAT_MS};
 use leveret_model::Timestamp;
 use std::collections::VecDeque;
 
@@ -27,6 +27,46 @@ const _: () = assert!(DELIVERY_LEASE_MS + DELIVERY_LEASE_MS / 10 <= GONE_AFTER_M
 #[must_use]
 pub fn delivery_end(lease_until: Timestamp) -> Timestamp {
     Timestamp(lease_until.0.saturating_sub(LEASE_MS - DELIVERY_LEASE_MS))
+}
+
+/// The time for a renewal from which a node asks for long leases, in milliseconds. With a little
+/// more, deliveries would pause before each renewal.
+const SLOW_RENEWAL_MS: u64 = 300;
+const _: () = assert!(SLOW_RENEWAL_MS + HEARTBEAT_MS < DELIVERY_LEASE_MS);
+
+/// The leases in all of which a node may deliver, because its renewals are too slow for the usual
+/// part. The controller that grants one does not fence the node before it is over.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LongLease {
+    wanted_until: Timestamp,
+    until: Timestamp,
+}
+
+impl LongLease {
+    /// Returns whether the next heartbeat asks for one.
+    #[must_use]
+    pub fn is_wanted(&self, now: Timestamp) -> bool {
+        now < self.wanted_until
+    }
+
+    /// Records that the renewal for a heartbeat has taken until `now`.
+    pub fn note_renewal(&mut self, sent_at: Timestamp, now: Timestamp) {
+        if now.since(sent_at) >= SLOW_RENEWAL_MS {
+            self.wanted_until = now.plus(LEASE_MS);
+        }
+    }
+
+    /// Records that a heartbeat which asked for one was acknowledged.
+    pub fn note_grant(&mut self, sent_at: Timestamp) {
+        self.until = self.until.max(sent_at.plus(LEASE_MS));
+    }
+
+    /// Returns the expiry of the latest one.
+    #[must_use]
+    pub fn until(&self) -> Timestamp {
+        self.until
+    }
 }
 
 /// The most unacknowledged heartbeats that are tracked. Older ones count as lost.
@@ -88,6 +128,15 @@ mod tests {
         assert!(lease.is_valid(Timestamp(3_499)) && !lease.is_valid(Timestamp(3_500)));
         lease.heartbeat_acked(second);
         assert_eq!(lease.until(), Timestamp(4_000));
+    }
+
+    #[test]
+    fn long_leases_are_wanted_for_one_lease_period_after_a_slow_renewal() {
+        let mut lease = LongLease::default();
+        lease.note_renewal(Timestamp(1_000), Timestamp(1_299));
+        assert!(!lease.is_wanted(Timestamp(1_299)));
+        lease.note_renewal(Timestamp(1_500), Timestamp(1_800));
+        assert!(lease.is_wanted(Timestamp(4_299)) && !lease.is_wanted(Timestamp(4_300)));
     }
 
     #[test]

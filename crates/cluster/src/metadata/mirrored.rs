@@ -7,10 +7,21 @@
 
 use std::sync::Arc;
 
-use leveret_model::{Command, QueueId, QueueMeta, Topology};
+use leveret_model::{BrokerError, Command, QueueId, QueueMeta, Topology};
 
-use super::{ClusterCommand, Metadata, MetadataChanges, NodeRole, Placement, SyncMode};
+use super::{
+    ClusterCommand, FeatureLevel, Metadata, MetadataChanges, NodeRole, NodeState, Placement,
+    SyncMode,
+};
 use crate::ids::NodeId;
+
+/// Returns the result of a declare that was committed after its node was fenced.
+#[doc(hidden)]
+#[must_use]
+pub fn late_declare_error() -> BrokerError {
+    let text = "this node was cut off from its cluster: the queue was not declared; try again";
+    BrokerError::Unsettled(text.into())
+}
 
 impl Metadata {
     /// Assigns replicas to the queue of a [`Command::Mirrored`] that `topology` has applied. A
@@ -72,6 +83,14 @@ impl Metadata {
     /// since. Its name may have been used again.
     pub(crate) fn is_late_conversion(&self, command: &Command) -> bool {
         command.mirrored().flatten().is_some_and(|queue| self.live_home(queue).is_none())
+    }
+
+    /// Returns whether `command` declares a queue for a fenced node, from feature level 4 on. The
+    /// other nodes may have given the name to a non-durable queue, which this one would replace.
+    pub(crate) fn is_late_declare(&self, command: &Command, from: NodeId) -> bool {
+        self.feature_level >= FeatureLevel::V4
+            && matches!(command.inner(), Command::DeclareQueue(_))
+            && self.node(from).is_some_and(|node| node.state == NodeState::Fenced)
     }
 
     /// Keeps the stored data of a restarted node from sustaining a non-durable queue. Call it

@@ -18,6 +18,7 @@ use super::PeerFrameHandler;
 use super::handshake::Connection;
 use super::outbox::{Batch, Outbox};
 use super::pacing::pause_after;
+use super::path_check::{PADDED_EVERY, padding};
 use super::read_lag::ReadLag;
 use super::stream::{FrameReader, Reader, StreamError, Writer};
 use super::watchdog::{Watchdog, probe_timer};
@@ -59,7 +60,9 @@ pub(super) async fn send(
                 _ = probe.tick() => {
                     number += 1;
                     let incarnation = Incarnation::default();
-                    outbox.push_keepalive(Frame::Heartbeat { number, incarnation, durable: 0 });
+                    let keepalive = Frame::Heartbeat { number, incarnation, durable: 0 };
+                    let padding = if number % PADDED_EVERY == 0 { padding(version) } else { None };
+                    outbox.push_keepalive(padding, keepalive);
                 }
             }
             let Some(Batch { mut writer, mut bytes, frames }) = outbox.take_due() else { continue };
@@ -138,6 +141,7 @@ pub(super) async fn receive(
                     reader.take_progress();
                     true
                 }
+                Ok(PeerFrame::Padding(_)) => false,
                 Ok(frame) => {
                     n_handled += frame.n_messages();
                     let bytes = frame.payload_bytes();

@@ -20,9 +20,6 @@ use crate::wire::{
     AuthProof, ClusterId, Frame, HANDSHAKE_BYTES_MAX, HEADER_BYTES, HandshakeRefusal, Hello, Side,
 };
 
-/// The timeout for the TCP connection.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// The timeout for the handshake, including TLS.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -142,9 +139,7 @@ pub(super) async fn connect(
 ) -> Result<Connection, HandshakeError> {
     let unreachable =
         |reason: String| HandshakeError::Unreached { address: address.to_owned(), reason };
-    let socket = timeout(CONNECT_TIMEOUT, Socket::connect(address)).await;
-    let socket = socket.map_err(|_| unreachable("connection timed out".into()))?;
-    let socket = socket.map_err(|error| match error.kind() {
+    let socket = Socket::connect(address).await.map_err(|error| match error.kind() {
         ErrorKind::ConnectionRefused => HandshakeError::Gone { address: address.to_owned() },
         _ => unreachable(error.to_string()),
     })?;

@@ -14,9 +14,9 @@ use tracing::Span;
 use super::stream::Writer;
 use crate::wire::{Frame, PeerFrame};
 
-/// The queued bytes per peer at which no more frames are taken until they are written. A peer that
-/// stops reading is disconnected by the watchdog.
-const OUTBOX_BYTES_MAX: usize = 4 << 20;
+/// The queued bytes per peer at which no more frames are taken until they are written. It is small
+/// because no frame passes another here. A peer that stops reading is disconnected by the watchdog.
+const OUTBOX_BYTES_MAX: usize = 512 << 10;
 
 /// The size from which queued frames are not written directly.
 const SMALL_BYTES: usize = 16 << 10;
@@ -111,9 +111,10 @@ impl Outbox {
         }
     }
 
-    /// Queues a keepalive, for the connection's task to take next.
-    pub(super) fn push_keepalive(&self, frame: Frame) {
+    /// Queues a keepalive and its padding, for the connection's task to take next.
+    pub(super) fn push_keepalive(&self, padding: Option<PeerFrame>, frame: Frame) {
         let mut inner = self.inner.lock();
+        inner.frames.extend(padding);
         inner.frames.push(frame.into());
         inner.is_due = true;
     }

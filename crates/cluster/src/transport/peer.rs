@@ -1,7 +1,7 @@
 //! The outbound connections to one peer, with one task each. The call and frame connections
 //! reconnect whenever they close, and the bulk connection when it is needed.
 
-use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ use tracing::{Span, debug, info, warn};
 use super::calls::{self, PendingCall, QUEUED_CALLS_MAX};
 use super::handshake::{self, ConnectionKind, HandshakeError};
 use super::outbox::Outbox;
+use super::stream::StreamError;
 use super::watchdog::PROGRESS_VERSION;
-use super::{PeerFrameHandler, Transport, frames, span};
+use super::{PeerFrameHandler, Transport, frames, path_check, span};
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::HandshakeRefusal::SetBack;
 
@@ -43,6 +44,8 @@ struct AtomicReachability {
     state: AtomicU8,
     /// The protocol version of the last call connection.
     version: AtomicU16,
+    /// The time that it took to establish, in milliseconds.
+    connect_ms: AtomicU64,
 }
 
 impl AtomicReachability {
@@ -102,9 +105,16 @@ impl Peer {
     /// Returns the queue for large calls. An older peer gets them on the call connection, and calls
     /// to a disconnected one fail there at once.
     pub(super) fn bulk_requests(&self) -> mpsc::Sender<PendingCall> {
-        let has_bulk = self.is(Reachability::Connected)
-            && self.reachability.version.load(Ordering::Relaxed) >= PROGRESS_VERSION;
+        let has_bulk = self.is(Reachability::Connected) && self.version() >= PROGRESS_VERSION;
         if has_bulk { self.bulk_requests.clone() } else { self.requests() }
+    }
+
+    pub(super) fn version(&self) -> u16 {
+        self.reachability.version.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn connect_time(&self) -> Duration {
+        Duration::from_millis(self.reachability.connect_ms.load(Ordering::Relaxed))
     }
 
     pub(super) fn outbox(&self) -> Option<Arc<Outbox>> {
@@ -174,6 +184,28 @@ impl Dialer {
         let _ = tokio::time::timeout(pause, self.reconnect.notified()).await;
     }
 
+    /// Closes the peer's connection of this kind too, if this node's has timed out.
+    fn close_inbound_after(&self, ended: &StreamError, kind: ConnectionKind) {
+        if let (StreamError::TimedOut, Some(transport)) = (ended, self.transport.upgrade()) {
+            transport.close_inbound(self.node, kind);
+        }
+    }
+
+    /// Returns whether a new frame connection carries large packets.
+    async fn passes_path_check(
+        &self,
+        connection: &mut handshake::Connection,
+        backoff: &mut Backoff,
+    ) -> bool {
+        let checked = path_check::check(connection).await;
+        if let Err(StreamError::TimedOut) = checked {
+            let span = self.span(Some(&connection.theirs.name), ConnectionKind::Frames);
+            let reason = "the peer does not acknowledge large packets; check the network's MTU";
+            span.in_scope(|| backoff.failed(self.node, &reason));
+        }
+        checked.is_ok()
+    }
+
     /// Waits until the call handler is set, and returns the transport.
     async fn ready(&self) -> Option<Arc<Transport>> {
         loop {
@@ -221,6 +253,9 @@ impl Dialer {
         // Failed attempts are logged with the name from the last connection.
         let mut span = self.span(None, ConnectionKind::Calls);
         loop {
+            calls::reject_calls_during(&mut requests, self.ready()).await;
+            #[expect(clippy::disallowed_methods, reason = "measures the time to connect")]
+            let started = tokio::time::Instant::now();
             let connection =
                 calls::reject_calls_during(&mut requests, self.connect(ConnectionKind::Calls))
                     .await;
@@ -234,9 +269,13 @@ impl Dialer {
                     );
                     backoff = Backoff::new();
                     reachability.version.store(protocol, Ordering::Relaxed);
+                    let connect_ms = started.elapsed().as_millis() as u64;
+                    reachability.connect_ms.store(connect_ms, Ordering::Relaxed);
                     reachability.set(Reachability::Connected);
                     let Err(ended) = calls::run_client(connection, None, &mut requests).await;
                     reachability.set(Reachability::Disconnected);
+                    self.close_inbound_after(&ended, ConnectionKind::Calls);
+                    self.close_inbound_after(&ended, ConnectionKind::Bulk);
                     span.in_scope(|| {
                         backoff.failed(self.node, &format_args!("connection lost: {ended}"))
                     })
@@ -267,6 +306,7 @@ impl Dialer {
     }
 
     async fn run_frames(self, outbox: Arc<Outbox>, to: Arc<dyn PeerFrameHandler>) {
+        let mut backoff = Backoff::new();
         loop {
             match self.connect(ConnectionKind::Frames).await {
                 None => return,
@@ -274,7 +314,12 @@ impl Dialer {
                 // which would then carry the wrong incarnation.
                 Some(Ok(connection)) if connection.theirs.incarnation == Incarnation::default() => {
                 }
-                Some(Ok(connection)) => {
+                Some(Ok(mut connection)) => {
+                    if !self.passes_path_check(&mut connection, &mut backoff).await {
+                        self.wait_for_retry(FRAMES_RETRY_DELAY).await;
+                        continue;
+                    }
+                    backoff = Backoff::new();
                     let incarnation = connection.theirs.incarnation;
                     let span = self.span(Some(&connection.theirs.name), ConnectionKind::Frames);
                     outbox.open(connection.version(), span.clone());
@@ -287,6 +332,7 @@ impl Dialer {
                     let Some(Ok(Err(ended))) = sender.join_next().await else { return };
                     let _entered = span.enter();
                     drop(up);
+                    self.close_inbound_after(&ended, ConnectionKind::Frames);
                     debug!(node = %self.node, %ended, "outbound frame connection closed");
                 }
                 // The call connection logs the reason.

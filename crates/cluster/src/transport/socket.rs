@@ -1,13 +1,23 @@
 //! A connection before its handshake. The Raft simulator replaces TCP here, and nothing else.
 
 use std::io;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 
 use super::TlsWrapper;
 use super::handshake::ConnectionKind;
+use super::resolver::Resolver;
 use super::stream::{self, Halves};
+
+/// The timeout for the TCP connection, after the DNS lookup.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Shared by the whole process, as the name servers are.
+static RESOLVER: LazyLock<Arc<Resolver>> = LazyLock::new(Arc::default);
 
 /// An established connection to or from a peer.
 pub(super) enum Socket {
@@ -26,11 +36,18 @@ pub(super) enum Direction<'a> {
 
 impl Socket {
     pub(super) async fn connect(address: &str) -> io::Result<Self> {
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
         #[cfg(test)]
         if let Some(dialled) = super::simulated::dial(address) {
-            return dialled.await.map(Self::Simulated);
+            return timeout(CONNECT_TIMEOUT, dialled)
+                .await
+                .map_err(timed_out)?
+                .map(Self::Simulated);
         }
-        TcpStream::connect(address).await.map(Self::Tcp)
+        let look_up = |name: String| async { Ok(lookup_host(name).await?.collect()) };
+        let addresses = RESOLVER.resolve(address, look_up).await.map_err(io::Error::other)?;
+        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&*addresses)).await;
+        connected.map_err(timed_out)?.map(Self::Tcp)
     }
 
     /// Registers a plaintext connection with `runtime` if it announces frames.

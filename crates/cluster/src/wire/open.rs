@@ -7,10 +7,10 @@ use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
 use super::clients::ClientReport;
 use super::repair::RepairMessage;
 use super::transfer::{Transfer, encoded_bytes};
-use super::{Envelope, Frame, KINDS, Sizing, WireError, put_frame};
+use super::{Envelope, Frame, KINDS, OpaqueBytes, Sizing, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 24;
+const OPEN_KINDS: u8 = 25;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -33,6 +33,8 @@ pub enum PeerFrame {
     },
     /// The counts for the limits on connections and channels.
     Clients(Box<ClientReport>),
+    /// Bytes without a meaning, which show whether large packets arrive.
+    Padding(OpaqueBytes),
 }
 
 impl From<Frame> for PeerFrame {
@@ -78,6 +80,7 @@ impl PeerFrame {
             Self::Sizing(message) => encoded_bytes(message),
             Self::Repair(message) => encoded_bytes(message),
             Self::Clients(report) => encoded_bytes(report),
+            Self::Padding(bytes) => bytes.len(),
         }
     }
 
@@ -95,6 +98,7 @@ impl PeerFrame {
             Self::Repair(_) => 22,
             Self::ReadLag { .. } => 23,
             Self::Clients(_) => 24,
+            Self::Padding(_) => 25,
         }
     }
 

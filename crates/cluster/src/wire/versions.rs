@@ -120,6 +120,7 @@ impl PeerFrame {
                 ProxyMessage::Call(_) | ProxyMessage::Notice(_) => VERSION_5,
             },
             Self::Transfer(_) => VERSION_5,
+            Self::Padding(_) => VERSION_7,
             Self::Sizing(_) | Self::Repair(_) | Self::ReadLag { .. } | Self::Clients(_) => {
                 VERSION_6
             }

@@ -16,13 +16,13 @@ use leveret_engine::auth::{LoginClient, LoginRequest, LoginResult};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::lookup::{Demand, Found, LookupError};
-use leveret_engine::record::sections::{Sections, SectionsBuf};
+use leveret_engine::record::sections::{SectionKind, Sections, SectionsBuf};
 use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
-    Annotation, AuthError, Block, Body, BrokerError, ChannelKey, ConsumerId, Exchange, NewRecord,
-    QueueDeclare, QueueFormat, QueueId, RouteDecision, Routed, Seq, Settle, Timestamp, Topology,
-    TraceContext, TraceSampler,
+    Annotation, AuthError, Block, Body, BrokerError, ChannelKey, Confirm, ConfirmOutcome,
+    ConsumerId, Exchange, NewRecord, QueueDeclare, QueueFormat, QueueId, RouteDecision, Routed,
+    Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler,
 };
 use leveret_frontend::Interceptors;
 use leveret_frontend::contract::{Broker, Call, Event};
@@ -97,6 +97,21 @@ impl<'n, 's> NodeBroker<'n, 's> {
         self.last_large_body = Some(tracked);
     }
 
+    /// Refuses a stream's entry with a sequence, and returns whether it has. The successor of a
+    /// publisher that has left may have read the sequence, and use this id for another entry.
+    #[cold]
+    fn refuse_if_sequenced(&mut self, queue: QueueId, confirm: Option<(ChannelKey, u64)>) -> bool {
+        if self.sections.view().get(SectionKind::SEQUENCE).is_none() {
+            return false;
+        }
+        self.services.state.record_drop_in(queue, DropCause::Refused, 1, self.turn);
+        if let Some((channel, first_tag)) = confirm {
+            let refusal = Confirm { channel, first_tag, n: 1, outcome: ConfirmOutcome::Rejected };
+            self.services.state.confirm_publisher(refusal, self.turn);
+        }
+        true
+    }
+
     #[inline]
     fn add_to_batch(
         &mut self,
@@ -104,6 +119,9 @@ impl<'n, 's> NodeBroker<'n, 's> {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     ) {
+        if self.handle.presence.has_left() && self.refuse_if_sequenced(queue, confirm) {
+            return;
+        }
         let services = self.services;
         match self.batches.publish(queue, record, self.sections.view(), confirm, |id| {
             services.state.queues().get(id)

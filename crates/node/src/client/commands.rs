@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Weak};
 
-use leveret_cluster::ProposalResult;
+use leveret_cluster::{Interest, ProposalResult};
 use leveret_engine::command::Outcome;
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
@@ -20,7 +20,10 @@ use crate::executor::QueueExecutor;
 use crate::metadata::MetadataApplier;
 use crate::proposals::{MetadataProposer, PeerAcks, check_delete, delete_command};
 use crate::proxy::{OriginProxy, PendingRequest, ProxyCoordinator, RequestKind};
-use crate::state::{ConnectionHandle, NodeState, Peers, QueueCell, Retry, Turn, declare_counts};
+use crate::state::{
+    ConnectionHandle, NodeState, Peers, QueueCell, Retry, Turn, abandoned_error, can_undo_work,
+    declare_counts,
+};
 use crate::stats::{is_removal, log_removal};
 
 /// Proposes the topology changes of clients, and answers them at once or when they are applied.
@@ -74,6 +77,10 @@ impl ClientCommands {
         + Sync
         + 'static,
     ) -> Option<Answer> {
+        let interest = can_undo_work(&command).then(|| interest_of(handle));
+        if interest.as_ref().is_some_and(|is_wanted| !is_wanted(now)) {
+            return reply(self, Err(abandoned_error()), now);
+        }
         let removal = is_removal(&command).then(|| Arc::new((Arc::clone(handle), command.clone())));
         let reply = move |this: &Self, proposed: ProposalResult, now: Timestamp| {
             if let (Some((handle, command)), Ok(outcome)) = (removal.as_deref(), &proposed) {
@@ -110,7 +117,7 @@ impl ClientCommands {
                 handle.mailbox.post(Event::Answer { channel, answer });
             }
         });
-        let proposed = self.proposer.propose(command, now, later)?;
+        let proposed = self.proposer.propose_while(command.into(), interest, now, later)?;
         let answer = reply(self, proposed, now)?;
         self.acks.answer_once_acked(last_sent, (client, channel), answer)
     }
@@ -242,4 +249,10 @@ impl ClientCommands {
             .requests()
             .send(PendingRequest { queue: meta.id, handle: Arc::clone(handle), kind }, now);
     }
+}
+
+/// Returns an interest that lasts until the client has abandoned its requests.
+fn interest_of(handle: &Arc<ConnectionHandle>) -> Interest {
+    let handle = Arc::clone(handle);
+    Box::new(move |now| !handle.presence.is_abandoned(now))
 }

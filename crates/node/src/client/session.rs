@@ -206,11 +206,28 @@ impl<P: Protocol> ClientSession<P> {
         self.memory.read_limit(Budgets::of(state), state.journal().is_congested())
     }
 
+    /// Records that the client has closed its socket, which may still have unread input. Its
+    /// publishes are kept, but a request that the node has kept waiting is refused.
+    #[doc(hidden)]
+    #[cold]
+    pub fn note_client_left(&self, now: Timestamp) {
+        let is_kept_waiting = !self.services.state.is_current(now)
+            || self.connection.state() == ConnectionState::Blocked
+            || self.handle.unconfirmed.is_full()
+            || self.memory.is_waiting();
+        if is_kept_waiting {
+            self.handle.presence.give_up();
+        } else {
+            self.handle.presence.leave(now);
+        }
+    }
+
     /// Processes input that waits behind pending calls, after the socket is lost. Discards the
     /// output and delivers nothing. Returns whether none is left; otherwise `waker` is woken when
     /// there is mail.
     pub fn finish_input(&mut self, now: Timestamp, waker: &Waker) -> bool {
         self.is_finishing = true;
+        self.note_client_left(now);
         while self.connection.has_buffered_input() {
             self.out.advance(self.out.len());
             self.throttled_until = now;
@@ -505,6 +522,7 @@ impl<P: Protocol> ClientSession<P> {
     /// queues.
     pub fn disconnect(&mut self, now: Timestamp) {
         let was_open = self.was_open;
+        self.note_client_left(now);
         // Buffered input may be waiting for a response that has arrived meanwhile.
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let events = std::mem::take(&mut self.mail.events);
@@ -571,6 +589,10 @@ impl<P: Protocol> ClientSession<P> {
     }
 
     fn retry(&mut self, retry: Retry, now: Timestamp) {
+        if matches!(retry, Retry::Declare { .. }) && !self.services.state.is_current(now) {
+            // The node may not know yet that another one has a queue of this name.
+            return self.mail.retries.push(retry);
+        }
         let channel = retry.channel();
         let answer = self.step(now, |_, broker, _| broker.retry(retry));
         if let Some(answer) = answer {

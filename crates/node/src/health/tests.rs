@@ -1,9 +1,10 @@
 //! Tests that whole nodes keep serving through a partial partition or a stalled disk.
 
+use leveret_cluster::metadata::{FeatureLevel, NodeRole};
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::{ParameterValue, QueueId, Table};
 
-use crate::testing::{Publisher, World, drain};
+use crate::testing::{Impairment, Publisher, World, drain};
 
 const NODE_TIMEOUT_MS: u64 = 4_000;
 
@@ -61,6 +62,48 @@ fn every_node_in_service_confirms_during_a_partial_partition() {
             let mut found = drain(&mut world, queue);
             found.sort_unstable();
             assert_eq!(found, Vec::from_iter(0..n as u32));
+        }
+    }
+}
+
+#[test]
+fn node_behind_a_black_hole_is_the_one_that_is_paused() {
+    let (mut world, _) = cluster(3, 1);
+    // With a single cut, this queue would spare its node.
+    world.declare(2, "unreplicated");
+    (0..2).for_each(|other| world.impair_link(2, other, Impairment::BlackHole(1_400)));
+    for _ in 0..60 {
+        world.run_for(1_000);
+        assert!(troubles(&world).iter().all(|(at, _)| *at == 2));
+    }
+    assert_eq!(troubles(&world).len(), 1);
+}
+
+#[test]
+fn fenced_node_returns_in_the_place_of_one_that_is_cut_from_all() {
+    let (mut world, _) = cluster(3, 1);
+    world.set_raft_partitioned(2, true);
+    world.run_for(6_000);
+    [0, 2].into_iter().for_each(|other| world.cut(1, other));
+    world.run_for(6_000);
+    world.set_raft_partitioned(2, false);
+    world.run_for(20_000);
+    let live = Vec::from_iter((0..3).filter(|at| world.metadata().is_live(world.id(*at))));
+    assert_eq!(live, [0, 2]);
+}
+
+#[test]
+fn distant_nodes_keep_delivering_at_every_feature_level() {
+    for level in (0..=FeatureLevel::SUPPORTED.0).map(FeatureLevel) {
+        let mut world = World::at_level(&[NodeRole::Data; 3], 1, level);
+        for (a, b) in [(0, 1), (0, 2), (1, 2)] {
+            world.impair_link(a, b, Impairment::RoundTrip(600));
+        }
+        world.run_for(4_000);
+        for _ in 0..100 {
+            world.run_for(70);
+            let may_deliver = |at| world.node(at).unwrap().state().may_deliver(world.time());
+            assert!((0..3).all(may_deliver), "level {level}");
         }
     }
 }

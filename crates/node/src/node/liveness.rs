@@ -1,6 +1,8 @@
 //! A node's lease, and the delays that must not count as failures.
 
 use leveret_cluster::ids::NodeId;
+use leveret_cluster::liveness::delivery_end;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::replication::{Awaited, Backlog};
 use leveret_engine::Timestamp;
 
@@ -14,11 +16,24 @@ pub struct Liveness<'a> {
 
 impl Liveness<'_> {
     /// The first half of [`Node::set_lease`]. It visits no queue, so it is brief on any node.
-    pub fn extend_lease(self, until: Timestamp, now: Timestamp) {
+    /// `long_until` is the end of the latest long lease.
+    pub fn extend_lease(self, until: Timestamp, long_until: Timestamp, now: Timestamp) {
+        // Below level 3, a successor waits for the whole lease.
+        let delivers_until = if self.node.state.peers().feature_level() < FeatureLevel::V3 {
+            until
+        } else {
+            long_until.clamp(delivery_end(until), until)
+        };
         self.node.applier.transient().renew_transients(until, now);
-        let previous = self.node.state.set_lease(until, now);
+        let previous = self.node.state.set_lease(until, delivers_until, now);
         self.node.replicas.watch_lease();
         self.node.replicas.note_renewal(previous, now);
+    }
+
+    /// Returns when deliveries must stop.
+    #[must_use]
+    pub fn delivers_until(self) -> Timestamp {
+        self.node.state.lease().delivers_until()
     }
 
     /// The second half of [`Node::set_lease`], which may visit every queue. It needs current

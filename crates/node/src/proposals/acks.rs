@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyEvent;
-use leveret_cluster::{ProposalCallback, ProposalResult};
+use leveret_cluster::{Interest, ProposalCallback, ProposalResult};
 use leveret_engine::{ChannelKey, QueueDeclare, QueueMeta, Timestamp, TopologyCommand};
 use leveret_frontend::contract::Event;
 use leveret_frontend::{Answer, Declared};
@@ -222,6 +222,7 @@ impl PeerAcks {
     pub(crate) fn propose_acked(
         &self,
         command: TopologyCommand,
+        interest: Option<Interest>,
         now: Timestamp,
         done: ProposalCallback,
     ) {
@@ -232,7 +233,7 @@ impl PeerAcks {
             Some(me) => me.report_once_acked(before, done, outcome),
             None => done(outcome),
         };
-        self.proposer.propose_then(command, now, Box::new(then));
+        self.proposer.propose_then(command, interest, now, Box::new(then));
     }
 
     fn report_once_acked(&self, before: u64, done: ProposalCallback, outcome: ProposalResult) {

@@ -81,7 +81,7 @@ impl Deletions {
                 failed.lock().push(deletion);
             }
         };
-        self.proposer.propose_then(command.into(), now, Box::new(done));
+        self.proposer.propose_then(command.into(), None, now, Box::new(done));
     }
 
     /// Retries failed deletions. Called on each lease renewal, which proves that a majority exists.

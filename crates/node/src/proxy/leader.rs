@@ -402,7 +402,7 @@ impl LeaderProxy {
                 Rare::ResponseToPreviousProcess.reached();
             }
         };
-        self.acks.propose_acked(command.into(), now, Box::new(done));
+        self.acks.propose_acked(command.into(), None, now, Box::new(done));
     }
 
     fn handle_counts(

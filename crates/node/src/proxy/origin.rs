@@ -43,6 +43,7 @@ use crate::state::{
     decode_delivery,
 };
 
+pub(crate) use self::lookups::overwrites;
 pub(crate) use self::requests::{PendingRequest, RequestKind};
 
 /// Acts for local clients on queues that are replicated or led by another node.

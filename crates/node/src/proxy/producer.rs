@@ -156,6 +156,9 @@ impl Producer {
 
     /// Marks all unconfirmed publishes for resending, after a failover or a lost frame.
     pub(super) fn rewind(&mut self) {
+        if self.handle.as_ref().is_some_and(|handle| handle.presence.has_left()) {
+            self.abandon_sequenced();
+        }
         self.n_sent = 0;
     }
 

@@ -9,6 +9,7 @@ mod dead_letters;
 mod deduplication;
 mod deleting;
 mod disk_alarm;
+mod late_requests;
 mod locks;
 mod losses;
 mod majority;

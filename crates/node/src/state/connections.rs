@@ -17,6 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use super::baseline::{Baseline, Window};
 use super::id_map::IdMap;
 use super::mailbox::Mailbox;
+use super::presence::Presence;
 use super::shards::Shards;
 
 /// The maximum age of a busy connection's details in the management API, in milliseconds.
@@ -35,6 +36,7 @@ pub(crate) struct ConnectionHandle {
     pub(crate) endpoints: Endpoints,
     /// The size of its unconfirmed publishes to remote or replicated queues.
     pub(crate) unconfirmed: UnconfirmedBytes,
+    pub(crate) presence: Presence,
     /// The vhost that it has opened. Unlike `report`, this is set within the turn.
     opened_vhost: OnceLock<Arc<str>>,
     /// The queues that it uses through a proxy.
@@ -148,6 +150,7 @@ impl ConnectionHandle {
             mailbox: Mailbox::default(),
             endpoints,
             unconfirmed: UnconfirmedBytes::default(),
+            presence: Presence::default(),
             opened_vhost: OnceLock::new(),
             proxied: Mutex::default(),
             polls_transient: AtomicBool::new(false),

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use leveret_cluster::liveness::delivery_end;
 use leveret_engine::Timestamp;
 
-/// The permission to serve clients and, for the first part of it, to deliver (R14).
+/// The permission to serve clients and to deliver, which usually ends earlier (R14).
 #[derive(Debug, Default)]
 pub(crate) struct NodeLease {
     /// The end of the lease, in milliseconds.
     until: AtomicU64,
+    /// The end of deliveries, in milliseconds.
+    delivers_until: AtomicU64,
     /// Whether a queue or connection has stopped delivering, and waits for a renewal.
     has_paused: AtomicBool,
 }
@@ -23,7 +24,7 @@ impl NodeLease {
     /// Returns when deliveries must stop.
     #[inline]
     pub(crate) fn delivers_until(&self) -> Timestamp {
-        delivery_end(self.until())
+        Timestamp(self.delivers_until.load(Ordering::Acquire))
     }
 
     /// Returns whether the caller may deliver. If not, a later renewal resumes it.
@@ -41,8 +42,10 @@ impl NodeLease {
         self.has_paused.swap(false, Ordering::AcqRel)
     }
 
-    /// Sets the end of the lease and returns the previous one.
-    pub(super) fn renew(&self, until: Timestamp) -> Timestamp {
+    /// Sets both ends, and returns the previous end of the lease.
+    pub(super) fn renew(&self, until: Timestamp, delivers_until: Timestamp) -> Timestamp {
+        debug_assert!(delivers_until <= until, "deliveries need a lease");
+        self.delivers_until.store(delivers_until.0, Ordering::Release);
         Timestamp(self.until.swap(until.0, Ordering::AcqRel))
     }
 }

@@ -176,6 +176,11 @@ impl Client {
         self.answers.extend(answer);
     }
 
+    /// Closes the socket of a connection that its node does not read.
+    pub(crate) fn give_up(&self) {
+        self.handle.presence.give_up();
+    }
+
     /// Makes a call that has no answer.
     pub(crate) fn request(&mut self, call: Call) {
         let channel = self.channel;

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 use leveret_cluster::{
-    ApplyResult, ClusterCallback, ClusterCommandError, LogCommand, MetaConsensus, ProposalCallback,
-    ProposalResult, RaftState, StateMachine,
+    ApplyResult, ClusterCallback, ClusterCommandError, Interest, LogCommand, MetaConsensus,
+    ProposalCallback, ProposalResult, RaftState, StateMachine,
 };
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::limits::TopologyLimits;
@@ -27,6 +27,19 @@ pub(super) struct Proposal {
     pub(super) from: NodeId,
     pub(super) at: Timestamp,
     pub(super) waiting: Option<Waiting>,
+    pub(super) interest: Option<Interest>,
+}
+
+impl Proposal {
+    /// Returns it, unless it is no longer wanted. Its proposer then gets an error.
+    pub(super) fn unless_withdrawn(self, now: Timestamp) -> Option<Self> {
+        if self.interest.as_ref().is_none_or(|is_wanted| is_wanted(now)) {
+            return Some(self);
+        }
+        let Some(Waiting::Topology(done)) = self.waiting else { panic!("it has no client") };
+        done(Err(BrokerError::Unsettled("withdrawn".into())));
+        None
+    }
 }
 
 /// A committed entry.
@@ -113,7 +126,13 @@ impl SimConsensus {
     }
 
     fn enqueue(&self, entry: LogCommand, at: Timestamp, waiting: Option<Waiting>) {
-        self.proposals.lock().push(Proposal { entry, from: self.node, at, waiting });
+        self.proposals.lock().push(Proposal {
+            entry,
+            from: self.node,
+            at,
+            waiting,
+            interest: None,
+        });
     }
 
     /// Applies the next entry, whose log index is `index`, and completes its callback. With
@@ -190,11 +209,27 @@ impl MetaConsensus for SimConsensus {
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
+        self.propose_while(command, None, now, done)
+    }
+
+    fn propose_while(
+        &self,
+        command: TopologyCommand,
+        interest: Option<Interest>,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else {
             return Some(Err(BrokerError::ShuttingDown));
         };
         let Some(applied) = machine.offer_command(&command, now) else {
-            self.enqueue(LogCommand::Topology(command), now, Some(Waiting::Topology(done)));
+            self.proposals.lock().push(Proposal {
+                entry: LogCommand::Topology(command),
+                from: self.node,
+                at: now,
+                waiting: Some(Waiting::Topology(done)),
+                interest,
+            });
             return None;
         };
         for command in applied.next {

@@ -30,6 +30,8 @@ struct Buffers {
     received: Vec<u8>,
     /// Whether the client has stopped reading, so that the node's output stays in the node.
     is_full: bool,
+    /// Whether the client has closed the socket in order.
+    is_ended: bool,
 }
 
 struct Task<P> {
@@ -101,6 +103,12 @@ impl Socket {
     /// Stops or resumes the client's reading.
     pub(crate) fn set_reading(&mut self, is_reading: bool) {
         self.buffers.is_full = !is_reading;
+        self.task.wake();
+    }
+
+    /// Closes the client's side. The node can still read what it has written.
+    pub(crate) fn end(&mut self) {
+        self.buffers.is_ended = true;
         self.task.wake();
     }
 
@@ -176,6 +184,9 @@ impl<P: Protocol> AnyTask for Task<P> {
 
     fn run(&mut self, buffers: &mut Buffers, now: Timestamp) -> bool {
         self.is_woken.0.store(false, Ordering::Relaxed);
+        if buffers.is_ended {
+            self.session.note_client_left(now);
+        }
         if self.can_receive(buffers, now) {
             self.receive(buffers, now);
         }

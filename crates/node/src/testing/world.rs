@@ -12,6 +12,7 @@ mod raft;
 mod snapshots;
 mod standalone;
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::hash::{DefaultHasher, Hasher};
@@ -20,7 +21,7 @@ use std::task::Waker;
 
 use leveret_cluster::LogCommand;
 use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
-use leveret_cluster::liveness::Controller;
+use leveret_cluster::liveness::{Controller, LongLease};
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, Metadata, NodeRole};
 use leveret_cluster::replication::ReplicaMessage;
 use leveret_cluster::wire::{Frame, PeerFrame};
@@ -33,8 +34,9 @@ use rand::{Rng, SeedableRng};
 
 use self::clocks::Clocks;
 use self::disk::{DiskStep, Writer};
+use self::raft::Grant;
 use super::consensus::{Proposal, SimConsensus, SimLog};
-use super::network::Network;
+use super::network::{Impairment, Network};
 use crate::node::{Node, NodeConfig};
 use crate::state::Membership;
 
@@ -42,6 +44,9 @@ pub(crate) use self::detail::{Detail, Touched};
 
 /// The silence after which the transport ends a peer connection, in milliseconds.
 const SILENCE_MAX_MS: u64 = 4_000;
+
+/// The time between two of the transport's padded keepalives, in milliseconds.
+const PADDED_EVERY_MS: u64 = 2_000;
 
 /// The maximum time to establish a connection, in milliseconds.
 pub(crate) const CONNECT_MS: u64 = 300;
@@ -110,6 +115,7 @@ struct Process {
     incarnation: Incarnation,
     node: Arc<Node>,
     consensus: Arc<SimConsensus>,
+    long_lease: Cell<LongLease>,
     /// The number of Raft entries that the process has applied.
     n_applied: usize,
     writer: Writer,
@@ -160,8 +166,7 @@ enum Event {
     /// The answer to a heartbeat arrives.
     Lease {
         of: usize,
-        generation: u32,
-        until: Timestamp,
+        grant: Grant,
     },
     /// A stuck connection from `of` to `to` has been silent for too long.
     TimesOut {
@@ -489,6 +494,7 @@ impl World {
             incarnation,
             node,
             consensus,
+            long_lease: Cell::default(),
             n_applied,
             writer: Writer::default(),
             tick_at: u64::MAX,
@@ -607,11 +613,14 @@ impl World {
                     }
                 }
             }
-            Event::Up { of, to, path } => {
-                if self.network.arrives(of, to, path) {
-                    self.up(of, to);
+            Event::Up { of, to, path } if !self.network.arrives(of, to, path) => {}
+            Event::Up { of, to, path } => match self.network.impairment(of, to) {
+                // The transport's check for large packets fails, and it dials again.
+                Some(Impairment::BlackHole(_)) => {
+                    self.at(SILENCE_MAX_MS, Event::Up { of, to, path });
                 }
-            }
+                _ => self.up(of, to),
+            },
             Event::Commit(proposal) => self.commit_proposal(*proposal),
             Event::Apply { of, generation, upto } => self.apply_entries(of, generation, upto),
             Event::Disk { of, generation, step } => {
@@ -632,7 +641,7 @@ impl World {
                 }
             }
             Event::Heartbeat => self.heartbeat(),
-            Event::Lease { of, generation, until } => self.renew_lease(of, generation, until),
+            Event::Lease { of, grant } => self.renew_lease(of, grant),
             Event::TimesOut { of, to, path } => {
                 if self.network.arrives(of, to, path) {
                     self.flap(of, to);

@@ -8,6 +8,7 @@ use crate::admin::workbench::NodeWorkbench;
 use crate::clock::Clock;
 use crate::config::vhost_defaults::VhostDefaults;
 use crate::random::random;
+use leveret_cluster::liveness::LEASE_MS;
 use leveret_config::Config;
 use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
@@ -99,7 +100,12 @@ impl AdminBackend {
             // The request may have been dropped.
             let _ = sender.send(outcome);
         });
-        self.node.propose_and_ack(command, self.clock.now(), done);
+        // This future is dropped when its client leaves. The change then has one lease period.
+        let waiting = Arc::new(());
+        let client = Arc::downgrade(&waiting);
+        let at = self.clock.now();
+        let is_wanted = move |now: Timestamp| client.strong_count() > 0 || now.since(at) < LEASE_MS;
+        self.node.propose_and_ack(command, Some(Box::new(is_wanted)), at, done);
         let outcome = async { receiver.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
         if self.node.membership().is_none() {
             return outcome.await;

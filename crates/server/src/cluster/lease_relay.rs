@@ -5,7 +5,6 @@
 
 use crate::clock::Clock;
 use leveret_cluster::RaftConsensus;
-use leveret_cluster::liveness::delivery_end;
 use leveret_engine::Timestamp;
 use leveret_node::Node;
 use std::sync::Arc;
@@ -84,9 +83,10 @@ fn relay(
             node.health().set_partitions(&partitions, now);
         }
         if until != last_until {
-            node.liveness().extend_lease(until, now);
+            last_until = until;
+            late_renewals.observe(node.liveness().delivers_until(), now);
+            node.liveness().extend_lease(until, consensus.long_lease_until(), now);
             renewed_at.send_replace(now);
-            late_renewals.observe(std::mem::replace(&mut last_until, until), now);
         }
         thread::park_timeout(LEASE_POLL_INTERVAL);
     }
@@ -100,9 +100,9 @@ struct LateRenewals {
 }
 
 impl LateRenewals {
-    /// Records the renewal of a lease that would have expired at `previous`.
+    /// Records the renewal of a lease whose deliveries end at `previous`.
     fn observe(&mut self, previous: Timestamp, now: Timestamp) {
-        let paused_ms = now.since(delivery_end(previous));
+        let paused_ms = now.since(previous);
         if previous == Timestamp(0) || paused_ms == 0 {
             return;
         }

@@ -410,6 +410,7 @@ impl Cluster for ClusterView {
     ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
         Box::pin(async move {
             let limit = if question.method == "PATCH" { CHANGE_TIMEOUT } else { RESPONSE_TIMEOUT };
+            let limit = self.transport.as_ref().map_or(limit, |it| it.allowing_for_distance(limit));
             let response = tokio::time::timeout(limit, self.forward(node, question)).await;
             let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
             response.map_err(|reason| {

@@ -77,7 +77,7 @@ impl LocalBroker {
         let (sender, receiver) = oneshot::channel();
         // The receiver is gone after a shutdown.
         let done = Box::new(move |outcome| drop(sender.send(outcome)));
-        self.node.propose_and_ack(command, self.clock.now(), done);
+        self.node.propose_and_ack(command, None, self.clock.now(), done);
         let outcome = receiver.await.unwrap_or(Err(BrokerError::ShuttingDown));
         outcome.map(drop).map_err(|error| LinkError::new(error.explain()))
     }

@@ -101,6 +101,12 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn is_drained(&self) -> bool {
         false
     }
+
+    /// Returns whether the client is known to have closed its side, even if input is left to read.
+    #[doc(hidden)]
+    fn has_ended(&self) -> bool {
+        false
+    }
 }
 
 impl Transport for TcpStream {
@@ -128,6 +134,10 @@ impl Transport for Box<dyn Transport> {
     fn is_drained(&self) -> bool {
         (**self).is_drained()
     }
+
+    fn has_ended(&self) -> bool {
+        (**self).has_ended()
+    }
 }
 
 impl Transport for Socket {
@@ -142,6 +152,10 @@ impl Transport for Socket {
     fn is_drained(&self) -> bool {
         !self.may_have_input()
     }
+
+    fn has_ended(&self) -> bool {
+        self.is_read_closed()
+    }
 }
 
 impl Transport for TlsStream<TcpStream> {
@@ -155,6 +169,10 @@ impl Transport for TlsStream<Socket> {
     fn write_now(&mut self, _slices: &[IoSlice<'_>]) -> Option<usize> {
         let (socket, tls) = self.get_mut();
         flush_directly(socket.io(), tls)
+    }
+
+    fn has_ended(&self) -> bool {
+        self.get_ref().0.is_read_closed()
     }
 }
 
@@ -351,6 +369,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     fn poll(&mut self, peer: &Peer, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS {
             let now = self.clock.now();
+            if self.stream.has_ended() {
+                self.session.note_client_left(now);
+            }
             let could_read = self.can_read(now);
             let received = match self.receive(cx, now) {
                 Ok(received) => received,

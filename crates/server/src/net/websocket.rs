@@ -265,4 +265,8 @@ impl Transport for WebSocket {
     fn is_drained(&self) -> bool {
         self.decoder.end().is_none() && self.stream.is_drained()
     }
+
+    fn has_ended(&self) -> bool {
+        self.stream.has_ended()
+    }
 }

@@ -17,10 +17,7 @@ use super::proposals::Proposals;
 use super::shared::Shared;
 use crate::consensus::{ProposalCallback, TopologyOutcome};
 use crate::ids::NodeId;
-use crate::liveness::{LEASE_MS, LEASE_OVER_MS};
-
-/// The timeout of one request.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(LEASE_MS / 4);
+use crate::liveness::LEASE_OVER_MS;
 
 /// The delay before a failed request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -80,7 +77,7 @@ impl Drop for ApplyBarrier {
 async fn wait_until_applied(network: Network, shared: Arc<Shared>, node: NodeId, upto: u64) {
     while shared.may_serve(node, BARRIER_TIMEOUT) {
         let response =
-            network.request(node.0, &RaftRequest::AwaitApplied(upto), REQUEST_TIMEOUT).await;
+            network.request(node.0, &RaftRequest::AwaitApplied(upto), BARRIER_TIMEOUT).await;
         if matches!(response, Ok(RaftResponse::Done)) {
             return;
         }

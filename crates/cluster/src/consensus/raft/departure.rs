@@ -34,8 +34,8 @@ pub(super) async fn released(transport: &Arc<Transport>) {
         let mut questions = JoinSet::new();
         for (_, address) in transport.peer_addresses() {
             let asking = Arc::clone(transport);
-            let question =
-                async move { timeout(RESPONSE_TIMEOUT, asking.is_member_for(&address)).await };
+            let limit = transport.allowing_for_distance(RESPONSE_TIMEOUT);
+            let question = async move { timeout(limit, asking.is_member_for(&address)).await };
             questions.spawn_on(question, transport.call_runtime());
         }
         let mut answers = Vec::new();

@@ -110,21 +110,7 @@ impl RequestHandler {
             return Some(Frame::LevelReport(self.shared.level.report()));
         }
         if let Frame::Heartbeat { number, incarnation, durable } = frame {
-            if !self.is_leader() {
-                return messages::frame(&RaftResponse::NotLeader).ok();
-            }
-            self.controller.lock().heartbeat(from, incarnation, durable, (self.clock)());
-            if !self.controller.lock().grants_lease(from) {
-                let reason = "the node is being taken out of service".into();
-                return messages::frame(&RaftResponse::Refused(reason)).ok();
-            }
-            // Rule R14 (no delivery without a lease): grant the lease only after confirming, with a
-            // majority, that this node is still the leader.
-            let reply = match self.confirm_leadership().await {
-                None => RaftResponse::NotLeader,
-                commit_index => RaftResponse::HeartbeatAck { number, commit_index },
-            };
-            return messages::frame(&reply).ok();
+            return messages::frame(&self.heartbeat(from, number, incarnation, durable).await).ok();
         }
         let request = messages::read(&frame).ok().flatten()?;
         let is_non_member = from == NodeId::default();
@@ -139,6 +125,28 @@ impl RequestHandler {
                 .unwrap_or_else(|error| RaftResponse::Refused(error.to_string())),
         };
         messages::frame(&reply).ok()
+    }
+
+    async fn heartbeat(
+        &self,
+        from: NodeId,
+        number: u64,
+        incarnation: Incarnation,
+        durable: u64,
+    ) -> RaftResponse {
+        if !self.is_leader() {
+            return RaftResponse::NotLeader;
+        }
+        self.controller.lock().heartbeat(from, incarnation, durable, (self.clock)());
+        if !self.controller.lock().grants_lease(from) {
+            return RaftResponse::Refused("the node is being taken out of service".into());
+        }
+        // Rule R14 (no delivery without a lease): grant the lease only after confirming, with a
+        // majority, that this node is still the leader.
+        match self.confirm_leadership().await {
+            None => RaftResponse::NotLeader,
+            commit_index => RaftResponse::HeartbeatAck { number, commit_index },
+        }
     }
 
     async fn handle_request(
@@ -184,6 +192,10 @@ impl RequestHandler {
             }
             RaftRequest::Health { incarnation, report } => {
                 health::receive_report(self, from, incarnation, report)
+            }
+            RaftRequest::LongHeartbeat { number, incarnation, durable } => {
+                self.controller.lock().note_long_lease(from, (self.clock)());
+                self.heartbeat(from, number, incarnation, durable).await
             }
             RaftRequest::Vote { stored_vote, last } => {
                 let request = self.shared.probation.screen(vote_request(stored_vote, last));

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::departure::raft_members;
 use super::handler::RequestHandler;
 use super::health;
-use super::messages::{self, RaftResponse};
+use super::messages::{self, LONG_LEASE_VERSION, RaftRequest, RaftResponse};
 use super::network::Network;
 use super::pauses::{Pauses, Round};
 use super::succession::URGENT_INTERVAL_MS;
@@ -188,44 +188,69 @@ impl HeartbeatTask {
     /// Sends a heartbeat. The lease is renewed once the leader has acknowledged it and this node
     /// has applied the log up to the leader's commit index.
     async fn send_heartbeat(self: Arc<Self>) {
-        let now = (self.handler.clock)();
-        let number = self.lease.lock().heartbeat_sent(now);
-        let leader = self.handler.raft.metrics().borrow().current_leader;
-        let Some(leader) = leader else { return };
+        let RequestHandler { raft, shared, controller, clock, me, .. } = &self.handler;
+        let sent_at = clock();
+        let number = self.lease.lock().heartbeat_sent(sent_at);
+        let leader = raft.metrics().borrow().current_leader;
+        let Some(leader) = leader.map(NodeId) else { return };
+        let is_own = leader.0 == *me;
         // A leader that has excluded itself keeps its controller running, but must not deliver.
-        let is_withheld = leader == self.handler.me
-            && !self.handler.controller.lock().grants_lease(NodeId(leader));
-        let is_acked = if leader == self.handler.me {
-            if !self.handler.is_leader() {
-                return;
-            }
-            let durable = (self.durable)();
-            let me = NodeId(leader);
-            self.handler.controller.lock().heartbeat(me, self.incarnation, durable, now);
-            let index = self.handler.confirm_leadership().await;
-            index.is_some() && self.handler.has_applied(index).await
+        let is_withheld = is_own && !controller.lock().grants_lease(leader);
+        let is_long = shared.long_lease.lock().is_wanted(sent_at)
+            && (is_own || self.network.version_of(leader) >= LONG_LEASE_VERSION);
+        let commit_index = if is_own {
+            self.ask_own_controller(is_long, sent_at).await
         } else {
-            let (incarnation, durable) = (self.incarnation, (self.durable)());
-            let heartbeat = Frame::Heartbeat { number, incarnation, durable };
-            let Some(transport) = &self.network.0 else { return };
-            let timeout = Duration::from_millis(LEASE_MS);
-            let response = transport.call(NodeId(leader), heartbeat, timeout).await;
-            match response.ok().and_then(|frame| messages::read(&frame).ok()).flatten() {
-                Some(RaftResponse::HeartbeatAck { number: acked, commit_index })
-                    if acked == number =>
-                {
-                    self.handler.has_applied(commit_index).await
-                }
-                _ => false,
-            }
+            self.ask_leader(leader, number, is_long).await
         };
-        if is_acked {
-            let mut lease = self.lease.lock();
-            lease.heartbeat_acked(number);
-            if !is_withheld {
-                self.until.store(lease.until().0, Ordering::Release);
-                self.handler.shared.lease_watcher.lock().iter().for_each(Thread::unpark);
+        let acked_at = clock();
+        if commit_index.is_none() || !self.handler.has_applied(commit_index).await {
+            return;
+        }
+        // A successor can tell that the leader's majority was slow, but not that its apply was.
+        let renewed_at = if is_own { acked_at } else { clock() };
+        shared.long_lease.lock().note_renewal(sent_at, renewed_at);
+        let mut lease = self.lease.lock();
+        lease.heartbeat_acked(number);
+        if !is_withheld {
+            if is_long {
+                shared.long_lease.lock().note_grant(sent_at);
             }
+            self.until.store(lease.until().0, Ordering::Release);
+            shared.lease_watcher.lock().iter().for_each(Thread::unpark);
+        }
+    }
+
+    /// Returns the log index to apply, if this node is still the leader.
+    async fn ask_own_controller(&self, is_long: bool, now: Timestamp) -> Option<u64> {
+        if !self.handler.is_leader() {
+            return None;
+        }
+        let me = NodeId(self.handler.me);
+        let durable = (self.durable)();
+        self.handler.controller.lock().heartbeat(me, self.incarnation, durable, now);
+        if is_long {
+            self.handler.controller.lock().note_long_lease(me, now);
+        }
+        self.handler.confirm_leadership().await
+    }
+
+    /// Returns the log index to apply, if the leader acknowledges the heartbeat.
+    async fn ask_leader(&self, leader: NodeId, number: u64, is_long: bool) -> Option<u64> {
+        let incarnation = self.incarnation;
+        let durable = (self.durable)();
+        let heartbeat = if is_long {
+            messages::frame(&RaftRequest::LongHeartbeat { number, incarnation, durable }).ok()?
+        } else {
+            Frame::Heartbeat { number, incarnation, durable }
+        };
+        let timeout = Duration::from_millis(LEASE_MS);
+        let response = self.network.0.as_ref()?.call(leader, heartbeat, timeout).await.ok()?;
+        match messages::read(&response).ok()?? {
+            RaftResponse::HeartbeatAck { number: acked, commit_index } if acked == number => {
+                commit_index
+            }
+            _ => None,
         }
     }
 
@@ -239,7 +264,9 @@ impl HeartbeatTask {
             let mut controller = handler.controller.lock();
             if is_new_leader {
                 let shared = &handler.shared;
-                let next = shared.with_metadata(|it| shared.succession.controller(it, now));
+                let is_slow = |at| shared.long_lease.lock().is_wanted(at);
+                let next =
+                    shared.with_metadata(|it| shared.succession.controller(it, is_slow, now));
                 *controller = next.unwrap_or_default();
                 controller.heartbeat(NodeId(handler.me), self.incarnation, (self.durable)(), now);
             }

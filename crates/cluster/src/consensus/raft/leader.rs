@@ -57,12 +57,16 @@ pub(super) struct LeaderClient {
 impl LeaderClient {
     /// Commits a batch and waits until it is applied locally. The batch may be proposed several
     /// times, but is applied once.
+    ///
+    /// Once `is_withdrawn`, an empty batch with the same id is proposed instead. Only the first of
+    /// the two to be committed is applied, so no results mean that the changes never will be.
     pub(super) async fn write(
         &self,
         shared: &Shared,
         batch: &Batch,
         mut results: oneshot::Receiver<Vec<ApplyResult>>,
         timeout: Option<Duration>,
+        is_withdrawn: impl Fn() -> bool,
     ) -> Result<Vec<ApplyResult>, WriteError> {
         let mut submitted = false;
         let deadline = async {
@@ -76,6 +80,9 @@ impl LeaderClient {
         // Skip the interval's immediate first tick.
         warn_timer.reset();
         loop {
+            let empty = is_withdrawn().then(|| batch.emptied()).transpose();
+            let empty = empty.map_err(|error| WriteError::Fatal(error.to_string()))?;
+            let batch = empty.as_ref().unwrap_or(batch);
             let attempt = async {
                 if !self.submit(shared, batch, &mut submitted).await? {
                     sleep(RETRY_DELAY).await;
@@ -174,10 +181,8 @@ impl LeaderClient {
             shared.succession.set_successor(Some(NodeId(to)));
             while metrics.borrow_and_update().current_leader.is_none_or(|leader| leader == self.me)
             {
-                let response = self
-                    .network
-                    .request(to, &RaftRequest::TimeoutNow, TRANSFER_RETRY_INTERVAL)
-                    .await;
+                let limit = self.network.allowing_for_distance(TRANSFER_RETRY_INTERVAL);
+                let response = self.network.request(to, &RaftRequest::TimeoutNow, limit).await;
                 if response.is_err() {
                     return;
                 }

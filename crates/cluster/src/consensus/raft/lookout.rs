@@ -212,7 +212,8 @@ impl Lookout {
             let transport = Arc::clone(&self.transport);
             sightings.spawn_on(
                 async move {
-                    let sighting = timeout(RESPONSE_TIMEOUT, transport.sight(&address)).await;
+                    let limit = transport.allowing_for_distance(RESPONSE_TIMEOUT);
+                    let sighting = timeout(limit, transport.sight(&address)).await;
                     Some((address, sighting.ok()??))
                 },
                 self.transport.call_runtime(),
@@ -228,7 +229,8 @@ impl Lookout {
             let (transport, address) = (Arc::clone(&self.transport), Arc::clone(address));
             questions.spawn_on(
                 async move {
-                    timeout(RESPONSE_TIMEOUT, transport.own_address_at(&address)).await.ok()?
+                    let limit = transport.allowing_for_distance(RESPONSE_TIMEOUT);
+                    timeout(limit, transport.own_address_at(&address)).await.ok()?
                 },
                 self.transport.call_runtime(),
             );

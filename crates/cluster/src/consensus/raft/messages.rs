@@ -20,6 +20,9 @@ use crate::metadata::NodeRole;
 use crate::wire::{Frame, OpaqueBytes};
 use leveret_store::MetaSnapshot;
 
+/// The first protocol version in which a node can ask for a long lease.
+pub(super) const LONG_LEASE_VERSION: u16 = 7;
+
 /// A request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RaftRequest {
@@ -46,6 +49,8 @@ pub(super) enum RaftRequest {
     AwaitApplied(u64),
     /// Reports the sender's connections and disk to the leader. Feature level 1.
     Health { incarnation: Incarnation, report: HealthReport },
+    /// A [`Frame::Heartbeat`] that asks for a long lease. It needs [`LONG_LEASE_VERSION`].
+    LongHeartbeat { number: u64, incarnation: Incarnation, durable: u64 },
 }
 
 /// A node's request to join a cluster.

@@ -70,6 +70,16 @@ impl Network {
         }
     }
 
+    /// See [`Transport::version_of`].
+    pub(super) fn version_of(&self, node: NodeId) -> u16 {
+        self.0.as_ref().map_or(0, |transport| transport.version_of(node))
+    }
+
+    /// See [`Transport::allowing_for_distance`].
+    pub(super) fn allowing_for_distance(&self, timeout: Duration) -> Duration {
+        self.0.as_ref().map_or(timeout, |transport| transport.allowing_for_distance(timeout))
+    }
+
     /// Sends an `AppendEntries` request and waits for the response.
     pub(super) async fn append(self, to: u64, rpc: AppendEntriesRequest<Config>) -> AppendResult {
         let timeout = if rpc.entries.is_empty() { KEEPALIVE_TIMEOUT } else { TRANSFER_TIMEOUT };

@@ -171,7 +171,8 @@ async fn ask(leader: &LeaderClient) -> Round {
         let network = leader.network.clone();
         questions.spawn(async move {
             let request = RaftRequest::vote(&question());
-            (id, network.request(id, &request, QUESTION_TIMEOUT).await)
+            let limit = network.allowing_for_distance(QUESTION_TIMEOUT);
+            (id, network.request(id, &request, limit).await)
         });
     }
     let mut round = Round::default();

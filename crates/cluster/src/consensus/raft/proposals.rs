@@ -17,11 +17,12 @@ use tokio::time::Instant;
 
 use super::barrier::ApplyBarrier;
 use super::leader::{LeaderClient, WriteError};
+use super::network::Network;
 use super::shared::Shared;
 use crate::consensus::encoding::{Batch, StampedEntry};
 use crate::consensus::state::{ApplyResult, LogCommand};
 use crate::consensus::{
-    ClusterCallback, ClusterCommandError, ProposalCallback, ProposalResult, StateMachine,
+    ClusterCallback, ClusterCommandError, Interest, ProposalCallback, ProposalResult, StateMachine,
     TopologyOutcome,
 };
 use crate::ids::NodeId;
@@ -40,6 +41,8 @@ const WAITING_MAX: usize = 1 << 20;
 
 /// How long a group is retried before its proposers get an error.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
+
+const WITHDRAWN: &str = "the change was withdrawn, because its client has left";
 
 /// The queue between proposers and the Raft thread.
 #[derive(Default)]
@@ -74,6 +77,22 @@ struct Pending {
     command: LogCommand,
     at: Timestamp,
     waiter: Waiter,
+    interest: Option<Interest>,
+}
+
+/// A proposal in the form that the log stores.
+struct Prepared {
+    entry: StampedEntry,
+    waiter: Waiter,
+    interest: Option<Interest>,
+}
+
+impl Prepared {
+    /// Returns whether its proposer no longer wants it. A standalone broker never waits that long.
+    fn is_withdrawn(&self, network: &Network) -> bool {
+        let (Some(is_wanted), Some(transport)) = (&self.interest, &network.0) else { return false };
+        !is_wanted((transport.identity().clock)())
+    }
 }
 
 /// The callback of a queued proposal.
@@ -93,7 +112,8 @@ impl Waiter {
 
 impl Pending {
     fn new(command: TopologyCommand, at: Timestamp, done: ProposalCallback) -> Self {
-        Self { command: LogCommand::Topology(command), at, waiter: Waiter::Topology(done) }
+        let command = LogCommand::Topology(command);
+        Self { command, at, waiter: Waiter::Topology(done), interest: None }
     }
 }
 
@@ -103,6 +123,7 @@ impl Proposals {
         self: &Arc<Self>,
         machine: &Arc<dyn StateMachine>,
         command: TopologyCommand,
+        interest: Option<Interest>,
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
@@ -113,7 +134,7 @@ impl Proposals {
                 None
             }
             None => {
-                self.push(Pending::new(command, now, done));
+                self.push(Pending { interest, ..Pending::new(command, now, done) });
                 None
             }
         }
@@ -121,7 +142,7 @@ impl Proposals {
 
     /// Queues a cluster command.
     pub(super) fn decide(&self, command: LogCommand, now: Timestamp, done: ClusterCallback) {
-        self.push(Pending { command, at: now, waiter: Waiter::Cluster(done) });
+        self.push(Pending { command, at: now, waiter: Waiter::Cluster(done), interest: None });
     }
 
     fn push(&self, pending: Pending) {
@@ -293,53 +314,68 @@ impl Proposals {
     ) -> Result<(), String> {
         // The level never falls, so the form that it allows now is still allowed at the commit.
         let level = shared.feature_level().unwrap_or_default();
-        let (mut stamps, mut waiting) = (Vec::new(), Vec::new());
-        for Pending { command, at, waiter } in group {
+        let mut open = Vec::new();
+        for Pending { command, at, waiter, interest } in group {
             match StoredChange::new(command, level) {
                 Ok(change) => {
-                    stamps.push(StampedEntry { at, change });
-                    waiting.push((at, waiter));
+                    open.push(Prepared { entry: StampedEntry { at, change }, waiter, interest });
                 }
                 Err(error) => waiter.refuse(error),
             }
         }
-        let (mut stamps, mut waiting) = (stamps.into_iter(), waiting.into_iter());
-        while stamps.len() > 0 {
-            let (batch_id, receiver) = shared.next_batch();
-            let batch = Batch::collect(batch_id, &mut stamps, GROUP_COMMANDS_MAX, GROUP_BYTES_MAX);
-            let batch = batch.map_err(|error| WriteError::Fatal(error.to_string()));
-            let written = match batch {
-                Ok(batch) => leader
-                    .write(shared, &batch, receiver, Some(PROPOSAL_TIMEOUT))
-                    .await
-                    .map_err(|failure| (failure, batch.changes().len())),
-                Err(failure) => Err((failure, 0)),
-            };
-            let results = match written {
-                Ok(results) => results,
-                Err((WriteError::Fatal(reason), _)) => {
-                    waiting.for_each(|(_, waiter)| waiter.refuse(BrokerError::ShuttingDown));
-                    return Err(reason);
-                }
-                Err((failure, n)) => {
-                    for (_, waiter) in waiting.by_ref().take(n) {
-                        waiter.refuse(BrokerError::Unsettled(failure.to_string().into()));
-                    }
-                    continue;
-                }
-            };
-            let mut completed = Vec::new();
-            for (result, (at, waiter)) in results.into_iter().zip(&mut waiting) {
-                match waiter {
-                    Waiter::Topology(done) => completed.push((result.into_topology(), at, done)),
-                    Waiter::Cluster(done) => done(result.into_cluster()),
-                }
+        loop {
+            for withdrawn in open.extract_if(.., |it| it.is_withdrawn(&leader.network)) {
+                withdrawn.waiter.refuse(BrokerError::Unsettled(WITHDRAWN.into()));
             }
-            ApplyBarrier::new(self, shared, completed)
-                .release_when_applied(&leader.network, leader.me);
+            if open.is_empty() {
+                return Ok(());
+            }
+            if let Err(reason) = self.commit_batch(leader, shared, &mut open).await {
+                open.into_iter().for_each(|it| it.waiter.refuse(BrokerError::ShuttingDown));
+                return Err(reason);
+            }
         }
-        // The node shut down before these proposals were applied.
-        waiting.for_each(|(_, waiter)| waiter.refuse(BrokerError::ShuttingDown));
+    }
+
+    /// Commits the first proposals of `open` as one entry, and removes them. They all stay if one
+    /// is withdrawn in time.
+    async fn commit_batch(
+        self: &Arc<Self>,
+        leader: &LeaderClient,
+        shared: &Arc<Shared>,
+        open: &mut Vec<Prepared>,
+    ) -> Result<(), String> {
+        let (batch_id, receiver) = shared.next_batch();
+        let mut entries = open.iter().map(|it| it.entry.clone());
+        let batch = Batch::collect(batch_id, &mut entries, GROUP_COMMANDS_MAX, GROUP_BYTES_MAX)
+            .map_err(|error| error.to_string())?;
+        let n = batch.changes().len();
+        let is_withdrawn = || open[..n].iter().any(|it| it.is_withdrawn(&leader.network));
+        let written = leader.write(shared, &batch, receiver, Some(PROPOSAL_TIMEOUT), is_withdrawn);
+        let error = match written.await {
+            Ok(results) if results.len() == n => {
+                let mut completed = Vec::new();
+                for (result, Prepared { entry, waiter, .. }) in
+                    results.into_iter().zip(open.drain(..n))
+                {
+                    match waiter {
+                        Waiter::Topology(done) => {
+                            completed.push((result.into_topology(), entry.at, done));
+                        }
+                        Waiter::Cluster(done) => done(result.into_cluster()),
+                    }
+                }
+                ApplyBarrier::new(self, shared, completed)
+                    .release_when_applied(&leader.network, leader.me);
+                return Ok(());
+            }
+            Ok(_) if is_withdrawn() => return Ok(()),
+            // The node has shut down before the entry was applied.
+            Ok(_) => BrokerError::ShuttingDown,
+            Err(WriteError::Fatal(reason)) => return Err(reason),
+            Err(failure) => BrokerError::Unsettled(failure.to_string().into()),
+        };
+        open.drain(..n).for_each(|it| it.waiter.refuse(error.clone()));
         Ok(())
     }
 }
@@ -356,5 +392,5 @@ pub(super) async fn commit_now(
     let (batch_id, receiver) = shared.next_batch();
     let batch = Batch::collect(batch_id, &mut stamps, usize::MAX, usize::MAX);
     let batch = batch.map_err(|error| WriteError::Fatal(error.to_string()))?;
-    leader.write(shared, &batch, receiver, None).await
+    leader.write(shared, &batch, receiver, None, || false).await
 }

@@ -25,6 +25,7 @@ use crate::consensus::encoding::{self, Batch, BatchId};
 use crate::consensus::state::{ApplyResult, DurableState, RaftState};
 use crate::ids::NodeId;
 use crate::legacy::raft::StoredChange;
+use crate::liveness::LongLease;
 use crate::metadata::{ClusterCommand, FeatureLevel, Metadata};
 
 /// The least log growth between snapshots, in bytes. Replaying that much takes under 100 ms. If the
@@ -74,6 +75,7 @@ pub(super) struct Shared {
     /// The health report of this node, and the response to it.
     pub(super) health: LocalHealth,
     pub(super) succession: Succession,
+    pub(super) long_lease: Mutex<LongLease>,
     /// The thread to unpark when the lease has been renewed.
     pub(super) lease_watcher: Mutex<Option<Thread>>,
     /// The feature level that this process allows.
@@ -119,6 +121,7 @@ impl Shared {
             waiter: Mutex::default(),
             health: LocalHealth::default(),
             succession: Succession::at_start(),
+            long_lease: Mutex::default(),
             lease_watcher: Mutex::default(),
             last_entry: AtomicU64::new(0),
             leader_commit: AtomicU64::new(0),

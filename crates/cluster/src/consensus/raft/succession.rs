@@ -88,10 +88,24 @@ impl Succession {
         self.heard.lock().leader.is_some_and(|(last, at)| last == leader && now.since(at) > wait_ms)
     }
 
-    /// Returns the controller for a leadership that begins now.
-    pub(super) fn controller(&self, metadata: &Metadata, now: Timestamp) -> Controller {
+    /// Returns the controller for a leadership that begins now. `is_slow` tells whether this node's
+    /// renewals were slow until the previous leader fell silent.
+    pub(super) fn controller(
+        &self,
+        metadata: &Metadata,
+        is_slow: impl Fn(Timestamp) -> bool,
+        now: Timestamp,
+    ) -> Controller {
         let heard = std::mem::take(&mut *self.heard.lock());
         let mut controller = Controller::new();
+        // Any node may have a long lease. The previous leader has one only if its majority was
+        // slow, which has slowed this node's renewals too.
+        let granted_at = heard.leader.map_or(now, |(_, at)| at);
+        for (node, _) in metadata.nodes() {
+            if heard.leader.is_none_or(|(leader, at)| leader != node || is_slow(at)) {
+                controller.note_long_lease(node, granted_at);
+            }
+        }
         if heard.asked_to_campaign_at.is_some_and(|at| now.since(at) < TRANSFER_MS) {
             // The previous leader has granted leases until a moment ago.
             for (node, info) in metadata.nodes() {

@@ -55,6 +55,7 @@ fn open_frames_keep_their_released_bytes() {
         PeerFrame::Repair(_) => repair_messages().into_iter().map(PeerFrame::from),
         PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 70_000 }],
         PeerFrame::Clients(_) => [PeerFrame::Clients(Box::new(client_report()))],
+        PeerFrame::Padding(_) => [PeerFrame::Padding(vec![0; 3].into())],
     ];
     for release in [V0_3, V0_4] {
         check_frames(release, &all);

@@ -132,6 +132,19 @@ impl PeerFrameHandler for Lags {
 }
 
 #[tokio::test(start_paused = true)]
+async fn path_check_fails_only_if_large_packets_vanish() {
+    for (bytes_max, passes) in [(usize::MAX, true), (0, false)] {
+        let (mut near, far) = slow_path(bytes_max);
+        let runtime = Handle::current();
+        let checked = tokio::select! {
+            checked = path_check::check(&mut near) => checked,
+            ended = frames::receive(far, Arc::new(Lags::default()), &runtime, || ()) => Err(ended),
+        };
+        assert_eq!(checked.is_ok(), passes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn frame_connection_survives_a_busy_receiver_and_closes_on_a_hung_one() {
     for (version, knows_lag) in [(VERSION_MAX, true), (5, false)] {
         let (mut near, mut far) = slow_path(usize::MAX);

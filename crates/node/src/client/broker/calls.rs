@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::task::Poll;
 
+use leveret_cluster::metadata::late_declare_error;
+use leveret_engine::queue::lookup::LookupError;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::view::changes::FormerClient;
@@ -18,8 +20,8 @@ use leveret_frontend::{Answer, Counts};
 use super::NodeBroker;
 use crate::client::ClientServices;
 use crate::client::commands::ClientCommands;
-use crate::proxy::{PendingRequest, RequestKind};
-use crate::state::{QueueCell, Ready, Removal, Retry, Source, declare_counts};
+use crate::proxy::{PendingRequest, RequestKind, overwrites};
+use crate::state::{QueueCell, Ready, Removal, Retry, Source, abandoned_error, declare_counts};
 use crate::stats::log_purge;
 
 impl NodeBroker<'_, '_> {
@@ -39,6 +41,9 @@ impl NodeBroker<'_, '_> {
                 return commands.propose_durable(self.handle, channel, *command, self.turn.now);
             }
             Call::DeclareQueue(declare) => return self.declare(channel, declare),
+            Call::DeleteQueue { .. } if self.is_abandoned() => {
+                return Some(Answer::Deleted(Err(abandoned_error())));
+            }
             Call::DeleteQueue { queue, if_unused, if_empty } => {
                 return self.delete(channel, &queue, if_unused, if_empty);
             }
@@ -51,6 +56,9 @@ impl NodeBroker<'_, '_> {
                     return Some(Answer::Got(Ok(None)));
                 };
                 return self.get_or_wait(&cell, channel, no_ack, None);
+            }
+            Call::Purge { .. } if self.is_abandoned() => {
+                return Some(Answer::Purged(Err(abandoned_error())));
             }
             Call::Purge { queue } => return self.purge(channel, queue),
             Call::Counts { queue } => return self.counts(channel, queue),
@@ -66,6 +74,10 @@ impl NodeBroker<'_, '_> {
             }
             Call::Amend { queue, position, amendment } => {
                 proxies.annotations().hold(queue, position, amendment, self.turn.now);
+            }
+            Call::Lookup { ticket, lookup, .. } if overwrites(&lookup) && self.is_abandoned() => {
+                let result = Err(LookupError::Unavailable);
+                self.handle.mailbox.post(Event::Found { channel, ticket, result });
             }
             Call::Lookup { queue, ticket, lookup } => {
                 origin.lookups().start((channel, ticket), queue, lookup, self.turn);
@@ -83,6 +95,10 @@ impl NodeBroker<'_, '_> {
             Call::CheckReply(token) => origin.replies().check(token, (self.handle, channel)),
         }
         Some(Answer::Noted)
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.handle.presence.is_abandoned(self.turn.now)
     }
 
     fn open(&mut self, vhost: &Arc<str>, user: &Arc<str>) -> Result<(), BrokerError> {
@@ -209,6 +225,10 @@ impl NodeBroker<'_, '_> {
             now,
             move |commands, proposed, now| match proposed {
                 Ok(outcome) => commands.answer_declare((&handle, channel), &declare, outcome, now),
+                Err(error) if error == late_declare_error() => {
+                    handle.mailbox.retry(Retry::Declare { channel, declare: Arc::clone(&declare) });
+                    None
+                }
                 Err(error) => Some(Answer::Declared(Err(error))),
             },
         );

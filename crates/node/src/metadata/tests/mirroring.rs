@@ -1,6 +1,6 @@
 //! Tests mirrored non-durable queues: declaration, conversion, failover and end of life.
 
-use leveret_cluster::metadata::ClusterCommand;
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeRole};
 use leveret_engine::{BrokerError, ParameterValue, Settlement, Value};
 
 use super::*;
@@ -119,7 +119,9 @@ fn queue_that_is_declared_while_all_nodes_drain_stays_on_its_node() {
 
 #[test]
 fn queue_that_is_committed_while_all_nodes_are_fenced_is_placed_when_one_returns() {
-    let mut world = mirrored_world(19);
+    // From level 4 on, such a declare is refused.
+    let mut world = ready(World::at_level(&[NodeRole::Data; 3], 19, FeatureLevel::V3));
+    mirror_all(&mut world);
     for (node, incarnation) in world.metadata().incarnations() {
         world.command(ClusterCommand::Fence { node, incarnation, lease_over: true });
     }

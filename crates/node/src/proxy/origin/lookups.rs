@@ -29,6 +29,8 @@ use super::publishing::PublishForwarder;
 use crate::proxy::leader::LeaderProxy;
 use crate::state::{Armed, Leads, LockCall, LockCallId, NodeState, Timer, Turn, node_of_id};
 
+pub(crate) use self::writes::overwrites;
+
 /// The most unanswered lookups of one connection. Further ones fail.
 const OPEN_LOOKUPS_MAX: u32 = 4096;
 
@@ -85,6 +87,8 @@ struct Open {
     target: Option<Target>,
     first_step: u64,
     opened_at: Timestamp,
+    /// The interruptions of this node by then.
+    n_interruptions: u64,
     /// Numbers the current step, so that only one response to it counts.
     step: u64,
     /// The change that must be durable before the answer.
@@ -116,7 +120,7 @@ impl Lookups {
         Self { state, leader, locks, publishes, armed, write_order, inner, n_refused_stores }
     }
 
-    /// Starts a lookup. It is completed even if its connection closes.
+    /// Starts a lookup. It goes on even if its connection closes.
     pub(crate) fn start(
         &self,
         (channel, ticket): (ChannelKey, u64),
@@ -193,6 +197,7 @@ impl Lookups {
             target,
             first_step,
             opened_at: turn.now,
+            n_interruptions: self.state.n_interruptions(),
             step,
             awaits,
             pause_ms,
@@ -281,12 +286,19 @@ impl Lookups {
         self.repeat_stores_before(&open, turn);
         let _guard = open.target.as_ref().map(|_| self.write_order.lock());
         let is_latest = self.inner.lock().note_step(&open);
+        // An interruption is counted before the next lease is set, so read the lease first.
+        let awaits_lease = !self.state.has_lease(turn.now)
+            && open.work.stream_call().is_some()
+            && !self.state.peers().leads(open.queue);
         match &open.work {
             _ if !is_latest => self.finish(open, Ok(REPLACED)),
             _ if self.state.is_deleted(open.queue) => {
                 self.finish(open, Err(LookupError::QueueDeleted));
             }
-            _ if turn.now >= open.fails_at => self.finish(open, Err(LookupError::Unavailable)),
+            _ if turn.now >= open.fails_at || self.is_outdated(&open) => {
+                self.finish(open, Err(LookupError::Unavailable));
+            }
+            _ if awaits_lease => self.wait(open, turn.now.plus(PAUSE_MS_MAX)),
             _ if self.follows_publishes(&open) => {
                 self.advance(open, Epoch::default(), Progress::Waiting, turn.now)
             }
@@ -299,6 +311,13 @@ impl Lookups {
                 self.ask_lock_keeper(open, request, turn);
             }
         }
+    }
+
+    /// Returns whether a write dates from before this node was out of its cluster. Clients of the
+    /// other nodes may have made later ones meanwhile.
+    fn is_outdated(&self, open: &Open) -> bool {
+        open.n_interruptions != self.state.n_interruptions()
+            && matches!(&open.work, Work::Lookup(lookup) if overwrites(lookup.step()))
     }
 
     /// Returns whether a query for a sequence must wait for earlier publishes, which may raise it.

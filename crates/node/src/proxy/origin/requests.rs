@@ -1,8 +1,9 @@
 //! Sends client requests, such as consume, get, purge and delete, to queue leaders.
 //!
-//! A request stays open until it is answered, and is resent after a peer connection reset or a
-//! failover. If this node becomes the leader meanwhile, it executes the request locally. A request
-//! keeps its number, by which the leader recognizes a repeat; a consumer is recognized by its id.
+//! A request stays open until it is answered or its client has left, and is resent after a peer
+//! connection reset or a failover. If this node becomes the leader meanwhile, it executes the
+//! request locally. A request keeps its number, by which the leader recognizes a repeat; a consumer
+//! is recognized by its id.
 
 mod table;
 
@@ -28,8 +29,8 @@ use crate::proposals::Deletions;
 use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::state::{
-    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Turn, declare_counts,
-    decode_delivery, unpack_received,
+    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Turn, abandoned_error,
+    declare_counts, decode_delivery, unpack_received,
 };
 use crate::stats::log_purge;
 
@@ -109,6 +110,10 @@ impl Requester {
         let (route, has_majority) = (self.peers.route(queue), self.peers.has_majority(queue));
         let holds_gets = !has_majority || !self.state.has_lease(turn.now);
         for number in open {
+            if let Some(request) = self.open_requests.take_if_abandoned(number, turn.now) {
+                self.refuse(&request, abandoned_error(), turn);
+                continue;
+            }
             match route {
                 Route::Here(_) | Route::There(..)
                     if holds_gets && self.open_requests.hold_if_get(number) => {}

@@ -5,8 +5,9 @@ use leveret_cluster::liveness::Controller;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::QueueId;
 use leveret_store::{MemoryStore, MessageStore};
+use rand::Rng;
 
-use super::World;
+use super::{Event, PADDED_EVERY_MS, SILENCE_MAX_MS, World};
 use crate::testing::Impairment;
 
 impl World {
@@ -104,6 +105,13 @@ impl World {
     pub(crate) fn impair_link(&mut self, a: usize, b: usize, impairment: Impairment) {
         self.note(format!("impair {a} {b} with {impairment:?}"));
         self.network.impair(a, b, Some(impairment));
+        if let Impairment::BlackHole(_) = impairment {
+            for (of, to) in [(a, b), (b, a)] {
+                let path = self.network.number(of, to);
+                let padded_in_ms = self.random.random_range(0..PADDED_EVERY_MS);
+                self.at(padded_in_ms + SILENCE_MAX_MS, Event::TimesOut { of, to, path });
+            }
+        }
     }
 
     /// Makes each fsync of a machine take at least `ms` milliseconds.
@@ -126,7 +134,7 @@ impl World {
         if let Some(process) = self.machines[of].process.as_mut().filter(|it| it.missed.is_none()) {
             process.missed = Some(Vec::new());
             self.note(format!("hang {of} for {ms}"));
-            self.at(ms, super::Event::Wakes { of, generation: self.machines[of].generation });
+            self.at(ms, Event::Wakes { of, generation: self.machines[of].generation });
         }
     }
 

@@ -9,18 +9,29 @@ use leveret_engine::Timestamp;
 use leveret_store::MessageStore;
 use rand::Rng;
 
-use super::{Event, World};
+use super::{Event, Process, World};
 use crate::testing::consensus::Proposal;
+
+/// The acknowledgement of a heartbeat.
+#[derive(Clone, Copy)]
+pub(super) struct Grant {
+    generation: u32,
+    sent_at: Timestamp,
+    is_long: bool,
+}
 
 impl World {
     pub(super) fn commit_proposal(&mut self, proposal: Proposal) {
-        let Proposal { entry, from, at, waiting } = proposal;
-        let Some(of) = self.machines.iter().position(|machine| machine.id == from) else { return };
+        let of = self.machines.iter().position(|machine| machine.id == proposal.from);
+        let Some(of) = of else { return };
         if self.machines[of].away {
             // Retry until the machine reaches Raft again.
-            let again = Proposal { entry, from, at, waiting };
-            return self.at(100, Event::Commit(Box::new(again)));
+            if let Some(again) = proposal.unless_withdrawn(self.time_of(of)) {
+                self.at(100, Event::Commit(Box::new(again)));
+            }
+            return;
         }
+        let Proposal { entry, from, at, waiting, .. } = proposal;
         let number = self.log.entries.len();
         if let (Some(waiting), Some(process)) = (waiting, &self.machines[of].process) {
             process.consensus.waiting.lock().insert(number, waiting);
@@ -89,11 +100,15 @@ impl World {
                     self.controller.partitions().inspect(|all| health.set_partitions(all, now));
                 }
                 if self.controller.grants_lease(machine.id) {
-                    let until = self.time_of(of).plus(LEASE_MS);
-                    let generation = machine.generation;
+                    let sent_at = self.time_of(of);
+                    let is_long = process.long_lease.get().is_wanted(sent_at);
+                    if is_long {
+                        self.controller.note_long_lease(machine.id, now);
+                    }
+                    let grant = Grant { generation: machine.generation, sent_at, is_long };
                     match self.raft_call_ms(of) {
-                        0 => self.renew_lease(of, generation, until),
-                        ms => late_leases.push((ms, Event::Lease { of, generation, until })),
+                        0 => self.renew_lease(of, grant),
+                        ms => late_leases.push((ms, Event::Lease { of, grant })),
                     }
                 }
                 if self.reclaims {
@@ -142,12 +157,21 @@ impl World {
         }
     }
 
-    pub(super) fn renew_lease(&self, of: usize, generation: u32, until: Timestamp) {
-        if let Some(node) = self.node(of)
+    pub(super) fn renew_lease(&self, of: usize, Grant { generation, sent_at, is_long }: Grant) {
+        let until = sent_at.plus(LEASE_MS);
+        let now = self.time_of(of);
+        if let Some(Process { node, long_lease, .. }) = &self.machines[of].process
             && self.machines[of].generation == generation
             && node.state().lease_until() <= until
         {
-            node.set_lease(until, self.time_of(of));
+            let mut long = long_lease.get();
+            long.note_renewal(sent_at, now);
+            if is_long {
+                long.note_grant(sent_at);
+            }
+            long_lease.set(long);
+            node.liveness().extend_lease(until, long.until(), now);
+            node.liveness().run_lease_work(now);
         }
     }
 

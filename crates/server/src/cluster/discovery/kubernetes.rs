@@ -15,7 +15,8 @@ use std::time::Duration;
 /// The directory of the service account's files.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request may take, with its DNS lookup.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The size limit of the endpoints object in bytes. A larger one counts as no response.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -10,8 +10,8 @@ use leveret_config::Config;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a DNS lookup may take.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a DNS lookup may take. The resolver waits 5 s for each name server that is down.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// An address at which another node may run.
 #[derive(Debug)]

@@ -88,6 +88,12 @@ impl Socket {
         self.readiness.0.load(Ordering::Acquire) & (READABLE | ENDED) != 0
     }
 
+    /// Returns whether the peer has closed or reset the stream. Its input may still be unread.
+    #[inline]
+    pub(crate) fn is_read_closed(&self) -> bool {
+        self.readiness.0.load(Ordering::Acquire) & ENDED != 0
+    }
+
     /// Waits for input, and copies it without consuming it.
     pub(crate) async fn peek(&self, room: &mut [u8]) -> io::Result<usize> {
         std::future::poll_fn(|_| pending_if_blocked(self.io.peek(room))).await.inspect(|_| {

@@ -13,6 +13,7 @@
 //! | `firewalls` | tests of running nodes whose connections are refused |
 //! | `pauses` | tests of nodes that do not run for a while |
 
+mod distance;
 mod episodes;
 mod firewalls;
 mod history;

@@ -7,8 +7,23 @@
 
 use std::collections::BTreeMap;
 
+use leveret_engine::queue::lookup::Lookup;
 use leveret_engine::queue::tracking::{Reference, StreamCall};
 use leveret_engine::{ConsumerId, QueueId};
+
+/// Returns whether a lookup replaces or removes what a stream has, and so must not arrive late.
+pub(crate) fn overwrites(lookup: &Lookup) -> bool {
+    matches!(
+        lookup,
+        Lookup::Stream(
+            StreamCall::StoreOffset { .. }
+                | StreamCall::ResetOffset { .. }
+                | StreamCall::DeleteOffset { .. }
+                | StreamCall::DeleteSequence { .. }
+                | StreamCall::Truncate { .. }
+        )
+    )
+}
 
 /// What a call writes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -105,7 +105,7 @@ pub(crate) enum RequestKind {
 impl RequestKind {
     /// Returns whether the request is for a consumer that was cancelled before a leader accepted
     /// it.
-    fn is_abandoned(&self) -> bool {
+    fn is_cancelled(&self) -> bool {
         matches!(self, Self::Consume { consumer, .. } if consumer.is_cancelled())
     }
 
@@ -164,6 +164,14 @@ impl RequestTable {
 
     pub(super) fn take(&self, number: u64) -> Option<PendingRequest> {
         self.inner.lock().remove(number)
+    }
+
+    /// Removes and returns a request that changes its queue, if its client has abandoned it.
+    pub(super) fn take_if_abandoned(&self, number: u64, now: Timestamp) -> Option<PendingRequest> {
+        let mut inner = self.inner.lock();
+        let PendingRequest { handle, kind, .. } = &inner.open.get(&number)?.request;
+        let is_change = kind.removal().is_some() || matches!(kind, RequestKind::Apply { .. });
+        if is_change && handle.presence.is_abandoned(now) { inner.remove(number) } else { None }
     }
 
     /// Records that a request is sent to `node`. Returns its connection and wire message, or `None`
@@ -285,9 +293,9 @@ impl RequestTable {
     /// Like [`Self::numbers`], after dropping the requests of cancelled consumers.
     pub(crate) fn of_queue(&self, queue: QueueId) -> Vec<u64> {
         let mut inner = self.inner.lock();
-        let abandoned = inner.of_queue(queue).filter(|(_, request)| request.kind.is_abandoned());
-        let abandoned: Vec<_> = abandoned.map(|(number, _)| number).collect();
-        abandoned.into_iter().for_each(|number| _ = inner.remove(number));
+        let cancelled = inner.of_queue(queue).filter(|(_, request)| request.kind.is_cancelled());
+        let cancelled: Vec<_> = cancelled.map(|(number, _)| number).collect();
+        cancelled.into_iter().for_each(|number| _ = inner.remove(number));
         inner.of_queue(queue).map(|(number, _)| number).collect()
     }
 }

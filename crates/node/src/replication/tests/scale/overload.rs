@@ -149,8 +149,8 @@ fn lease_is_extended_after_a_lapse_without_visiting_a_queue() {
     many.world.run_for(LEASE_MS + 10);
     let (node, now) = (many.world.node(0).unwrap(), many.world.time());
     take_visits();
-    node.liveness().extend_lease(now.plus(LEASE_MS), now);
-    node.liveness().extend_lease(now.plus(LEASE_MS + 1), now);
+    node.liveness().extend_lease(now.plus(LEASE_MS), now, now);
+    node.liveness().extend_lease(now.plus(LEASE_MS + 1), now, now);
     assert!(node.state().is_current(now));
     assert_eq!(take_visits(), 0);
     node.liveness().run_lease_work(now);

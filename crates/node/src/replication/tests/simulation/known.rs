@@ -25,67 +25,11 @@ pub(super) struct KnownFault {
 
 pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
-        fault: "A purge that its client has given up removes later messages.",
-        symptoms: &["was confirmed and is lost", "report too few messages"],
-        after: Some(Milestone::PurgeAbandoned),
-        needs: &["GiveUp"],
-        case: "57:GiveUp,Isolate,Purge",
-    },
-    KnownFault {
-        fault: "An unbind that its client has given up removes a later binding.",
-        symptoms: &["D6: ", "was confirmed and is lost"],
-        after: Some(Milestone::UnbindAbandoned),
-        needs: &["GiveUp"],
-        case: "711:ExclusiveQueue,FanoutExchange,ForwardedExchange,GiveUp,LoseRaft,PowerCut,QuorumQueue,ServiceBus,Unbind,UnreplicatedQueue:15,27,28,79,80,87,99,136",
-    },
-    KnownFault {
-        fault: "A delete that its client has given up removes a later queue of that name.",
-        symptoms: &["is deleted without a reason"],
-        after: Some(Milestone::DeleteAbandoned),
-        needs: &["GiveUp"],
-        case: "2805:Alarm,GiveUp,MirroredTwoQueue,MoreNodes,Pause,QuorumQueue,Redeclare,Retry,SmallLimits,UnreplicatedQueue,Workbench:5,14,15,18,22,31,32,33,72,85,97,110,111",
-    },
-    KnownFault {
-        fault: "A late declare from a node that was cut off replaces a live non-durable queue.",
-        symptoms: &["T1: the non-durable queue"],
-        after: Some(Milestone::RequestRepeated),
-        needs: &["NonDurable"],
-        case: "1:GiveUp,Isolate,NonDurable,Redeclare,RollingRestart,UnreplicatedQueue",
-    },
-    KnownFault {
         fault: "A declare of a non-durable queue is refused as durable while its mirroring ends.",
         symptoms: &["inequivalent arg 'durable'"],
         after: None,
         needs: &["NonDurable"],
         case: "247:ChangePolicy,LoseRaft,MirroredChangingQueue,NonDurable,Redeclare,Restart:23,38,80,91,100,101,102,103,104,105",
-    },
-    KnownFault {
-        fault: "A stream confirms and drops a publisher's messages after those of its predecessor.",
-        symptoms: &["lacks a confirmed message"],
-        after: Some(Milestone::PublisherAbandoned),
-        needs: &["References"],
-        case: "2:Alarm,GiveUp,References,Stream,StreamQueue",
-    },
-    KnownFault {
-        fault: "With a long round trip between two nodes, a queue confirms and does not deliver.",
-        symptoms: &["is in service and does not deliver"],
-        after: None,
-        needs: &["DistantNode", "SlowLink"],
-        case: "3:DistantNode",
-    },
-    KnownFault {
-        fault: "A node whose large frames vanish stays in service, and confirms nothing.",
-        symptoms: &["is in service and does not"],
-        after: None,
-        needs: &["BlackHole"],
-        case: "1:BlackHole",
-    },
-    KnownFault {
-        fault: "A sound node is out of service beside one whose large frames vanish.",
-        symptoms: &["fails its health check", "declares no queue"],
-        after: None,
-        needs: &["BlackHole"],
-        case: "1659:Amqp10,BlackHole,Bodies,DeadLettersRefused,Get,RaftSnapshots,Refuses,Reject,ServiceBus,TransientMessages,UnreplicatedQueue,WipeDisk:3,4,5,16,17,18,19,20,21,22,23,24,32",
     },
     KnownFault {
         fault: "A node with little memory refuses a message below the maximum size.",

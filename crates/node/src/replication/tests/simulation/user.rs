@@ -217,6 +217,7 @@ impl User {
             self.script.push_front(open.request);
             scene.abandon(open);
         }
+        self.line.socket.end();
         (self.line.socket, self.line.style, self.script.into())
     }
 

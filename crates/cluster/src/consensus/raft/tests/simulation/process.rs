@@ -40,6 +40,7 @@ pub(super) struct Process {
     pub(super) transport: Arc<Transport>,
     clock: Arc<AtomicU64>,
     lease: Arc<AtomicU64>,
+    shared: Arc<Shared>,
     address: SocketAddr,
     network: Wires,
     /// The time for which the process has not run, in milliseconds.
@@ -80,6 +81,7 @@ impl Process {
         };
         thread.shared.level.set_max(FeatureLevel::SUPPORTED);
         let (proposals, lease) = (Arc::clone(&thread.proposals), Arc::clone(&thread.lease));
+        let shared = Arc::clone(&thread.shared);
         let (serving, network) = (Rc::default(), network.clone());
         let main = Box::pin(serve(thread, store, Rc::clone(&serving), Arc::clone(history)));
         Self {
@@ -89,6 +91,7 @@ impl Process {
             transport,
             clock,
             lease,
+            shared,
             address,
             network,
             missed_ms: 0,
@@ -133,7 +136,8 @@ impl Process {
     }
 
     pub(super) fn may_deliver(&self) -> bool {
-        self.now() < crate::liveness::delivery_end(Timestamp(self.lease.load(Ordering::Acquire)))
+        let usual = crate::liveness::delivery_end(Timestamp(self.lease.load(Ordering::Acquire)));
+        self.now() < usual.max(self.shared.long_lease.lock().until())
     }
 }
 

@@ -9,6 +9,7 @@ use super::super::copies::hosts::{TIME_MS, identity};
 use super::history::History;
 use super::process::{Boot, Process, Serving, paused_runtime};
 use super::*;
+use crate::Interest;
 use crate::admission::time::{AGREEMENT_MS, TimeRecord};
 use crate::transport::simulated::Network as Wires;
 
@@ -277,12 +278,19 @@ impl World {
 
     fn until_acknowledged(&mut self, at: usize) {
         let name = self.propose(at);
-        self.until("a proposal is acknowledged", |it| {
-            it.history.lock().acknowledged.contains(&name)
-        });
+        self.until("a proposal is acknowledged", |it| it.is_acknowledged(&name));
+    }
+
+    pub(super) fn is_acknowledged(&self, name: &String) -> bool {
+        self.history.lock().acknowledged.contains(name)
     }
 
     fn propose(&mut self, at: usize) -> String {
+        self.propose_while(at, None)
+    }
+
+    /// Declares a new exchange, and returns its name.
+    pub(super) fn propose_while(&mut self, at: usize, interest: Option<Interest>) -> String {
         self.n_proposed += 1;
         let name = format!("x{}", self.n_proposed);
         let command = TopologyCommand::from_legacy(Command::DeclareExchange(ExchangeDeclare {
@@ -301,7 +309,8 @@ impl World {
         });
         let machine: Arc<dyn StateMachine> = Arc::clone(&self.serving(at).unwrap().machine) as _;
         let process = self.process(at);
-        assert!(process.proposals.propose(&machine, command, process.now(), done).is_none());
+        let proposed = process.proposals.propose(&machine, command, interest, process.now(), done);
+        assert!(proposed.is_none());
         name
     }
 

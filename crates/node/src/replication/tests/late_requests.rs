@@ -1,0 +1,100 @@
+//! Requests that wait on a node while it is cut off must not undo what clients did meanwhile.
+
+use leveret_engine::queue::lookup::Lookup;
+use leveret_engine::queue::tracking::{StreamAnswer, StreamCall};
+use leveret_engine::{Command, QueueDeclare};
+use leveret_frontend::Answer;
+use leveret_frontend::contract::Call;
+
+use super::{mirrored, publish, text};
+use crate::testing::amqp::queue;
+use crate::testing::streams::{ask_stream, declare_partition};
+use crate::testing::{Client, Publisher, World, drain};
+
+/// The machine that is cut off.
+const LATE: usize = 2;
+
+/// Returns a client of that machine, whose node has not noticed the cut yet.
+fn cut_off(world: &mut World) -> Client {
+    world.set_raft_partitioned(LATE, true);
+    (0..LATE).for_each(|other| world.cut(LATE, other));
+    Client::new(world.node(LATE).unwrap(), world.time())
+}
+
+fn heal(world: &mut World) {
+    world.set_raft_partitioned(LATE, false);
+    (0..LATE).for_each(|other| world.heal_between(LATE, other));
+    world.run_for(8_000);
+}
+
+#[test]
+fn purge_runs_after_a_cut_only_if_its_client_still_waits() {
+    for (gives_up, left) in [(true, vec![1, 2]), (false, vec![])] {
+        let (mut world, queue) = mirrored(1);
+        let mut client = cut_off(&mut world);
+        client.call(Call::Purge { queue });
+        if gives_up {
+            client.give_up();
+        }
+        world.run_for(6_000);
+        assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+        heal(&mut world);
+        assert!(matches!(client.answer(), Answer::Purged(result) if result.is_err() == gives_up));
+        assert_eq!(drain(&mut world, queue), left);
+    }
+}
+
+#[test]
+fn abandoned_change_is_withdrawn_from_raft_and_a_further_one_is_refused() {
+    let (mut world, queue) = mirrored(1);
+    let delete = || Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
+    let mut client = cut_off(&mut world);
+    client.call(Call::Command(delete()));
+    world.run_for(3_000);
+    client.give_up();
+    world.run_for(3_000);
+    assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+    heal(&mut world);
+    assert!(matches!(client.answer(), Answer::Applied(Err(_))));
+    client.call(Call::Command(delete()));
+    assert!(matches!(client.answer(), Answer::Applied(Err(_))));
+    client.call(Call::Purge { queue });
+    assert!(matches!(client.answer(), Answer::Purged(Err(_))));
+    assert_eq!(drain(&mut world, queue), [1, 2]);
+}
+
+#[test]
+fn offset_from_before_a_fence_does_not_replace_a_later_one() {
+    let mut world = World::new(3, 1);
+    let stream = declare_partition(&mut world);
+    let store = |offset| StreamCall::StoreOffset { reference: "g".into(), offset };
+    let mut client = cut_off(&mut world);
+    client.look_up(stream, Lookup::Stream(store(10)));
+    world.run_for(6_000);
+    ask_stream(&mut world, 0, stream, store(90)).unwrap();
+    heal(&mut world);
+    let query = StreamCall::QueryOffset { reference: "g".into() };
+    assert_eq!(ask_stream(&mut world, 0, stream, query), Ok(StreamAnswer::Offset(Some(90))));
+}
+
+#[test]
+fn declare_of_a_fenced_node_does_not_replace_a_live_queue() {
+    let mut world = World::new(3, 1);
+    world.set_policy("updates", &[("ha-mode", text("all"))]);
+    let declare = || Call::DeclareQueue(QueueDeclare { durable: false, ..queue("updates", &[]) });
+    let mut late = cut_off(&mut world);
+    late.call(declare());
+    world.change_policy("updates", &[("max-length", leveret_engine::ParameterValue::Integer(9))]);
+    world.run_for(6_000);
+    let mut client = Client::new(world.node(0).unwrap(), world.time());
+    client.call(declare());
+    world.run_for(1_000);
+    let Answer::Declared(Ok(declared)) = client.answer() else { panic!("it is not declared") };
+    let mut publisher = Publisher::connect(&world, 0, declared.queue.id);
+    publisher.publish(&mut world, [1]);
+    heal(&mut world);
+    assert_eq!(publisher.answers(), [(1, true)]);
+    for node in (0..3).filter_map(|at| world.node(at)) {
+        assert_eq!(node.find_queue("/", "updates").unwrap().id, declared.queue.id);
+    }
+}
