@@ -115,7 +115,7 @@ impl Limits {
         append_bytes: 256 << 10,
         follower_window_entries: 1024,
         follower_window_bytes: 4 << 20,
-        frame_bytes: 4 << 20,
+        frame_bytes: 256 << 10,
         frame_messages: 256,
         isr_changes_in_flight: 1024,
         queues_per_step: 256,

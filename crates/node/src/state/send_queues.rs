@@ -5,6 +5,8 @@
 //! queue up for it; control frames are always accepted. Each bulk sender has its own window, so
 //! waiting holds bounded memory.
 
+mod parked;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
@@ -22,8 +24,8 @@ use leveret_engine::{ConsumerId, QueueId};
 use leveret_frontend::memory::{self, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX};
 use parking_lot::{Mutex, MutexGuard};
 
+use self::parked::ParkedCopies;
 use super::connections::ConnectionHandle;
-use super::id_map::IdMap;
 
 /// The size that is assumed for a frame or replication message without its payload.
 const OVERHEAD_BYTES: usize = 64;
@@ -48,8 +50,6 @@ pub(crate) enum Sender {
 
 enum Waiter {
     Sender(Sender),
-    /// The parked replication frames of a queue.
-    Replication(QueueId),
     /// A connection whose direct replies went over the budget.
     Replies(Charge),
 }
@@ -101,7 +101,7 @@ struct SendQueue {
     memory: Arc<MemoryBudget>,
     /// The senders in `waiters`.
     senders: HashSet<Sender>,
-    parked: IdMap<QueueId, Vec<PeerFrame>>,
+    parked: ParkedCopies,
 }
 
 impl SendQueue {
@@ -297,8 +297,7 @@ impl SendQueues {
         }
     }
 
-    /// Queues the replication messages of one queue, or parks them until the peer connection has
-    /// room.
+    /// Queues the replication messages of one queue, or parks them until it is their turn.
     pub(crate) fn send_replication(
         &self,
         to: NodeId,
@@ -308,29 +307,25 @@ impl SendQueues {
         let frame = PeerFrame::from(Frame::Copies(messages));
         let mut inner = self.inner.lock();
         let Some(peer) = inner.up.get_mut(&to) else { return };
-        if let Some(parked) = peer.parked.get_mut(&queue) {
-            parked.push(frame);
-        } else if peer.is_full() && frame.payload_bytes() > 0 {
-            Rare::ReplicationParked.reached();
-            peer.parked.insert(queue, vec![frame]);
-            peer.waiters.push_back(Waiter::Replication(queue));
-        } else {
-            peer.push(frame);
-            wake(inner);
-        }
+        let is_full = peer.is_full();
+        let Some(frame) = peer.parked.admit(queue, frame, is_full) else {
+            return Rare::ReplicationParked.reached();
+        };
+        peer.push(frame);
+        wake(inner);
     }
 
     /// Returns the peers for which replication frames of a queue are parked.
     pub(crate) fn parked_for(&self, queue: QueueId) -> Vec<NodeId> {
         let inner = self.inner.lock();
-        let parked = inner.up.iter().filter(|(_, peer)| peer.parked.contains_key(&queue));
+        let parked = inner.up.iter().filter(|(_, peer)| peer.parked.has(queue));
         parked.map(|(node, _)| *node).collect()
     }
 
     /// Returns the number of replication frames parked for a peer.
     #[cfg(test)]
     pub(crate) fn n_parked(&self, node: NodeId) -> usize {
-        self.inner.lock().up[&node].parked.values().map(Vec::len).sum()
+        self.inner.lock().up[&node].parked.len()
     }
 
     /// Queues a direct reply. On a full connection it counts against its publisher's connection.
@@ -360,7 +355,7 @@ impl SendQueues {
         let mut taken = Vec::new();
         for (&node, peer) in &mut inner.up {
             if !peer.frames.is_empty() && has_room(node) {
-                peer.bytes = 0;
+                peer.parked.end_batch(std::mem::take(&mut peer.bytes));
                 peer.copies.clear();
                 taken.extend(std::mem::take(&mut peer.frames).into_iter().map(|it| (node, it)));
             }
@@ -374,17 +369,18 @@ impl SendQueues {
         let (mut sender, mut unparked, mut charges) = (None, false, Vec::new());
         let mut inner = self.inner.lock();
         for peer in inner.up.values_mut() {
+            while !peer.is_full()
+                && let Some(frame) = peer.parked.take_next()
+            {
+                peer.push(frame);
+                unparked = true;
+            }
             while sender.is_none()
                 && !peer.is_full()
                 && let Some(waiter) = peer.waiters.pop_front()
             {
                 match waiter {
                     Waiter::Sender(next) => sender = peer.senders.take(&next),
-                    Waiter::Replication(queue) => {
-                        let frames = peer.parked.remove(&queue).unwrap_or_default();
-                        frames.into_iter().for_each(|frame| peer.push(frame));
-                        unparked = true;
-                    }
                     Waiter::Replies(charge) => charges.push(charge),
                 }
             }

@@ -194,7 +194,7 @@ fn deliveries_to_many_consumers_wait_for_their_connection() {
 }
 
 #[test]
-fn replication_of_many_queues_waits_for_its_connection_and_is_not_resent_meanwhile() {
+fn large_copies_wait_for_their_turn_without_a_resend_and_small_ones_pass() {
     let mut world = World::new(2, 1);
     world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
     let queues: Vec<_> = (0..12).map(|n| world.declare(0, &format!("q{n}"))).collect();
@@ -202,15 +202,16 @@ fn replication_of_many_queues_waits_for_its_connection_and_is_not_resent_meanwhi
     let (node, follower) = (Arc::clone(world.node(0).unwrap()), world.id(1));
     let mut client = Client::new(&node, world.time());
     queues.iter().for_each(|queue| publish(&mut client, *queue, 1, MIB));
-    let n_parked = queues.len() - Limits::get().link_bytes / MIB;
+    let n_parked = queues.len() - 1;
     assert_eq!(node.state().peers().send_queues().n_parked(follower), n_parked);
-    client.publish(queues[11], &["small"]);
+    client.publish(queues[0], &["passes"]);
+    client.publish(queues[11], &["follows its queue"]);
     node.tick(world.time().plus(1_000));
     assert_eq!(node.state().peers().send_queues().n_parked(follower), n_parked + 1);
     world.pump();
     world.run_for(2_000);
     client.look();
-    assert_eq!(client.accepted().len(), 13);
+    assert_eq!(client.accepted().len(), 14);
 }
 
 #[test]
