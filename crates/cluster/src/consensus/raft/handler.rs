@@ -194,7 +194,9 @@ impl RequestHandler {
                 health::receive_report(self, from, incarnation, report)
             }
             RaftRequest::LongHeartbeat { number, incarnation, durable } => {
-                self.controller.lock().note_long_lease(from, (self.clock)());
+                let now = (self.clock)();
+                self.shared.succession.note_long_request(from, now);
+                self.controller.lock().note_long_lease(from, now);
                 self.heartbeat(from, number, incarnation, durable).await
             }
             RaftRequest::Vote { stored_vote, last } => {

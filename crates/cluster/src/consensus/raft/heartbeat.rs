@@ -1,6 +1,6 @@
 //! The heartbeat loop of a cluster member. It renews the node's lease twice a second, or four times
-//! under load. On the Raft leader it also runs the controller, records log watermarks and
-//! reconciles the Raft voters.
+//! under load or at a distance. On the Raft leader it also runs the controller, records log
+//! watermarks and reconciles the Raft voters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl HeartbeatTask {
             if this.has_lost_peer(now) {
                 this.campaign_if_overdue(now).await;
                 interval.reset_after(Duration::from_millis(URGENT_INTERVAL_MS));
-            } else if is_busy {
+            } else if is_busy || this.handler.shared.long_lease.lock().is_wanted(now) {
                 tokio::spawn(Arc::clone(&this).send_extra_heartbeat());
             }
         }
@@ -196,20 +196,19 @@ impl HeartbeatTask {
         let is_own = leader.0 == *me;
         // A leader that has excluded itself keeps its controller running, but must not deliver.
         let is_withheld = is_own && !controller.lock().grants_lease(leader);
-        let is_long = shared.long_lease.lock().is_wanted(sent_at)
-            && (is_own || self.network.version_of(leader) >= LONG_LEASE_VERSION);
+        let is_long = self.asks_for_long_lease(leader, sent_at);
+        if is_long {
+            shared.succession.note_long_request(NodeId(*me), sent_at);
+        }
         let commit_index = if is_own {
             self.ask_own_controller(is_long, sent_at).await
         } else {
             self.ask_leader(leader, number, is_long).await
         };
-        let acked_at = clock();
         if commit_index.is_none() || !self.handler.has_applied(commit_index).await {
             return;
         }
-        // A successor can tell that the leader's majority was slow, but not that its apply was.
-        let renewed_at = if is_own { acked_at } else { clock() };
-        shared.long_lease.lock().note_renewal(sent_at, renewed_at);
+        shared.long_lease.lock().note_renewal(sent_at, clock());
         let mut lease = self.lease.lock();
         lease.heartbeat_acked(number);
         if !is_withheld {
@@ -219,6 +218,22 @@ impl HeartbeatTask {
             self.until.store(lease.until().0, Ordering::Release);
             shared.lease_watcher.lock().iter().for_each(Thread::unpark);
         }
+    }
+
+    /// Returns whether a long lease is needed, and the leader and any successor would wait for it.
+    fn asks_for_long_lease(&self, leader: NodeId, now: Timestamp) -> bool {
+        let RequestHandler { shared, me, .. } = &self.handler;
+        let is_wanted = shared.long_lease.lock().is_wanted(now);
+        let is_older = |node| (1..LONG_LEASE_VERSION).contains(&self.network.version_of(node));
+        let asks = shared.with_metadata(|metadata| {
+            if leader.0 == *me {
+                return shared.succession.have_all_followers_asked(metadata, leader, now);
+            }
+            is_wanted
+                && self.network.version_of(leader) >= LONG_LEASE_VERSION
+                && !metadata.nodes().any(|(node, _)| is_older(node))
+        });
+        asks == Some(true)
     }
 
     /// Returns the log index to apply, if this node is still the leader.
@@ -264,11 +279,10 @@ impl HeartbeatTask {
             let mut controller = handler.controller.lock();
             if is_new_leader {
                 let shared = &handler.shared;
-                let is_slow = |at| shared.long_lease.lock().is_wanted(at);
-                let next =
-                    shared.with_metadata(|it| shared.succession.controller(it, is_slow, now));
+                let me = NodeId(handler.me);
+                let next = shared.with_metadata(|it| shared.succession.controller(it, me, now));
                 *controller = next.unwrap_or_default();
-                controller.heartbeat(NodeId(handler.me), self.incarnation, (self.durable)(), now);
+                controller.heartbeat(me, self.incarnation, (self.durable)(), now);
             }
             let network = &self.network.0;
             controller.set_node_timeout(handler.shared.node_timeout_ms.load(Ordering::Relaxed));

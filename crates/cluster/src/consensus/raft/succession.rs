@@ -4,7 +4,11 @@
 //! A new controller may fence a node at once. So no election may succeed within [`GONE_AFTER_MS`]
 //! of a lease renewal, except that of a node which knows that the leadership is being transferred.
 //! A majority has supported the renewal, and one of its members is needed for the election.
+//!
+//! It must also wait for long leases. The leader takes one only while all other live nodes ask for
+//! theirs, so a successor that has not asked knows that the leader has none.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leveret_model::Timestamp;
@@ -13,7 +17,7 @@ use tokio::time::Instant;
 
 use super::ELECTION_TIMEOUT_MS;
 use crate::ids::NodeId;
-use crate::liveness::{Controller, GONE_AFTER_MS};
+use crate::liveness::{Controller, GONE_AFTER_MS, HEARTBEAT_MS, LEASE_OVER_MS};
 use crate::metadata::Metadata;
 
 /// The interval of the heartbeat loop while the host of a live node refuses connections, in
@@ -23,6 +27,13 @@ pub(super) const URGENT_INTERVAL_MS: u64 = 100;
 /// How long after a request to campaign an election counts as a transfer, in milliseconds.
 const TRANSFER_MS: u64 = 10_000;
 
+/// How long the leader takes a node's request for a long lease as current, in milliseconds.
+const REQUEST_CURRENT_MS: u64 = 3 * HEARTBEAT_MS;
+
+/// How long after such a request the leader may still have a long lease, in milliseconds. It allows
+/// 1.25 s for the request to arrive.
+const REQUEST_MATTERS_MS: u64 = REQUEST_CURRENT_MS + LEASE_OVER_MS + 1_250;
+
 /// What this node knows of the last Raft leader.
 #[derive(Default)]
 pub(super) struct Succession {
@@ -31,6 +42,8 @@ pub(super) struct Succession {
     supported_at: Mutex<Option<Instant>>,
     /// The node that this leader is asking to campaign.
     successor: Mutex<Option<NodeId>>,
+    /// When this node, and each node whose leader it was, last asked for a long lease.
+    long_requests: Mutex<BTreeMap<NodeId, Timestamp>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -88,23 +101,38 @@ impl Succession {
         self.heard.lock().leader.is_some_and(|(last, at)| last == leader && now.since(at) > wait_ms)
     }
 
-    /// Returns the controller for a leadership that begins now. `is_slow` tells whether this node's
-    /// renewals were slow until the previous leader fell silent.
-    pub(super) fn controller(
+    pub(super) fn note_long_request(&self, node: NodeId, now: Timestamp) {
+        self.long_requests.lock().insert(node, now);
+    }
+
+    fn has_asked_within(&self, node: NodeId, period_ms: u64, now: Timestamp) -> bool {
+        self.long_requests.lock().get(&node).is_some_and(|at| now.since(*at) < period_ms)
+    }
+
+    /// Returns whether this leader has live followers, and all of them ask for long leases.
+    pub(super) fn have_all_followers_asked(
         &self,
         metadata: &Metadata,
-        is_slow: impl Fn(Timestamp) -> bool,
+        me: NodeId,
         now: Timestamp,
-    ) -> Controller {
+    ) -> bool {
+        let followers = || metadata.nodes().filter(|(node, info)| *node != me && info.is_live());
+        followers().next().is_some()
+            && followers().all(|(node, _)| self.has_asked_within(node, REQUEST_CURRENT_MS, now))
+    }
+
+    /// Returns the controller for a leadership that begins now.
+    pub(super) fn controller(&self, metadata: &Metadata, me: NodeId, now: Timestamp) -> Controller {
         let heard = std::mem::take(&mut *self.heard.lock());
         let mut controller = Controller::new();
-        // Any node may have a long lease. The previous leader has one only if its majority was
-        // slow, which has slowed this node's renewals too.
-        let granted_at = heard.leader.map_or(now, |(_, at)| at);
-        for (node, _) in metadata.nodes() {
-            if heard.leader.is_none_or(|(leader, at)| leader != node || is_slow(at)) {
-                controller.note_long_lease(node, granted_at);
-            }
+        let may_be_long = |node: NodeId| {
+            heard.leader.is_none_or(|(leader, _)| leader != node)
+                || !metadata.is_live(me)
+                || self.has_asked_within(me, REQUEST_MATTERS_MS, now)
+                || self.has_asked_within(node, LEASE_OVER_MS, now)
+        };
+        for (node, _) in metadata.nodes().filter(|(node, _)| may_be_long(*node)) {
+            controller.note_long_lease(node, now);
         }
         if heard.asked_to_campaign_at.is_some_and(|at| now.since(at) < TRANSFER_MS) {
             // The previous leader has granted leases until a moment ago.

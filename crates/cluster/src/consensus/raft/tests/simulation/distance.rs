@@ -4,27 +4,45 @@ use super::pauses::is_fenced;
 use super::world::World;
 use crate::StateMachine as _;
 
-/// Gives every link a round trip of 600 ms, and waits until the nodes have adapted.
-fn spread_out(world: &mut World) {
+/// Gives every link this round trip, and waits until the nodes have adapted.
+fn spread_out(world: &mut World, round_trip_ms: u64) {
     for host in &world.hosts {
-        world.network.delay(host.address, 300);
+        world.network.delay(host.address, round_trip_ms / 2);
     }
     world.run_for(6_000);
 }
 
 #[test]
 fn distant_nodes_deliver_without_a_pause() {
-    let mut world = World::form(0, 3);
-    spread_out(&mut world);
-    let pauses = |world: &World| (0..3).any(|at| !world.process(at).may_deliver());
-    assert!(!world.within(20_000, pauses));
+    for round_trip_ms in [200, 300, 400, 600] {
+        let mut world = World::form(0, 3);
+        spread_out(&mut world, round_trip_ms);
+        let pauses = |world: &World| (0..3).any(|at| !world.process(at).may_deliver());
+        assert!(!world.within(20_000, pauses), "{round_trip_ms} ms");
+    }
+}
+
+#[test]
+fn leader_that_was_distant_a_moment_ago_stops_delivering_before_it_is_fenced() {
+    for close_for_ms in (0..8_000).step_by(400) {
+        let mut world = World::form(0, 3);
+        spread_out(&mut world, 600);
+        for host in &world.hosts {
+            world.network.delay(host.address, 0);
+        }
+        world.run_for(close_for_ms);
+        let hosts = world.by_role();
+        world.reject(hosts[0], &hosts);
+        world.until("the leader is fenced", |world| is_fenced(world, hosts[2], hosts[0]));
+        assert!(!world.process(hosts[0]).may_deliver(), "after {close_for_ms} ms");
+    }
 }
 
 #[test]
 fn distant_node_behind_a_firewall_stops_delivering_before_it_is_fenced() {
     for role in [0, 1] {
         let mut world = World::form(0, 3);
-        spread_out(&mut world);
+        spread_out(&mut world, 600);
         let hosts = world.by_role();
         world.reject(hosts[role], &hosts);
         world.until("the node is fenced", |world| is_fenced(world, hosts[2], hosts[role]));
@@ -35,7 +53,7 @@ fn distant_node_behind_a_firewall_stops_delivering_before_it_is_fenced() {
 #[test]
 fn distant_node_returns_after_a_restart() {
     let mut world = World::form(0, 3);
-    spread_out(&mut world);
+    spread_out(&mut world, 600);
     let follower = world.by_role()[1];
     world.kill(follower);
     world.start(follower);
