@@ -102,6 +102,8 @@ struct SendQueue {
     /// The senders in `waiters`.
     senders: HashSet<Sender>,
     parked: ParkedCopies,
+    /// Whether parked frames have filled the connection since a sender was last served.
+    is_senders_turn: bool,
 }
 
 impl SendQueue {
@@ -118,6 +120,22 @@ impl SendQueue {
         if self.held_senders.insert(sender) {
             self.held.push(sender);
         }
+    }
+
+    /// Queues the parked frames that have their turn, and returns whether there were any.
+    fn unpark(&mut self) -> bool {
+        if self.is_senders_turn && !self.senders.is_empty() {
+            return false;
+        }
+        let mut has_unparked = false;
+        while !self.is_full()
+            && let Some(frame) = self.parked.take_next()
+        {
+            self.push(frame);
+            self.is_senders_turn = self.is_full();
+            has_unparked = true;
+        }
+        has_unparked
     }
 
     /// Lets the held senders try again.
@@ -369,18 +387,16 @@ impl SendQueues {
         let (mut sender, mut unparked, mut charges) = (None, false, Vec::new());
         let mut inner = self.inner.lock();
         for peer in inner.up.values_mut() {
-            while !peer.is_full()
-                && let Some(frame) = peer.parked.take_next()
-            {
-                peer.push(frame);
-                unparked = true;
-            }
+            unparked |= peer.unpark();
             while sender.is_none()
                 && !peer.is_full()
                 && let Some(waiter) = peer.waiters.pop_front()
             {
                 match waiter {
-                    Waiter::Sender(next) => sender = peer.senders.take(&next),
+                    Waiter::Sender(next) => {
+                        sender = peer.senders.take(&next);
+                        peer.is_senders_turn = false;
+                    }
                     Waiter::Replies(charge) => charges.push(charge),
                 }
             }
@@ -403,6 +419,45 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
+
+    /// Sends a frame as replication would, with a payload of this size.
+    fn replicate(queues: &SendQueues, queue: u64, bytes: usize) {
+        let frame = Frame::Agreement(vec![0; bytes].into()).into();
+        let mut inner = queues.inner.lock();
+        let peer = inner.up.get_mut(&PEER).unwrap();
+        let is_full = peer.is_full();
+        if let Some(frame) = peer.parked.admit(QueueId(queue), frame, is_full) {
+            peer.push(frame);
+        }
+    }
+
+    #[test]
+    fn parked_queue_sends_its_small_frames_in_one_turn() {
+        let queues = SendQueues::default();
+        queues.open(PEER);
+        (0..20).for_each(|_| replicate(&queues, 1, 256 << 10));
+        replicate(&queues, 2, 20 << 10);
+        (0..200).for_each(|_| replicate(&queues, 2, 100));
+        queues.take(Waker::noop(), &|_| true);
+        assert_eq!(queues.next_sender(), None);
+        assert_eq!(queues.parked_for(QueueId(2)), []);
+        assert_eq!(queues.parked_for(QueueId(1)), [PEER]);
+    }
+
+    #[test]
+    fn parked_frames_that_fill_the_connection_alternate_with_senders() {
+        let queues = SendQueues::default();
+        queues.open(PEER);
+        (0..4).for_each(|_| replicate(&queues, 1, Limits::get().link_bytes));
+        assert!(!queues.admits(PEER, Sender::Transients));
+        let resumed = [(); 2].map(|()| {
+            queues.take(Waker::noop(), &|_| true);
+            queues.next_sender()
+        });
+        assert_eq!(resumed, [None, Some(Sender::Transients)]);
+        assert_eq!(queues.next_sender(), None);
+        assert_eq!(queues.n_parked(PEER), 1);
+    }
 
     #[test]
     fn large_publishes_wait_for_a_grant_beyond_their_share() {

@@ -12,9 +12,11 @@ use leveret_engine::QueueId;
 
 use crate::state::id_map::IdMap;
 
-/// The divisors of a connection's budget that give the payload from which a frame is large, and
-/// the least payload of large frames in each batch that the transport takes.
+/// The divisors of a connection's budget that give the payload from which a frame is large, the
+/// payload of a queue's turn, and the least payload of large frames in each batch that the
+/// transport takes.
 const LARGE_SHARE: usize = 512;
+const TURN_SHARE: usize = 32;
 const BATCH_SHARE: usize = 16;
 
 /// The parked frames of each queue, in order.
@@ -23,6 +25,8 @@ pub(super) struct ParkedCopies {
     frames: IdMap<QueueId, VecDeque<PeerFrame>>,
     /// The queues in `frames`, in the order of their turns.
     turns: VecDeque<QueueId>,
+    /// The payload that the first of them has sent in its turn.
+    turn_bytes: usize,
     /// The payload of the large frames in the open batch.
     batch_bytes: usize,
     /// The other bytes of the previous batch. Large frames get as many, so that they do not starve.
@@ -52,22 +56,25 @@ impl ParkedCopies {
         Some(frame)
     }
 
-    /// Takes the frame whose turn it is, unless the batch has enough large ones.
+    /// Takes the frame whose turn it is, unless it is large and the batch has enough of those.
     pub(super) fn take_next(&mut self) -> Option<PeerFrame> {
-        if self.is_batch_full() {
-            return None;
-        }
-        let queue = self.turns.pop_front()?;
-        let frames = self.frames.get_mut(&queue);
-        let Some((frame, rest)) = frames.and_then(|it| Some((it.pop_front()?, it.len()))) else {
-            unreachable!("a queue with a turn has a frame")
+        let is_batch_full = self.is_batch_full();
+        let queue = *self.turns.front()?;
+        let Some(frames) = self.frames.get_mut(&queue) else {
+            unreachable!("a queue with a turn has frames")
         };
-        if rest == 0 {
+        let frame = frames.pop_front_if(|it| !is_batch_full || !is_large(it.payload_bytes()))?;
+        let bytes = frame.payload_bytes();
+        self.turn_bytes += bytes;
+        if frames.is_empty() {
             self.frames.remove(&queue);
-        } else {
-            self.turns.push_back(queue);
+            self.turns.pop_front();
+            self.turn_bytes = 0;
+        } else if self.turn_bytes >= Limits::get().link_bytes / TURN_SHARE {
+            self.turns.rotate_left(1);
+            self.turn_bytes = 0;
         }
-        self.count(frame.payload_bytes());
+        self.count(bytes);
         Some(frame)
     }
 
