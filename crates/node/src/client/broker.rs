@@ -119,7 +119,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     ) {
-        if self.handle.presence.has_left() && self.refuse_if_sequenced(queue, confirm) {
+        if self.handle.presence.is_overtaken() && self.refuse_if_sequenced(queue, confirm) {
             return;
         }
         let services = self.services;

@@ -211,15 +211,15 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     #[cold]
     pub fn note_client_left(&self, now: Timestamp) {
-        let is_kept_waiting = !self.services.state.is_current(now)
-            || self.connection.state() == ConnectionState::Blocked
-            || self.handle.unconfirmed.is_full()
-            || self.memory.is_waiting();
-        if is_kept_waiting {
-            self.handle.presence.give_up();
-        } else {
-            self.handle.presence.leave(now);
+        let state = &self.services.state;
+        if !state.is_current(now) || self.connection.state() == ConnectionState::Blocked {
+            return self.handle.presence.give_up();
         }
+        // A node that has been paused may not deliver before its next lease renewal.
+        let is_delayed = self.handle.unconfirmed.is_full()
+            || self.memory.is_waiting()
+            || !state.may_deliver(now);
+        self.handle.presence.leave(is_delayed, now);
     }
 
     /// Processes input that waits behind pending calls, after the socket is lost. Discards the

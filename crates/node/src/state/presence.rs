@@ -3,7 +3,7 @@
 //! A client that gives up repeats its request on another connection, and goes on from there. The
 //! first request would undo that later work, so it ends with the connection.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_cluster::liveness::LEASE_MS;
 use leveret_engine::{BrokerError, Command, Timestamp};
@@ -14,35 +14,47 @@ const GRACE_MS: u64 = LEASE_MS;
 
 const PRESENT: u64 = u64::MAX;
 
-/// The time from which the requests of a connection are abandoned, in milliseconds.
+/// Whether a connection's client has left, and what that means for its requests.
 #[derive(Debug)]
-pub(crate) struct Presence(AtomicU64);
+pub(crate) struct Presence {
+    /// The time from which its requests are abandoned, in milliseconds.
+    abandoned_from: AtomicU64,
+    is_overtaken: AtomicBool,
+}
 
 impl Default for Presence {
     fn default() -> Self {
-        Self(AtomicU64::new(PRESENT))
+        Self { abandoned_from: AtomicU64::new(PRESENT), is_overtaken: AtomicBool::new(false) }
     }
 }
 
 impl Presence {
-    /// Records that the client has left while the node was serving it.
-    pub(crate) fn leave(&self, now: Timestamp) {
-        self.0.fetch_min(now.plus(GRACE_MS).0, Ordering::Relaxed);
+    /// Records that the client has left a node that serves it. `is_delayed` tells whether its input
+    /// has had to wait.
+    pub(crate) fn leave(&self, is_delayed: bool, now: Timestamp) {
+        self.abandoned_from.fetch_min(now.plus(GRACE_MS).0, Ordering::Relaxed);
+        self.is_overtaken.fetch_or(is_delayed || self.is_abandoned(now), Ordering::Relaxed);
     }
 
-    /// Records that the client has left while the node kept it waiting.
+    /// Records that the client has left a node that does not serve it.
     pub(crate) fn give_up(&self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.abandoned_from.store(0, Ordering::Relaxed);
+        self.is_overtaken.store(true, Ordering::Relaxed);
     }
 
-    #[inline]
     pub(crate) fn has_left(&self) -> bool {
-        self.0.load(Ordering::Relaxed) != PRESENT
+        self.abandoned_from.load(Ordering::Relaxed) != PRESENT
+    }
+
+    /// Returns whether the client has left, and a successor may have got ahead of its input.
+    #[inline]
+    pub(crate) fn is_overtaken(&self) -> bool {
+        self.is_overtaken.load(Ordering::Relaxed)
     }
 
     /// Returns whether its requests may no longer take effect.
     pub(crate) fn is_abandoned(&self, now: Timestamp) -> bool {
-        now.0 >= self.0.load(Ordering::Relaxed)
+        now.0 >= self.abandoned_from.load(Ordering::Relaxed)
     }
 }
 
@@ -62,4 +74,22 @@ pub(crate) fn can_undo_work(command: &Command) -> bool {
             | Command::DeleteQueue { .. }
             | Command::DeleteExchange { .. }
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn input_of_a_client_that_has_left_is_valid_for_the_grace_period() {
+        for is_delayed in [false, true] {
+            let presence = Presence::default();
+            presence.leave(is_delayed, Timestamp(0));
+            presence.leave(false, Timestamp(GRACE_MS - 1));
+            assert!(!presence.is_abandoned(Timestamp(GRACE_MS - 1)));
+            assert_eq!(presence.is_overtaken(), is_delayed);
+            presence.leave(false, Timestamp(GRACE_MS));
+            assert!(presence.is_abandoned(Timestamp(GRACE_MS)) && presence.is_overtaken());
+        }
+    }
 }
