@@ -188,6 +188,10 @@ def test_a_caller_needs_the_permissions_of_a_client(fresh):
     for user, topic_filter in (("blind", "own/mine"), ("tenant", "own/theirs"), ("tenant", "#")):
         assert delete_retained(fresh, topic_filter, user)[0] == 401
     assert delete_retained(fresh, "own/+", "tenant") == (200, {"deleted": 1, "refused": 1})
+    url = f"http://tenant:tenant@127.0.0.1:{fresh.http}"
+    command = [fresh.binary, "mqtt", "--url", url, "delete-retained", "own/+"]
+    kept = subprocess.run(command, check=False, capture_output=True, text=True)
+    assert kept.returncode != 0 and "lack of the write permission: 1" in kept.stderr, kept
     assert topics(fresh) == ["own/theirs", "secret/a"]
     statuses = [call(fresh, f"clients/{name}", "DELETE", user)[0] for user, name in (
         ("blind", "meter"), ("tenant", "sender"), ("tenant", "meter"), ("tenant", "meter"))]
