@@ -14,7 +14,7 @@ use axum::body::Bytes;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use leveret_model::view::{PeerRequest, PeerResponse};
+use leveret_model::view::{MemberView, PeerRequest, PeerResponse};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -206,6 +206,27 @@ impl State {
             .into_iter()
             .filter_map(|(_, response)| response)
             .collect()
+    }
+
+    /// Sends a request that every running peer has to carry out.
+    ///
+    /// # Errors
+    ///
+    /// 503 with the name of a running peer that did not respond.
+    pub(crate) async fn instruct_peers(
+        &self,
+        caller: &Caller,
+        request: &RequestHead,
+    ) -> Result<(), ApiError> {
+        let mut running = self.cluster.members();
+        running.retain(MemberView::is_running);
+        for (name, response) in self.broadcast(caller, request).await {
+            if response.is_none() && running.iter().any(|member| member.name == name) {
+                let text = format!("node {name} did not respond; repeat the request");
+                return Err(ApiError::unavailable(text));
+            }
+        }
+        Ok(())
     }
 
     async fn broadcast(

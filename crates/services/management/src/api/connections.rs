@@ -228,14 +228,13 @@ pub(super) async fn of_user(request: Request) -> ApiResult {
 pub(super) async fn close_of_user(request: Request) -> ApiResult {
     let [user] = request.path();
     let Request { app, caller, head, .. } = &request;
-    // Each peer closes its own connections of this user; the responses are not needed.
-    app.broadcast_find(caller, head).await;
     for connection in app.registry.connections() {
         if *connection.user == *user {
             // A connection that has closed in the meantime is not an error.
             app.propose.close_connection(connection.id, head.reason().unwrap_or(CLOSE_REASON));
         }
     }
+    app.instruct_peers(caller, head).await?;
     no_content()
 }
 

@@ -149,8 +149,8 @@ pub(super) async fn rebalance(request: Request) -> ApiResult {
 /// Discards the rate samples on all nodes. The counters themselves are never reset.
 pub(super) async fn reset(request: Request) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
-    app.broadcast_find(caller, head).await;
     app.samples.reset();
+    app.instruct_peers(caller, head).await?;
     no_content()
 }
 
