@@ -265,6 +265,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leveret_cluster_link_round_trip_seconds{instance="a",peer="b"}', values: 0.3x80}
+      - {series: 'leveret_cluster_link_lateness_seconds{instance="a",peer="b"}', values: 0x19 0.3x60}
+    alert_rule_test:
+      - {alertname: LeveretLinkSlow, eval_time: 24m, exp_alerts: []}
+      - alertname: LeveretLinkSlow
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, peer: b}
+            exp_annotations:
+              summary: 'Queue traffic from a to b takes more than 500 ms'
+              description: 'Confirms wait as long. `leveret cluster status` shows the round trip and the lateness of each link.'
+
+  - interval: 1m
+    input_series:
       - {series: 'leveret_cluster_in_service{instance="a"}', values: 1x19 0x60}
       - {series: 'leveret_maintenance{instance="a"}', values: 0x80}
       - {series: 'leveret_cluster_in_service{instance="drained"}', values: 0x80}

@@ -21,6 +21,7 @@ mod distributor;
 mod frames;
 mod handshake;
 mod incumbents;
+mod link_timer;
 mod listen;
 mod outbox;
 mod pacing;
@@ -45,6 +46,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use leveret_model::Timestamp;
+use leveret_model::view::LinkTiming;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Handle, Runtime};
@@ -444,6 +446,14 @@ impl Transport {
     #[must_use]
     pub fn is_gone(&self, node: NodeId) -> bool {
         self.peers.lock().get(&node).is_some_and(|peer| peer.is(Reachability::ConnectionRefused))
+    }
+
+    /// Returns the timing of the frame connection to a node, if it is up and has been measured.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn link_timing(&self, node: NodeId) -> Option<LinkTiming> {
+        let outbox = self.peers.lock().get(&node)?.outbox()?;
+        outbox.timing()
     }
 
     /// Returns the protocol version of the last call connection to a node, or 0.

@@ -41,12 +41,12 @@ pub use admin::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
     DelayedMessageView, MessageSummary,
 };
-#[doc(hidden)]
-pub use cluster::Redundancy;
 pub use cluster::{
     Cluster, LeaderView, MemberState, MemberView, PeerRequest, PeerRequestError, PeerResponse,
     ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView, Standalone,
 };
+#[doc(hidden)]
+pub use cluster::{LinkTiming, Redundancy};
 pub use diagnostics::{
     Backlogs, ConsumerFlow, ConsumerState, Drained, FollowerState, FollowerView, GroupFlow, Lag,
     QueueFlow, ReplicaLogView,

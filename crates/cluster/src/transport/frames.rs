@@ -22,7 +22,7 @@ use super::path_check::{PADDED_EVERY, padding};
 use super::read_lag::ReadLag;
 use super::stream::{FrameReader, Reader, StreamError, Writer};
 use super::watchdog::{Watchdog, probe_timer};
-use crate::ids::{Incarnation, NodeId};
+use crate::ids::NodeId;
 use crate::wire::{Frame, FramePieces, PAYLOAD_BYTES_MAX, PeerFrame, WireError};
 
 /// The number of frames and replication messages after which the receiver yields its thread.
@@ -59,10 +59,8 @@ pub(super) async fn send(
                 () = outbox.changed() => {}
                 _ = probe.tick() => {
                     number += 1;
-                    let incarnation = Incarnation::default();
-                    let keepalive = Frame::Heartbeat { number, incarnation, durable: 0 };
                     let padding = if number % PADDED_EVERY == 0 { padding(version) } else { None };
-                    outbox.push_keepalive(padding, keepalive);
+                    outbox.push_keepalive(padding, number);
                 }
             }
             let Some(Batch { mut writer, mut bytes, frames }) = outbox.take_due() else { continue };
@@ -93,8 +91,10 @@ pub(super) async fn send(
         loop {
             tokio::select! {
                 response = reader.next_peer_frame(PAYLOAD_BYTES_MAX) => {
-                    if let (PeerFrame::ReadLag { lag_ms }, _) = response? {
-                        handler.is_read_late(to, lag_ms);
+                    match response?.0 {
+                        PeerFrame::ReadLag { lag_ms } => handler.is_read_late(to, lag_ms),
+                        PeerFrame::Basic(Frame::Heard { number }) => outbox.note_acknowledged(number),
+                        _ => {}
                     }
                     watchdog.reset();
                 }

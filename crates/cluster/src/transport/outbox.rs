@@ -7,11 +7,15 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use leveret_model::view::LinkTiming;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::Span;
 
+use super::link_timer::LinkTimer;
+use super::read_lag::now;
 use super::stream::Writer;
+use crate::ids::Incarnation;
 use crate::wire::{Frame, PeerFrame};
 
 /// The queued bytes per peer at which no more frames are taken until they are written. It is small
@@ -55,6 +59,7 @@ struct Inner {
     is_due: bool,
     /// The task that waits for room.
     sender_waker: Option<Waker>,
+    timer: LinkTimer,
 }
 
 /// The contents of an outbox, for the connection's task to write.
@@ -112,11 +117,23 @@ impl Outbox {
     }
 
     /// Queues a keepalive and its padding, for the connection's task to take next.
-    pub(super) fn push_keepalive(&self, padding: Option<PeerFrame>, frame: Frame) {
+    pub(super) fn push_keepalive(&self, padding: Option<PeerFrame>, number: u64) {
+        let keepalive =
+            Frame::Heartbeat { number, incarnation: Incarnation::default(), durable: 0 };
         let mut inner = self.inner.lock();
         inner.frames.extend(padding);
-        inner.frames.push(frame.into());
+        inner.frames.push(keepalive.into());
         inner.is_due = true;
+        inner.timer.note_queued(number, now());
+    }
+
+    /// Records that the peer has read a keepalive.
+    pub(super) fn note_acknowledged(&self, number: u64) {
+        self.inner.lock().timer.note_acknowledged(number, now());
+    }
+
+    pub(super) fn timing(&self) -> Option<LinkTiming> {
+        self.inner.lock().timer.timing(now())
     }
 
     /// Waits until a batch may be due.

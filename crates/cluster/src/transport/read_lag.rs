@@ -59,7 +59,7 @@ impl ReadLag {
 }
 
 #[expect(clippy::disallowed_methods, reason = "connections time out by the local monotonic clock")]
-fn now() -> Instant {
+pub(super) fn now() -> Instant {
     Instant::now()
 }
 

@@ -5,6 +5,7 @@ use super::{BoxFuture, Drained};
 use crate::error::BrokerError;
 use crate::ids::QueueId;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The cluster as seen from this node.
 pub trait Cluster: Send + Sync {
@@ -46,6 +47,12 @@ pub trait Cluster: Send + Sync {
     /// Returns the names of the running nodes that this node cannot reach.
     fn partitions(&self) -> Vec<Arc<str>> {
         Vec::new()
+    }
+
+    /// Returns the timing of the link to the peer with this number, if the link is up.
+    #[doc(hidden)]
+    fn link_timing(&self, _peer: u64) -> Option<LinkTiming> {
+        None
     }
 
     /// Returns the feature level that this node has applied, in a cluster or standalone.
@@ -168,6 +175,16 @@ impl MemberView {
     pub fn is_running(&self) -> bool {
         matches!(self.state, MemberState::Up | MemberState::Draining)
     }
+}
+
+/// How long queue traffic takes on the link to a peer.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkTiming {
+    /// The shortest recent round trip.
+    pub round_trip: Duration,
+    /// How much longer it takes now, because of a backlog, packet loss or a busy peer.
+    pub lateness: Duration,
 }
 
 /// The liveness of a node.

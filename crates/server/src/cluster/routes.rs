@@ -455,6 +455,7 @@ impl ClusterControl {
                 let (is_voter, is_leader) =
                     (status.voters.contains(&id), status.leader == Some(id));
                 let n_unlisted = unlisted.get(&id).copied().unwrap_or_default();
+                let timing = self.transport.as_ref().and_then(|it| it.link_timing(id));
                 Member {
                     node: id.0,
                     name: node.name.to_string(),
@@ -465,6 +466,8 @@ impl ClusterControl {
                     voter: is_voter,
                     raft_leader: is_leader,
                     connected: Some(id == me || connected.contains(&id)),
+                    round_trip_ms: timing.map(|it| it.round_trip.as_millis() as u64),
+                    lateness_ms: timing.map(|it| it.lateness.as_millis() as u64),
                     leads: node.n_leaders + n_unlisted,
                     replicas: node.n_replicas + n_unlisted,
                     version: builds.get(&id).map(|build| build.version.clone()),

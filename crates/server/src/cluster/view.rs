@@ -18,7 +18,7 @@ use leveret_cluster::metadata::{
 use leveret_cluster::transport::{Stream, StreamHandler, Transport};
 use leveret_cluster::{ClusterCommandError, MetaConsensus as _, RaftConsensus};
 use leveret_engine::view::{
-    BoxFuture, Cluster, Drained, LeaderView, MemberState, MemberView, PeerRequest,
+    BoxFuture, Cluster, Drained, LeaderView, LinkTiming, MemberState, MemberView, PeerRequest,
     PeerRequestError, PeerResponse, Redundancy, Registry as _, ReplicaChange, ReplicaChangeError,
     ReplicaSetView,
 };
@@ -317,6 +317,10 @@ impl Cluster for ClusterView {
 
     fn partitions(&self) -> Vec<Arc<str>> {
         self.node.health().partitioned_peers()
+    }
+
+    fn link_timing(&self, peer: u64) -> Option<LinkTiming> {
+        self.transport.as_ref()?.link_timing(NodeId(peer))
     }
 
     fn feature_level(&self) -> u8 {

@@ -54,6 +54,10 @@ pub struct Member {
     pub raft_leader: bool,
     /// Whether this node has a peer connection to it.
     pub connected: Option<bool>,
+    /// The round trip of this node's link to it, if the link is up.
+    pub round_trip_ms: Option<u64>,
+    /// How much longer than the round trip the link takes now.
+    pub lateness_ms: Option<u64>,
     /// The number of queues that it leads.
     pub leads: u64,
     pub replicas: u64,

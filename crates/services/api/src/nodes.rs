@@ -222,6 +222,12 @@ pub struct PeerConnection {
     pub peer_addr: String,
     pub peer_port: u16,
     pub stats: PeerRates,
+    /// The [round trip](cluster.md#slow-networks) of queue traffic, once it has been measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leveret_round_trip_ms: Option<u64>,
+    /// How much longer than the round trip it takes now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leveret_lateness_ms: Option<u64>,
 }
 
 /// The rates of a peer connection, which are always 0.

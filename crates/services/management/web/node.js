@@ -23,6 +23,10 @@ function state(node) {
   return [tag(shown, node.running ? (state ? kind : "good") : "bad"), role === "witness" && tag(role), leads ? tag("Raft leader") : voter === false && tag("non-voter", "warn"), alarms, cut].flat().filter(Boolean);
 }
 
+function linkFact(link) {
+  return [`Link to ${link.name}`, `round trip ${number(link.leveret_round_trip_ms)} ms, ${number(link.leveret_lateness_ms)} ms late`];
+}
+
 // The memory budget of large messages, and the connections that wait for it.
 function budgetBoxes(budget) {
   const used = budget.uploads_bytes + budget.messages_bytes + budget.output_bytes;
@@ -93,6 +97,7 @@ export function one([wanted]) {
     place.replaceChildren(cluster ? box("Cluster membership", facts([
       ["Node number", number(cluster.number)], ["Cluster address", cluster.address], ["Role", cluster.role], ["Raft voter", (cluster.voter ?? cluster.votes) ? "yes" : "no"],
       ["Queue leaders", number(cluster.queues_led)], ["Queue replicas", number(cluster.replicas ?? cluster.copies)],
+      ...(one.cluster_links ?? []).filter((link) => "leveret_round_trip_ms" in link).map(linkFact),
     ]), one.running ? "" : h("p", { class: "soft" }, "This node is not responding. Queues with an in-sync follower can fail over; queues whose only replica is on this node are unavailable until it returns.")) : "");
     budget.replaceChildren(one.leveret_memory_budget ? budgetBoxes(one.leveret_memory_budget) : "");
     rows.hidden = !one.running;

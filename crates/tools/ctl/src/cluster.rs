@@ -6,7 +6,7 @@ use crate::output::{print_json, print_text, printable};
 use crate::target::{LocalHost, Target};
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use leveret_api::control::{ClusterStatus, Joined, UnderReplicated, UnderReplicatedQueue};
+use leveret_api::control::{ClusterStatus, Joined, Member, UnderReplicated, UnderReplicatedQueue};
 use leveret_api::read;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -215,6 +215,7 @@ fn format_status(status: &Value) -> String {
     let mut rows = vec![headers.map(str::to_owned)];
     let nodes = status.nodes.unwrap_or_default();
     let n_data_nodes = nodes.iter().filter(|node| node.role == "data").count();
+    let links = links(&nodes);
     for node in nodes {
         let voter = match (node.votes, node.leads_agreement) {
             (_, true) => "leader",
@@ -236,6 +237,7 @@ fn format_status(status: &Value) -> String {
         ]);
     }
     lines.extend(layout::columns(rows, 6));
+    lines.extend(links);
     lines.extend(under_replicated(status.under_replicated.unwrap_or_default(), n_data_nodes));
     lines.join("\n")
 }
@@ -243,6 +245,23 @@ fn format_status(status: &Value) -> String {
 /// Formats the version and commit of the broker or of a member, if the status has them.
 fn build(version: Option<&str>, commit: Option<&str>) -> Option<String> {
     Some(format!("{} ({})", version?, commit?))
+}
+
+/// Formats the timing of this node's links, if any has been measured.
+fn links(nodes: &[Member]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in nodes {
+        if let (Some(round_trip), Some(lateness)) = (node.round_trip_ms, node.lateness_ms) {
+            let number = node.node;
+            lines.push(format!(
+                "link to node {number}: round trip {round_trip} ms, {lateness} ms late"
+            ));
+        }
+    }
+    if !lines.is_empty() {
+        lines.insert(0, String::new());
+    }
+    lines
 }
 
 /// Formats the queues that have fewer in-sync replicas than their target, if there are any.
@@ -301,6 +320,16 @@ mod tests {
         let headers = Vec::from_iter(line("address").split_whitespace());
         assert_eq!(headers[5..8], ["voter", "leaders", "replicas"]);
         assert!(line("rabbit@2").contains("unreached"), "{text}");
+    }
+
+    #[test]
+    fn status_shows_the_links_that_are_measured() {
+        let nodes = json!([{"node": 1}, {"node": 2, "round_trip_ms": 500, "lateness_ms": 20}]);
+        let text = format_status(&json!({"cluster": "0a", "leader": 1, "nodes": nodes}));
+        assert!(
+            text.ends_with("unknown\n\nlink to node 2: round trip 500 ms, 20 ms late"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -162,6 +162,14 @@ groups:
           summary: '{{ $labels.instance }} has no connection to {{ $labels.peer }}'
           description: 'If both nodes are running, check the network between their cluster ports.'
 
+      - alert: LeveretLinkSlow
+        expr: leveret_cluster_link_round_trip_seconds + leveret_cluster_link_lateness_seconds > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Queue traffic from {{ $labels.instance }} to {{ $labels.peer }} takes more than 500 ms'
+          description: 'Confirms wait as long. `leveret cluster status` shows the round trip and the lateness of each link.'
+
       - alert: LeveretOutOfService
         expr: leveret_cluster_in_service == 0 unless leveret_maintenance == 1
         for: 5m

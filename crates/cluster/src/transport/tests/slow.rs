@@ -102,6 +102,27 @@ async fn frame_connection_survives_a_slow_connection_and_closes_on_a_stalled_one
     assert!(matches!(stalled, Err(StreamError::TimedOut)), "{stalled:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn frames_are_late_while_a_large_one_passes() {
+    let (near, far) = slow_path(usize::MAX);
+    let outbox = Outbox::default();
+    outbox.open(VERSION_MAX, Span::none());
+    let lags = Arc::new(Lags::default());
+    let handler = Arc::clone(&lags);
+    tokio::spawn(async move { frames::receive(far, handler, &Handle::current(), || ()).await });
+    let mut sender = Box::pin(frames::send(near, &outbox, &*lags));
+    assert!(timeout(Duration::from_millis(3_500), &mut sender).await.is_err());
+    assert_eq!(outbox.timing(), Some(LinkTiming { round_trip: STEP, lateness: Duration::ZERO }));
+
+    outbox.send([large_frame()]);
+    assert!(timeout(Duration::from_secs(10), &mut sender).await.is_err());
+    let timing = outbox.timing().unwrap();
+    assert!(timing.round_trip == STEP && timing.lateness >= Duration::from_secs(9), "{timing:?}");
+
+    outbox.close();
+    assert_eq!(outbox.timing(), None);
+}
+
 /// Records the longest lags that are reported, in milliseconds.
 #[derive(Default)]
 struct Lags {

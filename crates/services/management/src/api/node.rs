@@ -402,10 +402,13 @@ fn insert_cluster(app: &App, n_led: u64, value: &mut Node) {
     value.partitions = json::strings(partitioned.map(|member| &member.name));
     let connection = |member: &MemberView| {
         let (peer_addr, peer_port) = super::connections::host_and_port(&member.address);
+        let timing = app.cluster.link_timing(member.number);
         PeerConnection {
             name: member.name.to_string(),
             peer_addr,
             peer_port,
+            leveret_round_trip_ms: timing.map(|it| it.round_trip.as_millis() as u64),
+            leveret_lateness_ms: timing.map(|it| it.lateness.as_millis() as u64),
             ..PeerConnection::default()
         }
     };

@@ -8,7 +8,7 @@ use super::scrape::Scrape;
 use crate::State;
 use crate::caller::read;
 use leveret_model::queue_meta::QueueMeta;
-use leveret_model::view::{FollowerState, FollowerView, Lag, MemberView};
+use leveret_model::view::{FollowerState, FollowerView, Lag, LinkTiming, MemberView};
 use std::sync::Arc;
 
 /// The group of these metrics on the detailed endpoint.
@@ -114,6 +114,21 @@ pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape)
     }
 }
 
+const LINKS: [Metric<LinkTiming>; 2] = [
+    Metric::float(
+        Kind::Gauge,
+        "leveret_cluster_link_round_trip_seconds",
+        "Shortest round trip to the peer among the last ten keepalives",
+        |it| it.round_trip.as_secs_f64(),
+    ),
+    Metric::float(
+        Kind::Gauge,
+        "leveret_cluster_link_lateness_seconds",
+        "How much longer than the round trip queue traffic to the peer takes now",
+        |it| it.lateness.as_secs_f64(),
+    ),
+];
+
 fn queues(state: &State, selection: &Selection) -> Vec<Arc<QueueMeta>> {
     let mut queues: Vec<Arc<QueueMeta>> = read(&*state.registry, |topology| {
         let vhosts = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
@@ -139,6 +154,10 @@ fn peer_connections(state: &State, peers: &[MemberView], scrape: &mut Scrape) {
         "Bytes that wait for room on the connection to the peer",
         connections().map(|(peer, bytes)| (peer, bytes.unwrap_or(0))),
     );
+    let timed =
+        |peer: &MemberView| Some((peer_label(peer), state.cluster.link_timing(peer.number)?));
+    let (labels, timings): (Vec<_>, Vec<_>) = peers.iter().filter_map(timed).unzip();
+    scrape.objects(&LINKS, &timings, Some(&labels));
 }
 
 fn peer_label(peer: &MemberView) -> Labels {

@@ -7,11 +7,13 @@ use axum::body::Body;
 use axum::http::Request;
 use leveret_model::QueueId;
 use leveret_model::view::{
-    BoxFuture, Cluster, Drained, MemberState, MemberView, PeerRequest, PeerRequestError,
-    PeerResponse, Redundancy, ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView,
+    BoxFuture, Cluster, Drained, LinkTiming, MemberState, MemberView, PeerRequest,
+    PeerRequestError, PeerResponse, Redundancy, ReplicaChange, ReplicaChangeError, ReplicaSetView,
+    ReplicaView,
 };
 use serde_json::json;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A cluster in which this node is the Raft leader, and its only peer is a non-voter that is down.
 struct TwoNodes;
@@ -32,6 +34,14 @@ impl Cluster for TwoNodes {
             copies: number + 2,
         };
         vec![member(1, "rabbit@test", true), member(2, "rabbit@unreachable", false)]
+    }
+
+    fn link_timing(&self, peer: u64) -> Option<LinkTiming> {
+        let timing = LinkTiming {
+            round_trip: Duration::from_millis(500),
+            lateness: Duration::from_millis(20),
+        };
+        (peer == 2).then_some(timing)
     }
 
     fn notices(&self) -> Vec<(&'static str, u64)> {
@@ -183,6 +193,10 @@ impl Cluster for WithPeer {
         TwoNodes.members().into_iter().map(up).collect()
     }
 
+    fn link_timing(&self, peer: u64) -> Option<LinkTiming> {
+        TwoNodes.link_timing(peer)
+    }
+
     fn ask<'a>(
         &'a self,
         _node: &'a str,
@@ -215,6 +229,44 @@ async fn exchange_statistics_include_the_peers() {
     let page = fake.get("/api/exchanges?page=1&name=topic").await;
     for exchange in [&page["items"][0], &fake.get("/api/exchanges/%2F/amq.topic").await] {
         assert_eq!(exchange["message_stats"]["publish_in"], 10, "{exchange}");
+    }
+}
+
+#[tokio::test]
+async fn node_and_metrics_show_the_timing_of_each_link() {
+    let fake = Fake::new();
+    *fake.cluster.lock().unwrap() = Arc::new(WithPeer(Fake::new()));
+    let link = &fake.get("/api/nodes/rabbit@test").await["cluster_links"][0];
+    assert_eq!(link["leveret_round_trip_ms"], 500);
+    assert_eq!(link["leveret_lateness_ms"], 20);
+    let text = fake.scrape("/metrics").await;
+    for (name, value) in [("round_trip", "0.5"), ("lateness", "0.02")] {
+        let line =
+            format!("leveret_cluster_link_{name}_seconds{{peer=\"rabbit@unreachable\"}} {value}\n");
+        assert!(text.contains(&line), "{line}{text}");
+    }
+}
+
+/// Two running nodes, of which the other does not respond.
+struct SilentPeer;
+
+impl Cluster for SilentPeer {
+    fn members(&self) -> Vec<MemberView> {
+        let up = |member| MemberView { state: MemberState::Up, ..member };
+        TwoNodes.members().into_iter().map(up).collect()
+    }
+}
+
+#[tokio::test]
+async fn request_for_all_nodes_fails_if_a_running_one_does_not_respond() {
+    for path in ["/api/connections/username/guest", "/api/reset"] {
+        let fake = clustered();
+        assert_eq!(fake.call("DELETE", path, None).await.status, 204, "{path}");
+        *fake.cluster.lock().unwrap() = Arc::new(SilentPeer);
+        let reply = fake.call("DELETE", path, None).await;
+        assert_eq!(reply.status, 503, "{path}");
+        let reason = "node rabbit@unreachable did not respond; repeat the request";
+        assert_eq!(reply.body["reason"], reason);
     }
 }
 
