@@ -41,7 +41,7 @@ pub use command::{
 };
 pub use level::FeatureLevel;
 #[doc(hidden)]
-pub use mirrored::late_declare_error;
+pub use mirrored::late_request_error;
 pub use placement::{HaMode, LeaderLocator, Placement, PromotionPolicy, sync_batch_size};
 pub use records::{
     Handover, LeaderRef, NodeInfo, NodeRole, NodeState, QueueAssignment, ReplicaAssignment,

@@ -202,6 +202,10 @@ pub trait Broker: ReleasedMethods {
     /// Returns the newest format that queues may be given, which follows the feature level.
     fn queue_format(&self) -> QueueFormat;
 
+    /// Returns the earliest time at which the client may have sent the current input, which is now
+    /// unless that has had to wait. `None` below feature level 4, whose streams do not use it.
+    fn input_time(&self) -> Option<Timestamp>;
+
     /// Sends a queue a [`Lookup::CheckRoom`](leveret_model::queue::lookup::Lookup::CheckRoom).
     /// `None` means that the result will arrive as an [`Event::Found`], whose ticket is the queue.
     fn check_room(

@@ -249,6 +249,16 @@ impl Command {
         }
     }
 
+    /// Returns whether the command deletes a queue, an exchange or a binding.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_removal(&self) -> bool {
+        matches!(
+            self.inner(),
+            Self::DeleteQueue { .. } | Self::DeleteExchange { .. } | Self::Unbind(_)
+        )
+    }
+
     /// Returns a key that 0.1.0 does not know, if the command sets a policy with one. A cluster
     /// must not propose such a command at feature level 0, because only some nodes would apply it.
     #[must_use]

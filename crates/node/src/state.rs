@@ -27,6 +27,7 @@ mod received;
 mod removal;
 mod replica;
 mod replies;
+mod request_fence;
 mod send_queues;
 mod shards;
 mod shortage;
@@ -93,7 +94,6 @@ pub(crate) use self::mailbox::{Errand, LockCall, LockCallId, Mail, Ready, Retry,
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
-pub(crate) use self::presence::{abandoned_error, can_undo_work};
 pub(crate) use self::queues::{
     Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, is_state_stream,
 };
@@ -102,6 +102,7 @@ pub(crate) use self::received::unpack_received;
 pub(crate) use self::removal::Removal;
 pub(crate) use self::replica::{Holdings, ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
+pub(crate) use self::request_fence::RequestFence;
 pub(crate) use self::send_queues::Sender;
 pub(crate) use self::shards::Shards;
 pub(crate) use self::timers::{AT_ONCE, Armed, Timer};

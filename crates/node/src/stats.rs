@@ -32,7 +32,7 @@ use crate::state::{DropSamples, NodeState};
 
 pub(crate) use self::connections::Counters;
 pub(crate) use self::publishers::{Counted, Growth, MANAGEMENT_PEER, Sender};
-pub(crate) use self::removals::{is_removal, log_purge, log_removal};
+pub(crate) use self::removals::{log_purge, log_removal};
 pub use self::spans::{DropSpan, Span, Spans, Step};
 pub use self::stages::distribution;
 

@@ -8,7 +8,7 @@ use super::{ClusterCommandError, ClusterResult, TopologyOutcome};
 use crate::ids::NodeId;
 use crate::metadata::{
     ClusterCommand, ClusterReply, Metadata, MetadataChanges, MetadataError, RoomReport,
-    late_declare_error,
+    late_request_error,
 };
 
 /// One change in the Raft log. Variants are encoded by position, so add new ones at the end. A new
@@ -102,7 +102,7 @@ impl Metadata {
         if self.supersedes(basic) {
             return Some(TopologyOutcome::skipped());
         }
-        self.is_late_declare(basic, from).then(|| Err(late_declare_error()).into())
+        self.is_late_request(basic, from).then(|| Err(late_request_error()).into())
     }
 }
 

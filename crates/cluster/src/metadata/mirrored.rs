@@ -15,11 +15,11 @@ use super::{
 };
 use crate::ids::NodeId;
 
-/// Returns the result of a declare that was committed after its node was fenced.
+/// Returns the result of a request that has waited while its node was fenced.
 #[doc(hidden)]
 #[must_use]
-pub fn late_declare_error() -> BrokerError {
-    let text = "this node was cut off from its cluster: the queue was not declared; try again";
+pub fn late_request_error() -> BrokerError {
+    let text = "this node was cut off from its cluster while the request was waiting; try again";
     BrokerError::Unsettled(text.into())
 }
 
@@ -85,11 +85,12 @@ impl Metadata {
         command.mirrored().flatten().is_some_and(|queue| self.live_home(queue).is_none())
     }
 
-    /// Returns whether `command` declares a queue for a fenced node, from feature level 4 on. The
-    /// other nodes may have given the name to a non-durable queue, which this one would replace.
-    pub(crate) fn is_late_declare(&self, command: &Command, from: NodeId) -> bool {
+    /// Returns whether `command` comes from a fenced node and could undo what clients have done on
+    /// the others, from feature level 4 on. A declare would replace a non-durable queue.
+    pub(crate) fn is_late_request(&self, command: &Command, from: NodeId) -> bool {
+        let is_declare = matches!(command.inner(), Command::DeclareQueue(_));
         self.feature_level >= FeatureLevel::V4
-            && matches!(command.inner(), Command::DeclareQueue(_))
+            && (is_declare || command.is_removal() && command.actor().is_some())
             && self.node(from).is_some_and(|node| node.state == NodeState::Fenced)
     }
 

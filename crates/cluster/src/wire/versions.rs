@@ -11,6 +11,7 @@ use crate::metadata::FeatureLevel;
 use crate::replication::ReplicaMessage;
 use leveret_model::ConsumerNotice;
 use leveret_model::queue::lookup::{Found, Lookup, LookupError, Progress};
+use leveret_model::queue::tracking::StreamCall;
 use leveret_model::session::SessionCall;
 
 /// The oldest protocol version that this build speaks, and the only one of leveret 0.1.0.
@@ -84,7 +85,10 @@ impl PeerFrame {
             Self::Proxy(message) => match **message {
                 ProxyMessage::Call(ProxyCall::Lookup {
                     lookup:
-                        Lookup::CheckRoom(_) | Lookup::FindScheduled(_) | Lookup::CancelBefore { .. },
+                        Lookup::CheckRoom(_)
+                        | Lookup::FindScheduled(_)
+                        | Lookup::CancelBefore { .. }
+                        | Lookup::Stream(StreamCall::DeclarePublisherAt { .. }),
                     ..
                 })
                 | ProxyMessage::Notice(ProxyNotice::Looked {

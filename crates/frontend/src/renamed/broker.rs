@@ -259,6 +259,11 @@ pub trait Broker {
     }
 
     #[doc(hidden)]
+    fn input_time(&self) -> Option<Timestamp> {
+        None
+    }
+
+    #[doc(hidden)]
     fn check_room(
         &mut self,
         _channel: ChannelKey,
@@ -434,6 +439,7 @@ macro_rules! forward_shared_methods {
             fn supports_sections(&Self) -> bool;
             fn supports_send_ids(&Self) -> bool;
             fn queue_format(&Self) -> QueueFormat;
+            fn input_time(&Self) -> Option<Timestamp>;
             fn check_room(&mut Self, channel: ChannelKey, queue: QueueId, demand: Demand)
                 -> Option<Result<Found, LookupError>>;
             fn is_in_local_log(&mut Self, queue: QueueId) -> bool;

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_codec::Properties;
 use leveret_model::exchange::ExchangeCounters;
+use leveret_model::format::QueueFormat;
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::queue::tracking::{StreamAnswer, StreamCall};
 use leveret_model::record::sections::Sections;
 use leveret_model::record::sequence::{Sequence, Sequencer};
 use leveret_model::{
     BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Confirm, ConfirmOutcome, NewRecord,
-    Permission, QueueMeta, ResourceName, names,
+    Permission, QueueMeta, ResourceName, Timestamp, names,
 };
 
 use super::entries::{Entries, ReadyEntries};
@@ -36,6 +37,8 @@ pub struct StreamPublisher {
     address: Vec<u8>,
     /// The default exchange's, under which its messages count. `None` if the vhost is gone.
     counters: Option<Arc<ExchangeCounters>>,
+    /// When the client has declared it, from feature level 4 on.
+    declared_at: Option<Timestamp>,
     /// `Some` once the leader has declared the reference.
     sequencer: Option<Sequencer>,
     /// The sequence of the current entry.
@@ -96,6 +99,7 @@ impl StreamPublisher {
         key: ChannelKey,
         stream: &str,
         reference: &str,
+        now: Timestamp,
         client: &ClientState,
         broker: &mut B,
     ) -> Result<Self, ErrorReply> {
@@ -113,8 +117,13 @@ impl StreamPublisher {
         drop(topology);
         broker.call(key, Call::ReportUnstored);
         broker.call(key, Call::WatchQueue(stream.id));
+        let declared_at = (broker.queue_format() >= QueueFormat::V4).then_some(now);
         if !reference.is_empty() {
-            let call = StreamCall::DeclarePublisher { reference: Arc::clone(&reference) };
+            let reference = Arc::clone(&reference);
+            let call = match declared_at {
+                Some(at) => StreamCall::DeclarePublisherAt { reference, at },
+                None => StreamCall::DeclarePublisher { reference },
+            };
             super::ask(key, 0, stream.id, call, broker);
         }
         Ok(Self {
@@ -123,6 +132,7 @@ impl StreamPublisher {
             counters,
             stream,
             reference,
+            declared_at,
             sequencer: None,
             sequence: None,
             sections: Vec::new(),
@@ -183,7 +193,10 @@ impl StreamPublisher {
         assert!(self.is_declared(), "the reference has no number yet");
         if message.index == 0 {
             self.entries.push(message.id, message.count);
-            self.sequence = self.sequencer.as_mut().map(|it| it.entry(message.id));
+            if let Some(sequencer) = &mut self.sequencer {
+                let sent_at = broker.input_time().max(self.declared_at);
+                self.sequence = Some(Sequence { sent_at, ..sequencer.entry(message.id) });
+            }
         }
         let shared;
         let body = if message.body.len() >= BODY_BY_REFERENCE {

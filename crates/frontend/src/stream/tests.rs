@@ -59,8 +59,14 @@ impl Bench {
     }
 
     fn declare(&mut self, stream: &str, reference: &str) -> Result<StreamPublisher, ErrorReply> {
-        let mut publisher =
-            StreamPublisher::declare(key(1), stream, reference, &self.client, &mut self.node)?;
+        let mut publisher = StreamPublisher::declare(
+            key(1),
+            stream,
+            reference,
+            Timestamp(0),
+            &self.client,
+            &mut self.node,
+        )?;
         while let Some(event) = self.next_event() {
             assert_eq!(publisher.on_event(event, &mut self.client), Some(PublisherEvent::Declared));
         }

@@ -83,6 +83,9 @@ pub enum StreamCall {
     StartReading { member: ConsumerId, start: Start },
     /// Answers [`MemberNotice::Deactivate`](super::membership::MemberNotice::Deactivate).
     Release { member: ConsumerId },
+    /// Like [`Self::DeclarePublisher`], from feature level 4 on. The stream then refuses the late
+    /// entries that were sent before `at`.
+    DeclarePublisherAt { reference: Reference, at: Timestamp },
 }
 
 impl StreamCall {
@@ -91,6 +94,7 @@ impl StreamCall {
     pub fn reference(&self) -> Option<&Reference> {
         match self {
             Self::DeclarePublisher { reference }
+            | Self::DeclarePublisherAt { reference, .. }
             | Self::QuerySequence { reference }
             | Self::DeleteSequence { reference }
             | Self::StoreOffset { reference, .. }

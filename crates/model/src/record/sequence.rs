@@ -2,11 +2,12 @@
 //! stream recognises a duplicate, and its filter value. Hot path.
 //!
 //! ```text
-//! sequence: publisher | id | id minus the previous id, or 0 | 2 × index, plus 1 for the last;
-//!           each a varint
+//! sequence: publisher | id | id minus the previous id, or 0 | 2 × index, plus 1 for the last
+//!           | from feature level 4 on, the time of sending; each a varint
 //! ```
 
 use super::sections::{Section, SectionError, SectionKind, Sections};
+use crate::time::Timestamp;
 use crate::wire::{Reader, put_varint};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,8 @@ pub struct Sequence {
     pub index: u32,
     /// Whether the message completes its entry.
     pub is_last: bool,
+    /// The earliest time at which the client may have sent the entry. `None` below feature level 4.
+    pub sent_at: Option<Timestamp>,
 }
 
 impl Sequence {
@@ -41,7 +44,10 @@ impl Sequence {
         put_varint(out, self.id);
         put_varint(out, self.previous.map_or(0, |previous| self.id.saturating_sub(previous)));
         put_varint(out, 2 * u64::from(self.index) + u64::from(self.is_last));
-        // Four varints fit the low byte of the length.
+        if let Some(sent_at) = self.sent_at {
+            put_varint(out, sent_at.0);
+        }
+        // Five varints fit the low byte of the length.
         out[start - 2] = (out.len() - start) as u8;
     }
 
@@ -61,6 +67,7 @@ impl Sequence {
             previous: id.checked_sub(distance).filter(|_| distance > 0),
             index: u32::try_from(place / 2).ok()?,
             is_last: place % 2 == 1,
+            sent_at: reader.varint().ok().map(Timestamp),
         })
     }
 }
@@ -87,7 +94,7 @@ impl Sequencer {
         let previous = self.highest.filter(is_lower).or_else(|| self.last.filter(is_lower));
         self.last = Some(id);
         self.highest = self.highest.max(self.last);
-        Sequence { publisher: self.publisher, id, previous, index: 0, is_last: true }
+        Sequence { publisher: self.publisher, id, previous, index: 0, is_last: true, sent_at: None }
     }
 }
 
@@ -116,7 +123,9 @@ mod tests {
     fn sections_round_trip_and_stay_in_their_queue() {
         for (id, previous) in [(0, None), (1, Some(0)), (u64::MAX, Some(3))] {
             let publisher = PublisherNumber(300);
-            let sequence = Sequence { publisher, id, previous, index: 70_000, is_last: id == 1 };
+            let sent_at = previous.map(Timestamp);
+            let sequence =
+                Sequence { publisher, id, previous, index: 70_000, is_last: id == 1, sent_at };
             let mut bytes = Vec::new();
             sequence.write_section(&mut bytes);
             write_filter_value(b"red", &mut bytes).unwrap();

@@ -346,6 +346,16 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.peers.queue_format()
     }
 
+    fn input_time(&self) -> Option<Timestamp> {
+        if self.services.peers.feature_level() < FeatureLevel::V4 {
+            return None;
+        }
+        // A node that has been paused may not deliver before its next lease renewal.
+        let presence = &self.handle.presence;
+        let has_waited = presence.was_held() || !self.services.state.may_deliver(self.turn.now);
+        Some(if has_waited { presence.drained_at() } else { self.turn.now })
+    }
+
     fn check_room(
         &mut self,
         channel: ChannelKey,

@@ -21,10 +21,9 @@ use crate::metadata::MetadataApplier;
 use crate::proposals::{MetadataProposer, PeerAcks, check_delete, delete_command};
 use crate::proxy::{OriginProxy, PendingRequest, ProxyCoordinator, RequestKind};
 use crate::state::{
-    ConnectionHandle, NodeState, Peers, QueueCell, Retry, Turn, abandoned_error, can_undo_work,
-    declare_counts,
+    ConnectionHandle, NodeState, Peers, QueueCell, RequestFence, Retry, Turn, declare_counts,
 };
-use crate::stats::{is_removal, log_removal};
+use crate::stats::log_removal;
 
 /// Proposes the topology changes of clients, and answers them at once or when they are applied.
 pub(crate) struct ClientCommands {
@@ -77,11 +76,14 @@ impl ClientCommands {
         + Sync
         + 'static,
     ) -> Option<Answer> {
-        let interest = can_undo_work(&command).then(|| interest_of(handle));
-        if interest.as_ref().is_some_and(|is_wanted| !is_wanted(now)) {
-            return reply(self, Err(abandoned_error()), now);
+        let fence = RequestFence::of_command(&command, handle, &self.state);
+        if let Some(fence) = &fence
+            && let Err(error) = fence.check(&self.state, now)
+        {
+            return reply(self, Err(error), now);
         }
-        let removal = is_removal(&command).then(|| Arc::new((Arc::clone(handle), command.clone())));
+        let interest = fence.map(|fence| interest_within(fence, &self.state));
+        let removal = command.is_removal().then(|| Arc::new((Arc::clone(handle), command.clone())));
         let reply = move |this: &Self, proposed: ProposalResult, now: Timestamp| {
             if let (Some((handle, command)), Ok(outcome)) = (removal.as_deref(), &proposed) {
                 log_removal(handle, command, outcome);
@@ -251,8 +253,8 @@ impl ClientCommands {
     }
 }
 
-/// Returns an interest that lasts until the client has abandoned its requests.
-fn interest_of(handle: &Arc<ConnectionHandle>) -> Interest {
-    let handle = Arc::clone(handle);
-    Box::new(move |now| !handle.presence.is_abandoned(now))
+/// Returns an interest that lasts while the fence admits its request.
+fn interest_within(fence: RequestFence, node: &Arc<NodeState>) -> Interest {
+    let node = Arc::downgrade(node);
+    Box::new(move |now| node.upgrade().is_some_and(|node| fence.check(&node, now).is_ok()))
 }

@@ -206,13 +206,32 @@ impl<P: Protocol> ClientSession<P> {
         self.memory.read_limit(Budgets::of(state), state.journal().is_congested())
     }
 
+    /// Records that the connection's task is about to sleep. `is_drained` tells that it has found
+    /// no further input.
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_idle(&self, is_drained: bool, now: Timestamp) {
+        let n_interruptions = self.services.state.n_interruptions();
+        if !self.is_served(now) {
+            self.handle.presence.note_held(n_interruptions);
+        } else if is_drained && !self.connection.has_buffered_input() {
+            self.handle.presence.note_drained(n_interruptions, now);
+        }
+    }
+
+    #[inline]
+    fn is_served(&self, now: Timestamp) -> bool {
+        self.services.state.is_current(now) && self.connection.state() != ConnectionState::Blocked
+    }
+
     /// Records that the client has closed its socket, which may still have unread input. Its
     /// publishes are kept, but a request that the node has kept waiting is refused.
     #[doc(hidden)]
     #[cold]
     pub fn note_client_left(&self, now: Timestamp) {
         let state = &self.services.state;
-        if !state.is_current(now) || self.connection.state() == ConnectionState::Blocked {
+        // A close can wait behind a full socket until the node reads again.
+        if !self.is_served(now) || self.handle.presence.was_held() {
             return self.handle.presence.give_up();
         }
         // A node that has been paused may not deliver before its next lease renewal.

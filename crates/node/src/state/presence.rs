@@ -1,12 +1,13 @@
 //! [`Presence`]: whether a client is still there to wait for its requests.
 //!
 //! A client that gives up repeats its request on another connection, and goes on from there. The
-//! first request would undo that later work, so it ends with the connection.
+//! first request would undo that later work, so it ends with the connection. A node that is cut off
+//! may not see that end, so a removal also ends when the node is fenced.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_cluster::liveness::LEASE_MS;
-use leveret_engine::{BrokerError, Command, Timestamp};
+use leveret_engine::Timestamp;
 
 /// How long the requests of a client that has left stay valid on a node that serves it, in
 /// milliseconds. A client need not wait for the response to its last request.
@@ -14,21 +15,65 @@ const GRACE_MS: u64 = LEASE_MS;
 
 const PRESENT: u64 = u64::MAX;
 
+/// The interruptions for a client within the process, whose input never waits in a socket.
+const NO_SOCKET: u64 = u64::MAX;
+
 /// Whether a connection's client has left, and what that means for its requests.
 #[derive(Debug)]
 pub(crate) struct Presence {
     /// The time from which its requests are abandoned, in milliseconds.
     abandoned_from: AtomicU64,
     is_overtaken: AtomicBool,
+    /// When the node had last handled all its input, in milliseconds.
+    drained_at: AtomicU64,
+    /// The node's interruptions by then.
+    n_interruptions: AtomicU64,
+    /// Whether the node has since stopped serving it, for an alarm or a lease.
+    was_held: AtomicBool,
 }
 
 impl Default for Presence {
     fn default() -> Self {
-        Self { abandoned_from: AtomicU64::new(PRESENT), is_overtaken: AtomicBool::new(false) }
+        Self {
+            abandoned_from: AtomicU64::new(PRESENT),
+            is_overtaken: AtomicBool::new(false),
+            drained_at: AtomicU64::new(0),
+            n_interruptions: AtomicU64::new(NO_SOCKET),
+            was_held: AtomicBool::new(false),
+        }
     }
 }
 
 impl Presence {
+    /// Records that the node has handled all input, so that the next is new.
+    #[inline]
+    pub(crate) fn note_drained(&self, n_interruptions: u64, now: Timestamp) {
+        self.drained_at.store(now.0, Ordering::Relaxed);
+        self.n_interruptions.store(n_interruptions, Ordering::Relaxed);
+        self.was_held.store(false, Ordering::Relaxed);
+    }
+
+    /// Records that the node does not serve the client now.
+    pub(crate) fn note_held(&self, n_interruptions: u64) {
+        self.n_interruptions.fetch_min(n_interruptions, Ordering::Relaxed);
+        self.was_held.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the current input may have waited for an alarm or a lease.
+    pub(crate) fn was_held(&self) -> bool {
+        self.was_held.load(Ordering::Relaxed)
+    }
+
+    /// Returns a time before which the client has not sent the current input.
+    pub(crate) fn drained_at(&self) -> Timestamp {
+        Timestamp(self.drained_at.load(Ordering::Relaxed))
+    }
+
+    /// Returns how many of the node's interruptions are known to precede the current input.
+    pub(crate) fn interruptions_before_input(&self, n_interruptions: u64) -> u64 {
+        n_interruptions.min(self.n_interruptions.load(Ordering::Relaxed))
+    }
+
     /// Records that the client has left a node that serves it. `is_delayed` tells whether its input
     /// has had to wait.
     pub(crate) fn leave(&self, is_delayed: bool, now: Timestamp) {
@@ -56,24 +101,6 @@ impl Presence {
     pub(crate) fn is_abandoned(&self, now: Timestamp) -> bool {
         now.0 >= self.abandoned_from.load(Ordering::Relaxed)
     }
-}
-
-/// Returns the answer to an abandoned request, which only a half-closed socket still carries.
-pub(crate) fn abandoned_error() -> BrokerError {
-    let text = "the client has closed its connection while the request was waiting";
-    BrokerError::Validation(text.into())
-}
-
-/// Returns whether a command could undo later work. A declare cannot, and the messages that a
-/// client has left behind may need it.
-pub(crate) fn can_undo_work(command: &Command) -> bool {
-    matches!(
-        command.inner(),
-        Command::Bind(_)
-            | Command::Unbind(_)
-            | Command::DeleteQueue { .. }
-            | Command::DeleteExchange { .. }
-    )
 }
 
 #[cfg(test)]

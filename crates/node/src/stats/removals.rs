@@ -24,14 +24,6 @@ pub(crate) fn log_purge(state: &NodeState, handle: &ConnectionHandle, queue: Que
     log_by!(handle, "queue purged by a client", vhost, queue, count);
 }
 
-/// Returns whether [`log_removal`] has a line for this command.
-pub(crate) fn is_removal(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::DeleteQueue { .. } | Command::DeleteExchange { .. } | Command::Unbind(_)
-    )
-}
-
 /// Logs a command that has removed something.
 pub(crate) fn log_removal(handle: &ConnectionHandle, command: &Command, outcome: &Outcome) {
     if matches!(outcome, Outcome::Deleted { existed: false } | Outcome::Unbound { existed: false })

@@ -176,6 +176,11 @@ impl Client {
         self.answers.extend(answer);
     }
 
+    /// Lets the connection's task find its socket empty.
+    pub(crate) fn drain_socket(&self) {
+        self.handle.presence.note_drained(self.node.state().n_interruptions(), self.now);
+    }
+
     /// Closes the socket of a connection that its node does not read.
     pub(crate) fn give_up(&self) {
         self.handle.presence.give_up();

@@ -191,6 +191,7 @@ impl<P: Protocol> AnyTask for Task<P> {
             self.receive(buffers, now);
         }
         self.session.run(now, &Waker::from(Arc::clone(&self.is_woken)));
+        self.session.note_idle(buffers.unread.is_empty() && self.pending.is_empty(), now);
         match self.session.output_state(|| now) {
             OutputState::Writable if buffers.is_full => {}
             OutputState::Writable => self.write(&mut buffers.received),

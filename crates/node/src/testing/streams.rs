@@ -119,8 +119,9 @@ impl Writer {
     pub(crate) fn new(world: &World, machine: usize, reference: &str) -> Self {
         let mut connection = Connection::new(world, machine);
         let key = connection.client.channel;
-        let publisher = connection
-            .turn(|cx| StreamPublisher::declare(key, "main", reference, cx.client, cx.broker));
+        let publisher = connection.turn(|cx| {
+            StreamPublisher::declare(key, "main", reference, cx.now, cx.client, cx.broker)
+        });
         let publisher = publisher.unwrap();
         Self { connection, publisher, stored: BTreeSet::new(), has_failed: false }
     }

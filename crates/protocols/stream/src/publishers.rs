@@ -76,7 +76,7 @@ impl Publishers {
         if !reference.is_empty() && self.by_id.values().any(is_same) {
             return Err(Refusal::precondition("the connection already uses this reference"));
         }
-        let inner = StreamPublisher::declare(key, stream, reference, cx.client, cx.broker)?;
+        let inner = StreamPublisher::declare(key, stream, reference, cx.now, cx.client, cx.broker)?;
         if inner.is_declared() {
             cx.respond(request, Code::Ok);
         }

@@ -401,6 +401,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
                 || (self.has_pending_frames && self.session.wants_read(now))
                 || (!could_read && self.can_read(now));
             if !has_input && !self.session.has_work() && !self.poll_deadline(cx) {
+                self.session.note_idle(could_read && !self.has_pending_frames, now);
                 return Poll::Pending;
             }
         }

@@ -42,7 +42,7 @@ const WAITING_MAX: usize = 1 << 20;
 /// How long a group is retried before its proposers get an error.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-const WITHDRAWN: &str = "the change was withdrawn, because its client has left";
+const WITHDRAWN: &str = "the change was withdrawn, because its client has left or this node was cut off from its cluster";
 
 /// The queue between proposers and the Raft thread.
 #[derive(Default)]

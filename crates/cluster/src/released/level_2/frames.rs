@@ -268,7 +268,9 @@ fn stream_calls() -> Vec<StreamCall> {
         C::ListTracking => [C::ListTracking],
         C::Truncate { .. } => [C::Truncate { before: start }],
         C::StartReading { .. } => [C::StartReading { member, start }],
-        C::Release { .. } => [C::Release { member }],
+        C::Release { .. } => [C::Release { member }];
+        unreleased:
+        C::DeclarePublisherAt { .. } => [C::DeclarePublisherAt { reference: name(), at: AT }],
     ]
 }
 

@@ -89,7 +89,7 @@ impl Queue {
         let (block, confirms) = (&batch.block, &batch.confirms);
         let mut at = 0;
         while at < block.len() {
-            match self.expect_stream().references.judge(block, at) {
+            match self.expect_stream().references.judge(block, at, now) {
                 Verdict::New(n) if n == block.len() => {
                     return self.publish_admitted(batch, attempt, now, fx);
                 }

@@ -102,6 +102,12 @@ impl Queue {
                 StreamAnswer::Offset(references.offset(reference).and_then(|offset| offset.0))
             }
             StreamCall::DeclarePublisher { reference } => self.declare_publisher(reference, fx)?,
+            StreamCall::DeclarePublisherAt { reference, at } => {
+                if references.is_later_declare(reference, *at, now) {
+                    self.track(reference, Action::FencePublisher(*at), fx)?;
+                }
+                self.declare_publisher(reference, fx)?
+            }
             StreamCall::DeleteSequence { reference } => {
                 references.number(reference).ok_or(StreamError::NoSuchReference)?;
                 self.track(reference, Action::DeletePublisher, fx)?

@@ -102,7 +102,8 @@ fn ops() -> Vec<QueueOp> {
             [None, Some(0), Some(u64::MAX)].map(StoredOffset).map(Action::StoreOffset),
         Action::DeleteOffset => [Action::DeleteOffset],
         Action::AddPublisher(_) => [Action::AddPublisher(PUBLISHER)],
-        Action::DeletePublisher => [Action::DeletePublisher],
+        Action::DeletePublisher => [Action::DeletePublisher];
+        unreleased: Action::FencePublisher(_) => [Action::FencePublisher(crate::Timestamp(1))],
     ];
     let track = |action| Op::Track(Box::new(TrackingChange { reference: "ré".into(), action }));
     samples![

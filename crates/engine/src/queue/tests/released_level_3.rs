@@ -36,9 +36,10 @@ const SEND_IDS: [SendId; 2] = [
 
 /// A single message with the id 5, and a batch of three with the id 70,000.
 fn sequences(publisher: PublisherNumber) -> [Sequence; 4] {
-    let single = Sequence { publisher, id: 5, previous: None, index: 0, is_last: true };
+    let single =
+        Sequence { publisher, id: 5, previous: None, index: 0, is_last: true, sent_at: None };
     let of_batch =
-        |index| Sequence { publisher, id: 70_000, previous: Some(5), index, is_last: index == 2 };
+        |index| Sequence { id: 70_000, previous: Some(5), index, is_last: index == 2, ..single };
     [single, of_batch(0), of_batch(1), of_batch(2)]
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use leveret_cluster::metadata::late_declare_error;
+use leveret_cluster::metadata::late_request_error;
 use leveret_engine::queue::lookup::LookupError;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::view::DeleteConditions;
@@ -21,7 +21,7 @@ use super::NodeBroker;
 use crate::client::ClientServices;
 use crate::client::commands::ClientCommands;
 use crate::proxy::{PendingRequest, RequestKind, overwrites};
-use crate::state::{QueueCell, Ready, Removal, Retry, Source, abandoned_error, declare_counts};
+use crate::state::{QueueCell, Ready, Removal, RequestFence, Retry, Source, declare_counts};
 use crate::stats::log_purge;
 
 impl NodeBroker<'_, '_> {
@@ -41,10 +41,10 @@ impl NodeBroker<'_, '_> {
                 return commands.propose_durable(self.handle, channel, *command, self.turn.now);
             }
             Call::DeclareQueue(declare) => return self.declare(channel, declare),
-            Call::DeleteQueue { .. } if self.is_abandoned() => {
-                return Some(Answer::Deleted(Err(abandoned_error())));
-            }
             Call::DeleteQueue { queue, if_unused, if_empty } => {
+                if let Err(error) = self.check_removal() {
+                    return Some(Answer::Deleted(Err(error)));
+                }
                 return self.delete(channel, &queue, if_unused, if_empty);
             }
             Call::Consume { queue, spec } => return self.consume_anywhere(queue, spec),
@@ -57,10 +57,12 @@ impl NodeBroker<'_, '_> {
                 };
                 return self.get_or_wait(&cell, channel, no_ack, None);
             }
-            Call::Purge { .. } if self.is_abandoned() => {
-                return Some(Answer::Purged(Err(abandoned_error())));
+            Call::Purge { queue } => {
+                if let Err(error) = self.check_removal() {
+                    return Some(Answer::Purged(Err(error)));
+                }
+                return self.purge(channel, queue);
             }
-            Call::Purge { queue } => return self.purge(channel, queue),
             Call::Counts { queue } => return self.counts(channel, queue),
             Call::CloseChannel { consumers, .. } => self.close_channel(channel, consumers),
             Call::ShareCredit { queue, consumer, credit } => {
@@ -75,7 +77,9 @@ impl NodeBroker<'_, '_> {
             Call::Amend { queue, position, amendment } => {
                 proxies.annotations().hold(queue, position, amendment, self.turn.now);
             }
-            Call::Lookup { ticket, lookup, .. } if overwrites(&lookup) && self.is_abandoned() => {
+            Call::Lookup { ticket, lookup, .. }
+                if overwrites(&lookup) && self.check_removal().is_err() =>
+            {
                 let result = Err(LookupError::Unavailable);
                 self.handle.mailbox.post(Event::Found { channel, ticket, result });
             }
@@ -97,8 +101,9 @@ impl NodeBroker<'_, '_> {
         Some(Answer::Noted)
     }
 
-    fn is_abandoned(&self) -> bool {
-        self.handle.presence.is_abandoned(self.turn.now)
+    fn check_removal(&self) -> Result<(), BrokerError> {
+        let state = &self.services.state;
+        RequestFence::of_removal(self.handle, state).check(state, self.turn.now)
     }
 
     fn open(&mut self, vhost: &Arc<str>, user: &Arc<str>) -> Result<(), BrokerError> {
@@ -225,7 +230,7 @@ impl NodeBroker<'_, '_> {
             now,
             move |commands, proposed, now| match proposed {
                 Ok(outcome) => commands.answer_declare((&handle, channel), &declare, outcome, now),
-                Err(error) if error == late_declare_error() => {
+                Err(error) if error == late_request_error() => {
                     handle.mailbox.retry(Retry::Declare { channel, declare: Arc::clone(&declare) });
                     None
                 }

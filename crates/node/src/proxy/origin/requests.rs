@@ -29,8 +29,8 @@ use crate::proposals::Deletions;
 use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::state::{
-    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Turn, abandoned_error,
-    declare_counts, decode_delivery, unpack_received,
+    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Turn, declare_counts,
+    decode_delivery, unpack_received,
 };
 use crate::stats::log_purge;
 
@@ -81,7 +81,7 @@ impl Requester {
     pub(crate) fn send(&self, request: PendingRequest, now: Timestamp) {
         let queue = request.queue;
         let proxy = self.proxies.get_for_request(queue);
-        let number = self.open_requests.open(request);
+        let number = self.open_requests.open(request, &self.state);
         let mut turn = Turn::new(now);
         // This node may have become the leader meanwhile.
         self.send_open(queue, vec![number], &mut turn);
@@ -105,18 +105,28 @@ impl Requester {
     }
 
     /// Sends open requests to the queue's current leader, or fails them if it has none. Gets are
-    /// held back while their message could not be delivered.
+    /// held back while their message could not be delivered, and changes while this node may have
+    /// been fenced.
     pub(super) fn send_open(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
         let (route, has_majority) = (self.peers.route(queue), self.peers.has_majority(queue));
-        let holds_gets = !has_majority || !self.state.has_lease(turn.now);
+        // An interruption is counted before the next lease is set, so read the lease first.
+        let has_lease = self.state.has_lease(turn.now);
         for number in open {
-            if let Some(request) = self.open_requests.take_if_abandoned(number, turn.now) {
-                self.refuse(&request, abandoned_error(), turn);
+            let fence = self.open_requests.fence(number);
+            if let Some(fence) = &fence
+                && let Err(error) = fence.check(&self.state, turn.now)
+            {
+                if let Some(request) = self.open_requests.take(number) {
+                    self.refuse(&request, error, turn);
+                }
                 continue;
             }
+            let is_held = match fence {
+                Some(_) => !has_lease,
+                None => !(has_lease && has_majority) && self.open_requests.is_get(number),
+            };
             match route {
-                Route::Here(_) | Route::There(..)
-                    if holds_gets && self.open_requests.hold_if_get(number) => {}
+                Route::Here(_) | Route::There(..) if is_held => self.open_requests.hold(number),
                 Route::There(node, epoch) if self.peers.is_reachable(node) => {
                     let proxy = self.proxies.get(queue);
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.

@@ -8,7 +8,7 @@ use leveret_frontend::contract::Call;
 
 use super::{mirrored, publish, text};
 use crate::testing::amqp::queue;
-use crate::testing::streams::{ask_stream, declare_partition};
+use crate::testing::streams::{Writer, ask_stream, declare_partition};
 use crate::testing::{Client, Publisher, World, drain};
 
 /// The machine that is cut off.
@@ -28,20 +28,56 @@ fn heal(world: &mut World) {
 }
 
 #[test]
-fn purge_runs_after_a_cut_only_if_its_client_still_waits() {
+fn purge_runs_after_a_short_cut_only_if_its_client_still_waits() {
     for (gives_up, left) in [(true, vec![1, 2]), (false, vec![])] {
         let (mut world, queue) = mirrored(1);
+        assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
         let mut client = cut_off(&mut world);
         client.call(Call::Purge { queue });
         if gives_up {
             client.give_up();
         }
-        world.run_for(6_000);
-        assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+        world.run_for(2_600);
         heal(&mut world);
         assert!(matches!(client.answer(), Answer::Purged(result) if result.is_err() == gives_up));
         assert_eq!(drain(&mut world, queue), left);
     }
+}
+
+#[test]
+fn removal_ends_with_the_fencing_of_its_node_even_if_no_close_arrives() {
+    for is_purge in [true, false] {
+        let (mut world, queue) = mirrored(1);
+        let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
+        let delete = Call::Command(delete.by(&"guest".into()));
+        let mut client = cut_off(&mut world);
+        client.call(if is_purge { Call::Purge { queue } } else { delete });
+        world.run_for(6_000);
+        assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+        // The queue's leader is reachable before the node learns that it was fenced.
+        world.heal_between(LATE, 0);
+        world.run_for(1_000);
+        heal(&mut world);
+        assert!(matches!(client.answer(), Answer::Purged(Err(_)) | Answer::Applied(Err(_))));
+        assert_eq!(drain(&mut world, queue), [1, 2]);
+    }
+}
+
+#[test]
+fn purge_that_was_unread_during_a_fence_is_refused_and_its_retry_runs() {
+    let (mut world, queue) = mirrored(1);
+    let mut client = cut_off(&mut world);
+    client.drain_socket();
+    world.run_for(6_000);
+    assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+    heal(&mut world);
+    client.call(Call::Purge { queue });
+    assert!(matches!(client.answer(), Answer::Purged(Err(_))));
+    client.drain_socket();
+    client.call(Call::Purge { queue });
+    world.pump();
+    world.run_for(1_000);
+    assert!(matches!(client.answer(), Answer::Purged(Ok(2))));
 }
 
 #[test]
@@ -75,6 +111,27 @@ fn offset_from_before_a_fence_does_not_replace_a_later_one() {
     heal(&mut world);
     let query = StreamCall::QueryOffset { reference: "g".into() };
     assert_eq!(ask_stream(&mut world, 0, stream, query), Ok(StreamAnswer::Offset(Some(90))));
+}
+
+#[test]
+fn entries_on_a_stalled_link_are_refused_only_if_their_publisher_has_a_successor() {
+    for (has_successor, sequence) in [(true, 1), (false, 20)] {
+        let mut world = World::new(3, 1);
+        let stream = declare_partition(&mut world);
+        let mut old = Writer::declared(&mut world, LATE, "till");
+        old.write(&mut world, 1..2);
+        world.stall(LATE, 0, 2_000);
+        old.publish(2..21);
+        world.pump();
+        world.run_for(500);
+        if has_successor {
+            Writer::declared(&mut world, 1, "till");
+        }
+        world.run_for(5_000);
+        let query = StreamCall::QuerySequence { reference: "till".into() };
+        let answer = ask_stream(&mut world, 0, stream, query);
+        assert_eq!(answer, Ok(StreamAnswer::Sequence(Some(sequence))));
+    }
 }
 
 #[test]

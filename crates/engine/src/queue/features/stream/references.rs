@@ -5,10 +5,12 @@
 //! disagree with the log.
 //!
 //! ```text
-//! a change: kind u8 | length and text of the reference | offset: optional; publisher: number
+//! a change: kind u8 | length and text of the reference | offset: optional; publisher: number;
+//!   fence: time
 //! all: number of offsets, each: reference, optional offset | the next publisher number
 //!   | number of publishers, each: reference, number, optional id, messages of the unfinished
 //!     entry, its id
+//! fences: their number, each: publisher, time
 //! optional: 0 for none, or 1 and a varint
 //! ```
 
@@ -17,16 +19,23 @@ use crate::limits::{STREAM_OFFSETS_MAX, STREAM_PUBLISHERS_MAX};
 use crate::queue::features::repeats::Verdict;
 use crate::queue::tracking::{PublisherSequence, Reference, StreamError};
 use crate::record::sequence::{PublisherNumber, Sequence};
+use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
 use std::collections::BTreeMap;
 
 /// The memory of a reference besides its text.
 const ENTRY_BYTES: usize = 96;
 
+/// The delay from which an entry is late, in milliseconds. Two connections may share a reference,
+/// so a declare must not fail the entries that are merely on their way.
+const LATE_MS: u64 = 100;
+
 const STORE_OFFSET: u8 = 1;
 const DELETE_OFFSET: u8 = 2;
 const ADD_PUBLISHER: u8 = 3;
 const DELETE_PUBLISHER: u8 = 4;
+/// From feature level 4 on.
+const FENCE_PUBLISHER: u8 = 5;
 
 /// A change to one reference of a stream.
 #[doc(hidden)]
@@ -42,6 +51,8 @@ pub(crate) enum Action {
     DeleteOffset,
     AddPublisher(PublisherNumber),
     DeletePublisher,
+    /// The reference was declared again at this time.
+    FencePublisher(Timestamp),
 }
 
 /// The offset of the last processed message; `None` if the next one has offset 0.
@@ -79,24 +90,36 @@ struct Progress {
     /// The id of a batch of which only the first `n_partial` messages are stored.
     partial_id: u64,
     n_partial: u32,
+    /// When the reference was last declared again. The new publisher continues from the sequence of
+    /// that time, so an entry from before could take one of its ids.
+    fenced_at: Option<Timestamp>,
 }
 
 impl Progress {
     /// Returns the verdict for a message, or `None` if it is the next one.
-    fn objection_to(&self, message: Sequence) -> Option<Verdict> {
+    fn objection_to(&self, message: Sequence, now: Timestamp) -> Option<Verdict> {
         let n_stored = if message.id == self.partial_id { self.n_partial } else { 0 };
         if Some(message.id) <= self.sequence || message.index < n_stored && !message.is_last {
             Some(Verdict::Repeat)
-        } else if message.previous > self.sequence || message.index > n_stored {
+        } else if message.previous > self.sequence
+            || message.index > n_stored
+            || self.fences(message, now)
+        {
             Some(Verdict::Outdated)
         } else {
             None
         }
     }
 
+    fn fences(&self, message: Sequence, now: Timestamp) -> bool {
+        let Some((sent_at, fenced_at)) = message.sent_at.zip(self.fenced_at) else { return false };
+        sent_at < fenced_at && now.since(sent_at) >= LATE_MS
+    }
+
     fn advance(&mut self, message: Sequence) {
         if message.is_last {
-            *self = Self { sequence: Some(message.id), ..Self::default() };
+            *self =
+                Self { sequence: Some(message.id), fenced_at: self.fenced_at, ..Self::default() };
         } else {
             self.partial_id = message.id;
             self.n_partial = message.index.saturating_add(1);
@@ -134,6 +157,18 @@ impl References {
         self.numbers.get(reference).copied()
     }
 
+    /// Returns whether a declare at the time `at` follows another one of its reference. A fence in
+    /// the future comes from a clock that was set back, and is replaced too.
+    pub(in crate::queue) fn is_later_declare(
+        &self,
+        reference: &str,
+        at: Timestamp,
+        now: Timestamp,
+    ) -> bool {
+        let Some(number) = self.number(reference) else { return false };
+        self.progress[&number].fenced_at.is_none_or(|last| last < at || last > now.max(at))
+    }
+
     /// Returns the number for a new publisher.
     pub(in crate::queue) fn admit_publisher(&self) -> Result<PublisherNumber, StreamError> {
         let fits = self.numbers.len() < STREAM_PUBLISHERS_MAX;
@@ -158,8 +193,8 @@ impl References {
     }
 
     /// Decides about the records from `from` on. A record is [`Verdict::Outdated`] if one before it
-    /// is missing, or if its publisher is deleted.
-    pub(in crate::queue) fn judge(&self, block: &Block, from: u32) -> Verdict {
+    /// is missing, or if its publisher is deleted or has a successor that it comes too late for.
+    pub(in crate::queue) fn judge(&self, block: &Block, from: u32, now: Timestamp) -> Verdict {
         let mut in_run = BTreeMap::new();
         for at in from..block.len() {
             let Some(message) = Sequence::of(block.record(at).sections()) else { continue };
@@ -167,7 +202,7 @@ impl References {
             let objection = match in_run.entry(message.publisher).or_insert_with(stored) {
                 None => Some(Verdict::Outdated),
                 Some(progress) => {
-                    let objection = progress.objection_to(message);
+                    let objection = progress.objection_to(message, now);
                     progress.advance(message);
                     objection
                 }
@@ -223,6 +258,12 @@ impl References {
                 self.next_number = self.next_number.max(number.0.saturating_add(1));
                 self.add_publisher(reference, number, Progress::default());
             }
+            Action::FencePublisher(at) => {
+                // A replica that was promoted without its history may not know the publisher.
+                if let Some(number) = self.number(&reference) {
+                    self.progress.entry(number).or_default().fenced_at = Some(at);
+                }
+            }
             Action::DeletePublisher => {
                 if let Some(number) = self.numbers.remove(&reference) {
                     self.progress.remove(&number);
@@ -271,10 +312,33 @@ impl References {
                 sequence: read_optional(reader)?,
                 n_partial: reader.varint_u32()?,
                 partial_id: reader.varint()?,
+                fenced_at: None,
             };
             all.add_publisher(reference, number, progress);
         }
         Ok(all)
+    }
+
+    pub(in crate::queue) fn fences(&self) -> impl Iterator<Item = (PublisherNumber, Timestamp)> {
+        self.progress.iter().filter_map(|(number, it)| Some((*number, it.fenced_at?)))
+    }
+
+    pub(in crate::queue) fn write_fences(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.fences().count() as u64);
+        for (number, at) in self.fences() {
+            put_varint(out, number.0);
+            put_varint(out, at.0);
+        }
+    }
+
+    pub(in crate::queue) fn read_fences(&mut self, reader: &mut Reader<'_>) -> Result<(), Corrupt> {
+        for _ in 0..reader.count(2)? {
+            let Some(progress) = self.progress.get_mut(&PublisherNumber(reader.varint()?)) else {
+                return Err(reader.corrupt("fence of an unknown publisher"));
+            };
+            progress.fenced_at = Some(Timestamp(reader.varint()?));
+        }
+        Ok(())
     }
 }
 
@@ -291,11 +355,13 @@ impl TrackingChange {
             Action::DeleteOffset => DELETE_OFFSET,
             Action::AddPublisher(_) => ADD_PUBLISHER,
             Action::DeletePublisher => DELETE_PUBLISHER,
+            Action::FencePublisher(_) => FENCE_PUBLISHER,
         });
         write_reference(&self.reference, out);
         match self.action {
             Action::StoreOffset(offset) => write_optional(offset.0, out),
             Action::AddPublisher(number) => put_varint(out, number.0),
+            Action::FencePublisher(at) => put_varint(out, at.0),
             Action::DeleteOffset | Action::DeletePublisher => {}
         }
     }
@@ -308,6 +374,7 @@ impl TrackingChange {
             DELETE_OFFSET => Action::DeleteOffset,
             ADD_PUBLISHER => Action::AddPublisher(PublisherNumber(reader.varint()?)),
             DELETE_PUBLISHER => Action::DeletePublisher,
+            FENCE_PUBLISHER => Action::FencePublisher(Timestamp(reader.varint()?)),
             _ => return Err(reader.corrupt("unknown kind of tracking change")),
         };
         Ok(Self { reference, action })

@@ -8,7 +8,7 @@
 //!   amended headers: their number, each as in the amend op
 //!   session states: their number, each as in the session state op
 //!   send ids: their number, each: sender, key, term, serial, time of its last use
-//!   references of a stream: see `features::stream::references`
+//!   references of a stream, and their fences: see `features::stream::references`
 //!   runs of moves: their number, each: as a send id, then epoch and length
 //! ```
 
@@ -34,6 +34,8 @@ const SEND_IDS: u8 = 6;
 const REFERENCES: u8 = 7;
 /// From feature level 4 on, like the ids of moves themselves.
 const MOVES: u8 = 8;
+/// From feature level 4 on. It follows the references.
+const FENCES: u8 = 9;
 
 /// The decoded parts of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +85,7 @@ impl Parts {
             repeats,
             references,
         } = self;
+        let has_fences = references.fences().next().is_some();
         let has = [
             !reasons.is_empty(),
             segments.is_some(),
@@ -92,6 +95,7 @@ impl Parts {
             repeats.has(IdKind::Client),
             !references.is_empty(),
             repeats.has(IdKind::Move),
+            has_fences,
         ];
         put_varint(out, has.into_iter().map(u64::from).sum());
         if !reasons.is_empty() {
@@ -132,6 +136,10 @@ impl Parts {
             out.push(MOVES);
             repeats.write(IdKind::Move, out);
         }
+        if has_fences {
+            out.push(FENCES);
+            references.write_fences(out);
+        }
     }
 
     pub(in crate::queue) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
@@ -158,6 +166,7 @@ impl Parts {
                 SEND_IDS => parts.repeats.read(IdKind::Client, reader)?,
                 REFERENCES => parts.references = References::read(reader)?,
                 MOVES => parts.repeats.read(IdKind::Move, reader)?,
+                FENCES => parts.references.read_fences(reader)?,
                 _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
             }
         }

@@ -199,6 +199,33 @@ fn duplicate_is_confirmed_only_when_its_original_is_durable() {
 }
 
 #[test]
+fn late_entry_from_before_a_further_declare_is_refused_also_after_a_restart() {
+    let mut bench = Bench::at_level_3(PLAIN);
+    let mut sequencer = Sequencer::new(bench.declare("p").0);
+    let before = bench.now;
+    let at = before.plus(99);
+    let mut entry = |id, sent_at| [Sequence { sent_at: Some(sent_at), ..sequencer.entry(id) }];
+    bench.now = at;
+    bench.ask(StreamCall::DeclarePublisherAt { reference: "p".into(), at }).unwrap();
+    bench.send(&entry(1, before));
+    bench.sync();
+    assert_eq!(bench.outcomes(), [Accepted], "it is not late");
+    for has_checkpoint in [false, true] {
+        if has_checkpoint {
+            bench.checkpoint();
+        }
+        bench.restart();
+        bench.now = at.plus(1);
+        bench.send(&entry(2, before));
+        assert_eq!(bench.outcomes(), [Rejected]);
+    }
+    bench.now = at.plus(60_000);
+    bench.send(&entry(2, at));
+    bench.sync();
+    assert_eq!(bench.contents(), [10, 20]);
+}
+
+#[test]
 fn entries_after_a_lost_one_are_refused_so_that_its_retry_is_stored() {
     let mut bench = Bench::at_level_3(PLAIN);
     let mut sequencer = Sequencer::new(bench.declare("p").0);

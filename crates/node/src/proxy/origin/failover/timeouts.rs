@@ -16,7 +16,7 @@ use crate::state::{Leads, Turn};
 
 impl OriginFailover {
     /// Nacks the publishes, fails the requests and cancels the consumers that have waited too long,
-    /// sends the gets that need wait no longer, and repeats the reports of held-up consumers.
+    /// sends the requests that need wait no longer, and repeats the reports of held-up consumers.
     /// Called at each lease renewal.
     pub(crate) fn apply_timeouts(&self, now: Timestamp) {
         let mut turn = Turn::new(now);

@@ -15,7 +15,7 @@ use leveret_frontend::contract::Event;
 use leveret_frontend::{Answer, Counts};
 use parking_lot::Mutex;
 
-use crate::state::{ConnectionHandle, Peers, ProxyConsumer, Removal};
+use crate::state::{ConnectionHandle, NodeState, Peers, ProxyConsumer, Removal, RequestFence};
 
 /// The bits of a request's number. On the wire, the bits above count the attempts of a consume
 /// request, because only the response to the last one says which deliveries are valid.
@@ -54,8 +54,10 @@ struct OpenRequest {
     sent_to: Option<NodeId>,
     /// The number that it was last sent with.
     sent_as: u64,
-    /// Whether it is a get that waits for a lease or for its queue's majority.
+    /// Whether it waits for a lease or for its queue's majority.
     is_held: bool,
+    /// `None` unless it could undo later work.
+    fence: Option<RequestFence>,
     request: PendingRequest,
 }
 
@@ -143,12 +145,21 @@ impl RequestKind {
 }
 
 impl RequestTable {
-    pub(super) fn open(&self, request: PendingRequest) -> u64 {
+    pub(super) fn open(&self, request: PendingRequest, node: &NodeState) -> u64 {
+        let fence = match &request.kind {
+            RequestKind::Apply { command, .. } => {
+                RequestFence::of_command(command, &request.handle, node)
+            }
+            RequestKind::Purge { .. } | RequestKind::Delete { .. } => {
+                Some(RequestFence::of_removal(&request.handle, node))
+            }
+            _ => None,
+        };
         let mut inner = self.inner.lock();
         inner.last += 1;
         let number = inner.last;
         inner.by_queue.insert((request.queue, number));
-        let open = OpenRequest { sent_to: None, sent_as: number, is_held: false, request };
+        let open = OpenRequest { sent_to: None, sent_as: number, is_held: false, fence, request };
         inner.open.insert(number, open);
         number
     }
@@ -166,12 +177,9 @@ impl RequestTable {
         self.inner.lock().remove(number)
     }
 
-    /// Removes and returns a request that changes its queue, if its client has abandoned it.
-    pub(super) fn take_if_abandoned(&self, number: u64, now: Timestamp) -> Option<PendingRequest> {
-        let mut inner = self.inner.lock();
-        let PendingRequest { handle, kind, .. } = &inner.open.get(&number)?.request;
-        let is_change = kind.removal().is_some() || matches!(kind, RequestKind::Apply { .. });
-        if is_change && handle.presence.is_abandoned(now) { inner.remove(number) } else { None }
+    /// Returns the fence of a request that could undo later work.
+    pub(super) fn fence(&self, number: u64) -> Option<RequestFence> {
+        self.inner.lock().open.get(&number)?.fence.clone()
     }
 
     /// Records that a request is sent to `node`. Returns its connection and wire message, or `None`
@@ -273,12 +281,11 @@ impl RequestTable {
         self.inner.lock().open.get(&number).is_some_and(|open| open.request.kind.is_get())
     }
 
-    /// Marks a request as held if it is a get, and returns whether it is.
-    pub(super) fn hold_if_get(&self, number: u64) -> bool {
-        let mut inner = self.inner.lock();
-        let Some(open) = inner.open.get_mut(&number) else { return false };
-        open.is_held = open.request.kind.is_get();
-        open.is_held
+    /// Marks a request as held, so that a lease renewal sends it.
+    pub(super) fn hold(&self, number: u64) {
+        if let Some(open) = self.inner.lock().open.get_mut(&number) {
+            open.is_held = true;
+        }
     }
 
     pub(crate) fn is_held(&self, number: u64) -> bool {

@@ -6,6 +6,7 @@ mod publishing;
 
 use std::collections::VecDeque;
 
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::{Table, Value};
 
 use self::consuming::Consuming;
@@ -217,7 +218,12 @@ impl User {
             self.script.push_front(open.request);
             scene.abandon(open);
         }
-        self.line.socket.end();
+        // The close may be cut off with the node. From level 4 on, the node does not need it.
+        let metadata = scene.world.metadata();
+        let is_fenced = !metadata.is_live(scene.world.id(self.machine));
+        if !is_fenced || metadata.feature_level() < FeatureLevel::V4 {
+            self.line.socket.end();
+        }
         (self.line.socket, self.line.style, self.script.into())
     }
 
