@@ -43,6 +43,8 @@ pub use handshake::{CLOCK_SKEW_MAX_MS, ClusterId, HandshakeRefusal, Hello};
 pub use open::PeerFrame;
 pub(crate) use pieces::FramePieces;
 #[doc(hidden)]
+pub use pieces::{Fragment, Reassembly};
+#[doc(hidden)]
 pub use sizing::Sizing;
 pub use versions::{VERSION, VERSION_MAX};
 

@@ -630,6 +630,10 @@ impl Node {
         let transient = self.applier.transient();
         let frame = match frame {
             PeerFrame::Basic(frame) => frame,
+            PeerFrame::Fragment(fragment) => match self.state.peers().reassemble(from, &fragment) {
+                Some(frame) => frame,
+                None => return,
+            },
             PeerFrame::Clients(report) => return self.auth.admission().receive(from, *report),
             PeerFrame::Proxy(message) => return self.coordinator.receive(from, *message, now),
             PeerFrame::Sizing(message) => return self.replicas.room().receive(from, message, now),

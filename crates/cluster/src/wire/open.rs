@@ -7,10 +7,10 @@ use super::calls::{ProxyCall, ProxyMessage, ProxyNotice};
 use super::clients::ClientReport;
 use super::repair::RepairMessage;
 use super::transfer::{Transfer, encoded_bytes};
-use super::{Envelope, Frame, KINDS, OpaqueBytes, Sizing, WireError, put_frame};
+use super::{Envelope, Fragment, Frame, KINDS, OpaqueBytes, Sizing, WireError, put_frame};
 
 /// The highest kind of a [`PeerFrame`].
-const OPEN_KINDS: u8 = 25;
+const OPEN_KINDS: u8 = 26;
 
 /// A message on a frame connection. Variants are serialized by position, so new ones must be added
 /// at the end.
@@ -35,6 +35,8 @@ pub enum PeerFrame {
     Clients(Box<ClientReport>),
     /// Bytes without a meaning, which show whether large packets arrive.
     Padding(OpaqueBytes),
+    /// A part of a large frame, from feature level 4 on.
+    Fragment(Fragment),
 }
 
 impl From<Frame> for PeerFrame {
@@ -81,6 +83,7 @@ impl PeerFrame {
             Self::Repair(message) => encoded_bytes(message),
             Self::Clients(report) => encoded_bytes(report),
             Self::Padding(bytes) => bytes.len(),
+            Self::Fragment(fragment) => fragment.bytes.len(),
         }
     }
 
@@ -99,6 +102,7 @@ impl PeerFrame {
             Self::ReadLag { .. } => 23,
             Self::Clients(_) => 24,
             Self::Padding(_) => 25,
+            Self::Fragment(_) => 26,
         }
     }
 

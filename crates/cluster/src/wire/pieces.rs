@@ -1,11 +1,75 @@
 //! Encodes a large frame one piece at a time, so that its messages are not copied as a whole for
-//! each peer.
+//! each peer. From feature level 4 on, each piece can travel as a [`Fragment`], so that the frames
+//! of other queues pass between them.
 //!
 //! The frame is serialised again for each piece. That costs time per field, not per byte.
 
 use postcard::ser_flavors::Flavor;
+use serde::{Deserialize, Serialize};
 
-use super::{PeerFrame, WireError, header_fields};
+use super::{Frame, OpaqueBytes, PAYLOAD_BYTES_MAX, PeerFrame, WireError, header_fields};
+
+/// A part of the payload of a [`Frame`]. A connection carries the fragments of one frame at a time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Fragment {
+    offset: usize,
+    /// The size of the whole payload.
+    total_bytes: usize,
+    pub(super) bytes: OpaqueBytes,
+}
+
+impl Fragment {
+    /// Encodes at most `bytes_max` bytes of a basic frame, from `offset` on.
+    ///
+    /// # Panics
+    /// If the frame is not basic.
+    #[must_use]
+    pub fn of(frame: &PeerFrame, offset: usize, bytes_max: usize) -> Self {
+        assert!(matches!(frame, PeerFrame::Basic(_)), "only basic frames are reassembled");
+        let mut bytes = Vec::with_capacity(bytes_max);
+        match put_range(frame, offset, offset + bytes_max, &mut bytes) {
+            Ok(total_bytes) => Self { offset, total_bytes, bytes: bytes.into() },
+            Err(error) => unreachable!("every frame can be serialised: {error}"),
+        }
+    }
+
+    /// Returns the offset of the next fragment, unless this is the last.
+    #[must_use]
+    pub fn next_offset(&self) -> Option<usize> {
+        let end = self.offset.saturating_add(self.bytes.len());
+        (end < self.total_bytes).then_some(end)
+    }
+}
+
+/// The fragments of a frame that have arrived.
+#[derive(Debug, Default)]
+pub struct Reassembly {
+    payload: Vec<u8>,
+}
+
+impl Reassembly {
+    /// Adds a fragment, and returns the frame that it completes. The rest of a frame that began on
+    /// an earlier connection is ignored: its sender repeats it like any frame that a reset loses.
+    ///
+    /// # Errors
+    /// The fragments do not make a frame.
+    pub fn add(&mut self, fragment: &Fragment) -> Result<Option<Frame>, postcard::Error> {
+        if fragment.total_bytes > PAYLOAD_BYTES_MAX {
+            return Err(postcard::Error::DeserializeBadEncoding);
+        }
+        if fragment.offset == 0 {
+            self.payload = Vec::with_capacity(fragment.total_bytes);
+        }
+        if fragment.offset != self.payload.len() {
+            return Ok(None);
+        }
+        self.payload.extend_from_slice(&fragment.bytes);
+        if fragment.next_offset().is_some() {
+            return Ok(None);
+        }
+        postcard::from_bytes(&std::mem::take(&mut self.payload)).map(Some)
+    }
+}
 
 /// The part of a frame that has not been encoded yet.
 pub(crate) struct FramePieces<'a> {
@@ -41,15 +105,26 @@ impl<'a> FramePieces<'a> {
     pub(crate) fn put(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> Result<(), WireError> {
         let start = self.n_encoded;
         let end = self.payload_bytes.min(start + bytes_max);
-        let mut offset = 0;
-        visit_payload(self.frame, |part| {
-            let within = |position: usize| position.saturating_sub(offset).min(part.len());
-            out.extend_from_slice(&part[within(start)..within(end)]);
-            offset += part.len();
-        })?;
+        put_range(self.frame, start, end, out)?;
         self.n_encoded = end;
         Ok(())
     }
+}
+
+/// Appends a range of a frame's encoded payload to `out`, and returns the size of the whole.
+fn put_range(
+    frame: &PeerFrame,
+    start: usize,
+    end: usize,
+    out: &mut Vec<u8>,
+) -> Result<usize, WireError> {
+    let mut offset = 0;
+    visit_payload(frame, |part| {
+        let within = |position: usize| position.saturating_sub(offset).min(part.len());
+        out.extend_from_slice(&part[within(start)..within(end)]);
+        offset += part.len();
+    })?;
+    Ok(offset)
 }
 
 /// Passes the parts of a frame's encoded payload to `visit`, in order.
@@ -95,6 +170,21 @@ mod tests {
             assert!(out.len() - before <= size);
         }
         Ok(out)
+    }
+
+    #[test]
+    fn fragments_give_their_frame_unless_the_first_is_lost() {
+        let mut reassembly = Reassembly::default();
+        for frame in frames() {
+            let whole = PeerFrame::from(frame.clone());
+            let next = |last: &Fragment| Some(Fragment::of(&whole, last.next_offset()?, 3));
+            let all = Vec::from_iter(std::iter::successors(Some(Fragment::of(&whole, 0, 3)), next));
+            let arriving = all[1..].iter().chain(&all[..all.len() - 1]).chain(&all);
+            let complete = Vec::from_iter(arriving.filter_map(|it| reassembly.add(it).unwrap()));
+            assert_eq!(complete, [frame]);
+        }
+        let huge = Fragment { offset: 0, total_bytes: PAYLOAD_BYTES_MAX + 1, bytes: vec![].into() };
+        assert!(reassembly.add(&huge).is_err());
     }
 
     #[test]

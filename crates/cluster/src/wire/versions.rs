@@ -124,7 +124,7 @@ impl PeerFrame {
                 ProxyMessage::Call(_) | ProxyMessage::Notice(_) => VERSION_5,
             },
             Self::Transfer(_) => VERSION_5,
-            Self::Padding(_) => VERSION_7,
+            Self::Padding(_) | Self::Fragment(_) => VERSION_7,
             Self::Sizing(_) | Self::Repair(_) | Self::ReadLag { .. } | Self::Clients(_) => {
                 VERSION_6
             }

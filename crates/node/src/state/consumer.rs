@@ -361,7 +361,8 @@ impl ProxyConsumer {
         let Some((flow, n_seen)) = inbox.grant.as_ref().map(|it| it.for_leader()) else { return };
         if let Some(leader) = inbox.leader.filter(|_| inbox.unanswered.is_none() && flow.number > 0)
         {
-            peers.send_frame(leader, ProxyCall::Flow { consumer: self.spec.id, flow, n_seen });
+            let call = ProxyCall::Flow { consumer: self.spec.id, flow, n_seen };
+            peers.send_queues().send_about(leader, Some(self.queue), call.into());
         }
     }
 

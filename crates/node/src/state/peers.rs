@@ -19,7 +19,7 @@ use leveret_cluster::replication::Backlog;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_cluster::wire::transfer::{Transfer, TransferBody};
-use leveret_cluster::wire::{Frame, PeerFrame};
+use leveret_cluster::wire::{Fragment, Frame, PeerFrame, Reassembly};
 use leveret_engine::command::Change;
 use leveret_engine::{Command, Queue, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
@@ -84,6 +84,8 @@ pub(crate) struct Peers {
     outbound: RwLock<BTreeSet<NodeId>>,
     /// The peers whose frames arrive here.
     inbound: RwLock<BTreeSet<NodeId>>,
+    /// The large frame that is arriving from each peer.
+    fragments: Mutex<BTreeMap<NodeId, Reassembly>>,
     /// When the last frame from any peer arrived, in milliseconds.
     heard_at: AtomicU64,
     /// The recent delays in the work of each peer.
@@ -93,13 +95,16 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn new(membership: Option<Membership>, metadata: Metadata) -> Self {
         let feature_level = AtomicU8::new(metadata.feature_level().0);
+        let send_queues = SendQueues::default();
+        send_queues.set_feature_level(metadata.feature_level());
         Self {
             membership,
             metadata: RwLock::new(metadata),
             feature_level,
-            send_queues: SendQueues::default(),
+            send_queues,
             outbound: RwLock::default(),
             inbound: RwLock::default(),
+            fragments: Mutex::default(),
             heard_at: AtomicU64::new(0),
             backlogs: Mutex::default(),
         }
@@ -109,6 +114,7 @@ impl Peers {
         let level = metadata.feature_level();
         let before = self.feature_level.swap(level.0, Ordering::AcqRel);
         assert!(before <= level.0, "the feature level fell from {before} to {level}");
+        self.send_queues.set_feature_level(level);
     }
 
     /// Locks the cluster metadata for reading.
@@ -427,6 +433,15 @@ impl Peers {
         self.membership
     }
 
+    /// Adds a fragment from a peer, and returns the frame that it completes.
+    pub(crate) fn reassemble(&self, from: NodeId, fragment: &Fragment) -> Option<Frame> {
+        // Each fragment has passed its checksum, so a failure is a bug in the peer.
+        self.fragments.lock().entry(from).or_default().add(fragment).unwrap_or_else(|error| {
+            tracing::error!(node = %from, %error, "the fragments from a peer do not make a frame");
+            None
+        })
+    }
+
     /// Returns the outgoing frame queues.
     pub(crate) fn send_queues(&self) -> &SendQueues {
         &self.send_queues
@@ -450,6 +465,7 @@ impl Peers {
     /// Records that frames no longer arrive from `node`.
     pub(crate) fn forget_inbound(&self, node: NodeId) {
         self.inbound.write().remove(&node);
+        self.fragments.lock().remove(&node);
     }
 
     /// Records that a frame has arrived.

@@ -9,12 +9,14 @@ mod parked;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
 use foldhash::HashSet;
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::ReplicaMessage;
 use leveret_cluster::wire::calls::{DeliveryHold, ProxyCall};
@@ -24,7 +26,7 @@ use leveret_engine::{ConsumerId, QueueId};
 use leveret_frontend::memory::{self, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::parked::ParkedCopies;
+use self::parked::{Lane, Parked, ParkedFrames, is_huge, proxied_queue};
 use super::connections::ConnectionHandle;
 
 /// The size that is assumed for a frame or replication message without its payload.
@@ -69,6 +71,8 @@ impl Drop for Charge {
 #[derive(Default)]
 pub(crate) struct SendQueues {
     inner: Mutex<Inner>,
+    /// Whether every peer can reassemble fragments.
+    may_fragment: AtomicBool,
 }
 
 #[derive(Default)]
@@ -92,24 +96,41 @@ struct SendQueue {
     /// The bytes of the large publishes since the peer last granted memory.
     ungranted_bytes: usize,
     has_requested_memory: bool,
-    /// The senders that wait for the end of a hold or for that grant, oldest first.
+    /// The senders that wait for the end of a hold, for that grant or for huge frames, oldest first.
     held: Vec<Sender>,
     /// The senders in `held`. One that has caught up since can also be in `waiters`.
     held_senders: HashSet<Sender>,
-    /// The large messages that were copied into `frames`. Replication frames share the log's.
+    /// The large messages that were copied into `frames`.
     copies: Vec<memory::Charge>,
     memory: Arc<MemoryBudget>,
     /// The senders in `waiters`.
     senders: HashSet<Sender>,
-    parked: ParkedCopies,
+    parked: ParkedFrames,
     /// Whether parked frames have filled the connection since a sender was last served.
     is_senders_turn: bool,
 }
 
 impl SendQueue {
     fn is_full(&self) -> bool {
+        self.is_over_budget(self.bytes)
+    }
+
+    /// Returns whether further huge messages of clients must wait for those that are parked.
+    fn is_parking_full(&self) -> bool {
+        self.is_over_budget(self.parked.proxied_bytes())
+    }
+
+    fn is_over_budget(&self, bytes: usize) -> bool {
         let bytes_max = Limits::get().link_bytes.min(self.memory.limits().total / LINK_SHARE);
-        self.bytes >= bytes_max && !Regression::FullLinkResets.is_planted()
+        bytes >= bytes_max && !Regression::FullLinkResets.is_planted()
+    }
+
+    /// Counts the large messages that were copied into a frame. Replication frames share the log's.
+    fn charge(&self, frame: &PeerFrame, bytes: usize) -> Option<memory::Charge> {
+        if bytes <= UNCOUNTED_BYTES_MAX || matches!(frame, PeerFrame::Basic(Frame::Copies(_))) {
+            return None;
+        }
+        Some(self.memory.charge(MemoryUse::Messages, bytes))
     }
 
     fn awaits_memory(&self) -> bool {
@@ -127,6 +148,7 @@ impl SendQueue {
         if self.is_senders_turn && !self.senders.is_empty() {
             return false;
         }
+        let was_parking_full = self.is_parking_full();
         let mut has_unparked = false;
         while !self.is_full()
             && let Some(frame) = self.parked.take_next()
@@ -134,6 +156,9 @@ impl SendQueue {
             self.push(frame);
             self.is_senders_turn = self.is_full();
             has_unparked = true;
+        }
+        if was_parking_full && !self.is_parking_full() {
+            self.release_held();
         }
         has_unparked
     }
@@ -154,9 +179,7 @@ impl SendQueue {
         use PeerFrame::Basic;
         let (bytes, limits) = (frame.payload_bytes(), Limits::get());
         self.bytes += OVERHEAD_BYTES + bytes;
-        if bytes > UNCOUNTED_BYTES_MAX && !matches!(frame, Basic(Frame::Copies(_))) {
-            self.copies.push(self.memory.charge(MemoryUse::Messages, bytes));
-        }
+        self.copies.extend(self.charge(&frame, bytes));
         match (self.frames.last_mut(), frame) {
             (Some(Basic(Frame::Copies(last))), Basic(Frame::Copies(messages)))
                 if last.len() + messages.len() <= limits.frame_messages
@@ -201,6 +224,10 @@ impl SendQueues {
         self.inner.lock().memory = Arc::clone(memory);
     }
 
+    pub(crate) fn set_feature_level(&self, level: FeatureLevel) {
+        self.may_fragment.store(level >= FeatureLevel::V4, Ordering::Relaxed);
+    }
+
     /// Opens the connection to a peer that has connected.
     pub(crate) fn open(&self, node: NodeId) {
         let mut inner = self.inner.lock();
@@ -227,9 +254,39 @@ impl SendQueues {
 
     /// Queues a frame regardless of the budget.
     pub(crate) fn send(&self, to: NodeId, frame: PeerFrame) {
+        self.send_about(to, proxied_queue(&frame), frame);
+    }
+
+    /// Like [`Self::send`]. The frame stays in order with the proxy's other frames for `queue`.
+    pub(crate) fn send_about(&self, to: NodeId, queue: Option<QueueId>, frame: PeerFrame) {
+        if let Some(queue) = queue {
+            return self.send_in_lane(to, Lane::Proxy(queue), frame);
+        }
         let mut inner = self.inner.lock();
         if let Some(peer) = inner.up.get_mut(&to) {
             peer.push(frame);
+            wake(inner);
+        }
+    }
+
+    /// Queues a frame, or parks it until it is its lane's turn.
+    fn send_in_lane(&self, to: NodeId, lane: Lane, frame: PeerFrame) {
+        let bytes = frame.payload_bytes();
+        let needs_fragments = is_huge(bytes)
+            && matches!(frame, PeerFrame::Basic(_))
+            && self.may_fragment.load(Ordering::Relaxed);
+        let mut inner = self.inner.lock();
+        let Some(peer) = inner.up.get_mut(&to) else { return };
+        if !needs_fragments && peer.parked.admits(lane, bytes, peer.is_full()) {
+            peer.push(frame);
+            return wake(inner);
+        }
+        if let Lane::Replication(_) = lane {
+            Rare::ReplicationParked.reached();
+        }
+        let charge = peer.charge(&frame, bytes);
+        peer.parked.park(lane, Parked { frame, needs_fragments, _charge: charge });
+        if needs_fragments && peer.unpark() {
             wake(inner);
         }
     }
@@ -258,7 +315,7 @@ impl SendQueues {
         let sender = Sender::Deliveries(consumer);
         if let Some(least) = stopped_by
             && let Some(peer) = self.inner.lock().up.get_mut(&to)
-            && peer.hold >= least
+            && (peer.hold >= least || peer.is_parking_full())
         {
             peer.hold_sender(sender);
             return false;
@@ -275,6 +332,10 @@ impl SendQueues {
         }
         let mut inner = self.inner.lock();
         let Some(peer) = inner.up.get_mut(&to) else { return true };
+        if is_huge(bytes) && peer.is_parking_full() {
+            peer.hold_sender(sender);
+            return false;
+        }
         if !peer.awaits_memory() {
             peer.ungranted_bytes += bytes;
             return true;
@@ -322,21 +383,13 @@ impl SendQueues {
         queue: QueueId,
         messages: Vec<ReplicaMessage>,
     ) {
-        let frame = PeerFrame::from(Frame::Copies(messages));
-        let mut inner = self.inner.lock();
-        let Some(peer) = inner.up.get_mut(&to) else { return };
-        let is_full = peer.is_full();
-        let Some(frame) = peer.parked.admit(queue, frame, is_full) else {
-            return Rare::ReplicationParked.reached();
-        };
-        peer.push(frame);
-        wake(inner);
+        self.send_in_lane(to, Lane::Replication(queue), Frame::Copies(messages).into());
     }
 
     /// Returns the peers for which replication frames of a queue are parked.
     pub(crate) fn parked_for(&self, queue: QueueId) -> Vec<NodeId> {
         let inner = self.inner.lock();
-        let parked = inner.up.iter().filter(|(_, peer)| peer.parked.has(queue));
+        let parked = inner.up.iter().filter(|(_, peer)| peer.parked.has(Lane::Replication(queue)));
         parked.map(|(node, _)| *node).collect()
     }
 
@@ -413,6 +466,7 @@ impl SendQueues {
 
 #[cfg(test)]
 mod tests {
+    use leveret_cluster::wire::Reassembly;
     use leveret_cluster::wire::proxy::ProxyEvent;
     use leveret_frontend::memory::MemoryLimits;
 
@@ -423,12 +477,7 @@ mod tests {
     /// Sends a frame as replication would, with a payload of this size.
     fn replicate(queues: &SendQueues, queue: u64, bytes: usize) {
         let frame = Frame::Agreement(vec![0; bytes].into()).into();
-        let mut inner = queues.inner.lock();
-        let peer = inner.up.get_mut(&PEER).unwrap();
-        let is_full = peer.is_full();
-        if let Some(frame) = peer.parked.admit(QueueId(queue), frame, is_full) {
-            peer.push(frame);
-        }
+        queues.send_in_lane(PEER, Lane::Replication(QueueId(queue)), frame);
     }
 
     #[test]
@@ -442,6 +491,35 @@ mod tests {
         assert_eq!(queues.next_sender(), None);
         assert_eq!(queues.parked_for(QueueId(2)), []);
         assert_eq!(queues.parked_for(QueueId(1)), [PEER]);
+    }
+
+    #[test]
+    fn huge_frames_go_one_at_a_time_and_only_other_queues_pass_them() {
+        let queues = SendQueues::default();
+        queues.set_feature_level(FeatureLevel::V4);
+        queues.open(PEER);
+        let huge = Limits::get().link_bytes;
+        for (queue, bytes) in [(1, huge), (1, 1), (1, huge + 1), (2, huge + 2), (3, 3)] {
+            let frame = Frame::Agreement(vec![0; bytes].into());
+            queues.send_about(PEER, Some(QueueId(queue)), frame.into());
+        }
+        assert!(!queues.admits_large_publish(PEER, QueueId(4), huge));
+        assert!(queues.admits_large_publish(PEER, QueueId(5), 100_000));
+        let mut reassembly = Reassembly::default();
+        let mut sizes = Vec::new();
+        let mut resumed = Vec::new();
+        for _ in 0..100 {
+            for (_, frame) in queues.take(Waker::noop(), &|_| true) {
+                let whole = match frame {
+                    PeerFrame::Fragment(it) => reassembly.add(&it).unwrap().map(PeerFrame::from),
+                    small => Some(small),
+                };
+                sizes.extend(whole.map(|it| it.payload_bytes()));
+            }
+            resumed.extend(queues.next_sender());
+        }
+        assert_eq!(sizes, [3, huge, 1, huge + 2, huge + 1]);
+        assert_eq!(resumed, [Sender::Publishes(QueueId(4))]);
     }
 
     #[test]

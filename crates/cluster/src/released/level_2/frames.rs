@@ -28,7 +28,7 @@ use crate::wire::proxy::SettleAction;
 use crate::wire::repair::{AttemptId, RepairMessage, RepairRequest};
 use crate::wire::routing::Tag;
 use crate::wire::transfer::{Fetch, Page, PageEnd, Summary, Transfer, TransferBody, TransferId};
-use crate::wire::{Frame, PAYLOAD_BYTES_MAX, PeerFrame, Sizing};
+use crate::wire::{Fragment, Frame, PAYLOAD_BYTES_MAX, PeerFrame, Sizing};
 
 const STREAM: u32 = 9;
 const AT: Timestamp = Timestamp(1_700_000_000_123);
@@ -56,6 +56,7 @@ fn open_frames_keep_their_released_bytes() {
         PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 70_000 }],
         PeerFrame::Clients(_) => [PeerFrame::Clients(Box::new(client_report()))],
         PeerFrame::Padding(_) => [PeerFrame::Padding(vec![0; 3].into())],
+        PeerFrame::Fragment(_) => [PeerFrame::Fragment(Fragment::of(&Frame::LevelQuery.into(), 0, 1))],
     ];
     for release in [V0_3, V0_4] {
         check_frames(release, &all);
