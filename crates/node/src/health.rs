@@ -1,6 +1,7 @@
 //! Reports this node's peer connections and disk to the Raft leader, and holds the partial
 //! partitions that the leader finds in the reports of all nodes.
 
+mod downtime;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use leveret_cluster::metadata::NodeState as Liveness;
 use leveret_engine::Timestamp;
 use parking_lot::Mutex;
 
+use self::downtime::Downtime;
 use crate::state::{NodeState, Peers};
 
 /// How long one group commit may wait for the disk before that counts as stalled, in milliseconds.
@@ -22,7 +24,9 @@ const DISK_STALLED_AFTER_MS: u64 = 6_000;
 /// milliseconds. Both nodes then report themselves as out of service.
 const UNRESOLVED_AFTER_MS: u64 = 4_000;
 
-/// The state of a node's peer connections and disk.
+const LATE_LEASES: &str = "late lease renewals pause this node's deliveries most of the time";
+
+/// The state of a node's peer connections, lease and disk.
 pub struct Health {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
@@ -30,6 +34,10 @@ pub struct Health {
     pending_group: Mutex<Option<(u64, Timestamp)>>,
     /// The running peers that this node cannot reach, and when it learned of that.
     partitioned: Mutex<BTreeMap<NodeId, Timestamp>>,
+    /// The pauses of deliveries for late lease renewals.
+    deliveries: Mutex<Downtime>,
+    /// The outages of the connections with each member.
+    links: Mutex<BTreeMap<NodeId, Downtime>>,
 }
 
 impl Health {
@@ -39,6 +47,8 @@ impl Health {
             peers: Arc::clone(state.peers()),
             pending_group: Mutex::default(),
             partitioned: Mutex::default(),
+            deliveries: Mutex::default(),
+            links: Mutex::default(),
         }
     }
 
@@ -50,7 +60,28 @@ impl Health {
             *pending =
                 oldest.map(|group| before.filter(|it| it.0 == group).unwrap_or((group, now)));
         }
-        HealthReport { linked: self.linked_peers(), is_disk_stalled: self.is_disk_stalled(now) }
+        self.deliveries.lock().observe(now < self.state.lease().delivers_until(), now);
+        HealthReport { linked: self.observe_links(now), is_disk_stalled: self.is_disk_stalled(now) }
+    }
+
+    /// Returns the linked peers, except those whose connections are reset so often that they are
+    /// down most of the time. Each outage alone would be too short to count as a partition.
+    fn observe_links(&self, now: Timestamp) -> Vec<NodeId> {
+        let mut linked = self.linked_peers();
+        let members: Vec<_> = self.peers.metadata().nodes().map(|(id, _)| id).collect();
+        let mut links = self.links.lock();
+        links.retain(|id, _| members.contains(id));
+        for id in members {
+            links.entry(id).or_default().observe(linked.contains(&id), now);
+        }
+        linked.retain(|id| !links.get(id).is_some_and(|link| link.is_unreliable()));
+        linked
+    }
+
+    /// Returns whether late lease renewals pause this node's deliveries most of the time.
+    #[doc(hidden)]
+    pub fn has_late_leases(&self) -> bool {
+        self.deliveries.lock().is_unreliable()
     }
 
     /// Returns the peers with which this node exchanges frames in both directions.
@@ -104,13 +135,16 @@ impl Health {
             .then(|| format!("this node is paused because it cannot reach {}", peers.join(", ")))
     }
 
-    /// Returns why clients should use another node, if a partial partition or the disk is the
-    /// reason.
+    /// Returns why clients should use another node, if a partial partition, the disk or late leases
+    /// are the reason.
     pub fn trouble(&self, node_timeout_ms: u64, now: Timestamp) -> Option<String> {
         self.pause_reason(now).or_else(|| {
             let limit_ms = node_timeout_ms.saturating_add(UNRESOLVED_AFTER_MS);
             let peers = self.peers_across(|is_live, since| is_live && now.since(since) >= limit_ms);
-            (!peers.is_empty()).then(|| format!("this node cannot reach {}", peers.join(", ")))
+            if !peers.is_empty() {
+                return Some(format!("this node cannot reach {}", peers.join(", ")));
+            }
+            self.has_late_leases().then(|| LATE_LEASES.to_owned())
         })
     }
 }

@@ -6,6 +6,7 @@
 mod append;
 mod barrier;
 mod catch_up;
+mod commit_delay;
 mod departure;
 mod former;
 mod handler;
@@ -462,11 +463,10 @@ impl RaftThread {
         store: Arc<dyn MetaStore>,
         first: Bootstrap,
     ) -> Result<(LeaderClient, Started), OpenError> {
-        let watermarks = Arc::clone(&self.shared.watermarks);
         if let Some(member) = &self.member {
-            member.transport.set_last_log_index(watermarks.own_index());
+            member.transport.set_last_log_index(self.shared.watermarks.own_index());
         }
-        let log = LogStore::open(Arc::clone(&store), watermarks).map_err(storage_error)?;
+        let log = LogStore::open(Arc::clone(&store), &self.shared).map_err(storage_error)?;
         let last = log.state().map_err(storage_error)?.last_log_id.map(|last| last.index);
         let machine = RaftMachine::open(Arc::clone(&self.shared), Arc::clone(&store))
             .map_err(storage_error)?;

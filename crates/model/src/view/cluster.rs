@@ -55,6 +55,12 @@ pub trait Cluster: Send + Sync {
         None
     }
 
+    /// Returns whether late lease renewals pause this node's deliveries most of the time.
+    #[doc(hidden)]
+    fn has_late_leases(&self) -> bool {
+        false
+    }
+
     /// Returns the feature level that this node has applied, in a cluster or standalone.
     fn feature_level(&self) -> u8 {
         0

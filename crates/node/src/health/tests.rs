@@ -67,6 +67,35 @@ fn every_node_in_service_confirms_during_a_partial_partition() {
 }
 
 #[test]
+fn node_whose_connections_keep_being_reset_is_paused_until_that_ends() {
+    let (mut world, _) = cluster(3, 1);
+    for _ in 0..12 {
+        (0..2).for_each(|other| world.cut(2, other));
+        world.run_for(2_000);
+        (0..2).for_each(|other| world.heal_between(2, other));
+        world.run_for(700);
+    }
+    let paused = "this node is paused because it cannot reach rabbit@0, rabbit@1".to_owned();
+    assert_eq!(troubles(&world), [(2, paused)]);
+    world.run_for(12_000);
+    assert_eq!(troubles(&world), []);
+}
+
+#[test]
+fn node_whose_leases_come_too_late_for_deliveries_fails_its_health_check() {
+    let (world, _) = cluster(3, 1);
+    let node = world.node(2).unwrap();
+    for ms in (0..20_000).step_by(100) {
+        let now = world.time().plus(ms);
+        node.health().report(now);
+        if ms % 500 == 0 {
+            node.state().set_lease(now.plus(1_750), now.plus(150), now);
+        }
+    }
+    assert_eq!(troubles(&world), [(2, super::LATE_LEASES.to_owned())]);
+}
+
+#[test]
 fn node_behind_a_black_hole_is_the_one_that_is_paused() {
     let (mut world, _) = cluster(3, 1);
     // With a single cut, this queue would spare its node.

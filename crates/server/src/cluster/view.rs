@@ -323,6 +323,10 @@ impl Cluster for ClusterView {
         self.transport.as_ref()?.link_timing(NodeId(peer))
     }
 
+    fn has_late_leases(&self) -> bool {
+        self.node.health().has_late_leases()
+    }
+
     fn feature_level(&self) -> u8 {
         self.node.feature_level().0
     }

@@ -13,7 +13,7 @@ use leveret_api::Cause;
 use leveret_model::command::Pause;
 use leveret_model::view::holders::Troubles;
 use leveret_model::view::{
-    MemberState, MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView,
+    LinkTiming, MemberState, MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView,
 };
 use leveret_model::{QueueSettings, Timestamp};
 use std::sync::Arc;
@@ -25,6 +25,10 @@ pub(crate) struct Facts {
     pub(crate) node: Arc<str>,
     /// The reason why this node is cut off from the majority, if it is.
     pub(crate) isolation: Option<String>,
+    /// Whether late lease renewals pause this node's deliveries most of the time.
+    pub(crate) has_late_leases: bool,
+    /// `None` unless this node is connected to a peer that leads the queue.
+    pub(crate) link_to_leader: Option<LinkTiming>,
     /// The running nodes that this node cannot reach.
     pub(crate) partitioned: Vec<Arc<str>>,
     /// The alarms that block this node's publishers, including its own.
@@ -107,6 +111,7 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
             }
         }
         findings.extend(unavailable);
+        replicas::network(facts, &mut findings);
         findings.extend(facts.pause.as_ref().map(|it| troubles::paused(it, &facts.settings)));
     }
     sort::by(&mut findings, Ord::cmp);

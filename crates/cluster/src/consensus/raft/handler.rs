@@ -11,6 +11,7 @@ use openraft::raft::AppendEntriesResponse;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use super::commit_delay;
 use super::departure::raft_members;
 use super::health;
 use super::messages::{
@@ -233,6 +234,9 @@ impl RequestHandler {
                 RaftResponse::Done
             }
             RaftRequest::Join(join) => self.join(join, version).await,
+            RaftRequest::CommitDelay => {
+                RaftResponse::CommitDelay(commit_delay::measure(self).await)
+            }
             RaftRequest::AwaitApplied(upto) if self.has_applied(Some(upto)).await => {
                 RaftResponse::Done
             }

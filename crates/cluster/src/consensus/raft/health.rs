@@ -28,6 +28,8 @@ const CUT_OFF_RESIGN_INTERVAL_MS: u64 = 10_000;
 /// How long a follower passes its leader's response on to other nodes, in milliseconds.
 const RELAY_FOR_MS: u64 = 2_000;
 
+const UNREACHABLE: &str = "most voters cannot connect to this node";
+
 /// The latest report of this node, and the latest response of a Raft leader.
 #[derive(Default)]
 pub(super) struct LocalHealth {
@@ -127,7 +129,7 @@ pub(super) fn resign_if_unreachable(
     };
     let successor = silent.iter().find(|id| connected.contains(id));
     let Some(&successor) = successor.filter(|_| heard.len() <= silent.len()) else { return false };
-    resign(handler, successor, RESIGN_INTERVAL_MS, now)
+    resign(handler, successor, UNREACHABLE, RESIGN_INTERVAL_MS, now)
 }
 
 /// Transfers leadership if this node reaches no majority of the voters, but one of them does.
@@ -136,18 +138,30 @@ pub(super) fn resign_if_cut_off(handler: &RequestHandler, now: Timestamp) {
     let voters: Vec<_> = members.voter_ids().map(NodeId).collect();
     let successor = handler.controller.lock().successor(NodeId(handler.me), &voters);
     if let Some(successor) = successor {
-        resign(handler, successor, CUT_OFF_RESIGN_INTERVAL_MS, now);
+        resign(handler, successor, UNREACHABLE, CUT_OFF_RESIGN_INTERVAL_MS, now);
     }
 }
 
+/// Transfers leadership to a voter that would commit much sooner.
+pub(super) fn resign_as_slow(handler: &RequestHandler, successor: NodeId) {
+    let reason = "this node's network or disk is much slower than that of the others";
+    resign(handler, successor, reason, RESIGN_INTERVAL_MS, (handler.clock)());
+}
+
 /// Starts a transfer unless the last one began within `interval_ms`. Returns whether it did.
-fn resign(handler: &RequestHandler, successor: NodeId, interval_ms: u64, now: Timestamp) -> bool {
+fn resign(
+    handler: &RequestHandler,
+    successor: NodeId,
+    reason: &str,
+    interval_ms: u64,
+    now: Timestamp,
+) -> bool {
     let mut resigned_at = handler.shared.health.resigned_at.lock();
     if resigned_at.is_some_and(|at| now.since(at) < interval_ms) {
         return false;
     }
     *resigned_at = Some(now);
-    warn!(%successor, "most voters cannot connect to this node; transferring Raft leadership");
+    warn!(%successor, "{reason}; transferring Raft leadership");
     handler.proposals.transfer_leader(successor);
     true
 }

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use leveret_model::Timestamp;
 use parking_lot::Mutex;
+use tokio::task::JoinSet;
 use tracing::{info, warn};
 
+use super::commit_delay;
 use super::departure::raft_members;
 use super::handler::RequestHandler;
 use super::health;
@@ -48,6 +50,8 @@ impl HeartbeatTask {
     /// Runs until the future is dropped.
     pub(super) async fn run(self) {
         let this = Arc::new(self);
+        let mut watcher = JoinSet::new();
+        watcher.spawn(commit_delay::watch(this.handler.clone()));
         let mut interval = tokio::time::interval(Duration::from_millis(HEARTBEAT_MS));
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut was_leader, mut recorded_at) = (false, (this.handler.clock)());

@@ -14,6 +14,8 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::append::payload_bytes;
+use super::commit_delay::WriteTimes;
+use super::shared::Shared;
 use super::types::{
     Config, RaftDataError, RaftEntry, RaftLogId, StorageError, StorageIOError, Vote, entry_bytes,
     log_id, read_entry, stored_log_id, stored_vote, vote,
@@ -36,6 +38,7 @@ pub(super) struct LogStore {
     store: Arc<dyn MetaStore>,
     recent: Arc<Mutex<Recent>>,
     watermarks: Arc<LogWatermarks>,
+    write_times: Arc<WriteTimes>,
     /// The node whose stored leadership does not count.
     former_leader: Option<u64>,
 }
@@ -65,12 +68,15 @@ impl Recent {
 }
 
 impl LogStore {
-    /// Opens the log. Its watermark entries, existing and future, are recorded in `watermarks`.
-    pub(super) fn open(
-        store: Arc<dyn MetaStore>,
-        watermarks: Arc<LogWatermarks>,
-    ) -> Result<Self, RaftDataError> {
-        let log = Self { store, recent: Arc::default(), watermarks, former_leader: None };
+    /// Opens the log. Its watermark entries, existing and future, are recorded in `shared`.
+    pub(super) fn open(store: Arc<dyn MetaStore>, shared: &Shared) -> Result<Self, RaftDataError> {
+        let log = Self {
+            store,
+            recent: Arc::default(),
+            watermarks: Arc::clone(&shared.watermarks),
+            write_times: Arc::clone(&shared.write_times),
+            former_leader: None,
+        };
         log.read(0, u64::MAX)?.iter().for_each(|entry| log.watermarks.observe(entry));
         Ok(log)
     }
@@ -85,7 +91,11 @@ impl LogStore {
         let Some(first) = entries.first() else { return Ok(()) };
         let bytes = entries.iter().map(entry_bytes).collect::<Result<Vec<_>, _>>()?;
         let bytes: Vec<&[u8]> = bytes.iter().map(Vec::as_slice).collect();
-        Ok(self.store.append(first.log_id.index, &bytes)?)
+        #[expect(clippy::disallowed_methods, reason = "measures the duration of the write")]
+        let started = tokio::time::Instant::now();
+        self.store.append(first.log_id.index, &bytes)?;
+        self.write_times.note(started.elapsed());
+        Ok(())
     }
 
     fn read(&self, from: u64, until: u64) -> Result<Vec<RaftEntry>, RaftDataError> {

@@ -51,6 +51,8 @@ pub(super) enum RaftRequest {
     Health { incarnation: Incarnation, report: HealthReport },
     /// A [`Frame::Heartbeat`] that asks for a long lease. It needs [`LONG_LEASE_VERSION`].
     LongHeartbeat { number: u64, incarnation: Incarnation, durable: u64 },
+    /// Asks how long the receiver would take for a commit. It needs [`LONG_LEASE_VERSION`].
+    CommitDelay,
 }
 
 /// A node's request to join a cluster.
@@ -104,6 +106,8 @@ pub(super) enum RaftResponse {
     Partitions(Option<Partitions>),
     /// A follower's response to [`RaftRequest::Health`]: its leader's latest response.
     RelayedPartitions(Partitions),
+    /// The response to [`RaftRequest::CommitDelay`], in milliseconds; `None` without a majority.
+    CommitDelay(Option<u64>),
 }
 
 impl RaftRequest {

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use super::commit_delay::WriteTimes;
 use super::health::LocalHealth;
 use super::level::LocalLevel;
 use super::probation::VoteGate;
@@ -76,6 +77,7 @@ pub(super) struct Shared {
     pub(super) health: LocalHealth,
     pub(super) succession: Succession,
     pub(super) long_lease: Mutex<LongLease>,
+    pub(super) write_times: Arc<WriteTimes>,
     /// The thread to unpark when the lease has been renewed.
     pub(super) lease_watcher: Mutex<Option<Thread>>,
     /// The feature level that this process allows.
@@ -122,6 +124,7 @@ impl Shared {
             health: LocalHealth::default(),
             succession: Succession::at_start(),
             long_lease: Mutex::default(),
+            write_times: Arc::default(),
             lease_watcher: Mutex::default(),
             last_entry: AtomicU64::new(0),
             leader_commit: AtomicU64::new(0),

@@ -127,11 +127,20 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
         LeaderView::There(_) => Leader::Peer,
         LeaderView::Nobody => Leader::Nobody,
     };
+    let link_to_leader = match app.cluster.leader(queue.id) {
+        LeaderView::There(name) => members
+            .iter()
+            .find(|it| it.name == name)
+            .and_then(|it| app.cluster.link_timing(it.number)),
+        LeaderView::Here | LeaderView::Nobody => None,
+    };
     Facts {
         pause: app.read(|topology| topology.pause_of(queue).cloned()),
         is_dead_letter_exchange_missing: is_dead_letter_exchange_missing(app, queue),
         now: app.propose.now(),
         isolation: app.cluster.isolation(),
+        has_late_leases: app.cluster.has_late_leases(),
+        link_to_leader,
         partitioned: app.cluster.partitions(),
         alarms: own.chain(app.node.peer_alarms()).collect(),
         settings: Arc::clone(&queue.settings),

@@ -6,6 +6,9 @@ use leveret_model::view::{FollowerState, FollowerView, Lag, ReplicaView};
 /// The lag from which a replica counts as slow, in milliseconds. A healthy one lags by one fsync.
 pub(super) const SLOW_MS: u64 = 250;
 
+/// The delay from which a link is reported, in milliseconds, as by the alert `LeveretLinkSlow`.
+const SLOW_LINK_MS: u128 = 500;
+
 const PAUSED: &str = "is running but out of service";
 
 /// Returns the reason why the queue is unavailable, to all clients or to those of this node.
@@ -92,6 +95,24 @@ pub(super) fn availability(facts: &Facts) -> Option<Finding> {
             })
         }
         Leader::Peer => None,
+    }
+}
+
+/// Adds the findings about this node's slow links. Older nodes must be able to read their causes.
+pub(super) fn network(facts: &Facts, findings: &mut Vec<Finding>) {
+    let node = &facts.node;
+    let advice = "See the links in `leveret cluster status`, and check that node's network, disk and load; \
+                  clients can use another node.";
+    if facts.has_late_leases {
+        let problem =
+            format!("Late lease renewals pause the deliveries of {node} most of the time.");
+        findings.push(Cause::LeaderUnreachable.finding(problem, advice));
+    }
+    let delay_ms = facts.link_to_leader.map_or(0, |it| (it.round_trip + it.lateness).as_millis());
+    if delay_ms >= SLOW_LINK_MS {
+        let problem =
+            format!("Clients of {node} wait {delay_ms} ms for each round trip to the leader.");
+        findings.push(Cause::LeaderUnreachable.finding(problem, advice));
     }
 }
 

@@ -35,6 +35,8 @@ fn healthy() -> Facts {
     Facts {
         node: "a".into(),
         isolation: None,
+        has_late_leases: false,
+        link_to_leader: None,
         partitioned: Vec::new(),
         alarms: Vec::new(),
         members: (0..).zip(names).map(member).collect(),
@@ -186,6 +188,17 @@ fn alarm_names_its_node_on_any_node() {
     let alarms = vec![PeerAlarm { node: "c".into(), alarm: Alarm::Disk }];
     let facts = Facts { alarms, leader: Leader::Peer, ..healthy() };
     assert_finds(&facts, &[(Cause::Alarm, "disk alarm on c")]);
+}
+
+#[test]
+fn slow_link_and_late_leases_are_named() {
+    let mut facts = Facts { leader: Leader::Peer, ..with_backlog(&[]) };
+    let half = std::time::Duration::from_millis(250);
+    facts.link_to_leader = Some(LinkTiming { round_trip: half, lateness: half });
+    assert_finds(&facts, &[(Cause::LeaderUnreachable, "Clients of a wait 500 ms")]);
+    facts.link_to_leader = Some(LinkTiming { round_trip: half, lateness: half / 2 });
+    facts.has_late_leases = true;
+    assert_finds(&facts, &[(Cause::LeaderUnreachable, "Late lease renewals")]);
 }
 
 #[test]

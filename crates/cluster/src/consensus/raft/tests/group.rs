@@ -233,7 +233,7 @@ impl Group {
         let store = Arc::clone(&self.stores[&node]);
         let shared = Arc::new(Shared::new(TopologyConfig::default(), node, self.starts));
         self.starts += 1;
-        let log = LogStore::open(Arc::clone(&store) as _, Arc::clone(&shared.watermarks)).unwrap();
+        let log = LogStore::open(Arc::clone(&store) as _, &shared).unwrap();
         let machine = RaftMachine::open(Arc::clone(&shared), store).unwrap();
         let network = SimNetwork { router: Arc::clone(&self.router), me: node };
         let config = Arc::new(config().validate().unwrap());

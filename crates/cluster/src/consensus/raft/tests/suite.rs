@@ -16,7 +16,7 @@ struct InMemory;
 fn both(store: Arc<dyn MetaStore>) -> (LogStore, RaftMachine) {
     let shared = Arc::new(Shared::new(TopologyConfig::default(), 1, 1));
     (
-        LogStore::open(Arc::clone(&store), Arc::clone(&shared.watermarks)).unwrap(),
+        LogStore::open(Arc::clone(&store), &shared).unwrap(),
         RaftMachine::open(shared, store).unwrap(),
     )
 }

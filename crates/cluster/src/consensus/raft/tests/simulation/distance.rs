@@ -1,5 +1,7 @@
 //! Leases, restarts and proposals over slow and broken links.
 
+use std::time::Duration;
+
 use super::pauses::is_fenced;
 use super::world::World;
 use crate::StateMachine as _;
@@ -19,6 +21,35 @@ fn distant_nodes_deliver_without_a_pause() {
         spread_out(&mut world, round_trip_ms);
         let pauses = |world: &World| (0..3).any(|at| !world.process(at).may_deliver());
         assert!(!world.within(20_000, pauses), "{round_trip_ms} ms");
+    }
+}
+
+#[test]
+fn distant_leader_hands_over_and_the_close_nodes_deliver_without_a_pause() {
+    for round_trip_ms in [200, 500, 1_000, 1_500] {
+        let mut world = World::form(0, 3);
+        world.run_for(2_000);
+        let hosts = world.by_role();
+        world.network.delay(world.hosts[hosts[0]].address, round_trip_ms);
+        world.run_for(25_000);
+        assert_ne!(world.by_role()[0], hosts[0], "{round_trip_ms} ms");
+        let pauses = |world: &World| hosts[1..].iter().any(|at| !world.process(*at).may_deliver());
+        assert!(!world.within(20_000, pauses), "{round_trip_ms} ms");
+    }
+}
+
+#[test]
+fn leader_with_a_slow_disk_hands_over_only_to_a_faster_one() {
+    for (n_slow, n_writes, leader) in [(2, 3, 2), (3, 3, 0), (1, 2, 0)] {
+        let mut world = World::form(0, 3);
+        world.run_for(25_000);
+        let hosts = world.by_role();
+        for host in &hosts[..n_slow] {
+            let times = &world.process(*host).shared.write_times;
+            (0..n_writes).for_each(|_| times.note(Duration::from_secs(1)));
+        }
+        world.run_for(10_000);
+        assert_eq!(world.by_role()[0], hosts[leader], "{n_slow} disks, {n_writes} writes");
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Process {
     pub(super) transport: Arc<Transport>,
     clock: Arc<AtomicU64>,
     lease: Arc<AtomicU64>,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     address: SocketAddr,
     network: Wires,
     /// The time for which the process has not run, in milliseconds.

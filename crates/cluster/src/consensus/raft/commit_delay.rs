@@ -1,0 +1,113 @@
+//! Moves the Raft leadership away from a node that is distant or has a slow disk.
+//!
+//! Every lease waits for the leader, so such a leader slows down all nodes. It compares its
+//! *commit delay* with that of the other voters: the round trip to a majority, plus a write to the
+//! Raft log.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::handler::RequestHandler;
+use super::health;
+use super::messages::{LONG_LEASE_VERSION, RaftRequest, RaftResponse};
+use crate::ids::NodeId;
+use crate::metadata::{Metadata, NodeState};
+
+/// The commit delay from which a leader looks for a successor, in milliseconds.
+const SLOW_MS: u64 = 150;
+
+/// How many times shorter the commit delay of a successor must be.
+const ADVANTAGE: u64 = 4;
+
+/// The number of comparisons in a row that must find a successor, and the pause before each. A
+/// transfer pauses deliveries, so a burst of load must not cause one.
+const N_COMPARISONS: u32 = 3;
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest round trip that is measured.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(4);
+
+/// The durations of the last writes to the Raft log.
+#[derive(Default)]
+pub(super) struct WriteTimes(Mutex<[Duration; 3]>);
+
+impl WriteTimes {
+    pub(super) fn note(&self, took: Duration) {
+        let mut last = self.0.lock();
+        last.rotate_right(1);
+        last[0] = took;
+    }
+
+    fn shortest_ms(&self) -> u64 {
+        self.0.lock().iter().min().map_or(0, |took| took.as_millis() as u64)
+    }
+}
+
+/// Resigns whenever this node is a slow leader. Runs until it is dropped.
+pub(super) async fn watch(handler: RequestHandler) {
+    let mut n_found = 0;
+    loop {
+        sleep(COMPARISON_INTERVAL).await;
+        let Some(successor) = find_successor(&handler).await else {
+            n_found = 0;
+            continue;
+        };
+        n_found += 1;
+        if n_found == N_COMPARISONS {
+            n_found = 0;
+            health::resign_as_slow(&handler, successor);
+        }
+    }
+}
+
+async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
+    if !handler.is_leader() {
+        return None;
+    }
+    let own_ms = measure(handler).await?;
+    if own_ms < SLOW_MS {
+        return None;
+    }
+    for voter in other_voters(handler) {
+        let is_up = |all: &Metadata| all.node(voter).is_some_and(|it| it.state == NodeState::Up);
+        if handler.shared.with_metadata(is_up) != Some(true)
+            || handler.network.version_of(voter) < LONG_LEASE_VERSION
+        {
+            continue;
+        }
+        let response = handler.network.request(voter.0, &RaftRequest::CommitDelay, ROUND_TRIP_MAX);
+        if let Ok(RaftResponse::CommitDelay(Some(ms))) = response.await
+            && ms < own_ms / ADVANTAGE
+            && handler.is_leader()
+        {
+            return Some(voter);
+        }
+    }
+    None
+}
+
+/// Returns this node's commit delay in milliseconds, or `None` if no majority responds.
+pub(super) async fn measure(handler: &RequestHandler) -> Option<u64> {
+    let started = (handler.clock)();
+    let mut pings = JoinSet::new();
+    for voter in other_voters(handler) {
+        let network = handler.network.clone();
+        let ping = RaftRequest::AwaitApplied(0);
+        pings.spawn(async move { network.request(voter.0, &ping, ROUND_TRIP_MAX).await.is_ok() });
+    }
+    let mut n_missing = pings.len().div_ceil(2);
+    while n_missing > 0 {
+        if pings.join_next().await?.ok()? {
+            n_missing -= 1;
+        }
+    }
+    Some((handler.clock)().since(started) + handler.shared.write_times.shortest_ms())
+}
+
+fn other_voters(handler: &RequestHandler) -> Vec<NodeId> {
+    let members = handler.raft.metrics().borrow().membership_config.membership().clone();
+    members.voter_ids().filter(|id| *id != handler.me).map(NodeId).collect()
+}
