@@ -203,7 +203,8 @@ impl LeaderProxy {
             }
             ProxyCall::Lookup { id, queue, lookup, awaits } => {
                 let (epoch, progress) = self.lookups.step_forwarded(queue, &lookup, awaits, turn);
-                self.peers.send_frame(from, ProxyNotice::Looked { id, epoch, progress });
+                let notice = ProxyNotice::Looked { id, epoch, progress };
+                self.peers.send_queues().send_about(from, Some(queue), notice.into());
             }
             ProxyCall::HoldDeliveries { hold } => {
                 self.peers.send_queues().hold_deliveries(from, hold);

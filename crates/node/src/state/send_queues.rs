@@ -115,9 +115,14 @@ impl SendQueue {
         self.is_over_budget(self.bytes)
     }
 
-    /// Returns whether further huge messages of clients must wait for those that are parked.
-    fn is_parking_full(&self) -> bool {
-        self.is_over_budget(self.parked.proxied_bytes())
+    /// Returns whether a sender must wait until parked messages of clients have left. One huge frame
+    /// holds up only its own queue, and senders that would add another.
+    fn awaits_parked(&self, queue: QueueId, may_be_huge: bool) -> bool {
+        if may_be_huge || self.parked.has(Lane::Proxy(queue)) {
+            self.is_over_budget(self.parked.proxied_bytes())
+        } else {
+            self.is_over_budget(self.parked.proxied_bytes_besides_largest())
+        }
     }
 
     fn is_over_budget(&self, bytes: usize) -> bool {
@@ -148,7 +153,7 @@ impl SendQueue {
         if self.is_senders_turn && !self.senders.is_empty() {
             return false;
         }
-        let was_parking_full = self.is_parking_full();
+        let proxied_bytes = self.parked.proxied_bytes();
         let mut has_unparked = false;
         while !self.is_full()
             && let Some(frame) = self.parked.take_next()
@@ -157,7 +162,7 @@ impl SendQueue {
             self.is_senders_turn = self.is_full();
             has_unparked = true;
         }
-        if was_parking_full && !self.is_parking_full() {
+        if self.parked.proxied_bytes() < proxied_bytes {
             self.release_held();
         }
         has_unparked
@@ -294,9 +299,16 @@ impl SendQueues {
     /// Returns whether a bulk sender may send. If not, [`Self::next_sender`] returns it later.
     pub(crate) fn admits(&self, to: NodeId, sender: Sender) -> bool {
         let mut inner = self.inner.lock();
-        let Some(peer) = inner.up.get_mut(&to).filter(|peer| peer.is_full()) else {
+        let Some(peer) = inner.up.get_mut(&to) else { return true };
+        if let Sender::Publishes(queue) = sender
+            && peer.awaits_parked(queue, false)
+        {
+            peer.hold_sender(sender);
+            return false;
+        }
+        if !peer.is_full() {
             return true;
-        };
+        }
         Rare::SenderWaitsForLink.reached();
         if peer.senders.insert(sender) {
             peer.waiters.push_back(Waiter::Sender(sender));
@@ -309,13 +321,14 @@ impl SendQueues {
     pub(crate) fn admits_deliveries(
         &self,
         to: NodeId,
+        queue: QueueId,
         consumer: ConsumerId,
         stopped_by: Option<DeliveryHold>,
     ) -> bool {
         let sender = Sender::Deliveries(consumer);
-        if let Some(least) = stopped_by
-            && let Some(peer) = self.inner.lock().up.get_mut(&to)
-            && (peer.hold >= least || peer.is_parking_full())
+        if let Some(peer) = self.inner.lock().up.get_mut(&to)
+            && (stopped_by.is_some_and(|least| peer.hold >= least)
+                || peer.awaits_parked(queue, stopped_by.is_some()))
         {
             peer.hold_sender(sender);
             return false;
@@ -332,7 +345,7 @@ impl SendQueues {
         }
         let mut inner = self.inner.lock();
         let Some(peer) = inner.up.get_mut(&to) else { return true };
-        if is_huge(bytes) && peer.is_parking_full() {
+        if peer.awaits_parked(queue, is_huge(bytes)) {
             peer.hold_sender(sender);
             return false;
         }
@@ -504,7 +517,6 @@ mod tests {
             queues.send_about(PEER, Some(QueueId(queue)), frame.into());
         }
         assert!(!queues.admits_large_publish(PEER, QueueId(4), huge));
-        assert!(queues.admits_large_publish(PEER, QueueId(5), 100_000));
         let mut reassembly = Reassembly::default();
         let mut sizes = Vec::new();
         let mut resumed = Vec::new();
@@ -520,6 +532,20 @@ mod tests {
         }
         assert_eq!(sizes, [3, huge, 1, huge + 2, huge + 1]);
         assert_eq!(resumed, [Sender::Publishes(QueueId(4))]);
+    }
+
+    #[test]
+    fn one_huge_frame_holds_up_its_own_queue_and_two_hold_up_all() {
+        let queues = SendQueues::default();
+        queues.set_feature_level(FeatureLevel::V4);
+        queues.open(PEER);
+        let huge = PeerFrame::from(Frame::Agreement(vec![0; Limits::get().link_bytes].into()));
+        let admitted =
+            || [1, 3].map(|id| queues.admits_deliveries(PEER, QueueId(id), ConsumerId(id), None));
+        queues.send_about(PEER, Some(QueueId(1)), huge.clone());
+        assert_eq!(admitted(), [false, true]);
+        queues.send_about(PEER, Some(QueueId(2)), huge);
+        assert_eq!(admitted(), [false, false]);
     }
 
     #[test]
@@ -558,9 +584,14 @@ mod tests {
         queues.open(PEER);
         queues.hold_deliveries(PEER, DeliveryHold::All);
         for id in [1, 2, 1] {
-            assert!(!queues.admits_deliveries(PEER, ConsumerId(id), Some(DeliveryHold::All)));
+            assert!(!queues.admits_deliveries(
+                PEER,
+                QueueId(1),
+                ConsumerId(id),
+                Some(DeliveryHold::All)
+            ));
         }
-        assert!(queues.admits_deliveries(PEER, ConsumerId(3), None));
+        assert!(queues.admits_deliveries(PEER, QueueId(1), ConsumerId(3), None));
         assert_eq!(queues.next_sender(), None);
         queues.hold_deliveries(PEER, DeliveryHold::Off);
         let resumed = Vec::from_iter(std::iter::from_fn(|| queues.next_sender()));
@@ -574,7 +605,7 @@ mod tests {
         queues.set_memory(&memory);
         queues.open(PEER);
         queues.hold_deliveries(PEER, DeliveryHold::Behind);
-        let admits = |least| queues.admits_deliveries(PEER, ConsumerId(1), Some(least));
+        let admits = |least| queues.admits_deliveries(PEER, QueueId(1), ConsumerId(1), Some(least));
         assert!(!admits(DeliveryHold::Behind));
         assert!(admits(DeliveryHold::All));
         let reply = ProxyEvent::Reply { token: "a".into(), block: vec![0; 1 << 20].into() };

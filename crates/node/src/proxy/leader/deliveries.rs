@@ -72,7 +72,8 @@ impl DeliverySender {
             more = self.executor.with_queue(&cell, turn, |queue, fx| {
                 let Some(room) = self.remote.consumers().room(consumer) else { return false };
                 let stopped_by = self.least_hold(queue, consumer);
-                if !self.peers.send_queues().admits_deliveries(node, consumer, stopped_by) {
+                if !self.peers.send_queues().admits_deliveries(node, cell.id, consumer, stopped_by)
+                {
                     return false;
                 }
                 let bytes =

@@ -57,6 +57,8 @@ pub(super) struct ParkedFrames {
     fragmented: Option<(Lane, usize)>,
     /// The payload in the lanes of proxies. Replication frames share theirs with the log.
     proxied_bytes: usize,
+    /// At least the payload of the largest of those frames.
+    largest_bytes: usize,
     /// The payload of the large frames in the open batch.
     batch_bytes: usize,
     /// The other bytes of the previous batch. Large frames get as many, so that they do not starve.
@@ -83,7 +85,9 @@ impl ParkedFrames {
 
     pub(super) fn park(&mut self, lane: Lane, parked: Parked) {
         if let Lane::Proxy(_) = lane {
-            self.proxied_bytes += parked.frame.payload_bytes();
+            let bytes = parked.frame.payload_bytes();
+            self.largest_bytes = self.largest_bytes.min(self.proxied_bytes).max(bytes);
+            self.proxied_bytes += bytes;
         }
         if !self.has(lane) {
             self.turns.push_back(lane);
@@ -164,6 +168,10 @@ impl ParkedFrames {
 
     pub(super) fn proxied_bytes(&self) -> usize {
         self.proxied_bytes
+    }
+
+    pub(super) fn proxied_bytes_besides_largest(&self) -> usize {
+        self.proxied_bytes.saturating_sub(self.largest_bytes)
     }
 
     #[cfg(test)]
