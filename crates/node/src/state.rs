@@ -657,7 +657,8 @@ impl NodeState {
         delivers_until: Timestamp,
         now: Timestamp,
     ) -> Timestamp {
-        if now.since(self.lease_until()) >= INTERRUPTED_AFTER_MS {
+        let previous = self.lease_until();
+        if previous != Timestamp(0) && now.since(previous) >= INTERRUPTED_AFTER_MS {
             self.note_interruption();
         }
         self.lease.renew(until, delivers_until)

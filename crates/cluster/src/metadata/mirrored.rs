@@ -19,7 +19,7 @@ use crate::ids::NodeId;
 #[doc(hidden)]
 #[must_use]
 pub fn late_request_error() -> BrokerError {
-    let text = "this node was cut off from its cluster while the request was waiting; try again";
+    let text = "this node was cut off from its cluster; try again on a node that is in service";
     BrokerError::Unsettled(text.into())
 }
 
@@ -89,8 +89,9 @@ impl Metadata {
     /// the others, from feature level 4 on. A declare would replace a non-durable queue.
     pub(crate) fn is_late_request(&self, command: &Command, from: NodeId) -> bool {
         let is_declare = matches!(command.inner(), Command::DeclareQueue(_));
+        let is_addition = matches!(command.inner(), Command::DeclareExchange(_) | Command::Bind(_));
         self.feature_level >= FeatureLevel::V4
-            && (is_declare || command.is_removal() && command.actor().is_some())
+            && (is_declare || command.actor().is_some() && !is_addition)
             && self.node(from).is_some_and(|node| node.state == NodeState::Fenced)
     }
 

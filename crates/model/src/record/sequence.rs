@@ -13,6 +13,10 @@ use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
 
+/// The delay from which an entry is late, in milliseconds. Two connections may share a reference,
+/// so one must not fail the other's entries that are merely on their way.
+const LATE_MS: u64 = 100;
+
 /// Stands for a publisher's reference in one stream. A stream never uses a number twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PublisherNumber(pub u64);
@@ -35,6 +39,13 @@ pub struct Sequence {
 }
 
 impl Sequence {
+    /// Returns whether the entry was sent before the time `at`, and is late.
+    #[inline]
+    #[must_use]
+    pub fn is_late_for(self, at: Timestamp, now: Timestamp) -> bool {
+        self.sent_at.is_some_and(|sent_at| sent_at < at && now.since(sent_at) >= LATE_MS)
+    }
+
     /// Appends the section, which must precede the filter value and the carried ones.
     #[inline]
     pub fn write_section(self, out: &mut Vec<u8>) {

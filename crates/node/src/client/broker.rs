@@ -352,7 +352,7 @@ impl Broker for NodeBroker<'_, '_> {
         }
         // A node that has been paused may not deliver before its next lease renewal.
         let presence = &self.handle.presence;
-        let has_waited = presence.was_held() || !self.services.state.may_deliver(self.turn.now);
+        let has_waited = presence.is_behind() || !self.services.state.may_deliver(self.turn.now);
         Some(if has_waited { presence.drained_at() } else { self.turn.now })
     }
 

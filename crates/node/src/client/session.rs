@@ -56,6 +56,10 @@ const GATE_PAUSE_MS_MAX: u64 = 32;
 // rabbitmq: a stopping node sends connection.close and does not wait at all
 const SHUTDOWN_SILENCE_MS: u64 = 500;
 
+/// More input than the two ends of a socket usually hold, in bytes. A client that never pauses has
+/// caught up after that much.
+const SOCKET_BUFFERS_BYTES: usize = 16 << 20;
+
 /// A client connection, without its socket.
 pub struct ClientSession<P> {
     services: Arc<ClientServices>,
@@ -75,6 +79,8 @@ pub struct ClientSession<P> {
     throttled_until: Timestamp,
     /// The bytes counted towards [`BACKLOG_BYTES_PER_PAUSE`].
     backlog_bytes: u64,
+    /// The bytes counted towards [`SOCKET_BUFFERS_BYTES`].
+    input_bytes: usize,
     /// Whether its last turn with publishes was a fan-out.
     fans_out: bool,
     /// Whether the socket is lost, so that the remaining input must not wait.
@@ -109,6 +115,7 @@ impl<P: Protocol> ClientSession<P> {
             now: Timestamp(0),
             throttled_until: Timestamp(0),
             backlog_bytes: 0,
+            input_bytes: 0,
             fans_out: false,
             is_finishing: false,
             out: Output::default(),
@@ -142,6 +149,11 @@ impl<P: Protocol> ClientSession<P> {
         }
         if self.published() > published {
             self.memory.note_completed(now);
+        }
+        self.input_bytes += used;
+        if self.input_bytes > SOCKET_BUFFERS_BYTES {
+            self.input_bytes = 0;
+            self.handle.presence.note_caught_up(self.services.state.n_interruptions(), now);
         }
         self.note_input(input.len() - used);
         self.deliver(now);
@@ -210,12 +222,16 @@ impl<P: Protocol> ClientSession<P> {
     /// no further input.
     #[doc(hidden)]
     #[inline]
-    pub fn note_idle(&self, is_drained: bool, now: Timestamp) {
+    pub fn note_idle(&mut self, is_drained: bool, now: Timestamp) {
         let n_interruptions = self.services.state.n_interruptions();
         if !self.is_served(now) {
+            self.input_bytes = 0;
             self.handle.presence.note_held(n_interruptions);
         } else if is_drained && !self.connection.has_buffered_input() {
+            self.input_bytes = 0;
             self.handle.presence.note_drained(n_interruptions, now);
+        } else {
+            self.handle.presence.note_behind();
         }
     }
 
@@ -231,7 +247,7 @@ impl<P: Protocol> ClientSession<P> {
     pub fn note_client_left(&self, now: Timestamp) {
         let state = &self.services.state;
         // A close can wait behind a full socket until the node reads again.
-        if !self.is_served(now) || self.handle.presence.was_held() {
+        if !self.is_served(now) || self.handle.presence.was_held(now) {
             return self.handle.presence.give_up();
         }
         // A node that has been paused may not deliver before its next lease renewal.

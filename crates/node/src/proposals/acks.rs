@@ -233,7 +233,18 @@ impl PeerAcks {
             Some(me) => me.report_once_acked(before, done, outcome),
             None => done(outcome),
         };
+        let interest = interest.map(|interest| self.until_interrupted(interest));
         self.proposer.propose_then(command, interest, now, Box::new(then));
+    }
+
+    /// Ends an interest when this node has been out of its cluster too, because the client's close
+    /// may have been cut off with it.
+    fn until_interrupted(&self, is_wanted: Interest) -> Interest {
+        let node = Arc::downgrade(&self.state);
+        let n_before = self.state.n_interruptions();
+        Box::new(move |now| {
+            is_wanted(now) && node.upgrade().is_some_and(|it| it.n_interruptions() == n_before)
+        })
     }
 
     fn report_once_acked(&self, before: u64, done: ProposalCallback, outcome: ProposalResult) {

@@ -13,6 +13,9 @@ use leveret_engine::Timestamp;
 /// milliseconds. A client need not wait for the response to its last request.
 const GRACE_MS: u64 = LEASE_MS;
 
+/// How long input that has waited on the client's side takes to arrive, in milliseconds.
+const CATCH_UP_MS: u64 = 1_000;
+
 const PRESENT: u64 = u64::MAX;
 
 /// The interruptions for a client within the process, whose input never waits in a socket.
@@ -26,10 +29,12 @@ pub(crate) struct Presence {
     is_overtaken: AtomicBool,
     /// When the node had last handled all its input, in milliseconds.
     drained_at: AtomicU64,
-    /// The node's interruptions by then.
+    /// The node's interruptions that precede its current input.
     n_interruptions: AtomicU64,
-    /// Whether the node has since stopped serving it, for an alarm or a lease.
-    was_held: AtomicBool,
+    /// Whether the node has since left input waiting.
+    is_behind: AtomicBool,
+    /// The time until which its input may date from an alarm or a lapse of the lease.
+    held_until: AtomicU64,
 }
 
 impl Default for Presence {
@@ -39,7 +44,8 @@ impl Default for Presence {
             is_overtaken: AtomicBool::new(false),
             drained_at: AtomicU64::new(0),
             n_interruptions: AtomicU64::new(NO_SOCKET),
-            was_held: AtomicBool::new(false),
+            is_behind: AtomicBool::new(false),
+            held_until: AtomicU64::new(0),
         }
     }
 }
@@ -49,19 +55,38 @@ impl Presence {
     #[inline]
     pub(crate) fn note_drained(&self, n_interruptions: u64, now: Timestamp) {
         self.drained_at.store(now.0, Ordering::Relaxed);
-        self.n_interruptions.store(n_interruptions, Ordering::Relaxed);
-        self.was_held.store(false, Ordering::Relaxed);
+        self.is_behind.store(false, Ordering::Relaxed);
+        self.note_caught_up(n_interruptions, now);
     }
 
-    /// Records that the node does not serve the client now.
+    /// Records that the node has handled the input from the time when it did not serve the client.
+    #[inline]
+    pub(crate) fn note_caught_up(&self, n_interruptions: u64, now: Timestamp) {
+        self.n_interruptions.store(n_interruptions, Ordering::Relaxed);
+        if self.held_until.load(Ordering::Relaxed) == u64::MAX {
+            self.held_until.store(now.plus(CATCH_UP_MS).0, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the node leaves input waiting.
+    pub(crate) fn note_behind(&self) {
+        self.is_behind.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that it does so for an alarm or a lease.
     pub(crate) fn note_held(&self, n_interruptions: u64) {
+        self.note_behind();
         self.n_interruptions.fetch_min(n_interruptions, Ordering::Relaxed);
-        self.was_held.store(true, Ordering::Relaxed);
+        self.held_until.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_behind.load(Ordering::Relaxed)
     }
 
     /// Returns whether the current input may have waited for an alarm or a lease.
-    pub(crate) fn was_held(&self) -> bool {
-        self.was_held.load(Ordering::Relaxed)
+    pub(crate) fn was_held(&self, now: Timestamp) -> bool {
+        now.0 < self.held_until.load(Ordering::Relaxed)
     }
 
     /// Returns a time before which the client has not sent the current input.
@@ -106,6 +131,19 @@ impl Presence {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn input_counts_as_held_until_shortly_after_the_node_has_caught_up() {
+        let presence = Presence::default();
+        presence.note_held(1);
+        assert!(presence.was_held(Timestamp(60_000)));
+        assert_eq!(presence.interruptions_before_input(2), 1);
+        presence.note_caught_up(2, Timestamp(0));
+        assert_eq!(presence.interruptions_before_input(2), 2);
+        presence.note_drained(2, Timestamp(500));
+        assert!(presence.was_held(Timestamp(CATCH_UP_MS - 1)));
+        assert!(!presence.was_held(Timestamp(CATCH_UP_MS)));
+    }
 
     #[test]
     fn input_of_a_client_that_has_left_is_valid_for_the_grace_period() {

@@ -89,7 +89,12 @@ impl Queue {
         let (block, confirms) = (&batch.block, &batch.confirms);
         let mut at = 0;
         while at < block.len() {
-            match self.expect_stream().references.judge(block, at, now) {
+            let stream = self.expect_stream();
+            let verdict = stream.references.judge(block, at, now);
+            if let Verdict::New(n) = verdict {
+                stream.queries.note_stored(block, at..at + n, now);
+            }
+            match verdict {
                 Verdict::New(n) if n == block.len() => {
                     return self.publish_admitted(batch, attempt, now, fx);
                 }

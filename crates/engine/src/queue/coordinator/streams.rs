@@ -6,7 +6,7 @@ use crate::queue::effects::Effects;
 use crate::queue::features::stream::extent::{Extent, PagedOut};
 use crate::queue::features::stream::references::{Action, StoredOffset, TrackingChange};
 use crate::queue::features::stream::{LEVEL, Stream};
-use crate::queue::lookup::{Found, Progress};
+use crate::queue::lookup::{Found, LookupError, Progress};
 use crate::queue::storage::ops::QueueOp;
 use crate::queue::tracking::{
     OffsetLag, Reference, Start, StreamAnswer, StreamCall, StreamError, StreamStats, Tracking,
@@ -73,6 +73,12 @@ impl Queue {
         let Some(answer) = self.answer_stream_call(call, now, fx)? else {
             return Ok(Progress::Waiting);
         };
+        if let StreamCall::DeclarePublisherAt { at, .. } = *call
+            && let StreamAnswer::Publisher { number, .. } = answer
+            && self.expect_stream().queries.refuses_declare(number, at)
+        {
+            return Ok(Progress::Answered(Err(LookupError::Unavailable)));
+        }
         let found = Found::Stream(answer);
         let is_about_stored_state = call.reference().is_some()
             || matches!(call, StreamCall::ListTracking | StreamCall::Truncate { .. });
@@ -96,7 +102,11 @@ impl Queue {
             // Other nodes resend their publishes before they answer the roll call.
             StreamCall::QuerySequence { .. } if groups.awaits_members => return Ok(None),
             StreamCall::QuerySequence { reference } => {
-                StreamAnswer::Sequence(references.sequence(reference))
+                let sequence = references.sequence(reference);
+                if let Some(number) = references.number(reference) {
+                    self.expect_stream().queries.note_query(number, now);
+                }
+                StreamAnswer::Sequence(sequence)
             }
             StreamCall::QueryOffset { reference } => {
                 StreamAnswer::Offset(references.offset(reference).and_then(|offset| offset.0))
@@ -109,7 +119,8 @@ impl Queue {
                 self.declare_publisher(reference, fx)?
             }
             StreamCall::DeleteSequence { reference } => {
-                references.number(reference).ok_or(StreamError::NoSuchReference)?;
+                let number = references.number(reference).ok_or(StreamError::NoSuchReference)?;
+                self.expect_stream().queries.forget(number);
                 self.track(reference, Action::DeletePublisher, fx)?
             }
             StreamCall::DeleteOffset { .. } | StreamCall::ResetOffset { .. }

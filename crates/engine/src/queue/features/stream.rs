@@ -9,6 +9,7 @@
 
 pub(in crate::queue) mod extent;
 pub(in crate::queue) mod groups;
+mod queries;
 pub(crate) mod references;
 mod retention;
 
@@ -28,6 +29,7 @@ use crate::queue::tracking::StreamError;
 use crate::record::sequence::PublisherNumber;
 use crate::time::Timestamp;
 use groups::ConsumerGroups;
+use queries::SequenceQueries;
 use references::References;
 use std::sync::Arc;
 
@@ -42,6 +44,7 @@ pub(in crate::queue) const LEVEL: u8 = 0;
 pub(in crate::queue) struct Stream {
     pub(in crate::queue) segments: Segments,
     pub(in crate::queue) references: References,
+    pub(in crate::queue) queries: SequenceQueries,
     pub(in crate::queue) groups: ConsumerGroups,
     /// Whether the node has no memory for new references.
     pub(in crate::queue) lacks_room: bool,

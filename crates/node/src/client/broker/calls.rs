@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use leveret_cluster::metadata::late_request_error;
-use leveret_engine::queue::lookup::LookupError;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::view::changes::FormerClient;
@@ -77,11 +76,10 @@ impl NodeBroker<'_, '_> {
             Call::Amend { queue, position, amendment } => {
                 proxies.annotations().hold(queue, position, amendment, self.turn.now);
             }
-            Call::Lookup { ticket, lookup, .. }
+            Call::Lookup { queue, ticket, lookup }
                 if overwrites(&lookup) && self.check_removal().is_err() =>
             {
-                let result = Err(LookupError::Unavailable);
-                self.handle.mailbox.post(Event::Found { channel, ticket, result });
+                origin.lookups().refuse((channel, ticket), queue, &lookup);
             }
             Call::Lookup { queue, ticket, lookup } => {
                 origin.lookups().start((channel, ticket), queue, lookup, self.turn);

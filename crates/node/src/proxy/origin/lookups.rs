@@ -132,6 +132,22 @@ impl Lookups {
         self.open(Asker::Client { channel, ticket }, queue, work, turn);
     }
 
+    /// Fails a lookup that has come too late.
+    pub(crate) fn refuse(
+        &self,
+        (channel, ticket): (ChannelKey, u64),
+        queue: QueueId,
+        lookup: &Lookup,
+    ) {
+        let error = LookupError::Unavailable;
+        if let Lookup::Stream(StreamCall::StoreOffset { reference, .. }) = lookup {
+            self.note_refused_store(queue, reference, error);
+        }
+        self.state
+            .connections()
+            .notify(channel, Event::Found { channel, ticket, result: Err(error) });
+    }
+
     /// Like [`Self::start`] for a [`Lookup::CheckRoom`], but returns the result if it is known now.
     pub(crate) fn check_room(
         &self,

@@ -26,10 +26,6 @@ use std::collections::BTreeMap;
 /// The memory of a reference besides its text.
 const ENTRY_BYTES: usize = 96;
 
-/// The delay from which an entry is late, in milliseconds. Two connections may share a reference,
-/// so a declare must not fail the entries that are merely on their way.
-const LATE_MS: u64 = 100;
-
 const STORE_OFFSET: u8 = 1;
 const DELETE_OFFSET: u8 = 2;
 const ADD_PUBLISHER: u8 = 3;
@@ -103,17 +99,12 @@ impl Progress {
             Some(Verdict::Repeat)
         } else if message.previous > self.sequence
             || message.index > n_stored
-            || self.fences(message, now)
+            || self.fenced_at.is_some_and(|at| message.is_late_for(at, now))
         {
             Some(Verdict::Outdated)
         } else {
             None
         }
-    }
-
-    fn fences(&self, message: Sequence, now: Timestamp) -> bool {
-        let Some((sent_at, fenced_at)) = message.sent_at.zip(self.fenced_at) else { return false };
-        sent_at < fenced_at && now.since(sent_at) >= LATE_MS
     }
 
     fn advance(&mut self, message: Sequence) {

@@ -226,6 +226,24 @@ fn late_entry_from_before_a_further_declare_is_refused_also_after_a_restart() {
 }
 
 #[test]
+fn declare_fails_once_if_a_late_entry_has_outdated_the_query_before_it() {
+    for (delay_ms, fails) in [(99, false), (100, true)] {
+        let mut bench = Bench::at_level_3(PLAIN);
+        let entry = Sequencer::new(bench.declare("p").0).entry(1);
+        let entry = Sequence { sent_at: Some(bench.now), ..entry };
+        bench.now = bench.now.plus(delay_ms);
+        bench.ask(StreamCall::QuerySequence { reference: "p".into() }).unwrap();
+        bench.send(&[entry]);
+        let have_failed = [0, 0, 1].map(|ms| {
+            let at = bench.now.plus(ms);
+            let progress = bench.step(StreamCall::DeclarePublisherAt { reference: "p".into(), at });
+            progress == Progress::Answered(Err(LookupError::Unavailable))
+        });
+        assert_eq!(have_failed, [fails, fails, false]);
+    }
+}
+
+#[test]
 fn entries_after_a_lost_one_are_refused_so_that_its_retry_is_stored() {
     let mut bench = Bench::at_level_3(PLAIN);
     let mut sequencer = Sequencer::new(bench.declare("p").0);

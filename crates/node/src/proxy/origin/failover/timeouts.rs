@@ -33,6 +33,9 @@ impl OriginFailover {
 
     fn review(&self, proxy: &QueueProxy, mut requests: Vec<u64>, turn: &mut Turn<'_>) {
         let service = self.service(proxy.id);
+        if service == Service::NoMajority {
+            self.send_held(proxy.id, requests.clone(), turn);
+        }
         let _guard = (service == Service::Unreachable).then(|| self.proxies.lock_consumers());
         let mut state = proxy.state.lock();
         let overdue = state.overdue(service, !requests.is_empty(), turn.now);
@@ -58,7 +61,7 @@ impl OriginFailover {
 
     /// Sends the work that a usable queue's proxy still holds. A majority or a lease can return
     /// without a change of the queue's assignment.
-    fn resume(&self, proxy: &QueueProxy, mut requests: Vec<u64>, turn: &mut Turn<'_>) {
+    fn resume(&self, proxy: &QueueProxy, requests: Vec<u64>, turn: &mut Turn<'_>) {
         let (is_detached, has_unsent) = {
             let state = proxy.state.lock();
             (matches!(state.followed, Followed::Detached(_)), !state.waiting.is_empty())
@@ -70,9 +73,13 @@ impl OriginFailover {
         if has_unsent {
             self.publishes.send_waiting(proxy, turn);
         }
+        self.send_held(proxy.id, requests, turn);
+    }
+
+    fn send_held(&self, queue: QueueId, mut requests: Vec<u64>, turn: &mut Turn<'_>) {
         requests.retain(|number| self.open_requests.is_held(*number));
         if !requests.is_empty() {
-            self.requests.send_open(proxy.id, requests, turn);
+            self.requests.send_open(queue, requests, turn);
         }
     }
 
