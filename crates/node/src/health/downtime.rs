@@ -4,11 +4,11 @@ use leveret_engine::Timestamp;
 
 /// The most that one outage counts, in milliseconds. A long one is noticed by other means, and must
 /// not keep a node out of service once it is over.
-const OUTAGE_MS_MAX: u64 = 2_000;
+const OUTAGE_MS_MAX: u64 = 5_000;
 
 /// The excess of downtime over uptime from which a service is unreliable, in milliseconds. It is
 /// reliable again when uptime has made up for it.
-const UNRELIABLE_MS: u64 = 5_000;
+const UNRELIABLE_MS: u64 = 11_000;
 
 /// The recent outages of one service.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn only_repeated_outages_that_exceed_the_uptime_count_and_uptime_ends_that() {
-        for (down_ms, up_ms, expected) in [(700, 300, true), (400, 600, false), (60_000, 0, false)]
+        for (down_ms, up_ms, expected) in
+            [(700, 300, true), (4_000, 2_000, true), (400, 600, false), (60_000, 0, false)]
         {
             let mut downtime = Downtime::default();
             for ms in (0..60_000).step_by(100) {

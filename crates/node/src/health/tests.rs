@@ -69,7 +69,7 @@ fn every_node_in_service_confirms_during_a_partial_partition() {
 #[test]
 fn node_whose_connections_keep_being_reset_is_paused_until_that_ends() {
     let (mut world, _) = cluster(3, 1);
-    for _ in 0..12 {
+    for _ in 0..16 {
         (0..2).for_each(|other| world.cut(2, other));
         world.run_for(2_000);
         (0..2).for_each(|other| world.heal_between(2, other));
@@ -77,7 +77,7 @@ fn node_whose_connections_keep_being_reset_is_paused_until_that_ends() {
     }
     let paused = "this node is paused because it cannot reach rabbit@0, rabbit@1".to_owned();
     assert_eq!(troubles(&world), [(2, paused)]);
-    world.run_for(12_000);
+    world.run_for(18_000);
     assert_eq!(troubles(&world), []);
 }
 
@@ -85,7 +85,7 @@ fn node_whose_connections_keep_being_reset_is_paused_until_that_ends() {
 fn node_whose_leases_come_too_late_for_deliveries_fails_its_health_check() {
     let (world, _) = cluster(3, 1);
     let node = world.node(2).unwrap();
-    for ms in (0..20_000).step_by(100) {
+    for ms in (0..30_000).step_by(100) {
         let now = world.time().plus(ms);
         node.health().report(now);
         if ms % 500 == 0 {

@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::handler::RequestHandler;
 use super::health;
@@ -30,19 +29,28 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest round trip that is measured.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(4);
 
-/// The durations of the last writes to the Raft log.
+/// How long all writes must have been slow before the leader blames its disk.
+const SLOW_DISK_AFTER: Duration = Duration::from_secs(5);
+
+/// The speed of the writes to the Raft log.
 #[derive(Default)]
-pub(super) struct WriteTimes(Mutex<[Duration; 3]>);
+pub(super) struct WriteTimes {
+    last_ms: u64,
+    /// The start of the current series of slow writes.
+    slow_since: Option<Instant>,
+    /// Whether that series has lasted for [`SLOW_DISK_AFTER`].
+    is_lasting: bool,
+}
 
 impl WriteTimes {
-    pub(super) fn note(&self, took: Duration) {
-        let mut last = self.0.lock();
-        last.rotate_right(1);
-        last[0] = took;
+    pub(super) fn note(&mut self, started: Instant, took: Duration) {
+        self.last_ms = took.as_millis() as u64;
+        self.slow_since = (self.last_ms >= SLOW_MS).then(|| self.slow_since.unwrap_or(started));
+        self.is_lasting = self.slow_since.is_some_and(|since| started - since >= SLOW_DISK_AFTER);
     }
 
-    fn shortest_ms(&self) -> u64 {
-        self.0.lock().iter().min().map_or(0, |took| took.as_millis() as u64)
+    fn lasting_ms(&self) -> u64 {
+        if self.is_lasting { self.last_ms } else { 0 }
     }
 }
 
@@ -67,7 +75,7 @@ async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
     if !handler.is_leader() {
         return None;
     }
-    let own_ms = measure(handler).await?;
+    let own_ms = round_trip_ms(handler).await? + handler.shared.write_times.lock().lasting_ms();
     if own_ms < SLOW_MS {
         return None;
     }
@@ -91,6 +99,11 @@ async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
 
 /// Returns this node's commit delay in milliseconds, or `None` if no majority responds.
 pub(super) async fn measure(handler: &RequestHandler) -> Option<u64> {
+    Some(round_trip_ms(handler).await? + handler.shared.write_times.lock().last_ms)
+}
+
+/// Measures the round trip to a majority of the voters.
+async fn round_trip_ms(handler: &RequestHandler) -> Option<u64> {
     let started = (handler.clock)();
     let mut pings = JoinSet::new();
     for voter in other_voters(handler) {
@@ -104,7 +117,7 @@ pub(super) async fn measure(handler: &RequestHandler) -> Option<u64> {
             n_missing -= 1;
         }
     }
-    Some((handler.clock)().since(started) + handler.shared.write_times.shortest_ms())
+    Some((handler.clock)().since(started))
 }
 
 fn other_voters(handler: &RequestHandler) -> Vec<NodeId> {

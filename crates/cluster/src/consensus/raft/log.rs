@@ -38,7 +38,7 @@ pub(super) struct LogStore {
     store: Arc<dyn MetaStore>,
     recent: Arc<Mutex<Recent>>,
     watermarks: Arc<LogWatermarks>,
-    write_times: Arc<WriteTimes>,
+    write_times: Arc<Mutex<WriteTimes>>,
     /// The node whose stored leadership does not count.
     former_leader: Option<u64>,
 }
@@ -94,7 +94,7 @@ impl LogStore {
         #[expect(clippy::disallowed_methods, reason = "measures the duration of the write")]
         let started = tokio::time::Instant::now();
         self.store.append(first.log_id.index, &bytes)?;
-        self.write_times.note(started.elapsed());
+        self.write_times.lock().note(started, started.elapsed());
         Ok(())
     }
 

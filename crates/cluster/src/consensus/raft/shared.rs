@@ -77,7 +77,7 @@ pub(super) struct Shared {
     pub(super) health: LocalHealth,
     pub(super) succession: Succession,
     pub(super) long_lease: Mutex<LongLease>,
-    pub(super) write_times: Arc<WriteTimes>,
+    pub(super) write_times: Arc<Mutex<WriteTimes>>,
     /// The thread to unpark when the lease has been renewed.
     pub(super) lease_watcher: Mutex<Option<Thread>>,
     /// The feature level that this process allows.

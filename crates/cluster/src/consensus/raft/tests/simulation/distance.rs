@@ -40,13 +40,16 @@ fn distant_leader_hands_over_and_the_close_nodes_deliver_without_a_pause() {
 
 #[test]
 fn leader_with_a_slow_disk_hands_over_only_to_a_faster_one() {
-    for (n_slow, n_writes, leader) in [(2, 3, 2), (3, 3, 0), (1, 2, 0)] {
+    #[expect(clippy::disallowed_methods, reason = "any start will do")]
+    let start = tokio::time::Instant::now();
+    let second = Duration::from_secs(1);
+    for (n_slow, n_writes, leader) in [(2, 6, 2), (3, 6, 0), (1, 5, 0)] {
         let mut world = World::form(0, 3);
         world.run_for(25_000);
         let hosts = world.by_role();
         for host in &hosts[..n_slow] {
             let times = &world.process(*host).shared.write_times;
-            (0..n_writes).for_each(|_| times.note(Duration::from_secs(1)));
+            (0..n_writes).for_each(|n| times.lock().note(start + n * second, second));
         }
         world.run_for(10_000);
         assert_eq!(world.by_role()[0], hosts[leader], "{n_slow} disks, {n_writes} writes");
