@@ -50,7 +50,7 @@ pub use leveret_model::{
     auth, command, exchange, names, parameter, policy, queue_meta, router, topology,
 };
 #[doc(hidden)]
-pub use leveret_model::{footprint, link};
+pub use leveret_model::{behaviour::Behaviour, footprint, link};
 
 pub use auth::{PeerAddress, Resource, User};
 #[doc(hidden)]

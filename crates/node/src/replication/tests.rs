@@ -29,6 +29,7 @@ mod stalled;
 mod stored;
 mod streams;
 mod takeover;
+mod takeovers;
 mod tracking;
 mod unreadable;
 

@@ -24,13 +24,13 @@ use leveret_cluster::rare::Rare;
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
 use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::{
-    ConsumerId, ConsumerWait, Effects, HandOver, Holder, Queue, QueueId, SeqRange, Settle,
-    Settlement, Timestamp,
+    Behaviour, ConsumerId, ConsumerWait, Effects, HandOver, Holder, Queue, QueueId, QueueKind,
+    SeqRange, Settle, Settlement, Timestamp,
 };
 use parking_lot::Mutex;
 
 use super::executed::ExecutedRequests;
-use super::roll_call::{PeerState, RollCalls, SingleActive, Step};
+use super::roll_call::{FENCED_MS, PeerState, RollCalls, SingleActive, Step, TAKEOVER_MS};
 use super::waiting::WaitingOrigins;
 use crate::executor::QueueExecutor;
 use crate::proxy::settlements::note_accounted;
@@ -371,14 +371,15 @@ impl RollCallDriver {
     fn review_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         let (id, epoch, now) = (cell.id, self.peers.epoch_of(cell.id), turn.now);
         let peers_answer = self.peers.uses_rosters();
+        let fenced_ms = if self.allows_takeover(id) { TAKEOVER_MS } else { FENCED_MS };
         self.executor.with_queue(cell, turn, |queue, fx| {
-            let steps = self.roll_calls.lock().steps(id, peers_answer, now);
+            let steps = self.roll_calls.lock().steps(id, peers_answer, fenced_ms, now);
             for (node, step) in steps {
                 match step {
                     Step::Ask => {
                         self.peers.send_event(node, ProxyEvent::RollCall { queue: id, epoch })
                     }
-                    // A member keeps its turn until its own node has cancelled it.
+                    // A member keeps its turn until its node is given up.
                     Step::Release if queue.is_stream() => self.waiting.notify(id),
                     Step::Release => {
                         if queue.has_claims(node.0) {
@@ -401,6 +402,21 @@ impl RollCallDriver {
             }
         });
         self.advance_roll_call(cell, turn);
+    }
+
+    /// Returns whether a queue's clients can be replaced before their node has disconnected them.
+    /// Below feature level 4 nothing would fence the late entries of a stream's publisher.
+    fn allows_takeover(&self, queue: QueueId) -> bool {
+        let Some(meta) = self.state.queue_meta(queue) else { return false };
+        let keeps_order = || {
+            meta.effective_settings(self.state.queues().rules())
+                .behaviours
+                .has(Behaviour::KeepsOrder)
+        };
+        self.peers.is_cluster_at(FeatureLevel::V4)
+            && (meta.kind == QueueKind::Stream
+                || meta.requires_session()
+                || meta.settings.single_active_consumer && keeps_order())
     }
 
     /// Updates whether the queue holds back deliveries for its roll call, and retries postponed

@@ -21,7 +21,11 @@ const RELEASE_MS: u64 = 5_000;
 
 /// How long a fenced node keeps its consumers. A node closes its client connections after ten
 /// seconds without a lease, so none of them is connected by then.
-const FENCED_MS: u64 = 12_000;
+pub(super) const FENCED_MS: u64 = 12_000;
+
+/// The same for a stream or the queue of a session. The node's lease is over by then, so its clients
+/// can neither receive nor settle. They resume when it returns, unless another has taken over.
+pub(super) const TAKEOVER_MS: u64 = 2_000;
 
 /// How long a live but unreachable node keeps its consumers. That node has cancelled them itself by
 /// then.
@@ -230,11 +234,12 @@ impl RollCalls {
     }
 
     /// The steps that are due for the missing nodes of a queue. `peers_answer` is false at
-    /// feature level 0.
+    /// feature level 0, and a fenced node keeps its consumers for `fenced_ms`.
     pub(super) fn steps(
         &mut self,
         queue: QueueId,
         peers_answer: bool,
+        fenced_ms: u64,
         now: Timestamp,
     ) -> Vec<(NodeId, Step)> {
         let mut steps = Vec::new();
@@ -246,7 +251,7 @@ impl RollCalls {
             let is_over = match state {
                 PeerState::Connected if !peers_answer => waited.min(lasted) >= NO_ROSTER_MS,
                 PeerState::Connected | PeerState::Disconnected => waited >= UNREACHABLE_MS,
-                PeerState::Fenced => lasted >= FENCED_MS,
+                PeerState::Fenced => lasted >= fenced_ms,
                 PeerState::Stopped => true,
             };
             if is_over {
@@ -315,8 +320,9 @@ mod tests {
     /// The first time at which a step is due.
     fn due(state: PeerState, peers_answer: bool, step: Step) -> u64 {
         let mut calls = missing(state);
-        let is_due =
-            |ms: &u64| calls.steps(QUEUE, peers_answer, Timestamp(*ms)).contains(&(NODE, step));
+        let is_due = |ms: &u64| {
+            calls.steps(QUEUE, peers_answer, FENCED_MS, Timestamp(*ms)).contains(&(NODE, step))
+        };
         (0..100_000).step_by(500).find(is_due).unwrap()
     }
 

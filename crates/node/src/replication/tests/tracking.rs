@@ -281,7 +281,7 @@ fn requeue_that_a_killed_leader_never_saw_is_read_again() {
 }
 
 #[test]
-fn member_of_a_paused_node_is_replaced_once_that_node_has_closed_its_clients() {
+fn member_of_a_paused_node_is_replaced_soon_after_its_fencing() {
     for (kind, paused) in KINDS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
         let (mut world, queue) = with_messages(3);
         let mut first = Member::new(&world, paused, queue, "g", kind);
@@ -293,9 +293,9 @@ fn member_of_a_paused_node_is_replaced_once_that_node_has_closed_its_clients() {
         run(&mut world, 5_000, &mut [&mut second]);
         // The transport closes the connections to a silent peer.
         [1 - paused, 2].into_iter().for_each(|other| world.cut(paused, other));
-        run(&mut world, 7_500, &mut [&mut second]);
+        run(&mut world, 400, &mut [&mut second]);
         assert!(second.held.is_empty(), "two active members, {kind:?}");
-        run(&mut world, 10_000, &mut [&mut second]);
+        run(&mut world, 2_600, &mut [&mut second]);
         assert_eq!(second.held, [1, 2, 3], "{kind:?}");
     }
 }

@@ -126,8 +126,17 @@ impl Scene {
         );
         let world = &self.world;
         let is_stalled = world.now <= self.ledger.stalled_until;
-        let may_be_out = |machine| is_stalled || closes_clients(world, machine);
-        if self.streams.delivered(member, Turn { machine, offset, at: world.now }, may_be_out) {
+        let interruptions = |at| world.node(at).map(|node| node.state().n_interruptions());
+        // From level 4 on, a turn ends with the fencing of its member's node.
+        let was_fenced = |turn: &Turn| {
+            world.metadata().feature_level() >= FeatureLevel::V4
+                && (!world.metadata().is_live(world.id(turn.machine))
+                    || interruptions(turn.machine) != turn.n_interruptions)
+        };
+        let may_be_out =
+            |turn: &Turn| is_stalled || closes_clients(world, turn.machine) || was_fenced(turn);
+        let turn = Turn { n_interruptions: interruptions(machine), machine, offset, at: world.now };
+        if self.streams.delivered(member, turn, may_be_out) {
             self.reach(Milestone::Handover);
         }
     }

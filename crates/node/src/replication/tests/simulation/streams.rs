@@ -32,6 +32,8 @@ pub(super) struct Member {
 /// A delivery to a member.
 #[derive(Clone, Copy)]
 pub(super) struct Turn {
+    /// How often the machine had been out of its cluster.
+    pub(super) n_interruptions: Option<u64>,
     pub(super) machine: usize,
     pub(super) offset: u64,
     pub(super) at: u64,
@@ -104,7 +106,7 @@ impl Streams {
         &mut self,
         member: Member,
         turn: Turn,
-        may_be_out: impl Fn(usize) -> bool,
+        may_be_out: impl Fn(&Turn) -> bool,
     ) -> bool {
         let is_checked = self.is_checked(member.stream);
         let name = member.group;
@@ -115,7 +117,7 @@ impl Streams {
             let is_rival = |((actor, _), other): (&(Actor, u64), &Turn)| {
                 // The notice of a cancel can arrive after the successor's first message.
                 let may_be_cancelled = other.at + GROUP_HANDOVER_MS <= turn.at;
-                *actor != member.actor && !may_be_out(other.machine) && !may_be_cancelled
+                *actor != member.actor && !may_be_out(other) && !may_be_cancelled
             };
             assert!(!group.held.iter().any(is_rival), "S3: two members of {name} hold messages");
             for offset in 0..turn.offset {
