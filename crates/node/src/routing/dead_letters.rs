@@ -212,7 +212,13 @@ impl DeadLetterRouter {
             let mut ledger = throttle.ledger();
             targets.cells.iter().for_each(|cell| ledger.note_sent(source.id, cell.id, bytes));
         }
-        if is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty()) {
+        let is_per_target =
+            is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty());
+        let n_answers = if is_per_target { targets.cells.len() } else { 1 };
+        if targets.n_publishes() > n_answers {
+            source.queue.lock().keep_letter_id(position);
+        }
+        if is_per_target {
             self.send_to_each(&source, &targets, message, letter, turn);
         } else {
             self.send_to_all(&targets, message, letter, turn);

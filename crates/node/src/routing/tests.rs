@@ -182,6 +182,34 @@ fn retried_message_is_no_duplicate_of_itself() {
 }
 
 #[test]
+fn letter_that_one_target_of_a_deduplication_exchange_refuses_reaches_the_other_once() {
+    let mut broker = Standalone::new();
+    broker.apply(exchange("x", "x-message-deduplication", &[("x-cache-size", Value::Int(99))]));
+    let arguments = [
+        ("x-queue-type", text("quorum")),
+        ("x-overflow", text("reject-publish")),
+        ("x-dead-letter-strategy", text("at-least-once")),
+        ("x-dead-letter-exchange", text("x")),
+    ];
+    let work = broker.queue("work", &arguments);
+    let free = broker.queue("free", &[]);
+    broker
+        .queue("full", &[("x-max-length", Value::Long(0)), ("x-overflow", text("reject-publish"))]);
+    broker.apply(bind("x", "free"));
+    broker.apply(bind("x", "full"));
+    let mut client = broker.connect();
+    for n in 0..5 {
+        let headers = [("x-deduplication-header", Value::Long(n)), ("n", Value::Long(n))];
+        client.publish("", "work", &headers).flush(broker.now);
+        broker.sync();
+        assert_eq!(settle_all(&broker, work, Settlement::Reject), [n]);
+        broker.sync();
+        broker.pass(3000);
+    }
+    assert_eq!(take_numbers(&broker, free), Vec::from_iter(0..5));
+}
+
+#[test]
 fn retried_letter_is_not_also_dead_lettered_by_its_full_target() {
     let mut broker = Standalone::new();
     let dead = broker.queue("dead", &[]);

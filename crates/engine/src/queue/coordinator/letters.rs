@@ -62,6 +62,13 @@ impl Queue {
         Some(SendId::of_move(self.identity.id, position, number, Moved { epoch, arrived_at }))
     }
 
+    /// Makes the targets of a letter remember its id even after a refusal. That is needed where one
+    /// answer covers several copies, of which some may be stored.
+    #[doc(hidden)]
+    pub fn keep_letter_id(&mut self, position: Seq) {
+        self.parked.keep_serial(position);
+    }
+
     /// Tells the numbers of a job that it has removed its messages with a serial below `serial`.
     #[doc(hidden)]
     pub fn note_moved_below(&self, serial: u64, numbers: &mut MoveNumbers) {

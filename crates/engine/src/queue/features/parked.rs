@@ -443,6 +443,12 @@ impl Parked {
         self.0.as_mut()?.letters.number(position, log, now)
     }
 
+    pub(in crate::queue) fn keep_serial(&mut self, position: Seq) {
+        if let Some(parked) = &mut self.0 {
+            parked.letters.keep_serial(position);
+        }
+    }
+
     pub(in crate::queue) fn admit(
         &mut self,
         position: Seq,

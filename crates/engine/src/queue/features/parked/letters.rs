@@ -70,6 +70,8 @@ struct Letter {
     is_retry: bool,
     /// Whether any target has answered for good.
     is_answered: bool,
+    /// Whether a target may have it despite a refusal.
+    keeps_serial: bool,
     dropped: Option<DropCause>,
 }
 
@@ -308,12 +310,20 @@ impl Letters {
         Some(self.serials.number(serial, log, now))
     }
 
+    /// Makes the serial of a letter last until the letter leaves the queue.
+    pub(super) fn keep_serial(&mut self, position: Seq) {
+        if let Some(letter) = self.by_position.get_mut(&position) {
+            letter.keeps_serial = true;
+        }
+    }
+
     /// Ends the serial of a letter that now waits, unless another target may have it. Otherwise the
     /// targets of all later letters would have to remember those for as long as it waits.
     fn set_aside(&mut self, position: Seq) {
         if let Some(letter) = self.by_position.get_mut(&position)
             && letter.n_lanes <= 1
             && !letter.is_answered
+            && !letter.keeps_serial
         {
             self.serials.end(letter.serial.take());
         }
