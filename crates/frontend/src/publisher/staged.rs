@@ -123,6 +123,13 @@ impl StagedMessages {
         self.failure
     }
 
+    /// Returns whether the transaction exceeds a limit. It would do so every time, so its
+    /// deliveries count as failed, unlike those of a commit that is refused for another reason.
+    #[must_use]
+    pub fn is_too_large(&self) -> bool {
+        matches!(self.failure, Some(StagingFailure::TooLarge | StagingFailure::Bound(_)))
+    }
+
     /// Checks that the client may still send the messages that reach a queue or a consumer. It
     /// checks all of them, so that an external backend is asked in one inquiry.
     ///

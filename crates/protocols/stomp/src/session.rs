@@ -520,8 +520,7 @@ impl StompSession {
 
     fn begin_commit<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Outcome {
         let Some(staged) = self.staged.as_deref() else { unreachable!("a COMMIT stages") };
-        // A transaction that is too large would be so every time, so its deliveries do fail.
-        self.is_commit_refused = matches!(staged.failure(), None | Some(StagingFailure::Refused));
+        self.is_commit_refused = !staged.is_too_large();
         match staged.failure() {
             None => staged.check_rights(cx.client, &*cx.broker)?,
             Some(StagingFailure::Refused) => return Err(Fault::rejected()),

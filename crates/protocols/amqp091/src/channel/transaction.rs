@@ -102,17 +102,15 @@ impl Channel {
         let Some(transaction) = &mut self.transaction else {
             return Err(ChannelError::NotTransactional.into());
         };
-        let failure = transaction.messages.failure();
-        // A transaction that is too large would be so every time, so its deliveries do fail.
-        if matches!(failure, None | Some(StagingFailure::Refused)) {
+        if !transaction.messages.is_too_large() {
             transaction.state = State::Failed;
         }
-        if let Some(failure) = failure {
+        if let Some(failure) = transaction.messages.failure() {
             return Err(error_of(failure).into());
         }
         transaction.messages.check_rights(&context.shared.client, &*context.broker)?;
-        let Transaction { messages, .. } =
-            std::mem::replace(&mut **transaction, Transaction::new(context));
+        let empty = StagedMessages::new(&context.shared.client, &*context.broker);
+        let messages = std::mem::replace(&mut transaction.messages, empty);
         let client = &mut context.shared.client;
         let commit = Commit::begin(self.key, messages, client, context.broker, context.now);
         self.advance_commit(State::Checking(commit), context)
@@ -152,16 +150,15 @@ impl Channel {
         Some(std::mem::replace(&mut self.transaction.as_mut()?.state, State::Failed))
     }
 
-    /// Continues a commit as far as possible.
+    /// Continues a commit as far as possible. An error leaves it [`State::Failed`].
     fn advance_commit<B: Broker>(
         &mut self,
         state: State,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let next = self.next_state(state, context);
+        let next = self.next_state(state, context)?;
         let Some(transaction) = &mut self.transaction else { unreachable!("it is committing") };
-        transaction.state = State::Failed;
-        transaction.state = next?;
+        transaction.state = next;
         if !matches!(transaction.state, State::Open) {
             self.waiting = Some(PendingCall::Commit);
             return Ok(());
