@@ -509,6 +509,8 @@ impl StompSession {
         let receipt_of = |send: &StoredFrame| send.view().get("receipt").map(Vec::from);
         let receipts = Vec::from_iter(transaction.sends.iter().filter_map(receipt_of));
         self.staged = Some(Box::default());
+        // The check begins with the SENDs, which need their rights to be staged.
+        self.is_commit_refused = true;
         self.ops.extend(transaction.sends.into_iter().map(Op::Send));
         self.ops.push_back(Op::Commit);
         self.ops.extend(receipts.into_iter().map(Op::Receipt));

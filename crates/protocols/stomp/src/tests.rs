@@ -317,6 +317,21 @@ fn failed_commit_publishes_nothing() {
 }
 
 #[test]
+fn commit_without_the_write_permission_fails_no_delivery() {
+    let mut world = World::connected();
+    world.declare("q", &[("x-queue-type", "quorum".into()), ("x-delivery-limit", Value::Long(0))]);
+    world.declare("out", &[]);
+    let message =
+        world.ask(&["SEND destination:q", "SUBSCRIBE id:s destination:q ack:client"]).remove(0);
+    let ack = format!("ACK transaction:t id:{}", header(&message, "ack").unwrap());
+    world.ask(&["BEGIN transaction:t", "SEND transaction:t destination:out", &ack]);
+    world.node.permit(".*", "", ".*");
+    assert_eq!(summary(&world.ask(&["COMMIT transaction:t"])), ["ERROR access_refused"]);
+    assert!(world.closes());
+    assert_eq!(world.counts("q"), Some((1, 0)));
+}
+
+#[test]
 fn commit_with_an_unknown_ack_has_no_effect() {
     let mut world = World::connected();
     let message =
