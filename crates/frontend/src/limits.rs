@@ -1,8 +1,8 @@
 //! Fixed limits that apply to every client protocol, each with its reason. The configurable limits
 //! are in [`crate::ConnectionConfig`].
 
-/// How long a connection that its client has closed waits for pending calls with input buffered
-/// behind them, in milliseconds. That input is then discarded.
+/// How long a connection that its client has closed waits for its commits, and for pending calls
+/// with input buffered behind them, in milliseconds. They are then abandoned.
 pub const BUFFERED_INPUT_WAIT_MS: u64 = 5_000;
 
 /// The messages that a connection may route in one turn, counted once per target queue. One read

@@ -96,8 +96,8 @@ pub trait Protocol: Sized {
     /// [`Output::has_too_many_responses`] has become false.
     fn has_deferred_input(&self) -> bool;
 
-    /// Returns whether input that was already consumed waits behind a pending call. When the
-    /// transport is lost, the call gets time to complete before [`closed`](Self::closed).
+    /// Returns whether input that was already consumed waits behind a pending call or in a commit.
+    /// When the transport is lost, those get time to complete before [`closed`](Self::closed).
     fn has_buffered_input(&self) -> bool;
 
     /// Returns the incomplete messages that it holds. The node reserves their memory before it

@@ -187,7 +187,7 @@ impl Connection {
     }
 
     pub(crate) fn has_buffered_input(&self) -> bool {
-        self.shared.buffered_bytes > 0
+        self.shared.buffered_bytes > 0 || self.channels.is_any_committing()
     }
 
     pub(crate) fn incomplete_input(&self) -> IncompleteInput {

@@ -52,6 +52,9 @@ pub struct World {
     pub node: FakeNode,
     /// The current virtual time.
     pub now: Timestamp,
+    /// Whether the node's events, such as confirms, are held back.
+    #[doc(hidden)]
+    pub holds_events: bool,
     config: Arc<ConnectionConfig>,
     clients: BTreeMap<ConnectionId, Client>,
     next: u64,
@@ -72,6 +75,7 @@ impl World {
         Self {
             node: FakeNode::new(now),
             now,
+            holds_events: false,
             config: Arc::new(config),
             clients: BTreeMap::new(),
             next: 0,
@@ -139,6 +143,9 @@ impl World {
         let mut driver = Driver::new(&mut self.node);
         for (id, client) in &mut self.clients {
             driver.add(*id, &mut client.connection, &mut client.socket);
+        }
+        if self.holds_events {
+            driver.hold_events();
         }
         work(&mut driver);
         drop(driver);

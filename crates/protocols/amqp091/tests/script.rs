@@ -297,6 +297,14 @@ impl Player {
                 self.world.node.answer_calls(n);
                 self.world.settle();
             }
+            "remote" => {
+                self.world.node.is_remote = true;
+                self.world.holds_events = true;
+            }
+            "responds" => {
+                self.world.holds_events = false;
+                self.world.settle();
+            }
             "prompt" => self.world.node.defer = false,
             other => panic!("node {other}"),
         }

@@ -2,6 +2,16 @@
 
 use crate::script::check;
 
+/// A commit of one message that waits for another node.
+const WAITING_COMMIT: &str = "
+    C1: queue.declare queue=q
+    S1: queue.declare-ok queue=q
+    C1: tx.select
+    S1: tx.select-ok
+    C1: publish key=q body=1
+    node remote
+    C1: tx.commit";
+
 #[test]
 fn nothing_happens_before_commit() {
     check(
@@ -221,4 +231,33 @@ fn large_bodies_of_a_transaction_arrive_whole() {
         S1: basic.get-ok delivery=2 key=q | | small
         ",
     );
+}
+
+#[test]
+fn close_waits_for_a_commit() {
+    check(&format!(
+        "{WAITING_COMMIT}
+        C: connection.close code=200
+        + 4999ms
+        node responds
+        S1: tx.commit-ok
+        S: connection.close-ok
+        holds
+        # q: 1 ready, 0 unacked
+        "
+    ));
+}
+
+#[test]
+fn close_abandons_a_commit_after_five_seconds() {
+    check(&format!(
+        "{WAITING_COMMIT}
+        C: connection.close code=200
+        + 5s
+        S: connection.close-ok
+        node responds
+        holds
+        # q: 0 ready, 0 unacked
+        "
+    ));
 }

@@ -9,7 +9,7 @@ use leveret_amqp10::condition::{FRAMING_ERROR, RESOURCE_LIMIT_EXCEEDED, UNAUTHOR
 use leveret_amqp10::{Close, Frame, FrameKind, descriptor_code, put_heartbeat};
 use leveret_frontend::connection::{Expiry, IdleTimeouts, IdleTimer};
 use leveret_frontend::contract::{Broker, Call, Event, Protocol};
-use leveret_frontend::limits::PAUSED_HEARTBEAT_MS;
+use leveret_frontend::limits::{BUFFERED_INPUT_WAIT_MS, PAUSED_HEARTBEAT_MS};
 use leveret_frontend::memory::IncompleteInput;
 use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
@@ -45,6 +45,8 @@ struct Control {
     late_login: Option<Box<LateLogin>>,
     /// Set from the first request in the dialect of Service Bus on.
     responder: Option<Box<Responder>>,
+    /// Set while the client's `close` waits for its commits, which it does until this time.
+    close_deadline: Option<Timestamp>,
     name: &'static str,
     delivery_time: Timestamp,
 }
@@ -85,6 +87,7 @@ impl Connection {
         if let Err(fault) = work(control, cx).and_then(|()| control.flush(cx)) {
             control.fail(&fault, cx);
         }
+        control.advance_close(cx);
         cx.shared.client.flush_settles(cx.broker);
         cx.shared.reply_charge.shrink_to(counted_reply_bytes(cx.shared.held_reply_bytes));
         cx.shared.inbound.release();
@@ -153,6 +156,7 @@ impl Control {
             bus.is_lost = is_lost;
         }
         self.late_login = None;
+        self.close_deadline = None;
         self.sessions.close(cx);
         cx.shared.transactions.close(&mut cx.shared.client);
         if cx.shared.bus.is_some() {
@@ -180,6 +184,7 @@ impl Control {
         match &self.phase {
             Phase::Running => {
                 shared.undecided.is_none()
+                    && self.close_deadline.is_none()
                     && !self.late_login.as_ref().is_some_and(|login| login.is_running())
                     && !self.sessions.is_waiting()
                     && !self.has_too_many_requests(shared)
@@ -291,6 +296,18 @@ impl Control {
             close.error.map_or("close", |error| error.description.unwrap_or(error.condition));
         let text = text[..text.floor_char_boundary(u8::MAX.into())].to_owned();
         cx.shared.core.set_end(ConnectionEnd::ByClient { code: 200, text });
+        self.close_deadline = Some(cx.now.plus(BUFFERED_INPUT_WAIT_MS));
+        self.advance_close(cx);
+        Ok(())
+    }
+
+    /// Carries out the client's `close`, if it has sent one that need not wait.
+    #[inline]
+    fn advance_close<B: Broker>(&mut self, cx: &mut Context<'_, B>) {
+        let Some(deadline) = self.close_deadline else { return };
+        if cx.now < deadline && cx.shared.transactions.is_committing() {
+            return;
+        }
         self.close_sessions(false, cx);
         self.phase = Phase::Leaving;
         let client = &mut cx.shared.client;
@@ -298,7 +315,6 @@ impl Control {
         if let Some(answer) = client.call(client.key(), call, cx.broker) {
             self.on_own_answer(answer, cx);
         }
-        Ok(())
     }
 
     fn await_close(&mut self, input: &[u8], shared: &Shared) -> usize {
@@ -550,6 +566,7 @@ impl Protocol for Connection {
             sessions: Sessions::default(),
             late_login: None,
             responder: None,
+            close_deadline: None,
             name: Self::NAME,
             delivery_time: now,
         };
@@ -639,7 +656,7 @@ impl Protocol for Connection {
     }
 
     fn has_buffered_input(&self) -> bool {
-        self.shared.undecided.is_some()
+        self.shared.undecided.is_some() || self.shared.transactions.is_committing()
     }
 
     fn incomplete_input(&self) -> IncompleteInput {
@@ -668,7 +685,8 @@ impl Protocol for Connection {
                 let tokens = bus.as_ref().and_then(|bus| bus.tokens.next_expiry());
                 let shared = [core.next_deadline(client), consumers.next_deadline()];
                 let own = [login, tokens, self.control.sessions.next_deadline()];
-                shared.into_iter().chain(own).chain([transactions.next_deadline()]).flatten().min()
+                let ends = [transactions.next_deadline(), self.control.close_deadline];
+                shared.into_iter().chain(own).chain(ends).flatten().min()
             }
             // A backend has its own timeout.
             Phase::Handshake(handshake, until) => handshake.wants_input().then_some(*until),

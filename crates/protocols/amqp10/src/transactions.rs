@@ -299,6 +299,12 @@ impl Transactions {
         work.is_some_and(|work| work.schedule_ids.contains(&schedule_id))
     }
 
+    /// Returns whether the client has asked for a commit that is not complete.
+    pub(crate) fn is_committing(&self) -> bool {
+        !self.commits.is_empty()
+            || self.open.values().any(|it| matches!(it.end, Some(End::Commit(_))))
+    }
+
     /// Returns whether [`advance`] has work.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {

@@ -79,6 +79,11 @@ impl Transaction {
 }
 
 impl Channel {
+    /// Returns whether a tx.commit is not answered yet.
+    pub(crate) fn is_committing(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|it| !matches!(it.state, State::Open))
+    }
+
     pub(crate) fn tx_select<B: Broker>(
         &mut self,
         context: &mut Context<'_, B>,

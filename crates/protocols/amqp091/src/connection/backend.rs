@@ -15,7 +15,7 @@ pub(crate) enum BackendWait {
     /// connection.update-secret.
     Secret(TokenRenewal),
     /// connection.close, which must not overtake a publish that waits for its permission, nor,
-    /// until the given time, frames that are buffered behind a call.
+    /// until the given time, a commit or frames that are buffered behind a call.
     Close(connection::Close, Timestamp),
 }
 
@@ -49,7 +49,7 @@ impl Connection {
             }
             (Phase::Running, BackendWait::Close(method, until)) => {
                 let has_backend = self.shared.client.decisions().is_some();
-                let must_wait = self.shared.buffered_bytes > 0 && now < *until
+                let must_wait = self.has_buffered_input() && now < *until
                     || has_backend && self.channels.iter_mut().any(|channel| channel.is_waiting());
                 if !must_wait {
                     return self.close_by_client(method, now, broker, out);
@@ -60,7 +60,7 @@ impl Connection {
         self.backend_wait = Some(wait);
     }
 
-    /// Returns when connection.close stops waiting for buffered frames.
+    /// Returns when connection.close stops waiting for commits and buffered frames.
     pub(super) fn close_wait_deadline(&self) -> Option<Timestamp> {
         match self.backend_wait.as_deref() {
             Some(BackendWait::Close(_, until)) if *until > self.shared.now => Some(*until),

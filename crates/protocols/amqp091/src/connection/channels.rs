@@ -46,6 +46,10 @@ impl Channels {
         self.by_number.keys().copied().collect()
     }
 
+    pub(crate) fn is_any_committing(&self) -> bool {
+        self.slots.iter().any(|channel| channel.is_committing())
+    }
+
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Channel> {
         self.slots.iter_mut().map(Box::as_mut)
     }

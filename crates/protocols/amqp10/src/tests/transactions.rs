@@ -6,7 +6,7 @@ use leveret_amqp10::{
 };
 use leveret_frontend::ConnectionConfig;
 use leveret_frontend::contract::{Event, Protocol as _};
-use leveret_frontend::limits::TRANSACTION_BYTES_MAX;
+use leveret_frontend::limits::{BUFFERED_INPUT_WAIT_MS, TRANSACTION_BYTES_MAX};
 use leveret_frontend::testing::loopback_peer;
 
 use super::*;
@@ -77,6 +77,13 @@ impl World {
     pub(super) fn commit(&mut self, id: &[u8]) -> Vec<String> {
         self.discharge(id, false);
         self.responses()
+    }
+
+    /// Begins a commit that waits for another node until [`Self::release_events`].
+    pub(super) fn commit_remotely(&mut self, id: &[u8]) {
+        self.node.is_remote = true;
+        self.holds_events = true;
+        assert_eq!(self.commit(id), NONE);
     }
 
     pub(super) fn roll_back(&mut self, id: &[u8]) -> Vec<String> {
@@ -206,6 +213,23 @@ fn connection_that_ends_during_a_commit_settles_nothing() {
 }
 
 #[test]
+fn close_waits_a_while_for_a_commit() {
+    for (ms, n_moved) in [(BUFFERED_INPUT_WAIT_MS - 1, 1), (BUFFERED_INPUT_WAIT_MS, 0)] {
+        let mut world = relay(&[]);
+        let id = world.begin();
+        world.settle_in(&id, 0);
+        world.send_in(&id, TO_OUT, &text("a"));
+        world.commit_remotely(&id);
+        assert!(world.connection.has_buffered_input(), "a lost socket waits too");
+        world.put(leveret_amqp10::Close::default());
+        world.pass(ms);
+        world.release_events();
+        assert!(world.connection.is_closed());
+        assert_eq!((world.depth("q"), world.depth("out")), ((1 - n_moved, 0), (n_moved, 0)));
+    }
+}
+
+#[test]
 fn delivery_may_be_settled_while_its_commit_waits() {
     let mut world = relay(&[]);
     let id = world.begin();
@@ -299,9 +323,7 @@ fn queue_that_fills_after_the_check_takes_the_whole_transaction() {
     let mut world = relay(&[]);
     let id = world.begin();
     (0..2).for_each(|_| assert_eq!(world.send_in(&id, TO_OUT, &text("a")), [STAGED]));
-    world.node.is_remote = true;
-    world.holds_events = true;
-    assert_eq!(world.commit(&id), NONE);
+    world.commit_remotely(&id);
     world.transfer(transfer(TO_OUT, 1), &text("b"));
     assert_eq!(world.depth("out"), (1, 0));
     assert!(world.release_events().contains(&ACCEPTED.to_owned()));
