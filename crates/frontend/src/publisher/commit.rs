@@ -1,7 +1,8 @@
 //! [`Commit`]: the steps by which a transaction takes effect, on every protocol.
 //!
 //! 1. Check: [`StagedMessages::check_rights`], and then [`Commit::check`], which asks the leader of
-//!    every queue for room. A refusal has changed nothing.
+//!    every queue for room. After a wait, [`Commit::recheck_rights`] follows. A refusal has changed
+//!    nothing.
 //! 2. Publish. The queues now accept the messages even if others have taken the room since.
 //! 3. Settle, which the protocol does once every message is confirmed.
 //!
@@ -15,7 +16,9 @@ use leveret_model::exchange::rules::RuleCopy;
 use leveret_model::format::QueueFormat;
 use leveret_model::queue::lookup::{Demand, Found, LookupError, Schedule};
 use leveret_model::record::sections::Sections;
-use leveret_model::{ChannelKey, NewRecord, QueueId, Record, Timestamp, Topology, session};
+use leveret_model::{
+    BrokerError, ChannelKey, NewRecord, QueueId, Record, Timestamp, Topology, session,
+};
 use smallvec::SmallVec;
 
 use super::Publisher;
@@ -39,6 +42,7 @@ pub struct Commit {
     demands: Vec<(QueueId, Demand)>,
     n_asked: usize,
     n_answered: usize,
+    has_waited: bool,
     refusal: Option<PublishOutcome>,
     /// Whether the messages are published, and nothing can refuse them.
     is_certain: bool,
@@ -100,7 +104,16 @@ impl Commit {
             }
         }
         let demands = Vec::from_iter(demands);
-        Self { key, messages, demands, n_asked: 0, n_answered: 0, refusal, is_certain: false }
+        Self {
+            key,
+            messages,
+            demands,
+            n_asked: 0,
+            n_answered: 0,
+            has_waited: false,
+            refusal,
+            is_certain: false,
+        }
     }
 
     /// Continues the check, and returns whether every queue has room. Otherwise it waits for
@@ -116,6 +129,8 @@ impl Commit {
             self.n_asked += 1;
             if let Some(result) = broker.check_room(self.key, queue, demand) {
                 self.on_found(queue.0, &result, broker);
+            } else {
+                self.has_waited = true;
             }
         }
         self.refusal.clone().map_or(Ok(self.n_answered == self.demands.len()), Err)
@@ -137,6 +152,30 @@ impl Commit {
         };
         let queue = broker.topology().queue_by_id(QueueId(ticket)).map(|it| Arc::clone(&it.name));
         self.refusal.get_or_insert(PublishOutcome::Rejected { queue, reason });
+    }
+
+    /// Returns whether the check has had to wait for a queue.
+    #[must_use]
+    pub fn has_waited(&self) -> bool {
+        self.has_waited
+    }
+
+    /// Repeats [`StagedMessages::check_rights`] after a wait. The grants of an external backend
+    /// stand: they may have left the cache, and asking for them would be another wait.
+    ///
+    /// # Errors
+    /// The first refusal.
+    pub fn recheck_rights<B: Broker>(
+        &self,
+        client: &ClientState,
+        broker: &B,
+    ) -> Result<(), BrokerError> {
+        if client.decisions().is_none() {
+            return self.messages.check_rights(client, broker);
+        }
+        let topology = broker.topology();
+        let Some(vhost) = topology.vhost(&client.vhost) else { return Ok(()) };
+        self.messages.check_each(|exchange, keys| vhost.check_sends(exchange, keys))
     }
 
     /// Returns whether all queues of a message, or the exchange that is to route it, are deleted.

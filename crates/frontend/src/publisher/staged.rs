@@ -142,13 +142,22 @@ impl StagedMessages {
     ) -> Result<(), BrokerError> {
         let topology = broker.topology();
         let access = Access::new(client, &topology);
+        self.check_each(|exchange, keys| check_destination(access, exchange, keys))
+    }
+
+    /// Runs `check` on the exchange and keys of all messages that have an effect, and returns the
+    /// first error.
+    pub(super) fn check_each(
+        &self,
+        check: impl Fn(&str, &[&[u8]]) -> Result<(), BrokerError>,
+    ) -> Result<(), BrokerError> {
         let mut result = Ok(());
         let mut checked = None;
         for (record, _) in self.iter().filter(|(_, route)| route.has_effect()) {
             let destination = (record.exchange(), record.routing_keys());
             if checked.as_ref() != Some(&destination) {
                 let exchange = String::from_utf8_lossy(destination.0);
-                let own = check_destination(access, &exchange, &destination.1);
+                let own = check(&exchange, &destination.1);
                 result = result.and(own);
                 checked = Some(destination);
             }

@@ -93,3 +93,19 @@ fn revoked_permission_ends_a_cached_route_after_a_minute() {
     session.world.pass(1);
     assert!(session.send(1, "publish key=q body=refused").contains("channel.close code=403"));
 }
+
+#[test]
+fn commit_succeeds_if_its_grant_leaves_the_cache_during_its_wait() {
+    let mut session = Session::start();
+    session.send(0, "connection.open vhost=/");
+    for line in ["channel.open", "queue.declare queue=q", "tx.select", "publish key=q body=1"] {
+        session.send(1, line);
+    }
+    session.world.node.is_remote = true;
+    session.world.holds_events = true;
+    assert_eq!(session.send(1, "tx.commit"), "");
+    session.world.pass(60_000);
+    session.world.holds_events = false;
+    session.world.settle();
+    assert_eq!(session.received(), "1: tx.commit-ok");
+}

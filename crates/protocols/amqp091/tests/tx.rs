@@ -261,3 +261,16 @@ fn close_abandons_a_commit_after_five_seconds() {
         "
     ));
 }
+
+#[test]
+fn commit_needs_the_write_permission_after_its_wait() {
+    check(&format!(
+        "{WAITING_COMMIT}
+        permit guest '.*' '' '.*'
+        node responds
+        S1: channel.close code=403 text='ACCESS_REFUSED - write access to exchange 'amq.default' in vhost '/' refused for user 'guest'' class=90 method=20
+        holds
+        # q: 0 ready, 0 unacked
+        "
+    ));
+}

@@ -24,7 +24,7 @@ use leveret_codec::ReplyCode;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ClientState, ErrorReply, Output, Unstored};
 use leveret_model::queue::lookup::{Found, LookupError};
-use leveret_model::{ChannelKey, Confirm, Settlement, Timestamp};
+use leveret_model::{BrokerError, ChannelKey, Confirm, Settlement, Timestamp};
 
 use self::commit::Commit;
 use crate::dialect::service_bus::condition::ENTITY_DISABLED;
@@ -164,18 +164,26 @@ pub(crate) fn check_rights<B: Broker>(id: TransactionId, cx: &Context<'_, B>) ->
     else {
         return Ok(());
     };
-    if let Some(bus) = &cx.shared.bus {
-        let mut addresses = work.addresses.iter();
-        addresses.try_for_each(|address| bus.tokens.check_link(address, Role::Sender, cx.now))?;
-    }
+    check_tokens(work, cx)?;
     let Some(messages) = &work.messages else { return Ok(()) };
-    let Err(error) = messages.check_rights(&cx.shared.client, &*cx.broker) else { return Ok(()) };
-    Err(match ErrorReply::from(error) {
-        reply if reply.code == ReplyCode::PRECONDITION_FAILED && cx.shared.bus.is_some() => {
-            Fault::link(ENTITY_DISABLED, reply.text)
-        }
-        reply => reply.into(),
-    })
+    messages.check_rights(&cx.shared.client, &*cx.broker).map_err(|error| access_fault(error, cx))
+}
+
+fn check_tokens<B>(work: &Work, cx: &Context<'_, B>) -> Handled {
+    let Some(bus) = &cx.shared.bus else { return Ok(()) };
+    for address in &work.addresses {
+        bus.tokens.check_link(address, Role::Sender, cx.now)?;
+    }
+    Ok(())
+}
+
+/// Returns the error for a destination that is forbidden or disabled.
+fn access_fault<B>(error: BrokerError, cx: &Context<'_, B>) -> Box<Fault> {
+    let reply = ErrorReply::from(error);
+    if reply.code == ReplyCode::PRECONDITION_FAILED && cx.shared.bus.is_some() {
+        return Fault::link(ENTITY_DISABLED, reply.text);
+    }
+    reply.into()
 }
 
 /// Answers a message that was just staged. A pre-settled one that has failed fails the commit.

@@ -542,6 +542,9 @@ impl StompSession {
         cx: &mut Context<'_, B>,
     ) -> Outcome {
         if commit.check(cx.broker).map_err(|_| Fault::rejected())? {
+            if commit.has_waited() {
+                commit.recheck_rights(cx.client, &*cx.broker)?;
+            }
             let n = commit.publish_with(&mut self.publisher, cx.client, cx.broker, cx.now);
             self.responses.note_publishes(n);
             self.is_commit_refused = false;

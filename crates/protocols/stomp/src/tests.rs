@@ -332,6 +332,24 @@ fn commit_without_the_write_permission_fails_no_delivery() {
 }
 
 #[test]
+fn commit_needs_the_write_permission_after_its_wait() {
+    let mut world = World::connected();
+    world.declare("out", &[]);
+    world.node.is_remote = true;
+    world.holds_events = true;
+    world.ask(&[
+        "BEGIN transaction:t",
+        "SEND transaction:t destination:out",
+        "COMMIT transaction:t",
+    ]);
+    assert!(world.connection.has_buffered_input(), "a lost socket waits for the commit");
+    world.node.permit(".*", "", ".*");
+    world.holds_events = false;
+    assert_eq!(summary(&world.ask(&[])), ["ERROR access_refused"]);
+    assert_eq!(world.counts("out"), Some((0, 0)));
+}
+
+#[test]
 fn commit_with_an_unknown_ack_has_no_effect() {
     let mut world = World::connected();
     let message =

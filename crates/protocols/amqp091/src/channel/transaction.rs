@@ -179,10 +179,13 @@ impl Channel {
         &mut self,
         mut state: State,
         context: &mut Context<'_, B>,
-    ) -> Result<State, ChannelError> {
+    ) -> Result<State, Fault> {
         if let State::Checking(commit) = &mut state
             && commit.check(context.broker).map_err(|_| ChannelError::PartialTx)?
         {
+            if commit.has_waited() {
+                commit.recheck_rights(&context.shared.client, &*context.broker)?;
+            }
             state = State::Storing(self.publish_commit(commit, context)?);
         }
         match state {

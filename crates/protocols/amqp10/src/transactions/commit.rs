@@ -8,7 +8,9 @@ use leveret_frontend::{ChannelStats, ClientState, PublishOutcome, Publisher, Uns
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::{ChannelKey, Confirm};
 
-use super::{Discharge, Enlistment, RequestRun, TransactionId, Work, deliveries};
+use super::{
+    Discharge, Enlistment, RequestRun, TransactionId, Work, access_fault, check_tokens, deliveries,
+};
 use crate::dialect::Dialect;
 use crate::fault::{Fault, Handled};
 use crate::sessions::Sessions;
@@ -111,6 +113,10 @@ impl Commit {
 
     fn publish<B: Broker>(&mut self, cx: &mut Context<'_, B>) -> Handled {
         let Some(mut messages) = self.messages.take() else { return Ok(()) };
+        // Since its discharge, the commit may have waited for room or for its requests.
+        check_tokens(&self.work, cx)?;
+        let checked = messages.recheck_rights(&cx.shared.client, &*cx.broker);
+        checked.map_err(|error| access_fault(error, cx))?;
         if messages.has_lost_destination(&cx.shared.client.vhost, &cx.broker.topology()) {
             return Err(fault_of(&PublishOutcome::Released, cx.shared.terms.dialect));
         }

@@ -123,3 +123,16 @@ fn commit_into_a_disabled_entity_fails() {
     assert_eq!(world.commit(&id), ["0..=0 rejected com.microsoft:entity-disabled"]);
     assert_eq!(counts(&world), (0, 0));
 }
+
+#[test]
+fn commit_fails_if_its_entity_is_disabled_during_its_wait() {
+    let mut world = with_token();
+    world.attach_coordinator();
+    world.attach(&sender(TO_QUEUE, Some("q")));
+    let id = world.begin();
+    world.send_in(&id, TO_QUEUE, &message(&Head::default(), b"a"));
+    world.commit_remotely(&id);
+    update(&mut world, &Description { status: Status::SendDisabled, ..Description::default() });
+    assert_eq!(world.release_events(), ["0..=0 rejected com.microsoft:entity-disabled"]);
+    assert_eq!(counts(&world), (0, 0));
+}

@@ -234,6 +234,21 @@ fn commit_needs_the_tokens_of_its_senders() {
 }
 
 #[test]
+fn commit_fails_if_a_token_expires_during_its_wait() {
+    let mut world = without_token();
+    put_token(&mut world, &token(&key("guest"), "q", 5), "q");
+    world.attach_coordinator();
+    world.attach(&sender(TO_QUEUE, Some("q")));
+    let id = world.begin();
+    world.send_in(&id, TO_QUEUE, &text("a"));
+    world.commit_remotely(&id);
+    world.pass(5000);
+    world.take_frames();
+    assert_eq!(world.release_events(), ["0..=0 rejected amqp:unauthorized-access"]);
+    assert_eq!(counts(&world), (0, 0));
+}
+
+#[test]
 fn state_of_a_session_waits_for_the_commit() {
     let mut world = with_token();
     let description = Description { requires_session: true, ..Description::default() };
