@@ -76,7 +76,7 @@ impl Commit {
     /// its checks are addressed to `key`.
     pub fn begin<B: Broker>(
         key: ChannelKey,
-        messages: StagedMessages,
+        mut messages: StagedMessages,
         client: &mut ClientState,
         broker: &mut B,
         now: Timestamp,
@@ -84,6 +84,7 @@ impl Commit {
         assert_eq!(messages.failure(), None, "a failed transaction is not committed");
         // Earlier acks may free room in a length-limited queue.
         client.flush_settles(broker);
+        messages.skip_disabled_queues(&broker.topology());
         let mut demands = BTreeMap::<QueueId, Demand>::new();
         let mut refusal = None;
         let preview = Screening { is_preview: true, ..Screening::default() };
@@ -199,7 +200,8 @@ impl Commit {
         now: Timestamp,
     ) {
         assert!(self.refusal.is_none() && self.n_answered == self.demands.len(), "it is unchecked");
-        let messages = std::mem::take(&mut self.messages);
+        let mut messages = std::mem::take(&mut self.messages);
+        messages.skip_disabled_queues(&broker.topology());
         let is_admitted = broker.queue_format() >= QueueFormat::V4;
         // A duplicate shares the fate of its original, which may be refused.
         self.is_certain = is_admitted && messages.iter().all(|(_, route)| !route.is_deferred);

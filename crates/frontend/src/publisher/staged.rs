@@ -5,7 +5,7 @@
 //! must not change the exchange's state.
 
 use leveret_model::record::sections::Sections;
-use leveret_model::{Block, Body, BrokerError, NewRecord, Permission, QueueId, Record};
+use leveret_model::{Block, Body, BrokerError, NewRecord, Permission, QueueId, Record, Topology};
 use smallvec::SmallVec;
 
 use super::Staged;
@@ -167,8 +167,19 @@ impl StagedMessages {
 
     /// Returns each message with its route.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Record<'_>, &StagedRoute)> {
-        let records = |block| (0..Block::len(block)).map(move |at| block.record(at));
         self.blocks.iter().flat_map(records).zip(&self.routes)
+    }
+
+    /// Removes the queues that now refuse sends from the routes, as an exchange would. A queue that
+    /// a message names itself stays, and fails [`Self::check_rights`].
+    pub(super) fn skip_disabled_queues(&mut self, topology: &Topology) {
+        let is_disabled =
+            |id| topology.queue_by_id(id).is_some_and(|queue| queue.status().refuses_sends());
+        for (record, route) in self.blocks.iter().flat_map(records).zip(&mut self.routes) {
+            if !record.exchange().is_empty() {
+                route.targets.retain(|id| !is_disabled(*id));
+            }
+        }
     }
 }
 
@@ -176,6 +187,10 @@ impl StagedRoute {
     fn has_effect(&self) -> bool {
         !self.targets.is_empty() || self.is_deferred || self.reply.is_some()
     }
+}
+
+fn records(block: &Block) -> impl Iterator<Item = Record<'_>> {
+    (0..block.len()).map(move |at| block.record(at))
 }
 
 fn check_destination(

@@ -57,7 +57,11 @@ fn create(world: &mut World, plan: impl FnOnce(Planner<'_>) -> EntityPlan) {
     let user: Arc<str> = "guest".into();
     let plan = plan(Planner { vhost: world.node.topology().vhost("/").unwrap(), user: &user });
     for command in &plan.commands {
-        world.node.apply(command.basic().unwrap()).unwrap();
+        if let Some(basic) = command.basic() {
+            world.node.apply(basic).unwrap();
+        } else {
+            world.node.change_topology(command);
+        }
     }
 }
 

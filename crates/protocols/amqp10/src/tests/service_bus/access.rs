@@ -1,6 +1,6 @@
 //! The status of an entity, and the keys of its rules.
 
-use leveret_service_bus::{AuthorizationRule, Right, Status};
+use leveret_service_bus::{AuthorizationRule, Right, Status, subscription_queue};
 
 use super::*;
 use crate::limits::CLAIMS_RENEWAL_MS;
@@ -9,12 +9,13 @@ const SECRET: &str = "the secret of the rule";
 const DISABLED: [&str; 2] = ["refusal", "detach com.microsoft:entity-disabled"];
 
 fn update(world: &mut World, description: &Description) {
+    change(world, |it| it.update_queue("q", description).unwrap());
+}
+
+fn change(world: &mut World, plan: impl FnOnce(Planner<'_>) -> EntityPlan) {
     let user: Arc<str> = "guest".into();
-    let plan = {
-        let topology = world.node.topology();
-        Planner { vhost: topology.vhost("/").unwrap(), user: &user }.update_queue("q", description)
-    };
-    for command in &plan.unwrap().commands {
+    let plan = plan(Planner { vhost: world.node.topology().vhost("/").unwrap(), user: &user });
+    for command in &plan.commands {
         world.node.change_topology(command);
     }
 }
@@ -135,4 +136,25 @@ fn commit_fails_if_its_entity_is_disabled_during_its_wait() {
     update(&mut world, &Description { status: Status::SendDisabled, ..Description::default() });
     assert_eq!(world.release_events(), ["0..=0 rejected com.microsoft:entity-disabled"]);
     assert_eq!(counts(&world), (0, 0));
+}
+
+#[test]
+fn commit_skips_the_subscriptions_that_are_disabled_since_the_send() {
+    let active = Description::default();
+    let disabled = Description { status: Status::SendDisabled, ..Description::default() };
+    let names = ["before", "during", "never"];
+    let mut world = with_token();
+    create(&mut world, |it| it.create_topic("t", &active).unwrap());
+    for name in names {
+        create(&mut world, |it| it.create_subscription("t", name, &active, &[]).unwrap());
+    }
+    world.attach_coordinator();
+    world.attach(&sender(TO_QUEUE, Some("t")));
+    let id = world.begin();
+    world.send_in(&id, TO_QUEUE, &message(&Head::default(), b"a"));
+    change(&mut world, |it| it.update_subscription("t", "before", &disabled).unwrap());
+    world.commit_remotely(&id);
+    change(&mut world, |it| it.update_subscription("t", "during", &disabled).unwrap());
+    assert_eq!(world.release_events(), ["0..=0 accepted"]);
+    assert_eq!(names.map(|name| world.depth(&subscription_queue("t", name)).0), [0, 0, 1]);
 }
