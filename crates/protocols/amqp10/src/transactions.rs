@@ -307,6 +307,12 @@ impl Transactions {
         work.is_some_and(|work| work.schedule_ids.contains(&schedule_id))
     }
 
+    /// Returns the numbers of the scheduled messages that a commit has cancelled in an entity.
+    pub(crate) fn cancelled_by(&mut self, id: TransactionId, entity: &str) -> &mut BTreeSet<u64> {
+        let Some(commit) = self.commits.get_mut(&id) else { unreachable!("it runs a request") };
+        commit.work.cancelled.entry(entity.into()).or_default()
+    }
+
     /// Returns whether the client has asked for a commit that is not complete.
     pub(crate) fn is_committing(&self) -> bool {
         !self.commits.is_empty()

@@ -21,8 +21,6 @@ pub(super) enum CancelRun {
     Whole,
     /// A transaction checks the request.
     Search,
-    /// A commit runs the request after it has stored its messages, when failing is too late.
-    Removal,
 }
 
 #[derive(Debug)]
@@ -87,7 +85,7 @@ impl Cancellation {
             .map(move |(queue, numbers)| (queue, Lookup::CancelBefore { numbers, due })))
     }
 
-    /// Returns the removals without a search, which needs feature level 4.
+    /// Returns the removals for a cluster below feature level 4, whose queues cannot search.
     pub(super) fn blind_removals(self) -> impl Iterator<Item = (QueueId, Lookup)> {
         self.into_queues().map(|(queue, numbers)| (queue, Lookup::Cancel(numbers)))
     }

@@ -110,10 +110,10 @@ impl<B: Broker> Operation<'_, '_, B> {
             "update-disposition" => self.settle(place, body),
             "peek-message" => self.peek(place, body),
             "schedule-message" => self.schedule(place, body, None),
-            "cancel-scheduled-message" => {
-                let run = request.enlistment.map_or(CancelRun::Whole, |_| CancelRun::Removal);
-                self.cancel_scheduled(place, sequence_numbers(body)?, run)
-            }
+            "cancel-scheduled-message" => match request.enlistment {
+                Some(enlistment) => self.apply_cancel(place, body, enlistment.transaction),
+                None => self.cancel_scheduled(place, sequence_numbers(body)?, CancelRun::Whole),
+            },
             "receive-by-sequence-number" => self.receive_deferred(place, body),
             "renew-session-lock" => self.renew_session(place, body),
             "get-session-state" => {
@@ -382,7 +382,7 @@ impl<B: Broker> Operation<'_, '_, B> {
         run: CancelRun,
     ) -> Handled<Step> {
         let cancellation = self.cx.plan(|env| Cancellation::plan(place, numbers, run, env))?;
-        if run == CancelRun::Removal || self.cx.broker.queue_format() < QueueFormat::V4 {
+        if self.cx.broker.queue_format() < QueueFormat::V4 {
             return self
                 .look_up(cancellation.blind_removals().map(Some), Then::Reply(Reply::empty()));
         }

@@ -68,6 +68,22 @@ impl<B: Broker> Operation<'_, '_, B> {
         self.cancel_scheduled(place, numbers, CancelRun::Search)
     }
 
+    /// Runs a commit's cancellation, which fails if a message has fallen due since its check.
+    pub(super) fn apply_cancel(
+        &mut self,
+        place: &Place,
+        body: Map<'_>,
+        id: TransactionId,
+    ) -> Handled<Step> {
+        let mut numbers = sequence_numbers(body)?;
+        // A transaction may name a message twice, and the search would miss it the second time.
+        let cancelled = self.cx.shared.transactions.cancelled_by(id, &place.name);
+        numbers.retain(|number| !cancelled.contains(number));
+        let step = self.cancel_scheduled(place, numbers.clone(), CancelRun::Whole)?;
+        self.cx.shared.transactions.cancelled_by(id, &place.name).extend(numbers);
+        Ok(step)
+    }
+
     fn check_state(&mut self, place: &Place, body: Map<'_>) -> Handled<Step> {
         let state = session_state(body)?;
         let queue = self.readable(place)?;

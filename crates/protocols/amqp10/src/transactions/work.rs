@@ -31,6 +31,8 @@ pub(crate) struct Work {
     pub(super) addresses: BTreeSet<Box<str>>,
     /// The ids of its scheduled messages.
     pub(super) schedule_ids: BTreeSet<u64>,
+    /// The numbers among its `requests` that the commit has cancelled so far, by entity.
+    pub(super) cancelled: BTreeMap<Box<str>, BTreeSet<u64>>,
     failure: Option<Box<Fault>>,
     /// The transfers that have begun, and are neither staged nor aborted.
     n_unfinished: u64,

@@ -204,6 +204,49 @@ fn scheduling_and_cancelling_wait_for_the_commit() {
 }
 
 #[test]
+fn schedule_that_is_rolled_back_never_arrives() {
+    let (mut world, token) = relay();
+    complete(&mut world, &[token]);
+    let id = world.begin();
+    schedule_in(&mut world, &id);
+    assert_eq!(world.roll_back(&id), [ACCEPTED]);
+    world.pass(60_000);
+    assert_eq!(counts(&world), (0, 0));
+}
+
+#[test]
+fn commit_reports_a_cancelled_message_that_falls_due_before_its_confirms() {
+    let (mut world, token) = relay();
+    complete(&mut world, &[token]);
+    manage(&mut world, "schedule-message", &scheduling("m"));
+    let body = naming(&[first_number(&mut world)]);
+    let id = world.begin();
+    world.send_in(&id, TO_OUT, &text("a"));
+    assert_eq!(manage_in(&mut world, &id, "cancel-scheduled-message", &body), ["200"]);
+    world.holds_events = true;
+    world.commit(&id);
+    assert_eq!(world.depth("out"), (1, 0), "the check has passed");
+    world.pass(60_000);
+    assert_eq!(world.release_events(), ["0..=0 rejected com.microsoft:message-not-found"]);
+    assert_eq!(counts(&world), (1, 0));
+}
+
+#[test]
+fn transaction_may_cancel_a_message_twice() {
+    let (mut world, token) = relay();
+    complete(&mut world, &[token]);
+    manage(&mut world, "schedule-message", &scheduling("m"));
+    let body = naming(&[first_number(&mut world)]);
+    let id = world.begin();
+    for _ in 0..2 {
+        assert_eq!(manage_in(&mut world, &id, "cancel-scheduled-message", &body), ["200"]);
+    }
+    assert_eq!(world.commit(&id), [ACCEPTED]);
+    world.pass(60_000);
+    assert_eq!(counts(&world), (0, 0));
+}
+
+#[test]
 fn cancellation_in_a_transaction_needs_a_message_that_is_stored_or_its_own() {
     let (mut world, _) = relay();
     let id = world.begin();
