@@ -208,25 +208,36 @@ impl State {
             .collect()
     }
 
-    /// Sends a request that every running peer has to carry out.
+    /// Sends a request that every running peer has to carry out. Returns the response with the
+    /// highest status other than 404, so that no success hides a refusal.
     ///
     /// # Errors
     ///
-    /// 503 with the name of a running peer that did not respond.
+    /// 503 with the name of a running peer that did not respond, or has failed.
     pub(crate) async fn instruct_peers(
         &self,
         caller: &Caller,
         request: &RequestHead,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Option<Response>, ApiError> {
         let mut running = self.cluster.members();
         running.retain(MemberView::is_running);
+        let mut responses = Vec::new();
         for (name, response) in self.broadcast(caller, request).await {
             if response.is_none() && running.iter().any(|member| member.name == name) {
                 let text = format!("node {name} did not respond; repeat the request");
                 return Err(ApiError::unavailable(text));
             }
+            let Some(response) = response else { continue };
+            let status = response.status;
+            if status >= 500 {
+                let text = format!("node {name} failed with status {status}; repeat the request");
+                return Err(ApiError::unavailable(text));
+            }
+            if status != 404 {
+                responses.push(response);
+            }
         }
-        Ok(())
+        Ok(responses.into_iter().max_by_key(|response| response.status).map(relay))
     }
 
     async fn broadcast(

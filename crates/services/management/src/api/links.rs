@@ -153,21 +153,26 @@ async fn restart(
     is_wanted: impl Fn(&LinkId) -> bool,
 ) -> ApiResult {
     if let Some(link) = local_links(app).into_iter().find(|link| is_wanted(&link.id)) {
-        if link.id.kind == LinkKind::StaticShovel {
-            app.peer_responses(caller, head).await;
-        }
+        let of_peers = if link.id.kind == LinkKind::StaticShovel {
+            app.instruct_peers(caller, head).await
+        } else {
+            Ok(None)
+        };
         if let LinkState::Stopped(reason) = &link.state {
             return Err(stopped(reason));
         }
         if app.propose.links().is_some_and(|links| links.restart(&link.id)) {
-            return no_content();
+            return of_peers?.map_or_else(no_content, Ok);
         }
     }
+    let defined = if head.local_only { Vec::new() } else { (listing.defined)(app) };
+    let Some(id) = defined.into_iter().find(is_wanted) else {
+        // It may be a static shovel of several peers.
+        return app.instruct_peers(caller, head).await?.ok_or_else(ApiError::not_found);
+    };
     if let Some(response) = app.broadcast_find(caller, head).await {
         return Ok(response);
     }
-    let defined = if head.local_only { Vec::new() } else { (listing.defined)(app) };
-    let id = defined.into_iter().find(is_wanted).ok_or_else(ApiError::not_found)?;
     Err(match unreported::state(app, &id, unreported::obstacle(app).as_deref()) {
         LinkState::Stopped(reason) => stopped(&reason),
         _ => ApiError::unavailable(format!("{MOVING}; try again")),

@@ -248,7 +248,7 @@ async fn node_and_metrics_show_the_timing_of_each_link() {
 }
 
 /// Two running nodes, of which the other does not respond.
-struct SilentPeer;
+pub(super) struct SilentPeer;
 
 impl Cluster for SilentPeer {
     fn members(&self) -> Vec<MemberView> {
@@ -268,6 +268,34 @@ async fn request_for_all_nodes_fails_if_a_running_one_does_not_respond() {
         let reason = "node rabbit@unreachable did not respond; repeat the request";
         assert_eq!(reply.body["reason"], reason);
     }
+}
+
+/// Two running nodes, of which the other responds to everything with this status.
+pub(super) struct FailingPeer(pub(super) u16);
+
+impl Cluster for FailingPeer {
+    fn members(&self) -> Vec<MemberView> {
+        let connected = |member| MemberView { connected: true, ..member };
+        SilentPeer.members().into_iter().map(connected).collect()
+    }
+
+    fn ask<'a>(
+        &'a self,
+        _node: &'a str,
+        _question: PeerRequest,
+    ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
+        Box::pin(async move { Ok(PeerResponse { status: self.0, body: "{}".into() }) })
+    }
+}
+
+#[tokio::test]
+async fn request_for_all_nodes_fails_if_one_fails() {
+    let fake = Fake::new();
+    *fake.cluster.lock().unwrap() = Arc::new(FailingPeer(500));
+    let reply = fake.call("DELETE", "/api/reset", None).await;
+    assert_eq!(reply.status, 503);
+    let reason = "node rabbit@unreachable failed with status 500; repeat the request";
+    assert_eq!(reply.body["reason"], reason);
 }
 
 /// Five running nodes, in which each queue has four of its five replicas, none of them on the last.

@@ -1,6 +1,6 @@
 //! Tests of the status, the restart and the metrics of shovels and federation links.
 
-use super::cluster::{WithPeer, clustered};
+use super::cluster::{FailingPeer, SilentPeer, WithPeer, clustered};
 use super::{add_user, expect, permit};
 use crate::fake::Fake;
 use leveret_model::Timestamp;
@@ -367,6 +367,25 @@ async fn static_shovel_is_restarted_on_every_node_and_cannot_be_deleted() {
     expect(&fake, "DELETE", "/api/shovels/vhost/%2F/none", None, 204).await;
     define_shovel(&fake, "both", Value::Null).await;
     expect(&fake, "DELETE", "/api/shovels/vhost/%2F/both", None, 204).await;
+}
+
+#[tokio::test]
+async fn restart_of_a_static_shovel_fails_if_a_peer_does_not_carry_it_out() {
+    let clusters: [(Arc<dyn Cluster>, u16); 3] = [
+        (Arc::new(SilentPeer), 503),
+        (Arc::new(FailingPeer(500)), 503),
+        (Arc::new(FailingPeer(400)), 400),
+    ];
+    for (cluster, status) in clusters {
+        let fake = Fake::new();
+        *fake.cluster.lock().unwrap() = cluster;
+        place(&fake, [link(LinkKind::StaticShovel, "both", LinkState::Running)]);
+        for name in ["both", "there"] {
+            let path = format!("/api/shovels/vhost/%2F/{name}/restart");
+            assert_eq!(fake.call("DELETE", &path, None).await.status, status, "{name}");
+        }
+        assert_eq!(restarted(&fake), ["both"]);
+    }
 }
 
 #[tokio::test]
