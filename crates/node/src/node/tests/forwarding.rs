@@ -1,14 +1,15 @@
 //! Messages that are forwarded, or scheduled on a topic, under random faults.
 //!
 //! ```text
-//!  source ──▶ relay ──▶ topic ──▶ short, long
+//!  source ──▶ relay ──▶ topic ──▶ short, long, unread
 //!                         ▲
 //!                  schedule queue
 //! ```
 //!
 //! The relay is missing at first, and `short` is often full, while leaders move and nodes crash. A
 //! peek must find every confirmed message somewhere on its way. Each subscription must get it, not
-//! before its due time, and only once unless a fault has met it.
+//! before its due time, and only once. A fault can undo an ack, so `unread` keeps its messages to
+//! show that.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +42,7 @@ struct Run {
     relay: Option<QueueId>,
     schedule_queue: QueueId,
     subscriptions: [QueueId; 2],
+    unread: QueueId,
     /// It is on machine 0, which never crashes. A message's number is its confirm's tag.
     publisher: Client,
     /// From number 1 on.
@@ -60,6 +62,7 @@ fn forwarded_and_scheduled_messages_can_be_found_and_reach_every_subscription() 
             run.pass(ms);
         }
         run.drain();
+        run.check_single_arrival();
         n_confirmed += run.promised().len();
     }
     assert!(n_confirmed > 0);
@@ -85,6 +88,8 @@ impl Run {
         let long = declare(&mut world, 0, "long", &[]);
         world.commit_topology(0, bind("topic", "short"));
         world.commit_topology(0, bind("topic", "long"));
+        let unread = declare(&mut world, 1, "unread", &[]);
+        world.commit_topology(0, bind("topic", "unread"));
         let target = [("x-forward-exchange", "".into()), ("x-forward-routing-key", "relay".into())];
         let source = declare(&mut world, 1, "source", &target);
         let schedule_queue = world.node(0).unwrap().find_queue("/", "amq.scheduled.topic");
@@ -96,6 +101,7 @@ impl Run {
             relay: None,
             schedule_queue: schedule_queue.unwrap().id,
             subscriptions: [short, long],
+            unread,
             publisher,
             messages: Vec::new(),
             has_faults: !seed.is_multiple_of(4),
@@ -150,6 +156,14 @@ impl Run {
             }
             assert!(self.world.now < until, "C1: {missing:?} are lost\n{}", self.world.copies());
         }
+    }
+
+    fn check_single_arrival(&mut self) {
+        let mut arrived = BTreeSet::new();
+        for number in self.peek(self.unread) {
+            assert!(arrived.insert(number), "C2: {number} arrives twice");
+        }
+        assert!(self.promised().is_subset(&arrived), "C1: only {arrived:?} arrive");
     }
 
     fn is_empty(&mut self) -> bool {
@@ -220,12 +234,16 @@ impl Run {
         let queue = self.subscriptions[subscription];
         let Some(leader) = self.world.leader(queue) else { return false };
         let content = get_content(&mut self.world, leader, queue, Some(Settlement::Ack));
-        let Some((_, body, _)) = content else { return false };
+        let Some((_, body, is_redelivered)) = content else { return false };
         let number: usize = String::from_utf8(body).unwrap().parse().unwrap();
         let message = &mut self.messages[number - 1];
         message.n_deliveries[subscription] += 1;
         assert!(message.due <= self.world.now, "C3: {number} is cancelled, or is not due");
-        assert!(message.n_deliveries[subscription] == 1 || self.has_faults, "C2: {number} repeats");
+        let may_have_returned = self.has_faults && is_redelivered;
+        assert!(
+            message.n_deliveries[subscription] == 1 || may_have_returned,
+            "C2: {number} repeats"
+        );
         true
     }
 
@@ -233,7 +251,7 @@ impl Run {
     fn check_peeks(&mut self) {
         let mut arrived = self.promised();
         for queue in self.queues() {
-            let shown = self.peek(queue);
+            let shown = BTreeSet::from_iter(self.peek(queue));
             let Some(subscription) = self.subscriptions.iter().position(|id| *id == queue) else {
                 arrived.retain(|number| !shown.contains(number));
                 continue;
@@ -245,7 +263,7 @@ impl Run {
         }
     }
 
-    fn peek(&mut self, queue: QueueId) -> BTreeSet<usize> {
+    fn peek(&mut self, queue: QueueId) -> Vec<usize> {
         let found = self.look_up(queue, Lookup::Peek { from: 1, n: u32::MAX, session: None });
         let Found::Messages(messages) = found else { panic!("{found:?}") };
         let deliveries = Vec::from_iter(messages.iter().map(|message| message.delivery().unwrap()));

@@ -5,15 +5,21 @@ use std::sync::Arc;
 use leveret_engine::auth::User;
 use leveret_engine::drops::DropCause;
 use leveret_engine::record::send_id::SendId;
-use leveret_engine::view::{JobScope, Redrive};
-use leveret_engine::{QueueId, Value};
+use leveret_engine::view::{JobScope, Redrive, WorkbenchError};
+use leveret_engine::{Body, ConfirmOutcome, NewRecord, QueueId, Settlement, Value};
+use leveret_frontend::contract::Broker as _;
+use rand::Rng;
 
 use super::{publish, text, wait_for_leader, wait_in_sync};
 use crate::testing::amqp::table;
-use crate::testing::{World, drain};
-use crate::workbench::{Jobs, Selector};
+use crate::testing::{Client, World, drain, get, seeds};
+use crate::workbench::{Jobs, MessageCopy, Selector};
 
 const N: u32 = 3_000;
+
+/// The messages that jobs move under faults, and those of one batch.
+const N_REDRIVEN: u32 = 40;
+const BATCH_MESSAGES: u32 = 4;
 
 /// Declares the queue `main` on machine 0, whose messages expire into the queue `to`.
 fn expiring(world: &mut World, to: &str, is_mirrored: bool) -> QueueId {
@@ -67,21 +73,26 @@ fn held_dead_letter_has_a_cause() {
     }
 }
 
-/// Returns the ids of the first copies that a new job makes to move the messages of `main`.
-fn ids_of_job(world: &World) -> Vec<SendId> {
-    let node = Arc::clone(world.node(0).unwrap());
-    let request = Redrive {
+/// Returns a request to move the messages of `main` to a queue, or else to where they died.
+fn redrive(to: Option<&str>) -> Redrive {
+    Redrive {
         user: Arc::new(User::operator()),
         vhost: "/".into(),
         queue: "main".into(),
-        to: Some("other".into()),
+        to: to.map(Into::into),
         died_in: None,
         reason: None,
         before: None,
-        rate: None,
+        rate: Some(BATCH_MESSAGES),
         limit: None,
         dry_run: false,
-    };
+    }
+}
+
+/// Returns the ids of the first copies that a new job makes to move the messages of `main`.
+fn ids_of_job(world: &World) -> Vec<SendId> {
+    let node = Arc::clone(world.node(0).unwrap());
+    let request = redrive(Some("other"));
     let job = Jobs::new(Arc::clone(&node), 0).start(request, JobScope::default(), world.time());
     let batch = Selector::new(node, job.unwrap()).next_batch(world.store(0), || world.time());
     batch.unwrap().copies.iter().map(|copy| SendId::of(copy.sections.view()).unwrap()).collect()
@@ -98,9 +109,127 @@ fn job_after_a_restart_names_its_copies_as_the_earlier_one_did() {
     world.start(0);
     world.run_for(20_000);
     let after = ids_of_job(&world);
-    assert_eq!(before.len(), 3);
+    assert_eq!((before.len(), after.len()), (3, 3));
     for (old, new) in before.iter().zip(&after) {
         assert_eq!((old.sender, old.key), (new.sender, new.key));
         assert!(old.moved.unwrap().epoch < new.moved.unwrap().epoch);
+    }
+}
+
+#[test]
+fn redriven_and_moved_messages_arrive_once_whatever_interrupts_their_jobs() {
+    for seed in seeds(20) {
+        eprintln!("seed {seed}");
+        let mut world = World::new(3, seed);
+        let queues = with_dead_letters(&mut world);
+        let [source, target] = queues;
+        let to = if seed.is_multiple_of(2) { Some("other") } else { None };
+        for n_jobs in 0.. {
+            (0..3).for_each(|machine| world.start(machine));
+            world.run_for(20_000);
+            let leader = wait_for_leader(&mut world, source);
+            if n_messages(&world, leader, source) == 0 {
+                break;
+            }
+            let result = run_job(&mut world, leader, redrive(to), queues);
+            assert!(n_jobs < 100, "L1: the jobs make no progress: {result:?}");
+        }
+        let mut arrived = drain(&mut world, target);
+        arrived.sort_unstable();
+        assert_eq!(arrived, Vec::from_iter(0..N_REDRIVEN), "C1, C2");
+    }
+}
+
+/// Returns the queues `main` and `other`, of random types. The first has the second's dead letters.
+fn with_dead_letters(world: &mut World) -> [QueueId; 2] {
+    let queues = [("main", "none"), ("other", "main")].map(|(name, to)| {
+        let kind = if world.random.random() { "quorum" } else { "classic" };
+        let arguments = [
+            ("x-queue-type", Value::from(kind)),
+            ("x-dead-letter-exchange", "".into()),
+            ("x-dead-letter-routing-key", to.into()),
+        ];
+        let machine = world.random.random_range(0..3);
+        world.declare_as(machine, name, table(&arguments))
+    });
+    let leader = wait_for_leader(world, queues[1]);
+    publish(world, queues[1], 0..N_REDRIVEN);
+    for _ in 0..N_REDRIVEN {
+        world.run_until("a message", |it| {
+            get(it, leader, queues[1], Some(Settlement::Reject)).is_some()
+        });
+    }
+    queues
+}
+
+/// Runs a job in the steps of the server's worker, with faults while its copies are in flight.
+fn run_job(
+    world: &mut World,
+    on: usize,
+    request: Redrive,
+    queues: [QueueId; 2],
+) -> Result<(), WorkbenchError> {
+    let node = Arc::clone(world.node(on).unwrap());
+    let job = Jobs::new(Arc::clone(&node), 0).start(request, JobScope::default(), world.time())?;
+    let source = job.plan().source.id;
+    let mut selector = Selector::new(Arc::clone(&node), Arc::clone(&job));
+    loop {
+        let batch = selector.next_batch(world.store(on), || world.time())?;
+        let chosen = Vec::from_iter(batch.copies.iter().map(|copy| copy.id.cursor.seq));
+        let held = node.browser().hold((source, job.plan().era), &chosen, world.time())?;
+        assert_eq!(held, chosen);
+        let mut client = Client::new(&node, world.time());
+        publish_copies(&mut client, &batch.copies);
+        disturb(world, queues);
+        if world.node(on).is_none() {
+            return Err(WorkbenchError::NotLeader);
+        }
+        (0..3).for_each(|machine| world.start(machine));
+        world.run_until("the confirms", |_| {
+            client.look();
+            client.settled.len() == held.len()
+        });
+        let answers = client.settled.iter().filter(|(_, it)| *it == ConfirmOutcome::Accepted);
+        let accepted = Vec::from_iter(answers.map(|(tag, _)| held[*tag as usize - 1]));
+        let n_removed = node.browser().remove_held(source, &accepted, world.time());
+        node.browser().release_held(source, &held, world.time());
+        world.pump();
+        if batch.is_last || n_removed < held.len() as u64 {
+            return Ok(());
+        }
+    }
+}
+
+fn publish_copies(client: &mut Client, copies: &[MessageCopy]) {
+    let channel = client.channel;
+    client.broker(|broker| {
+        for (copy, tag) in copies.iter().zip(1..) {
+            let record = NewRecord {
+                address: &copy.address,
+                properties: &copy.properties,
+                persistent: true,
+                priority: 0,
+                expires_at: None,
+                body: Body::Inline(&copy.body),
+            };
+            broker.set_sections(copy.sections.view());
+            broker.publish(copy.target.id, &record, Some((channel, tag)));
+        }
+    });
+}
+
+/// Runs for a moment, and then may crash a machine, move a leader or reset a peer connection.
+fn disturb(world: &mut World, queues: [QueueId; 2]) {
+    let ms = world.random.random_range(0..20);
+    world.pump();
+    world.run_for(ms);
+    let machine = world.random.random_range(0..3);
+    let kept = world.random.random_range(0..2);
+    match world.random.random_range(0..8) {
+        0..2 => world.crash(machine, kept),
+        2 => world.move_leader(queues[0], machine),
+        3 => world.move_leader(queues[1], machine),
+        4 => world.flap(machine, (machine + 1) % 3),
+        _ => {}
     }
 }
