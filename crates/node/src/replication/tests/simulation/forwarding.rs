@@ -1,7 +1,7 @@
 //! The queues that forward messages to a topic.
 //!
-//! The ledger treats a forwarded message as a delayed one: it is routed after its confirm, and a
-//! fault or a leader change of the forwarding queue may repeat it.
+//! The ledger treats a forwarded message as a delayed one: it is routed after its confirm. Below
+//! feature level 4, a fault or a leader change of the forwarding queue may repeat it.
 
 use super::Run;
 use super::plan::{DEAD_LETTER_EXCHANGE, ExchangeKind, Plan};

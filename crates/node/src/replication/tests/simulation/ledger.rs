@@ -97,6 +97,8 @@ pub(super) struct Ledger {
     pub(super) reset_at: u64,
     /// The time of the last leader change of a queue that moves messages to another.
     mover_changed_at: u64,
+    /// The first message that was published with all nodes at feature level 4.
+    first_at_level_4: usize,
     messages: Vec<Message>,
     queues: Vec<QueueState>,
     drops: Drops,
@@ -137,6 +139,7 @@ impl Ledger {
             stalled_until: 0,
             reset_at: 0,
             mover_changed_at: 0,
+            first_at_level_4: if plan.operator.raises_level_at.is_some() { usize::MAX } else { 0 },
             messages: Vec::new(),
             queues: states.collect(),
             drops: Drops::default(),
@@ -182,6 +185,7 @@ impl Ledger {
             outcome: Outcome::Open,
             is_repeated: false,
             may_time_out: false,
+            may_time_out_after_check: false,
             may_be_recounted: false,
             fates,
         });
@@ -577,8 +581,8 @@ impl Ledger {
         self.drops.check_reports(self.causes())?;
         self.drops.check_exchanges(self.causes())?;
         self.drops.check_messages(self.causes(), &set_aside)?;
-        // After a timeout the outcome is unknown.
-        let has_failed = |it: &Message| it.outcome == Outcome::CommitFailed && !it.may_time_out;
+        let has_failed =
+            |it: &Message| it.outcome == Outcome::CommitFailed && !it.may_time_out_after_check;
         match self.messages.iter().position(|it| has_failed(it) && it.was_seen()) {
             Some(number) => Err(format!("H2: a failed commit has published {number}")),
             None => Ok(()),
@@ -694,12 +698,23 @@ impl Ledger {
     }
 
     /// A node may nack the open publishes to a queue that it could not use for a minute. `queue` is
-    /// `None` for the backing queue of an exchange.
-    pub(super) fn unavailable_for_long(&mut self, queue: Option<usize>) {
-        for message in self.messages.iter_mut().filter(|it| it.outcome == Outcome::Open) {
+    /// `None` for the backing queue of an exchange. From feature level 4 on, no commit of that node
+    /// has passed its check after `served_until`.
+    pub(super) fn unavailable_for_long(&mut self, queue: Option<usize>, served_until: u64) {
+        for (number, message) in self.messages.iter_mut().enumerate() {
             let is_to_exchange = matches!(message.sent.target, Target::Exchange(_));
-            message.may_time_out |= queue.map_or(is_to_exchange, |queue| message.may_reach(queue));
+            let may_reach = queue.map_or(is_to_exchange, |queue| message.may_reach(queue));
+            if message.outcome == Outcome::Open && may_reach {
+                message.may_time_out = true;
+                message.may_time_out_after_check |=
+                    message.sent_at <= served_until || number < self.first_at_level_4;
+            }
         }
+    }
+
+    /// All nodes know of feature level 4, so the lower levels excuse no later message.
+    pub(super) fn level_4_reached(&mut self) {
+        self.first_at_level_4 = self.first_at_level_4.min(self.messages.len());
     }
 
     /// A delayed message or dead letter is sent again after a fault, or after a leader change of a
@@ -712,10 +727,14 @@ impl Ledger {
     /// From feature level 4 on a target recognises the repeat, unless it has refused the message.
     fn interrupt_moves(&mut self, number: usize) {
         self.messages[number].may_be_recounted = true;
-        let has_ids = self.plan.operator.raises_level_at.is_none();
+        let has_ids = number >= self.first_at_level_4;
+        let is_confirmed = self.is_confirmed(number);
         for (fate, plan) in self.messages[number].fates.iter_mut().zip(&self.plan.queues) {
             fate.may_repeat |= fate.is_moved() && !has_ids;
-            fate.may_leave_twice |= !has_ids || plan.has(Feature::DeadLettersRefused);
+            let is_accepted =
+                if fate.is_moved() { fate.delivered_at.is_some() } else { is_confirmed };
+            fate.may_leave_twice |=
+                !has_ids || (plan.has(Feature::DeadLettersRefused) && !is_accepted);
         }
         self.pass_on_repeats(number);
     }
@@ -822,7 +841,7 @@ impl Ledger {
         }
         for fate in self.fates(queue) {
             fate.may_repeat |= fate.is_moved() && fate.delivered_at >= Some(synced_at);
-            fate.may_leave_twice |= fate.is_moved();
+            fate.may_leave_twice |= fate.is_moved() && !fate.was_seen_before(synced_at);
             if fate.arrival == Arrival::Delayed && fate.delivered_at >= Some(synced_at) {
                 fate.may_be_released_again = true;
                 fate.is_promised &= !fate.has_lost_route;

@@ -319,7 +319,7 @@ fn draw_one_node(draws: &mut Draws<'_>) -> bool {
     is_one_node
 }
 
-/// The run then starts at level 2, because earlier levels lack fixes on which the invariants rely.
+/// Draws the level before a rise. Those below 2 lack fixes on which the invariants rely.
 fn draw_low_level(draws: &mut Draws<'_>) -> FeatureLevel {
     if draws.flag("FromLevel3", 0.5) {
         return FeatureLevel::V3;

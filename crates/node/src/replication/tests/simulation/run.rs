@@ -71,6 +71,7 @@ impl Run {
             if self.scene.plan.operator.raises_level_at == Some(step) {
                 self.scene.world.raise_feature_level();
             }
+            Watch::note_level(&mut self.scene);
             if case.has_step(step) && self.scene.world.now < until {
                 trace!(self.scene, "step {step}");
                 self.scene.world.random = case.generator(step);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{Incarnation, NodeId, Position};
 use leveret_cluster::limits::Limits;
 use leveret_cluster::liveness::LEASE_MS;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::drops::{DropSite, Dropped};
 use leveret_engine::{BindingSpec, Destination, QueueId, Table};
 use leveret_frontend::memory::MemoryUse;
@@ -54,6 +55,8 @@ pub(super) struct Watch {
     synced_at: BTreeMap<usize, u64>,
     /// The last lease renewal at which each machine could use each queue.
     usable_at: BTreeMap<(usize, QueueId), u64>,
+    /// The last time at which each machine could reach each queue's leader, with its majority.
+    served_at: BTreeMap<(usize, QueueId), u64>,
     /// A machine with an undetected older disk, and the time by which its replicas must have caught
     /// up or left the ISR. They must not lead before that with entries missing.
     restored: Option<(usize, u64)>,
@@ -258,12 +261,28 @@ impl Watch {
                 Leads::There(leader) => peers.is_reachable(leader),
                 Leads::Nobody => false,
             };
+            let is_served = is_reachable && peers.has_majority(cell.id);
+            let served_at = self.served_at.entry((machine, cell.id)).or_insert(now);
+            if is_served {
+                *served_at = now;
+            }
             let usable_at = self.usable_at.entry((machine, cell.id)).or_insert(0);
-            if *usable_at == 0 || is_renewed && is_reachable && peers.has_majority(cell.id) {
+            if *usable_at == 0 || is_renewed && is_served {
                 *usable_at = now;
             } else if now - *usable_at >= REFUSED_AFTER_MS {
-                scene.ledger.unavailable_for_long(scene.index_of(cell.id));
+                // The outage has begun between two looks.
+                let served_until = *served_at + LEASE_MS;
+                scene.ledger.unavailable_for_long(scene.index_of(cell.id), served_until);
             }
+        }
+    }
+
+    /// Tells the ledger if all nodes know of feature level 4. One that is down starts with it.
+    pub(super) fn note_level(scene: &mut Scene) {
+        let nodes = (0..scene.world.len()).filter_map(|machine| scene.world.node(machine));
+        let lowest = nodes.map(|node| node.state().peers().feature_level()).min();
+        if lowest >= Some(FeatureLevel::V4) {
+            scene.ledger.level_4_reached();
         }
     }
 

@@ -24,6 +24,8 @@ pub(super) struct Message {
     pub(super) is_repeated: bool,
     /// Whether it was open while a queue that it may reach had been unavailable for a minute.
     pub(super) may_time_out: bool,
+    /// Whether its commit may have passed the check before that, so that the outcome is unknown.
+    pub(super) may_time_out_after_check: bool,
     /// Whether a fault may have interrupted a move of it, whose drop is then counted again.
     pub(super) may_be_recounted: bool,
     /// Its fate in each queue.
@@ -130,6 +132,11 @@ impl Fate {
     /// Returns whether the broker moves the message to the queue.
     pub(super) fn is_moved(&self) -> bool {
         matches!(self.arrival, Arrival::Delayed | Arrival::DeadLettered)
+    }
+
+    /// Returns whether a delivery or a dead letter shows that it had arrived before `time`.
+    pub(super) fn was_seen_before(&self, time: u64) -> bool {
+        [self.delivered_at, self.dead_as_new_at].into_iter().flatten().any(|at| at < time)
     }
 
     /// Returns whether a client may have taken the message out of the broker.

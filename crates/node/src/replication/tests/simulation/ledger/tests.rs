@@ -140,3 +140,55 @@ fn fault_fails_no_delivery_in_a_queue_that_nobody_reads() {
     ledger.read_requested(SOURCE);
     ledger.check_death((SOURCE, number), Death::DeliveryLimit);
 }
+
+#[test]
+fn outage_excuses_only_a_commit_that_may_have_preceded_it() {
+    for is_before in [true, false] {
+        let mut ledger = ledger_with(&[]);
+        let number = publish(&mut ledger);
+        let served_until = if is_before { ledger.now } else { ledger.now - 1 };
+        ledger.unavailable_for_long(Some(SOURCE), served_until);
+        ledger.answered(number, Outcome::CommitFailed);
+        consume(&mut ledger, number, Settled::Ack);
+        assert_eq!(ledger.check_nothing_is_lost(&[]).is_ok(), is_before);
+    }
+}
+
+#[test]
+#[should_panic(expected = "dead-letters 1 twice")]
+fn low_level_excuses_only_the_repeats_of_messages_before_the_rise() {
+    let mut ledger = Ledger::new(&Plan::of(&"1:QuorumQueue,LevelRise".parse().unwrap()));
+    let early = store(&mut ledger);
+    ledger.level_4_reached();
+    let late = store(&mut ledger);
+    ledger.moves_interrupted();
+    for number in [early, early, late, late] {
+        ledger.died((SOURCE, number), false);
+    }
+}
+
+#[test]
+#[should_panic(expected = "dead-letters 1 twice")]
+fn queue_that_dead_letters_refusals_may_not_repeat_an_accepted_message() {
+    let mut ledger = ledger_with(&[Feature::Refuses, Feature::DeadLettersRefused]);
+    let open = publish(&mut ledger);
+    let accepted = store(&mut ledger);
+    ledger.moves_interrupted();
+    for number in [open, open, accepted, accepted] {
+        ledger.died((SOURCE, number), false);
+    }
+}
+
+#[test]
+#[should_panic(expected = "dead-letters 1 twice")]
+fn crash_does_not_excuse_the_repeat_of_a_synced_move() {
+    let mut ledger = ledger_with(&[Feature::Chained]);
+    let unseen = store(&mut ledger);
+    let synced = store(&mut ledger);
+    ledger.died((TARGET, synced), false);
+    ledger.now += 1_000;
+    ledger.releases_lost(TARGET, ledger.now);
+    for number in [unseen, unseen, synced] {
+        ledger.died((TARGET, number), false);
+    }
+}
