@@ -224,14 +224,15 @@ impl<P: Protocol> ClientSession<P> {
     #[inline]
     pub fn note_idle(&mut self, is_drained: bool, now: Timestamp) {
         let n_interruptions = self.services.state.n_interruptions();
+        let presence = &self.handle.presence;
         if !self.is_served(now) {
             self.input_bytes = 0;
-            self.handle.presence.note_held(n_interruptions);
-        } else if is_drained && !self.connection.has_buffered_input() {
+            presence.note_held(n_interruptions);
+        } else if !is_drained {
+            presence.note_behind();
+        } else if !presence.is_behind() || !self.connection.has_buffered_input() {
             self.input_bytes = 0;
-            self.handle.presence.note_drained(n_interruptions, now);
-        } else {
-            self.handle.presence.note_behind();
+            presence.note_drained(n_interruptions, now);
         }
     }
 
