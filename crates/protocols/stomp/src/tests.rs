@@ -350,6 +350,23 @@ fn commit_needs_the_write_permission_after_its_wait() {
 }
 
 #[test]
+fn visibility_timeout_waits_for_the_end_of_a_transaction_that_settles() {
+    for (end, n_unacked) in [("COMMIT transaction:t", 0), ("ABORT transaction:t", 1)] {
+        let mut world = World::connected();
+        world.declare("q", &[("x-visibility-timeout", Value::Long(2000))]);
+        let message =
+            world.ask(&["SEND destination:q", "SUBSCRIBE id:s destination:q ack:client"]).remove(0);
+        let ack = format!("ACK transaction:t id:{}", header(&message, "ack").unwrap());
+        world.ask(&["BEGIN transaction:t", &ack]);
+        world.pass(3000);
+        assert!(world.ask(&[end]).is_empty());
+        world.pass(1000);
+        assert_eq!(world.ask(&[]).len() as u64, n_unacked, "redeliveries");
+        assert_eq!(world.counts("q"), Some((0, n_unacked)));
+    }
+}
+
+#[test]
 fn commit_with_an_unknown_ack_has_no_effect() {
     let mut world = World::connected();
     let message =
