@@ -461,8 +461,8 @@ impl Transport {
         self.peers.lock().get(&node).map_or(0, Peer::version)
     }
 
-    /// Extends a timeout that suits a local network by twice the time that the connection to the
-    /// most distant peer took, and by 5 s at most.
+    /// Extends a timeout that suits a local network by twice the time that a connection to the
+    /// most distant peer takes, and by 5 s at most.
     #[doc(hidden)]
     #[must_use]
     pub fn allowing_for_distance(&self, timeout: Duration) -> Duration {

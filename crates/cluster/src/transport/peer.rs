@@ -18,6 +18,9 @@ use super::{PeerFrameHandler, Transport, frames, path_check, span};
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::HandshakeRefusal::SetBack;
 
+/// The round trips of TCP, TLS and the handshake.
+const CONNECT_ROUND_TRIPS: u32 = 4;
+
 /// The first and the longest reconnect delay.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -113,8 +116,11 @@ impl Peer {
         self.reachability.version.load(Ordering::Relaxed)
     }
 
+    /// Returns how long a new connection takes. The link may have become slower since the last one.
     pub(super) fn connect_time(&self) -> Duration {
-        Duration::from_millis(self.reachability.connect_ms.load(Ordering::Relaxed))
+        let last = Duration::from_millis(self.reachability.connect_ms.load(Ordering::Relaxed));
+        let timing = self.outbox.as_ref().and_then(|outbox| outbox.timing());
+        timing.map_or(last, |timing| last.max(CONNECT_ROUND_TRIPS * timing.round_trip))
     }
 
     pub(super) fn outbox(&self) -> Option<Arc<Outbox>> {

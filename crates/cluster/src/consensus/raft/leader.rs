@@ -29,6 +29,9 @@ const WARN_INTERVAL: Duration = Duration::from_secs(5);
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// How long the target may take to respond. A slow link is one reason for a transfer.
+const TRANSFER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
+
 /// Why a batch is not known to be committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WriteError {
@@ -181,8 +184,10 @@ impl LeaderClient {
             shared.succession.set_successor(Some(NodeId(to)));
             while metrics.borrow_and_update().current_leader.is_none_or(|leader| leader == self.me)
             {
-                let limit = self.network.allowing_for_distance(TRANSFER_RETRY_INTERVAL);
-                let response = self.network.request(to, &RaftRequest::TimeoutNow, limit).await;
+                let response = self
+                    .network
+                    .request(to, &RaftRequest::TimeoutNow, TRANSFER_RESPONSE_TIMEOUT)
+                    .await;
                 if response.is_err() {
                     return;
                 }

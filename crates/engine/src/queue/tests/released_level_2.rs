@@ -103,7 +103,7 @@ fn ops() -> Vec<QueueOp> {
         Action::DeleteOffset => [Action::DeleteOffset],
         Action::AddPublisher(_) => [Action::AddPublisher(PUBLISHER)],
         Action::DeletePublisher => [Action::DeletePublisher];
-        unreleased: Action::FencePublisher(_) => [Action::FencePublisher(crate::Timestamp(1))],
+        unreleased: Action::FencePublisher(_) => [Action::FencePublisher(Timestamp(1))],
     ];
     let track = |action| Op::Track(Box::new(TrackingChange { reference: "ré".into(), action }));
     samples![

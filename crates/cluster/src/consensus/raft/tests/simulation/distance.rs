@@ -45,13 +45,16 @@ fn leader_with_a_slow_disk_hands_over_only_to_a_faster_one() {
     let second = Duration::from_secs(1);
     for (n_slow, n_writes, leader) in [(2, 6, 2), (3, 6, 0), (1, 5, 0)] {
         let mut world = World::form(0, 3);
-        world.run_for(25_000);
+        world.run_for(2_000);
         let hosts = world.by_role();
-        for host in &hosts[..n_slow] {
-            let times = &world.process(*host).shared.write_times;
-            (0..n_writes).for_each(|n| times.lock().note(start + n * second, second));
+        for _ in 0..1_500 {
+            // The simulated disks take no time, and each of their writes would replace these.
+            for host in &hosts[..n_slow] {
+                let times = &world.process(*host).shared.write_times;
+                (0..n_writes).for_each(|n| times.lock().note(start + n * second, second));
+            }
+            world.step();
         }
-        world.run_for(10_000);
         assert_eq!(world.by_role()[0], hosts[leader], "{n_slow} disks, {n_writes} writes");
     }
 }
