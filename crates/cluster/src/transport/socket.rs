@@ -16,6 +16,10 @@ use super::stream::{self, Halves};
 /// The timeout for the TCP connection, after the DNS lookup.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The bytes that wait in the kernel besides those in flight. No frame passes another there.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
 /// Shared by the whole process, as the name servers are.
 static RESOLVER: LazyLock<Arc<Resolver>> = LazyLock::new(Arc::default);
 
@@ -75,6 +79,8 @@ impl Socket {
             Self::Tcp(socket) => {
                 // A failure only costs latency.
                 let _ = socket.set_nodelay(true);
+                #[cfg(target_os = "linux")]
+                let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
                 let wrapped = match (wrap, direction) {
                     (None, _) => return Ok(stream::split(socket)),
                     (Some(wrap), Direction::To(address)) => wrap.connect(address, socket),

@@ -96,7 +96,7 @@ struct SendQueue {
     /// The bytes of the large publishes since the peer last granted memory.
     ungranted_bytes: usize,
     has_requested_memory: bool,
-    /// The senders that wait for the end of a hold, for that grant or for huge frames, oldest first.
+    /// The senders that wait for the end of a hold, that grant or huge frames, oldest first.
     held: Vec<Sender>,
     /// The senders in `held`. One that has caught up since can also be in `waiters`.
     held_senders: HashSet<Sender>,
@@ -115,7 +115,7 @@ impl SendQueue {
         self.is_over_budget(self.bytes)
     }
 
-    /// Returns whether a sender must wait until parked messages of clients have left. One huge frame
+    /// Returns whether a sender must wait for the parked messages of clients. One huge frame
     /// holds up only its own queue, and senders that would add another.
     fn awaits_parked(&self, queue: QueueId, may_be_huge: bool) -> bool {
         if may_be_huge || self.parked.has(Lane::Proxy(queue)) {

@@ -23,8 +23,8 @@ const RELEASE_MS: u64 = 5_000;
 /// seconds without a lease, so none of them is connected by then.
 pub(super) const FENCED_MS: u64 = 12_000;
 
-/// The same for a stream or the queue of a session. The node's lease is over by then, so its clients
-/// can neither receive nor settle. They resume when it returns, unless another has taken over.
+/// The same for a stream or the queue of a session. Without a lease the node's clients can neither
+/// receive nor settle. They resume when it returns, unless another has taken over.
 pub(super) const TAKEOVER_MS: u64 = 2_000;
 
 /// How long a live but unreachable node keeps its consumers. That node has cancelled them itself by
