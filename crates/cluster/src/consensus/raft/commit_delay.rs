@@ -21,9 +21,12 @@ const SLOW_MS: u64 = 150;
 /// How many times shorter the commit delay of a successor must be.
 const ADVANTAGE: u64 = 4;
 
-/// The number of comparisons in a row that must find a successor, and the pause before each. A
-/// transfer pauses deliveries, so a burst of load must not cause one.
-const N_COMPARISONS: u32 = 3;
+/// How long the comparisons must keep finding a successor, in milliseconds. A transfer pauses
+/// deliveries, so a burst of load must not cause one. But a leader that is too distant to grant
+/// leases has to go before its followers close their clients.
+const SLOW_FOR_MS: u64 = 2_500;
+
+/// The pause between two comparisons.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest round trip that is measured.
@@ -56,16 +59,16 @@ impl WriteTimes {
 
 /// Resigns whenever this node is a slow leader. Runs until it is dropped.
 pub(super) async fn watch(handler: RequestHandler) {
-    let mut n_found = 0;
+    let mut slow_since = None;
     loop {
         sleep(COMPARISON_INTERVAL).await;
+        let started = (handler.clock)();
         let Some(successor) = find_successor(&handler).await else {
-            n_found = 0;
+            slow_since = None;
             continue;
         };
-        n_found += 1;
-        if n_found == N_COMPARISONS {
-            n_found = 0;
+        if (handler.clock)().since(*slow_since.get_or_insert(started)) >= SLOW_FOR_MS {
+            slow_since = None;
             health::resign_as_slow(&handler, successor);
         }
     }
@@ -75,7 +78,8 @@ async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
     if !handler.is_leader() {
         return None;
     }
-    let own_ms = round_trip_ms(handler).await? + handler.shared.write_times.lock().lasting_ms();
+    let write_ms = handler.shared.write_times.lock().lasting_ms();
+    let own_ms = round_trip_ms(handler).await? + write_ms;
     if own_ms < SLOW_MS {
         return None;
     }
@@ -86,9 +90,12 @@ async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
         {
             continue;
         }
+        let asked_at = (handler.clock)();
         let response = handler.network.request(voter.0, &RaftRequest::CommitDelay, ROUND_TRIP_MAX);
         if let Ok(RaftResponse::CommitDelay(Some(ms))) = response.await
             && ms < own_ms / ADVANTAGE
+            // A pause of this process explains only one slow round trip.
+            && (handler.clock)().since(asked_at) + write_ms >= own_ms / 2
             && handler.is_leader()
         {
             return Some(voter);
