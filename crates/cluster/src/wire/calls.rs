@@ -7,7 +7,7 @@ use leveret_model::OpIndex;
 use leveret_model::queue::lookup::{Lookup, Progress};
 use leveret_model::session::SessionNotice;
 use leveret_model::{
-    Amendment, ChannelKey, ConnectionId, ConsumerId, ConsumerNotice, Flow, QueueId, Seq,
+    Amendment, ChannelKey, ConnectionId, ConsumerId, ConsumerNotice, Flow, QueueId, Seq, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -76,6 +76,18 @@ pub enum ProxyCall {
     RequestMemory,
     /// Reports that the sender's memory budget has room for further large publishes.
     GrantMemory,
+    /// The first attempt of a purge, from feature level 4 on. If it is late, the leader responds
+    /// with [`ProxyNotice::AskAgain`] instead, because its client may have left meanwhile.
+    Purge {
+        /// The request id, echoed in the response.
+        request: u64,
+        /// The queue.
+        queue: QueueId,
+        /// The queue's epoch as the sender knows it.
+        epoch: Epoch,
+        /// The sender's time.
+        sent_at: Timestamp,
+    },
 }
 
 /// The consumers of a node that get no deliveries of large messages, from fewest to most.
@@ -154,6 +166,13 @@ pub enum ProxyNotice {
         number: u64,
         /// `None` renews the lock.
         settlement: Option<SettledLock>,
+    },
+    /// Answers a late [`ProxyCall::Purge`].
+    AskAgain {
+        /// As in the call.
+        request: u64,
+        /// The queue.
+        queue: QueueId,
     },
 }
 

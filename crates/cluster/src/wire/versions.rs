@@ -99,6 +99,8 @@ impl PeerFrame {
                         ),
                     ..
                 }) => VERSION_7,
+                ProxyMessage::Call(ProxyCall::Purge { .. })
+                | ProxyMessage::Notice(ProxyNotice::AskAgain { .. }) => VERSION_7,
                 ProxyMessage::Call(
                     ProxyCall::HoldDeliveries { .. }
                     | ProxyCall::RequestMemory

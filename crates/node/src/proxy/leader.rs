@@ -41,6 +41,10 @@ use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::state::{NodeState, Peers, Removal, Turn, declare_counts, node_of_id, queue_of};
 
+/// The delay from which a purge is checked with its node again, in milliseconds. A wrong clock only
+/// costs that round trip.
+const LATE_PURGE_MS: u64 = 250;
+
 /// Serves the requests of origin nodes for the queues that this node leads.
 pub(crate) struct LeaderProxy {
     state: Arc<NodeState>,
@@ -205,6 +209,13 @@ impl LeaderProxy {
                 let (epoch, progress) = self.lookups.step_forwarded(queue, &lookup, awaits, turn);
                 let notice = ProxyNotice::Looked { id, epoch, progress };
                 self.peers.send_queues().send_about(from, Some(queue), notice.into());
+            }
+            ProxyCall::Purge { request, queue, epoch, sent_at } => {
+                if now.since(sent_at) >= LATE_PURGE_MS {
+                    self.peers.send_frame(from, ProxyNotice::AskAgain { request, queue });
+                } else {
+                    self.handle_request(from, epoch, ProxyRequest::Purge { request, queue }, now);
+                }
             }
             ProxyCall::HoldDeliveries { hold } => {
                 self.peers.send_queues().hold_deliveries(from, hold);

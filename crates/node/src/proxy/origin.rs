@@ -224,6 +224,9 @@ impl OriginProxy {
             ProxyNotice::Unstored { queue, producer, first, n } => {
                 self.confirms.receive_unstored(queue, producer, (first, n), turn);
             }
+            ProxyNotice::AskAgain { request, queue } => {
+                self.requests.send_open(queue, vec![request], turn);
+            }
             ProxyNotice::Looked { id, epoch, progress } => {
                 self.lookups.receive(id, epoch, progress, turn.now);
             }

@@ -56,7 +56,8 @@ fn open_frames_keep_their_released_bytes() {
         PeerFrame::ReadLag { .. } => [PeerFrame::ReadLag { lag_ms: 70_000 }],
         PeerFrame::Clients(_) => [PeerFrame::Clients(Box::new(client_report()))],
         PeerFrame::Padding(_) => [PeerFrame::Padding(vec![0; 3].into())],
-        PeerFrame::Fragment(_) => [PeerFrame::Fragment(Fragment::of(&Frame::LevelQuery.into(), 0, 1))],
+        PeerFrame::Fragment(_) =>
+            [PeerFrame::Fragment(Fragment::of(&Frame::LevelQuery.into(), 0, 1))],
     ];
     for release in [V0_3, V0_4] {
         check_frames(release, &all);
@@ -201,7 +202,9 @@ fn calls() -> Vec<ProxyCall> {
         C::Lookup { .. } => lookups().into_iter().map(look_up),
         C::HoldDeliveries { .. } => holds.into_iter().map(|hold| C::HoldDeliveries { hold }),
         C::RequestMemory => [C::RequestMemory],
-        C::GrantMemory => [C::GrantMemory],
+        C::GrantMemory => [C::GrantMemory];
+        unreleased:
+        C::Purge { .. } => [C::Purge { request: 1, queue: QUEUE, epoch: Epoch(4), sent_at: AT }],
     ]
 }
 
@@ -295,7 +298,8 @@ fn notices() -> Vec<ProxyNotice> {
         N::ReplyChecked { .. } => [N::ReplyChecked { channel, is_alive: true }],
         N::Looked { .. } => progress().into_iter().map(looked),
         N::Session { .. } => of_sessions.into_iter().map(to_claimant),
-        N::Lock { .. } => [None, Some(settled)].map(lock),
+        N::Lock { .. } => [None, Some(settled)].map(lock);
+        unreleased: N::AskAgain { .. } => [N::AskAgain { request: 1, queue }],
     ]
 }
 

@@ -10,7 +10,9 @@ mod table;
 use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::{ProxyRequest, ProxyResponse, SettleAction, SettledRange};
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
@@ -131,6 +133,9 @@ impl Requester {
                     let proxy = self.proxies.get(queue);
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
                     let mut state = proxy.as_ref().map(|proxy| proxy.state.lock());
+                    let is_timed = fence.is_some()
+                        && self.open_requests.is_unsent(number)
+                        && self.peers.is_cluster_at(FeatureLevel::V4);
                     if let Some((connection, message)) =
                         self.open_requests.prepare(number, node, &self.peers)
                     {
@@ -142,7 +147,16 @@ impl Requester {
                         if let Some(state) = state.as_mut().filter(|_| follows_publishes) {
                             self.publishes.flush_publishes((node, queue), state, connection);
                         }
-                        self.peers.send_frame(node, Frame::Ask(epoch, message));
+                        match message {
+                            ProxyRequest::Purge { request, .. } if is_timed => {
+                                let sent_at = turn.now;
+                                self.peers.send_frame(
+                                    node,
+                                    ProxyCall::Purge { request, queue, epoch, sent_at },
+                                );
+                            }
+                            _ => self.peers.send_frame(node, Frame::Ask(epoch, message)),
+                        }
                     }
                 }
                 Route::There(..) => {}

@@ -45,6 +45,24 @@ fn purge_runs_after_a_short_cut_only_if_its_client_still_waits() {
 }
 
 #[test]
+fn purge_on_a_stalled_link_runs_only_if_its_client_still_waits() {
+    for (gives_up, left) in [(true, vec![1, 2]), (false, vec![])] {
+        let (mut world, queue) = mirrored(1);
+        assert_eq!(publish(&mut world, queue, 1..3), [1, 2]);
+        world.stall(LATE, 0, 1_000);
+        let mut client = Client::new(world.node(LATE).unwrap(), world.time());
+        client.call(Call::Purge { queue });
+        world.pump();
+        if gives_up {
+            client.give_up();
+        }
+        world.run_for(3_000);
+        assert!(matches!(client.answer(), Answer::Purged(result) if result.is_err() == gives_up));
+        assert_eq!(drain(&mut world, queue), left);
+    }
+}
+
+#[test]
 fn removal_ends_with_the_fencing_of_its_node_even_if_no_close_arrives() {
     for is_purge in [true, false] {
         let (mut world, queue) = mirrored(1);

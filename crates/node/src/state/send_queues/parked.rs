@@ -209,13 +209,16 @@ pub(super) fn proxied_queue(frame: &PeerFrame) -> Option<QueueId> {
         },
         PeerFrame::Proxy(message) => match **message {
             ProxyMessage::Call(
-                ProxyCall::Amend { queue, .. } | ProxyCall::Lookup { queue, .. },
+                ProxyCall::Amend { queue, .. }
+                | ProxyCall::Lookup { queue, .. }
+                | ProxyCall::Purge { queue, .. },
             )
             | ProxyMessage::Notice(
                 ProxyNotice::Consumer { queue, .. }
                 | ProxyNotice::Unstored { queue, .. }
                 | ProxyNotice::Session { queue, .. }
-                | ProxyNotice::Lock { queue, .. },
+                | ProxyNotice::Lock { queue, .. }
+                | ProxyNotice::AskAgain { queue, .. },
             ) => Some(queue),
             ProxyMessage::Call(_) | ProxyMessage::Notice(_) => None,
         },

@@ -277,6 +277,10 @@ impl RequestTable {
         self.inner.lock().open.get(&number)?.request.kind.removal()
     }
 
+    pub(super) fn is_unsent(&self, number: u64) -> bool {
+        self.inner.lock().open.get(&number).is_some_and(|open| open.sent_to.is_none())
+    }
+
     pub(crate) fn is_get(&self, number: u64) -> bool {
         self.inner.lock().open.get(&number).is_some_and(|open| open.request.kind.is_get())
     }
