@@ -36,6 +36,12 @@ impl Liveness<'_> {
         self.node.state.lease().delivers_until()
     }
 
+    /// Returns how often this node has been fenced, or without a lease for long.
+    #[must_use]
+    pub fn n_interruptions(self) -> u64 {
+        self.node.state.n_interruptions()
+    }
+
     /// The second half of [`Node::set_lease`], which may visit every queue. It needs current
     /// metadata, so `now` is the time of the latest extension. One call serves several of them, and
     /// further ones may be made meanwhile.

@@ -11,7 +11,7 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use leveret_api::control::{UnderReplicated, UnderReplicatedQueue};
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::liveness::LEASE_MS;
+use leveret_cluster::liveness::{HEARTBEAT_MS, LEASE_MS};
 use leveret_cluster::metadata::{
     ClusterCommand, MetadataError, NodeInfo, NodeRole, NodeState, SyncMode,
 };
@@ -227,7 +227,14 @@ impl ClusterView {
         let found = self.node.with_metadata(|metadata| metadata.node_named(node).map(|(id, _)| id));
         let id = found.ok_or("not a member of the cluster")?;
         let transport = self.transport.as_ref().ok_or("this node is standalone")?;
+        let asked_at = self.clock.now();
         let stream = transport.open_stream(id).await.map_err(|error| error.to_string())?;
+        // A cut has just ended, and only the next lease tells whether this node was fenced.
+        let now = self.clock.now();
+        let was_cut = now.since(asked_at) >= HEARTBEAT_MS && now >= self.consensus.lease_until();
+        if was_cut && question.method == "DELETE" && !self.catch_up().await {
+            return Err("this node has no lease".to_owned());
+        }
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
         // The connection task ends when `sender` is dropped. Its errors surface in the request.

@@ -5,6 +5,7 @@
 use crate::monitor::resources;
 use crate::net::connection_task::Peer;
 use crate::net::listener::accept::{ConnectionSlots, unmapped};
+use crate::net::peekable::Peekable;
 use crate::net::proxy::Proxies;
 use crate::net::tls::Certificates;
 use crate::net::write_timeout::WriteTimeout;
@@ -105,7 +106,7 @@ async fn wait_for_closing(closing: &mut watch::Receiver<bool>) {
 }
 
 /// Serves one connection until the client is done or `closing` is set. A received request is
-/// completed even if the client disconnects.
+/// completed even if the client disconnects, unless [`super::late_deletes`] ends it.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     client: Client,
@@ -113,8 +114,11 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     mut closing: watch::Receiver<bool>,
 ) {
     let router = TowerToHyperService::new(router);
+    let stream = Peekable::new(stream);
+    let shared = stream.clone();
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(client);
+        request.extensions_mut().insert(shared.clone());
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let response = router.call(request);
         async move {

@@ -7,6 +7,7 @@ use super::{Server, StartError, amqp10};
 use crate::config::tls::TlsService;
 use crate::net::connection_task::Context;
 use crate::net::http;
+use crate::net::late_deletes;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::listener::{self, Bound, ListenError, accept, address};
 use crate::net::port_sharing::SecondaryProtocol;
@@ -128,7 +129,7 @@ impl Server {
             context: Arc::new(context),
             workers: Workers::for_runtime().map_err(StartError::Threads)?,
             state: state.clone(),
-            api: api_router(config, state, sign_on),
+            api: late_deletes::guard(api_router(config, state, sign_on), &self.node, &self.clock),
             metrics: metrics_router(config, state),
         };
         for listener in listeners {
