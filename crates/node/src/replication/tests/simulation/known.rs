@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use leveret_engine::drops::DropCause;
 
 use super::coverage::Milestone;
+use super::recovery::BUDGET_IS_UNACKED;
 use super::search::Report;
 
 pub(super) struct KnownFault {
@@ -51,6 +52,13 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         after: Some(Milestone::Drop(DropCause::QueueDeleted)),
         needs: &["SmallBudget"],
         case: "1798673462763:Bodies,OneNode,Paging,Redeclare,Retry,SmallBudget,SmallLimits,SmallWindow:77,78,79,83,84,85,86,88,89,90,93",
+    },
+    KnownFault {
+        fault: "A node with little memory reads no publisher while consumers hold its messages.",
+        symptoms: &[BUDGET_IS_UNACKED],
+        after: None,
+        needs: &["SmallBudget"],
+        case: "791",
     },
     KnownFault {
         fault: "The preview of a change does not count the messages that wait for a retry.",
