@@ -225,12 +225,14 @@ impl<P: Protocol> ClientSession<P> {
     pub fn note_idle(&mut self, is_drained: bool, now: Timestamp) {
         let n_interruptions = self.services.state.n_interruptions();
         let presence = &self.handle.presence;
+        let has_waited = presence.is_behind()
+            || presence.interruptions_before_input(n_interruptions) < n_interruptions;
         if !self.is_served(now) {
             self.input_bytes = 0;
             presence.note_held(n_interruptions);
         } else if !is_drained {
             presence.note_behind();
-        } else if !presence.is_behind() || !self.connection.has_buffered_input() {
+        } else if !has_waited || !self.connection.has_buffered_input() {
             self.input_bytes = 0;
             presence.note_drained(n_interruptions, now);
         }
@@ -246,15 +248,13 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     #[cold]
     pub fn note_client_left(&self, now: Timestamp) {
-        let state = &self.services.state;
-        // A close can wait behind a full socket until the node reads again.
-        if !self.is_served(now) || self.handle.presence.was_held(now) {
+        // A node that has been paused may not deliver before its next lease renewal, and a close
+        // can wait behind a full socket until the node reads again.
+        let is_late = !self.services.state.may_deliver(now) || self.handle.presence.was_held(now);
+        if is_late || !self.is_served(now) {
             return self.handle.presence.give_up();
         }
-        // A node that has been paused may not deliver before its next lease renewal.
-        let is_delayed = self.handle.unconfirmed.is_full()
-            || self.memory.is_waiting()
-            || !state.may_deliver(now);
+        let is_delayed = self.handle.unconfirmed.is_full() || self.memory.is_waiting();
         self.handle.presence.leave(is_delayed, now);
     }
 

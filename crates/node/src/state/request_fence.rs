@@ -39,9 +39,7 @@ impl RequestFence {
 
     /// Fails once an epoch has ended.
     pub(crate) fn check(&self, node: &NodeState, now: Timestamp) -> Result<(), BrokerError> {
-        let presence = &self.client.presence;
-        let is_removal = self.n_interruptions.is_some();
-        if presence.is_abandoned(now) || is_removal && presence.is_overtaken() {
+        if self.client.presence.is_abandoned(now) {
             // Only a half-closed socket still carries this answer.
             let text = "the client has closed its connection while the request was waiting";
             return Err(BrokerError::Validation(text.into()));
