@@ -30,7 +30,7 @@ pub(crate) fn log_removal(handle: &ConnectionHandle, command: &Command, outcome:
     {
         return;
     }
-    match command {
+    match command.inner() {
         Command::DeleteQueue { vhost, name, .. } => {
             log_by!(handle, "queue deleted by a client", vhost = &**vhost, queue = &**name);
         }
