@@ -62,7 +62,10 @@ fn dashboard_and_alerts_query_only_exported_series() {
     let Some((first, second)) = node(1).zip(node(2)) else { return };
     first.cluster_ok(&["init"]);
     second.cluster_ok(&["join", &first.address.to_string()]);
-    let shown = exported(&metrics(first.broker(), "/metrics"));
+    let shown = eventually("the first round trip of the link", TIMEOUT, || {
+        let shown = exported(&metrics(first.broker(), "/metrics"));
+        shown.contains("leveret_cluster_link_round_trip_seconds").then_some(shown)
+    });
     let missing: Vec<&String> = wanted.difference(&shown).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
