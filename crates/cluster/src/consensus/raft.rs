@@ -8,6 +8,7 @@ mod barrier;
 mod catch_up;
 mod commit_delay;
 mod departure;
+mod election;
 mod former;
 mod handler;
 mod health;
@@ -20,7 +21,6 @@ mod machine;
 mod membership;
 mod messages;
 mod network;
-mod pauses;
 mod probation;
 mod proposals;
 mod quorum;
@@ -590,7 +590,7 @@ fn standalone_config() -> openraft::Config {
 
 fn cluster_config() -> openraft::Config {
     openraft::Config {
-        // The node's probation enables elections.
+        // See the `election` module.
         enable_elect: false,
         heartbeat_interval: RAFT_HEARTBEAT_MS,
         election_timeout_min: ELECTION_TIMEOUT_MS.0,

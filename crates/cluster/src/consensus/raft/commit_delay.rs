@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
+use super::election::{self, VOTE_TIMEOUT};
 use super::handler::RequestHandler;
 use super::health;
 use super::messages::{LONG_LEASE_VERSION, RaftRequest, RaftResponse};
+use super::quorum::{VoterSets, has_majority};
 use crate::ids::NodeId;
 use crate::metadata::{Metadata, NodeState};
 
@@ -30,7 +33,7 @@ const SLOW_FOR_MS: u64 = 2_500;
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest round trip that is measured.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(4);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
 
 /// How long all writes must have been slow before the leader blames its disk.
 const SLOW_DISK_AFTER: Duration = Duration::from_secs(5);
@@ -67,14 +70,27 @@ pub(super) async fn watch(handler: RequestHandler) {
             slow_since = None;
             continue;
         };
-        if (handler.clock)().since(*slow_since.get_or_insert(started)) >= SLOW_FOR_MS {
-            slow_since = None;
-            health::resign_as_slow(&handler, successor);
+        if (handler.clock)().since(*slow_since.get_or_insert(started)) < SLOW_FOR_MS {
+            continue;
+        }
+        slow_since = None;
+        if successor.round_trip < VOTE_TIMEOUT {
+            health::resign_as_slow(&handler, successor.node);
+        } else {
+            // A transfer takes several round trips, and this node cannot win the election.
+            warn!("this node is too distant from the others; giving up Raft leadership");
+            election::step_down(&handler).await;
         }
     }
 }
 
-async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
+/// A voter that would commit much sooner than this leader.
+struct Successor {
+    node: NodeId,
+    round_trip: Duration,
+}
+
+async fn find_successor(handler: &RequestHandler) -> Option<Successor> {
     if !handler.is_leader() {
         return None;
     }
@@ -83,7 +99,7 @@ async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
     if own_ms < SLOW_MS {
         return None;
     }
-    for voter in other_voters(handler) {
+    for voter in voters(handler).ids().filter(|id| *id != handler.me).map(NodeId) {
         let is_up = |all: &Metadata| all.node(voter).is_some_and(|it| it.state == NodeState::Up);
         if handler.shared.with_metadata(is_up) != Some(true)
             || handler.network.version_of(voter) < LONG_LEASE_VERSION
@@ -92,13 +108,18 @@ async fn find_successor(handler: &RequestHandler) -> Option<NodeId> {
         }
         let asked_at = (handler.clock)();
         let response = handler.network.request(voter.0, &RaftRequest::CommitDelay, ROUND_TRIP_MAX);
-        if let Ok(RaftResponse::CommitDelay(Some(ms))) = response.await
+        let response = response.await;
+        let round_trip_ms = (handler.clock)().since(asked_at);
+        if let Ok(RaftResponse::CommitDelay(Some(ms))) = response
             && ms < own_ms / ADVANTAGE
             // A pause of this process explains only one slow round trip.
-            && (handler.clock)().since(asked_at) + write_ms >= own_ms / 2
+            && round_trip_ms + write_ms >= own_ms / 2
             && handler.is_leader()
         {
-            return Some(voter);
+            return Some(Successor {
+                node: voter,
+                round_trip: Duration::from_millis(round_trip_ms),
+            });
         }
     }
     None
@@ -112,22 +133,17 @@ pub(super) async fn measure(handler: &RequestHandler) -> Option<u64> {
 /// Measures the round trip to a majority of the voters.
 async fn round_trip_ms(handler: &RequestHandler) -> Option<u64> {
     let started = (handler.clock)();
+    let voters = voters(handler);
     let mut pings = JoinSet::new();
-    for voter in other_voters(handler) {
+    for voter in voters.ids().filter(|id| *id != handler.me) {
         let network = handler.network.clone();
-        let ping = RaftRequest::AwaitApplied(0);
-        pings.spawn(async move { network.request(voter.0, &ping, ROUND_TRIP_MAX).await.is_ok() });
+        pings.spawn(async move {
+            network.request(voter, &RaftRequest::PING, ROUND_TRIP_MAX).await.ok().map(|_| voter)
+        });
     }
-    let mut n_missing = pings.len().div_ceil(2);
-    while n_missing > 0 {
-        if pings.join_next().await?.ok()? {
-            n_missing -= 1;
-        }
-    }
-    Some((handler.clock)().since(started))
+    has_majority(&voters, handler.me, pings).await.then(|| (handler.clock)().since(started))
 }
 
-fn other_voters(handler: &RequestHandler) -> Vec<NodeId> {
-    let members = handler.raft.metrics().borrow().membership_config.membership().clone();
-    members.voter_ids().filter(|id| *id != handler.me).map(NodeId).collect()
+fn voters(handler: &RequestHandler) -> VoterSets {
+    VoterSets::of(handler.raft.metrics().borrow().membership_config.membership())
 }

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::commit_delay;
 use super::departure::raft_members;
+use super::election;
 use super::health;
 use super::messages::{
     self, JoinRequest, JoinResponse, RaftRequest, RaftResponse, append_request, snapshot_request,
@@ -23,7 +24,7 @@ use super::probation::MAJORITY_FOLLOWS;
 use super::proposals::Proposals;
 use super::quorum::confirm_leadership;
 use super::shared::Shared;
-use super::types::{Config, RaftDataError, stored_vote, vote};
+use super::types::{Config, RaftDataError, log_id, stored_vote, vote};
 use crate::consensus::LogCommand;
 use crate::consensus::encoding::{Batch, BatchId, StampedEntry};
 use crate::ids::{Incarnation, NodeId};
@@ -191,6 +192,12 @@ impl RequestHandler {
             RaftRequest::Vote { .. } if health::refuses_votes(self) => {
                 RaftResponse::Refused(MAJORITY_FOLLOWS.into())
             }
+            RaftRequest::PreVote { last }
+                if election::would_elect(self, last.map(log_id)).await =>
+            {
+                RaftResponse::Done
+            }
+            RaftRequest::PreVote { .. } => refused(&"this node would not vote for the caller"),
             RaftRequest::Health { incarnation, report } => {
                 health::receive_report(self, from, incarnation, report)
             }

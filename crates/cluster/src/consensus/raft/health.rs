@@ -100,8 +100,8 @@ pub(super) fn receive_report(
     RaftResponse::Partitions(controller.partitions().cloned())
 }
 
-/// Returns whether this node is a leader that a majority follows. openraft has no pre-vote, and its
-/// leader would vote for a node that can dial it but cannot be dialled.
+/// Returns whether this node is a leader that a majority follows. openraft's leader would vote for
+/// any node with its log, also for one that can dial it but cannot be dialled.
 pub(super) fn refuses_votes(handler: &RequestHandler) -> bool {
     let since_ack_ms = handler.raft.metrics().borrow().millis_since_quorum_ack;
     handler.is_leader() && since_ack_ms.is_some_and(|ms| ms < REFUSE_VOTES_MS)

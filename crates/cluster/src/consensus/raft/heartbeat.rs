@@ -19,7 +19,6 @@ use super::handler::RequestHandler;
 use super::health;
 use super::messages::{self, LONG_LEASE_VERSION, RaftRequest, RaftResponse};
 use super::network::Network;
-use super::pauses::{Pauses, Round};
 use super::succession::URGENT_INTERVAL_MS;
 use crate::consensus::encoding::{Batch, StampedEntry};
 use crate::ids::{Incarnation, NodeId};
@@ -55,7 +54,7 @@ impl HeartbeatTask {
         let mut interval = tokio::time::interval(Duration::from_millis(HEARTBEAT_MS));
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut was_leader, mut recorded_at) = (false, (this.handler.clock)());
-        let mut pauses = Pauses::new(recorded_at);
+        let mut ran_at = recorded_at;
         let mut last_durable = (this.durable)();
         loop {
             tokio::select! {
@@ -68,7 +67,7 @@ impl HeartbeatTask {
                     continue;
                 }
             }
-            this.allow_for_pause(&mut pauses);
+            ran_at = this.allow_for_pause(ran_at);
             this.sync_peers();
             tokio::spawn(Arc::clone(&this).send_heartbeat());
             tokio::spawn(health::send_report(Arc::clone(&this)));
@@ -86,7 +85,6 @@ impl HeartbeatTask {
             let durable = (this.durable)();
             let is_busy = std::mem::replace(&mut last_durable, durable) != durable;
             if this.has_lost_peer(now) {
-                this.campaign_if_overdue(now).await;
                 interval.reset_after(Duration::from_millis(URGENT_INTERVAL_MS));
             } else if is_busy || this.handler.shared.long_lease.lock().is_wanted(now) {
                 tokio::spawn(Arc::clone(&this).send_extra_heartbeat());
@@ -94,20 +92,15 @@ impl HeartbeatTask {
         }
     }
 
-    /// Keeps a pause of this node from counting against the others. Raft's timer is due after a
-    /// pause too, but it reaches Raft through a channel, and so after this call.
-    fn allow_for_pause(&self, pauses: &mut Pauses) {
-        let RequestHandler { raft, shared, proposals, controller, clock, .. } = &self.handler;
-        let now = clock();
-        let Round { paused_ms, may_campaign } =
-            pauses.observe(shared.succession.leader_heard_at(), now);
-        if paused_ms > 0 {
-            controller.lock().note_pause(paused_ms, now);
+    /// Keeps a pause of this node since the last round from counting against the others, whose
+    /// heartbeats wait to be read. Returns the time of this round.
+    fn allow_for_pause(&self, ran_at: Timestamp) -> Timestamp {
+        let now = (self.handler.clock)();
+        let late_ms = now.since(ran_at).saturating_sub(HEARTBEAT_MS);
+        if late_ms >= HEARTBEAT_MS {
+            self.handler.controller.lock().note_pause(late_ms, now);
         }
-        // A leadership transfer enables elections when it ends.
-        if let Some(may_campaign) = may_campaign.filter(|_| !proposals.is_transferring()) {
-            raft.runtime_config().elect(may_campaign);
-        }
+        now
     }
 
     /// Returns whether a failover is about to begin: the host of a live node refuses connections,
@@ -117,26 +110,6 @@ impl HeartbeatTask {
         let is_lost = |(id, node): (NodeId, &NodeInfo)| node.is_live() && transport.is_gone(id);
         self.lease.lock().is_valid(now)
             && self.handler.shared.with_metadata(|it| it.nodes().any(is_lost)) == Some(true)
-    }
-
-    /// Starts an election before the usual timeout if the leader's host refuses connections.
-    async fn campaign_if_overdue(&self, now: Timestamp) {
-        let RequestHandler { raft, shared, me, .. } = &self.handler;
-        let is_due = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow();
-            let is_gone = |id| self.network.0.as_ref().is_some_and(|it| it.is_gone(NodeId(id)));
-            metrics.current_leader.filter(|leader| is_gone(*leader)).is_some_and(|leader| {
-                let voters = metrics.membership_config.membership().voter_ids();
-                let rank = voters.filter(|id| *id != leader).position(|id| id == *me);
-                rank.is_some_and(|rank| shared.succession.is_overdue(NodeId(leader), rank, now))
-            })
-        };
-        // A node with a lease has caught up with a leader, so its probation is over. An error means
-        // that Raft has stopped, which is reported elsewhere.
-        if is_due {
-            _ = raft.trigger().elect().await;
-        }
     }
 
     /// Returns, for each node, the last committed index that it has acknowledged to this leader.

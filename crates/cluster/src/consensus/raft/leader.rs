@@ -166,13 +166,14 @@ impl LeaderClient {
             }
             return;
         }
-        if to == self.me {
+        // Leases lapse during a transfer, so none begins for a node that does not respond.
+        let ping = self.network.request(to, &RaftRequest::PING, TRANSFER_RESPONSE_TIMEOUT);
+        if to == self.me || ping.await.is_err() {
             return;
         }
         let suspend = |suspend: bool| {
             is_transferring.store(suspend, Ordering::Release);
             self.raft.runtime_config().heartbeat(!suspend);
-            self.raft.runtime_config().elect(!suspend);
         };
         suspend(true);
         let mut metrics = self.raft.metrics();

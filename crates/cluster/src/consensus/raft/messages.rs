@@ -23,6 +23,9 @@ use leveret_store::MetaSnapshot;
 /// The first protocol version in which a node can ask for a long lease.
 pub(super) const LONG_LEASE_VERSION: u16 = 7;
 
+/// The first protocol version with [`RaftRequest::PreVote`].
+pub(super) const PRE_VOTE_VERSION: u16 = 7;
+
 /// A request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RaftRequest {
@@ -53,6 +56,8 @@ pub(super) enum RaftRequest {
     LongHeartbeat { number: u64, incarnation: Incarnation, durable: u64 },
     /// Asks how long the receiver would take for a commit. It needs [`LONG_LEASE_VERSION`].
     CommitDelay,
+    /// Asks whether the receiver would vote for the sender, whose log ends at `last`.
+    PreVote { last: Option<StoredLogId> },
 }
 
 /// A node's request to join a cluster.
@@ -111,6 +116,9 @@ pub(super) enum RaftResponse {
 }
 
 impl RaftRequest {
+    /// A request that changes nothing, and that every release answers at once.
+    pub(super) const PING: Self = Self::AwaitApplied(0);
+
     pub(super) fn append(request: &AppendEntriesRequest<Config>) -> Result<Self, RaftDataError> {
         let bytes = |entry| Ok::<_, RaftDataError>(OpaqueBytes::from(entry_bytes(entry)?));
         Ok(Self::Append {

@@ -1,6 +1,7 @@
 //! Runs a starting member's [`Probation`]: asks the peers for their Raft state, and lets the node
 //! campaign and vote only as far as that allows.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::raft::VoteRequest;
@@ -12,7 +13,7 @@ use tracing::warn;
 use super::leader::LeaderClient;
 use super::messages::{RaftRequest, RaftResponse};
 use super::network::RequestError;
-use super::types::Vote;
+use super::types::{RaftLogId, Vote, stored_log_id};
 use crate::admission::probation::{Ballot, GRACE_MS, LogEnd, Probation, Report, Round};
 use crate::consensus::encoding::{StoredLogId, StoredVote};
 use crate::ids::NodeId;
@@ -38,23 +39,31 @@ const NO_OTHER_VOTER: &str = "a repair has emptied its metadata, and no other no
     `meta` here with a copy of its `meta`, and start both. If no node has the metadata, delete \
     `cluster.json` here to run standalone, which saves the messages in `set-aside`";
 
-/// This node's probation with its start time, while it lasts.
+/// The limits on this node's part in elections.
 #[derive(Default)]
-pub(super) struct VoteGate(Mutex<Option<(Probation, Instant)>>);
+pub(super) struct VoteGate {
+    /// The probation with its start time, while it lasts.
+    probation: Mutex<Option<(Probation, Instant)>>,
+    may_campaign: AtomicBool,
+}
 
 impl VoteGate {
     #[expect(clippy::disallowed_methods, reason = "Raft's timers use the local monotonic clock")]
     pub(super) fn begin(&self, transport: &Transport) {
         let probation =
             if transport.has_lost_log() { Probation::without_log() } else { Probation::default() };
-        *self.0.lock() = Some((probation, Instant::now()));
+        *self.probation.lock() = Some((probation, Instant::now()));
     }
 
     /// Ends the probation. Returns whether the data directory has proved to be an older copy.
-    pub(super) fn end(&self, leader: &LeaderClient) -> bool {
-        leader.raft.runtime_config().elect(true);
-        leader.network.0.iter().for_each(|transport| transport.note_log_restored());
-        self.0.lock().take().is_some_and(|(probation, _)| probation.is_rolled_back())
+    pub(super) fn end(&self, transport: &Transport) -> bool {
+        self.may_campaign.store(true, Ordering::Relaxed);
+        transport.note_log_restored();
+        self.probation.lock().take().is_some_and(|(probation, _)| probation.is_rolled_back())
+    }
+
+    pub(super) fn may_campaign(&self) -> bool {
+        self.may_campaign.load(Ordering::Relaxed)
     }
 
     pub(super) fn note_committed(&self, entry: StoredLogId) {
@@ -64,15 +73,18 @@ impl VoteGate {
     /// Returns the request to pass to Raft. A candidate that this node may not support gets the
     /// response to a [`question`], which grants nothing.
     pub(super) fn screen(&self, request: VoteRequest<u64>) -> VoteRequest<u64> {
-        if request.vote == Vote::default() {
-            return request;
-        }
-        let end = log_end(request.last_log_id.as_ref().map(super::types::stored_log_id));
+        let is_question = request.vote == Vote::default();
+        if is_question || self.admits_candidate(request.last_log_id) { request } else { question() }
+    }
+
+    /// Returns whether this node may support a candidate whose log ends at `last`.
+    pub(super) fn admits_candidate(&self, last: Option<RaftLogId>) -> bool {
+        let end = log_end(last.as_ref().map(stored_log_id));
         let may_support = self.with(|probation, now_ms| {
             probation.note_election(now_ms);
             probation.may_support(end, now_ms)
         });
-        if may_support == Some(false) { question() } else { request }
+        may_support != Some(false)
     }
 
     /// Waits briefly until this node may accept entries from `leader`, and returns whether it may.
@@ -117,13 +129,13 @@ impl VoteGate {
             if self.with(|probation, now_ms| probation.is_leaderless(now_ms)) == Some(true) {
                 return NO_OTHER_VOTER.to_owned();
             }
-            leader.raft.runtime_config().elect(may_campaign != Some(false));
+            self.may_campaign.store(may_campaign != Some(false), Ordering::Relaxed);
             sleep(ROUND_INTERVAL).await;
         }
     }
 
     fn with<R>(&self, work: impl FnOnce(&mut Probation, u64) -> R) -> Option<R> {
-        let mut state = self.0.lock();
+        let mut state = self.probation.lock();
         let (probation, since) = state.as_mut()?;
         Some(work(probation, since.elapsed().as_millis() as u64))
     }

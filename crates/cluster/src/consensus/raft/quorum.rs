@@ -7,13 +7,43 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{Raft, ServerState};
+use openraft::{BasicNode, Membership, Raft, ServerState};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::append::{AppendResult, keepalive};
 use super::types::Config;
 use crate::liveness::LEASE_MS;
+
+/// The Raft voters: one set, or two during a membership change.
+pub(super) struct VoterSets(Vec<BTreeSet<u64>>);
+
+impl VoterSets {
+    pub(super) fn of(membership: &Membership<u64, BasicNode>) -> Self {
+        Self(membership.get_joint_config().clone())
+    }
+
+    /// Returns each voter once, in the order of ids.
+    pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().flatten().copied().collect::<BTreeSet<_>>().into_iter()
+    }
+}
+
+/// Waits until `me` and the voters that `answers` yields are a majority of each set, or until no
+/// answer is left. The remaining requests go on.
+pub(super) async fn has_majority(
+    voters: &VoterSets,
+    me: u64,
+    mut answers: JoinSet<Option<u64>>,
+) -> bool {
+    let mut agreed = BTreeSet::from([me]);
+    while !voters.0.iter().all(|set| 2 * set.intersection(&agreed).count() > set.len()) {
+        let Some(answer) = answers.join_next().await else { return false };
+        agreed.extend(answer.ok().flatten());
+    }
+    answers.detach_all();
+    true
+}
 
 /// Returns a log index at or above the commit index, once a majority has accepted a request that
 /// `send` carried to it after this call began. Returns `None` if this node is not the leader, or if
@@ -24,32 +54,26 @@ pub(super) async fn confirm_leadership<F: Future<Output = AppendResult> + Send +
 ) -> Option<u64> {
     let confirmed = async {
         let leading = raft.with_raft_state(|state| {
-            let voters = state.membership_state.effective().membership().get_joint_config().clone();
+            let voters = VoterSets::of(state.membership_state.effective().membership());
             let is_leader = state.server_state == ServerState::Leader;
             is_leader.then(|| (*state.vote_ref(), state.committed, voters))
         });
-        let (vote, committed, voter_sets) = leading.await.ok()??;
+        let (vote, committed, voters) = leading.await.ok()??;
         let (me, last) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow();
             (metrics.id, metrics.last_log_index)
         };
         let mut responses = JoinSet::new();
-        let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
-        for voter in voters.into_iter().filter(|voter| *voter != me) {
+        for voter in voters.ids().filter(|voter| *voter != me) {
             let response = send(voter, keepalive(vote, committed));
-            responses.spawn(async move { (voter, response.await) });
+            responses.spawn(async move {
+                matches!(response.await, Ok(AppendEntriesResponse::Success)).then_some(voter)
+            });
         }
-        let mut accepted = BTreeSet::from([me]);
-        while !voter_sets.iter().all(|set| 2 * set.intersection(&accepted).count() > set.len()) {
-            if let (voter, Ok(AppendEntriesResponse::Success)) =
-                responses.join_next().await?.ok()?
-            {
-                accepted.insert(voter);
-            }
+        if !has_majority(&voters, me, responses).await {
+            return None;
         }
-        // The remaining requests are heartbeats for the slower voters.
-        responses.detach_all();
         // A new or restarted leader may not know yet how much of its log is committed.
         last.max(committed.map(|log| log.index))
     };

@@ -79,6 +79,7 @@ impl RaftThread {
         lookout.look(Incarnation::default(), Scope::All).await.map_err(OpenError::Cluster)?;
         self.shared.probation.begin(transport);
         transport.set_call_handler(Arc::new(handler.clone()));
+        tokio::spawn(election::run(handler.clone()));
         if sole_voter {
             probation::check_sole_voter(leader).await.map_err(OpenError::Cluster)?;
         }
@@ -140,7 +141,7 @@ impl RaftThread {
                 reason = self.shared.probation.run(leader) => return Err(OpenError::Cluster(reason)),
             }
         }
-        let (is_rolled_back, now) = (self.shared.probation.end(leader), (handler.clock)());
+        let (is_rolled_back, now) = (self.shared.probation.end(transport), (handler.clock)());
         self.shared.skip_used_starts();
         if sole_voter {
             self.add_founder(leader, member, now).await?;

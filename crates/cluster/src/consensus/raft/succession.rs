@@ -1,5 +1,5 @@
-//! Shortens the failover after the Raft leader has stopped: starts the election early if its host
-//! refuses connections, and tells the next controller for how long it has been silent.
+//! Shortens the failover after the Raft leader has stopped: tells the next controller for how long
+//! it has been silent.
 //!
 //! A new controller may fence a node at once. So no election may succeed within [`GONE_AFTER_MS`]
 //! of a lease renewal, except that of a node which knows that the leadership is being transferred.
@@ -15,7 +15,6 @@ use leveret_model::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::ELECTION_TIMEOUT_MS;
 use crate::ids::NodeId;
 use crate::liveness::{Controller, GONE_AFTER_MS, HEARTBEAT_MS, LEASE_OVER_MS};
 use crate::metadata::Metadata;
@@ -83,22 +82,8 @@ impl Succession {
         self.supported_at.lock().is_some_and(is_recent) && *self.successor.lock() != Some(candidate)
     }
 
-    /// Returns when this node last accepted a leader's request.
-    pub(super) fn leader_heard_at(&self) -> Option<Timestamp> {
-        self.heard.lock().leader.map(|(_, at)| at)
-    }
-
     pub(super) fn note_transfer(&self, now: Timestamp) {
         self.heard.lock().asked_to_campaign_at = Some(now);
-    }
-
-    /// Returns whether to campaign against a leader whose host refuses connections. `rank` is the
-    /// number of other followers with a lower id: the higher id wins within a term, so it can go
-    /// second if the lower one lacks entries.
-    pub(super) fn is_overdue(&self, leader: NodeId, rank: usize, now: Timestamp) -> bool {
-        // Voters refuse their vote until the longest election timeout has passed.
-        let wait_ms = ELECTION_TIMEOUT_MS.1 + rank as u64 * URGENT_INTERVAL_MS;
-        self.heard.lock().leader.is_some_and(|(last, at)| last == leader && now.since(at) > wait_ms)
     }
 
     pub(super) fn note_long_request(&self, node: NodeId, now: Timestamp) {

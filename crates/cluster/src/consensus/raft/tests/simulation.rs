@@ -1,8 +1,8 @@
 //! The Raft simulator: whole members, from the peer handshake to heartbeats and leases, under
 //! seeded faults in virtual time. Only the sockets, the store and the state machine are replaced.
 //!
-//! A seed fixes the fault plan. openraft draws its election timeouts and tokio its `select!` order
-//! from generators that cannot be seeded, so a failure prints the events of its run.
+//! A seed fixes the fault plan. tokio draws its `select!` order from a generator that cannot be
+//! seeded, so a failure prints the events of its run.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | `history` | the invariants |
 //! | `world` | the hosts, the network and the clients |
 //! | `episodes` | faults and operator procedures |
+//! | `distance` | tests of slow links and disks |
 //! | `firewalls` | tests of running nodes whose connections are refused |
 //! | `pauses` | tests of nodes that do not run for a while |
 

@@ -26,16 +26,18 @@ fn distant_nodes_deliver_without_a_pause() {
 
 #[test]
 fn distant_leader_hands_over_and_the_close_nodes_deliver_without_a_pause() {
-    for round_trip_ms in [200, 500, 1_000, 1_500] {
+    for round_trip_ms in [200, 500, 900, 1_500, 1_900, 3_000] {
         let mut world = World::form(0, 3);
         world.run_for(2_000);
         let hosts = world.by_role();
         world.network.delay(world.hosts[hosts[0]].address, round_trip_ms);
         // A node closes its clients after 12.5 s.
-        world.run_for(12_000);
-        assert!(hosts[1..].iter().all(|at| world.process(*at).has_lease()), "{round_trip_ms} ms");
-        world.run_for(13_000);
-        assert_ne!(world.by_role()[0], hosts[0], "{round_trip_ms} ms");
+        let has_handed_over = |world: &World| {
+            world.by_role()[0] != hosts[0]
+                && hosts[1..].iter().all(|at| world.process(*at).has_lease())
+        };
+        assert!(world.within(12_500, has_handed_over), "{round_trip_ms} ms");
+        world.run_for(8_000);
         let pauses = |world: &World| hosts[1..].iter().any(|at| !world.process(*at).may_deliver());
         assert!(!world.within(20_000, pauses), "{round_trip_ms} ms");
     }

@@ -37,6 +37,33 @@ fn follower_that_wakes_from_a_pause_starts_no_election() {
 }
 
 #[test]
+fn follower_that_returns_from_a_partition_pauses_no_delivery() {
+    let mut world = World::form(0, 3);
+    for cut_ms in [3_000, 20_000] {
+        world.run_for(2_000);
+        let (hosts, before) = (world.by_role(), terms(&world));
+        world.isolate(hosts[2]);
+        world.run_for(cut_ms);
+        world.network.heal();
+        let pauses = |world: &World| hosts[..2].iter().any(|at| !world.process(*at).may_deliver());
+        assert!(!world.within(10_000, pauses), "{cut_ms} ms");
+        assert_eq!(terms(&world), before);
+        world.recover();
+    }
+}
+
+#[test]
+fn transfer_to_a_paused_node_pauses_no_delivery() {
+    let mut world = World::form(0, 3);
+    world.run_for(2_000);
+    let hosts = world.by_role();
+    pause(&mut world, hosts[2], 60_000);
+    world.process(hosts[0]).proposals.transfer_leader(NodeId(world.hosts[hosts[2]].node));
+    let pauses = |world: &World| hosts[..2].iter().any(|at| !world.process(*at).may_deliver());
+    assert!(!world.within(10_000, pauses));
+}
+
+#[test]
 fn pause_of_all_nodes_fences_none() {
     let mut world = World::form(0, 3);
     let [leader, early, late] = world.by_role()[..] else { unreachable!() };
