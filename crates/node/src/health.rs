@@ -5,14 +5,16 @@ mod downtime;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::liveness::{HealthReport, Partitions};
 use leveret_cluster::metadata::NodeState as Liveness;
 use leveret_engine::Timestamp;
 use parking_lot::Mutex;
+use tracing::warn;
 
 use self::downtime::Downtime;
 use crate::state::{NodeState, Peers};
@@ -23,6 +25,12 @@ const DISK_STALLED_AFTER_MS: u64 = 6_000;
 /// How long beyond the node timeout a partition may last without a pause of either node, in
 /// milliseconds. Both nodes then report themselves as out of service.
 const UNRESOLVED_AFTER_MS: u64 = 4_000;
+
+/// The round trip from which a link can be the cause of late leases.
+const SLOW_ROUND_TRIP: Duration = Duration::from_secs(1);
+
+/// How long one pause of deliveries must last before a slow link is blamed, in milliseconds.
+const LONG_PAUSE_MS: u64 = 5_000;
 
 const LATE_LEASES: &str = "late lease renewals pause this node's deliveries most of the time";
 
@@ -38,6 +46,8 @@ pub struct Health {
     deliveries: Mutex<Downtime>,
     /// The outages of the connections with each member.
     links: Mutex<BTreeMap<NodeId, Downtime>>,
+    /// The peers whose links count as cut, because they are too slow for this node to deliver.
+    slow_links: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Health {
@@ -49,6 +59,28 @@ impl Health {
             partitioned: Mutex::default(),
             deliveries: Mutex::default(),
             links: Mutex::default(),
+            slow_links: Mutex::default(),
+        }
+    }
+
+    /// Takes the time that frames need to each peer and back. A node that cannot deliver reports its
+    /// slow links as cut until they are fast again, so that it is paused and its queues fail over.
+    #[doc(hidden)]
+    pub fn note_round_trips(
+        &self,
+        round_trip: impl Fn(NodeId) -> Option<Duration>,
+        now: Timestamp,
+    ) {
+        let is_paused = now.since(self.state.lease().delivers_until()) >= LONG_PAUSE_MS;
+        let cannot_deliver = is_paused || self.has_late_leases();
+        for peer in self.linked_peers() {
+            let Some(round_trip) = round_trip(peer) else { continue };
+            if round_trip < SLOW_ROUND_TRIP {
+                self.slow_links.lock().remove(&peer);
+            } else if cannot_deliver && self.slow_links.lock().insert(peer) {
+                let round_trip_ms = round_trip.as_millis() as u64;
+                warn!(%peer, round_trip_ms, "the link to a peer is too slow, and counts as cut");
+            }
         }
     }
 
@@ -64,8 +96,8 @@ impl Health {
         HealthReport { linked: self.observe_links(now), is_disk_stalled: self.is_disk_stalled(now) }
     }
 
-    /// Returns the linked peers, except those whose connections are reset so often that they are
-    /// down most of the time. Each outage alone would be too short to count as a partition.
+    /// Returns the linked peers, except the slow ones and those whose connections are down most of
+    /// the time. Each of their outages alone would be too short to count as a partition.
     fn observe_links(&self, now: Timestamp) -> Vec<NodeId> {
         let mut linked = self.linked_peers();
         let members: Vec<_> = self.peers.metadata().nodes().map(|(id, _)| id).collect();
@@ -75,6 +107,7 @@ impl Health {
             links.entry(id).or_default().observe(linked.contains(&id), now);
         }
         linked.retain(|id| !links.get(id).is_some_and(|link| link.is_unreliable()));
+        linked.retain(|id| !self.slow_links.lock().contains(id));
         linked
     }
 

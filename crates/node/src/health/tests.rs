@@ -206,3 +206,25 @@ fn a_leader_whose_disk_hangs_loses_its_queues() {
     assert_eq!(troubles(&world), []);
     assert!(world.metadata().is_live(world.id(0)));
 }
+
+#[test]
+fn node_too_distant_for_a_lease_is_paused_until_its_links_are_fast() {
+    let (mut world, _) = cluster(3, 1);
+    let mut quorum = Table::default();
+    quorum.insert("x-queue-type", "quorum");
+    let queue = world.declare_as(2, "distant", quorum);
+    world.run_for(2_000);
+    (0..2).for_each(|other| world.impair_link(2, other, Impairment::RoundTrip(3_000)));
+    world.run_for(30_000);
+    let mut publisher = Publisher::connect(&world, 0, queue);
+    publisher.publish(&mut world, [1]);
+    world.run_for(1_000);
+    assert_eq!(publisher.answers(), [(1, true)]);
+    assert_eq!(drain(&mut world, queue), [1]);
+    assert_eq!(Vec::from_iter(troubles(&world).iter().map(|(at, _)| *at)), [2]);
+    world.run_for(60_000);
+    assert_eq!(count(&world, 0, ClusterEvent::NodeDown), 1);
+    (0..2).for_each(|other| world.impair_link(2, other, Impairment::RoundTrip(0)));
+    world.run_for(30_000);
+    assert_eq!(troubles(&world), []);
+}

@@ -5,6 +5,7 @@
 
 use crate::clock::Clock;
 use leveret_cluster::RaftConsensus;
+use leveret_cluster::transport::Transport;
 use leveret_engine::Timestamp;
 use leveret_node::Node;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ impl LeaseRelay {
     pub(super) fn start(
         node: &Arc<Node>,
         consensus: &Arc<RaftConsensus>,
+        transport: Arc<Transport>,
         clock: &Arc<Clock>,
     ) -> Self {
         let (node, consensus, clock) = (Arc::clone(node), Arc::clone(consensus), Arc::clone(clock));
@@ -42,7 +44,7 @@ impl LeaseRelay {
         let runtime = Handle::current();
         let run = move || {
             let _entered = runtime.enter();
-            relay(&node, &consensus, &clock, &sender);
+            relay(&node, &consensus, &transport, &clock, &sender);
         };
         let thread = thread::Builder::new().name("leveret-lease".into()).spawn(run);
         let thread = thread.unwrap_or_else(|error| panic!("cannot start a thread: {error}"));
@@ -72,6 +74,7 @@ impl Drop for LeaseRelay {
 fn relay(
     node: &Node,
     consensus: &RaftConsensus,
+    transport: &Transport,
     clock: &Clock,
     renewed_at: &watch::Sender<Timestamp>,
 ) {
@@ -79,6 +82,7 @@ fn relay(
     let (mut last_until, mut late_renewals) = (Timestamp(0), LateRenewals::default());
     while !renewed_at.is_closed() {
         let (until, now) = (consensus.lease_until(), clock.now());
+        node.health().note_round_trips(|peer| Some(transport.link_timing(peer)?.round_trip), now);
         if let Some(partitions) = consensus.report_health(node.health().report(now)) {
             node.health().set_partitions(&partitions, now);
         }

@@ -5,7 +5,7 @@ use crate::clock::Clock;
 use crate::net::workers::run_blocking;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::ids::{Incarnation, NodeId};
-use leveret_cluster::transport::PeerFrameHandler;
+use leveret_cluster::transport::{PeerFrameHandler, Transport};
 use leveret_cluster::wire::PeerFrame;
 use leveret_node::Node;
 use std::sync::Arc;
@@ -21,8 +21,13 @@ const NO_MAJORITY_TEXT: &str = "this node cannot reach a majority of its cluster
 
 /// Runs the node's work after each lease renewal. Closes client connections during a long loss of
 /// the majority or a long pause. Runs until it is dropped.
-pub(crate) async fn watch_lease(node: Arc<Node>, consensus: Arc<RaftConsensus>, clock: Arc<Clock>) {
-    let mut relay = LeaseRelay::start(&node, &consensus, &clock);
+pub(crate) async fn watch_lease(
+    node: Arc<Node>,
+    consensus: Arc<RaftConsensus>,
+    transport: Arc<Transport>,
+    clock: Arc<Clock>,
+) {
+    let mut relay = LeaseRelay::start(&node, &consensus, transport, &clock);
     let mut last_valid_at = clock.now();
     loop {
         if let Some(renewed_at) = relay.next_renewal().await {

@@ -263,10 +263,10 @@ impl Server {
 
     /// Starts passing lease renewals to the node and watching the majority, in a cluster.
     fn start_lease_watch(&mut self) {
-        if self.node.membership().is_some() {
+        if let Some(transport) = self.transport.clone() {
             let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
             let consensus = Arc::clone(&self.raft.consensus);
-            self.background.spawn(cluster::watch_lease(node, consensus, clock));
+            self.background.spawn(cluster::watch_lease(node, consensus, transport, clock));
             self.background.spawn(Arc::clone(&self.majority).run());
             let time_file = cluster::TimeFile::new(self.data_dir.path());
             self.background.spawn(cluster::watch_skew(Arc::clone(&self.clock), time_file));

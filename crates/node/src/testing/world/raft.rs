@@ -1,6 +1,7 @@
 //! The events of the stand-in for Raft: proposals, commits, heartbeats and leases.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leveret_cluster::LogCommand;
 use leveret_cluster::liveness::{HEARTBEAT_MS, LEASE_MS};
@@ -91,6 +92,11 @@ impl World {
                 self.controller.heartbeat(machine.id, process.incarnation, durable, now);
                 if self.reports_health && self.metadata().feature_level() >= FeatureLevel::V1 {
                     let health = process.node.health();
+                    let round_trip = |peer| {
+                        let to = self.machines.iter().position(|it| it.id == peer)?;
+                        Some(Duration::from_millis(self.network.round_trip_ms(of, to)))
+                    };
+                    health.note_round_trips(round_trip, now);
                     self.controller.report(
                         machine.id,
                         process.incarnation,
