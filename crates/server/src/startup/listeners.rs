@@ -24,6 +24,7 @@ use leveret_auth::oauth2::sign_on;
 use leveret_config::Config;
 use leveret_engine::view::BoxFuture;
 use leveret_management::State;
+use leveret_management::service_bus::service_bus_router;
 use leveret_protocol::Connection;
 use std::sync::Arc;
 use std::time::Duration;
@@ -224,12 +225,11 @@ impl Server {
             let port = if has_tls { Port::Tls } else { Port::Plain(certificates) };
             let keys = service_bus::screened(keys, &self.node, &self.clock);
             secondaries.push(amqp10::service_bus_websocket(self.live.config.subscribe()));
-            secondaries.extend(service_bus::secondaries(
-                &keys,
-                state,
-                port,
-                &self.closing.subscribe(),
-            ));
+            let router = |scheme| {
+                let router = service_bus_router(state.clone(), keys.clone(), scheme);
+                late_deletes::guard(router, &self.node, &self.clock)
+            };
+            secondaries.extend(service_bus::secondaries(router, port, &self.closing.subscribe()));
         }
         secondaries
     }

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::view::AMQP_0_9_1;
 use leveret_management::State;
-use leveret_management::service_bus::{
-    Keys, delete_idle_entities, import_entities, service_bus_router,
-};
+use leveret_management::service_bus::{Keys, delete_idle_entities, import_entities};
 use leveret_node::Node;
 use leveret_service_bus::emulator::{self, Declaration};
 use leveret_service_bus::{EMULATOR_KEY_NAME, EMULATOR_KEY_SECRET, SasKey, SasKeys};
@@ -68,16 +67,13 @@ pub(super) enum Port {
 }
 
 /// Returns the secondary protocols that serve the administration API on an AMQP listener.
+/// `router` returns its routes for a URL scheme.
 pub(super) fn secondaries(
-    keys: &Keys,
-    state: &State,
+    router: impl Fn(&'static str) -> Router,
     port: Port,
     closing: &watch::Receiver<bool>,
 ) -> Vec<SecondaryProtocol> {
-    let secondary = |scheme, tls| {
-        let router = service_bus_router(state.clone(), keys.clone(), scheme);
-        shared_http::secondary(router, tls, closing.clone())
-    };
+    let secondary = |scheme, tls| shared_http::secondary(router(scheme), tls, closing.clone());
     match port {
         Port::Tls => vec![secondary("https", None)],
         Port::Plain(None) => vec![secondary("http", None)],
