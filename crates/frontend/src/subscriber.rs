@@ -410,6 +410,12 @@ impl Subscriber {
         self.outstanding.annotate(message, cx)
     }
 
+    /// Exempts a delivery from the visibility timeouts of the check that is due now.
+    #[doc(hidden)]
+    pub fn postpone_visibility_timeout(&mut self, tag: u64, now: Timestamp) {
+        self.outstanding.postpone_visibility_timeout(tag, now);
+    }
+
     /// Requeues the deliveries that have exceeded their visibility or consumer timeout, and passes
     /// the tags of the consumers that it cancels to `notify`. Call it on every channel once
     /// [`Consumers::deadline`] is due.

@@ -615,6 +615,10 @@ impl Outstanding {
         Some(cx.now.plus(ms))
     }
 
+    pub(super) fn postpone_visibility_timeout(&mut self, tag: u64, now: Timestamp) {
+        self.visibility.iter_mut().for_each(|visibility| visibility.postpone(tag, now));
+    }
+
     /// Lets a delivery time out `ms` from now, if it has a timeout of either kind.
     fn restart_timeout(&mut self, tag: u64, ms: u64, timer: &mut DeliveryDeadline, now: Timestamp) {
         let visibility = self.visibility.as_mut();

@@ -177,6 +177,14 @@ impl Visibility {
         true
     }
 
+    /// Keeps a delivery from timing out in the check that is due now.
+    pub(super) fn postpone(&mut self, tag: u64, now: Timestamp) {
+        if let Some(mut run) = self.deadlines.take(tag) {
+            run.value.at = run.value.at.max(now.plus(VISIBILITY_GRACE_MS));
+            self.deadlines.restore(run);
+        }
+    }
+
     /// Removes the deliveries that have timed out from `unacked` and returns them, for the caller
     /// to requeue. Rests their consumers, and sets the timer for the other deliveries.
     pub(super) fn take_late<B: Broker>(

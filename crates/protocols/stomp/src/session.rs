@@ -724,10 +724,12 @@ impl StompSession {
         input: Input,
         cx: &mut Context<'_, B>,
     ) -> Outcome {
-        // The subscriber learns of a transaction's settlements only at the end of its commit.
-        let has_settles = self.transactions.counts().is_some_and(|(_, n_settles)| n_settles > 0);
-        let input = if has_settles || self.is_busy() { Input::HeldBack } else { input };
+        let input = if self.is_busy() { Input::HeldBack } else { input };
         if let Some(input) = cx.consumers.deadline().take_if_due(input, cx.now) {
+            // The subscriber learns of a transaction's settlements only at the end of its commit.
+            for tag in self.subscriptions.covered_by(self.transactions.settles()) {
+                self.subscriber.postpone_visibility_timeout(tag, cx.now);
+            }
             // Without cancel notices, a late consumer is an error instead of being cancelled.
             self.subscriber.check_timeouts(
                 input,

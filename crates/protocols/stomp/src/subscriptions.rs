@@ -155,6 +155,25 @@ impl Subscriptions {
         Ok(())
     }
 
+    /// Returns the tags that these settlements would cover.
+    pub(crate) fn covered_by<'a>(
+        &self,
+        settles: impl Iterator<Item = &'a Settle>,
+    ) -> BTreeSet<u64> {
+        let mut tags = BTreeSet::new();
+        let mut highest: BTreeMap<&str, u64> = BTreeMap::new();
+        for settle in settles {
+            tags.insert(settle.tag);
+            let last = highest.entry(&settle.consumer).or_default();
+            *last = settle.tag.max(*last);
+        }
+        for (consumer, last) in highest {
+            let runs = self.unsettled.get(consumer).into_iter().flatten().cloned();
+            tags.extend(runs.flatten().take_while(|tag| *tag < last));
+        }
+        tags
+    }
+
     /// Passes the earlier deliveries that `settle` covers to `cover`, and forgets them. Those are
     /// of its own subscription, and only if that is cumulative.
     pub(crate) fn take_earlier(&mut self, settle: &Settle, mut cover: impl FnMut(u64)) {

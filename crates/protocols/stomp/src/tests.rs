@@ -367,6 +367,20 @@ fn visibility_timeout_waits_for_the_end_of_a_transaction_that_settles() {
 }
 
 #[test]
+fn open_transaction_holds_only_the_visibility_timeouts_that_it_settles() {
+    for (mode, counts) in [("client", (1, 2)), ("client-individual", (2, 1))] {
+        let mut world = World::connected();
+        world.declare("q", &[("x-visibility-timeout", Value::Long(2000))]);
+        world.ask(&["SEND destination:q"; 3]);
+        let second = world.ask(&[&format!("SUBSCRIBE id:s destination:q ack:{mode}")]).remove(1);
+        let ack = format!("ACK transaction:t id:{}", header(&second, "ack").unwrap());
+        world.ask(&["BEGIN transaction:t", &ack, "UNSUBSCRIBE id:s"]);
+        world.pass(3000);
+        assert_eq!(world.counts("q"), Some(counts), "{mode}");
+    }
+}
+
+#[test]
 fn commit_with_an_unknown_ack_has_no_effect() {
     let mut world = World::connected();
     let message =

@@ -66,6 +66,10 @@ impl Transactions {
         Ok(())
     }
 
+    pub(crate) fn settles(&self) -> impl Iterator<Item = &Settle> {
+        self.open.values().flat_map(|transaction| &transaction.settles)
+    }
+
     /// Returns the numbers of uncommitted SEND frames and of ACK and NACK frames, or `None` without
     /// a transaction.
     pub(crate) fn counts(&self) -> Option<(u64, u64)> {
