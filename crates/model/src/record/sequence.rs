@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 const VERSION: u8 = 1;
 
 /// The delay from which an entry is late, in milliseconds. Two connections may share a reference,
-/// so one must not fail the other's entries that are merely on their way.
-const LATE_MS: u64 = 100;
+/// so one must not fail the other's entries that are merely on their way. In a cluster, a
+/// query of the sequence waits this long, so each earlier entry is either counted or late.
+pub const LATE_MS: u64 = 100;
 
 /// Stands for a publisher's reference in one stream. A stream never uses a number twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

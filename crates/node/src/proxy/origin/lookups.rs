@@ -17,6 +17,7 @@ use leveret_engine::limits::STREAM_REFERENCE_BYTES_MAX;
 use leveret_engine::queue::lookup::{Demand, Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, StreamError};
+use leveret_engine::record::sequence::LATE_MS;
 use leveret_engine::session::SessionCall;
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp};
 use leveret_frontend::contract::Event;
@@ -315,7 +316,7 @@ impl Lookups {
                 self.finish(open, Err(LookupError::Unavailable));
             }
             _ if awaits_lease => self.wait(open, turn.now.plus(PAUSE_MS_MAX)),
-            _ if self.follows_publishes(&open) => {
+            _ if self.follows_publishes(&open, turn.now) => {
                 self.advance(open, Epoch::default(), Progress::Waiting, turn.now)
             }
             Work::Lookup(lookup) => {
@@ -337,9 +338,13 @@ impl Lookups {
     }
 
     /// Returns whether a query for a sequence must wait for earlier publishes, which may raise it.
-    fn follows_publishes(&self, open: &Open) -> bool {
-        matches!(open.work.stream_call(), Some(StreamCall::QuerySequence { .. }))
-            && self.publishes.has_unconfirmed_from(open.queue, open.opened_at)
+    fn follows_publishes(&self, open: &Open, now: Timestamp) -> bool {
+        if !matches!(open.work.stream_call(), Some(StreamCall::QuerySequence { .. })) {
+            return false;
+        }
+        let awaits_other_nodes = self.state.peers().is_cluster_at(FeatureLevel::V4)
+            && now.since(open.opened_at) < LATE_MS;
+        awaits_other_nodes || self.publishes.has_unconfirmed_from(open.queue, open.opened_at)
     }
 
     /// Sends the stores that a call must follow again, unless the present leader has them.

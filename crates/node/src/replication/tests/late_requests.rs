@@ -153,6 +153,27 @@ fn entries_on_a_stalled_link_are_refused_only_if_their_publisher_has_a_successor
 }
 
 #[test]
+fn sequence_that_a_successor_learns_is_final_at_any_delay_of_its_predecessor() {
+    for delay_ms in (0..300).step_by(20) {
+        let mut world = World::new(3, 1);
+        let stream = declare_partition(&mut world);
+        let mut old = Writer::declared(&mut world, LATE, "till");
+        old.write(&mut world, 1..2);
+        world.stall(LATE, 0, delay_ms);
+        old.publish(2..21);
+        world.pump();
+        world.run_for(1);
+        let mut new = Client::new(world.node(0).unwrap(), world.time());
+        let declare = StreamCall::DeclarePublisherAt { reference: "till".into(), at: world.time() };
+        new.look_up(stream, Lookup::Stream(declare));
+        let query = || StreamCall::QuerySequence { reference: "till".into() };
+        let learned = ask_stream(&mut world, 0, stream, query());
+        world.run_for(1_000);
+        assert_eq!(ask_stream(&mut world, 0, stream, query()), learned, "{delay_ms} ms");
+    }
+}
+
+#[test]
 fn declare_of_a_fenced_node_does_not_replace_a_live_queue() {
     let mut world = World::new(3, 1);
     world.set_policy("updates", &[("ha-mode", text("all"))]);

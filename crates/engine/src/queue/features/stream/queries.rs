@@ -23,13 +23,11 @@ pub(in crate::queue) struct SequenceQueries {
 struct Query {
     at: Timestamp,
     is_outdated: bool,
-    /// The time of the declare that has failed for it, which may be repeated.
-    refused: Option<Timestamp>,
 }
 
 impl SequenceQueries {
     pub(in crate::queue) fn note_query(&mut self, publisher: PublisherNumber, now: Timestamp) {
-        self.by_publisher.insert(publisher, Query { at: now, is_outdated: false, refused: None });
+        self.by_publisher.insert(publisher, Query { at: now, is_outdated: false });
         self.last_at = now;
     }
 
@@ -54,15 +52,13 @@ impl SequenceQueries {
         }
     }
 
-    /// Returns whether the declare of the time `at` must fail. Only the first after a query does.
+    /// Returns whether a declare of the time `at` must fail, until its client queries again.
     pub(in crate::queue) fn refuses_declare(
-        &mut self,
+        &self,
         publisher: PublisherNumber,
         at: Timestamp,
     ) -> bool {
-        let Some(query) = self.by_publisher.get_mut(&publisher) else { return false };
-        query.is_outdated
-            && at.since(query.at) < QUERY_MATTERS_MS
-            && *query.refused.get_or_insert(at) == at
+        let query = self.by_publisher.get(&publisher);
+        query.is_some_and(|query| query.is_outdated && at.since(query.at) < QUERY_MATTERS_MS)
     }
 }

@@ -226,7 +226,7 @@ fn late_entry_from_before_a_further_declare_is_refused_also_after_a_restart() {
 }
 
 #[test]
-fn declare_fails_once_if_a_late_entry_has_outdated_the_query_before_it() {
+fn declare_fails_while_a_late_entry_has_outdated_the_last_query() {
     for (delay_ms, fails) in [(99, false), (100, true)] {
         let mut bench = Bench::at_level_3(PLAIN);
         let entry = Sequencer::new(bench.declare("p").0).entry(1);
@@ -234,7 +234,10 @@ fn declare_fails_once_if_a_late_entry_has_outdated_the_query_before_it() {
         bench.now = bench.now.plus(delay_ms);
         bench.ask(StreamCall::QuerySequence { reference: "p".into() }).unwrap();
         bench.send(&[entry]);
-        let have_failed = [0, 0, 1].map(|ms| {
+        let have_failed = [0, 1, 2].map(|ms| {
+            if ms == 2 {
+                bench.step(StreamCall::QuerySequence { reference: "p".into() });
+            }
             let at = bench.now.plus(ms);
             let progress = bench.step(StreamCall::DeclarePublisherAt { reference: "p".into(), at });
             progress == Progress::Answered(Err(LookupError::Unavailable))
