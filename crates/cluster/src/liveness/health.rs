@@ -198,7 +198,10 @@ impl HealthMonitor {
     /// Excludes nodes until no fault is left among the others, or until they are the smallest
     /// majority. A node that does not report is left to the heartbeat timeout.
     fn update_exclusions(&mut self, metadata: &Metadata, patience_ms: u64, now: Timestamp) {
-        let is_judged = |node: &NodeId| metadata.is_live(*node) && self.reports.contains_key(node);
+        let is_judged = |node: &NodeId| {
+            // The reports of a very distant node have gaps, which must not restart its exclusion.
+            metadata.is_live(*node) && (self.reports.contains_key(node) || self.is_excluded(*node))
+        };
         let due = self.faults.iter().filter(|(fault, seen)| {
             seen.lasted_ms() >= FAULT_AFTER_MS.saturating_add(patience_ms)
                 && fault.nodes().iter().all(is_judged)

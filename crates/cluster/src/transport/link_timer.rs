@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::watchdog::PROBE_INTERVAL;
 
-/// The number of recent keepalives among which the fastest gives the round trip.
-const SAMPLES_MAX: usize = 10;
+/// The period whose fastest keepalive gives the round trip.
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// The times that a peer takes to acknowledge keepalives.
 #[derive(Default)]
@@ -18,8 +18,8 @@ pub(super) struct LinkTimer {
     awaited: Option<(u64, Instant)>,
     /// When the next keepalive is due. A connection that is stuck in a write queues none.
     next_due: Option<Instant>,
-    /// The newest is last.
-    samples: VecDeque<Duration>,
+    /// When each keepalive was queued, and how long it took. The newest is last.
+    samples: VecDeque<(Instant, Duration)>,
 }
 
 impl LinkTimer {
@@ -31,18 +31,16 @@ impl LinkTimer {
     pub(super) fn note_acknowledged(&mut self, number: u64, now: Instant) {
         // A receiver repeats its last acknowledgement.
         if let Some((_, queued_at)) = self.awaited.take_if(|(awaited, _)| *awaited == number) {
-            if self.samples.len() == SAMPLES_MAX {
-                self.samples.pop_front();
-            }
-            self.samples.push_back(now.duration_since(queued_at));
+            self.samples.retain(|(at, _)| now.duration_since(*at) < WINDOW);
+            self.samples.push_back((queued_at, now.duration_since(queued_at)));
         }
     }
 
     /// Returns `None` until a keepalive has been acknowledged.
     pub(super) fn timing(&self, now: Instant) -> Option<LinkTiming> {
-        let round_trip = *self.samples.iter().min()?;
+        let round_trip = self.samples.iter().map(|(_, took)| *took).min()?;
         let waiting_since = self.awaited.map(|(_, queued_at)| queued_at).or(self.next_due)?;
-        let delay = now.duration_since(waiting_since).max(*self.samples.back()?);
+        let delay = now.duration_since(waiting_since).max(self.samples.back()?.1);
         Some(LinkTiming { round_trip, lateness: delay - round_trip })
     }
 }
@@ -74,7 +72,7 @@ mod tests {
         timer.note_acknowledged(2, at(3_300));
         assert_eq!(shown(&timer, 3_400), Some((100, 1_200)));
 
-        for number in 4..4 + SAMPLES_MAX as u64 {
+        for number in [4, 8, 13] {
             timer.note_queued(number, at(number * 1_000));
             timer.note_acknowledged(number, at(number * 1_000 + 600));
         }

@@ -100,6 +100,15 @@ fn a_cut_pauses_one_node_until_it_heals() {
 }
 
 #[test]
+fn gap_in_the_reports_of_an_excluded_node_does_not_delay_its_fence() {
+    let mut cluster = Cluster::new(3);
+    cluster.cut(1, &[2]);
+    assert_eq!(cluster.run(5_500), [""; 0]);
+    cluster.starting = vec![2];
+    assert_eq!(cluster.run(3_000), ["fence 2"]);
+}
+
+#[test]
 fn raft_leader_without_a_majority_yields_to_a_voter_with_one() {
     let voters = [1, 2, 3, 4, 5].map(NodeId);
     let successor = |cuts: &[(u64, &[u64])], ms| {
