@@ -15,6 +15,7 @@ use super::handler::RequestHandler;
 use super::health;
 use super::messages::{PRE_VOTE_VERSION, RaftRequest, RaftResponse};
 use super::network::Network;
+use super::probation;
 use super::quorum::{VoterSets, has_majority};
 use super::succession::URGENT_INTERVAL_MS;
 use super::types::{RaftLogId, Vote, stored_log_id};
@@ -121,14 +122,15 @@ async fn campaign(handler: &RequestHandler, standing: &Standing) {
     }
 }
 
-/// Returns whether `voter` would elect this node. One of an older release might, if it responds.
+/// Returns whether `voter` would elect this node. One of an older release might, unless it leads.
 async fn ask(network: &Network, voter: u64, last: Option<RaftLogId>) -> bool {
     let request = if network.version_of(NodeId(voter)) >= PRE_VOTE_VERSION {
         RaftRequest::PreVote { last: last.as_ref().map(stored_log_id) }
     } else {
-        RaftRequest::PING
+        RaftRequest::vote(&probation::question())
     };
-    matches!(network.request(voter, &request, VOTE_TIMEOUT).await, Ok(RaftResponse::Done))
+    let response = network.request(voter, &request, VOTE_TIMEOUT).await;
+    matches!(response, Ok(RaftResponse::Done | RaftResponse::Voted { .. }))
 }
 
 /// Returns whether this node would vote for a candidate whose log ends at `last`.
@@ -145,6 +147,6 @@ pub(super) async fn would_elect(handler: &RequestHandler, last: Option<RaftLogId
 pub(super) async fn step_down(handler: &RequestHandler) {
     let Some(own) = Standing::read(handler).await.filter(|own| own.is_leader) else { return };
     let vote = Vote::new(own.vote.leader_id.term + 1, NodeId::default().0);
-    // If an entry is appended meanwhile, Raft refuses, and the next comparison tries again.
+    // If an entry is appended meanwhile, Raft refuses, and the caller has to try again.
     _ = handler.raft.vote(openraft::raft::VoteRequest::new(vote, own.last)).await;
 }

@@ -195,7 +195,7 @@ impl LeaderClient {
                 sleep(TRANSFER_RETRY_INTERVAL).await;
             }
         };
-        // Whichever node leads afterwards, this one resumes heartbeats and elections.
+        // Whichever node leads afterwards, this one may send heartbeats and campaign again.
         let _ = tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await;
         shared.succession.set_successor(None);
         suspend(false);

@@ -116,7 +116,7 @@ pub(super) enum RaftResponse {
 }
 
 impl RaftRequest {
-    /// A request that changes nothing, and that every release answers at once.
+    /// A request that changes nothing, and that a node answers once it has applied any entry.
     pub(super) const PING: Self = Self::AwaitApplied(0);
 
     pub(super) fn append(request: &AppendEntriesRequest<Config>) -> Result<Self, RaftDataError> {

@@ -164,7 +164,7 @@ pub(super) async fn check_sole_voter(leader: &LeaderClient) -> Result<(), String
 
 /// Returns a vote request for term 0. Every release responds with its vote and its last entry, and
 /// changes nothing. Only a leader that a majority follows refuses it.
-fn question() -> VoteRequest<u64> {
+pub(super) fn question() -> VoteRequest<u64> {
     VoteRequest { vote: Vote::default(), last_log_id: None }
 }
 
