@@ -11,7 +11,7 @@ use crate::batch::Batch;
 use crate::command::{BatchHeader, Entry, Publish};
 use crate::context::{Context, Progress, Refusal};
 use crate::entry::{EntryWriter, NO_PROPERTIES, RecordParts};
-use crate::limits::{DECODER_BYTES, EXPANDED_BYTES_PER_TURN};
+use crate::limits::{DECODER_BYTES, EXPANDED_BYTES_PER_TURN, INPUT_WEIGHT};
 
 /// The path from a connection's entries to its publishers.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl Intake {
                 }
             }
         }
-        self.expanded_bytes += DECODER_BYTES + needed;
+        self.expanded_bytes += DECODER_BYTES + INPUT_WEIGHT * entry.bytes.len() + needed;
         Ok(())
     }
 

@@ -37,6 +37,9 @@ pub(crate) const EXPANDED_BYTES_PER_TURN: usize = 4 * 1024 * 1024;
 /// The bytes that a batch counts towards that limit for setting up its decoder.
 pub(crate) const DECODER_BYTES: usize = 16 * 1024;
 
+/// What each byte of its input counts. A decoder also works on input that yields no output.
+pub(crate) const INPUT_WEIGHT: usize = 4;
+
 /// The bytes that a record takes besides its entry and its stream's name, at most.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 64;
 
