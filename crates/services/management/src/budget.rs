@@ -94,12 +94,6 @@ impl MemoryBudget {
         }
     }
 
-    /// Like [`Self::reserve`], but does not wait, for memory that is already in use.
-    pub(crate) fn try_reserve(&'static self, bytes: usize) -> Result<Reservation, ApiError> {
-        let permit = self.share_kib(bytes).map(|kib| self.free_kib.try_acquire_many(kib));
-        permit.transpose().map(|permit| Reservation(permit, None)).map_err(|_| busy())
-    }
-
     fn share_kib(&self, bytes: usize) -> Option<u32> {
         let kib = u32::try_from(weighted_kib(bytes)).unwrap_or(u32::MAX);
         (bytes > UNRESERVED_BYTES).then_some(kib.min(self.total_kib))
@@ -204,7 +198,6 @@ mod tests {
     async fn large_request_waits_for_memory_and_small_one_does_not() {
         static BUDGET: MemoryBudget = MemoryBudget::mib(2);
         let mut all = BUDGET.reserve(usize::MAX).await.unwrap();
-        assert_eq!(BUDGET.try_reserve(1 << 20).unwrap_err(), busy());
         BUDGET.reserve(UNRESERVED_BYTES).await.unwrap();
         let mut waiting = pin!(BUDGET.reserve(1 << 20));
         assert!(is_pending(waiting.as_mut()).await);

@@ -21,15 +21,16 @@ mod mqtt;
 mod node;
 mod objects;
 mod replication;
+mod response;
 mod scrape;
 mod streams;
 
 use crate::State;
-use crate::budget::{MemoryBudget, Reservation, Workers};
+use crate::budget::Workers;
 use crate::error::ApiError;
 use crate::filter::Filter;
 use crate::memory::Memory;
-use axum::body::Bytes;
+use axum::body::Body;
 use axum::extract::{self, Query};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
@@ -41,6 +42,7 @@ use encoding::Encoding;
 use leveret_model::{BrokerError, Timestamp};
 use prometheus::TEXT_FORMAT;
 use prometheus::process_collector::ProcessCollector;
+use response::ResponseWriter;
 use scrape::Scrape;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -69,9 +71,6 @@ static DETAILING: Workers = Workers::new(2);
 /// The thread for scrapes with patterns.
 static MATCHING: Workers = Workers::new(1);
 
-/// The memory for per-object responses that their clients have not read yet.
-static UNREAD: MemoryBudget = MemoryBudget::mib(256);
-
 /// A request extension that makes the main path report each object.
 #[derive(Clone, Copy)]
 pub(crate) struct PerObject;
@@ -80,14 +79,17 @@ async fn aggregated(app: App, each: Option<Extension<PerObject>>, encoding: Enco
     if each.is_some() {
         return per_object(app, encoding).await;
     }
-    let text = move || render(&app, &Selection::all("aggregated"));
-    respond(AGGREGATING.run(move || encode(text(), encoding).map(Bytes::from)).await, encoding)
+    let text =
+        move || Ok(whole(encoding, |sink| render(&app, &Selection::all("aggregated"), sink)));
+    respond(AGGREGATING.run(text).await, encoding)
 }
 
 /// Reports all metrics, with one series per queue, channel, exchange and connection.
 async fn per_object(extract::State(state): App, encoding: Encoding) -> Response {
-    let text = move || render(&state, &Selection::all("per-object"));
-    respond(DETAILING.run(move || hold(encode(text(), encoding)?)).await, encoding)
+    let body = response::stream(&DETAILING, encoding, move |writer| {
+        render_to(&state, &Selection::all("per-object"), writer)
+    });
+    respond(body.await, encoding)
 }
 
 /// Reports per-object metrics of the groups named by `family` parameters, and no others.
@@ -103,42 +105,38 @@ async fn detailed(
     let patterns: Vec<String> = values("queue").collect();
     drop(pairs);
     let workers = if patterns.is_empty() { &DETAILING } else { &MATCHING };
-    let text = workers.run(move || {
+    let body = response::stream(workers, encoding, move |writer| {
         let queues =
             Filter::new(&patterns).map_err(|error| ApiError::bad_request(pattern_error(&error)))?;
         let selection = Selection { endpoint: "detailed", groups, vhosts, queues };
-        let text = render(&state, &selection);
-        selection.queues.check_budget()?;
-        hold(encode(text, encoding)?)
+        render_to(&state, &selection, writer)
     });
-    respond(text.await, encoding)
+    respond(body.await, encoding)
 }
 
-fn encode(text: String, encoding: Encoding) -> Result<Vec<u8>, ApiError> {
-    encoding.encode(text).map_err(|error| ApiError::unavailable(error.to_string()))
+/// Returns a body that is small enough to be written before it is sent.
+fn whole(encoding: Encoding, render: impl FnOnce(&mut dyn FnMut(&str))) -> Body {
+    let mut encoder = encoding.encoder();
+    render(&mut |text| _ = encoder.write(text));
+    encoder.finish().into()
 }
 
-/// A response text with its share of [`UNREAD`].
-struct Unread {
-    text: Vec<u8>,
-    _reservation: Reservation,
-}
-
-impl AsRef<[u8]> for Unread {
-    fn as_ref(&self) -> &[u8] {
-        &self.text
-    }
-}
-
-/// Charges a response to [`UNREAD`] until it has been sent.
-fn hold(mut text: Vec<u8>) -> Result<Bytes, ApiError> {
-    text.shrink_to_fit();
-    let reservation = UNREAD.try_reserve(text.len())?;
-    Ok(Bytes::from_owner(Unread { text, _reservation: reservation }))
+fn render_to(
+    state: &State,
+    selection: &Selection,
+    writer: &mut ResponseWriter,
+) -> Result<(), ApiError> {
+    let mut result = Ok(());
+    render(state, selection, &mut |text| {
+        if result.is_ok() {
+            result = selection.queues.check_budget().and_then(|()| writer.write(text));
+        }
+    });
+    result.and_then(|()| selection.queues.check_budget())
 }
 
 /// Returns the metrics, or an error as plain text.
-fn respond(text: Result<Bytes, ApiError>, encoding: Encoding) -> Response {
+fn respond(text: Result<Body, ApiError>, encoding: Encoding) -> Response {
     match text {
         Ok(text) => ([(CONTENT_TYPE, TEXT_FORMAT)], encoding.headers(), text).into_response(),
         Err(error) => (error.status(), error.reason()).into_response(),
@@ -157,12 +155,14 @@ fn pattern_error(error: &BrokerError) -> String {
 
 /// Reports memory use by category.
 async fn memory_breakdown(extract::State(state): App, encoding: Encoding) -> Response {
-    let mut scrape = Scrape::new("rabbitmq_");
-    node::identity(&state, "memory-breakdown", &mut scrape);
-    for (name, help, bytes) in Memory::of(&state).gauges() {
-        scrape.gauge(name, help, bytes);
-    }
-    respond(encode(scrape.finish(), encoding).map(Bytes::from), encoding)
+    let body = whole(encoding, |sink| {
+        let mut scrape = Scrape::new("rabbitmq_", sink);
+        node::identity(&state, "memory-breakdown", &mut scrape);
+        for (name, help, bytes) in Memory::of(&state).gauges() {
+            scrape.gauge(name, help, bytes);
+        }
+    });
+    respond(Ok(body), encoding)
 }
 
 // rabbitmq: the response for an unknown registry
@@ -170,9 +170,9 @@ async fn unknown() -> impl IntoResponse {
     (StatusCode::NOT_FOUND, "Unknown Registry")
 }
 
-fn render(state: &State, selection: &Selection) -> String {
+fn render(state: &State, selection: &Selection, sink: &mut dyn FnMut(&str)) {
     let totals = state.registry.totals();
-    let mut scrape = Scrape::new(selection.prefix());
+    let mut scrape = Scrape::new(selection.prefix(), sink);
     node::identity(state, selection.endpoint, &mut scrape);
     node::collect(state, selection, &totals, &mut scrape);
     objects::collect(state, selection, &totals, &mut scrape);
@@ -190,7 +190,6 @@ fn render(state: &State, selection: &Selection) -> String {
         cluster::collect(state, &mut scrape);
         mqtt::collect(state, &mut scrape);
     }
-    scrape.finish()
 }
 
 /// The endpoint being scraped, and the filters in its query.

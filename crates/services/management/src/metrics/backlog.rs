@@ -23,7 +23,7 @@ const AGE_MIN: u64 = 60;
 /// those of MQTT sessions last, because a fleet would take every place.
 const QUEUES_MAX: usize = 10;
 
-pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
     let vhosts: Vec<Vec<Arc<QueueMeta>>> = match totals.ready {
         0 => Vec::new(),
         _ => read(&*state.registry, |topology| {

@@ -15,7 +15,7 @@ use leveret_model::view::{LeaderView, MemberView, Redundancy};
 type Count = fn(&Vhost, &Exchange) -> usize;
 
 /// Adds the selected cluster-wide vhost and exchange metrics.
-pub(super) fn topology(state: &State, selection: &Selection, scrape: &mut Scrape) {
+pub(super) fn topology(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
     if selection.has_cluster_group("vhost_status") {
         let vhosts: Vec<_> = read(&*state.registry, |topology| {
             let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
@@ -61,7 +61,7 @@ fn exchanges(state: &State, selection: &Selection, count: Count) -> Vec<(Labels,
     })
 }
 
-pub(super) fn collect(state: &State, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
     let members = state.cluster.members();
     let count =
         |keep: fn(&MemberView) -> bool| members.iter().filter(|member| keep(member)).count() as u64;
@@ -120,7 +120,7 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
 }
 
 /// Adds the metrics of queue leadership, and of the followers of queues that this node leads.
-fn queues(state: &State, scrape: &mut Scrape) {
+fn queues(state: &State, scrape: &mut Scrape<'_>) {
     let mut ids = Vec::new();
     state.registry.with_topology(&mut |topology| {
         ids.extend(topology.vhosts().flat_map(|vhost| vhost.queues()).map(|queue| queue.id));

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::convert::Infallible;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 
 /// The content coding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,17 +28,14 @@ impl Encoding {
         if accepts_gzip { Self::Gzip } else { Self::Identity }
     }
 
-    /// Encodes a body. Compression takes CPU time, so it belongs on a worker thread.
-    pub(super) fn encode(self, text: String) -> io::Result<Vec<u8>> {
-        if self == Self::Identity {
-            return Ok(text.into_bytes());
+    pub(super) fn encoder(self) -> Encoder {
+        match self {
+            Self::Identity => Encoder::Identity(Vec::new()),
+            Self::Gzip => Encoder::Gzip(Box::new(GzEncoder::new(Vec::new(), Compression::fast()))),
         }
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(text.as_bytes())?;
-        encoder.finish()
     }
 
-    /// Returns the headers that describe a body from [`Self::encode`].
+    /// Returns the headers that describe a body from [`Self::encoder`].
     pub(super) fn headers(self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(VARY, HeaderValue::from_static("accept-encoding"));
@@ -46,6 +43,38 @@ impl Encoding {
             headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         }
         headers
+    }
+}
+
+/// Encodes a body. Compression takes CPU time, so it belongs on a worker thread.
+pub(super) enum Encoder {
+    Identity(Vec<u8>),
+    Gzip(Box<GzEncoder<Vec<u8>>>),
+}
+
+impl Encoder {
+    /// Adds text, and returns the encoded bytes so far, which the caller may take.
+    pub(super) fn write(&mut self, text: &str) -> &mut Vec<u8> {
+        match self {
+            Self::Identity(bytes) => {
+                bytes.extend_from_slice(text.as_bytes());
+                bytes
+            }
+            Self::Gzip(gzip) => {
+                assert!(gzip.write_all(text.as_bytes()).is_ok(), "it writes to memory");
+                gzip.get_mut()
+            }
+        }
+    }
+
+    /// Returns the remaining bytes.
+    pub(super) fn finish(self) -> Vec<u8> {
+        match self {
+            Self::Identity(bytes) => bytes,
+            Self::Gzip(gzip) => {
+                gzip.finish().unwrap_or_else(|_| unreachable!("it writes to memory"))
+            }
+        }
     }
 }
 
@@ -65,6 +94,7 @@ mod tests {
     use axum::Router;
     use axum::body::Body;
     use axum::http::Request;
+    use std::io;
     use tower::ServiceExt as _;
 
     /// Returns whether the response was compressed, and its text.

@@ -87,7 +87,12 @@ pub(super) fn channel_name(channel: ChannelKey) -> String {
 }
 
 /// Adds the selected flow metrics.
-pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
+pub(super) fn collect(
+    state: &State,
+    selection: &Selection,
+    totals: &Totals,
+    scrape: &mut Scrape<'_>,
+) {
     if !selection.is_per_object() {
         scrape.object(&QUEUE_EXCHANGE, &totals.routed);
         scrape.object(&CHANNEL_EXCHANGE, &totals.messages);
@@ -105,7 +110,7 @@ pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scr
 }
 
 /// Adds the selected per-channel flow metrics.
-fn channels(state: &State, selection: &Selection, scrape: &mut Scrape) {
+fn channels(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
     const GROUPS: [&str; 3] =
         ["channel_exchange_metrics", "channel_queue_metrics", "channel_queue_exchange_metrics"];
     let [to_exchanges, from_queues, routed] = GROUPS.map(|group| selection.has(group));
@@ -156,7 +161,7 @@ fn is_selected(selection: &Selection, routed: &RoutedTotals) -> bool {
 fn add_labelled<T>(
     metrics: &[Metric<T>],
     counted: impl Iterator<Item = (Labels, T)>,
-    scrape: &mut Scrape,
+    scrape: &mut Scrape<'_>,
 ) {
     let (labels, counted): (Vec<Labels>, Vec<T>) = counted.unzip();
     scrape.objects(metrics, &counted, Some(&labels));

@@ -86,7 +86,7 @@ const DELIVERED: [Metric<MessageStats>; 8] = [
     ),
 ];
 
-pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
     let protocols = state.registry.protocol_totals();
     let of_protocol = |it: &ProtocolTotals| labels(&[("protocol", &protocol_label(it.name))]);
     let (all_labels, messages): (Vec<_>, Vec<_>) =
@@ -124,7 +124,7 @@ fn message_sizes(totals: &ProtocolTotals) -> Distribution {
     }
 }
 
-fn delivered(protocols: &[ProtocolTotals], totals: &Totals, scrape: &mut Scrape) {
+fn delivered(protocols: &[ProtocolTotals], totals: &Totals, scrape: &mut Scrape<'_>) {
     // rabbitmq: direct reply-to consumers count under this queue type
     let replies = MessageStats { deliver_no_ack: totals.replies, ..MessageStats::default() };
     let rows = protocols.iter().flat_map(|it| {
@@ -139,7 +139,7 @@ fn delivered(protocols: &[ProtocolTotals], totals: &Totals, scrape: &mut Scrape)
     scrape.objects(&DELIVERED, &all, Some(&labels));
 }
 
-fn dead_letters(deaths: &[DeathCount], scrape: &mut Scrape) {
+fn dead_letters(deaths: &[DeathCount], scrape: &mut Scrape<'_>) {
     for (reason, help) in [
         (
             Some(DeathReason::MaxLength),

@@ -10,7 +10,7 @@ use leveret_model::drops::{DropCause, DropTotal};
 use leveret_model::view::{CertificateView, StoreView, Totals};
 use std::collections::BTreeMap;
 
-pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
     // The per-object endpoint has already reported this family per queue, and skips it here.
     let age = age_seconds(totals.oldest_ready, state.propose.now());
     scrape.gauge(OLDEST_MESSAGE_AGE, "Age of the oldest ready message", age);
@@ -41,7 +41,7 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     }
 }
 
-fn certificates(all: &[CertificateView], scrape: &mut Scrape) {
+fn certificates(all: &[CertificateView], scrape: &mut Scrape<'_>) {
     let mut earliest = BTreeMap::new();
     for CertificateView { file, not_after } in all {
         let seconds = not_after.0 / 1000;
@@ -52,7 +52,7 @@ fn certificates(all: &[CertificateView], scrape: &mut Scrape) {
     scrape.series(Kind::Gauge, "leveret_certificate_expiry_timestamp_seconds", help, series);
 }
 
-fn drops(totals: &[DropTotal], scrape: &mut Scrape) {
+fn drops(totals: &[DropTotal], scrape: &mut Scrape<'_>) {
     let counts: Vec<_> = totals.iter().map(|it| (it.cause.as_str(), it.n_messages)).collect();
     let help = "Messages that this node has permanently dropped";
     scrape.counters("leveret_messages_dropped_total", help, "reason", &counts);
@@ -64,7 +64,7 @@ fn drops(totals: &[DropTotal], scrape: &mut Scrape) {
     scrape.counters("leveret_unmeasured_drops_total", help, "reason", &counts);
 }
 
-fn store(store: &StoreView, scrape: &mut Scrape) {
+fn store(store: &StoreView, scrape: &mut Scrape<'_>) {
     let name = "leveret_store_sync_seconds";
     scrape.histogram(
         name,

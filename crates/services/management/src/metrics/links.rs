@@ -48,7 +48,7 @@ const COUNTS: [Metric<LinkCounts>; 5] = [
 ];
 
 /// Adds the selected metrics of links.
-pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
     if !selection.has(GROUP) {
         return;
     }
@@ -85,7 +85,7 @@ fn states(links: &[LinkView], selection: &Selection) -> Vec<(Labels, u64)> {
 
 /// Adds the families of RabbitMQ's plugins. Unlike there, a status without links has a series.
 // rabbitmq: rabbitmq_shovel_prometheus, rabbitmq_federation_prometheus
-fn rabbitmq_counts(links: &[LinkView], scrape: &mut Scrape) {
+fn rabbitmq_counts(links: &[LinkView], scrape: &mut Scrape<'_>) {
     let mut add = |name, help, kinds: &[LinkKind], status: fn(Phase) -> &'static str| {
         let mut counts = BTreeMap::from(Phase::ALL.map(|phase| (status(phase), 0)));
         for link in links.iter().filter(|link| kinds.contains(&link.id.kind)) {

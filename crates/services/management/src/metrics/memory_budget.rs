@@ -39,7 +39,7 @@ const GAUGES: [Metric<MemoryBudgetStats>; 6] = [
     ),
 ];
 
-pub(super) fn collect(state: &State, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
     let Some(stats) = memory_budget::stats(state) else { return };
     scrape.object(&GAUGES, &stats);
     let uses = [

@@ -45,7 +45,7 @@ const METRICS: [Metric<Figures>; 7] = [
     }),
 ];
 
-pub(super) fn collect(state: &State, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
     let Some(view) = mqtt::view(state).filter(|view| view.is_enabled()) else { return };
     let mut vhosts = BTreeMap::<Arc<str>, Figures>::new();
     for (connection, _) in mqtt::connections(state) {

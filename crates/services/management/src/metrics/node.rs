@@ -135,7 +135,12 @@ const RAFT_LEGACY: [Metric<RaftView>; 6] = [
 ];
 
 /// Adds the selected node metric groups.
-pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
+pub(super) fn collect(
+    state: &State,
+    selection: &Selection,
+    totals: &Totals,
+    scrape: &mut Scrape<'_>,
+) {
     if selection.has("connection_churn_metrics") {
         scrape.object(&CHURN, totals);
     }
@@ -166,7 +171,7 @@ pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scr
 }
 
 /// Adds the metrics that belong to no group: object counts, sockets and alarms.
-pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape) {
+pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
     let sockets = state.node.resources().sockets_total;
     for (name, help, n) in [
         ("connections", "Connections currently open", totals.connections),
@@ -195,7 +200,7 @@ pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape) {
     }
 }
 
-pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape) {
+pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape<'_>) {
     let node = &*state.node;
     let build = labels(&[
         ("rabbitmq_version", node.product_version()),

@@ -257,14 +257,19 @@ const CONNECTION_CHANNELS: [Metric<ConnectionView>; 1] =
     [Metric::gauge("connection_channels", "Channels on a connection", |c| u64::from(c.channels))];
 
 /// Adds the selected object metrics.
-pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
+pub(super) fn collect(
+    state: &State,
+    selection: &Selection,
+    totals: &Totals,
+    scrape: &mut Scrape<'_>,
+) {
     queues(state, selection, totals, scrape);
     channels(state, selection, scrape);
     exchanges(state, selection, totals, scrape);
     connections(state, selection, totals, scrape);
 }
 
-fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
+fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
     const GROUPS: [&str; 4] =
         ["queue_coarse_metrics", "queue_consumer_count", "queue_metrics", "queue_delivery_metrics"];
     let [coarse, consumers, all, delivery] = GROUPS.map(|group| selection.has(group));
@@ -323,7 +328,12 @@ fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
 }
 
 /// Adds the queues' disk metrics and, per object, the age of their oldest message.
-fn disk_and_age(state: &State, queues: &[Queue], labels: Option<&[Labels]>, scrape: &mut Scrape) {
+fn disk_and_age(
+    state: &State,
+    queues: &[Queue],
+    labels: Option<&[Labels]>,
+    scrape: &mut Scrape<'_>,
+) {
     let segments = queues.iter().map(|queue| queue.residence.segments);
     let help = "Total number of stream segment files";
     let Some(labels) = labels else {
@@ -356,7 +366,7 @@ fn info(queue: &Queue) -> Labels {
     ])
 }
 
-fn channels(state: &State, selection: &Selection, scrape: &mut Scrape) {
+fn channels(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
     if selection.has("channel_metrics") {
         let channels = state.registry.channels();
         let labels =
@@ -365,7 +375,7 @@ fn channels(state: &State, selection: &Selection, scrape: &mut Scrape) {
     }
 }
 
-fn exchanges(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
+fn exchanges(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
     if !selection.has("exchange_metrics") {
         return;
     }
@@ -383,7 +393,7 @@ fn exchanges(state: &State, selection: &Selection, totals: &Totals, scrape: &mut
     scrape.objects(&EXCHANGE, &messages, labels.as_deref());
 }
 
-fn connections(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
+fn connections(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
     let connections = state.registry.connections();
     let label =
         |c: &ConnectionView| labels(&[("connection", &format!("{} -> {}", c.peer, c.local))]);

@@ -78,7 +78,7 @@ const FOLLOWERS: [Metric<Followers>; 7] = [
 ];
 
 /// Adds the selected replication metrics. A standalone broker has none.
-pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
     let mut peers = state.cluster.members();
     if peers.is_empty() || !selection.has(GROUP) {
         return;
@@ -118,7 +118,7 @@ const LINKS: [Metric<LinkTiming>; 2] = [
     Metric::float(
         Kind::Gauge,
         "leveret_cluster_link_round_trip_seconds",
-        "Shortest round trip to the peer among the last ten keepalives",
+        "Shortest round trip to the peer in the last ten seconds",
         |it| it.round_trip.as_secs_f64(),
     ),
     Metric::float(
@@ -139,7 +139,7 @@ fn queues(state: &State, selection: &Selection) -> Vec<Arc<QueueMeta>> {
     queues
 }
 
-fn peer_connections(state: &State, peers: &[MemberView], scrape: &mut Scrape) {
+fn peer_connections(state: &State, peers: &[MemberView], scrape: &mut Scrape<'_>) {
     let backlogs = state.registry.backlogs();
     let connections = || peers.iter().map(|peer| (peer_label(peer), backlogs.of_link(peer.number)));
     scrape.series(

@@ -1,37 +1,38 @@
 //! Builds the response to one scrape from collectors.
 //!
-//! Each family is encoded as soon as it is added. A per-object scrape of 10,000 queues has about
-//! 300,000 series, and holding them all as protocol values would take several times the memory of
-//! the text.
+//! Series are encoded and passed on as soon as they are added. A per-object scrape of 10,000 queues
+//! has about 300,000 of them.
 
 use super::collector::{HistogramCollector, Labels, ValueCollector, labels};
 use super::compat;
 use super::definition::{Kind, Metric};
 use leveret_model::view::Distribution;
 use prometheus::core::Collector;
+use prometheus::proto::MetricFamily;
 use std::collections::HashSet;
 
+/// The most series that are encoded together.
+const SERIES_PER_STEP: usize = 1024;
+
 /// A scrape response under construction.
-pub(super) struct Scrape {
+pub(super) struct Scrape<'a> {
     /// The prefix for RabbitMQ's metric names, which depends on the endpoint.
     prefix: &'static str,
-    text: String,
+    sink: &'a mut dyn FnMut(&str),
     /// The families added so far. A family may appear only once, so the first one wins.
     seen: HashSet<String>,
 }
 
-impl Scrape {
-    pub(super) fn new(prefix: &'static str) -> Self {
-        Self { prefix, text: String::new(), seen: HashSet::new() }
+impl<'a> Scrape<'a> {
+    pub(super) fn new(prefix: &'static str, sink: &'a mut dyn FnMut(&str)) -> Self {
+        Self { prefix, sink, seen: HashSet::new() }
     }
 
     /// Encodes the families of `collector`, except those that were already added.
     pub(super) fn add(&mut self, collector: &dyn Collector) {
         for family in collector.collect() {
-            if self.seen.insert(family.name().to_owned())
-                && let Err(error) = compat::encode(family, &mut self.text)
-            {
-                tracing::error!(%error, "cannot encode metric family");
+            if self.seen.insert(family.name().to_owned()) {
+                (self.sink)(&encode(family));
             }
         }
     }
@@ -52,7 +53,7 @@ impl Scrape {
             let Metric { kind, name, help, .. } = *metric;
             let values = objects.iter().map(|object| metric.value(object));
             match labels {
-                Some(labels) => self.family(kind, name, help, labels, &values.collect::<Vec<_>>()),
+                Some(labels) => self.family(kind, name, help, labels.iter().cloned().zip(values)),
                 // `sum` returns -0.0 for an empty iterator, which is encoded as "-0".
                 None => self.value(kind, name, help, values.fold(0.0, |sum, value| sum + value)),
             }
@@ -61,7 +62,7 @@ impl Scrape {
 
     /// Adds a metric with a single series and no labels.
     pub(super) fn value(&mut self, kind: Kind, name: &str, help: &str, value: f64) {
-        self.family(kind, name, help, &[Labels::new()], &[value]);
+        self.family(kind, name, help, std::iter::once((Labels::new(), value)));
     }
 
     pub(super) fn gauge(&mut self, name: &str, help: &str, value: u64) {
@@ -86,9 +87,8 @@ impl Scrape {
         help: &str,
         series: impl IntoIterator<Item = (Labels, u64)>,
     ) {
-        let (labels, values): (Vec<_>, Vec<_>) =
-            series.into_iter().map(|(labels, value)| (labels, value as f64)).unzip();
-        self.family(kind, name, help, &labels, &values);
+        let series = series.into_iter().map(|(labels, value)| (labels, value as f64));
+        self.family(kind, name, help, series);
     }
 
     /// Adds a histogram whose buckets the broker has already counted.
@@ -106,13 +106,34 @@ impl Scrape {
         self.add_valid(HistogramCollector::new(self.full_name(name), help, series));
     }
 
-    /// Returns the response body.
-    pub(super) fn finish(self) -> String {
-        self.text
-    }
-
-    fn family(&mut self, kind: Kind, name: &str, help: &str, labels: &[Labels], values: &[f64]) {
-        self.add_valid(ValueCollector::new(kind, self.full_name(name), help, labels, values));
+    /// Adds a family, of which only [`SERIES_PER_STEP`] series are in memory at a time.
+    pub(super) fn family(
+        &mut self,
+        kind: Kind,
+        name: &str,
+        help: &str,
+        mut series: impl Iterator<Item = (Labels, f64)>,
+    ) {
+        let name = self.full_name(name);
+        if !self.seen.insert(name.clone()) {
+            return;
+        }
+        // Each step repeats the lines `HELP` and `TYPE`.
+        let mut n_repeated = 0;
+        loop {
+            let (labels, values): (Vec<_>, Vec<_>) = series.by_ref().take(SERIES_PER_STEP).unzip();
+            let families = match ValueCollector::new(kind, name.clone(), help, &labels, &values) {
+                Ok(collector) => collector.collect(),
+                Err(error) => return tracing::error!(%error, "invalid metric definition"),
+            };
+            for text in families.into_iter().map(encode) {
+                (self.sink)(text.splitn(n_repeated + 1, '\n').last().unwrap_or_default());
+            }
+            if values.len() < SERIES_PER_STEP {
+                return;
+            }
+            n_repeated = 2;
+        }
     }
 
     /// Adds a collector, or logs why its definition is invalid. The scrape continues either way.
@@ -130,6 +151,14 @@ impl Scrape {
     }
 }
 
+fn encode(family: MetricFamily) -> String {
+    let mut text = String::new();
+    if let Err(error) = compat::encode(family, &mut text) {
+        tracing::error!(%error, "cannot encode metric family");
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,10 +166,19 @@ mod tests {
     const LENGTH: [Metric<u64>; 1] = [Metric::gauge("length", "Length", |n| *n)];
     const LENGTH_HEADER: &str = "# HELP rabbitmq_length Length\n# TYPE rabbitmq_length gauge\n";
 
-    fn encoded(fill: impl FnOnce(&mut Scrape)) -> String {
-        let mut scrape = Scrape::new("rabbitmq_");
-        fill(&mut scrape);
-        scrape.finish()
+    fn encoded(fill: impl FnOnce(&mut Scrape<'_>)) -> String {
+        let mut text = String::new();
+        fill(&mut Scrape::new("rabbitmq_", &mut |part| text.push_str(part)));
+        text
+    }
+
+    #[test]
+    fn long_family_has_one_header() {
+        for n in [SERIES_PER_STEP, 2 * SERIES_PER_STEP + 1] {
+            let labels = vec![Labels::new(); n];
+            let text = encoded(|scrape| scrape.objects(&LENGTH, &vec![1; n], Some(&labels)));
+            assert_eq!(text, LENGTH_HEADER.to_owned() + &"rabbitmq_length 1\n".repeat(n));
+        }
     }
 
     #[test]

@@ -51,34 +51,48 @@ const ERRORS: [(&str, u16); 17] = [
     ("vhost_access_failure", 12),
 ];
 
-pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape) {
+pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
     if !selection.has("stream_consumer_metrics") {
         return;
     }
-    let streams = stream_groups::streams(state, |_, vhost| selection.includes_vhost(vhost));
+    let mut streams = stream_groups::streams(state, |_, vhost| selection.includes_vhost(vhost));
+    streams.retain(|stream| selection.includes_queue(&stream.name));
+    if selection.is_per_object() {
+        // All groups together can be large, so each metric reads them again.
+        let groups = || streams.iter().flat_map(|it| stream_groups::of_led_stream(state, it));
+        return add_groups(groups, selection, scrape);
+    }
     let mut by_vhost = BTreeMap::<_, Vec<StreamGroup>>::new();
-    for stream in streams.iter().filter(|stream| selection.includes_queue(&stream.name)) {
+    for stream in &streams {
         let groups = by_vhost.entry(&stream.vhost).or_default();
         groups.extend(stream_groups::of_led_stream(state, stream));
-        if !selection.is_per_object() && groups.len() > GROUPS_MAX {
+        if groups.len() > GROUPS_MAX {
             sort::by_key(groups, |group| Reverse((group.lag_ms, group.lag)));
             groups.truncate(GROUPS_MAX);
         }
     }
-    let mut groups: Vec<StreamGroup> = by_vhost.into_values().flatten().collect();
-    // The metrics exist without a group too, so that their absence means a failed scrape.
-    if groups.is_empty() && selection.groups.is_none() {
-        groups.push(StreamGroup::default());
+    add_groups(|| by_vhost.values().flatten().cloned(), selection, scrape);
+}
+
+fn add_groups<I: Iterator<Item = StreamGroup>>(
+    groups: impl Fn() -> I,
+    selection: &Selection,
+    scrape: &mut Scrape<'_>,
+) {
+    for metric in &GROUP {
+        let mut groups = groups().peekable();
+        // The metrics exist without a group too, so that their absence means a failed scrape.
+        let needs_placeholder = groups.peek().is_none() && selection.groups.is_none();
+        let series = groups.chain(needs_placeholder.then(StreamGroup::default)).map(|it| {
+            let names = [("vhost", &*it.vhost), ("queue", &*it.stream), ("group", &*it.name)];
+            (labels(&names), metric.value(&it))
+        });
+        scrape.family(metric.kind, metric.name, metric.help, series);
     }
-    let label = |it: &StreamGroup| {
-        labels(&[("vhost", &*it.vhost), ("queue", &*it.stream), ("group", &*it.name)])
-    };
-    let labels: Vec<_> = groups.iter().map(label).collect();
-    scrape.objects(&GROUP, &groups, Some(&labels));
 }
 
 /// Adds the counter of refused offsets, and those that RabbitMQ's stream dashboard queries.
-pub(super) fn errors(state: &State, scrape: &mut Scrape) {
+pub(super) fn errors(state: &State, scrape: &mut Scrape<'_>) {
     let streams = state.propose.streams();
     scrape.counter(
         "leveret_stream_offsets_refused_total",
