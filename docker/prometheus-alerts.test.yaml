@@ -386,3 +386,16 @@ tests:
             exp_annotations:
               summary: 'A link (dynamic_shovel) on a moves no messages'
               description: '`leveret ctl shovel_status` and `leveret ctl federation_status` give the reason.'
+
+  - interval: 1m
+    input_series:
+      - {series: 'leveret_stream_offsets_refused_total{instance="a"}', values: 0x19 1x60}
+    alert_rule_test:
+      - {alertname: LeveretStreamOffsetsRefused, eval_time: 19m, exp_alerts: []}
+      - alertname: LeveretStreamOffsetsRefused
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: 'a has not stored the offsets of some stream clients'
+              description: 'They will read messages again. The log line "offset not stored" has the stream and the reason.'

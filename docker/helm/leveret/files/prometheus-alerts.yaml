@@ -97,6 +97,13 @@ groups:
           summary: '{{ $labels.group }} is more than five minutes behind in the stream {{ $labels.queue }} (vhost {{ $labels.vhost }})'
           description: 'Check its consumers with `leveret ctl list_stream_lag`. If it is retired, run `leveret ctl delete_offset`.'
 
+      - alert: LeveretStreamOffsetsRefused
+        expr: increase(leveret_stream_offsets_refused_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has not stored the offsets of some stream clients'
+          description: 'They will read messages again. The log line "offset not stored" has the stream and the reason.'
+
       - alert: LeveretMessagesDropped
         expr: increase(leveret_messages_dropped_total{reason=~"dead_letter_.*|delayed_unroutable|delivery_limit|refused|corrupt"}[5m]) > 0
         labels: {severity: warning}
