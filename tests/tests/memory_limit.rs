@@ -6,16 +6,21 @@
 mod load;
 mod mix;
 mod nodes;
+mod unread;
 mod wire;
 
+use std::process::Command;
 use std::time::Duration;
 
-use leveret_tests::{Client, Login, Outgoing, Stopwatch, TIMEOUT, eventually, pause};
+use leveret_tests::{
+    Client, Login, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause, text,
+};
 
 use self::load::Load;
 use self::mix::{Consumer, Group, Pace, Queue, QueueType};
 use self::nodes::Nodes;
 use self::wire::Protocol;
+use crate::stream_operations::StreamPeer;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -78,6 +83,42 @@ fn many_publishers_of_small_messages_to_a_wide_fan_out_are_slowed_down() {
     let queue = Queue { kind: QueueType::Classic, consumer: Consumer::Absent };
     let group = Group::new(Protocol::Amqp091, 400, 3 * KIB);
     run(1, SMALL_LIMIT, &[Group { n_rounds: 1, queues: vec![queue; 200], ..group }]);
+}
+
+#[test]
+fn stream_publishers_of_large_batches_are_slowed_down() {
+    for n_nodes in [1, 3] {
+        let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
+        let mut owner = Client::connect(nodes.brokers()[0]);
+        owner.declare_durable(1, "log", arguments([("x-queue-type", text("stream"))]));
+        let mut peers = Vec::from_iter((0..300).map(|n| StreamPeer::connect(nodes.nth(n).stream)));
+        peers.iter_mut().for_each(|peer| peer.publish("log", ""));
+        std::thread::scope(|scope| {
+            for peer in &mut peers {
+                scope.spawn(|| peer.publish_batch(100, &[0; 10_000]));
+            }
+        });
+        nodes.check_peaks();
+    }
+}
+
+#[test]
+fn declares_near_the_limit_are_refused_until_queues_are_deleted() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let http = nodes.http();
+    let definition =
+        format!(r#"{{"durable": false, "arguments": {{"note": "{}"}}}}"#, "n".repeat(60_000));
+    let path = |n: usize| format!("/api/queues/%2f/q{n}");
+    let declare = |n: usize| http.request("PUT", &path(n), &definition);
+    let mut responses = (0..SMALL_LIMIT / 60_000).map(declare).enumerate();
+    let (n_declared, (_, refusal)) = responses.find(|(_, (status, _))| *status != 201).unwrap();
+    assert!(refusal.to_string().contains("too close to its memory limit"), "{refusal}");
+    assert_eq!(declare(0).0, 204);
+    nodes.check_peaks();
+    for n in 0..n_declared {
+        assert_eq!(http.request("DELETE", &path(n), "").0, 204);
+    }
+    eventually("a declare succeeds", TIMEOUT, || (declare(0).0 == 201).then_some(()));
 }
 
 #[test]
@@ -148,6 +189,10 @@ fn message_above_the_largest_size_is_refused_with_the_reason() {
     let warning = format!("messages above {LARGEST} bytes are refused");
     let log = nodes.brokers()[0].log();
     assert!(log.contains(&warning), "{log}");
+    let mut check = Command::new(leveret());
+    check.env("LEVERET_RESOURCES_TOTAL_MEMORY_AVAILABLE_OVERRIDE_VALUE", SMALL_LIMIT.to_string());
+    let checked = check.args(["config", "check"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&checked.stdout).contains(&warning), "{checked:?}");
     for protocol in [Protocol::Amqp091, Protocol::Amqp10, Protocol::Mqtt, Protocol::Stomp] {
         let mut publisher = protocol.connect(nodes.first(), "amq.fanout");
         let bytes = publisher.encode(&[vec![0; LARGEST + MIB]]);

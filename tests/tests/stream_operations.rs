@@ -32,6 +32,21 @@ impl StreamPeer {
         self.publish_id(7);
     }
 
+    /// Sends `n` further messages in one frame, and waits for their confirms.
+    pub(crate) fn publish_batch(&mut self, n: u32, message: &[u8]) {
+        let mut entries = n.to_be_bytes().to_vec();
+        for id in (8_u64..).take(n as usize) {
+            entries.extend(id.to_be_bytes());
+            entries.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
+            entries.extend(message);
+        }
+        self.send(2, &[&[0], &entries]);
+        let mut n_confirmed = 0;
+        while n_confirmed < n {
+            n_confirmed += u32::from_be_bytes(self.receive(3)[1..5].try_into().unwrap());
+        }
+    }
+
     fn publish_id(&mut self, id: u64) {
         self.send(2, &[&[0, 0, 0, 0, 1], &id.to_be_bytes(), b"\0\0\0\x01m"]);
         self.receive(3);

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Waker;
 
 use bytes::Bytes;
-use leveret_model::ConnectionId;
+use leveret_model::{Block, ConnectionId};
 use parking_lot::Mutex;
 
 use self::line::{Line, Ticket, Usage, Waiter};
@@ -42,6 +42,16 @@ pub enum MemoryUse {
     Reads,
     /// Output that clients have not read.
     Output,
+    /// Small messages that wait for a disk that is behind, or that were part of an upload and wait
+    /// for another node.
+    Unstored,
+}
+
+/// Returns the bytes of a block besides the bodies that [`MemoryBudget::track`] counts.
+#[must_use]
+pub fn untracked_bytes(block: &Block) -> usize {
+    let bodies = block.shared_bodies().iter().map(Bytes::len);
+    block.byte_len() + bodies.filter(|len| *len <= UNCOUNTED_BYTES_MAX).sum::<usize>()
 }
 
 /// The sizes of a [`MemoryBudget`], in bytes.
@@ -88,7 +98,7 @@ impl IncompleteInput {
 #[derive(Debug)]
 pub struct MemoryBudget {
     total: AtomicUsize,
-    by_use: [AtomicUsize; 4],
+    by_use: [AtomicUsize; 5],
     limit: AtomicUsize,
     overdraft: AtomicUsize,
     /// Whether the line has a waiter. Written under its lock.
@@ -127,6 +137,12 @@ impl MemoryBudget {
         self.limit.store(limits.total, Ordering::SeqCst);
         self.overdraft.store(limits.overdraft, Ordering::SeqCst);
         self.wake_admissible();
+    }
+
+    /// Returns the charged and reserved bytes.
+    #[must_use]
+    pub fn used(&self) -> usize {
+        self.total.load(Ordering::Relaxed)
     }
 
     /// Returns the charged and reserved bytes of one use.

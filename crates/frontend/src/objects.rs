@@ -49,6 +49,10 @@ const RESERVE_SHARE: usize = 8;
 /// rest stays open to the receivers that remove them.
 const STORED_SHARE: usize = 2;
 
+/// The divisor of a shared bound that gives the room which each stream keeps for its own offsets and
+/// publishers, whatever the others have taken.
+const STREAM_SHARE: usize = 1024;
+
 /// The objects get a seventh of this much memory, and a third of the rest.
 const SMALL_MEMORY_BYTES: u64 = 512 << 20;
 
@@ -183,11 +187,18 @@ impl ObjectLedger {
         self.admit(&queue.vhost, bytes, self.bounds(Kind::Object, topology))
     }
 
-    /// Returns whether the bounds leave room for more of what a queue stores.
+    /// Returns the memory of a stream's references below which it may get another, in bytes.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_stored_room(&self, queue: QueueId, topology: &Topology) -> bool {
-        self.admit_forwarded(queue, 0, topology).is_ok()
+    pub fn reference_room(&self, stream: QueueId, topology: &Topology) -> usize {
+        if self.admit_forwarded(stream, 0, topology).is_ok() {
+            usize::MAX
+        } else if topology.is_memory_full() {
+            0
+        } else {
+            let Bounds { vhost, node, .. } = self.bounds(Kind::Object, topology);
+            vhost.min(node) / STREAM_SHARE
+        }
     }
 
     /// Returns the node's bound.

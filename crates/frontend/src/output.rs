@@ -32,8 +32,10 @@ pub struct Output {
     consumed: u64,
     /// Large bodies, each with the position in `tail` at which it is inserted.
     shared: VecDeque<(u64, Bytes)>,
-    /// The unwritten bytes outside `tail`: those of `shared`, or else external ones.
+    /// The unwritten bytes outside `tail`: those of `shared`, released ones and external ones.
     shared_bytes: usize,
+    /// The first unwritten bytes, which the socket's writer keeps elsewhere.
+    released: usize,
     total_shared: u64,
     deliveries: Spans,
     direct_replies: Spans,
@@ -115,7 +117,32 @@ impl Output {
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.tail.capacity().max(self.returns.len + self.direct_replies.len)
+        self.tail.capacity().max(self.unqueued_len())
+    }
+
+    /// Returns at least the bytes of returns and direct replies that are in memory.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn unqueued_len(&self) -> usize {
+        (self.returns.len + self.direct_replies.len).min(self.len() - self.released)
+    }
+
+    /// Frees the first `n` bytes of [`Self::chunks`], which the caller has copied. They count as
+    /// unwritten until [`Self::advance`] passes them.
+    #[doc(hidden)]
+    pub fn release(&mut self, n: usize) {
+        self.remove(n);
+        self.released += n;
+        self.shared_bytes += n;
+    }
+
+    /// Returns the number of released bytes, which must be written before [`Self::chunks`].
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn released_len(&self) -> usize {
+        self.released
     }
 
     /// Frees the buffer if it is empty.
@@ -204,11 +231,19 @@ impl Output {
     }
 
     /// Removes `n` written bytes. `n` must not exceed [`Output::len`].
-    pub fn advance(&mut self, mut n: usize) {
+    pub fn advance(&mut self, n: usize) {
         let written = self.total() - self.len().saturating_sub(n) as u64;
         self.deliveries.trim(written);
         self.direct_replies.trim(written);
         self.returns.trim(written);
+        let n_released = n.min(self.released);
+        self.released -= n_released;
+        self.shared_bytes -= n_released;
+        self.remove(n - n_released);
+    }
+
+    #[inline]
+    fn remove(&mut self, mut n: usize) {
         while n > 0 {
             let before = match self.shared.front() {
                 Some((position, _)) => (position - self.consumed) as usize,

@@ -96,6 +96,8 @@ impl Default for TopologyConfig {
 pub struct Topology {
     config: TopologyConfig,
     capacity: Capacity,
+    /// Whether the node has no memory for further objects.
+    is_memory_full: bool,
     /// Whether a declare of a classic queue may name a quorum queue.
     relaxes_redeclares: bool,
     rule_reader: &'static dyn RuleReader,
@@ -170,6 +172,7 @@ impl Topology {
             ids: QueueIds::new(config.boot),
             config,
             capacity: Capacity::default(),
+            is_memory_full: false,
             relaxes_redeclares: false,
             rule_reader: &PropertyReader,
             vhosts: BTreeMap::new(),

@@ -5,7 +5,8 @@ mod delegate;
 mod liveness;
 mod timers;
 
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use leveret_cluster::ids::{Incarnation, NodeId};
@@ -204,6 +205,13 @@ impl Node {
         /// Sets the limits of that budget, and those that follow from them.
         #[doc(hidden)]
         pub fn set_memory_limits(limits: MemoryLimits);
+        /// Returns where the drivers of sessions may keep output that clients do not read.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn spool_directory() -> &OnceLock<PathBuf>;
+        /// Refuses new objects while they have taken the process beyond `limit` bytes.
+        #[doc(hidden)]
+        pub fn limit_objects(limit: u64, resident: &dyn Fn() -> u64);
         /// Bounds what clients create, which is unlimited until then, by the host's memory.
         #[doc(hidden)]
         pub fn set_client_object_memory(memory_bytes: u64);

@@ -38,6 +38,7 @@ mod usage;
 mod watch;
 mod work;
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -156,6 +157,7 @@ pub(crate) struct NodeState {
     timeline: Arc<Inbox>,
     /// The runner for work that must not stall the other tasks of its thread.
     blocking_runner: OnceLock<fn(&mut dyn FnMut())>,
+    spool_directory: OnceLock<PathBuf>,
     /// The topology's routing version, readable without its lock.
     routing_version: Arc<AtomicU64>,
     route_versions: Arc<RouteVersions>,
@@ -185,6 +187,7 @@ impl NodeState {
         Arc::new(Self {
             name,
             blocking_runner: OnceLock::new(),
+            spool_directory: OnceLock::new(),
             routing_version: topology.routing_version(),
             route_versions: Arc::clone(topology.route_versions()),
             n_queue_changes: AtomicU64::new(0),
@@ -250,6 +253,29 @@ impl NodeState {
         self.memory.set_limits(limits);
         let slots = MemoryLimits { total: limits.total / UPLOAD_SLOTS_SHARE, overdraft: 0 };
         self.upload_slots.set_limits(slots);
+    }
+
+    /// Returns where the drivers of sessions may keep output that clients do not read.
+    pub(crate) fn spool_directory(&self) -> &OnceLock<PathBuf> {
+        &self.spool_directory
+    }
+
+    /// Refuses new queues, exchanges, bindings and offset names while such objects have taken the
+    /// process beyond `limit` bytes. `resident` measures it.
+    pub(crate) fn limit_objects(&self, limit: u64, resident: &dyn Fn() -> u64) {
+        /// The divisor of the limit below which the estimate for the objects cannot be the cause.
+        const CAUSE_SHARE: u64 = 32;
+        let estimate = self.topology.read().object_bytes() + self.objects.used() as u64;
+        let is_full = estimate > limit / CAUSE_SHARE
+            && resident().saturating_sub(self.memory.used() as u64) > limit;
+        if self.topology.read().is_memory_full() != is_full {
+            self.topology.write().set_memory_full(is_full);
+            if is_full {
+                tracing::warn!(limit, "memory is nearly full; refusing new queues and bindings");
+            } else {
+                tracing::info!("accepting new queues and bindings again");
+            }
+        }
     }
 
     /// Returns the budget of incomplete messages that are too small for [`Self::memory`].

@@ -14,6 +14,7 @@ pub(crate) mod port_sharing;
 pub mod proxy;
 mod send_timer;
 pub(crate) mod shared_http;
+pub(crate) mod spool;
 pub mod tls;
 pub(crate) mod websocket;
 pub(crate) mod workers;

@@ -432,8 +432,10 @@ pub(crate) async fn paging(
             set_memory_limits(&node, &config.borrow(), memory_total);
         }
         let budget = BufferSizes::new(&config.borrow_and_update(), memory_total);
+        let object_limit = budget::object_limit(&config.borrow(), memory_total);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
+        node.limit_objects(object_limit, &|| resources::resident_bytes().unwrap_or(0));
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         // Its time must not delay the next check, which throttles the publishers.
         node.chunk_loader().review_stalled_consumers(clock.now());

@@ -27,6 +27,7 @@ pub(super) struct Listeners {
     pub(super) amqp: SocketAddr,
     pub(super) mqtt: SocketAddr,
     pub(super) stomp: SocketAddr,
+    pub(super) stream: SocketAddr,
 }
 
 /// The brokers of one test.
@@ -47,7 +48,7 @@ impl Nodes {
     /// Returns `None` if the tests run against an external broker.
     pub(super) fn start(n_nodes: usize, limit: usize) -> Option<Self> {
         allow_descriptors();
-        let addresses: Vec<_> = (0..n_nodes).map(|_| [free_address(), free_address()]).collect();
+        let addresses: Vec<_> = (0..n_nodes).map(|_| [(); 3].map(|()| free_address())).collect();
         let processes = if n_nodes == 1 {
             let environment = settings(limit, addresses[0]).map(|(key, text)| (key, text.into()));
             let options = Options { environment: environment.into(), ..Options::default() };
@@ -55,15 +56,15 @@ impl Nodes {
             broker.wait_for_banner();
             Processes::Standalone(Box::new(broker))
         } else {
-            let start = |(number, own): (u32, &[SocketAddr; 2])| {
+            let start = |(number, own): (u32, &[SocketAddr; 3])| {
                 Node::with(number, SECRET, &settings(limit, *own))
             };
             let nodes: Option<Vec<_>> = (1..).zip(&addresses).map(start).collect();
             Processes::Cluster(form_cluster(nodes?))
         };
         let (mut listeners, mut peaks) = (Vec::new(), Vec::new());
-        for (broker, [mqtt, stomp]) in processes.brokers().into_iter().zip(addresses) {
-            listeners.push(Listeners { amqp: broker.amqp(), mqtt, stomp });
+        for (broker, [mqtt, stomp, stream]) in processes.brokers().into_iter().zip(addresses) {
+            listeners.push(Listeners { amqp: broker.amqp(), mqtt, stomp, stream });
             peaks.push(sample_peak(broker));
         }
         Some(Self { processes, listeners, peaks, limit })
@@ -124,11 +125,12 @@ impl Processes {
     }
 }
 
-fn settings(limit: usize, [mqtt, stomp]: [SocketAddr; 2]) -> [(&'static str, String); 5] {
+fn settings(limit: usize, [mqtt, stomp, stream]: [SocketAddr; 3]) -> [(&'static str, String); 6] {
     [
         ("LEVERET_RESOURCES_TOTAL_MEMORY_AVAILABLE_OVERRIDE_VALUE", limit.to_string()),
         ("LEVERET_MQTT_LISTEN", mqtt.to_string()),
         ("LEVERET_STOMP_LISTEN", stomp.to_string()),
+        ("LEVERET_STREAM_LISTEN", stream.to_string()),
         // Only the budget is to limit the size of a message.
         ("LEVERET_MQTT_MAX_PACKET_SIZE_AUTHENTICATED", (64 * MIB).to_string()),
         ("LEVERET_STOMP_MAX_FRAME_SIZE", (64 * MIB).to_string()),

@@ -3,6 +3,8 @@
 //! They are checked before a command is proposed, never when it is applied, so stored data that
 //! exceeds them still opens. The defaults protect vhosts from each other, and therefore do not
 //! apply to a broker with one vhost. The global parameter [`VHOST_BOUNDS`] replaces them.
+//!
+//! A node whose memory is full refuses the new objects of every user.
 
 use super::{Topology, parameters};
 use crate::auth::{Dialect, OPERATOR};
@@ -27,6 +29,9 @@ const OBJECT_BYTES: &str = "object-bytes";
 
 /// The time for matching the patterns of one policy change.
 pub(super) const MATCHING_MS: &str = "matching-ms";
+
+const MEMORY_FULL: &str = "the node is too close to its memory limit for another queue, exchange or \
+    binding; delete some, or give the node more memory";
 
 const KEYS: [&str; 7] = [
     DEFINITION_BYTES,
@@ -102,6 +107,26 @@ impl Topology {
         self.capacity
     }
 
+    /// Sets whether the node has no memory for further queues, exchanges and bindings.
+    #[doc(hidden)]
+    pub fn set_memory_full(&mut self, is_full: bool) {
+        self.is_memory_full = is_full;
+    }
+
+    /// See [`Self::set_memory_full`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_memory_full(&self) -> bool {
+        self.is_memory_full
+    }
+
+    /// Returns the estimated memory of all queues, exchanges and bindings, without messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn object_bytes(&self) -> u64 {
+        self.vhosts.values().map(|vhost| vhost.object_bytes).sum()
+    }
+
     /// Returns the bound if an administrator has set it. Unlimited is `u64::MAX`.
     #[doc(hidden)]
     #[must_use]
@@ -129,6 +154,12 @@ impl Topology {
             && &**name == VHOST_BOUNDS
         {
             return check_value(value);
+        }
+        if self.is_memory_full
+            && command.actor().is_some()
+            && self.object_claim(command).is_some_and(|claim| claim.added > 0 && claim.freed == 0)
+        {
+            return Err(BrokerError::Validation(MEMORY_FULL.into()));
         }
         if !self.is_bounded(command) {
             return Ok(());

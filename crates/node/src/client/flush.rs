@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_engine::Settle;
 use leveret_engine::view::traffic::Source;
+use leveret_frontend::memory::{MemoryUse, untracked_bytes};
 use smallvec::SmallVec;
 
 use super::ClientServices;
@@ -67,6 +68,7 @@ pub(super) fn flush_publishes(
     };
     let n = batch.block.len();
     let bytes = batch.block.body_bytes(0..n) + u64::from(n) * MESSAGE_OVERHEAD;
+    let untracked = untracked_bytes(&batch.block);
     let incoming = batch.take_incoming();
     let settled = batch.settles.get(..early).unwrap_or_default();
     let needs_backpressure = services.executor.with_queue(&batch.cell, turn, |queue, fx| {
@@ -84,7 +86,8 @@ pub(super) fn flush_publishes(
     if needs_backpressure {
         turn.backlog_bytes += bytes;
     }
-    turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher));
+    let charge = || services.state.memory().charge(MemoryUse::Unstored, untracked);
+    turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher, charge));
     batch.reuse(turn.take_spare());
 }
 

@@ -131,6 +131,11 @@ impl ConnectionMemory {
         }
     }
 
+    #[inline]
+    pub(super) fn has_upload(&self) -> bool {
+        self.upload.is_some()
+    }
+
     /// Records that a message was completed.
     #[inline]
     pub(super) fn note_completed(&mut self, now: Timestamp) {
@@ -220,7 +225,7 @@ impl ConnectionMemory {
         } else if budget.exceeds_share(MemoryUse::Output, 4) {
             out.free_buffer();
         }
-        let unread = out.returns_len() + out.direct_replies_len();
+        let unread = out.unqueued_len();
         let unread_before = std::mem::replace(&mut large.unread, unread);
         if out.memory() <= UNCOUNTED_OUTPUT_BYTES {
             self.output = None;

@@ -168,6 +168,13 @@ impl<P: Protocol> ClientSession<P> {
         if let Some(unparsed) = self.memory.unparsed() {
             self.reserve_memory(unparsed, now, waker);
         }
+        self.note_output(now);
+    }
+
+    /// Counts the memory of the output. Call it after [`Output::release`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_output(&mut self, now: Timestamp) {
         let budget = self.services.state.memory();
         if let Err(error) = self.memory.note_output(budget, &mut self.out, now) {
             self.close_for_memory(error, now);
@@ -489,7 +496,8 @@ impl<P: Protocol> ClientSession<P> {
     /// Returns whether the client has to wait for the broker, as during an alarm. A client with
     /// blocking IO may then be stuck in a write, and cannot be expected to read.
     pub fn waits_for_broker(&self, now: Timestamp) -> bool {
-        let waits_for_memory = self.memory.is_waiting() && self.out.len() < PINNING_OUTPUT_BYTES;
+        let in_memory = self.out.len() - self.out.released_len();
+        let waits_for_memory = self.memory.is_waiting() && in_memory < PINNING_OUTPUT_BYTES;
         (waits_for_memory || self.is_held_back(now)) && !self.out.has_too_many_responses()
     }
 
@@ -642,6 +650,7 @@ impl<P: Protocol> ClientSession<P> {
         work: impl FnOnce(&mut P, &mut NodeBroker<'_, '_>, &mut Output) -> R,
     ) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
+        turn.is_upload = self.memory.has_upload();
         let mut broker =
             NodeBroker::new(&self.services, &self.handle, &mut self.batches, &mut turn);
         let result = work(&mut self.connection, &mut broker, &mut self.out);

@@ -28,6 +28,10 @@ use crate::state::{NodeState, QueueCell, ReplicaDriver, Usage, count_visits};
 /// because each costs a checkpoint.
 const SWEEP_EVERY_CHECKS: usize = 50;
 
+/// The memory checks for which publishers wait while paging waits for followers, at least 2 s. A
+/// queue without a majority must not hold them up for good.
+const FRUITLESS_CHECKS_MAX: usize = 100;
+
 /// The size from which a body shared by several queues counts once. Tracking smaller ones is too
 /// slow.
 const SHARED_BODY_MIN: usize = 64 * 1024;
@@ -60,6 +64,8 @@ pub(crate) struct Checkpointer {
     n_checks: AtomicUsize,
     /// Memory checks that found a member's budget exhausted.
     n_short_checks: AtomicUsize,
+    /// Memory checks since paging last freed anything.
+    n_fruitless_checks: AtomicUsize,
 }
 
 impl Checkpointer {
@@ -80,6 +86,7 @@ impl Checkpointer {
             freed: AtomicUsize::default(),
             n_checks: AtomicUsize::default(),
             n_short_checks: AtomicUsize::default(),
+            n_fruitless_checks: AtomicUsize::default(),
         })
     }
 
@@ -96,7 +103,6 @@ impl Checkpointer {
     /// progress but falls behind. It also schedules sweeps of obsolete chunks and, on a full disk,
     /// the retirement of settled records.
     pub(crate) fn limit_memory(&self, limit: usize) {
-        self.state.memory_grants().send_due(self.state.peers());
         let Usage { memory_bytes: used, n_obsolete_chunks: garbage } = self.measure(limit);
         if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
             self.n_checks.store(0, Ordering::Relaxed);
@@ -115,7 +121,7 @@ impl Checkpointer {
             self.free_replication_memory();
         }
         // Waiting for the store's writer counts as progress, however long it takes.
-        let is_paging = freed > 0
+        let is_paging = self.has_freed_or_awaits_followers(freed)
             || journal.is_writing_checkpoints()
             || journal.has_paging_request()
             || self.state.shortage().expects_relief();
@@ -134,6 +140,9 @@ impl Checkpointer {
         self.state.fan_out_gate().note_check(pageable, short_from);
         journal.set_memory_overrun(is_paging && is_overrun);
         journal.set_memory_pressure(is_paging && excess > limit / 2);
+        if !(is_paging && is_overrun) {
+            self.state.memory_grants().send_due(self.state.peers());
+        }
         // Uploads must not wait for memory that idle queues hold.
         let limit =
             if budget.is_exhausted() { limit.min(budget.limits().total / 4) } else { limit };
@@ -142,6 +151,17 @@ impl Checkpointer {
             // Free a little extra, so that the next message does not trigger paging again.
             journal.request_paging(excess + limit / 8);
         }
+    }
+
+    /// Returns whether paging has freed memory, or has lately and now waits for a checkpoint's ops
+    /// to be committed.
+    fn has_freed_or_awaits_followers(&self, freed: usize) -> bool {
+        if freed > 0 {
+            self.n_fruitless_checks.store(0, Ordering::Relaxed);
+            return true;
+        }
+        self.n_fruitless_checks.fetch_add(1, Ordering::Relaxed) < FRUITLESS_CHECKS_MAX
+            && !self.pending.is_empty()
     }
 
     fn is_member_short_of_memory(&self) -> bool {
@@ -225,8 +245,8 @@ impl Checkpointer {
             }
             objects.set_stored(id, &vhost, stored);
             if is_stream {
-                let has_room = objects.has_stored_room(id, &self.state.topology().read());
-                cell.queue.lock().set_reference_room(has_room);
+                let room = objects.reference_room(id, &self.state.topology().read());
+                cell.queue.lock().set_reference_room(stored < room);
             }
             (id, usage)
         };

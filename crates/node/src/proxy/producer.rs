@@ -12,6 +12,7 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{
     Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId, Timestamp,
 };
+use leveret_frontend::memory::Charge;
 use smallvec::SmallVec;
 
 use crate::state::ConnectionHandle;
@@ -51,6 +52,7 @@ struct PendingBlock {
     confirms: SmallVec<[ConfirmRun; 2]>,
     bytes: usize,
     published_at: Timestamp,
+    _charge: Option<Charge>,
 }
 
 impl PendingBlock {
@@ -91,7 +93,12 @@ impl Producer {
     }
 
     /// Numbers and retains a batch. It never fails, because each publisher stops at its own limit.
-    pub(crate) fn push(&mut self, incoming: PublishBatch, published_at: Timestamp) {
+    pub(crate) fn push(
+        &mut self,
+        incoming: PublishBatch,
+        charge: Option<Charge>,
+        published_at: Timestamp,
+    ) {
         let n = incoming.block.len();
         let bytes = incoming.block.memory() + ENTRY_BYTES;
         let first = self.next;
@@ -103,7 +110,14 @@ impl Producer {
         }
         let PublishBatch { block, confirms } = incoming;
         let block = Arc::new(block);
-        self.sent.push_back(PendingBlock { first, block, confirms, bytes, published_at });
+        self.sent.push_back(PendingBlock {
+            first,
+            block,
+            confirms,
+            bytes,
+            published_at,
+            _charge: charge,
+        });
     }
 
     /// Returns the size of the retained blocks, in bytes.
@@ -333,7 +347,7 @@ mod tests {
     }
 
     fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
-        publisher.push(batch(n, first_tag), Timestamp(0));
+        publisher.push(batch(n, first_tag), None, Timestamp(0));
     }
 
     fn drain_unsent(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {

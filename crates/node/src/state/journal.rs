@@ -40,6 +40,7 @@ use leveret_cluster::replication::{PublishSet, WriteTicket};
 use leveret_engine::QueueId;
 use leveret_engine::queue::storage::checkpoint::ChunkId;
 use leveret_engine::queue::storage::ops::{DiskFootprint, EmittedOp, OpIndex, QueueOp};
+use leveret_frontend::memory::Charge;
 use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
 
@@ -142,6 +143,8 @@ struct OpenGroup {
     holds: u32,
     /// Publishers to resume once the backlog has shrunk.
     throttled: Vec<Arc<ConnectionHandle>>,
+    /// What they have published beyond the backlog's limit. It makes further uploads wait.
+    excess: Vec<Charge>,
     /// Chunks to read at the same time, for queues that dead-letter their backlog.
     throttled_loads: Vec<ChunkLoad>,
     /// Whether the previous group is being fsynced.
@@ -269,8 +272,13 @@ impl Journal {
     /// Applies disk backpressure: returns the longest time to pause the publisher, in milliseconds.
     ///
     /// The result is 0 unless the write backlog is large or paging is falling behind. The
-    /// publisher's mailbox is notified when it may resume.
-    pub(crate) fn throttle(&self, publisher: &Arc<ConnectionHandle>) -> u64 {
+    /// publisher's mailbox is notified when it may resume. Its last messages count until then, with
+    /// the result of `charge`.
+    pub(crate) fn throttle(
+        &self,
+        publisher: &Arc<ConnectionHandle>,
+        charge: impl FnOnce() -> Charge,
+    ) -> u64 {
         if !self.is_congested() {
             return 0;
         }
@@ -282,6 +290,7 @@ impl Journal {
         if !open.throttled.last().is_some_and(|last| Arc::ptr_eq(last, publisher)) {
             open.throttled.push(Arc::clone(publisher));
         }
+        open.excess.push(charge());
         THROTTLE_MAX_MS
     }
 
@@ -329,6 +338,7 @@ impl Journal {
         if self.is_behind() || self.is_memory_overrun.load(Ordering::Relaxed) {
             return;
         }
+        open.excess = Vec::new();
         for publisher in open.throttled.drain(..) {
             publisher.mailbox.resume_reading();
         }

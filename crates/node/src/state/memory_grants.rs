@@ -29,7 +29,7 @@ impl MemoryGrants {
         }
     }
 
-    /// Answers the requests whose turn has come. Every memory check calls it.
+    /// Answers the requests whose turn has come. A memory check calls it if paging keeps up.
     pub(crate) fn send_due(&self, peers: &Peers) {
         send_grants(peers, self.take_due());
     }

@@ -42,6 +42,8 @@ pub(crate) struct Turn<'a> {
     /// The batches that the connection has published, and the bytes of their blocks.
     pub(crate) n_batches: u32,
     pub(crate) batch_bytes: usize,
+    /// Whether its input is large enough to need room in the memory budget.
+    pub(crate) is_upload: bool,
     pub(crate) fx: Effects,
     /// The buffer that is lent to each visited queue for its ops. Empty between visits.
     pub(crate) ops: Vec<EmittedOp>,
@@ -107,6 +109,7 @@ impl<'a> Turn<'a> {
             backlog_bytes: 0,
             n_batches: 0,
             batch_bytes: 0,
+            is_upload: false,
             fx: Effects::default(),
             ops: Vec::new(),
             outboxes: VecDeque::new(),

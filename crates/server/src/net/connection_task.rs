@@ -33,7 +33,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConnection;
 use tokio_rustls::server::TlsStream;
-use tracing::{Span, error};
+use tracing::{Span, error, warn};
 
 use crate::clock::Clock;
 use crate::net::connection_log::{self, SpanFields, log_end, log_open};
@@ -41,6 +41,7 @@ use crate::net::cork::Cork;
 use crate::net::deadline::Deadline;
 use crate::net::port_sharing::{self, Arrival, Detection, SecondaryProtocol};
 use crate::net::send_timer::SendTimer;
+use crate::net::spool::{PROBE_BYTES, READ_BYTES, Spool};
 use crate::net::tls::TlsInfo;
 use crate::net::workers::{self, Socket};
 
@@ -107,6 +108,12 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn has_ended(&self) -> bool {
         false
     }
+
+    /// Returns whether a write must have all of the protocol's frame that it begins.
+    #[doc(hidden)]
+    fn needs_whole_frames(&self) -> bool {
+        false
+    }
 }
 
 impl Transport for TcpStream {
@@ -133,6 +140,10 @@ impl Transport for Box<dyn Transport> {
 
     fn is_drained(&self) -> bool {
         (**self).is_drained()
+    }
+
+    fn needs_whole_frames(&self) -> bool {
+        (**self).needs_whole_frames()
     }
 
     fn has_ended(&self) -> bool {
@@ -281,6 +292,7 @@ pub(super) enum End {
 struct Task<P: Protocol, S> {
     stream: S,
     session: ClientSession<P>,
+    node: Arc<Node>,
     clock: Arc<Clock>,
     /// Input that the session has not consumed: an incomplete frame, or frames held back by
     /// backpressure.
@@ -290,6 +302,8 @@ struct Task<P: Protocol, S> {
     /// Whether the transport may still hold written bytes in a buffer of its own, as TLS does.
     unflushed: bool,
     cork: Cork,
+    /// `Some` from when the client leaves much output unread until it has read all.
+    spool: Option<Box<Spool>>,
     send_timer: SendTimer,
     timer: Deadline,
     /// The deadline for writing the remaining output once the session is closed.
@@ -311,11 +325,13 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             stream,
             send_timer: SendTimer::new(session.send_timeout_ms()),
             session,
+            node: Arc::clone(&context.node),
             clock: Arc::clone(&context.clock),
             pending: Vec::new(),
             has_pending_frames: false,
             unflushed: false,
             cork: Cork::default(),
+            spool: None,
             timer: Deadline::default(),
             lingers_until: None,
             handshake: Some(SpanFields::default()),
@@ -549,6 +565,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     fn is_corked(&mut self, cx: &task::Context<'_>) -> bool {
         // A full socket must be probed on time.
         self.send_timer.deadline().is_none()
+            && self.spool.is_none()
             && !self.session.is_closed()
             && self.cork.holds(
                 self.session.output().len(),
@@ -563,6 +580,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         match self.session.output_state(|| self.clock.now()) {
             OutputState::Writable => {}
             OutputState::Held => {
+                self.spool_if_due(now);
                 self.send_timer.stop();
                 return Ok(());
             }
@@ -570,6 +588,11 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
         let probe = self.send_timer.deadline().is_some_and(|at| at <= now);
         let wrote = self.write(cx, probe).map_err(End::Io)?;
+        if self.session.output().is_empty() {
+            self.spool = None;
+        } else {
+            self.spool_if_due(now);
+        }
         if self.session.output().is_empty() && !self.unflushed {
             self.send_timer.stop();
             return Ok(());
@@ -579,6 +602,24 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             return Err(End::SendTimeout);
         }
         Ok(())
+    }
+
+    /// Moves the unwritten output to a file if others need its memory.
+    #[inline(never)]
+    fn spool_if_due(&mut self, now: Timestamp) {
+        let out = self.session.output();
+        if self.stream.needs_whole_frames() || self.spool.is_none() && !Spool::is_needed(out) {
+            return;
+        }
+        let spool = self.spool.get_or_insert_default();
+        if spool.is_due(out, self.node.memory(), now)
+            && let Some(directory) = self.node.spool_directory().get()
+        {
+            if let Err(error) = workers::run_blocking(|| spool.store(out, directory, now)) {
+                warn!(%error, "cannot move unread output to disk; it stays in the memory budget");
+            }
+            self.session.note_output(now);
+        }
     }
 
     /// Writes as much output as the socket accepts; with `probe`, even if it is not reported as
@@ -594,8 +635,16 @@ impl<P: Protocol, S: Transport> Task<P, S> {
                 }
                 return Ok(wrote);
             }
+            let spooled;
             let mut slices = [IoSlice::new(&[]); SLICES];
-            let count = out.chunks(&mut slices);
+            let count = match self.spool.as_ref().filter(|_| out.released_len() > 0) {
+                None => out.chunks(&mut slices),
+                Some(spool) => {
+                    spooled = spool.read(out, if wrote { READ_BYTES } else { PROBE_BYTES })?;
+                    slices[0] = IoSlice::new(&spooled);
+                    1
+                }
+            };
             let slices = slices.get(..count).unwrap_or_default();
             let written = match Pin::new(&mut self.stream).poll_write_vectored(cx, slices)? {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -611,8 +660,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
 
     /// Arms the timer for the next deadline. Returns whether the deadline has passed.
     fn poll_deadline(&mut self, cx: &mut task::Context<'_>) -> bool {
+        let spool = self.spool.as_ref().and_then(|spool| spool.deadline());
         let deadlines =
-            [self.session.next_deadline(), self.lingers_until, self.send_timer.deadline()];
+            [self.session.next_deadline(), self.lingers_until, self.send_timer.deadline(), spool];
         let Some(deadline) = deadlines.into_iter().flatten().min() else { return false };
         self.timer.poll(deadline, &self.clock, cx)
     }

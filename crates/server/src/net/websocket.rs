@@ -253,6 +253,10 @@ impl AsyncWrite for WebSocket {
 }
 
 impl Transport for WebSocket {
+    fn needs_whole_frames(&self) -> bool {
+        matches!(self.framing, Framing::Frames(..))
+    }
+
     fn write_now(&mut self, slices: &[IoSlice<'_>]) -> Option<usize> {
         if self.staged.is_empty() && !slices.is_empty() {
             return Some(self.stage(slices));

@@ -122,6 +122,15 @@ pub(crate) fn message_size_warning(
     })
 }
 
+/// Returns the memory from which no further objects are created: a quarter of the way from the
+/// watermark to the total. A watermark below the default does not lower it.
+pub(crate) fn object_limit(config: &Config, memory_total: Option<u64>) -> u64 {
+    let total = total_memory(config, memory_total);
+    let default = Resources::default().vm_memory_high_watermark.bytes(total);
+    let watermark = usable_memory(config, memory_total).max(default);
+    watermark + (total - watermark) / 4
+}
+
 /// Returns the memory beyond which the process is killed.
 pub(crate) fn total_memory(config: &Config, memory_total: Option<u64>) -> u64 {
     match config.resources.total_memory_available_override_value.0 {

@@ -65,9 +65,11 @@ impl LookupHandler {
         let Some(cell) = self.state.queues().get(queue).filter(|_| is_served) else {
             return (peers.epoch_of(queue), Progress::Waiting);
         };
-        let has_room = stored::has_reference_room(&self.state, queue, lookup);
+        let room = stored::reference_room(&self.state, queue, lookup);
         self.executor.with_queue(&cell, turn, |queue, fx| {
-            has_room.into_iter().for_each(|has_room| queue.set_reference_room(has_room));
+            if let Some(room) = room {
+                queue.set_reference_room(queue.reference_memory() < room);
+            }
             let epoch = peers.epoch_of(cell.id);
             let progress = match awaits.filter(|(of, _)| *of == epoch && queue.is_leader()) {
                 Some((_, op)) if queue.last_durable_op().is_some_and(|last| last < op) => {

@@ -36,14 +36,10 @@ pub(super) fn admits_lookup(node: &NodeState, queue: QueueId, lookup: &Lookup) -
     }
 }
 
-/// Returns whether a stream may get another reference, if the lookup names one.
-pub(super) fn has_reference_room(
-    node: &NodeState,
-    queue: QueueId,
-    lookup: &Lookup,
-) -> Option<bool> {
+/// Returns the room for the references of a stream in bytes, if the lookup names one.
+pub(super) fn reference_room(node: &NodeState, queue: QueueId, lookup: &Lookup) -> Option<usize> {
     let Lookup::Stream(call) = lookup else { return None };
-    call.reference().map(|_| node.objects().has_stored_room(queue, &node.topology().read()))
+    call.reference().map(|_| node.objects().reference_room(queue, &node.topology().read()))
 }
 
 fn admits(node: &NodeState, queue: QueueId, bytes: usize) -> bool {

@@ -8,7 +8,7 @@ use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::drops::DropCause;
 use leveret_engine::queue::Attempt;
 use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, QueueMeta, Timestamp};
-use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
+use leveret_frontend::memory::{MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes};
 use smallvec::SmallVec;
 
 use crate::proxy::leader::LeaderProxy;
@@ -75,7 +75,11 @@ impl PublishForwarder {
                 }
                 self.proxies.numbers().begin(queue, Producer::new(producer, publisher.cloned()))
             });
-            existing.push(incoming, turn.now);
+            // Publishes that pass the budget's line could otherwise keep it exhausted.
+            let charge = turn.is_upload.then(|| {
+                self.state.memory().charge(MemoryUse::Unstored, untracked_bytes(&incoming.block))
+            });
+            existing.push(incoming, charge, turn.now);
             if !state.waiting.contains(&connection) {
                 state.waiting.push_back(connection);
             }

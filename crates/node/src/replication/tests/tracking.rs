@@ -189,6 +189,22 @@ fn full_leader_refuses_new_references_and_serves_the_known_ones() {
 }
 
 #[test]
+fn stream_keeps_room_for_its_own_offsets_until_the_memory_is_full() {
+    let (mut world, queue) = with_messages(1);
+    let node = std::sync::Arc::clone(world.node(0).unwrap());
+    node.set_client_object_memory(7 << 20);
+    node.state().objects().set_stored(QueueId(u64::MAX), &"/".into(), 1 << 20);
+    let mut is_stored = |n: &u32| {
+        let call = StreamCall::StoreOffset { reference: n.to_string().into(), offset: 0 };
+        ask_stream(&mut world, 0, queue, call).is_ok()
+    };
+    node.limit_objects(1, &|| u64::MAX);
+    assert!(!is_stored(&0));
+    node.limit_objects(1, &|| 0);
+    assert_eq!((0..100).filter(is_stored).count(), 10);
+}
+
+#[test]
 fn calls_are_refused_below_level_3() {
     let mut world = World::at_level(&[NodeRole::Data; 3], 1, FeatureLevel::V2);
     let queue = declare_partition(&mut world);

@@ -31,8 +31,13 @@ const NODE_TIMERS_MAX: usize = 7;
 const REFUSED_AFTER_MS: u64 = 60_000;
 
 /// All uses of the memory budget.
-pub(super) const MEMORY_USES: [MemoryUse; 4] =
-    [MemoryUse::Uploads, MemoryUse::Messages, MemoryUse::Reads, MemoryUse::Output];
+pub(super) const MEMORY_USES: [MemoryUse; 5] = [
+    MemoryUse::Uploads,
+    MemoryUse::Messages,
+    MemoryUse::Reads,
+    MemoryUse::Output,
+    MemoryUse::Unstored,
+];
 
 #[derive(Default)]
 pub(super) struct Watch {

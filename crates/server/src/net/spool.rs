@@ -1,0 +1,233 @@
+//! [`Spool`]: moves output that a client does not read to a file while others need its memory.
+//!
+//! It works on encoded bytes, so it serves deliveries, returns and direct replies of every protocol,
+//! also those that are half written. The file has no name, and ends with its last byte or its
+//! connection.
+
+use std::fs::{self, File};
+use std::io::{self, IoSlice, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_engine::Timestamp;
+use leveret_frontend::Output;
+use leveret_frontend::memory::{MemoryBudget, MemoryUse};
+
+use crate::monitor::resources;
+
+/// The output in memory from which a file is worth its cost, in bytes.
+const SPOOLED_BYTES_MIN: usize = 128 * 1024;
+
+/// How long output may stay unread in an exhausted budget, in milliseconds.
+const UNREAD_MS_MAX: u64 = 200;
+
+/// How often a connection with older output looks at the budget, in milliseconds.
+const RECHECK_MS: u64 = 500;
+
+/// The pause after a failed attempt, in milliseconds.
+const RETRY_MS: u64 = 10_000;
+
+/// The most bytes that are read back at a time.
+pub(super) const READ_BYTES: usize = 128 * 1024;
+
+/// The same while the socket may still be full.
+pub(super) const PROBE_BYTES: usize = 4 * 1024;
+
+/// The divisor of the open file limit that gives the most files. Further output stays in memory.
+const DESCRIPTOR_SHARE: u64 = 16;
+
+/// The divisor of the disk space above the alarm that gives the most bytes of all files, likewise.
+const DISK_SHARE: u64 = 4;
+
+/// The files of the process, and their bytes.
+static N_FILES: AtomicU64 = AtomicU64::new(0);
+static N_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// The free disk space at which the alarm begins, in bytes.
+static DISK_FREE_LIMIT: AtomicU64 = AtomicU64::new(0);
+
+/// Keeps the files from causing a disk alarm at this limit.
+pub(crate) fn set_disk_free_limit(bytes: u64) {
+    DISK_FREE_LIMIT.store(bytes, Ordering::Relaxed);
+}
+
+/// The unread output of one connection.
+#[derive(Default)]
+pub(super) struct Spool {
+    /// It ends with the output's released bytes.
+    file: Option<SpoolFile>,
+    /// A time, and the position up to which the client should have read the output by then.
+    expected: Option<(Timestamp, u64)>,
+    /// The earliest time for another attempt after a failure.
+    retry_at: Timestamp,
+}
+
+impl Spool {
+    /// Returns whether so much output is in memory that it should be watched.
+    pub(super) fn is_needed(out: &Output) -> bool {
+        out.len() - out.released_len() >= SPOOLED_BYTES_MIN
+    }
+
+    /// Returns when to call [`Self::is_due`] again.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.expected.map(|(at, _)| at)
+    }
+
+    /// Returns whether to move the output now. Call it whenever some is left unwritten.
+    pub(super) fn is_due(&mut self, out: &Output, budget: &MemoryBudget, now: Timestamp) -> bool {
+        if out.released_len() == 0 {
+            self.file = None;
+        }
+        if !Self::is_needed(out) {
+            self.expected = None;
+            return false;
+        }
+        let written = out.total() - out.len() as u64;
+        let expected = self.expected.take_if(|(at, _)| *at <= now);
+        let is_late = expected.is_some_and(|(_, position)| written < position);
+        let wait_ms = if is_late && !budget.is_exhausted() { RECHECK_MS } else { UNREAD_MS_MAX };
+        self.expected.get_or_insert_with(|| (now.plus(wait_ms), out.total()));
+        // The senders of returns and direct replies do not wait for their reader.
+        let may_overflow =
+            out.unqueued_len() >= SPOOLED_BYTES_MIN && budget.exceeds_share(MemoryUse::Output, 4);
+        now >= self.retry_at && (may_overflow || is_late && budget.is_exhausted())
+    }
+
+    /// Moves the output to a file in `directory`. After an error the rest is still in memory.
+    pub(super) fn store(
+        &mut self,
+        out: &mut Output,
+        directory: &Path,
+        now: Timestamp,
+    ) -> io::Result<()> {
+        self.append(out, directory).inspect_err(|_| self.retry_at = now.plus(RETRY_MS))
+    }
+
+    fn append(&mut self, out: &mut Output, directory: &Path) -> io::Result<()> {
+        let free = resources::disk_free(directory).unwrap_or(0);
+        let room = free.saturating_sub(DISK_FREE_LIMIT.load(Ordering::Relaxed)) / DISK_SHARE;
+        if N_BYTES.load(Ordering::Relaxed) + out.len() as u64 > room {
+            return Err(io::Error::other("the disk has too little free space"));
+        }
+        let unread = out.released_len() as u64;
+        let spool = match &mut self.file {
+            Some(spool) => spool,
+            none => none.insert(SpoolFile::create(directory)?),
+        };
+        // The file of a client that never catches up would otherwise grow without end.
+        if spool.len > 2 * unread {
+            *spool = spool.copy_end(unread, directory)?;
+        }
+        spool.file.seek(SeekFrom::Start(spool.len))?;
+        while out.len() > out.released_len() {
+            let mut slices = [IoSlice::new(&[]); 64];
+            let count = out.chunks(&mut slices);
+            let n = spool.file.write_vectored(&slices[..count])?;
+            if n == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            spool.note_written(n as u64);
+            out.release(n);
+        }
+        out.free_buffer();
+        Ok(())
+    }
+
+    /// Reads the first of the output's released bytes.
+    pub(super) fn read(&self, out: &Output, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let Some(spool) = &self.file else { unreachable!("released bytes are in the file") };
+        let mut bytes = vec![0; out.released_len().min(bytes_max)];
+        spool.file.read_exact_at(&mut bytes, spool.len - out.released_len() as u64)?;
+        Ok(bytes)
+    }
+}
+
+/// A file without a name, which counts in [`N_FILES`] and [`N_BYTES`].
+struct SpoolFile {
+    file: File,
+    len: u64,
+}
+
+impl SpoolFile {
+    fn create(directory: &Path) -> io::Result<Self> {
+        static N_CREATED: AtomicU64 = AtomicU64::new(0);
+        if N_FILES.load(Ordering::Relaxed) >= resources::descriptor_limit() / DESCRIPTOR_SHARE {
+            return Err(io::Error::other("the open file limit is too low"));
+        }
+        let number = N_CREATED.fetch_add(1, Ordering::Relaxed);
+        let path = directory.join(format!("output-{number}.tmp"));
+        let mut options = File::options();
+        let file =
+            options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+        fs::remove_file(&path)?;
+        N_FILES.fetch_add(1, Ordering::Relaxed);
+        Ok(Self { file, len: 0 })
+    }
+
+    /// Returns a new file with the last `n` bytes.
+    fn copy_end(&mut self, n: u64, directory: &Path) -> io::Result<Self> {
+        let mut copy = Self::create(directory)?;
+        self.file.seek(SeekFrom::Start(self.len - n))?;
+        let n_copied = io::copy(&mut self.file, &mut copy.file)?;
+        assert_eq!(n_copied, n, "the file has another length than was written");
+        copy.note_written(n);
+        Ok(copy)
+    }
+
+    fn note_written(&mut self, n: u64) {
+        self.len += n;
+        N_BYTES.fetch_add(n, Ordering::Relaxed);
+    }
+}
+
+impl Drop for SpoolFile {
+    fn drop(&mut self) {
+        N_FILES.fetch_sub(1, Ordering::Relaxed);
+        N_BYTES.fetch_sub(self.len, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use leveret_frontend::memory::MemoryLimits;
+
+    use super::*;
+
+    #[test]
+    fn bytes_return_in_order_and_the_file_stays_small() {
+        let (mut spool, mut out) = (Spool::default(), Output::new());
+        let (mut sent, mut received) = (Vec::new(), Vec::new());
+        for round in 0..50_u8 {
+            let body = Vec::from_iter((0..200_000_u32).map(|n| (n % 251) as u8 ^ round));
+            sent.extend([&[round][..], &body].concat());
+            out.buf().extend_from_slice(&[round]);
+            out.push_shared(body.into());
+            spool.store(&mut out, &std::env::temp_dir(), Timestamp(0)).unwrap();
+            assert_eq!((out.memory(), out.len()), (0, sent.len() - received.len()));
+            assert!(spool.file.as_ref().unwrap().len < 1_000_000);
+            while out.len() > 250_000 {
+                received.extend_from_slice(&spool.read(&out, 70_000).unwrap());
+                out.advance(70_000);
+            }
+        }
+        assert!(received == sent[..sent.len() - out.len()]);
+    }
+
+    #[test]
+    fn only_late_output_in_an_exhausted_budget_moves_and_a_failure_keeps_it() {
+        let (mut spool, mut out) = (Spool::default(), Output::new());
+        let budget = Arc::<MemoryBudget>::default();
+        out.push_shared(budget.track(vec![0; SPOOLED_BYTES_MIN].into()));
+        assert_eq!([0, 200].map(|ms| spool.is_due(&out, &budget, Timestamp(ms))), [false; 2]);
+        budget.set_limits(MemoryLimits { total: 1, overdraft: 0 });
+        assert_eq!([699, 700].map(|ms| spool.is_due(&out, &budget, Timestamp(ms))), [false, true]);
+
+        spool.store(&mut out, Path::new("/proc"), Timestamp(700)).unwrap_err();
+        assert_eq!((out.released_len(), budget.used()), (0, SPOOLED_BYTES_MIN));
+        assert!(!spool.is_due(&out, &budget, Timestamp(900)));
+        assert!(spool.is_due(&out, &budget, Timestamp(700 + RETRY_MS)));
+    }
+}
