@@ -55,6 +55,10 @@ pub(super) fn flush_publishes(
     if services.origin.publishes().uses_proxy(&batch.cell, Some(publisher)) {
         let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
         settle_anywhere(services, turn, &batch.cell, &settles);
+        // Their confirms keep these publishers within the pace of the disk, but not that of paging.
+        if services.state.journal().is_memory_overrun() {
+            throttle(services, publisher, untracked_bytes(&batch.block), turn);
+        }
         let (queue, incoming) = (batch.cell.id, batch.take_incoming());
         return services.origin.publish_proxied(queue, Some(publisher), incoming, turn);
     }
@@ -86,9 +90,20 @@ pub(super) fn flush_publishes(
     if needs_backpressure {
         turn.backlog_bytes += bytes;
     }
+    throttle(services, publisher, untracked, turn);
+    batch.reuse(turn.take_spare());
+}
+
+/// Pauses a publisher while the disk is behind. Its `untracked` bytes count for as long.
+#[inline]
+fn throttle(
+    services: &ClientServices,
+    publisher: &Arc<ConnectionHandle>,
+    untracked: usize,
+    turn: &mut Turn<'_>,
+) {
     let charge = || services.state.memory().charge(MemoryUse::Unstored, untracked);
     turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher, charge));
-    batch.reuse(turn.take_spare());
 }
 
 #[inline]

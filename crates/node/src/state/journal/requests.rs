@@ -79,6 +79,11 @@ impl Journal {
         }
     }
 
+    #[inline]
+    pub(crate) fn is_memory_overrun(&self) -> bool {
+        self.is_memory_overrun.load(Ordering::Relaxed)
+    }
+
     #[cfg(test)]
     pub(crate) fn has_memory_pressure(&self) -> bool {
         self.memory_pressure.load(Ordering::Relaxed)
