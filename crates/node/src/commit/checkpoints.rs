@@ -32,6 +32,10 @@ const SWEEP_EVERY_CHECKS: usize = 50;
 /// queue without a majority must not hold them up for good.
 const FRUITLESS_CHECKS_MAX: usize = 100;
 
+/// The steps of paging that a replica takes at once while memory is overrun. It misses several
+/// groups whenever its checkpoint waits for followers.
+const REPLICA_STEPS: usize = 8;
+
 /// The size from which a body shared by several queues counts once. Tracking smaller ones is too
 /// slow.
 const SHARED_BODY_MIN: usize = 64 * 1024;
@@ -392,9 +396,11 @@ impl Checkpointer {
                 break;
             }
             ensure_slot(&cell, batch, slot)?;
+            let is_overrun = cell.replica.is_present() && self.state.journal().is_memory_overrun();
+            let step = if is_overrun { wanted * REPLICA_STEPS } else { wanted };
             let mut freed = 0;
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {
-                let paged = queue.page_out_detached(wanted, bodies);
+                let paged = queue.page_out_detached(step, bodies);
                 freed = paged.freed + paged.leaving;
                 paged.checkpoint
             });
