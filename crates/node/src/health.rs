@@ -29,9 +29,6 @@ const UNRESOLVED_AFTER_MS: u64 = 4_000;
 /// The round trip from which a link can be the cause of late leases.
 const SLOW_ROUND_TRIP: Duration = Duration::from_secs(1);
 
-/// How long one pause of deliveries must last before a slow link is blamed, in milliseconds.
-const LONG_PAUSE_MS: u64 = 5_000;
-
 const LATE_LEASES: &str = "late lease renewals pause this node's deliveries most of the time";
 
 /// The state of a node's peer connections, lease and disk.
@@ -66,13 +63,9 @@ impl Health {
     /// Takes the time that frames need to each peer and back. A node that cannot deliver reports its
     /// slow links as cut until they are fast again, so that it is paused and its queues fail over.
     #[doc(hidden)]
-    pub fn note_round_trips(
-        &self,
-        round_trip: impl Fn(NodeId) -> Option<Duration>,
-        now: Timestamp,
-    ) {
-        let is_paused = now.since(self.state.lease().delivers_until()) >= LONG_PAUSE_MS;
-        let cannot_deliver = is_paused || self.has_late_leases();
+    pub fn note_round_trips(&self, round_trip: impl Fn(NodeId) -> Option<Duration>) {
+        let deliveries = *self.deliveries.lock();
+        let cannot_deliver = deliveries.has_long_outage() || deliveries.is_unreliable();
         for peer in self.linked_peers() {
             let Some(round_trip) = round_trip(peer) else { continue };
             if round_trip < SLOW_ROUND_TRIP {

@@ -36,6 +36,11 @@ impl Downtime {
         }
     }
 
+    /// Returns whether the current outage has lasted for [`OUTAGE_MS_MAX`].
+    pub(super) fn has_long_outage(self) -> bool {
+        self.outage_ms == OUTAGE_MS_MAX
+    }
+
     pub(super) fn is_unreliable(self) -> bool {
         self.is_unreliable
     }

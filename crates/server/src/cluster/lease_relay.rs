@@ -82,7 +82,7 @@ fn relay(
     let (mut last_until, mut late_renewals) = (Timestamp(0), LateRenewals::default());
     while !renewed_at.is_closed() {
         let (until, now) = (consensus.lease_until(), clock.now());
-        node.health().note_round_trips(|peer| Some(transport.link_timing(peer)?.round_trip), now);
+        node.health().note_round_trips(|peer| Some(transport.link_timing(peer)?.round_trip));
         if let Some(partitions) = consensus.report_health(node.health().report(now)) {
             node.health().set_partitions(&partitions, now);
         }

@@ -96,7 +96,7 @@ impl World {
                         let to = self.machines.iter().position(|it| it.id == peer)?;
                         Some(Duration::from_millis(self.network.round_trip_ms(of, to)))
                     };
-                    health.note_round_trips(round_trip, now);
+                    health.note_round_trips(round_trip);
                     self.controller.report(
                         machine.id,
                         process.incarnation,
