@@ -87,19 +87,12 @@ fn many_publishers_of_small_messages_to_a_wide_fan_out_are_slowed_down() {
 
 #[test]
 fn stream_publishers_of_large_batches_are_slowed_down() {
-    for n_nodes in [1, 3] {
-        let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
-        let mut owner = Client::connect(nodes.brokers()[0]);
-        owner.declare_durable(1, "log", arguments([("x-queue-type", text("stream"))]));
-        let mut peers = Vec::from_iter((0..300).map(|n| StreamPeer::connect(nodes.nth(n).stream)));
-        peers.iter_mut().for_each(|peer| peer.publish("log", ""));
-        std::thread::scope(|scope| {
-            for peer in &mut peers {
-                scope.spawn(|| peer.publish_batch(100, &[0; 10_000]));
-            }
-        });
-        nodes.check_peaks();
-    }
+    publish_batches(1);
+}
+
+#[test]
+fn stream_publishers_of_large_batches_are_slowed_down_on_three_nodes() {
+    publish_batches(3);
 }
 
 #[test]
@@ -255,4 +248,19 @@ fn leave_messages_unfinished(n_connections: usize) {
     let queues = vec![Queue { kind: QueueType::Classic, consumer: Consumer::Fast }];
     let slow = Group { pace: Pace::Slow, queues, ..Group::new(Protocol::Amqp091, 4, MIB) };
     run(1, SMALL_LIMIT, &[Group { pace: Pace::Stalled, ..unfinished }, slow]);
+}
+
+/// Lets 300 stream publishers each send a megabyte of small messages in one frame.
+fn publish_batches(n_nodes: usize) {
+    let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
+    let mut owner = Client::connect(nodes.brokers()[0]);
+    owner.declare_durable(1, "log", arguments([("x-queue-type", text("stream"))]));
+    let mut peers = Vec::from_iter((0..300).map(|n| StreamPeer::connect(nodes.nth(n).stream)));
+    peers.iter_mut().for_each(|peer| peer.publish("log", ""));
+    std::thread::scope(|scope| {
+        for peer in &mut peers {
+            scope.spawn(|| peer.publish_batch(100, &[0; 10_000]));
+        }
+    });
+    nodes.check_peaks();
 }

@@ -34,6 +34,8 @@ impl StreamPeer {
 
     /// Sends `n` further messages in one frame, and waits for their confirms.
     pub(crate) fn publish_batch(&mut self, n: u32, message: &[u8]) {
+        // Many such frames take turns.
+        self.0.set_read_timeout(Some(3 * TIMEOUT)).unwrap();
         let mut entries = n.to_be_bytes().to_vec();
         for id in (8_u64..).take(n as usize) {
             entries.extend(id.to_be_bytes());
