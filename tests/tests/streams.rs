@@ -83,7 +83,10 @@ fn kill_preserves_confirmed_messages_and_offsets() {
     ]);
     client.declare_durable(1, "short", kept);
     declare(&mut client, "long");
-    publish(&mut client, "short", 0..1_000, 1_000, 1);
+    // A segment ends only between batches, so they must be small.
+    for first in (0..1_000).step_by(25) {
+        publish(&mut client, "short", first..first + 25, 1_000, first + 1);
+    }
     publish(&mut client, "long", 0..1_000, 100, 1_001);
     let left = u64::from(client.counts(1, "short").0);
     assert!((100..=250).contains(&left), "{left} of 1000 are kept");
