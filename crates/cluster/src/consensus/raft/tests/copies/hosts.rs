@@ -200,12 +200,16 @@ impl Hosts {
         }
     }
 
+    pub(super) fn run_for(&self, duration: Duration) {
+        self.runtime.block_on(async { tokio::time::sleep(duration).await });
+    }
+
     pub(super) fn wait(&self, what: &str, mut holds: impl FnMut() -> bool) {
         for _ in 0..TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
             if holds() {
                 return;
             }
-            self.runtime.block_on(async { tokio::time::sleep(POLL_INTERVAL).await });
+            self.run_for(POLL_INTERVAL);
         }
         panic!("never true: {what}");
     }

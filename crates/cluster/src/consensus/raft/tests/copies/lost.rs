@@ -1,6 +1,7 @@
 //! Members whose Raft store a repair has emptied.
 
 use super::*;
+use crate::admission::probation::GRACE_MS;
 
 fn lose_log(hosts: &mut Hosts, at: usize) {
     hosts.all[at].store = Arc::default();
@@ -29,7 +30,9 @@ fn node_without_its_log_elects_no_node_that_lacks_committed_entries() {
     let term = stored_term(&hosts, 2);
     hosts.begin(1);
     hosts.begin(2);
-    hosts.wait("the stale node campaigns in vain", || stored_term(&hosts, 2) > term + 1);
+    // The stale node asks for votes as soon as this grace is over.
+    hosts.run_for(Duration::from_millis(2 * GRACE_MS));
+    assert_eq!(stored_term(&hosts, 2), term);
     assert_eq!(hosts.all[1].store.get(MetaKey::Vote).unwrap(), None);
     hosts.begin(0);
     ALL.iter().for_each(|at| hosts.started(*at).unwrap());
