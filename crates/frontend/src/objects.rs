@@ -49,8 +49,8 @@ const RESERVE_SHARE: usize = 8;
 /// rest stays open to the receivers that remove them.
 const STORED_SHARE: usize = 2;
 
-/// The divisor of a shared bound that gives the room which each stream keeps for its own offsets and
-/// publishers, whatever the others have taken.
+/// The divisor of a shared bound that gives the room which each stream keeps for its own offsets
+/// and publishers, whatever the others have taken.
 const STREAM_SHARE: usize = 1024;
 
 /// The objects get a seventh of this much memory, and a third of the rest.

@@ -60,8 +60,8 @@ impl Health {
         }
     }
 
-    /// Takes the time that frames need to each peer and back. A node that cannot deliver reports its
-    /// slow links as cut until they are fast again, so that it is paused and its queues fail over.
+    /// Takes the time that frames need to each peer and back. A node that cannot deliver reports
+    /// its slow links as cut until they are fast again, so that its queues fail over.
     #[doc(hidden)]
     pub fn note_round_trips(&self, round_trip: impl Fn(NodeId) -> Option<Duration>) {
         let deliveries = *self.deliveries.lock();

@@ -100,7 +100,7 @@ pub use dedup::KeyStore;
 pub use events::{ClusterEventBatch, PendingClusterEvent};
 pub use health::Health;
 #[doc(hidden)]
-pub use node::Liveness;
+pub use node::{Liveness, Resources};
 pub use node::{Node, NodeConfig};
 #[cfg(feature = "amqp")]
 #[expect(deprecated, reason = "the alias keeps its released path")]

@@ -3,10 +3,10 @@
 mod config;
 mod delegate;
 mod liveness;
+mod resources;
 mod timers;
 
-use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_cluster::ids::{Incarnation, NodeId};
@@ -36,6 +36,7 @@ use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 pub use self::config::NodeConfig;
 use self::delegate::delegate;
 pub use self::liveness::Liveness;
+pub use self::resources::Resources;
 use crate::alarms::Alarms;
 use crate::auth::{Authenticator, BlockingRunner};
 use crate::client::{ClientServices, ClientSession};
@@ -205,20 +206,6 @@ impl Node {
         /// Sets the limits of that budget, and those that follow from them.
         #[doc(hidden)]
         pub fn set_memory_limits(limits: MemoryLimits);
-        /// Returns where the drivers of sessions may keep output that clients do not read.
-        #[doc(hidden)]
-        #[must_use]
-        pub fn spool_directory() -> &OnceLock<PathBuf>;
-        /// Refuses new objects while they have taken the process beyond `limit` bytes.
-        #[doc(hidden)]
-        pub fn limit_objects(limit: u64, resident: &dyn Fn() -> u64);
-        /// Bounds what clients create, which is unlimited until then, by the host's memory.
-        #[doc(hidden)]
-        pub fn set_client_object_memory(memory_bytes: u64);
-        /// Returns the bytes of what clients have created, and the node's bound on them.
-        #[doc(hidden)]
-        #[must_use]
-        pub fn client_object_bytes() -> (usize, usize);
     }
 
     /// Restores the keys of deduplication exchanges from `store`, and stores new keys there.
@@ -605,6 +592,11 @@ impl Node {
     #[doc(hidden)]
     pub fn liveness(&self) -> Liveness<'_> {
         Liveness { node: self }
+    }
+
+    #[doc(hidden)]
+    pub fn resources(&self) -> Resources<'_> {
+        Resources { state: &self.state }
     }
 
     /// Takes the frames to send, in order per peer, and leaves those of peers without room as

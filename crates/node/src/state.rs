@@ -260,24 +260,6 @@ impl NodeState {
         &self.spool_directory
     }
 
-    /// Refuses new queues, exchanges, bindings and offset names while such objects have taken the
-    /// process beyond `limit` bytes. `resident` measures it.
-    pub(crate) fn limit_objects(&self, limit: u64, resident: &dyn Fn() -> u64) {
-        /// The divisor of the limit below which the estimate for the objects cannot be the cause.
-        const CAUSE_SHARE: u64 = 32;
-        let estimate = self.topology.read().object_bytes() + self.objects.used() as u64;
-        let is_full = estimate > limit / CAUSE_SHARE
-            && resident().saturating_sub(self.memory.used() as u64) > limit;
-        if self.topology.read().is_memory_full() != is_full {
-            self.topology.write().set_memory_full(is_full);
-            if is_full {
-                tracing::warn!(limit, "memory is nearly full; refusing new queues and bindings");
-            } else {
-                tracing::info!("accepting new queues and bindings again");
-            }
-        }
-    }
-
     /// Returns the budget of incomplete messages that are too small for [`Self::memory`].
     #[inline]
     pub(crate) fn upload_slots(&self) -> &Arc<MemoryBudget> {
@@ -297,17 +279,6 @@ impl NodeState {
     /// Returns the totals of what clients have created.
     pub(crate) fn objects(&self) -> &Arc<ObjectLedger> {
         &self.objects
-    }
-
-    /// Derives the default bounds on what clients create from this much memory.
-    pub(crate) fn set_client_object_memory(&self, memory_bytes: u64) {
-        self.objects.set_memory(memory_bytes);
-    }
-
-    /// Returns the bytes of what clients have created, and the node's bound on them.
-    pub(crate) fn client_object_bytes(&self) -> (usize, usize) {
-        let limit = self.objects.limit(&self.topology.read());
-        (self.objects.used(), limit)
     }
 
     /// Returns the peers that wait for room in that budget.

@@ -409,7 +409,7 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     let memory_bytes = budget::total_memory(config, memory_total);
     leveret_management::scale_to_memory(memory_bytes);
     node.set_memory_limits(limits);
-    node.set_client_object_memory(memory_bytes);
+    node.resources().set_client_object_memory(memory_bytes);
     if let Some(warning) = budget::message_size_warning(config, limits, is_member) {
         warn!("{warning}");
     }
@@ -435,7 +435,7 @@ pub(crate) async fn paging(
         let object_limit = budget::object_limit(&config.borrow(), memory_total);
         let start = Instant::now();
         node.limit_memory(budget.messages as usize);
-        node.limit_objects(object_limit, &|| resources::resident_bytes().unwrap_or(0));
+        node.resources().limit_objects(object_limit, || resources::resident_bytes().unwrap_or(0));
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         // Its time must not delay the next check, which throttles the publishers.
         node.chunk_loader().review_stalled_consumers(clock.now());

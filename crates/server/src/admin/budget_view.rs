@@ -14,7 +14,7 @@ pub(crate) struct BudgetView {
 
 impl MemoryBudgetView for BudgetView {
     fn stats(&self) -> MemoryBudgetStats {
-        let (used, limit) = self.node.client_object_bytes();
+        let (used, limit) = self.node.resources().client_object_bytes();
         MemoryBudgetStats {
             client_objects_bytes: used as u64,
             client_objects_limit_bytes: limit as u64,

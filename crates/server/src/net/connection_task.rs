@@ -613,7 +613,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
         let spool = self.spool.get_or_insert_default();
         if spool.is_due(out, self.node.memory(), now)
-            && let Some(directory) = self.node.spool_directory().get()
+            && let Some(directory) = self.node.resources().spool_directory()
         {
             if let Err(error) = workers::run_blocking(|| spool.store(out, directory, now)) {
                 warn!(%error, "cannot move unread output to disk; it stays in the memory budget");

@@ -1,8 +1,8 @@
 //! [`Spool`]: moves output that a client does not read to a file while others need its memory.
 //!
-//! It works on encoded bytes, so it serves deliveries, returns and direct replies of every protocol,
-//! also those that are half written. The file has no name, and ends with its last byte or its
-//! connection.
+//! It works on encoded bytes, so it serves deliveries, returns and direct replies of every
+//! protocol, also those that are half written. The file has no name, and ends with its last byte or
+//! its connection.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice, Seek as _, SeekFrom, Write as _};

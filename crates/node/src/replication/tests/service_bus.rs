@@ -212,7 +212,7 @@ fn scheduled_messages_count_until_they_are_gone() {
     let measure = |world: &World| {
         let node = world.node(0).unwrap();
         node.limit_memory(1 << 30);
-        node.client_object_bytes().0
+        node.resources().client_object_bytes().0
     };
     let before = measure(&world);
     assert!(before >= 2 * SCHEDULED_BYTES);

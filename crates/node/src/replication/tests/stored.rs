@@ -14,7 +14,7 @@ const ORIGIN: usize = 2;
 /// Gives only the leader a bound, with room for `bytes`.
 fn limit_leader(world: &World, bytes: usize) {
     // Objects get a seventh of a small memory, and these half of that.
-    world.node(LEADER).unwrap().set_client_object_memory(14 * bytes as u64);
+    world.node(LEADER).unwrap().resources().set_client_object_memory(14 * bytes as u64);
 }
 
 fn set_state(

@@ -178,7 +178,7 @@ fn full_leader_refuses_new_references_and_serves_the_known_ones() {
     let (mut world, queue) = with_messages(3);
     ask_stream(&mut world, 2, queue, store(1)).unwrap();
     let leader = world.node(0).unwrap();
-    leader.set_client_object_memory(14);
+    leader.resources().set_client_object_memory(14);
     leader.limit_memory(usize::MAX);
     let new = StreamCall::DeclarePublisher { reference: "new".into() };
     assert_eq!(ask_stream(&mut world, 2, queue, new), Err(StreamError::NoRoom.into()));
@@ -192,15 +192,15 @@ fn full_leader_refuses_new_references_and_serves_the_known_ones() {
 fn stream_keeps_room_for_its_own_offsets_until_the_memory_is_full() {
     let (mut world, queue) = with_messages(1);
     let node = std::sync::Arc::clone(world.node(0).unwrap());
-    node.set_client_object_memory(7 << 20);
+    node.resources().set_client_object_memory(7 << 20);
     node.state().objects().set_stored(QueueId(u64::MAX), &"/".into(), 1 << 20);
     let mut is_stored = |n: &u32| {
         let call = StreamCall::StoreOffset { reference: n.to_string().into(), offset: 0 };
         ask_stream(&mut world, 0, queue, call).is_ok()
     };
-    node.limit_objects(1, &|| u64::MAX);
+    node.resources().limit_objects(1, || u64::MAX);
     assert!(!is_stored(&0));
-    node.limit_objects(1, &|| 0);
+    node.resources().limit_objects(1, || 0);
     assert_eq!((0..100).filter(is_stored).count(), 10);
 }
 

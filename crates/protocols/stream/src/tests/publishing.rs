@@ -193,7 +193,7 @@ fn batch_waits_for_its_memory_and_is_refused_if_it_can_never_fit() {
 fn frame_with_much_work_takes_several_turns() {
     let batches = vec![fields().batch(4, &[&vec![0; 1 << 20]]); 5];
     // Each five bytes are four deflate blocks without content.
-    let mut padded = crate::testing::compress(1, &fields().bytes(b"a").0);
+    let mut padded = compress(1, &fields().bytes(b"a").0);
     padded.splice(10..10, [0x02, 0x08, 0x20, 0x80, 0x00].repeat(1_000));
     let padded = vec![fields().u8(0x90).u16(1).u32(5).bytes(&padded); 200];
     for entries in [batches, padded, vec![fields().bytes(b""); 40_000]] {

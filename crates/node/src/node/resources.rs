@@ -1,0 +1,59 @@
+//! What a node knows of its host's memory and disk, besides the budget for messages.
+
+use std::path::{Path, PathBuf};
+
+use tracing::{info, warn};
+
+use crate::state::NodeState;
+
+/// The divisor of a limit below which the estimate for the objects cannot be why it is reached.
+const CAUSE_SHARE: u64 = 32;
+
+/// The part of a node that the server fits to its host.
+#[derive(Clone, Copy)]
+pub struct Resources<'a> {
+    pub(super) state: &'a NodeState,
+}
+
+impl<'a> Resources<'a> {
+    /// Bounds what clients create, which is unlimited until then, by the host's memory.
+    pub fn set_client_object_memory(self, memory_bytes: u64) {
+        self.state.objects().set_memory(memory_bytes);
+    }
+
+    /// Returns the bytes of what clients have created, and the node's bound on them.
+    #[must_use]
+    pub fn client_object_bytes(self) -> (usize, usize) {
+        let limit = self.state.objects().limit(&self.state.topology().read());
+        (self.state.objects().used(), limit)
+    }
+
+    /// Refuses new queues, exchanges, bindings and offset names while such objects have taken the
+    /// process beyond `limit` bytes. `resident` measures it.
+    pub fn limit_objects(self, limit: u64, resident: impl FnOnce() -> u64) {
+        let topology = self.state.topology();
+        let estimate = topology.read().object_bytes() + self.state.objects().used() as u64;
+        let is_full = estimate > limit / CAUSE_SHARE
+            && resident().saturating_sub(self.state.memory().used() as u64) > limit;
+        if topology.read().is_memory_full() == is_full {
+            return;
+        }
+        topology.write().set_memory_full(is_full);
+        if is_full {
+            warn!(limit, "memory is nearly full; refusing new queues and bindings");
+        } else {
+            info!("accepting new queues and bindings again");
+        }
+    }
+
+    /// Sets [`Self::spool_directory`]. Only the first call has an effect.
+    pub fn set_spool_directory(self, directory: PathBuf) {
+        let _ = self.state.spool_directory().set(directory);
+    }
+
+    /// Returns where the drivers of sessions may keep output that clients do not read.
+    #[must_use]
+    pub fn spool_directory(self) -> Option<&'a Path> {
+        self.state.spool_directory().get().map(PathBuf::as_path)
+    }
+}
