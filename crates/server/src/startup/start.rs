@@ -263,7 +263,9 @@ impl Server {
 
     /// Starts passing lease renewals to the node and watching the majority, in a cluster.
     fn start_lease_watch(&mut self) {
-        if let Some(transport) = self.transport.clone() {
+        if self.node.membership().is_some()
+            && let Some(transport) = self.transport.clone()
+        {
             let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
             let consensus = Arc::clone(&self.raft.consensus);
             self.background.spawn(cluster::watch_lease(node, consensus, transport, clock));
