@@ -74,7 +74,8 @@ def running_worker(app, folder):
              "--concurrency", "2", "--hostname", name, "--loglevel", "INFO"],
             cwd=os.path.dirname(__file__), stdout=output, stderr=subprocess.STDOUT)
     try:
-        end = time.monotonic() + 30
+        # With delayed delivery, a worker first declares over 100 durable objects, with an fsync each.
+        end = time.monotonic() + 180
         while not app.control.ping([name], timeout=0.5):
             assert process.poll() is None and time.monotonic() < end, log.read_text()
         yield name

@@ -11,7 +11,7 @@ RETRIES = 3
 # Queue N holds a task for 2**N seconds, so three seconds take two queues.
 COUNTDOWN = 3
 DELAY_QUEUES = ["celery_delayed_0", "celery_delayed_1"]
-LIMIT = 45
+LIMIT = 120
 
 pytestmark = pytest.mark.usefixtures("delayed_worker")
 
