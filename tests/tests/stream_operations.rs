@@ -4,11 +4,14 @@
 
 use leveret_tests::node::{Node, SECRET, cluster};
 use leveret_tests::series::metrics;
-use leveret_tests::{Client, Outgoing, TIMEOUT, arguments, basic, eventually, free_address, text};
+use leveret_tests::{
+    Client, Deadline, Outgoing, TIMEOUT, arguments, basic, eventually, free_address, text,
+};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 const OK: [u8; 2] = [0, 1];
+const HEARTBEAT: [u8; 2] = [0, 23];
 
 /// A client of the stream protocol that can only set up one publisher and one consumer.
 pub(crate) struct StreamPeer(TcpStream);
@@ -71,14 +74,20 @@ impl StreamPeer {
         self.0.write_all(&[&size[..], &frame].concat()).unwrap();
     }
 
-    /// Returns the content of the next frame, which must have this key.
+    /// Returns the content of the next frame other than a heartbeat, which must have this key.
     fn receive(&mut self, key: u16) -> Vec<u8> {
-        let mut size = [0; 4];
-        self.0.read_exact(&mut size).unwrap();
-        let mut frame = vec![0; u32::from_be_bytes(size) as usize];
-        self.0.read_exact(&mut frame).unwrap();
-        assert_eq!(frame[..2], key.to_be_bytes());
-        frame.split_off(4)
+        let deadline = Deadline::after(self.0.read_timeout().unwrap().unwrap());
+        loop {
+            let mut size = [0; 4];
+            self.0.read_exact(&mut size).unwrap();
+            let mut frame = vec![0_u8; u32::from_be_bytes(size) as usize];
+            self.0.read_exact(&mut frame).unwrap();
+            if frame[..2] != HEARTBEAT {
+                assert_eq!(frame[..2], key.to_be_bytes());
+                return frame.split_off(4);
+            }
+            assert!(!deadline.is_over(), "no frame with the key {key} arrived");
+        }
     }
 }
 
