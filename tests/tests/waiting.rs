@@ -156,8 +156,11 @@ fn delayed_messages_survive_a_kill_are_never_early_and_can_be_cancelled() {
     let clock = Stopwatch::start();
     for (number, delay) in [(1, 1200), (2, 600), (3, 1_000_000), (4, 900_000)] {
         let message = with_header("later", "k", number, |headers| headers.long("x-delay", delay));
-        client.publish_confirmed(1, &message);
+        client.publish_later(1, &message);
     }
+    // A slow fsync between the first two would change the order of their due times.
+    client.flush_publishes();
+    client.all_confirmed(1, 1, 4);
     broker.kill();
     let broker = folder.open().unwrap();
     let mut client = Client::connect(&broker);
