@@ -83,6 +83,8 @@ describe('@azure/service-bus', { concurrency: 6 }, () => {
       const [message] = await take(receiver, 1);
       assert.deepEqual([message.body, new Date() >= due], ['soon', true]);
       await receiver.completeMessage(message);
+      // A topic keeps the message until the subscription has it on disk, which can follow the delivery.
+      while (path[0] === topic && (await admin.getTopicRuntimeProperties(topic)).scheduledMessageCount > 1) await sleep(50);
       assert.deepEqual((await peek(client, path[0])).map((it) => [it.body, it.state]), [['tomorrow', 'scheduled']]);
     }));
   });
