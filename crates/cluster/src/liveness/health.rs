@@ -248,16 +248,22 @@ impl HealthMonitor {
     }
 
     /// Chooses the node to exclude for the `open` faults: the one with the most faults, and then
-    /// the one whose queues suffer least.
+    /// the one whose queues suffer least. No node stands in for a peer with more faults.
     fn choose(&self, open: &[Fault], metadata: &Metadata) -> Option<NodeId> {
-        let candidates: BTreeSet<_> = open.iter().flat_map(|fault| fault.nodes()).collect();
         let is_serving =
             |node: &NodeId| metadata.is_live(*node) && !self.excluded.contains_key(node);
-        let ranked = candidates.into_iter().filter_map(|node| {
-            // The connections of one node fail at different times, so younger faults count here
-            // too.
+        // The connections of one node fail at different times, so younger faults count here too.
+        let count_faults = |node: NodeId| {
             let own = self.faults.keys().filter(|fault| fault.involves(node));
-            let n_faults = own.filter(|fault| fault.nodes().iter().all(is_serving)).count();
+            own.filter(|fault| fault.nodes().iter().all(is_serving)).count()
+        };
+        let mut candidates = BTreeSet::new();
+        for [a, b] in open.iter().map(|fault| fault.nodes()) {
+            let most = count_faults(a).max(count_faults(b));
+            candidates.extend([a, b].into_iter().filter(|node| count_faults(*node) == most));
+        }
+        let ranked = candidates.into_iter().filter_map(|node| {
+            let n_faults = count_faults(node);
             let has_disk = !open.contains(&Fault::Disk(node));
             let (info, n_down) = (metadata.node(node)?, n_queues_down_without(node, metadata)?);
             let has_data = info.role == NodeRole::Data;

@@ -259,6 +259,19 @@ fn no_pause_promotes_an_out_of_sync_replica() {
 }
 
 #[test]
+fn no_sound_node_is_paused_in_place_of_one_that_cannot_be() {
+    let mut cluster = Cluster::new(3);
+    let text = |text: &str| ParameterValue::String(text.into());
+    let mut queues = Queues::new(&[("max-length", ParameterValue::Integer(1))]);
+    cluster.meta.add(&queues.declare("a", Table::default()), 1);
+    let mirrored =
+        queues.set(&[("ha-mode", text("all")), ("ha-promote-on-failure", text("always"))]);
+    cluster.meta.follow(&mirrored, 1);
+    cluster.cut(1, &[2, 3]);
+    assert_eq!(cluster.run(60_000), [""; 0]);
+}
+
+#[test]
 fn a_node_with_a_stalled_disk_is_paused_unless_most_disks_are() {
     let mut cluster = Cluster::new(3);
     cluster.stalled.push(1);

@@ -26,7 +26,7 @@ fn distant_nodes_deliver_without_a_pause() {
 
 #[test]
 fn distant_leader_hands_over_and_the_close_nodes_deliver_without_a_pause() {
-    for round_trip_ms in [200, 500, 900, 1_500, 1_900, 3_000] {
+    for round_trip_ms in [200, 500, 900, 1_000, 1_500, 1_900, 3_000] {
         let mut world = World::form(0, 3);
         world.run_for(2_000);
         let hosts = world.by_role();
