@@ -116,6 +116,16 @@ fn invalid_joins_are_refused_with_a_reason() {
 }
 
 #[test]
+fn standalone_broker_with_a_cluster_listener_keeps_its_clients() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    let mut client = Client::connect(node.broker());
+    // A member without a majority has closed its clients by then.
+    leveret_tests::pause(std::time::Duration::from_secs(13));
+    client.declare(1, "later");
+    assert_eq!(client.counts(1, "later").0, 0);
+}
+
+#[test]
 fn node_that_leaves_becomes_standalone_and_empty() {
     let Some(nodes) = cluster() else { return };
     nodes[2].cluster_ok(&["leave"]);

@@ -145,6 +145,14 @@ impl Output {
         self.released
     }
 
+    /// Returns the number of unwritten bytes that are not released.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn len_in_memory(&self) -> usize {
+        self.len() - self.released_len()
+    }
+
     /// Frees the buffer if it is empty.
     #[doc(hidden)]
     pub fn free_buffer(&mut self) {

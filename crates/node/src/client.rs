@@ -8,6 +8,7 @@ mod broker;
 mod commands;
 mod confirm_sampler;
 mod flush;
+mod handshake;
 mod leased;
 mod memory;
 mod session;

@@ -17,11 +17,11 @@ use leveret_frontend::{
     Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Container, Output, Put, Watchers,
 };
 
-use super::ClientServices;
 use super::batch::Batches;
 use super::broker::NodeBroker;
 use super::leased::{LeasedDeliveries, OutputState};
 use super::memory::{Budgets, ConnectionMemory, MemoryError, Reader, output_high};
+use super::{ClientServices, handshake};
 use crate::state::{ConnectionHandle, Errand, LocalMail, Mail, Ready, Retry, Source, Turn};
 use crate::stats::{Growth, Sender};
 
@@ -136,8 +136,12 @@ impl<P: Protocol> ClientSession<P> {
             return 0;
         }
         let (published, backlog_bytes) = (self.published(), self.backlog_bytes);
-        let used =
-            self.turn(now, |connection, broker, out| connection.receive(input, now, broker, out));
+        let is_login_only =
+            handshake::is_pending(&self.connection) && !self.services.state.is_current(now);
+        let used = self.turn(now, |connection, broker, out| match is_login_only {
+            true => handshake::receive(connection, input, now, broker, out),
+            false => connection.receive(input, now, broker, out),
+        });
         if self.backlog_bytes > backlog_bytes {
             if used == input.len() && self.published() - published <= 1 {
                 // The client is not ahead of the broker, and may be waiting for a confirm.
@@ -496,8 +500,8 @@ impl<P: Protocol> ClientSession<P> {
     /// Returns whether the client has to wait for the broker, as during an alarm. A client with
     /// blocking IO may then be stuck in a write, and cannot be expected to read.
     pub fn waits_for_broker(&self, now: Timestamp) -> bool {
-        let in_memory = self.out.len() - self.out.released_len();
-        let waits_for_memory = self.memory.is_waiting() && in_memory < PINNING_OUTPUT_BYTES;
+        let waits_for_memory =
+            self.memory.is_waiting() && self.out.len_in_memory() < PINNING_OUTPUT_BYTES;
         (waits_for_memory || self.is_held_back(now)) && !self.out.has_too_many_responses()
     }
 

@@ -1,15 +1,18 @@
 //! Requests that wait on a node while it is cut off must not undo what clients did meanwhile.
 
+use std::sync::Arc;
+
 use leveret_engine::queue::lookup::Lookup;
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall};
 use leveret_engine::{Command, QueueDeclare};
 use leveret_frontend::Answer;
 use leveret_frontend::contract::Call;
+use leveret_protocol_stomp as stomp;
 
 use super::{mirrored, publish, text};
 use crate::testing::amqp::queue;
 use crate::testing::streams::{Writer, ask_stream, declare_partition};
-use crate::testing::{Client, Publisher, World, drain};
+use crate::testing::{Client, Publisher, Socket, World, drain};
 
 /// The machine that is cut off.
 const LATE: usize = 2;
@@ -193,4 +196,31 @@ fn declare_of_a_fenced_node_does_not_replace_a_live_queue() {
     for node in (0..3).filter_map(|at| world.node(at)) {
         assert_eq!(node.find_queue("/", "updates").unwrap().id, declared.queue.id);
     }
+}
+
+#[test]
+fn publish_behind_a_login_waits_until_its_node_knows_the_queue() {
+    let mut world = World::new(3, 1);
+    cut_off(&mut world);
+    world.run_for(6_000);
+    let queue = world.declare(0, "new");
+    let configure =
+        |it: &mut stomp::Connection| it.configure(Arc::default(), stomp::Transport::Tcp);
+    let mut socket = Socket::open(world.node(LATE).unwrap(), world.time(), configure);
+    socket.write(b"CONNECT\naccept-version:1.2\nlogin:guest\npasscode:guest\n\n\0");
+    socket.write(b"SEND\ndestination:/amq/queue/new\nreceipt:1\n\nm\0");
+    let mut read = |world: &mut World| {
+        for _ in 0..10 {
+            assert!(socket.poll(world.time()));
+            world.pump();
+            world.run_for(50);
+        }
+        String::from_utf8(socket.read()).unwrap()
+    };
+    let early = read(&mut world);
+    assert!(early.starts_with("CONNECTED") && !early.contains("RECEIPT"), "{early}");
+    heal(&mut world);
+    assert!(read(&mut world).contains("RECEIPT"));
+    let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+    assert_eq!(cell.queue.lock().n_messages(), 1);
 }
