@@ -327,12 +327,18 @@ impl Transactions {
 
     /// Returns when [`Self::expire`] is due.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        self.deadlines.first().map(|(at, _)| *at)
+        let renewals = self.commits.values().filter_map(|commit| commit.renew_at);
+        renewals.chain(self.deadlines.first().map(|(at, _)| *at)).min()
     }
 
     /// Rolls back the transactions that are open for too long. Each stays known until its
-    /// discharge, which reports the cause.
+    /// discharge, which reports the cause. Commits that wait renew their locks.
     pub(crate) fn expire(&mut self, now: Timestamp) {
+        for (id, commit) in &self.commits {
+            if commit.renew_at.is_some_and(|at| at <= now) {
+                self.due.insert(*id);
+            }
+        }
         while let Some(&(at, id)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.deadlines.remove(&(at, id));
             let Some(transaction) = self.open.get_mut(&id) else {

@@ -6,7 +6,7 @@ use leveret_amqp10::condition::NOT_FOUND;
 use leveret_frontend::contract::Broker;
 use leveret_frontend::{ChannelStats, ClientState, PublishOutcome, Publisher, Unstored};
 use leveret_model::queue::lookup::{Found, LookupError};
-use leveret_model::{ChannelKey, Confirm};
+use leveret_model::{ChannelKey, Confirm, Timestamp};
 
 use super::{
     Discharge, Enlistment, RequestRun, TransactionId, Work, access_fault, check_tokens, deliveries,
@@ -22,6 +22,8 @@ pub(super) struct Commit {
     pub(super) work: Work,
     pub(super) discharge: Discharge,
     step: Step,
+    /// When to renew the locks again, while the messages are being stored.
+    pub(super) renew_at: Option<Timestamp>,
     /// The requests that the current step has started. They run one at a time.
     n_started: usize,
     /// The result of the last of them, or `None` while it runs.
@@ -57,6 +59,7 @@ impl Commit {
             id,
             discharge,
             step: Step::Check,
+            renew_at: None,
             n_started: 0,
             request_result: Some(Ok(())),
             work,
@@ -77,7 +80,7 @@ impl Commit {
             if !self.check_room(cx)? || !self.run_requests(RequestRun::Check, cx)? {
                 return Ok(false);
             }
-            deliveries::renew(&self.work, sessions, cx)?;
+            self.renew_at = Some(deliveries::renew(&self.work, sessions, cx)?);
             self.publish(cx)?;
             self.step = Step::Store;
         }
@@ -132,18 +135,32 @@ impl Commit {
         cx: &mut Context<'_, B>,
     ) -> Handled<bool> {
         if self.step == Step::Store {
-            if self.publisher.unconfirmed() > 0 {
+            if self.is_renewing(sessions, cx) || self.publisher.unconfirmed() > 0 {
                 return Ok(false);
             }
             self.check_stored(cx)?;
             self.step = Step::Apply;
+            self.renew_at = None;
             self.n_started = 0;
+            self.request_result = Some(Ok(()));
         }
         if !self.run_requests(RequestRun::Apply, cx)? {
             return Ok(false);
         }
         deliveries::settle(self.id, &mut self.work, sessions, cx)?;
         Ok(true)
+    }
+
+    /// Renews the locks if that is due, and returns whether a request for that is running. The last
+    /// step reports a lock that is lost nonetheless.
+    fn is_renewing<B: Broker>(&mut self, sessions: &mut Sessions, cx: &mut Context<'_, B>) -> bool {
+        if self.renew_at.is_some_and(|at| at <= cx.now) {
+            self.renew_at = deliveries::renew(&self.work, sessions, cx).ok();
+            if self.n_started == self.work.requests.len() {
+                self.n_started = self.work.requests.partition_point(|it| !it.is_settlement);
+            }
+        }
+        matches!(self.run_requests(RequestRun::Check, cx), Ok(false))
     }
 
     fn check_stored<B>(&mut self, cx: &mut Context<'_, B>) -> Handled {

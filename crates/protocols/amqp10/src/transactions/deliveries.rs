@@ -7,7 +7,7 @@ use leveret_amqp10::condition::ILLEGAL_STATE;
 use leveret_amqp10::{DeliveryState, TransactionalState};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::Tags;
-use leveret_model::Settlement;
+use leveret_model::{Settlement, Timestamp};
 
 use super::{DeliveryKey, TransactionId, Work};
 use crate::dialect::SettlementPlan;
@@ -17,13 +17,17 @@ use crate::fault::{Fault, Handled};
 use crate::sessions::Sessions;
 use crate::shared::{Context, Shared};
 
-/// Checks that all deliveries are still held, and restarts their locks and timeouts so that they
-/// outlast the commit's wait for its messages.
+/// The longest time between two renewals, in milliseconds. A Service Bus lock lasts at least 5 s.
+const RENEWAL_MS_MAX: u64 = 2_000;
+
+/// Checks that all deliveries are still held, and restarts their locks and timeouts. Returns when
+/// to repeat that, so that they outlast the commit's wait for its messages.
 pub(super) fn renew<B: Broker>(
     work: &Work,
     sessions: &mut Sessions,
     cx: &mut Context<'_, B>,
-) -> Handled {
+) -> Handled<Timestamp> {
+    let mut pause_ms = RENEWAL_MS_MAX;
     for DeliveryKey { link, tag } in work.settlements.keys() {
         let (feed, stats) = sessions.feed_of(*link).ok_or_else(|| delivery_lost(cx.shared))?;
         if let Some(locking) = &mut feed.plan.locking
@@ -32,9 +36,10 @@ pub(super) fn renew<B: Broker>(
             session.renew(feed.credit.queue(), &*cx.broker, cx.now)?;
         }
         let renewed = feed.credit.subscriber.renew_lock(*tag, &mut cx.for_subscriber(stats));
-        renewed.ok_or_else(|| delivery_lost(cx.shared))?;
+        let until = renewed.ok_or_else(|| delivery_lost(cx.shared))?;
+        pause_ms = pause_ms.min(until.since(cx.now).div_ceil(2));
     }
-    Ok(())
+    Ok(cx.now.plus(pause_ms))
 }
 
 /// Applies the settlements. Those that fail stay in `work`, and the first is reported.

@@ -151,6 +151,27 @@ fn lock_that_is_about_to_end_outlasts_the_commit() {
 }
 
 #[test]
+fn lock_outlasts_a_commit_that_takes_longer_than_its_duration() {
+    for is_by_token in [false, true] {
+        let (mut world, token) = relay();
+        let id = world.begin();
+        if is_by_token {
+            manage_in(&mut world, &id, "update-disposition", &completion(token));
+        } else {
+            world.accept_in(&id, 1);
+        }
+        world.send_in(&id, TO_OUT, &text("a"));
+        world.holds_events = true;
+        world.commit(&id);
+        for _ in 0..5 {
+            world.pass(LOCK_MS / 2);
+        }
+        assert_eq!(world.release_events().last().unwrap(), ACCEPTED);
+        assert_eq!((world.depth("q"), world.depth("out")), ((0, 0), (1, 0)));
+    }
+}
+
+#[test]
 fn message_without_its_session_id_fails_the_commit_before_any_is_stored() {
     let (mut world, _) = relay();
     let description = Description { requires_session: true, ..Description::default() };
