@@ -126,36 +126,62 @@ const LARGE_OP: usize = 4096;
 /// Appends the encoded log writes of one replica to `out`. Returns the log position and the byte
 /// range in `out` of each large op.
 pub fn encode_writes(writes: &[LogWrite], out: &mut Vec<u8>) -> Vec<(Position, Range<usize>)> {
-    // Serialisation fails only for a sequence of unknown length, and there is none.
-    let spans = postcard::serialize_with_flavor(writes, SpanRecorder { out, spans: Vec::new() });
+    let ops = encode_writes_without(writes, usize::MAX, out).into_iter();
+    ops.map(|op| (op.position, op.offset..op.offset + op.bytes.len())).collect()
+}
+
+/// A large op among encoded writes.
+#[doc(hidden)]
+pub struct EncodedOp<'a> {
+    pub position: Position,
+    /// Where it begins in the output, or belongs if it was left out.
+    pub offset: usize,
+    pub bytes: &'a Arc<[u8]>,
+}
+
+/// Like [`encode_writes`], but leaves the large ops of at least `omitted_from` bytes to the caller.
+#[doc(hidden)]
+pub fn encode_writes_without<'a>(
+    writes: &'a [LogWrite],
+    omitted_from: usize,
+    out: &mut Vec<u8>,
+) -> Vec<EncodedOp<'a>> {
+    assert!(omitted_from >= LARGE_OP, "an omitted op must be reported");
+    let recorder = OffsetRecorder { out, omitted_from, offsets: Vec::new() };
+    let Ok(offsets) = postcard::serialize_with_flavor(writes, recorder) else {
+        unreachable!("serialisation fails only for a sequence of unknown length");
+    };
     let entries = writes.iter().flat_map(|log_write| match log_write {
         LogWrite::Append { first, entries } => (first.0..).zip(entries.as_slice()),
         _ => (0..).zip(&[][..]),
     });
     let large = entries.filter_map(|(index, entry)| match &entry.payload {
         Payload::Op(op) if op.bytes.len() >= LARGE_OP => {
-            Some(Position { epoch: entry.epoch, index: OpIndex(index) })
+            Some((Position { epoch: entry.epoch, index: OpIndex(index) }, &op.bytes))
         }
         _ => None,
     });
-    large.zip(spans.unwrap_or_default()).collect()
+    let located = large.zip(offsets);
+    located.map(|((position, bytes), offset)| EncodedOp { position, offset, bytes }).collect()
 }
 
-/// A postcard flavor that records the range of each long byte string. In a [`LogWrite`] only ops
+/// A postcard flavor that records the offset of each long byte string. In a [`LogWrite`] only ops
 /// are byte strings.
-struct SpanRecorder<'a> {
+struct OffsetRecorder<'a> {
     out: &'a mut Vec<u8>,
-    spans: Vec<Range<usize>>,
+    omitted_from: usize,
+    offsets: Vec<usize>,
 }
 
-impl Flavor for SpanRecorder<'_> {
-    type Output = Vec<Range<usize>>;
+impl Flavor for OffsetRecorder<'_> {
+    type Output = Vec<usize>;
 
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        let start = self.out.len();
-        self.out.extend_from_slice(bytes);
         if bytes.len() >= LARGE_OP {
-            self.spans.push(start..self.out.len());
+            self.offsets.push(self.out.len());
+        }
+        if bytes.len() < self.omitted_from {
+            self.out.extend_from_slice(bytes);
         }
         Ok(())
     }
@@ -166,7 +192,7 @@ impl Flavor for SpanRecorder<'_> {
     }
 
     fn finalize(self) -> postcard::Result<Self::Output> {
-        Ok(self.spans)
+        Ok(self.offsets)
     }
 }
 

@@ -1,24 +1,30 @@
 //! Adds replication log writes, producer positions and checkpoints to a store batch.
 
-use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use leveret_cluster::ids::Position;
-use leveret_cluster::replication::stored::{LogWrite, Producers, SnapshotChunk, encode_writes};
+use leveret_cluster::replication::stored::{
+    LogWrite, Producers, SnapshotChunk, encode_writes_without,
+};
 use leveret_engine::queue::storage::checkpoint::{
     Checkpoint, ChunkBytes, ChunkLocation, DetachedBodies,
 };
-use leveret_engine::queue::storage::ops::encode::{LoggedChunk, find_chunk};
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, find_chunk};
 use leveret_store::{
     Batch, ChunkData, ChunkIndex, ChunkPut, ChunkTail, Gcn, RecordPart, Slot, StoreError,
 };
 
 use super::format::{
-    ENTRY_HEAD, PRODUCERS_ENTRY, REPLICA_ENTRY, end_entry, head, incoming_head, replica_head,
+    ENTRY_HEAD, PRODUCERS_ENTRY, REPLICA_ENTRY, end_entry, end_spliced_entry, head, incoming_head,
+    replica_head,
 };
 use crate::state::{
     ChunkDestination, Generation, JournalState, QueueCell, ReplicaWrite, Scope, chunk_key,
 };
+
+/// The size from which a log entry is written from its own buffer, instead of a copy in the record.
+const SPLICED_OP_BYTES_MIN: usize = 1 << 20;
 
 /// A checkpoint that was added to a batch.
 pub(crate) struct WrittenCheckpoint {
@@ -41,6 +47,7 @@ pub(super) fn encode_replica_writes(
     batch: &mut Batch,
     cell: &QueueCell,
     writes: Vec<ReplicaWrite>,
+    bodies: &mut WrittenBodies,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Vec<(Position, LoggedChunk)>, StoreError> {
     let journal = &cell.journal;
@@ -92,14 +99,21 @@ pub(super) fn encode_replica_writes(
     let start = record.len();
     record.extend_from_slice(&[0; ENTRY_HEAD]);
     record.push(REPLICA_ENTRY);
-    let ops = encode_writes(&log_writes, record);
-    let chunk = |(position, op): (Position, Range<usize>)| {
-        let mut chunks = find_chunk(record.get(op.clone())?)?;
-        chunks.bytes = op.start + chunks.bytes.start..op.start + chunks.bytes.end;
-        Some((position, chunks))
-    };
-    let chunks = ops.into_iter().filter_map(chunk).collect();
-    end_entry(record, start, target);
+    let spliced_before = bodies.spliced_bytes();
+    let spliced_from =
+        if bodies.splices(SPLICED_OP_BYTES_MIN) { SPLICED_OP_BYTES_MIN } else { usize::MAX };
+    let mut chunks = Vec::new();
+    for op in encode_writes_without(&log_writes, spliced_from, record) {
+        if let Some(mut chunk) = find_chunk(op.bytes) {
+            let offset = op.offset + bodies.spliced_bytes();
+            chunk.bytes = offset + chunk.bytes.start..offset + chunk.bytes.end;
+            chunks.push((op.position, chunk));
+        }
+        if op.bytes.len() >= spliced_from {
+            bodies.splice(op.offset, Bytes::from_owner(Arc::clone(op.bytes)));
+        }
+    }
+    end_spliced_entry(record, start, target, bodies.spliced_bytes() - spliced_before);
     Ok(chunks)
 }
 

@@ -158,11 +158,8 @@ impl SealedGroup {
                 }
                 relocation = Relocation::of(writes.iter().filter_map(ReplicaWrite::as_log));
                 repeated = RepeatedLog::of(&writes);
-                replica_chunks = encode_replica_writes(&mut self.batch, &cell, writes, slot)?;
-                let shift = bodies.spliced_bytes();
-                for (_, LoggedChunk { bytes, .. }) in &mut replica_chunks {
-                    *bytes = bytes.start + shift..bytes.end + shift;
-                }
+                replica_chunks =
+                    encode_replica_writes(&mut self.batch, &cell, writes, bodies, slot)?;
                 (last, Some(ticket), Vec::new())
             }
         };

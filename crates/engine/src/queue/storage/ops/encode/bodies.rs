@@ -51,6 +51,13 @@ impl WrittenBodies {
         self.splices
     }
 
+    /// Adds bytes that belong at `offset` in the record's buffer, behind all earlier ones.
+    #[doc(hidden)]
+    pub fn splice(&mut self, offset: usize, bytes: Bytes) {
+        self.spliced_bytes += bytes.len();
+        self.splices.push((offset, bytes));
+    }
+
     /// Copies or splices a block's shared bodies to the end of the record.
     pub(super) fn write(&mut self, block: &Block, record: &mut Vec<u8>) {
         if block.shared_bodies().is_empty() {
@@ -59,8 +66,7 @@ impl WrittenBodies {
         for at in 0..block.len() {
             match block.record(at).body() {
                 Body::Shared(body) if self.splices(body.len()) => {
-                    self.splices.push((record.len(), body.clone()));
-                    self.spliced_bytes += body.len();
+                    self.splice(record.len(), body.clone())
                 }
                 Body::Shared(body) => record.extend_from_slice(body),
                 Body::Inline(_) => {}
