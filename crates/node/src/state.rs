@@ -454,7 +454,9 @@ impl NodeState {
         if n == 0 {
             return;
         }
-        match self.queue_meta(queue) {
+        let meta = self.queue_meta(queue).or_else(|| self.queues.recently_deleted(queue));
+        // The drops of a deleted vhost are forgotten, and must stay so.
+        match meta.filter(|meta| self.topology().read().vhost(&meta.vhost).is_some()) {
             Some(meta) => turn.record_drop(&meta.vhost, &meta.name, cause, n),
             None => turn.record_drop(&"".into(), &format!("#{}", queue.0).into(), cause, n),
         }

@@ -12,6 +12,7 @@ use leveret_engine::dead_letter::forward::Forwarded;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::queue::features::parked::{LetterAnswer, LetterTarget};
+use leveret_engine::record::send_id::SendId;
 use leveret_engine::settings::{DeadLetterStrategy, DeadLetterTarget};
 use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{
@@ -140,7 +141,12 @@ impl DeadLetterRouter {
 
     /// Returns the retry policy for the parked dead letters of a queue.
     fn retry_policy(&self, queue: QueueId) -> RetryPolicy {
-        match self.state.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy) {
+        let of_deleted = || {
+            let source = self.state.letters().deleted_source(queue)?;
+            Some(source.cell.queue.lock().settings().dead_letter_strategy)
+        };
+        let strategy = self.state.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy);
+        match strategy.or_else(of_deleted) {
             Some(DeadLetterStrategy::AtMostOnce) => RetryPolicy::Once,
             _ => RetryPolicy::UntilAccepted,
         }
@@ -170,6 +176,8 @@ impl DeadLetterRouter {
     ) {
         let (position, now) = (letter.position, turn.now);
         let Some(source) = self.state.queues().get(letter.queue) else {
+            let id = self.orphan_id(letter, message.block.is_persistent(0), now);
+            let message = &InternalMessage { id, ..*message };
             return self.send_orphan(vhost, message, wanted, letter, turn);
         };
         // A grant does not know to how many targets its letters go.
@@ -225,6 +233,16 @@ impl DeadLetterRouter {
         }
         self.executor
             .with_queue(&source, turn, |queue, fx| queue.end_letter_routing(position, now, fx));
+    }
+
+    /// Returns the id of a deleted queue's letter, which an earlier leader may have sent.
+    fn orphan_id(&self, letter: Letter, is_persistent: bool, now: Timestamp) -> Option<SendId> {
+        let source = self.state.letters().deleted_source(letter.queue)?;
+        let queue = source.cell.queue.lock();
+        if !self.state.peers().identifies_move(&queue, is_persistent) {
+            return None;
+        }
+        queue.last_letter_id(letter.position, now)
     }
 
     /// Publishes a letter of a deleted queue, which has counted it as sent. Its outcome only
@@ -358,7 +376,8 @@ impl DeadLetterRouter {
             if let Some(source) = self.state.letters().deleted_source(letter.queue)
                 && let Some(cause) = if is_done { dropped } else { Some(source.cause) }
             {
-                turn.record_drop(&source.vhost, &source.name, cause, 1);
+                let queue = source.cell.queue.lock();
+                turn.record_drop(queue.vhost(), queue.name(), cause, 1);
             }
             return;
         };

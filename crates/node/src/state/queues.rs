@@ -1,5 +1,6 @@
 //! The table of queues on this node. Each queue has its own lock, in a [`QueueCell`].
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
@@ -17,11 +18,15 @@ use parking_lot::{Mutex, RwLock};
 
 use super::demand::{DemandCell, DemandObservers};
 use super::id_map::IdMap;
-use super::journal::JournalState;
+use super::journal::{JournalState, Scope};
 use super::replica::ReplicaCell;
 use super::timers::Armed;
 use super::usage::UsageLedger;
 use super::work::count_visits;
+
+/// How many deleted queues a cluster member knows by name, for the publishes that were on their way
+/// to them. The drops of an older one are recorded under its id.
+const RECENTLY_DELETED_MAX: usize = 256;
 
 /// A queue with its node-level state. Its lock is taken once per batch, and never together with
 /// another queue's lock.
@@ -187,6 +192,8 @@ pub(crate) struct QueueTable {
     cells: RwLock<IdMap<QueueId, Arc<QueueCell>>>,
     /// Locked after `cells`. No queue is locked under it.
     deleted: Mutex<DeletedQueues>,
+    /// Newest first.
+    recently_deleted: Mutex<VecDeque<Arc<QueueMeta>>>,
     churn: Churn,
     usage: UsageLedger,
     demand: DemandObservers,
@@ -219,12 +226,21 @@ impl QueueTable {
         cell
     }
 
-    pub(crate) fn remove(&self, id: QueueId) -> Option<Arc<QueueCell>> {
+    pub(crate) fn remove(&self, meta: &Arc<QueueMeta>) -> Option<Arc<QueueCell>> {
+        if self.clustered {
+            let mut recent = self.recently_deleted.lock();
+            recent.truncate(RECENTLY_DELETED_MAX - 1);
+            recent.push_front(Arc::clone(meta));
+        }
         let mut cells = self.cells.write();
-        let cell = cells.remove(&id)?;
-        self.usage.request(id);
+        let cell = cells.remove(&meta.id)?;
+        self.usage.request(meta.id);
         self.deleted.lock().closing.insert(Arc::as_ptr(&cell).addr(), Arc::clone(&cell));
         Some(cell)
+    }
+
+    pub(crate) fn recently_deleted(&self, id: QueueId) -> Option<Arc<QueueMeta>> {
+        self.recently_deleted.lock().iter().find(|meta| meta.id == id).cloned()
     }
 
     /// Adds the final counters of a removed queue to the totals, once it is closed.
@@ -234,6 +250,20 @@ impl QueueTable {
         for (sum, of_queue) in deleted.delivered.iter_mut().zip(delivered) {
             sum.add(of_queue);
         }
+    }
+
+    /// Frees the messages and the log of a closed queue. Commit records and idle connections keep
+    /// its cell alive for any length of time.
+    pub(crate) fn empty(&self, cell: &QueueCell, meta: &QueueMeta, now: Timestamp) {
+        let mut queue = cell.queue.lock();
+        if queue.n_messages() == 0 && !cell.replica.is_present() {
+            return;
+        }
+        cell.journal.reset(Scope::Replica, cell.journal.slot());
+        *cell.replica.lock() = None;
+        cell.replica.set_present(false);
+        *queue = QueueCell::new(meta, self, now).queue.into_inner();
+        queue.close(now, &mut Effects::default());
     }
 
     /// Returns a consistent view of all queues and the counters of deleted ones.

@@ -19,6 +19,9 @@ use crate::settings::DeadLetterStrategy;
 use crate::time::Timestamp;
 use smallvec::SmallVec;
 
+/// An epoch that no leader reaches.
+const LAST_EPOCH: u64 = u32::MAX as u64;
+
 impl Queue {
     /// Parks dead letters until their targets confirm them, whatever the dead-letter strategy.
     /// Needed when targets may be on other nodes.
@@ -60,6 +63,16 @@ impl Queue {
         let level = self.messages.level(position.level());
         let arrived_at = level.and_then(|it| it.arrived_at(position.index())).unwrap_or_default();
         Some(SendId::of_move(self.identity.id, position, number, Moved { epoch, arrived_at }))
+    }
+
+    /// Like [`Self::letter_id`] for a queue that is deleted, so that no epoch follows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_letter_id(&self, position: Seq, now: Timestamp) -> Option<SendId> {
+        let arrived_at = self.messages.level(position.level())?.arrived_at(position.index())?;
+        let number = MoveNumbers::new(now).of(position.0);
+        let moved = Moved { epoch: LAST_EPOCH, arrived_at };
+        Some(SendId::of_move(self.identity.id, position, number, moved))
     }
 
     /// Makes the targets of a letter remember its id even after a refusal. That is needed where one

@@ -121,6 +121,7 @@ impl Queue {
         self.assign(expired_by(first_expiry, now), fx);
         // Messages that were expected to go to a consumer but did not now count against the limits.
         self.drop_excess(fx);
+        self.send_dead_letters(fx);
     }
 
     /// Marks the ops up to `upto` as durable: persistent messages are confirmed, the groups of

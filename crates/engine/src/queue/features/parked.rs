@@ -132,12 +132,14 @@ impl ParkedState {
 }
 
 impl DeadLetterState {
-    /// Returns the next range to send, of at most `n` positions.
-    fn next(&self, n: u64) -> Option<Range<u64>> {
-        let from = self.waiting.iter().find(|range| range.end > self.next);
-        let first = from.or_else(|| self.waiting.first())?;
-        let start = if first.end > self.next { first.start.max(self.next) } else { first.start };
-        Some(start..first.end.min(start + n))
+    /// Returns the next range to send, of at most `n` positions below `end`.
+    fn next(&self, n: u64, end: u64) -> Option<Range<u64>> {
+        let first_from = |from: u64| {
+            let range = self.waiting.iter().find(|range| range.end > from)?;
+            let start = range.start.max(from);
+            (start < end).then(|| start..range.end.min(start + n).min(end))
+        };
+        first_from(self.next).or_else(|| first_from(0))
     }
 
     /// Makes a position that was handed out wait again, ahead of the later ones.

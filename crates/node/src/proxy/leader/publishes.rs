@@ -9,6 +9,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::replication::PublishRange;
 use leveret_cluster::wire::proxy::ProxyEvent;
+use leveret_engine::drops::DropCause;
 use leveret_engine::queue::storage::ops::{EmittedOp, QueueOp};
 use leveret_engine::{
     Block, ConfirmOutcome, ConfirmRun, Effects, PublishBatch, Queue, QueueId, Timestamp,
@@ -108,6 +109,7 @@ impl PublishReceiver {
     ) {
         let n = block.len();
         let Some(cell) = self.state.queues().get(queue) else {
+            self.state.record_drop_in(queue, DropCause::QueueDeleted, n.into(), turn);
             let outcome = ConfirmOutcome::Accepted;
             return self.confirms.send_confirm((queue, producer), (first, n), outcome, turn);
         };

@@ -2,6 +2,7 @@
 
 use leveret_cluster::liveness::LEASE_OVER_MS;
 use leveret_engine::Command;
+use leveret_engine::drops::DropSite;
 use leveret_engine::view::DeleteConditions;
 
 use super::*;
@@ -29,8 +30,7 @@ fn write_may_complete_after_its_queue_is_deleted() {
     world.slow_disk(0, 1_000);
     let mut publisher = Publisher::connect(&world, 0, queue);
     publisher.publish(&mut world, [1]);
-    let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
-    world.commit_topology(0, delete);
+    delete_main(&mut world);
     world.run_for(2_000);
     assert_eq!(publisher.answers(), [(1, true)]);
     assert_eq!(world.n_slots(0), 0);
@@ -56,7 +56,36 @@ fn deleted_queue_releases_its_share_of_the_snapshot_limit() {
         world.run_for(1);
     }
     world.stall(2, 0, 5_000);
+    delete_main(&mut world);
+    assert_eq!(in_flight(), 0);
+}
+
+fn delete_main(world: &mut World) {
     let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
     world.commit_topology(0, delete);
-    assert_eq!(in_flight(), 0);
+}
+
+#[test]
+fn deleted_queue_frees_its_memory_although_its_publisher_stays_connected() {
+    let (mut world, queue) = mirrored(3);
+    world.body_bytes = 100_000;
+    let mut publisher = Publisher::connect(&world, 1, queue);
+    publisher.publish(&mut world, 0..5);
+    world.run_for(1_000);
+    let used = |world: &World| [0, 1, 2].map(|at| world.node(at).unwrap().memory().used());
+    assert!(used(&world).iter().all(|bytes| *bytes >= 500_000));
+    delete_main(&mut world);
+    assert_eq!(used(&world), [0; 3]);
+}
+
+#[test]
+fn publishes_that_reach_a_deleted_queue_count_as_its_drops() {
+    let (mut world, queue) = mirrored(4);
+    world.stall(1, 0, 500);
+    Publisher::connect(&world, 1, queue).publish(&mut world, 0..5);
+    delete_main(&mut world);
+    world.run_for(1_000);
+    let history = world.node(0).unwrap().stats().drops().history.lock();
+    let own = history.iter().filter(|(it, _)| it.site == DropSite::Queue("main".into()));
+    assert_eq!(own.map(|(it, _)| it.n).sum::<u64>(), 5);
 }

@@ -6,13 +6,13 @@ use leveret_engine::auth::User;
 use leveret_engine::drops::DropCause;
 use leveret_engine::record::send_id::SendId;
 use leveret_engine::view::{JobScope, Redrive, WorkbenchError};
-use leveret_engine::{Body, ConfirmOutcome, NewRecord, QueueId, Settlement, Value};
+use leveret_engine::{Body, Command, ConfirmOutcome, NewRecord, QueueId, Settlement, Value};
 use leveret_frontend::contract::Broker as _;
 use rand::Rng;
 
 use super::{publish, text, wait_for_leader, wait_in_sync};
 use crate::testing::amqp::table;
-use crate::testing::{Client, World, drain, get, seeds};
+use crate::testing::{Client, Publisher, World, drain, get, seeds};
 use crate::workbench::{Jobs, MessageCopy, Selector};
 
 const N: u32 = 3_000;
@@ -57,6 +57,51 @@ fn dead_letters_arrive_once_when_their_source_crashes() {
         assert_eq!(n_messages(&world, leader, source), 0);
         assert_eq!(drain(&mut world, target), Vec::from_iter(0..N));
     }
+}
+
+/// Returns a mirrored queue on machine 0 without any room, and the target of its dead letters.
+fn overflowing(world: &mut World) -> (QueueId, QueueId) {
+    let target = world.declare(1, "dead");
+    world.set_policy("main", &[("ha-mode", text("all"))]);
+    let arguments = [
+        ("x-dead-letter-exchange", Value::LongString("".into())),
+        ("x-dead-letter-routing-key", Value::LongString("dead".into())),
+        ("x-max-length", Value::Long(0)),
+    ];
+    let source = world.declare_as(0, "main", table(&arguments));
+    wait_in_sync(world, source);
+    world.run_for(1_000);
+    (source, target)
+}
+
+#[test]
+fn message_that_the_next_leader_lacks_is_dead_lettered_once() {
+    let mut world = World::new(3, 134);
+    let (source, target) = overflowing(&mut world);
+    world.stall(0, 2, 500);
+    let mut publisher = Publisher::connect(&world, 1, source);
+    publisher.publish(&mut world, 0..5);
+    world.run_for(100);
+    world.move_leader(source, 2);
+    world.run_for(10_000);
+    assert_eq!(drain(&mut world, target), Vec::from_iter(0..5));
+}
+
+#[test]
+fn queue_that_is_deleted_after_a_leader_change_repeats_no_dead_letter() {
+    let mut world = World::new(3, 135);
+    let (source, target) = overflowing(&mut world);
+    // The target has the letters, but does not confirm them yet.
+    world.slow_disk(1, 1_500);
+    let mut publisher = Publisher::connect(&world, 0, source);
+    publisher.publish(&mut world, 0..5);
+    world.run_until("the dead letters", |world| n_messages(world, 1, target) == 5);
+    world.stall(0, 2, 500);
+    world.move_leader(source, 2);
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
+    world.commit_topology(2, delete);
+    world.run_for(10_000);
+    assert_eq!(drain(&mut world, target), Vec::from_iter(0..5));
 }
 
 #[test]

@@ -9,9 +9,11 @@
 //!
 //! A letter with one outcome for all its targets skips step 1, and ends with
 //! [`Queue::confirm_dead_letter`].
+//!
+//! Like a delivery, a letter waits until its message is visible. A new leader may otherwise lack
+//! the message, get it again from its publisher, and send it under another id.
 
 use super::{Parked, ParkedState, due_key};
-use crate::dead_letter::DeadLetter;
 use crate::exchange::delay::DueMessage;
 use crate::ids::{QueueId, Seq};
 use crate::limits::DEAD_LETTERS_SENT_MAX;
@@ -145,7 +147,7 @@ impl Parked {
                 range.start += letter.as_ref().map_or(1, |letter| u64::from(letter.n));
                 if let Some(letter) = letter {
                     n_flushed += u64::from(letter.n);
-                    fx.dead_letters.push(DeadLetter { held_at: None, ..letter });
+                    fx.dead_letters.push(letter);
                 }
             }
         }
@@ -183,12 +185,12 @@ impl LetterSource<'_> {
         while let Some(room) = parked.letters.room()
             && let Some(dead_letters) = parked.dead_letters.get_mut(at)
         {
-            let Some(range) = dead_letters.next(room.n) else {
+            let priority = dead_letters.priority;
+            let Some(level) = self.messages.level_mut(priority) else { break };
+            let Some(range) = dead_letters.next(room.n, level.visible()) else {
                 at += 1;
                 continue;
             };
-            let priority = dead_letters.priority;
-            let Some(level) = self.messages.level_mut(priority) else { break };
             if level.needs_load(range.start) {
                 level.request_chunks(range.start, 1, &mut fx.loads);
                 at += 1;
@@ -222,6 +224,8 @@ impl LetterSource<'_> {
     fn send_due(&mut self, parked: &mut ParkedState, fx: &mut Effects) {
         while parked.letters.room().is_some()
             && let Some(&(_, position)) = parked.due.first().filter(|it| it.0 < parked.due_before)
+            && let Some(level) = self.messages.level(position.level())
+            && position.index() < level.visible()
         {
             let n_loads = fx.loads.len();
             let Some(bytes) = self.hand_out(parked, position, None, fx) else {
