@@ -346,6 +346,11 @@ impl Reservation {
         })
     }
 
+    /// Lets prompt uploads pass this one, until it [restarts](Self::restart).
+    pub fn mark_slow(&mut self) {
+        self.charge.budget.change_line(|line| line.slow.insert(self.ticket));
+    }
+
     /// Returns whether its last request waits in line.
     #[must_use]
     pub fn is_waiting(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The order in which reservations are granted: oldest first, and one at a time beyond the limit.
+//! Reads and prompt uploads each have a share in which they pass the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
 
 use leveret_model::ConnectionId;
@@ -56,6 +57,12 @@ impl Usage {
         self.reads == 0 || self.reads + more <= self.limits.total / 4
     }
 
+    /// Returns whether an upload fits beyond a limit that other uploads have filled.
+    fn is_within_margin(self, more: usize) -> bool {
+        self.uploads > self.limits.total / 2
+            && self.total + more <= self.limits.total + self.limits.overdraft / 8
+    }
+
     /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
     /// the limit, by the last read of each, because only their completion frees that memory.
     fn allows_overdraft(self) -> bool {
@@ -63,10 +70,10 @@ impl Usage {
         self.has_room(0) || others <= self.limits.total / 4 * 3
     }
 
-    /// Returns the bound of the overdraft. Its margin is for the last reads of other uploads, so
-    /// that they do not get a message of the largest size refused.
+    /// Returns the bound of the overdraft. Its margin is for prompt uploads and the last reads of
+    /// others, so that they do not get a message of the largest size refused.
     fn ceiling(self) -> usize {
-        self.limits.total + self.limits.overdraft + self.limits.overdraft / 8
+        self.limits.total + self.limits.overdraft + self.limits.overdraft / 4
     }
 }
 
@@ -78,6 +85,8 @@ pub(super) struct Line {
     overdrawn: Option<Ticket>,
     /// The last read from disk that had to wait. Reads ask one at a time.
     read: Option<Ticket>,
+    /// The uploads that wait for slow clients.
+    pub(super) slow: BTreeSet<Ticket>,
     pub(super) n_admitted: u64,
 }
 
@@ -94,6 +103,9 @@ impl Line {
     /// Decides a request, and adds it to the line if it has to wait.
     pub(super) fn request(&mut self, ticket: Ticket, waiter: Waiter, usage: Usage) -> Admission {
         self.waiting.remove(&ticket);
+        if self.may_pass(ticket, &waiter, usage) {
+            return Admission::Granted;
+        }
         let admission = self.decide(ticket, &waiter, usage);
         match admission {
             Admission::Waiting => {
@@ -112,11 +124,13 @@ impl Line {
 
     /// Returns the waker of a waiter that would get an answer now.
     pub(super) fn admissible(&self, usage: Usage) -> Option<Waker> {
-        let passing = [self.overdrawn, self.read].into_iter().flatten();
+        let passing = [self.overdrawn, self.read, self.first_prompt()].into_iter().flatten();
         let passing = passing.filter_map(|ticket| self.waiting.get_key_value(&ticket));
         let mut candidates = passing.chain(self.waiting.first_key_value());
-        let (_, waiter) = candidates
-            .find(|(ticket, waiter)| self.decide(**ticket, waiter, usage) != Admission::Waiting)?;
+        let (_, waiter) = candidates.find(|(ticket, waiter)| {
+            self.may_pass(**ticket, waiter, usage)
+                || self.decide(**ticket, waiter, usage) != Admission::Waiting
+        })?;
         Some(waiter.waker.clone())
     }
 
@@ -131,6 +145,7 @@ impl Line {
     /// Like [`Self::withdraw`], and returns the ticket that replaces `ticket`.
     pub(super) fn replace(&mut self, ticket: Ticket, usage: Usage) -> Ticket {
         self.withdraw(ticket, usage);
+        self.slow.remove(&ticket);
         let next = self.next_ticket();
         if self.overdrawn == Some(ticket) {
             self.overdrawn = Some(next);
@@ -139,8 +154,22 @@ impl Line {
     }
 
     pub(super) fn remove(&mut self, ticket: Ticket) {
+        self.slow.remove(&ticket);
         self.waiting.remove(&ticket);
         self.overdrawn.take_if(|holder| *holder == ticket);
+    }
+
+    fn first_prompt(&self) -> Option<Ticket> {
+        self.waiting.keys().copied().find(|ticket| !self.slow.contains(ticket))
+    }
+
+    /// Returns whether a prompt upload passes the slow ones, within the margin.
+    fn may_pass(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> bool {
+        !self.slow.is_empty()
+            && !self.slow.contains(&ticket)
+            && !waiter.is_read
+            && usage.is_within_margin(waiter.more)
+            && self.first_prompt().is_none_or(|first| ticket <= first)
     }
 
     fn decide(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> Admission {

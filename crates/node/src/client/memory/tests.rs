@@ -124,6 +124,32 @@ fn trickling_upload_is_closed_once_no_other_could_begin_for_long() {
 }
 
 #[test]
+fn slow_uploads_beyond_the_budget_finish_and_hold_up_no_prompt_publisher() {
+    const BYTES_PER_STEP: usize = 2 * 1024;
+    let budget = budget();
+    budget.set_limits(MemoryLimits { total: 46 * MIB, overdraft: 32 * MIB });
+    let mut uploads = Vec::from(clients::<70>(&budget).map(|client| (client, 0)));
+    let mut published_at = 0;
+    for step in 0..2_000 {
+        let ms = 100 * step as u64;
+        for (client, received) in &mut uploads {
+            let sent = (step * BYTES_PER_STEP).min(MIB);
+            *received += (sent - *received).min(client.read_limit());
+            client.upload(*received, MIB, ms).unwrap();
+        }
+        uploads.retain(|(_, received)| *received < MIB);
+        let mut prompt = Client::new(&budget);
+        let may_publish = [0, 40_000].iter().all(|n| prompt.upload(*n, 40_000, ms).unwrap());
+        if may_publish {
+            published_at = ms;
+        }
+        // An upload keeps its whole size reserved for a second, until it has proved slow.
+        assert!(ms - published_at <= 1_000, "after {ms} ms");
+    }
+    assert!(uploads.is_empty());
+}
+
+#[test]
 fn idle_output_buffer_is_freed_and_unread_replies_are_bounded() {
     let budget = budget();
     let (mut memory, mut out) = (ConnectionMemory::default(), Output::new());

@@ -174,6 +174,9 @@ impl Upload {
 
     fn count_wait(&mut self, now: Timestamp) {
         let waited_ms = self.awaits_since.take().map_or(0, |since| now.since(since));
+        if self.awaited_ms < SLOW_MS && self.awaited_ms + waited_ms >= SLOW_MS {
+            self.reservation.mark_slow();
+        }
         self.awaited_ms += waited_ms;
         self.silent_ms += waited_ms;
     }
