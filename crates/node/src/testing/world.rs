@@ -323,6 +323,7 @@ impl World {
     /// Adds a member that has not started yet, and returns its machine.
     pub(crate) fn add_machine(&mut self, role: NodeRole) -> usize {
         let at = self.machines.len();
+        self.extend_impairments(at);
         let name = format!("rabbit@{at}").into();
         let add = ClusterCommand::AddNode { name, addresses: Vec::new(), role };
         let Ok(ClusterReply::Added(id)) = self.log.decide(add, self.time()) else {

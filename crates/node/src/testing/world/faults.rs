@@ -114,6 +114,16 @@ impl World {
         }
     }
 
+    /// Gives a new machine's links the defects that other machines have on all of theirs.
+    pub(super) fn extend_impairments(&mut self, new: usize) {
+        for of in 0..new {
+            let links = (0..new).filter(|to| *to != of).map(|to| self.network.impairment(of, to));
+            if let Some(all) = links.collect::<Option<Vec<_>>>() {
+                self.network.impair(of, new, all.first().copied());
+            }
+        }
+    }
+
     /// Makes each fsync of a machine take at least `ms` milliseconds.
     pub(crate) fn impair_disk(&mut self, of: usize, ms: u64) {
         self.note(format!("impair the disk of {of} by {ms}"));

@@ -17,7 +17,7 @@ pub(super) const PINNED: &[(&str, &str)] = &[
     ("Drop(DeliveryLimit)", "1:DropsLetters,Requeue,RequeueLimit:3,5,6,7,59"),
     (
         "ElectedBeforeFirstEntry",
-        "84:LoseRaft,MirroredAllQueue,MoveLeader,Pause,QuorumQueue,RaftSnapshots,Redeclare:1,15,16,17,18,19,20,21,23,24,25,26,27,32,36,37,38,39,40,42",
+        "84:LoseRaft,MirroredAllQueue,MoveLeader,QuorumQueue,RaftSnapshots,Redeclare:1,2,3,6,7,12,16,17,18,19,21,23,24,32,34,36,37,38,39,40,42",
     ),
     (
         "ResponseToPreviousProcess",

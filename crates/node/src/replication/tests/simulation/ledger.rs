@@ -184,8 +184,9 @@ impl Ledger {
             sent_at: self.now,
             outcome: Outcome::Open,
             is_repeated: false,
+            is_resent: false,
             may_time_out: false,
-            may_time_out_after_check: false,
+            may_fail_after_check: false,
             may_be_recounted: false,
             fates,
         });
@@ -232,6 +233,11 @@ impl Ledger {
         }
     }
 
+    /// Records that a publisher with a reference sends a message of its predecessor again.
+    pub(super) fn resend(&mut self, number: usize) {
+        self.messages[number].is_resent = true;
+    }
+
     pub(super) fn target(&self, number: usize) -> Target {
         self.messages[number].sent.target
     }
@@ -262,6 +268,12 @@ impl Ledger {
 
     pub(super) fn answered(&mut self, number: usize, outcome: Outcome) {
         let message = &mut self.messages[number];
+        if outcome == Outcome::CommitFailed && number < self.first_at_level_4 {
+            // These levels cannot ask a queue on another node for room.
+            let mut queues = self.plan.queues.iter().enumerate();
+            message.may_fail_after_check |=
+                queues.any(|(queue, plan)| plan.has(Feature::Refuses) && message.may_reach(queue));
+        }
         if outcome == Outcome::Refused {
             let may_refuse = |queue: usize| {
                 message.may_reach(queue)
@@ -582,7 +594,7 @@ impl Ledger {
         self.drops.check_exchanges(self.causes())?;
         self.drops.check_messages(self.causes(), &set_aside)?;
         let has_failed =
-            |it: &Message| it.outcome == Outcome::CommitFailed && !it.may_time_out_after_check;
+            |it: &Message| it.outcome == Outcome::CommitFailed && !it.may_fail_after_check;
         match self.messages.iter().position(|it| has_failed(it) && it.was_seen()) {
             Some(number) => Err(format!("H2: a failed commit has published {number}")),
             None => Ok(()),
@@ -706,7 +718,7 @@ impl Ledger {
             let may_reach = queue.map_or(is_to_exchange, |queue| message.may_reach(queue));
             if message.outcome == Outcome::Open && may_reach {
                 message.may_time_out = true;
-                message.may_time_out_after_check |=
+                message.may_fail_after_check |=
                     message.sent_at <= served_until || number < self.first_at_level_4;
             }
         }
@@ -796,6 +808,12 @@ impl Ledger {
     /// Later messages overtake a message that an operator holds.
     pub(super) fn held(&mut self, (queue, number): (usize, usize)) {
         self.messages[number].fates[queue].may_repeat = true;
+    }
+
+    /// A no-ack get whose answer is lost removes one message, like a small purge.
+    pub(super) fn no_ack_get_lost(&mut self, queue: usize) {
+        self.purge_started(queue);
+        self.purge_ended(queue, self.now, Some(1));
     }
 
     pub(super) fn purge_started(&mut self, queue: usize) {

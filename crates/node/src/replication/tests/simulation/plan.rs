@@ -210,7 +210,10 @@ impl Plan {
             queues
                 .extend((0..n).map(|n| QueuePlan::plain(format!("exclusive{n}"), Kind::Exclusive)));
         }
-        queues.push(QueuePlan::plain("bystanders".to_owned(), Kind::Quorum));
+        // A quorum queue on two nodes needs both.
+        let n_data_nodes = roles.iter().filter(|role| **role == NodeRole::Data).count();
+        let kind = if n_data_nodes == 2 { Kind::MirroredAll } else { Kind::Quorum };
+        queues.push(QueuePlan::plain("bystanders".to_owned(), kind));
         Self {
             options: draws.taken,
             roles,

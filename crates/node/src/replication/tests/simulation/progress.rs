@@ -1,6 +1,6 @@
 //! Checks that clients are served beside a lasting fault (P1) and during an alarm (P2, M2).
 //!
-//! The bystanders have a quorum queue of their own, which is declared for the check.
+//! The bystanders have a replicated queue of their own, which is declared for the check.
 
 use leveret_cluster::liveness::FENCE_AFTER_MS;
 use rand::Rng;
@@ -8,6 +8,7 @@ use rand::seq::IndexedRandom;
 
 use super::coverage::Milestone;
 use super::ledger::{Settled, Target};
+use super::plan::Feature;
 use super::recovery::RECOVERY_MS;
 use super::requests::Request;
 use super::user::User;
@@ -30,17 +31,28 @@ pub(super) fn check_service(run: &mut Run) {
     let mut machines = run.scene.data_members();
     machines.sort_by_key(|machine| Some(*machine) == run.impaired);
     declare_queue(run, machines[0]);
+    if run.scene.routes.id(run.scene.plan.bystander_queue()).is_none() {
+        return;
+    }
     for machine in machines {
         check_machine(run, machine);
     }
     run.scene.reach(Milestone::BystanderServed);
 }
 
+/// Returns whether pausing the impaired machine would promote a stale mirror, so that it stays.
+fn pause_would_lose_messages(run: &Run) -> bool {
+    let Scene { plan, routes, world, .. } = &run.scene;
+    let Some(impaired) = run.impaired else { return false };
+    let risky = plan.shared_queues().filter(|it| plan.queues[*it].has(Feature::PromotesAlways));
+    risky.filter_map(|queue| routes.id(queue)).any(|id| world.in_sync(id) == [impaired])
+}
+
 fn declare_queue(run: &mut Run, machine: usize) {
     let queue = run.scene.plan.bystander_queue();
     let mut seat = None;
     run.wait_until(SERVED_WITHIN_MS, |run| {
-        if run.scene.routes.id(queue).is_some() {
+        if run.scene.routes.id(queue).is_some() || pause_would_lose_messages(run) {
             return Ok(());
         }
         if let Some(seat) = run.keep_connected(&mut seat, machine) {
@@ -59,7 +71,7 @@ fn check_machine(run: &mut Run, machine: usize) {
     let mut number = None;
     run.wait_until(SERVED_WITHIN_MS, |run| {
         let is_healthy = passes_health_check(machine, &run.scene);
-        if is_impaired && !is_healthy {
+        if is_impaired && !is_healthy || pause_would_lose_messages(run) {
             return Ok(());
         }
         if let Some(seat) = run.keep_connected(&mut seat, machine) {

@@ -16,8 +16,6 @@ use super::wire::{Protocol, Style};
 use super::{Run, devices, forwarding, numbers, preview, progress, rest, trace};
 use crate::testing::streams::ask_stream;
 
-pub(super) const BUDGET_IS_UNACKED: &str = ", while unacknowledged messages fill a budget";
-
 /// The time allowed for work to resume after healing, in milliseconds. It covers a fault that ends
 /// by itself, unfencing a node and the expiry of a lease.
 pub(super) const RECOVERY_MS: u64 = 25_000;
@@ -106,23 +104,11 @@ impl Run {
             for queue in run.scene.plan.shared_queues() {
                 if run.must_be_available(queue, &up) && !run.probe(queue, &mut seats[queue]) {
                     let name = &run.scene.plan.queues[queue].name;
-                    let cause = if run.is_any_budget_unacked() { BUDGET_IS_UNACKED } else { "" };
-                    result = Err(format!("L1: {name} confirms nothing with a majority{cause}"));
+                    result = Err(format!("L1: {name} confirms nothing with a majority"));
                 }
             }
             result
         });
-    }
-
-    /// Returns whether the messages that consumers hold fill the memory budget of a node.
-    fn is_any_budget_unacked(&self) -> bool {
-        let Some(budget) = self.scene.plan.resources.budget else { return false };
-        let world = &self.scene.world;
-        (0..world.len()).filter_map(|machine| world.node(machine)).any(|node| {
-            let cells = node.state().queues().all();
-            let bytes: u64 = cells.iter().map(|it| it.queue.lock().counts().unacked_bytes).sum();
-            bytes >= budget.total as u64
-        })
     }
 
     fn must_be_available(&self, queue: usize, up: &[usize]) -> bool {

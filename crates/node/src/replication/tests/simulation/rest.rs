@@ -2,16 +2,16 @@
 
 use std::fmt::Debug;
 
+use leveret_cluster::limits::Limits;
+use leveret_engine::names::MQTT_STORE;
 use leveret_engine::{Command, ConnectionId, QueueKind};
+use leveret_frontend::memory::MemoryUse;
 
 use super::Scene;
 use super::plan::Feature;
 use super::watch::MEMORY_USES;
 use crate::node::Node;
 use crate::state::{QueueCell, attempt_of, connection_of, node_of_id, own_connection};
-
-/// The stream that the MQTT store's tasks read.
-const MQTT_STORE: &str = "amq.mqtt.store";
 
 /// Returns an error with the formatted text unless the condition holds.
 macro_rules! ensure {
@@ -36,7 +36,8 @@ pub(super) fn check(scene: &Scene, workers: &[ConnectionId]) -> Result<(), Strin
         // A stream keeps its messages, but need not do so in memory.
         node.limit_memory(0);
         for purpose in MEMORY_USES {
-            let bytes = node.memory().used_for(purpose);
+            let base = if purpose == MemoryUse::Messages { window_bytes(node) } else { 0 };
+            let bytes = node.memory().used_for(purpose).saturating_sub(base);
             ensure!(bytes == 0, "M3: machine {at} keeps {bytes} bytes for {purpose:?}");
         }
         let n_slots = world.n_slots(at);
@@ -149,4 +150,13 @@ pub(super) fn check_queues_are_empty(scene: &Scene) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Returns the size of a node's replication logs, as far as the budget has room for idle ones.
+fn window_bytes(node: &Node) -> usize {
+    let cells = node.state().queues().all();
+    let log_bytes =
+        |cell: &QueueCell| Some(cell.replica.lock().as_ref()?.replica()?.log().byte_len());
+    let bytes: usize = cells.iter().filter_map(|cell| log_bytes(cell)).sum();
+    bytes.min(Limits::get().commit_window_bytes as usize)
 }

@@ -63,6 +63,10 @@ impl Scene {
                 world.change_policy(&plan.queues[queue].name, &policy);
             }
         }
+        let bystanders = &plan.queues[plan.bystander_queue()];
+        if bystanders.is_classic() {
+            world.change_policy(&bystanders.name, &bystanders.policy(None, bystanders.bounds));
+        }
         let dead = &plan.queues[DEAD];
         let id = world.declare_as(1 % world.len(), &dead.name, dead.arguments());
         world.commit_topology(0, bind(DEAD_LETTER_EXCHANGE, &dead.name));

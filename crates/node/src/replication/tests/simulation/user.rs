@@ -72,7 +72,7 @@ impl User {
 
     /// Publishes new messages, unless the client has to wait.
     pub(super) fn publish(&mut self, target: Target, n: usize, scene: &mut Scene) {
-        if self.can_publish() && self.can_reach(target, &scene.plan) {
+        if self.can_publish() && self.may_send_to(target, scene) {
             for _ in 0..n {
                 self.publishing.publish(&mut self.line, target, Table::new(), scene);
             }
@@ -87,7 +87,7 @@ impl User {
     /// Publishes an earlier message again, outside a transaction.
     pub(super) fn repeat(&mut self, number: usize, scene: &mut Scene) {
         let is_plain = self.line.style.transacted == Transacted::Nothing;
-        if is_plain && self.can_reach(scene.ledger.target(number), &scene.plan) {
+        if is_plain && self.may_send_to(scene.ledger.target(number), scene) {
             scene.ledger.repeat(number);
             self.publishing.send(&mut self.line, number, Table::new(), scene);
         }
@@ -180,7 +180,7 @@ impl User {
         self.request = self.script.pop_front().map(|request| {
             trace!(scene, "c{} requests {request:?}", self.line.name);
             if let Request::DeclareQueue(queue) = request
-                && !self.line.socket.is_blocked()
+                && self.line.socket.is_at_end(scene.world.time_of(self.machine))
                 && scene.is_only_kept_waiting(self.machine)
             {
                 scene.routes.renewal_started(queue, scene.world.now);
@@ -201,6 +201,9 @@ impl User {
     /// Resets the connection. The node notices unless it has crashed.
     pub(super) fn leave(mut self, scene: &mut Scene) {
         trace!(scene, "c{} leaves", self.line.name);
+        if let Some(queue) = self.consuming.no_ack_get() {
+            scene.ledger.no_ack_get_lost(queue);
+        }
         self.end(scene);
         if scene.world.running(self.machine).is_some() {
             self.line.socket.close(scene.world.time_of(self.machine));
@@ -269,6 +272,16 @@ impl User {
         }
     }
 
+    /// A missing exchange would end a STOMP subscription before its client can read the error.
+    fn may_send_to(&self, target: Target, scene: &Scene) -> bool {
+        let is_bound = (0..scene.plan.queues.len()).any(|it| scene.routes.is_certain(target, it));
+        let may_end_unseen = self.line.style.protocol == Protocol::Stomp
+            && (self.consuming.queue().is_some() || self.consuming.holds_any())
+            && matches!(target, Target::Exchange(_))
+            && !is_bound;
+        self.can_reach(target, &scene.plan) && !may_end_unseen
+    }
+
     pub(super) fn can_consume(&self, queue: usize, plan: &Plan) -> bool {
         if queue == DEAD {
             return self.is_amqp091() && !self.is_worker();
@@ -290,7 +303,7 @@ impl User {
 
     /// Returns whether the client can leave without an operation whose outcome is then unknown.
     pub(super) fn can_leave(&self) -> bool {
-        self.request.is_none() && !self.consuming.has_no_ack_get()
+        self.request.is_none() && self.consuming.no_ack_get().is_none()
     }
 
     /// Returns whether the client waits for the node, and loses no message if it stops that.
@@ -355,7 +368,7 @@ impl User {
                 trace!(scene, "c{} loses its channel for publishes", line.name);
                 self.publishing = Publishing::start(line, scene);
             }
-            Event::ConsumerStarted => self.consuming.started(line, scene),
+            Event::ConsumerStarted => self.consuming.started(scene),
             Event::ConsumerEnded => {
                 self.consuming.ended();
                 // The locks of a Service Bus receiver outlast its link, but not its connection.

@@ -172,7 +172,7 @@ impl Watch {
             *ever = log_bytes.max(*ever);
         }
         if let Some(limits) = scene.plan.resources.budget {
-            let held: usize = MEMORY_USES.iter().map(|it| node.memory().used_for(*it)).sum();
+            let held = node.memory().used();
             let max = limits.total + limits.overdraft;
             self.has_exceeded_budget |= held > max;
             assert!(

@@ -48,7 +48,8 @@ impl Drops {
             let fits = |report: usize, number| own[report].fits(number, causes);
             let can_share = |report: usize, number: usize| {
                 let message = &causes.messages[number];
-                let has_copies = message.is_repeated || message.fates[queue].may_repeat;
+                let has_copies =
+                    message.is_repeated || message.is_resent || message.fates[queue].may_repeat;
                 (has_copies || own[report].may_be_undone(causes)) && fits(report, number)
             };
             let single = (0..own.len()).filter(|it| !numbers.clone().any(|n| can_share(*it, n)));
@@ -187,6 +188,7 @@ impl Report {
             DropCause::Refused => {
                 let previous = causes.plan.previous(queue).map(|it| &causes.plan.queues[it]);
                 message.outcome != Outcome::Confirmed
+                    || message.is_resent
                     || previous.is_some_and(|it| it.has(Feature::DeadLettersRefused))
             }
             DropCause::Duplicate => {

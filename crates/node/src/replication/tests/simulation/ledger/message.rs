@@ -22,10 +22,12 @@ pub(super) struct Message {
     pub(super) outcome: Outcome,
     /// Whether a client has published it again after its confirm.
     pub(super) is_repeated: bool,
+    /// Whether a later publisher has sent it too, so that the earlier one's entry may be refused.
+    pub(super) is_resent: bool,
     /// Whether it was open while a queue that it may reach had been unavailable for a minute.
     pub(super) may_time_out: bool,
-    /// Whether its commit may have passed the check before that, so that the outcome is unknown.
-    pub(super) may_time_out_after_check: bool,
+    /// Whether its commit may have failed after passing its check, so that the outcome is unknown.
+    pub(super) may_fail_after_check: bool,
     /// Whether a fault may have interrupted a move of it, whose drop is then counted again.
     pub(super) may_be_recounted: bool,
     /// Its fate in each queue.

@@ -223,12 +223,14 @@ impl Consuming {
         self.get.is_some() || self.consumer.as_ref().is_some_and(|it| it.phase != Phase::Running)
     }
 
-    pub(super) fn has_no_ack_get(&self) -> bool {
-        self.get.is_some_and(|(_, no_ack)| no_ack)
+    /// Returns the queue of an unanswered no-ack get.
+    pub(super) fn no_ack_get(&self) -> Option<usize> {
+        self.get.and_then(|(queue, no_ack)| no_ack.then_some(queue))
     }
 
     pub(super) fn is_no_ack(&self) -> bool {
-        self.has_no_ack_get() || self.consumer.as_ref().is_some_and(|consumer| consumer.no_ack)
+        self.no_ack_get().is_some()
+            || self.consumer.as_ref().is_some_and(|consumer| consumer.no_ack)
     }
 }
 
@@ -241,14 +243,10 @@ impl Consuming {
         }
     }
 
-    pub(super) fn started(&mut self, line: &Line, scene: &mut Scene) {
+    pub(super) fn started(&mut self, scene: &mut Scene) {
         let consumer = self.consumer.as_mut().expect(UNASKED);
         consumer.phase = Phase::Running;
-        // A publish to a missing exchange ends a STOMP subscription before the error is sent.
-        let may_end_unseen =
-            line.style.protocol == Protocol::Stomp && !scene.plan.exchanges.is_empty();
-        let is_known = consumer.id.is_some() && consumer.id == scene.routes.id(consumer.queue);
-        if is_known && !may_end_unseen {
+        if consumer.id.is_some() && consumer.id == scene.routes.id(consumer.queue) {
             scene.routes.consumer_started(consumer.queue, consumer.actor, consumer.asked_at);
         }
     }

@@ -31,6 +31,7 @@ impl Publishing {
         };
         if let Some((reference, Succession::Resends)) = &line.style.reference {
             for number in scene.streams.to_resend(reference, &scene.ledger) {
+                scene.ledger.resend(number);
                 publishing.send(line, number, Table::new(), scene);
                 scene.reach(Milestone::Resend);
             }
