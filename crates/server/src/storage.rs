@@ -19,8 +19,10 @@ pub mod data_dir;
 pub(crate) mod disk_sizes;
 pub(crate) mod key_files;
 pub(crate) mod objects;
+pub(crate) mod payloads;
 pub(crate) mod private;
 pub(crate) mod reserve;
+pub(crate) mod scratch;
 mod set_aside;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -55,6 +55,7 @@ impl Hub {
         let new = || {
             let mut store = Store::new(Arc::clone(vhost), self.token, Arc::clone(&self.bell));
             store.index.expiry_s_max = Some(self.settings.max_session_expiry_s);
+            store.disk.clone_from(&self.settings.payload_disk);
             Arc::new(Mutex::new(store))
         };
         let stream = topology.queue(vhost, MQTT_STORE).map(|queue| queue.id);

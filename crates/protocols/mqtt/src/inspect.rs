@@ -268,7 +268,7 @@ impl Message {
             topic,
             qos: stored.qos,
             retain: stored.retain,
-            payload: stored.payload.clone(),
+            payload: stored.payload.read(),
             stored_at,
             expires_at: stored.expires_at,
             properties: texts.collect(),

@@ -48,4 +48,5 @@ pub use connection::Connection;
 pub use hub::Hub;
 pub use message::CLIENT_ID as CLIENT_ID_HEADER;
 pub use settings::Settings;
+pub use store::payload::{DiskPayload, PayloadDisk};
 pub use store_worker::StoreWorker;

@@ -136,3 +136,9 @@ pub(crate) const UNCOUNTED_SUBSCRIPTION_BYTES: usize = 1024;
 
 /// The default of `qos0-backlog-bytes`: the bodies that may wait for a slow clean session.
 pub(crate) const QOS0_BACKLOG_BYTES: u64 = 100 << 20;
+
+/// The memory of a vhost's retained messages beyond which further payloads are kept on disk.
+pub(crate) const RETAINED_IN_MEMORY_BYTES: u64 = 4 * 1024 * 1024;
+
+/// The size below which a payload takes no more memory than its address on disk would.
+pub(crate) const DISK_PAYLOAD_BYTES_MIN: usize = 96;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use leveret_model::QueueKind;
 
+use crate::store::payload::PayloadDisk;
+
 /// The `[mqtt]` section of the configuration, which documents each key and has its default.
 #[derive(Clone, Default)]
 #[expect(missing_docs, reason = "the configuration reference describes the keys")]
@@ -31,4 +33,8 @@ pub struct Settings {
     pub max_subscriptions: u64,
     pub max_retained_messages: u64,
     pub max_retained_bytes: u64,
+    /// The part of those bytes that may be in memory.
+    pub max_retained_memory: u64,
+    /// `None` keeps all retained payloads in memory.
+    pub payload_disk: Option<Arc<dyn PayloadDisk>>,
 }

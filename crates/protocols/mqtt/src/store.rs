@@ -13,6 +13,7 @@ pub(crate) mod index;
 mod inspection;
 pub(crate) mod journal;
 pub(crate) mod labels;
+pub(crate) mod payload;
 mod presence;
 pub(crate) mod replay;
 
@@ -25,12 +26,16 @@ use leveret_model::{QueueId, Timestamp};
 use self::entry::{Entry, Kind, Owner, Stamp, StoredMessage, Value};
 use self::index::Index;
 use self::journal::{Journal, Ticket};
+use self::payload::{Payload, PayloadDisk};
 use self::presence::Presences;
 use self::replay::Replay;
 use crate::codec::Message;
 use crate::fault::{Fault, Reason};
 use crate::hub::Bell;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, TOMBSTONE_BYTES_MAX, TOMBSTONE_MS};
+use crate::limits::{
+    BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, DISK_PAYLOAD_BYTES_MIN, RETAINED_IN_MEMORY_BYTES,
+    TOMBSTONE_BYTES_MAX, TOMBSTONE_MS,
+};
 use crate::message::inbound::expiry_ms;
 use crate::settings::Settings;
 
@@ -59,6 +64,7 @@ pub(crate) struct Store {
     n_discards: u64,
     /// The replays that cannot be replicated yet, by client id.
     local_replays: BTreeMap<Arc<str>, Replay>,
+    pub(crate) disk: Option<Arc<dyn PayloadDisk>>,
     pub(crate) index: Index,
     pub(crate) journal: Journal,
     pub(crate) presences: Presences,
@@ -97,6 +103,7 @@ impl Store {
             is_retired,
             n_discards: 0,
             local_replays: BTreeMap::new(),
+            disk: None,
             index,
             journal,
             presences,
@@ -215,7 +222,9 @@ impl Store {
             if freed == 0 && usage.n >= settings.max_retained_messages {
                 return Err(Fault::limit("mqtt.max_retained_messages"));
             }
-            if usage.bytes + added - freed > settings.max_retained_bytes {
+            if usage.bytes + added - freed > settings.max_retained_bytes
+                || usage.memory >= settings.max_retained_memory
+            {
                 return Err(Fault::limit("mqtt.max_retained_bytes"));
             }
         }
@@ -363,7 +372,7 @@ impl Store {
     }
 
     /// Returns whether the entry has replaced the key's value.
-    fn merge(&mut self, Entry { kind, key, stamp, value }: Entry, offset: u64) -> bool {
+    fn merge(&mut self, Entry { kind, key, stamp, mut value }: Entry, offset: u64) -> bool {
         let slot = self.tables[kind as usize].entry(Arc::clone(&key)).or_default();
         if offset != UNLOGGED {
             slot.key_offset = offset;
@@ -375,6 +384,13 @@ impl Store {
             return false;
         }
         slot.value.iter().for_each(|old| self.index.remove(kind, &key, old));
+        if let Some(disk) = &self.disk
+            && let Some(Value::Retained(message)) = value.as_mut().and_then(Arc::get_mut)
+            && belongs_on_disk(&message.payload, &self.index)
+            && let Some(written) = Arc::clone(disk).write(&message.payload.read())
+        {
+            message.payload = Payload::OnDisk(written);
+        }
         value.iter().for_each(|new| self.index.add(kind, &key, new));
         if kind == Kind::Retained {
             self.n_retained_changes += 1;
@@ -390,6 +406,11 @@ impl Store {
         self.tombstone_bytes += slot.tombstone_bytes(kind, &key);
         true
     }
+}
+
+fn belongs_on_disk(payload: &Payload, index: &Index) -> bool {
+    let memory = index.usage(Kind::Retained).memory + payload.len() as u64;
+    payload.len() >= DISK_PAYLOAD_BYTES_MIN && memory > RETAINED_IN_MEMORY_BYTES
 }
 
 impl Slot {

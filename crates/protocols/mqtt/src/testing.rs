@@ -49,6 +49,7 @@ pub fn settings() -> Settings {
         max_subscriptions: 1000,
         max_retained_messages: 10_000,
         max_retained_bytes: 1 << 24,
+        max_retained_memory: 1 << 24,
         ..Settings::default()
     }
 }

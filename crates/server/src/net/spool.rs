@@ -4,9 +4,9 @@
 //! protocol, also those that are half written. The file has no name, and ends with its last byte or
 //! its connection.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, IoSlice, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,6 +15,7 @@ use leveret_frontend::Output;
 use leveret_frontend::memory::{MemoryBudget, MemoryUse};
 
 use crate::monitor::resources;
+use crate::storage::scratch;
 
 /// The output in memory from which a file is worth its cost, in bytes.
 const SPOOLED_BYTES_MIN: usize = 128 * 1024;
@@ -44,14 +45,6 @@ const DISK_SHARE: u64 = 4;
 static N_FILES: AtomicU64 = AtomicU64::new(0);
 static N_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// The free disk space at which the alarm begins, in bytes.
-static DISK_FREE_LIMIT: AtomicU64 = AtomicU64::new(0);
-
-/// Keeps the files from causing a disk alarm at this limit.
-pub(crate) fn set_disk_free_limit(bytes: u64) {
-    DISK_FREE_LIMIT.store(bytes, Ordering::Relaxed);
-}
-
 /// The unread output of one connection.
 #[derive(Default)]
 pub(super) struct Spool {
@@ -66,7 +59,7 @@ pub(super) struct Spool {
 impl Spool {
     /// Returns whether so much output is in memory that it should be watched.
     pub(super) fn is_needed(out: &Output) -> bool {
-        out.len() - out.released_len() >= SPOOLED_BYTES_MIN
+        out.len_in_memory() >= SPOOLED_BYTES_MIN
     }
 
     /// Returns when to call [`Self::is_due`] again.
@@ -105,11 +98,8 @@ impl Spool {
     }
 
     fn append(&mut self, out: &mut Output, directory: &Path) -> io::Result<()> {
-        let free = resources::disk_free(directory).unwrap_or(0);
-        let room = free.saturating_sub(DISK_FREE_LIMIT.load(Ordering::Relaxed)) / DISK_SHARE;
-        if N_BYTES.load(Ordering::Relaxed) + out.len() as u64 > room {
-            return Err(io::Error::other("the disk has too little free space"));
-        }
+        let total = N_BYTES.load(Ordering::Relaxed) + out.len_in_memory() as u64;
+        scratch::check_room(directory, total * DISK_SHARE)?;
         let unread = out.released_len() as u64;
         let spool = match &mut self.file {
             Some(spool) => spool,
@@ -120,7 +110,7 @@ impl Spool {
             *spool = spool.copy_end(unread, directory)?;
         }
         spool.file.seek(SeekFrom::Start(spool.len))?;
-        while out.len() > out.released_len() {
+        while out.len_in_memory() > 0 {
             let mut slices = [IoSlice::new(&[]); 64];
             let count = out.chunks(&mut slices);
             let n = spool.file.write_vectored(&slices[..count])?;
@@ -151,16 +141,10 @@ struct SpoolFile {
 
 impl SpoolFile {
     fn create(directory: &Path) -> io::Result<Self> {
-        static N_CREATED: AtomicU64 = AtomicU64::new(0);
         if N_FILES.load(Ordering::Relaxed) >= resources::descriptor_limit() / DESCRIPTOR_SHARE {
             return Err(io::Error::other("the open file limit is too low"));
         }
-        let number = N_CREATED.fetch_add(1, Ordering::Relaxed);
-        let path = directory.join(format!("output-{number}.tmp"));
-        let mut options = File::options();
-        let file =
-            options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        fs::remove_file(&path)?;
+        let file = scratch::create(directory)?;
         N_FILES.fetch_add(1, Ordering::Relaxed);
         Ok(Self { file, len: 0 })
     }

@@ -15,12 +15,13 @@ use crate::net::websocket::upgrade::Subprotocols;
 use crate::random::random;
 use crate::storage::budget::total_memory;
 use crate::storage::objects::store_limit;
+use crate::storage::payloads::PayloadFile;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::{QueueKind, User};
 use leveret_management::State;
 use leveret_node::{ClientSession, Node};
-use leveret_protocol_mqtt::{Connection, Hub, Settings, StoreWorker};
+use leveret_protocol_mqtt::{Connection, Hub, PayloadDisk, Settings, StoreWorker};
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -39,7 +40,8 @@ impl Server {
     pub(super) fn mqtt_hub(&mut self, config: &Config) -> Arc<Hub> {
         let hub = self.mqtt.get_or_init(|| {
             let memory = total_memory(config, resources::memory_total());
-            let hub = Hub::new(settings(&config.mqtt, memory), u64::from_le_bytes(random()));
+            let settings = settings(&config.mqtt, memory, payload_disk(&self.node));
+            let hub = Hub::new(settings, u64::from_le_bytes(random()));
             let node = Arc::downgrade(&self.node);
             hub.watch_level_3(move || {
                 node.upgrade().is_some_and(|node| node.feature_level() >= FeatureLevel::V3)
@@ -160,13 +162,26 @@ impl Drop for StoreWorkerTask {
     }
 }
 
-fn settings(mqtt: &Mqtt, memory: u64) -> Settings {
+fn payload_disk(node: &Node) -> Option<Arc<dyn PayloadDisk>> {
+    match PayloadFile::create(node.resources().spool_directory()?, node.memory()) {
+        Ok(file) => Some(Arc::new(file)),
+        Err(error) => {
+            warn!(%error, "cannot create a file for retained MQTT messages; they stay in memory");
+            None
+        }
+    }
+}
+
+fn settings(mqtt: &Mqtt, memory: u64, payload_disk: Option<Arc<dyn PayloadDisk>>) -> Settings {
     let defaults = Mqtt::default();
     let scaled = |size: ByteSize, default: ByteSize| store_limit(size.0, default.0, memory);
     let limit = |n: u64| if n == 0 { u64::MAX } else { n };
     let bytes = |size: ByteSize| size.0 as usize;
     let allows_anonymous = mqtt.allow_anonymous && !mqtt.anonymous_user.is_empty();
     let anonymous = (mqtt.anonymous_user.as_str().into(), mqtt.anonymous_pass.0.as_str().into());
+    // In 256 MiB, that leaves room for the topics of `mqtt.max_retained_messages`.
+    let retained_memory =
+        scaled(mqtt.max_retained_bytes, defaults.max_retained_bytes).saturating_mul(2);
     Settings {
         vhost: mqtt.vhost.as_str().into(),
         exchange: mqtt.exchange.as_str().into(),
@@ -191,6 +206,8 @@ fn settings(mqtt: &Mqtt, memory: u64) -> Settings {
         max_session_bytes: limit(scaled(mqtt.max_session_bytes, defaults.max_session_bytes)),
         max_subscriptions: limit(mqtt.max_subscriptions),
         max_retained_messages: limit(mqtt.max_retained_messages),
-        max_retained_bytes: limit(scaled(mqtt.max_retained_bytes, defaults.max_retained_bytes)),
+        max_retained_bytes: limit(mqtt.max_retained_bytes.0),
+        max_retained_memory: limit(retained_memory),
+        payload_disk,
     }
 }

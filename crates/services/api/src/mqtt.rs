@@ -26,7 +26,7 @@ pub struct MqttVhost {
     pub has_store: bool,
     /// The number of retained messages.
     pub retained: u64,
-    /// Their memory, as `mqtt.max_retained_bytes` counts it.
+    /// Their size, as `mqtt.max_retained_bytes` counts it.
     pub retained_bytes: u64,
     pub wills: u64,
 }

@@ -86,7 +86,7 @@ pub struct Mqtt {
     pub max_subscriptions: u64,
     /// Maximum number of retained messages per vhost; further ones are refused. 0 is unlimited.
     pub max_retained_messages: u64,
-    /// Maximum memory in bytes of a vhost's retained messages, on each node. 0 is unlimited.
+    /// Maximum size in bytes of a vhost's retained messages, on each node. 0 is unlimited.
     pub max_retained_bytes: ByteSize,
 }
 

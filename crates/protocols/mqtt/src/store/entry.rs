@@ -11,6 +11,7 @@ use leveret_model::{QueueId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::labels::Labels;
+use super::payload::Payload;
 use super::replay::Replay;
 use crate::codec::properties::Properties;
 use crate::codec::{Message, Options};
@@ -85,18 +86,19 @@ pub(crate) struct StoredMessage {
     /// The MQTT 5 properties as they were sent.
     pub(crate) properties: Box<[u8]>,
     pub(crate) expires_at: Option<Timestamp>,
-    pub(crate) payload: Bytes,
+    pub(crate) payload: Payload,
 }
 
 impl StoredMessage {
     pub(crate) fn new(message: &Message<'_>, expires_at: Option<Timestamp>) -> Self {
         let Message { qos, retain, properties, payload, .. } = *message;
-        let (properties, payload) = (properties.0.into(), Bytes::copy_from_slice(payload));
-        Self { qos, retain, properties, expires_at, payload }
+        let payload = Payload::InMemory(Bytes::copy_from_slice(payload));
+        Self { qos, retain, properties: properties.0.into(), expires_at, payload }
     }
 
-    pub(crate) fn view<'a>(&'a self, topic: &'a str) -> Message<'a> {
-        let (properties, payload) = (Properties(&self.properties), &*self.payload);
+    /// Returns the message with its topic, and its payload as it was read.
+    pub(crate) fn view<'a>(&'a self, topic: &'a str, payload: &'a [u8]) -> Message<'a> {
+        let properties = Properties(&self.properties);
         Message { topic, qos: self.qos, retain: self.retain, properties, payload }
     }
 }
@@ -199,7 +201,15 @@ impl Value {
         }
     }
 
-    /// Returns the approximate memory of an entry with this value, in bytes.
+    /// Returns the part of [`Self::bytes`] that is not in memory.
+    pub(crate) fn bytes_on_disk(&self) -> u64 {
+        match self {
+            Self::Retained(StoredMessage { payload: Payload::OnDisk(it), .. }) => it.size() as u64,
+            _ => 0,
+        }
+    }
+
+    /// Returns the approximate size of an entry with this value, in bytes.
     pub(crate) fn bytes(&self, key: &str) -> u64 {
         let of_message = |it: &StoredMessage| it.properties.len() + it.payload.len();
         let content = match self {

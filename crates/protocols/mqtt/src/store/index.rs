@@ -13,6 +13,8 @@ use crate::limits::EXPIRY_GRACE_MS;
 pub(crate) struct Usage {
     pub(crate) n: u64,
     pub(crate) bytes: u64,
+    /// The part of `bytes` that is in memory.
+    pub(crate) memory: u64,
 }
 
 #[derive(Default)]
@@ -87,7 +89,10 @@ impl Index {
 
     pub(super) fn add(&mut self, kind: Kind, key: &Arc<str>, value: &Value) {
         let usage = &mut self.usage[kind as usize];
-        (usage.n, usage.bytes) = (usage.n + 1, usage.bytes + value.bytes(key));
+        let bytes = value.bytes(key);
+        usage.n += 1;
+        usage.bytes += bytes;
+        usage.memory += bytes - value.bytes_on_disk();
         if let Some(at) = self.deadline(value) {
             self.agenda(kind).add(at, kind, Arc::clone(key));
         }
@@ -103,7 +108,10 @@ impl Index {
 
     pub(super) fn remove(&mut self, kind: Kind, key: &Arc<str>, value: &Value) {
         let usage = &mut self.usage[kind as usize];
-        (usage.n, usage.bytes) = (usage.n - 1, usage.bytes - value.bytes(key));
+        let bytes = value.bytes(key);
+        usage.n -= 1;
+        usage.bytes -= bytes;
+        usage.memory -= bytes - value.bytes_on_disk();
         if let Some(at) = self.deadline(value) {
             self.agenda(kind).0.remove(&(at, kind, Arc::clone(key)));
         }

@@ -126,7 +126,9 @@ impl Wills {
         now: Timestamp,
         broker: &mut impl Broker,
     ) -> bool {
-        let (message, vhost) = (will.message.view(&will.topic), Arc::clone(&self.client.vhost));
+        let payload = will.message.payload.read();
+        let message = will.message.view(&will.topic, &payload);
+        let vhost = Arc::clone(&self.client.vhost);
         let admitted =
             message.retain.then(|| self.store.lock().admit_retained(&message, settings, now));
         let stamp = admitted.transpose().unwrap_or_else(|fault| {

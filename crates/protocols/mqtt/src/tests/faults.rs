@@ -140,7 +140,7 @@ fn undecodable_store_admits_no_client() {
 #[test]
 fn retained_write_beats_an_earlier_one_of_a_faster_clock() {
     let (mut store, now) = (Store::new("/".into(), 1, Default::default()), Timestamp(1_000));
-    let (properties, payload) = (Box::default(), "mine".into());
+    let (properties, payload) = (Box::default(), bytes::Bytes::from("mine").into());
     let stored = StoredMessage { qos: 1, retain: true, properties, expires_at: None, payload };
     let stamp = store.admit_retained(&stored.view("t"), &settings(), now).unwrap();
     store.retain(&stored.view("t"), stamp, now);

@@ -16,6 +16,7 @@ fn retained_message_beyond_a_limit_is_refused_but_can_replace_or_delete() {
     for limited in [
         Settings { max_retained_messages: 1, ..settings() },
         Settings { max_retained_bytes: 300, ..settings() },
+        Settings { max_retained_memory: 200, ..settings() },
     ] {
         let mut world = World::new(limited);
         let client = world.clean("a");

@@ -84,7 +84,7 @@ fn values() -> Vec<Value> {
         retain: true,
         properties: (*b"\x03\0\x01t").into(),
         expires_at: Some(AT),
-        payload: Bytes::from_static(&[0, 255]),
+        payload: Bytes::from_static(&[0, 255]).into(),
     };
     let will = Will {
         topic: "will".into(),

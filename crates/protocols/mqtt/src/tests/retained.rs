@@ -138,7 +138,7 @@ fn message_that_is_stored_late_is_sent_unless_a_live_one_may_have_overtaken_it()
         let client = world.clean("a");
         world.subscribe(client, "#", 0);
         live.iter().for_each(|topic| _ = world.ask(client, &publish(0x30, topic, 0, "new")));
-        let (properties, payload) = (Box::default(), "old".into());
+        let (properties, payload) = (Box::default(), bytes::Bytes::from("old").into());
         let message = StoredMessage { qos: 0, retain: true, properties, expires_at: None, payload };
         let (stamp, value) = (Stamp { version: 1, writer: 9 }, Value::Retained(message));
         let entry =

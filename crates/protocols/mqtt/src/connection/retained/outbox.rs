@@ -204,7 +204,7 @@ impl Outbox {
         version: Version,
         now: Timestamp,
     ) -> Option<Packet> {
-        let payload = found.message().payload.clone();
+        let payload = &found.message().payload;
         let mut fields = Vec::with_capacity(delivery.topic.len() + 8);
         put_binary(&mut fields, delivery.topic.as_bytes());
         if delivery.qos > 0 {
@@ -231,7 +231,7 @@ impl Outbox {
         head.push(encode::PUBLISH | delivery.qos << 1 | encode::RETAIN);
         put_varint(&mut head, remaining);
         head.extend_from_slice(&fields);
-        Some(Packet { delivery, head, payload })
+        Some(Packet { delivery, head, payload: payload.read() })
     }
 }
 
