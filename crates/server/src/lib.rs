@@ -14,6 +14,7 @@
 //! | [`config::load`] | loads the configuration, with the checks that `leveret-config` leaves open |
 //! | [`storage`] | the data directory and the message store's threads |
 //! | [`net`] | listeners, TLS, and one task per client connection |
+//! | `scratch` | temporary files for bytes that would otherwise fill the memory |
 //! | [`monitor`] | alarms, logging, trace export and the event webhook |
 //! | [`config`] | re-exports `leveret-config`, and converts its static shovels |
 //! | `info` | the name, data directory and listeners of a running broker |
@@ -40,6 +41,7 @@ pub mod monitor;
 pub mod net;
 mod random;
 mod renamed;
+mod scratch;
 pub mod startup;
 pub mod storage;
 mod version;

@@ -22,7 +22,6 @@ pub(crate) mod objects;
 pub(crate) mod payloads;
 pub(crate) mod private;
 pub(crate) mod reserve;
-pub(crate) mod scratch;
 mod set_aside;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -197,16 +197,16 @@ impl ChangeHandler {
                     add_delivered(&mut delivered, queue);
                 });
                 self.executor.retry_gets(&cell, &mut turn);
+                // Its last dead letters take their ids from its messages.
+                self.dispatcher.finish(&mut turn);
                 self.state.queues().closed(&cell, &delivered);
                 self.state.notify_watchers(cell.id);
                 self.stats.former_clients().forget(cell.id);
                 for spec in &consumers {
                     self.events.consumer_lost_queue((&meta, spec), by.as_deref(), &mut turn);
                 }
-                // Its last dead letters take their ids from its messages.
-                self.dispatcher.finish(&mut turn);
                 let had_replica = cell.replica.is_present();
-                self.state.queues().empty(&cell, &meta, now);
+                cell.empty(now);
                 if had_replica {
                     // Other snapshots may have waited for those of this queue.
                     self.state.journal().request_tasks();
@@ -276,7 +276,7 @@ impl ChangeHandler {
 
     /// Forwards the dead letters of a queue that is being deleted, and reports its other messages
     /// as dropped. A letter in flight is reported if it fails. Only the leader does this.
-    fn report_deletion(&self, cell: &Arc<QueueCell>, queue: &mut Queue, fx: &mut Effects) {
+    fn report_deletion(&self, cell: &QueueCell, queue: &mut Queue, fx: &mut Effects) {
         if !queue.is_leader() {
             return;
         }
@@ -284,7 +284,8 @@ impl ChangeHandler {
         let cause = if is_unused { DropCause::QueueUnused } else { DropCause::QueueDeleted };
         let n_in_flight = queue.flush_dead_letters(fx);
         if n_in_flight > 0 {
-            self.state.letters().note_deleted(DeletedSource { cell: Arc::clone(cell), cause });
+            let (vhost, name) = (Arc::clone(queue.vhost()), Arc::clone(queue.name()));
+            self.state.letters().note_deleted(cell.id, DeletedSource { vhost, name, cause });
         }
         queue.report_deleted(cause, queue.n_messages() - n_in_flight, fx);
     }

@@ -142,8 +142,8 @@ impl DeadLetterRouter {
     /// Returns the retry policy for the parked dead letters of a queue.
     fn retry_policy(&self, queue: QueueId) -> RetryPolicy {
         let of_deleted = || {
-            let source = self.state.letters().deleted_source(queue)?;
-            Some(source.cell.queue.lock().settings().dead_letter_strategy)
+            let source = self.state.queues().closing(queue)?;
+            Some(source.queue.lock().settings().dead_letter_strategy)
         };
         let strategy = self.state.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy);
         match strategy.or_else(of_deleted) {
@@ -237,8 +237,8 @@ impl DeadLetterRouter {
 
     /// Returns the id of a deleted queue's letter, which an earlier leader may have sent.
     fn orphan_id(&self, letter: Letter, is_persistent: bool, now: Timestamp) -> Option<SendId> {
-        let source = self.state.letters().deleted_source(letter.queue)?;
-        let queue = source.cell.queue.lock();
+        let source = self.state.queues().closing(letter.queue)?;
+        let queue = source.queue.lock();
         if !self.state.peers().identifies_move(&queue, is_persistent) {
             return None;
         }
@@ -376,8 +376,7 @@ impl DeadLetterRouter {
             if let Some(source) = self.state.letters().deleted_source(letter.queue)
                 && let Some(cause) = if is_done { dropped } else { Some(source.cause) }
             {
-                let queue = source.cell.queue.lock();
-                turn.record_drop(queue.vhost(), queue.name(), cause, 1);
+                turn.record_drop(&source.vhost, &source.name, cause, 1);
             }
             return;
         };

@@ -12,7 +12,6 @@ use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, ConfirmRun, Connection
 use parking_lot::Mutex;
 
 use super::id_map::IdMap;
-use super::queues::QueueCell;
 
 /// The channel that the confirms of letters are addressed to. No client has connection 0.
 const LETTER_CHANNEL: ChannelKey =
@@ -56,9 +55,10 @@ impl RetryPolicy {
 }
 
 /// A deleted queue, in whose name the letters that fail to arrive are recorded as dropped.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct DeletedSource {
-    pub(crate) cell: Arc<QueueCell>,
+    pub(crate) vhost: Arc<str>,
+    pub(crate) name: Arc<str>,
     /// The cause for a letter that the queue would have sent again.
     pub(crate) cause: DropCause,
 }
@@ -111,11 +111,11 @@ impl LetterTracker {
 
     /// Remembers a queue that is deleted while it has letters in flight, and forgets the earlier
     /// ones that have none left.
-    pub(crate) fn note_deleted(&self, source: DeletedSource) {
+    pub(crate) fn note_deleted(&self, queue: QueueId, source: DeletedSource) {
         let Inner { waiting, deleted, .. } = &mut *self.inner.lock();
         let in_use = BTreeSet::from_iter(waiting.values().map(|it| it.letter.queue));
         deleted.retain(|id, _| in_use.contains(id));
-        deleted.insert(source.cell.id, source);
+        deleted.insert(queue, source);
     }
 
     /// Returns what [`Self::note_deleted`] was told about a queue.

@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::demand::{DemandCell, DemandObservers};
 use super::id_map::IdMap;
-use super::journal::{JournalState, Scope};
+use super::journal::JournalState;
 use super::replica::ReplicaCell;
 use super::timers::Armed;
 use super::usage::UsageLedger;
@@ -89,6 +89,26 @@ impl QueueCell {
             journal: JournalState::default(),
             replica: ReplicaCell::default(),
         }
+    }
+
+    /// Frees the messages and the log of a closed queue. Commit records and idle connections keep
+    /// its cell alive for any length of time.
+    pub(crate) fn empty(&self, now: Timestamp) {
+        let mut queue = self.queue.lock();
+        if queue.n_messages() == 0 && !self.replica.is_present() {
+            return;
+        }
+        self.journal.void_work();
+        *self.replica.lock() = None;
+        self.replica.set_present(false);
+        let fx = &mut Effects::default();
+        let was_leader = queue.is_leader();
+        queue.reset(LogMode::Memory, now, fx);
+        // A closed leader confirms the publishes that were routed before the deletion.
+        if was_leader {
+            queue.become_leader(OpIndex(0), now, fx);
+        }
+        queue.close(now, fx);
     }
 
     /// Returns whether any messages are stored on disk while the queue has a log.
@@ -252,18 +272,9 @@ impl QueueTable {
         }
     }
 
-    /// Frees the messages and the log of a closed queue. Commit records and idle connections keep
-    /// its cell alive for any length of time.
-    pub(crate) fn empty(&self, cell: &QueueCell, meta: &QueueMeta, now: Timestamp) {
-        let mut queue = cell.queue.lock();
-        if queue.n_messages() == 0 && !cell.replica.is_present() {
-            return;
-        }
-        cell.journal.reset(Scope::Replica, cell.journal.slot());
-        *cell.replica.lock() = None;
-        cell.replica.set_present(false);
-        *queue = QueueCell::new(meta, self, now).queue.into_inner();
-        queue.close(now, &mut Effects::default());
+    /// Returns a queue that is removed and not closed yet.
+    pub(crate) fn closing(&self, id: QueueId) -> Option<Arc<QueueCell>> {
+        self.deleted.lock().closing.values().find(|cell| cell.id == id).cloned()
     }
 
     /// Returns a consistent view of all queues and the counters of deleted ones.

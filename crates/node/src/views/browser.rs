@@ -308,6 +308,9 @@ impl QueueBrowser {
         until: &[Seq],
     ) -> Result<Option<Slice>, WorkbenchError> {
         let queue = cell.queue.lock();
+        if cell.journal.is_deleted() {
+            return Err(WorkbenchError::Stale);
+        }
         self.check_era(&queue, from.era).map(|()| take(&queue, from.seq, until))
     }
 

@@ -222,10 +222,12 @@ impl Store {
             if freed == 0 && usage.n >= settings.max_retained_messages {
                 return Err(Fault::limit("mqtt.max_retained_messages"));
             }
-            if usage.bytes + added - freed > settings.max_retained_bytes
-                || usage.memory >= settings.max_retained_memory
-            {
+            if usage.bytes + added - freed > settings.max_retained_bytes {
                 return Err(Fault::limit("mqtt.max_retained_bytes"));
+            }
+            if usage.memory >= settings.max_retained_memory {
+                let text = "the vhost's retained messages have filled their share of the memory";
+                return Err(Fault::new(Reason::QUOTA_EXCEEDED, text));
             }
         }
         Ok(self.new_stamp(Kind::Retained, message.topic, now))

@@ -15,7 +15,7 @@ use leveret_frontend::Output;
 use leveret_frontend::memory::{MemoryBudget, MemoryUse};
 
 use crate::monitor::resources;
-use crate::storage::scratch;
+use crate::scratch;
 
 /// The output in memory from which a file is worth its cost, in bytes.
 const SPOOLED_BYTES_MIN: usize = 128 * 1024;

@@ -87,7 +87,7 @@ pub(super) async fn alarms(
 pub(super) fn check_alarms(node: &Node, view: &ProcessView, thresholds: Thresholds) -> Alarms {
     let (readings, alarms) = set_alarms(node, view.data_dir(), thresholds);
     view.record(readings, alarms);
-    crate::storage::scratch::set_disk_free_limit(thresholds.disk);
+    crate::scratch::set_disk_free_limit(thresholds.disk);
     alarms
 }
 

@@ -16,7 +16,7 @@ use leveret_protocol_mqtt::{DiskPayload, PayloadDisk};
 use parking_lot::Mutex;
 use tracing::{error, warn};
 
-use super::scratch;
+use crate::scratch;
 
 #[derive(Debug)]
 pub(crate) struct PayloadFile {
@@ -43,8 +43,8 @@ impl Slots {
         if let Some(offset) = self.free.get_mut(&capacity).and_then(Vec::pop) {
             return offset;
         }
-        let offset = self.end;
-        self.end += capacity as u64;
+        let offset = self.end.next_multiple_of(capacity as u64);
+        self.end = offset + capacity as u64;
         offset
     }
 
@@ -132,9 +132,24 @@ impl DiskPayload for Written {
 
 impl Drop for Written {
     fn drop(&mut self) {
+        free_space(&self.owner.file, self.offset, self.size);
         self.owner.slots.lock().give_back(self.offset, self.size);
     }
 }
+
+/// Returns the whole pages of a range to the file system. Where that is not supported, they stay in
+/// the file for later payloads.
+#[cfg(target_os = "linux")]
+fn free_space(file: &File, offset: u64, size: usize) {
+    use rustix::fs::{FallocateFlags, fallocate};
+    if size >= rustix::param::page_size() {
+        let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        _ = fallocate(file, mode, offset, size.next_power_of_two() as u64);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn free_space(_file: &File, _offset: u64, _size: usize) {}
 
 struct SharedCopy(Arc<Bytes>);
 
@@ -155,13 +170,13 @@ mod tests {
     #[test]
     fn replaced_payloads_reuse_their_space_and_leave_the_others_alone() {
         let file = create();
-        let kept = Arc::clone(&file).write(&[255; 1024]).unwrap();
+        let kept = Arc::clone(&file).write(&[255; 8192]).unwrap();
         for round in 0..200 {
-            let payload = vec![round; 600 + usize::from(round)];
+            let payload = vec![round; 6000 + usize::from(round)];
             assert_eq!(Arc::clone(&file).write(&payload).unwrap().read(), payload);
         }
-        assert_eq!(kept.read(), vec![255; 1024]);
-        assert!(file.file.metadata().unwrap().len() <= 2048);
+        assert_eq!(kept.read(), vec![255; 8192]);
+        assert!(file.file.metadata().unwrap().len() <= 2 * 8192);
     }
 
     #[test]

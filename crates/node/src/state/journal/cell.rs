@@ -59,6 +59,11 @@ impl JournalState {
         self.generation.renew(Scope::Queue);
     }
 
+    /// Voids all work that has begun, because the queue is deleted.
+    pub(crate) fn void_work(&self) {
+        self.generation.renew(Scope::Replica);
+    }
+
     pub(crate) fn notes(&self) -> u64 {
         self.notes.load(Ordering::Relaxed)
     }

@@ -132,6 +132,7 @@ fn keep<B: Broker>(
     let staged = StagedRequest {
         request: request.copy_for(Enlistment { transaction, run: RequestRun::Check }),
         is_settlement: change == Change::Settle,
+        has_lock: matches!(change, Change::Settle | Change::SetState),
     };
     let Shared { client, transactions, .. } = &mut *cx.shared;
     transactions.enter(transaction, cx.now)?.stage_request(staged, client, &*cx.broker)?;

@@ -22,7 +22,7 @@ pub(super) struct Commit {
     pub(super) work: Work,
     pub(super) discharge: Discharge,
     step: Step,
-    /// When to renew the locks again, while the messages are being stored.
+    /// When to renew the locks again, once the check has passed.
     pub(super) renew_at: Option<Timestamp>,
     /// The requests that the current step has started. They run one at a time.
     n_started: usize,
@@ -54,7 +54,7 @@ impl Commit {
         mut work: Work,
         discharge: Discharge,
     ) -> Self {
-        work.requests.sort_by_key(|staged| staged.is_settlement);
+        work.requests.sort_by_key(|staged| (staged.has_lock, staged.is_settlement));
         Self {
             id,
             discharge,
@@ -134,13 +134,16 @@ impl Commit {
         sessions: &mut Sessions,
         cx: &mut Context<'_, B>,
     ) -> Handled<bool> {
+        if self.renew_at.is_some_and(|at| at <= cx.now) {
+            self.renew(sessions, cx);
+        }
         if self.step == Step::Store {
-            if self.is_renewing(sessions, cx) || self.publisher.unconfirmed() > 0 {
+            let is_renewing = matches!(self.run_requests(RequestRun::Check, cx), Ok(false));
+            if is_renewing || self.publisher.unconfirmed() > 0 {
                 return Ok(false);
             }
             self.check_stored(cx)?;
             self.step = Step::Apply;
-            self.renew_at = None;
             self.n_started = 0;
             self.request_result = Some(Ok(()));
         }
@@ -151,16 +154,13 @@ impl Commit {
         Ok(true)
     }
 
-    /// Renews the locks if that is due, and returns whether a request for that is running. The last
-    /// step reports a lock that is lost nonetheless.
-    fn is_renewing<B: Broker>(&mut self, sessions: &mut Sessions, cx: &mut Context<'_, B>) -> bool {
-        if self.renew_at.is_some_and(|at| at <= cx.now) {
-            self.renew_at = deliveries::renew(&self.work, sessions, cx).ok();
-            if self.n_started == self.work.requests.len() {
-                self.n_started = self.work.requests.partition_point(|it| !it.is_settlement);
-            }
+    /// Renews the locks of the deliveries, and while messages are unconfirmed also those of the
+    /// requests. The last step reports a lock that is lost nonetheless.
+    fn renew<B: Broker>(&mut self, sessions: &mut Sessions, cx: &mut Context<'_, B>) {
+        self.renew_at = deliveries::renew(&self.work, sessions, cx).ok();
+        if self.publisher.unconfirmed() > 0 && self.n_started == self.work.requests.len() {
+            self.n_started = self.work.requests.partition_point(|staged| !staged.has_lock);
         }
-        matches!(self.run_requests(RequestRun::Check, cx), Ok(false))
     }
 
     fn check_stored<B>(&mut self, cx: &mut Context<'_, B>) -> Handled {

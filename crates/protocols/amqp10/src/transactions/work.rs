@@ -68,6 +68,8 @@ pub(crate) struct StagedRequest {
     pub(crate) request: Request,
     /// Whether it settles messages, which it does after the other requests have succeeded.
     pub(crate) is_settlement: bool,
+    /// Whether its check renews a lock.
+    pub(crate) has_lock: bool,
 }
 
 impl StagedRequest {

@@ -142,8 +142,8 @@ fn retained_write_beats_an_earlier_one_of_a_faster_clock() {
     let (mut store, now) = (Store::new("/".into(), 1, Default::default()), Timestamp(1_000));
     let (properties, payload) = (Box::default(), bytes::Bytes::from("mine").into());
     let stored = StoredMessage { qos: 1, retain: true, properties, expires_at: None, payload };
-    let stamp = store.admit_retained(&stored.view("t"), &settings(), now).unwrap();
-    store.retain(&stored.view("t"), stamp, now);
+    let stamp = store.admit_retained(&stored.view("t", b"mine"), &settings(), now).unwrap();
+    store.retain(&stored.view("t", b"mine"), stamp, now);
     let ahead = Stamp { version: stamp.version * 2, writer: 2 };
     store.apply(Entry { kind: Kind::Retained, key: "t".into(), stamp: ahead, value: None }, 0, now);
     assert!(matches!(&store.take_batch().0[..], [it] if it.stamp > ahead && it.value.is_some()));

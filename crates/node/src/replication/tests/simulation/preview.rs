@@ -68,7 +68,8 @@ pub(super) fn check(run: &mut Run) {
         true => Ok(()),
         false => Err("L1: a change has no outcome".to_owned()),
     });
-    run.pass(EFFECT_MS);
+    // A small budget reads paged-out messages back slowly.
+    run.pass(if run.scene.plan.resources.budget.is_some() { RECOVERY_MS } else { EFFECT_MS });
 
     let Some(after) = count(id, &run.scene) else { return };
     let n_removed = before.n_live - after.n_live;

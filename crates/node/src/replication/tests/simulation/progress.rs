@@ -7,6 +7,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::coverage::Milestone;
+use super::faults::Fault;
 use super::ledger::{Settled, Target};
 use super::plan::Feature;
 use super::recovery::RECOVERY_MS;
@@ -40,12 +41,13 @@ pub(super) fn check_service(run: &mut Run) {
     run.scene.reach(Milestone::BystanderServed);
 }
 
-/// Returns whether pausing the impaired machine would promote a stale mirror, so that it stays.
+/// Returns whether a machine without links stays, because its pause would promote a stale mirror.
 fn pause_would_lose_messages(run: &Run) -> bool {
     let Scene { plan, routes, world, .. } = &run.scene;
     let Some(impaired) = run.impaired else { return false };
     let risky = plan.shared_queues().filter(|it| plan.queues[*it].has(Feature::PromotesAlways));
-    risky.filter_map(|queue| routes.id(queue)).any(|id| world.in_sync(id) == [impaired])
+    plan.faults.mix.has(Fault::BlackHole)
+        && risky.filter_map(|queue| routes.id(queue)).any(|id| world.in_sync(id) == [impaired])
 }
 
 fn declare_queue(run: &mut Run, machine: usize) {

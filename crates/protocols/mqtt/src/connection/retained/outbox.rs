@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes};
+use bytes::BufMut;
 use leveret_frontend::{MessageCounters, Output};
 use leveret_model::{BODY_BY_REFERENCE, Seq, Timestamp};
 use tracing::warn;
@@ -19,6 +19,7 @@ use crate::connection::in_flight::{InFlight, Place, SPARE_IDS};
 use crate::limits::BACKED_UP_BYTES;
 use crate::message::CLIENT_ID;
 use crate::store::journal::Ticket;
+use crate::store::payload::Payload;
 use crate::store::replay::RetainedDelivery;
 
 /// The delivery tag of a retained message, which no queue has delivered.
@@ -66,7 +67,8 @@ pub(super) struct Packet {
     delivery: RetainedDelivery,
     /// The bytes before the payload.
     head: Vec<u8>,
-    payload: Bytes,
+    /// It is read only when the socket has room.
+    payload: Payload,
 }
 
 impl Outbox {
@@ -156,8 +158,7 @@ impl Outbox {
         out: &mut Output,
         counters: &mut MessageCounters,
     ) {
-        let has_socket_room = out.len() < BACKED_UP_BYTES;
-        while has_socket_room
+        while out.len() < BACKED_UP_BYTES
             && self.can_send(window)
             && let Some(packet) = self.unsent.pop_front()
         {
@@ -204,7 +205,7 @@ impl Outbox {
         version: Version,
         now: Timestamp,
     ) -> Option<Packet> {
-        let payload = &found.message().payload;
+        let payload = found.message().payload.clone();
         let mut fields = Vec::with_capacity(delivery.topic.len() + 8);
         put_binary(&mut fields, delivery.topic.as_bytes());
         if delivery.qos > 0 {
@@ -231,7 +232,7 @@ impl Outbox {
         head.push(encode::PUBLISH | delivery.qos << 1 | encode::RETAIN);
         put_varint(&mut head, remaining);
         head.extend_from_slice(&fields);
-        Some(Packet { delivery, head, payload: payload.read() })
+        Some(Packet { delivery, head, payload })
     }
 }
 
@@ -239,9 +240,9 @@ impl Packet {
     pub(super) fn write(&self, out: &mut Output, counters: &mut MessageCounters) {
         out.buf().extend_from_slice(&self.head);
         if self.payload.len() >= BODY_BY_REFERENCE {
-            out.push_shared(self.payload.clone());
+            out.push_shared(self.payload.read());
         } else {
-            out.buf().extend_from_slice(&self.payload);
+            out.buf().extend_from_slice(&self.payload.read());
         }
         counters.deliver_bytes += self.payload.len() as u64;
         counters.deliver += u64::from(self.delivery.qos > 0);
