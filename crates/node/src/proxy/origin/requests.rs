@@ -431,6 +431,7 @@ impl Requester {
         if !request.handle.mailbox.try_post(Event::Answer { channel, answer }) {
             self.requeue_fetched(from, queue, position);
         } else if no_ack {
+            state.note_acked([SeqRange { first: position, n: 1 }]);
             self.settle_fetched(from, queue, position, SettleAction::Ack);
         } else {
             state.note_fetched(position);

@@ -282,6 +282,22 @@ fn deliveries_and_acks_lost_with_a_connection_are_resent() {
 }
 
 #[test]
+fn no_ack_get_is_not_undone_by_a_lost_connection() {
+    let mut fixture = Fixture::new(6, |_| {});
+    fixture.publish(0, &["taken"]);
+    let mut client = Client::new(fixture.world.node(1).unwrap(), fixture.world.time());
+    client.call(Call::Get { queue: fixture.queue, no_ack: true });
+    fixture.world.pump();
+    fixture.world.stall(1, 0, 2_000);
+    fixture.run(500);
+    assert!(matches!(client.answer(), Answer::Got(Ok(Some(_)))));
+    assert_eq!(fixture.counts(), (0, 1));
+    fixture.world.flap(1, 0);
+    fixture.run(9_000);
+    assert_eq!(fixture.counts(), (0, 0));
+}
+
+#[test]
 fn the_single_active_consumer_stays_active() {
     for ((fault, seed), active_on) in cases().flat_map(|case| [(case, 0), (case, 1), (case, 2)]) {
         if active_on == 0 && !matches!(fault, Fault::MoveToThird | Fault::PauseLeader) {
