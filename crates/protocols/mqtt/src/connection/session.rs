@@ -249,7 +249,10 @@ impl MqttSession {
             let text = "the other nodes have ended the connection, because this node was silent";
             return Err(Fault::new(Reason::UNSPECIFIED, text));
         }
-        if !store.presences.holds(&self.client_id, connection) {
+        // A predecessor on a slow node can write its will last. The client must then set it again.
+        let stored_will = || store.get(Kind::Will, &self.client_id).map(|(stamp, _)| stamp);
+        let is_will_replaced = self.will.is_some() && stored_will() != self.will;
+        if is_will_replaced || !store.presences.holds(&self.client_id, connection) {
             return Err(Fault::new(Reason::TAKEN_OVER, "another connection has the client id"));
         }
         if store.n_discards() != self.n_discards {

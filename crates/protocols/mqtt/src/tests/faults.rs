@@ -107,6 +107,20 @@ fn refused_will_is_not_replaced_by_the_next_of_its_client() {
 }
 
 #[test]
+fn client_is_disconnected_if_a_late_predecessor_replaces_its_will() {
+    let mut world = world();
+    let will = [NO_PROPERTIES, &text("w"), &text("gone")].concat();
+    let (client, ..) = world.try_connect(&connect_packet("a", CLEAN | 0x0C, NO_PROPERTIES, &will));
+    let store = world.hub.store(&"/".into(), &world.node.topology());
+    let (own, value) = store.lock().get(Kind::Will, "a").unwrap();
+    let stamp = Stamp { version: own.version + 100_000, writer: 9 };
+    let late = Entry { kind: Kind::Will, key: "a".into(), stamp, value: Some(value) };
+    store.lock().apply(late, 100, world.node.now);
+    world.pass(100);
+    assert_eq!(world.packets(client).last().unwrap()[0], 0xE0);
+}
+
+#[test]
 fn new_member_gets_nothing_that_was_published_while_its_group_had_none() {
     let mut world = world();
     let (last, client) = (world.clean("a"), world.clean("b"));
