@@ -3,13 +3,13 @@
 //! The bystanders have a replicated queue of their own, which is declared for the check.
 
 use leveret_cluster::liveness::FENCE_AFTER_MS;
+use leveret_cluster::metadata::PromotionPolicy;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::coverage::Milestone;
 use super::faults::Fault;
 use super::ledger::{Settled, Target};
-use super::plan::Feature;
 use super::recovery::RECOVERY_MS;
 use super::requests::Request;
 use super::user::User;
@@ -43,11 +43,15 @@ pub(super) fn check_service(run: &mut Run) {
 
 /// Returns whether a machine without links stays, because its pause would promote a stale mirror.
 fn pause_would_lose_messages(run: &Run) -> bool {
-    let Scene { plan, routes, world, .. } = &run.scene;
+    let Scene { plan, world, .. } = &run.scene;
     let Some(impaired) = run.impaired else { return false };
-    let risky = plan.shared_queues().filter(|it| plan.queues[*it].has(Feature::PromotesAlways));
+    let mut queues = world.metadata().queues();
     plan.faults.mix.has(Fault::BlackHole)
-        && risky.filter_map(|queue| routes.id(queue)).any(|id| world.in_sync(id) == [impaired])
+        && queues.any(|(id, record)| {
+            record.placement.on_failure == PromotionPolicy::Always
+                && world.leader(id) == Some(impaired)
+                && !world.metadata().can_spare(id, world.id(impaired))
+        })
 }
 
 fn declare_queue(run: &mut Run, machine: usize) {

@@ -266,9 +266,10 @@ impl Consuming {
             let was_known = consumer.end(scene);
             let is_calm = scene.ledger.is_calm_since(consumer.asked_at);
             let exists = consumer.id.is_some_and(|id| scene.exists(id));
+            let role = if consumer.group.is_some() { "member of a group" } else { "consumer" };
             assert!(
                 !(was_known && is_calm && exists),
-                "O5: a consumer is cancelled without a reason"
+                "O5: a {role} is cancelled without a reason"
             );
             self.consumer = None;
         }
