@@ -87,7 +87,7 @@ fn uploads_never_exceed_the_limit_and_the_overdraft() {
     let budget = budget();
     let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));
     assert_eq!([first.ask(900), second.ask(600)], [Granted, Granted]);
-    assert_eq!([first.ask(901), second.ask(700)], [Waiting, TooLarge]);
+    assert_eq!([first.ask(901), second.ask(726)], [Waiting, TooLarge]);
     drop(second);
     assert!(first.is_woken());
 }

@@ -16,7 +16,7 @@ use crate::codec::Version;
 use crate::codec::encode::{self, REMAINING_MAX, put_binary, put_varint, varint_len};
 use crate::codec::properties::{self, Ids, Properties, Value};
 use crate::connection::in_flight::{InFlight, Place, SPARE_IDS};
-use crate::limits::BACKED_UP_BYTES;
+use crate::limits::{BACKED_UP_BYTES, RETAINED_BYTES_PER_STEP};
 use crate::message::CLIENT_ID;
 use crate::store::journal::Ticket;
 use crate::store::payload::Payload;
@@ -158,7 +158,11 @@ impl Outbox {
         out: &mut Output,
         counters: &mut MessageCounters,
     ) {
-        while out.len() < BACKED_UP_BYTES
+        let has_socket_room = out.len() < BACKED_UP_BYTES;
+        // A step's messages go out together, but a resumed session can have many more.
+        let end = out.total() + RETAINED_BYTES_PER_STEP;
+        while has_socket_room
+            && out.total() < end
             && self.can_send(window)
             && let Some(packet) = self.unsent.pop_front()
         {
