@@ -14,6 +14,7 @@ use crate::command::Publish;
 use crate::context::{Context, Ending, Progress, Refusal};
 use crate::frame::{Code, FrameWriter, RequestId, key};
 use crate::intake::{Intake, Stop};
+use crate::queries::LastSequence;
 
 /// The publishers, by the ids that the client has given them.
 #[derive(Debug)]
@@ -200,10 +201,15 @@ impl Publishers {
     pub(crate) fn on_event<B: Broker>(
         &mut self,
         id: u8,
-        event: Event,
+        mut event: Event,
+        last_sequence: &mut LastSequence,
         cx: &mut Context<'_, B>,
     ) -> Option<Arc<str>> {
         let Some(publisher) = self.by_id.get_mut(&id) else { unreachable!("it was just found") };
+        if let Event::Found { result, .. } = &mut event {
+            let inner = &publisher.inner;
+            last_sequence.check_declare(inner.stream().id, inner.reference(), result);
+        }
         let mut is_lost = false;
         match (publisher.inner.on_event(event, cx.client), publisher.request) {
             (None, _) => {}

@@ -1,5 +1,7 @@
 //! A connection's requests to the leaders of streams. They do not hold back other frames.
 
+mod last_sequence;
+
 use std::collections::BTreeMap;
 
 use leveret_frontend::contract::Broker;
@@ -13,12 +15,15 @@ use crate::context::{Context, Progress, Refusal};
 use crate::frame::{Code, FrameWriter, RequestId, START_AT_OFFSET};
 use crate::limits::QUERIES_MAX;
 
+pub(crate) use self::last_sequence::LastSequence;
+
 /// The unanswered requests.
 #[derive(Debug, Default)]
 pub(crate) struct Queries {
     /// By ticket. StoreOffset has no response, and the node reports its refusal.
     open: BTreeMap<u64, Option<RequestId>>,
     last_ticket: u64,
+    pub(crate) last_sequence: LastSequence,
 }
 
 impl Queries {
@@ -61,6 +66,9 @@ impl Queries {
             (_, call) => {
                 self.last_ticket += 1;
                 self.open.insert(self.last_ticket, request);
+                if let StreamCall::QuerySequence { reference } = &call {
+                    self.last_sequence.note_query(self.last_ticket, queue, reference.clone());
+                }
                 stream::ask(cx.client.key(), self.last_ticket, queue, call, cx.broker);
             }
         }
@@ -83,6 +91,9 @@ impl Queries {
             Ok(other) => unreachable!("{other:?} answers no call to a stream"),
             Err(error) => return cx.refuse(request, error.into()),
         };
+        if let StreamAnswer::Sequence(sequence) = answer {
+            self.last_sequence.note_answer(ticket, sequence.unwrap_or(0));
+        }
         let mut frame = FrameWriter::response(request, Code::Ok, cx.out);
         match answer {
             StreamAnswer::Sequence(value) | StreamAnswer::Offset(value) => {

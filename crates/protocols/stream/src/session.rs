@@ -302,7 +302,7 @@ impl Session {
             return self.on_own_event(event, cx);
         }
         let lost = if let Some(id) = self.publishers.find(key) {
-            self.publishers.on_event(id, event, cx)
+            self.publishers.on_event(id, event, &mut self.queries.last_sequence, cx)
         } else {
             // It may be for one that has ended.
             self.subscriptions.find(key).and_then(|id| self.subscriptions.on_event(id, event, cx))
