@@ -23,6 +23,7 @@ use std::time::Duration;
 use leveret_engine::Timestamp;
 use leveret_engine::view::{BoxFuture, TlsView};
 use leveret_frontend::ConnectionEnd;
+use leveret_frontend::Output;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_node::{ClientSession, Endpoints, Node, OutputState};
@@ -109,11 +110,10 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
         false
     }
 
-    /// Returns whether a write must have all of the protocol's frame that it begins.
+    /// Shows the transport the output that is about to leave memory. It comes back in pieces that
+    /// ignore the protocol's frames.
     #[doc(hidden)]
-    fn needs_whole_frames(&self) -> bool {
-        false
-    }
+    fn before_release(&mut self, _out: &Output) {}
 }
 
 impl Transport for TcpStream {
@@ -142,8 +142,8 @@ impl Transport for Box<dyn Transport> {
         (**self).is_drained()
     }
 
-    fn needs_whole_frames(&self) -> bool {
-        (**self).needs_whole_frames()
+    fn before_release(&mut self, out: &Output) {
+        (**self).before_release(out);
     }
 
     fn has_ended(&self) -> bool {
@@ -608,13 +608,14 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     #[inline(never)]
     fn spool_if_due(&mut self, now: Timestamp) {
         let out = self.session.output();
-        if self.stream.needs_whole_frames() || self.spool.is_none() && !Spool::is_needed(out) {
+        if self.spool.is_none() && !Spool::is_needed(out) {
             return;
         }
         let spool = self.spool.get_or_insert_default();
         if spool.is_due(out, self.node.memory(), now)
             && let Some(directory) = self.node.resources().spool_directory()
         {
+            self.stream.before_release(out);
             if let Err(error) = workers::run_blocking(|| spool.store(out, directory, now)) {
                 warn!(%error, "cannot move unread output to disk; it stays in the memory budget");
             }

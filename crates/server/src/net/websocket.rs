@@ -10,10 +10,12 @@ pub(crate) mod upgrade;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use leveret_frontend::Output;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
@@ -77,6 +79,8 @@ pub(crate) struct WebSocket {
     staged: Vec<u8>,
     /// The payload bytes of the current outgoing message that are not staged yet.
     n_unstaged: usize,
+    /// The length and the type of the next messages, if they may have left memory.
+    measured: VecDeque<(usize, Data)>,
     /// Whether a control frame is staged or waits in the stream's own buffer.
     has_unflushed_control: bool,
     has_sent_close: bool,
@@ -95,6 +99,7 @@ impl WebSocket {
             framing,
             staged: Vec::new(),
             n_unstaged: 0,
+            measured: VecDeque::new(),
             has_unflushed_control: false,
             has_sent_close: false,
         }
@@ -108,8 +113,8 @@ impl WebSocket {
             while !rest.is_empty() && n_taken < STAGED_BYTES_MAX {
                 if self.n_unstaged == 0 {
                     self.stage_pong();
-                    let Some((len, kind)) = self.framing.first_message(rest, &slices[at + 1..])
-                    else {
+                    let measure = || self.framing.first_message(rest, &slices[at + 1..]);
+                    let Some((len, kind)) = self.measured.pop_front().or_else(measure) else {
                         assert!(n_taken > 0, "the output must hold whole frames");
                         return n_taken;
                     };
@@ -253,8 +258,21 @@ impl AsyncWrite for WebSocket {
 }
 
 impl Transport for WebSocket {
-    fn needs_whole_frames(&self) -> bool {
-        matches!(self.framing, Framing::Frames(..))
+    fn before_release(&mut self, out: &Output) {
+        if matches!(self.framing, Framing::Stream) {
+            return;
+        }
+        let mut slices = all_chunks(out);
+        let mut rest = &mut slices[..];
+        let n_known = self.n_unstaged + self.measured.iter().map(|(len, _)| len).sum::<usize>();
+        IoSlice::advance_slices(&mut rest, n_known - out.released_len());
+        while let [first, later @ ..] = &*rest {
+            let Some((len, kind)) = self.framing.first_message(first, later) else {
+                unreachable!("the output holds whole frames")
+            };
+            self.measured.push_back((len, kind));
+            IoSlice::advance_slices(&mut rest, len);
+        }
     }
 
     fn write_now(&mut self, slices: &[IoSlice<'_>]) -> Option<usize> {
@@ -272,5 +290,18 @@ impl Transport for WebSocket {
 
     fn has_ended(&self) -> bool {
         self.stream.has_ended()
+    }
+}
+
+/// Returns all of an output that is in memory.
+fn all_chunks(out: &Output) -> Vec<IoSlice<'_>> {
+    let mut slices = Vec::new();
+    loop {
+        slices.resize(2 * slices.len() + 1, IoSlice::new(&[]));
+        let count = out.chunks(&mut slices);
+        if count < slices.len() {
+            slices.truncate(count);
+            return slices;
+        }
     }
 }

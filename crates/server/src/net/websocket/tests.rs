@@ -227,3 +227,24 @@ async fn frame_in_several_slices_is_one_message_and_waits_for_its_end() {
     assert_eq!(socket.stage(&slices), 8);
     assert_eq!(socket.staged, b"\x81\x04abcd\x82\x04e\xff\xfff");
 }
+
+#[tokio::test]
+async fn frames_that_have_left_memory_stay_one_message_each() {
+    use crate::net::connection_task::Transport as _;
+
+    let (mut socket, client) = pair(LINES);
+    let long = [vec![b'x'; STAGED_BYTES_MAX], vec![b'\n']].concat();
+    let mut out = leveret_frontend::Output::new();
+    out.buf().extend_from_slice(&long);
+    out.advance(socket.write(&long).await.unwrap());
+    for line in [b"a\n", b"\xff\n"] {
+        out.push_shared(line.to_vec().into());
+        socket.before_release(&out);
+        out.release(out.len_in_memory());
+    }
+    for byte in b"\na\n\xff\n" {
+        socket.write_all(&[*byte]).await.unwrap();
+    }
+    drop(socket);
+    assert_eq!(rest_of(client).await[10..], [&long[..], b"\x81\x02a\n\x82\x02\xff\n"].concat());
+}
