@@ -38,16 +38,15 @@ impl Bystander {
     /// If the broker refuses.
     #[must_use]
     pub fn start(broker: &Broker) -> Self {
-        Self::with_timeout(broker, ROUND_LIMIT)
+        Self::with(Client::connect(broker), size_of::<u64>(), ROUND_LIMIT)
     }
 
-    /// Like [`Self::start`], with another timeout for each round trip.
+    /// Like [`Self::start`], with another client, size of the bodies and timeout for a round trip.
     ///
     /// # Panics
     /// If the broker refuses.
     #[must_use]
-    pub fn with_timeout(broker: &Broker, timeout: Duration) -> Self {
-        let mut client = Client::connect(broker);
+    pub fn with(mut client: Client, body_bytes: usize, timeout: Duration) -> Self {
         client.set_timeout(timeout);
         client.confirms(1);
         let queue = client.declare_exclusive(1);
@@ -59,7 +58,7 @@ impl Bystander {
                 let last = !matches!(stopped.recv_timeout(PAUSE), Err(RecvTimeoutError::Timeout));
                 let round = Stopwatch::start();
                 stats.messages += 1;
-                round_trip(&mut client, &queue, stats.messages);
+                round_trip(&mut client, &queue, stats.messages, body_bytes);
                 stats.slowest = stats.slowest.max(round.elapsed());
                 if last {
                     client.close();
@@ -86,8 +85,10 @@ impl Bystander {
 }
 
 /// Publishes one message, then receives and acks it.
-fn round_trip(client: &mut Client, queue: &str, number: u64) {
-    client.publish(1, &Outgoing::number(queue, number));
+fn round_trip(client: &mut Client, queue: &str, number: u64, body_bytes: usize) {
+    let mut body = number.to_be_bytes().to_vec();
+    body.resize(body_bytes, 0);
+    client.publish(1, &Outgoing::new("", queue, body));
     assert_eq!(client.next_confirm(1), (number, false, true));
     let message = client.next_message(1);
     assert_eq!((message.number(), message.redelivered), (number, false));

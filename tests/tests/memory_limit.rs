@@ -57,6 +57,19 @@ fn nodes_that_publish_to_each_other_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn members_take_turns_with_the_largest_messages() {
+    let queues = vec![Queue { kind: QueueType::Quorum, consumer: Consumer::Fast }];
+    let group = Group { n_rounds: 1, queues, ..Group::new(Protocol::Amqp091, 3, LARGEST) };
+    run(3, SMALL_LIMIT, &[group.clone(), group.clone(), group]);
+}
+
+#[test]
+fn slow_uploads_beyond_the_budget_all_arrive() {
+    let group = Group::new(Protocol::Amqp091, 70, MIB);
+    run(1, SMALL_LIMIT, &[Group { n_rounds: 1, pace: Pace::Slow, ..group }]);
+}
+
+#[test]
 fn many_random_mixes_fit_at_every_limit() {
     for seed in seeds(100, 12) {
         let n_nodes = if seed % 2 == 0 { 1 } else { 3 };
@@ -166,7 +179,7 @@ fn heartbeat_does_not_expire_while_a_connection_waits_for_memory() {
     let mut client = Client::login(node.amqp, &Login { heartbeat: 1, ..Login::default() });
     client.open(1);
     client.confirms(1);
-    let message = Outgoing::new("amq.fanout", "", vec![0; MIB]);
+    let message = Outgoing::new("amq.fanout", "", vec![0; LARGEST]);
     eventually("a publish waits for the slow uploads", TIMEOUT, || {
         let publish = Stopwatch::start();
         client.publish_confirmed(1, &message);
@@ -217,11 +230,7 @@ fn run_mix(seed: u64, n_nodes: usize, limit: usize) {
 fn run(n_nodes: usize, limit: usize, groups: &[Group]) {
     eprintln!("{n_nodes} nodes of {} MiB: {groups:?}", limit / MIB);
     let Some(nodes) = Nodes::start(n_nodes, limit) else { return };
-    let bystanders = nodes.start_bystanders();
-    Load::prepare(&nodes, groups).finish();
-    for bystander in bystanders {
-        eprintln!("measured: {:?}", bystander.finish());
-    }
+    nodes.beside_bystanders(|| Load::prepare(&nodes, groups).finish());
 }
 
 /// Connects publishers of each protocol during a memory alarm, and ends the alarm.
@@ -258,10 +267,11 @@ fn publish_batches(n_nodes: usize) {
     owner.declare_durable(1, "log", arguments([("x-queue-type", text("stream"))]));
     let mut peers = Vec::from_iter((0..300).map(|n| StreamPeer::connect(nodes.nth(n).stream)));
     peers.iter_mut().for_each(|peer| peer.publish("log", ""));
-    std::thread::scope(|scope| {
-        for peer in &mut peers {
-            scope.spawn(|| peer.publish_batch(100, &[0; 10_000]));
-        }
+    nodes.beside_bystanders(|| {
+        std::thread::scope(|scope| {
+            for peer in &mut peers {
+                scope.spawn(|| peer.publish_batch(100, &[0; 10_000]));
+            }
+        });
     });
-    nodes.check_peaks();
 }

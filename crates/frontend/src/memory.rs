@@ -4,10 +4,11 @@
 //! A [`Charge`] counts memory that exists. A [`Reservation`] waits in line for memory that is about
 //! to be used, by an upload or by a chunk that is read from disk.
 //!
-//! *Invariant:* reservations take the total beyond the limit for one holder at a time, which has
-//! the *overdraft*. Half-received messages therefore cannot wait for each other for good.
+//! *Invariant:* one reservation at a time has the *overdraft*, with which it can finish beyond the
+//! limit. Half-received messages therefore cannot wait for each other for good.
 
 mod closes;
+mod holders;
 mod line;
 #[cfg(test)]
 mod tests;
@@ -20,9 +21,11 @@ use bytes::Bytes;
 use leveret_model::{Block, ConnectionId};
 use parking_lot::Mutex;
 
+use self::holders::Account;
 use self::line::{Line, Ticket, Usage, Waiter};
 
 pub use self::closes::{CloseCounts, CloseReason};
+pub use self::holders::Holder;
 pub use self::line::Admission;
 
 /// The size up to which a message, or a connection's unwritten output, needs no room in the budget.
@@ -61,11 +64,25 @@ pub struct MemoryLimits {
     pub total: usize,
     /// How far one reservation may exceed that. A larger message is refused.
     pub overdraft: usize,
+    /// The size above which a reservation waits for [`MemoryBudget::give_turn`].
+    pub huge: usize,
 }
 
 impl MemoryLimits {
     /// The limits of a node whose memory is unknown.
-    pub const NONE: Self = Self { total: usize::MAX / 4, overdraft: usize::MAX / 4 };
+    pub const NONE: Self = Self::new(usize::MAX / 4, usize::MAX / 4);
+
+    /// Returns limits under which no reservation is huge.
+    #[must_use]
+    pub const fn new(total: usize, overdraft: usize) -> Self {
+        Self { total, overdraft, huge: usize::MAX }
+    }
+
+    /// Returns the size of the largest message that needs no turn.
+    #[must_use]
+    pub fn largest_without_turn(self) -> usize {
+        self.overdraft.min(self.huge)
+    }
 }
 
 /// The incomplete messages that a protocol has taken from its input.
@@ -101,6 +118,9 @@ pub struct MemoryBudget {
     by_use: [AtomicUsize; 5],
     limit: AtomicUsize,
     overdraft: AtomicUsize,
+    huge: AtomicUsize,
+    /// The tracked bodies above that size.
+    n_huge: AtomicUsize,
     /// Whether the line has a waiter. Written under its lock.
     has_waiters: AtomicBool,
     /// No other lock is taken under this one.
@@ -115,6 +135,8 @@ impl Default for MemoryBudget {
             by_use: Default::default(),
             limit: AtomicUsize::new(MemoryLimits::NONE.total),
             overdraft: AtomicUsize::new(MemoryLimits::NONE.overdraft),
+            huge: AtomicUsize::new(MemoryLimits::NONE.huge),
+            n_huge: AtomicUsize::new(0),
             has_waiters: AtomicBool::new(false),
             line: Mutex::default(),
             closes: CloseCounts::default(),
@@ -129,6 +151,7 @@ impl MemoryBudget {
         MemoryLimits {
             total: self.limit.load(Ordering::Relaxed),
             overdraft: self.overdraft.load(Ordering::Relaxed),
+            huge: self.huge.load(Ordering::Relaxed),
         }
     }
 
@@ -136,6 +159,7 @@ impl MemoryBudget {
     pub fn set_limits(&self, limits: MemoryLimits) {
         self.limit.store(limits.total, Ordering::SeqCst);
         self.overdraft.store(limits.overdraft, Ordering::SeqCst);
+        self.huge.store(limits.huge, Ordering::SeqCst);
         self.wake_admissible();
     }
 
@@ -173,12 +197,22 @@ impl MemoryBudget {
         self.has_waiters.load(Ordering::Relaxed)
     }
 
-    /// Returns a count that grows whenever a reservation gets its first bytes, and whether one
-    /// waits for them.
+    /// Returns whether a huge reservation waits for [`Self::give_turn`].
     #[must_use]
-    pub fn admissions(&self) -> (u64, bool) {
-        let line = self.line.lock();
-        (line.n_admitted, line.waiters().any(|waiter| waiter.is_new))
+    pub fn wants_turn(&self) -> bool {
+        self.line.lock().next_huge(self.usage()).is_some()
+    }
+
+    /// Lets one huge reservation take its place in line.
+    pub fn give_turn(&self) {
+        self.change_line(|line| line.give_turn(self.usage()));
+    }
+
+    /// Returns whether a huge message is in memory, or was given a turn to get there.
+    #[must_use]
+    pub fn has_huge(&self) -> bool {
+        // In this order, because a body is tracked before its reservation ends.
+        self.line.lock().has_turns() || self.n_huge.load(Ordering::Relaxed) > 0
     }
 
     /// Returns the connections that wait, first in line first.
@@ -202,7 +236,7 @@ impl MemoryBudget {
     /// Counts memory that is in use already, whether there is room or not.
     #[must_use]
     pub fn charge(self: &Arc<Self>, purpose: MemoryUse, bytes: usize) -> Charge {
-        let mut charge = Charge { budget: Arc::clone(self), purpose, bytes: 0 };
+        let mut charge = Charge { budget: Arc::clone(self), purpose, account: None, bytes: 0 };
         charge.resize(bytes);
         charge
     }
@@ -219,8 +253,15 @@ impl MemoryBudget {
         if bytes.len() <= UNCOUNTED_BYTES_MAX {
             return bytes;
         }
-        let charge = self.charge(purpose, bytes.len());
-        Bytes::from_owner(Tracked { bytes, _charge: charge })
+        Tracked::wrap(self.charge(purpose, bytes.len()), bytes)
+    }
+
+    /// Like [`Self::track`], for a large body that a client of `vhost` has published.
+    #[must_use]
+    pub fn track_in(self: &Arc<Self>, vhost: &str, bytes: Bytes) -> Bytes {
+        let mut charge = self.charge(MemoryUse::Messages, bytes.len());
+        self.change_line(|line| charge.assign(line.accounts.of(Holder::Vhost(vhost))));
+        Tracked::wrap(charge, bytes)
     }
 
     /// Returns an empty reservation, whose place in line is behind all existing ones.
@@ -232,7 +273,7 @@ impl MemoryBudget {
     ) -> Reservation {
         let ticket = self.line.lock().next_ticket();
         let charge = self.charge(purpose, 0);
-        Reservation { charge, ticket, connection, is_admitted: false, is_waiting: false }
+        Reservation { charge, ticket, connection, is_waiting: false }
     }
 
     fn usage(&self) -> Usage {
@@ -268,6 +309,7 @@ impl MemoryBudget {
 pub struct Charge {
     budget: Arc<MemoryBudget>,
     purpose: MemoryUse,
+    account: Option<Account>,
     bytes: usize,
 }
 
@@ -281,6 +323,9 @@ impl Charge {
     /// Changes the counted bytes, whether there is room or not.
     pub fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
+        if let Some(account) = &self.account {
+            account.resize(before, bytes);
+        }
         let (total, own) = (&self.budget.total, &self.budget.by_use[self.purpose as usize]);
         if bytes > before {
             own.fetch_add(bytes - before, Ordering::Relaxed);
@@ -289,6 +334,13 @@ impl Charge {
             own.fetch_sub(before - bytes, Ordering::Relaxed);
             total.fetch_sub(before - bytes, Ordering::SeqCst);
             self.budget.wake_admissible();
+        }
+    }
+
+    fn assign(&mut self, account: Account) {
+        account.resize(0, self.bytes);
+        if let Some(previous) = self.account.replace(account) {
+            previous.resize(self.bytes, 0);
         }
     }
 }
@@ -305,8 +357,6 @@ pub struct Reservation {
     charge: Charge,
     ticket: Ticket,
     connection: Option<ConnectionId>,
-    /// Whether a request under this ticket has been granted.
-    is_admitted: bool,
     is_waiting: bool,
 }
 
@@ -328,9 +378,10 @@ impl Reservation {
         let budget = Arc::clone(&self.charge.budget);
         let more = bytes - self.bytes();
         let waiter = Waiter {
+            held: self.bytes(),
             more,
             connection: self.connection,
-            is_new: !self.is_admitted,
+            account: self.charge.account.clone(),
             is_read: self.charge.purpose == MemoryUse::Reads,
             waker: waker.clone(),
         };
@@ -339,16 +390,15 @@ impl Reservation {
             self.is_waiting = admission == Admission::Waiting;
             if admission == Admission::Granted {
                 self.charge.resize(bytes);
-                line.n_admitted += u64::from(!self.is_admitted);
-                self.is_admitted = true;
             }
             admission
         })
     }
 
-    /// Lets prompt uploads pass this one, until it [restarts](Self::restart).
-    pub fn mark_slow(&mut self) {
-        self.charge.budget.change_line(|line| line.slow.insert(self.ticket));
+    /// Counts its bytes for `holder` from now on.
+    pub fn assign(&mut self, holder: Holder<'_>) {
+        let budget = Arc::clone(&self.charge.budget);
+        budget.change_line(|line| self.charge.assign(line.accounts.of(holder)));
     }
 
     /// Returns whether its last request waits in line.
@@ -367,16 +417,15 @@ impl Reservation {
         self.charge.resize(bytes);
         self.is_waiting = false;
         let budget = &self.charge.budget;
-        budget.change_line(|line| line.withdraw(self.ticket, budget.usage()));
+        budget.change_line(|line| line.withdraw(self.ticket, bytes, budget.usage()));
     }
 
     /// Like [`Self::shrink_to`], and takes the last place in line.
     pub fn restart(&mut self, bytes: usize) {
         self.charge.resize(bytes);
         self.is_waiting = false;
-        self.is_admitted = false;
         let budget = &self.charge.budget;
-        self.ticket = budget.change_line(|line| line.replace(self.ticket, budget.usage()));
+        self.ticket = budget.change_line(|line| line.replace(self.ticket, bytes, budget.usage()));
     }
 }
 
@@ -390,7 +439,22 @@ impl Drop for Reservation {
 /// The owner of a tracked body.
 struct Tracked {
     bytes: Bytes,
-    _charge: Charge,
+    charge: Charge,
+    is_huge: bool,
+}
+
+impl Tracked {
+    fn wrap(charge: Charge, bytes: Bytes) -> Bytes {
+        let is_huge = bytes.len() > charge.budget.limits().huge;
+        charge.budget.n_huge.fetch_add(is_huge.into(), Ordering::Relaxed);
+        Bytes::from_owner(Self { bytes, charge, is_huge })
+    }
+}
+
+impl Drop for Tracked {
+    fn drop(&mut self) {
+        self.charge.budget.n_huge.fetch_sub(self.is_huge.into(), Ordering::Relaxed);
+    }
 }
 
 impl AsRef<[u8]> for Tracked {

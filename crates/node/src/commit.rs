@@ -238,7 +238,8 @@ impl GroupCommit {
         let defers = memory.is_exhausted()
             && self.peers.membership().is_some()
             && journal.waiting_bytes() >= HUGE_BYTES / 4
-            && self.checkpoints.window().bytes <= (limits.total + limits.overdraft) as u64;
+            && self.checkpoints.window().bytes
+                <= (limits.total + limits.largest_without_turn()) as u64;
         if defers {
             journal.request_checkpoints();
         }

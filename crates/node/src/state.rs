@@ -10,6 +10,7 @@ mod disk;
 mod drop_samples;
 mod exchanges;
 mod fan_out;
+mod huge_turns;
 mod id_map;
 mod ids;
 mod journal;
@@ -43,6 +44,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use self::fan_out::FanOutGate;
+use self::huge_turns::HugeTurns;
 use self::memory_grants::MemoryGrants;
 use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
@@ -140,6 +142,7 @@ pub(crate) struct NodeState {
     exchanges: ExchangeTable,
     memory: Arc<MemoryBudget>,
     memory_grants: MemoryGrants,
+    huge_turns: HugeTurns,
     upload_slots: Arc<MemoryBudget>,
     shortage: Shortage,
     fan_out_gate: FanOutGate,
@@ -197,6 +200,7 @@ impl NodeState {
             exchanges: ExchangeTable::default(),
             memory,
             memory_grants: MemoryGrants::default(),
+            huge_turns: HugeTurns::default(),
             upload_slots: Arc::default(),
             shortage: Shortage::default(),
             fan_out_gate: FanOutGate::default(),
@@ -251,7 +255,7 @@ impl NodeState {
         /// The divisor of the budget's total that gives the memory for small incomplete messages.
         const UPLOAD_SLOTS_SHARE: usize = 4;
         self.memory.set_limits(limits);
-        let slots = MemoryLimits { total: limits.total / UPLOAD_SLOTS_SHARE, overdraft: 0 };
+        let slots = MemoryLimits::new(limits.total / UPLOAD_SLOTS_SHARE, 0);
         self.upload_slots.set_limits(slots);
     }
 
@@ -284,6 +288,10 @@ impl NodeState {
     /// Returns the peers that wait for room in that budget.
     pub(crate) fn memory_grants(&self) -> &MemoryGrants {
         &self.memory_grants
+    }
+
+    pub(crate) fn huge_turns(&self) -> &HugeTurns {
+        &self.huge_turns
     }
 
     /// Returns the live queues.

@@ -411,7 +411,7 @@ pub(crate) fn set_memory_limits(node: &Node, config: &Config, memory_total: Opti
     leveret_management::scale_to_memory(memory_bytes);
     node.set_memory_limits(limits);
     node.resources().set_client_object_memory(memory_bytes);
-    if let Some(warning) = budget::message_size_warning(config, limits, is_member) {
+    if let Some(warning) = budget::message_size_warning(config, memory_total) {
         warn!("{warning}");
     }
 }
@@ -440,6 +440,7 @@ pub(crate) async fn paging(
         let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
         // Its time must not delay the next check, which throttles the publishers.
         node.chunk_loader().review_stalled_consumers(clock.now());
+        node.resources().review_huge_turns(clock.now());
         tokio::time::sleep(pause).await;
     }
 }

@@ -78,8 +78,7 @@ pub(super) fn random(seed: u64, n_nodes: usize, limit: usize) -> Vec<Group> {
 fn random_group(rng: &mut StdRng, pace: Pace, n_nodes: usize, limit: usize) -> Group {
     let protocol = pick(rng, &Protocol::ALL);
     // A connection's incomplete messages together stay within the largest size.
-    let largest = if n_nodes == 1 { limit / 8 } else { limit / 32 };
-    let size = pick(rng, &SIZES).min(largest / protocol.n_channels());
+    let size = pick(rng, &SIZES).min(limit / 8 / protocol.n_channels());
     let n_queues = pick(rng, &[1, 1, 1, 3]);
     let queues = (0..n_queues).map(|_| random_queue(rng, n_nodes)).collect();
     let bytes_per_round = if pace == Pace::Fast { limit / 2 / n_queues } else { limit / 4 };

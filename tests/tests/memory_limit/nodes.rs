@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use leveret_tests::node::{Node, SECRET, form_cluster};
 use leveret_tests::{
-    Broker, Bystander, Management, Options, TIMEOUT, allow_descriptors, eventually, free_address,
-    pause, tool_ok,
+    Broker, Bystander, Client, Login, Management, Options, TIMEOUT, allow_descriptors, eventually,
+    free_address, pause, tool_ok,
 };
 
 use super::{KIB, MIB};
@@ -20,6 +20,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The timeout for one round trip of a bystander.
 const BYSTANDER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The size of its messages, which needs room in the budget.
+const BYSTANDER_BYTES: usize = 40_000;
 
 /// A broker's addresses for clients.
 #[derive(Clone, Copy)]
@@ -87,10 +90,23 @@ impl Nodes {
         Management(self.brokers()[0].management())
     }
 
-    /// Starts a bystander on each node.
-    pub(super) fn start_bystanders(&self) -> Vec<Bystander> {
-        let start = |broker| Bystander::with_timeout(broker, BYSTANDER_TIMEOUT);
-        self.brokers().into_iter().map(start).collect()
+    /// Runs `load` beside a bystander on each node, which has a vhost of its own.
+    pub(super) fn beside_bystanders(&self, load: impl FnOnce()) {
+        let rights = r#"{"configure": ".*", "write": ".*", "read": ".*"}"#;
+        assert_eq!(self.http().request("PUT", "/api/vhosts/other", "{}").0, 201);
+        assert!(self.http().request("PUT", "/api/permissions/other/guest", rights).0 < 300);
+        let start = |node: &Listeners| {
+            let mut client =
+                Client::login(node.amqp, &Login { vhost: "other", ..Login::default() });
+            client.open(1);
+            Bystander::with(client, BYSTANDER_BYTES, BYSTANDER_TIMEOUT)
+        };
+        let bystanders = Vec::from_iter(self.listeners.iter().map(start));
+        load();
+        for bystander in bystanders {
+            eprintln!("measured: {:?}", bystander.finish());
+        }
+        self.check_peaks();
     }
 
     /// Raises or clears the memory alarm of a standalone broker, and waits for the change.

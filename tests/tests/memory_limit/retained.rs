@@ -33,18 +33,19 @@ fn retained_messages_of_half_the_memory_are_stored_and_delivered() {
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(b"\x10\x0f\0\x04MQTT\x04\x02\0\0\0\x03cam").unwrap();
     expect(&mut socket, b"\x20\x02\0\0");
-    for topic in 0..N_TOPICS {
-        // An acknowledgement waits for an fsync, and covers the earlier messages.
-        let is_acknowledged = topic % 50 == 49;
-        socket.write_all(&publish(topic, is_acknowledged.into())).unwrap();
-        if is_acknowledged {
-            expect(&mut socket, b"\x40\x02\0\x01");
+    nodes.beside_bystanders(|| {
+        for topic in 0..N_TOPICS {
+            // An acknowledgement waits for an fsync, and covers the earlier messages.
+            let is_acknowledged = topic % 50 == 49;
+            socket.write_all(&publish(topic, is_acknowledged.into())).unwrap();
+            if is_acknowledged {
+                expect(&mut socket, b"\x40\x02\0\x01");
+            }
         }
-    }
-    socket.write_all(b"\x82\x0a\0\x02\0\x05cam/#\0").unwrap();
-    expect(&mut socket, b"\x90\x03\0\x02\0");
-    for topic in 0..N_TOPICS {
-        expect(&mut socket, &publish(topic, 0));
-    }
-    nodes.check_peaks();
+        socket.write_all(b"\x82\x0a\0\x02\0\x05cam/#\0").unwrap();
+        expect(&mut socket, b"\x90\x03\0\x02\0");
+        for topic in 0..N_TOPICS {
+            expect(&mut socket, &publish(topic, 0));
+        }
+    });
 }

@@ -21,18 +21,19 @@ fn workers_publish_their_results_before_they_read_their_jobs() {
     publisher.confirms(1);
     publisher.declare_durable(1, "jobs", FieldTable::default());
     let mut workers = [(); 12].map(|()| connect());
-    for worker in &mut workers {
-        worker.prefetch(1, 1);
-        worker.consume(1, "jobs", "", false);
-        publisher.publish_confirmed(1, &Outgoing::new("", "jobs", body.clone()));
-    }
-    for worker in &mut workers {
-        worker.publish(1, &Outgoing::new("amq.fanout", "", body.clone()));
-    }
-    for worker in &mut workers {
-        assert!(worker.next_message(1).body == body);
-    }
-    nodes.check_peaks();
+    nodes.beside_bystanders(|| {
+        for worker in &mut workers {
+            worker.prefetch(1, 1);
+            worker.consume(1, "jobs", "", false);
+            publisher.publish_confirmed(1, &Outgoing::new("", "jobs", body.clone()));
+        }
+        for worker in &mut workers {
+            worker.publish(1, &Outgoing::new("amq.fanout", "", body.clone()));
+        }
+        for worker in &mut workers {
+            assert!(worker.next_message(1).body == body);
+        }
+    });
 }
 
 #[test]
@@ -46,14 +47,15 @@ fn direct_replies_beyond_the_budget_wait_for_their_reader() {
     server.consume(1, "calls", "", true);
     caller.consume(1, REPLY_TO, "", true);
     let properties = PropertiesWriter { reply_to: Some(REPLY_TO.as_bytes()), ..Default::default() };
-    for _ in 0..N_CALLS {
-        caller.publish(1, &Outgoing::new("", "calls", "").with(&properties));
-        let call = server.next_message(1);
-        let address = std::str::from_utf8(call.properties().reply_to().unwrap()).unwrap();
-        server.publish_confirmed(1, &Outgoing::new("", address, body.clone()));
-    }
-    for _ in 0..N_CALLS {
-        assert!(caller.next_message(1).body == body);
-    }
-    nodes.check_peaks();
+    nodes.beside_bystanders(|| {
+        for _ in 0..N_CALLS {
+            caller.publish(1, &Outgoing::new("", "calls", "").with(&properties));
+            let call = server.next_message(1);
+            let address = std::str::from_utf8(call.properties().reply_to().unwrap()).unwrap();
+            server.publish_confirmed(1, &Outgoing::new("", address, body.clone()));
+        }
+        for _ in 0..N_CALLS {
+            assert!(caller.next_message(1).body == body);
+        }
+    });
 }

@@ -99,7 +99,7 @@ impl PeerFrame {
                         ),
                     ..
                 }) => VERSION_7,
-                ProxyMessage::Call(ProxyCall::Purge { .. })
+                ProxyMessage::Call(ProxyCall::Purge { .. } | ProxyCall::ClaimHugeTurn { .. })
                 | ProxyMessage::Notice(ProxyNotice::AskAgain { .. }) => VERSION_7,
                 ProxyMessage::Call(
                     ProxyCall::HoldDeliveries { .. }

@@ -9,7 +9,7 @@ pub enum CloseReason {
     MessageTooLarge,
     /// The incomplete messages together exceed the limit and the overdraft.
     UploadsTooLarge,
-    /// A slow upload keeps others from beginning.
+    /// An upload without progress keeps others waiting.
     UploadStalled,
     /// The client does not read its returns and direct replies.
     UnreadOutput,

@@ -1,5 +1,6 @@
 //! The order in which reservations are granted: oldest first, and one at a time beyond the limit.
-//! Reads and prompt uploads each have a share in which they pass the others.
+//! Reads have a share in which they pass the others, and so have all holders besides the largest.
+//! A huge reservation has no place in line until it is given a turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
@@ -7,6 +8,7 @@ use std::task::Waker;
 use leveret_model::ConnectionId;
 
 use super::MemoryLimits;
+use super::holders::{Account, Accounts};
 
 /// The result of asking for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,14 +28,15 @@ pub(super) struct Ticket(u64);
 
 #[derive(Debug)]
 pub(super) struct Waiter {
-    /// The bytes by which the reservation wants to grow.
+    /// The bytes that the reservation has.
+    pub(super) held: usize,
+    /// The bytes by which it wants to grow.
     pub(super) more: usize,
     /// Whether it is for a read from disk.
     pub(super) is_read: bool,
     /// The client. A reservation without one is never refused.
     pub(super) connection: Option<ConnectionId>,
-    /// Whether it has been granted nothing so far.
-    pub(super) is_new: bool,
+    pub(super) account: Option<Account>,
     pub(super) waker: Waker,
 }
 
@@ -57,20 +60,19 @@ impl Usage {
         self.reads == 0 || self.reads + more <= self.limits.total / 4
     }
 
-    /// Returns whether an upload fits beyond a limit that other uploads have filled.
-    fn is_within_margin(self, more: usize) -> bool {
-        self.uploads > self.limits.total / 2
-            && self.total + more <= self.limits.total + self.limits.overdraft / 8
+    /// Returns a total that messages fall below by themselves, as they are stored and paged out.
+    fn at_rest(self) -> usize {
+        self.limits.total / 4 * 3
     }
 
     /// Returns whether an overdraft may begin. It must also if the uploads themselves have passed
     /// the limit, by the last read of each, because only their completion frees that memory.
     fn allows_overdraft(self) -> bool {
         let others = self.total.saturating_sub(self.uploads);
-        self.has_room(0) || others <= self.limits.total / 4 * 3
+        self.has_room(0) || others <= self.at_rest()
     }
 
-    /// Returns the bound of the overdraft. Its margin is for prompt uploads and the last reads of
+    /// Returns the bound of the overdraft. Its margin is for passing uploads and the last reads of
     /// others, so that they do not get a message of the largest size refused.
     fn ceiling(self) -> usize {
         self.limits.total + self.limits.overdraft + self.limits.overdraft / 4
@@ -83,11 +85,13 @@ pub(super) struct Line {
     waiting: BTreeMap<Ticket, Waiter>,
     /// The reservation that has the overdraft.
     overdrawn: Option<Ticket>,
+    /// Its bytes, or a little less.
+    overdrawn_bytes: usize,
     /// The last read from disk that had to wait. Reads ask one at a time.
     read: Option<Ticket>,
-    /// The uploads that wait for slow clients.
-    pub(super) slow: BTreeSet<Ticket>,
-    pub(super) n_admitted: u64,
+    /// The huge reservations that were given a turn.
+    turns: BTreeSet<Ticket>,
+    pub(super) accounts: Accounts,
 }
 
 impl Line {
@@ -102,50 +106,50 @@ impl Line {
 
     /// Decides a request, and adds it to the line if it has to wait.
     pub(super) fn request(&mut self, ticket: Ticket, waiter: Waiter, usage: Usage) -> Admission {
-        self.waiting.remove(&ticket);
-        if self.may_pass(ticket, &waiter, usage) {
-            return Admission::Granted;
+        let Waiter { held, more, is_read, .. } = waiter;
+        self.waiting.insert(ticket, waiter);
+        let mut admission = self.decide(ticket, usage);
+        if admission == Admission::Waiting && self.passing(usage) == Some(ticket) {
+            admission = Admission::Granted;
+        } else if admission == Admission::Granted && !usage.has_room(more) {
+            self.overdrawn.get_or_insert(ticket);
         }
-        let admission = self.decide(ticket, &waiter, usage);
-        match admission {
-            Admission::Waiting => {
-                if waiter.is_read {
-                    self.read = Some(ticket);
-                }
-                self.waiting.insert(ticket, waiter);
-            }
-            Admission::Granted if !usage.has_room(waiter.more) => {
-                self.overdrawn.get_or_insert(ticket);
-            }
-            Admission::Granted | Admission::TooLarge => {}
+        if admission == Admission::Granted {
+            self.note_size(ticket, held + more);
+        }
+        if admission != Admission::Waiting {
+            self.waiting.remove(&ticket);
+        } else if is_read {
+            self.read = Some(ticket);
         }
         admission
     }
 
     /// Returns the waker of a waiter that would get an answer now.
     pub(super) fn admissible(&self, usage: Usage) -> Option<Waker> {
-        let passing = [self.overdrawn, self.read, self.first_prompt()].into_iter().flatten();
-        let passing = passing.filter_map(|ticket| self.waiting.get_key_value(&ticket));
-        let mut candidates = passing.chain(self.waiting.first_key_value());
-        let (_, waiter) = candidates.find(|(ticket, waiter)| {
-            self.may_pass(**ticket, waiter, usage)
-                || self.decide(**ticket, waiter, usage) != Admission::Waiting
-        })?;
-        Some(waiter.waker.clone())
+        let (first, _) = self.in_line(usage).next()?;
+        let is_decided = |ticket: &Ticket| {
+            self.waiting.contains_key(ticket) && self.decide(*ticket, usage) != Admission::Waiting
+        };
+        let decided =
+            [self.overdrawn, self.read, Some(first)].into_iter().flatten().find(is_decided);
+        let ticket = decided.or_else(|| self.passing(usage))?;
+        Some(self.waiting[&ticket].waker.clone())
     }
 
-    /// Takes a reservation out of the line. It keeps the overdraft while that is in use.
-    pub(super) fn withdraw(&mut self, ticket: Ticket, usage: Usage) {
+    /// Takes a reservation of `bytes` out of the line. It keeps the overdraft while that is in use.
+    pub(super) fn withdraw(&mut self, ticket: Ticket, bytes: usize, usage: Usage) {
         self.waiting.remove(&ticket);
+        self.note_size(ticket, bytes);
         if usage.uploads <= usage.limits.total {
             self.overdrawn.take_if(|holder| *holder == ticket);
         }
     }
 
     /// Like [`Self::withdraw`], and returns the ticket that replaces `ticket`.
-    pub(super) fn replace(&mut self, ticket: Ticket, usage: Usage) -> Ticket {
-        self.withdraw(ticket, usage);
-        self.slow.remove(&ticket);
+    pub(super) fn replace(&mut self, ticket: Ticket, bytes: usize, usage: Usage) -> Ticket {
+        self.withdraw(ticket, bytes, usage);
+        self.turns.remove(&ticket);
         let next = self.next_ticket();
         if self.overdrawn == Some(ticket) {
             self.overdrawn = Some(next);
@@ -154,28 +158,72 @@ impl Line {
     }
 
     pub(super) fn remove(&mut self, ticket: Ticket) {
-        self.slow.remove(&ticket);
+        self.turns.remove(&ticket);
         self.waiting.remove(&ticket);
         self.overdrawn.take_if(|holder| *holder == ticket);
     }
 
-    fn first_prompt(&self) -> Option<Ticket> {
-        self.waiting.keys().copied().find(|ticket| !self.slow.contains(ticket))
+    /// Returns the huge reservation that gets the next turn.
+    pub(super) fn next_huge(&self, usage: Usage) -> Option<Ticket> {
+        let huge = self.waiting.iter().filter(|(ticket, it)| self.lacks_turn(**ticket, it, usage));
+        huge.map(|(ticket, _)| *ticket).min_by_key(|ticket| self.overdrawn != Some(*ticket))
     }
 
-    /// Returns whether a prompt upload passes the slow ones, within the margin.
-    fn may_pass(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> bool {
-        !self.slow.is_empty()
-            && !self.slow.contains(&ticket)
-            && !waiter.is_read
-            && usage.is_within_margin(waiter.more)
-            && self.first_prompt().is_none_or(|first| ticket <= first)
+    pub(super) fn give_turn(&mut self, usage: Usage) {
+        self.turns.extend(self.next_huge(usage));
     }
 
-    fn decide(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> Admission {
+    pub(super) fn has_turns(&self) -> bool {
+        !self.turns.is_empty()
+    }
+
+    /// The holder of the overdraft shares the turn of another, which may be waiting for it.
+    fn lacks_turn(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> bool {
+        let has_turn =
+            self.turns.contains(&ticket) || self.overdrawn == Some(ticket) && self.has_turns();
+        waiter.held + waiter.more > usage.limits.huge && !has_turn
+    }
+
+    fn in_line(&self, usage: Usage) -> impl Iterator<Item = (Ticket, &Waiter)> {
+        let all = self.waiting.iter().map(|(ticket, waiter)| (*ticket, waiter));
+        all.filter(move |(ticket, waiter)| !self.lacks_turn(*ticket, waiter, usage))
+    }
+
+    fn note_size(&mut self, ticket: Ticket, bytes: usize) {
+        if self.overdrawn == Some(ticket) {
+            self.overdrawn_bytes = bytes;
+        }
+    }
+
+    /// Returns the waiter that may pass the largest holder now. The others together get as much as
+    /// still lets an overdraft begin, and their uploads leave room for it to finish.
+    fn passing(&self, usage: Usage) -> Option<Ticket> {
+        let largest = self.accounts.largest()?;
+        let share = (usage.at_rest() + largest.bytes()).saturating_sub(usage.total);
+        let overdrawn_bytes = if self.overdrawn.is_some() { self.overdrawn_bytes } else { 0 };
+        let uploads_max = usage.limits.total + usage.limits.overdraft / 8 + overdrawn_bytes;
+        let room = share.min(uploads_max.saturating_sub(usage.uploads));
+        let mut others = self
+            .in_line(usage)
+            .filter(|(_, waiter)| !waiter.is_read && waiter.account.as_ref() != Some(largest));
+        if self.accounts.is_slow(largest) {
+            return others.find(|(_, waiter)| waiter.more <= room).map(|(ticket, _)| ticket);
+        }
+        // In order, or two vhosts could starve a waiter by passing each other in turn. One without
+        // an account may belong to the largest, and is passed while that alone keeps it waiting.
+        let is_dominant = largest.bytes() > usage.at_rest();
+        let (ticket, waiter) = others.find(|(_, it)| it.account.is_some() || !is_dominant)?;
+        (waiter.account.is_some() && waiter.more <= room).then_some(ticket)
+    }
+
+    fn decide(&self, ticket: Ticket, usage: Usage) -> Admission {
+        let waiter = &self.waiting[&ticket];
+        if self.lacks_turn(ticket, waiter, usage) {
+            return Admission::Waiting;
+        }
         let more = waiter.more;
         let is_overdrawn = self.overdrawn == Some(ticket);
-        let is_first = self.waiting.first_key_value().is_none_or(|(first, _)| ticket <= *first);
+        let is_first = self.in_line(usage).next().is_some_and(|(first, _)| ticket == first);
         let may_overdraw = is_overdrawn || is_first && self.overdrawn.is_none();
         if is_first && usage.has_room(more) || waiter.is_read && usage.allows_read(more) {
             Admission::Granted

@@ -38,7 +38,7 @@ impl Uploader {
 
 fn budget() -> Arc<MemoryBudget> {
     let budget = Arc::new(MemoryBudget::default());
-    budget.set_limits(MemoryLimits { total: 1000 * KIB, overdraft: 500 * KIB });
+    budget.set_limits(MemoryLimits::new(1000 * KIB, 500 * KIB));
     budget
 }
 
@@ -116,4 +116,59 @@ fn reads_from_disk_have_a_share_that_others_cannot_hold() {
     drop(first);
     assert!(second.is_woken());
     assert_eq!(second.ask(100), Granted);
+}
+
+fn uploader_in(budget: &Arc<MemoryBudget>, vhost: &str) -> Uploader {
+    let mut uploader = Uploader::new(budget, 1);
+    uploader.reservation.assign(Holder::Vhost(vhost));
+    uploader
+}
+
+#[test]
+fn other_vhosts_share_room_that_the_largest_cannot_hold() {
+    let budget = budget();
+    let _unconfirmed = budget.track_in("a", vec![0; 1400 * KIB].into());
+    let [mut own, mut second, mut third] = ["a", "b", "c"].map(|it| uploader_in(&budget, it));
+    assert_eq!([own.ask(100), second.ask(700), third.ask(51)], [Waiting, Granted, Waiting]);
+    drop(second);
+    assert!(third.is_woken() && !own.is_woken());
+    assert_eq!(third.ask(51), Granted);
+}
+
+#[test]
+fn vhosts_pass_the_largest_in_order() {
+    let budget = budget();
+    let _bodies =
+        [("a", 700), ("b", 600)].map(|(it, n)| budget.track_in(it, vec![0; n * KIB].into()));
+    let [mut large, mut small] = ["b", "b"].map(|it| uploader_in(&budget, it));
+    assert_eq!([large.ask(400), small.ask(50)], [Waiting, Waiting]);
+}
+
+#[test]
+fn huge_reservation_waits_for_its_turn_and_holds_up_no_other() {
+    let budget = budget();
+    budget.set_limits(MemoryLimits { huge: 300 * KIB, ..budget.limits() });
+    let [mut first, mut second, mut usual] = [1, 2, 3].map(|id| Uploader::new(&budget, id));
+    assert_eq!([first.ask(301), second.ask(301), usual.ask(300)], [Waiting, Waiting, Granted]);
+    assert!(budget.wants_turn() && !budget.has_huge());
+    budget.give_turn();
+    assert!(first.is_woken());
+    assert_eq!([first.ask(301), second.ask(301)], [Granted, Waiting]);
+    let body = budget.track(vec![0; 301 * KIB].into());
+    drop(first);
+    assert!(budget.has_huge());
+    drop(body);
+    assert!(!budget.has_huge());
+}
+
+#[test]
+fn holder_of_the_overdraft_shares_a_turn() {
+    let budget = budget();
+    budget.set_limits(MemoryLimits { huge: 300 * KIB, ..budget.limits() });
+    let _queued = budget.charge(MemoryUse::Messages, 500 * KIB);
+    let [mut first, mut second] = [1, 2].map(|id| Uploader::new(&budget, id));
+    assert_eq!(first.ask(400), Waiting);
+    budget.give_turn();
+    assert_eq!([first.ask(400), second.ask(200)], [Granted, Granted]);
+    assert_eq!([first.ask(500), second.ask(500)], [Waiting, Granted]);
 }

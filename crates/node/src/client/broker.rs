@@ -92,7 +92,9 @@ impl<'n, 's> NodeBroker<'n, 's> {
     ) {
         let is_same = |last: &Bytes| std::ptr::eq::<[u8]>(&raw const **last, &raw const **body);
         let last = self.last_large_body.take().filter(is_same);
-        let tracked = last.unwrap_or_else(|| self.services.state.memory().track(body.clone()));
+        let memory = self.services.state.memory();
+        let tracked =
+            last.unwrap_or_else(|| memory.track_in(self.handle.opened_vhost(), body.clone()));
         self.add_to_batch(queue, &NewRecord { body: Body::Shared(&tracked), ..*record }, confirm);
         self.last_large_body = Some(tracked);
     }

@@ -204,6 +204,7 @@ impl<P: Protocol> ClientSession<P> {
             // The handshake has limits of its own, and a closing connection discards its input.
             wants_read: self.is_open() && self.wants_read(now),
             has_alarm: self.connection.state() == ConnectionState::Blocking,
+            vhost: self.handle.opened_vhost(),
             waker,
             now,
         };

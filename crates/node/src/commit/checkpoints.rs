@@ -137,8 +137,8 @@ impl Checkpointer {
         journal.loads().set_allowance(room.max(freed / 2).max(READ_ALLOWANCE_MIN));
         // Large messages have waited for their room, but the copies of small ones have not.
         let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
-        let is_overrun =
-            used > limits.total + limits.overdraft || used.saturating_sub(large) > short_from;
+        let is_overrun = used > limits.total + limits.largest_without_turn()
+            || used.saturating_sub(large) > short_from;
         // If paging frees nothing, waiting cannot help, and the alarm is the bound.
         let pageable = if is_paging { used.saturating_sub(large) } else { 0 };
         self.state.fan_out_gate().note_check(pageable, short_from);
@@ -147,9 +147,9 @@ impl Checkpointer {
         if !(is_paging && is_overrun) {
             self.state.memory_grants().send_due(self.state.peers());
         }
-        // Uploads must not wait for memory that idle queues hold.
-        let limit =
-            if budget.is_exhausted() { limit.min(budget.limits().total / 4) } else { limit };
+        // Neither uploads nor the next huge message must wait for memory that idle queues hold.
+        let is_awaited = budget.is_exhausted() || budget.has_huge();
+        let limit = if is_awaited { limit.min(limits.total / 4) } else { limit };
         let excess = used.saturating_sub(limit);
         if excess > 0 {
             // Free a little extra, so that the next message does not trigger paging again.

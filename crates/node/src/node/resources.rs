@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use leveret_engine::Timestamp;
 use tracing::{info, warn};
 
 use crate::state::NodeState;
@@ -44,6 +45,11 @@ impl<'a> Resources<'a> {
         } else {
             info!("accepting new queues and bindings again");
         }
+    }
+
+    /// Takes turns with the other members in moving huge messages. Call it after each memory check.
+    pub fn review_huge_turns(self, now: Timestamp) {
+        self.state.huge_turns().review(self.state.memory(), self.state.peers(), now);
     }
 
     /// Sets [`Self::spool_directory`]. Only the first call has an effect.

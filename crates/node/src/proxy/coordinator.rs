@@ -172,8 +172,9 @@ impl ProxyCoordinator {
     /// requeued messages that local clients hold, so the proxies of its queues resynchronize.
     pub(crate) fn inbound_connected(&self, node: NodeId, now: Timestamp) {
         self.peers.note_inbound(node);
-        // A grant may have been lost with the last connection.
+        // A grant or the end of a turn may have been lost with the last connection.
         self.peers.send_queues().grant_memory(node);
+        self.state.huge_turns().note_claim(node, None);
         self.origin.replies().fail_checks(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);
@@ -186,6 +187,7 @@ impl ProxyCoordinator {
     /// here, so they are discarded.
     pub(crate) fn inbound_disconnected(&self, node: NodeId, now: Timestamp) {
         self.peers.send_queues().hold_deliveries(node, DeliveryHold::Off);
+        self.state.huge_turns().note_claim(node, None);
         self.peers.forget_inbound(node);
         self.origin.replies().fail_checks(node);
         self.acks.forget_peer(node);

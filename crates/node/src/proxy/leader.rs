@@ -226,6 +226,7 @@ impl LeaderProxy {
                 grants.send_due(&self.peers);
             }
             ProxyCall::GrantMemory => self.peers.send_queues().grant_memory(from),
+            ProxyCall::ClaimHugeTurn { number } => self.state.huge_turns().note_claim(from, number),
             ProxyCall::CheckReply { channel, token } => {
                 let is_alive = self.state.replies().find(&token).is_some();
                 self.peers.send_frame(from, ProxyNotice::ReplyChecked { channel, is_alive });

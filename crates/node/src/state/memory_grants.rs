@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn peers_wait_until_the_budget_has_room() {
         let (memory, grants) = (Arc::<MemoryBudget>::default(), MemoryGrants::default());
-        memory.set_limits(MemoryLimits { total: 100, overdraft: 50 });
+        memory.set_limits(MemoryLimits::new(100, 50));
         let log = memory.charge(MemoryUse::Messages, 101);
         [2, 3, 2].into_iter().for_each(|node| grants.request(NodeId(node), &memory));
         assert_eq!(grants.take_due(), []);

@@ -566,7 +566,7 @@ mod tests {
     #[test]
     fn large_publishes_wait_for_a_grant_beyond_their_share() {
         let (memory, queues) = (Arc::<MemoryBudget>::default(), SendQueues::default());
-        memory.set_limits(MemoryLimits { total: 8 << 20, overdraft: 1 << 20 });
+        memory.set_limits(MemoryLimits::new(8 << 20, 1 << 20));
         queues.set_memory(&memory);
         queues.open(PEER);
         let admits = || queues.admits_large_publish(PEER, QueueId(1), 1 << 20);
@@ -601,7 +601,7 @@ mod tests {
     #[test]
     fn consumer_that_has_caught_up_passes_the_first_hold_and_waits_for_a_full_connection() {
         let (queues, memory) = (SendQueues::default(), Arc::<MemoryBudget>::default());
-        memory.set_limits(MemoryLimits { total: LINK_SHARE << 20, overdraft: 0 });
+        memory.set_limits(MemoryLimits::new(LINK_SHARE << 20, 0));
         queues.set_memory(&memory);
         queues.open(PEER);
         queues.hold_deliveries(PEER, DeliveryHold::Behind);
@@ -618,7 +618,7 @@ mod tests {
     #[test]
     fn queued_messages_count_and_fill_a_share_of_the_memory_budget() {
         let (queues, memory) = (SendQueues::default(), Arc::<MemoryBudget>::default());
-        memory.set_limits(MemoryLimits { total: LINK_SHARE << 20, overdraft: 0 });
+        memory.set_limits(MemoryLimits::new(LINK_SHARE << 20, 0));
         queues.set_memory(&memory);
         queues.open(PEER);
         let reply = ProxyEvent::Reply { token: "a".into(), block: vec![0; 1 << 20].into() };

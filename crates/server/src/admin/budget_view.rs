@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn stats_separate_the_uses_the_waiters_and_the_reasons() {
         let budget = Arc::new(MemoryBudget::default());
-        budget.set_limits(MemoryLimits { total: 100, overdraft: 50 });
+        budget.set_limits(MemoryLimits::new(100, 50));
         let _charges = [
             (MemoryUse::Uploads, 1),
             (MemoryUse::Messages, 150),

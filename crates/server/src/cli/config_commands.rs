@@ -57,7 +57,8 @@ fn check(options: &Serve) -> anyhow::Result<String> {
     let definitions = check_definitions(config)?;
     let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];
     lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));
-    lines.extend(size_warning(config).map(|warning| format!("warning: {warning}")));
+    let size_warning = budget::message_size_warning(config, resources::memory_total());
+    lines.extend(size_warning.map(|warning| format!("warning: {warning}")));
     for (path, skipped) in &definitions {
         let path = path.display();
         lines.extend(skipped.iter().map(|note| format!("warning: skipping {path}, {note}")));
@@ -69,15 +70,6 @@ fn check(options: &Serve) -> anyhow::Result<String> {
         lines.push(format!("  definitions  {url} (not fetched by this check)"));
     }
     Ok(lines.join("\n") + "\n")
-}
-
-/// Returns the warning about sizes that a start on this machine would log.
-fn size_warning(config: &Config) -> Option<String> {
-    let is_member = !config.cluster.seeds.is_empty()
-        || !config.cluster_formation.is_empty()
-        || config.data_dir.join(crate::config::data_files::MEMBER).exists();
-    let limits = budget::memory_limits(config, resources::memory_total(), is_member);
-    budget::message_size_warning(config, limits, is_member)
 }
 
 /// Loads the certificates and keys that a configuration names, without using the network.

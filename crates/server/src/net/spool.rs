@@ -206,7 +206,7 @@ mod tests {
         let budget = Arc::<MemoryBudget>::default();
         out.push_shared(budget.track(vec![0; SPOOLED_BYTES_MIN].into()));
         assert_eq!([0, 200].map(|ms| spool.is_due(&out, &budget, Timestamp(ms))), [false; 2]);
-        budget.set_limits(MemoryLimits { total: 1, overdraft: 0 });
+        budget.set_limits(MemoryLimits::new(1, 0));
         assert_eq!([699, 700].map(|ms| spool.is_due(&out, &budget, Timestamp(ms))), [false, true]);
 
         spool.store(&mut out, Path::new("/proc"), Timestamp(700)).unwrap_err();

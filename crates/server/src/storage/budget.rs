@@ -28,10 +28,12 @@ const TRANSIT_SHARE: u64 = 5;
 const MEMBER_TRANSIT_SHARE: u64 = 12;
 const TRANSIT_BYTES_MIN: u64 = 8 * MIB;
 
-/// The divisors of the total memory that give the largest message. A member also holds a message
-/// in its log, and as it came from a peer or goes to one.
+/// The divisor of the total memory that gives the largest message.
 const LARGEST_MESSAGE_SHARE: u64 = 8;
-const MEMBER_LARGEST_MESSAGE_SHARE: u64 = 20;
+
+/// The divisor that gives the size above which the members of a cluster take turns. Each holds the
+/// messages of all: in its logs, and as they come from a peer or go to one.
+const HUGE_MESSAGE_SHARE: u64 = 20;
 
 /// The highest expected publish rate, in bytes per millisecond.
 const PUBLISHED_PER_MS: u64 = 128 * MIB / 100;
@@ -96,25 +98,22 @@ pub(crate) fn memory_limits(
     let queued = sizes.messages.saturating_add(if is_member { sizes.window } else { 0 });
     let share = if is_member { MEMBER_TRANSIT_SHARE } else { TRANSIT_SHARE };
     let transit = (usable_memory(config, memory_total) / share).max(TRANSIT_BYTES_MIN);
-    MemoryLimits {
-        total: clamp(queued.saturating_add(transit)),
-        overdraft: clamp(total_memory(config, memory_total) / largest_message_share(is_member)),
+    let total = queued.saturating_add(transit);
+    let memory = total_memory(config, memory_total);
+    let mut limits = MemoryLimits::new(clamp(total), clamp(memory / LARGEST_MESSAGE_SHARE));
+    if is_member {
+        // A turn ends when its message is paged out, and queues may keep a quarter of the total.
+        limits.huge = clamp((memory / HUGE_MESSAGE_SHARE).max(total / 4));
     }
-}
-
-fn largest_message_share(is_member: bool) -> u64 {
-    if is_member { MEMBER_LARGEST_MESSAGE_SHARE } else { LARGEST_MESSAGE_SHARE }
+    limits
 }
 
 /// Returns a warning if the memory does not suffice for a message of the configured size.
-pub(crate) fn message_size_warning(
-    config: &Config,
-    limits: MemoryLimits,
-    is_member: bool,
-) -> Option<String> {
-    let (configured, largest) = (config.amqp.max_message_size.0, limits.overdraft as u64);
+pub(crate) fn message_size_warning(config: &Config, memory_total: Option<u64>) -> Option<String> {
+    let configured = config.amqp.max_message_size.0;
+    let largest = total_memory(config, memory_total) / LARGEST_MESSAGE_SHARE;
     (configured > largest).then(|| {
-        let needed = configured * largest_message_share(is_member) / MIB;
+        let needed = configured * LARGEST_MESSAGE_SHARE / MIB;
         format!(
             "the memory limit is too small for amqp.max_message_size: messages above {largest} \
              bytes are refused. Lower that setting, or give the broker {needed} MiB"
@@ -215,13 +214,12 @@ mod tests {
     fn largest_message_follows_the_memory_and_not_the_watermark() {
         let mut config = Config::default();
         config.resources.vm_memory_high_watermark = MemoryWatermark::Bytes(1);
-        let limits = |mib: u64| memory_limits(&config, Some(mib * MIB), false);
-        assert_eq!(message_size_warning(&config, limits(1024), false), None);
-        let warning = message_size_warning(&config, limits(512), false).unwrap();
+        assert_eq!(message_size_warning(&config, Some(1024 * MIB)), None);
+        let warning = message_size_warning(&config, Some(512 * MIB)).unwrap();
         assert!(warning.contains("above 67108864") && warning.contains("1024 MiB"), "{warning}");
-        let member = memory_limits(&config, Some(256 * MIB), true);
-        let warning = message_size_warning(&config, member, true).unwrap();
-        assert!(warning.contains("above 13421772") && warning.contains("2560 MiB"), "{warning}");
+        let member = memory_limits(&config, Some(1024 * MIB), true);
+        assert_eq!(member.overdraft as u64, 128 * MIB);
+        assert_eq!(member.huge as u64, 1024 * MIB / 20);
     }
 
     #[test]

@@ -205,6 +205,7 @@ fn calls() -> Vec<ProxyCall> {
         C::GrantMemory => [C::GrantMemory];
         unreleased:
         C::Purge { .. } => [C::Purge { request: 1, queue: QUEUE, epoch: Epoch(4), sent_at: AT }],
+        C::ClaimHugeTurn { .. } => [C::ClaimHugeTurn { number: Some(1) }],
     ]
 }
 

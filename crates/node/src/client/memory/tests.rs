@@ -34,14 +34,14 @@ impl Client {
         let budgets = Budgets { memory: &self.budget, slots: &self.slots };
         self.memory.note_input(budgets, ConnectionId(1), input, 0, Timestamp(ms));
         let (waker, now) = (Waker::noop(), Timestamp(ms));
-        let reader = Reader { wants_read: true, has_alarm: false, waker, now };
+        let reader = Reader { wants_read: true, has_alarm: false, vhost: "/", waker, now };
         self.memory.reserve(budgets, reader).map(|()| !self.memory.is_waiting())
     }
 }
 
 fn budget() -> Arc<MemoryBudget> {
     let budget = Arc::new(MemoryBudget::default());
-    budget.set_limits(MemoryLimits { total: 10 * MIB, overdraft: 8 * MIB });
+    budget.set_limits(MemoryLimits::new(10 * MIB, 8 * MIB));
     budget
 }
 
@@ -97,7 +97,7 @@ fn silent_upload_is_closed_only_if_others_wait() {
     assert_eq!(first.upload(7 * MIB, 8 * MIB, 0), Ok(true));
     assert_eq!(first.upload(7 * MIB, 8 * MIB, 60_000), Ok(true));
     assert_eq!(second.upload(7 * MIB, 8 * MIB, 60_000), Ok(true));
-    assert_eq!(waiting.upload(0, MIB, 60_000), Ok(false));
+    assert_eq!(waiting.upload(0, 8 * MIB, 60_000), Ok(false));
     assert_eq!(first.upload(7 * MIB, 8 * MIB, 61_000), Err(MemoryError::UploadStalled));
     assert_eq!(waiting.upload(0, MIB, 61_000), Ok(true));
 }
@@ -105,7 +105,7 @@ fn silent_upload_is_closed_only_if_others_wait() {
 #[test]
 fn lone_slow_upload_may_exceed_the_budget() {
     let budget = budget();
-    budget.set_limits(MemoryLimits { total: MIB, overdraft: 8 * MIB });
+    budget.set_limits(MemoryLimits::new(MIB, 8 * MIB));
     let mut client = Client::new(&budget);
     for n in 0..80 {
         assert_eq!(client.upload(n * MIB / 10, 8 * MIB, n as u64 * 1000), Ok(true));
@@ -113,22 +113,39 @@ fn lone_slow_upload_may_exceed_the_budget() {
 }
 
 #[test]
-fn trickling_upload_is_closed_once_no_other_could_begin_for_long() {
+fn upload_that_keeps_others_waiting_is_closed_only_without_progress() {
+    for (bytes_per_s, expected) in [(1, Some(5)), (100, None)] {
+        let budget = budget();
+        let [mut first, mut second, mut waiting] = clients(&budget);
+        assert_eq!(first.upload(7 * MIB, 8 * MIB, 0), Ok(true));
+        assert_eq!(second.upload(7 * MIB, 8 * MIB, 0), Ok(true));
+        assert_eq!(waiting.upload(0, 8 * MIB, 0), Ok(false));
+        let closed_at = (1..60)
+            .find(|s| first.upload(7 * MIB + s * bytes_per_s, 8 * MIB, *s as u64 * 1000).is_err());
+        assert_eq!(closed_at, expected);
+    }
+}
+
+#[test]
+fn prompt_upload_passes_slow_ones_that_hold_the_overdraft() {
     let budget = budget();
-    let [mut first, mut second, mut waiting] = clients(&budget);
-    assert_eq!(first.upload(7 * MIB, 8 * MIB, 0), Ok(true));
-    assert_eq!(second.upload(7 * MIB, 8 * MIB, 0), Ok(true));
-    assert_eq!(waiting.upload(0, MIB, 0), Ok(false));
-    let closed_at = (1..20).find(|n| first.upload(7 * MIB + n, 8 * MIB, *n as u64 * 1000).is_err());
-    assert_eq!(closed_at, Some(6));
+    let [mut first, mut second, mut large, mut small] = clients(&budget);
+    for ms in [0, 1000] {
+        assert_eq!(first.upload(7 * MIB + ms, 8 * MIB, ms as u64), Ok(true));
+        assert_eq!(second.upload(7 * MIB + ms, 8 * MIB, ms as u64), Ok(true));
+    }
+    assert_eq!(large.upload(0, 8 * MIB, 1000), Ok(false));
+    assert_eq!(small.upload(0, 3 * MIB, 1000), Ok(true));
 }
 
 #[test]
 fn slow_uploads_beyond_the_budget_finish_and_hold_up_no_prompt_publisher() {
     const BYTES_PER_STEP: usize = 2 * 1024;
     let budget = budget();
-    budget.set_limits(MemoryLimits { total: 46 * MIB, overdraft: 32 * MIB });
+    budget.set_limits(MemoryLimits::new(46 * MIB, 32 * MIB));
     let mut uploads = Vec::from(clients::<70>(&budget).map(|client| (client, 0)));
+    // Paging leaves a quarter of the limit to the queues.
+    let _queued = budget.track_in("/", vec![0; 46 * MIB / 4].into());
     let mut published_at = 0;
     for step in 0..2_000 {
         let ms = 100 * step as u64;
@@ -189,7 +206,7 @@ fn small_output_buffer_counts_and_is_freed_at_once_while_output_is_short() {
 /// Returns clients that share one slot for small incomplete messages.
 fn clients_of_one_slot<const N: usize>() -> [Client; N] {
     let (budget, slots) = (budget(), Arc::new(MemoryBudget::default()));
-    slots.set_limits(MemoryLimits { total: UNCOUNTED_BYTES_MAX, overdraft: 0 });
+    slots.set_limits(MemoryLimits::new(UNCOUNTED_BYTES_MAX, 0));
     std::array::from_fn(|_| Client::with_slots(&budget, &slots))
 }
 

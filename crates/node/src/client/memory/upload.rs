@@ -5,7 +5,7 @@ use std::task::Waker;
 
 use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::memory::{
-    Admission, IncompleteInput, MemoryBudget, MemoryUse, Reservation, UNCOUNTED_BYTES_MAX,
+    Admission, Holder, IncompleteInput, MemoryBudget, MemoryUse, Reservation, UNCOUNTED_BYTES_MAX,
 };
 
 use super::MemoryError;
@@ -25,9 +25,12 @@ const SILENT_MS_MAX: u64 = 2000;
 /// a time, and nothing while it has been silent for as long.
 const SLOW_MS: u64 = 1000;
 
-/// How long slow uploads may keep all others from beginning, in milliseconds. Their connections are
-/// then closed.
+/// How long an upload may go without progress while uploads keep others waiting, in milliseconds.
+/// Its connection is then closed.
 const STALLED_MS: u64 = 5000;
+
+/// The input that counts as progress, in bytes. At a lower rate a megabyte takes over five hours.
+const PROGRESS_BYTES_MIN: usize = 256;
 
 /// The state of a connection, as far as it concerns its upload.
 #[derive(Clone, Copy)]
@@ -36,6 +39,7 @@ pub(in crate::client) struct Reader<'a> {
     pub(in crate::client) wants_read: bool,
     /// Whether the node has an alarm.
     pub(in crate::client) has_alarm: bool,
+    pub(in crate::client) vhost: &'a str,
     pub(in crate::client) waker: &'a Waker,
     pub(in crate::client) now: Timestamp,
 }
@@ -55,10 +59,14 @@ pub(super) struct Upload {
     awaited_ms: u64,
     /// The part of that time since the last input.
     silent_ms: u64,
+    /// The part of that time since the last progress.
+    stalled_ms: u64,
+    /// The bytes that had arrived by then.
+    progress: usize,
     /// Since when it waits for the client, if it does.
     awaits_since: Option<Timestamp>,
-    /// Since when no new upload could begin, and the budget's count of them.
-    blockage: Option<(Timestamp, u64)>,
+    /// Whether it counts as slow or for its vhost; `None` until it is first read.
+    counts_as_slow: Option<bool>,
 }
 
 impl Upload {
@@ -79,7 +87,9 @@ impl Upload {
             awaited_ms: 0,
             silent_ms: 0,
             awaits_since: None,
-            blockage: None,
+            stalled_ms: 0,
+            progress: 0,
+            counts_as_slow: None,
         }
     }
 
@@ -97,6 +107,10 @@ impl Upload {
         if received != self.received {
             self.count_wait(now);
             self.silent_ms = 0;
+        }
+        if received.abs_diff(self.progress) >= PROGRESS_BYTES_MIN {
+            self.progress = received;
+            self.stalled_ms = 0;
         }
         self.reservation.cover(received);
         self.received = received;
@@ -137,13 +151,17 @@ impl Upload {
         if self.is_stalled(budget, reader) {
             return Err(MemoryError::UploadStalled);
         }
+        let is_slow = self.awaited_ms >= SLOW_MS;
+        if self.counts_as_slow.replace(is_slow) != Some(is_slow) {
+            let holder = if is_slow { Holder::SlowUploads } else { Holder::Vhost(reader.vhost) };
+            self.reservation.assign(holder);
+        }
         if self.silent_ms >= SLOW_MS {
             // One short read needs no reservation, and shows that the client is back.
             self.reservation.shrink_to(self.received);
             self.awaits_since = Some(now);
             return Ok(());
         }
-        let is_slow = self.awaited_ms >= SLOW_MS;
         if is_slow && self.room() > 0 {
             self.reservation.shrink_to(self.received + self.room().min(STEP_BYTES));
         }
@@ -174,30 +192,17 @@ impl Upload {
 
     fn count_wait(&mut self, now: Timestamp) {
         let waited_ms = self.awaits_since.take().map_or(0, |since| now.since(since));
-        if self.awaited_ms < SLOW_MS && self.awaited_ms + waited_ms >= SLOW_MS {
-            self.reservation.mark_slow();
-        }
         self.awaited_ms += waited_ms;
         self.silent_ms += waited_ms;
+        self.stalled_ms += waited_ms;
     }
 
-    /// Returns whether this is a silent or slow upload that keeps others waiting.
-    fn is_stalled(&mut self, budget: &MemoryBudget, reader: Reader<'_>) -> bool {
-        let may_block = self.awaited_ms >= SLOW_MS
+    /// Returns whether this upload makes no progress, and keeps others waiting.
+    fn is_stalled(&self, budget: &MemoryBudget, reader: Reader<'_>) -> bool {
+        (self.silent_ms >= SILENT_MS_MAX || self.stalled_ms >= STALLED_MS)
+            && self.received > UNCOUNTED_BYTES_MAX
             && budget.exceeds_share(MemoryUse::Uploads, 2)
-            && (reader.has_alarm || budget.has_waiters());
-        if !may_block {
-            self.blockage = None;
-            return false;
-        }
-        if self.silent_ms >= SILENT_MS_MAX && self.received > UNCOUNTED_BYTES_MAX {
-            return true;
-        }
-        let (n_admitted, is_awaited) = budget.admissions();
-        let blocks_others = is_awaited || reader.has_alarm;
-        self.blockage.take_if(|(_, n_before)| *n_before != n_admitted || !blocks_others);
-        let (since, _) = *self.blockage.get_or_insert((reader.now, n_admitted));
-        reader.now.since(since) >= STALLED_MS && self.awaited_ms >= STALLED_MS
+            && (reader.has_alarm || budget.has_waiters())
     }
 }
 

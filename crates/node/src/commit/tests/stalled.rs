@@ -27,7 +27,7 @@ struct Backlogs {
 impl Backlogs {
     fn new(kind: &str) -> Self {
         let bench = Bench::new();
-        bench.node.set_memory_limits(MemoryLimits { total: TOTAL, overdraft: TOTAL });
+        bench.node.set_memory_limits(MemoryLimits::new(TOTAL, TOTAL));
         let mut backlogs = Self { bench, queues: Vec::new(), now: NOW, peak: 0 };
         for n in 0..N_QUEUES {
             backlogs.add_queue(&format!("q{n}"), kind);

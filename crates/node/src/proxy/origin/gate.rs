@@ -21,8 +21,7 @@ use crate::state::{Peers, unpack_received};
 /// The divisor of the memory budget that gives the first bound.
 const UNREAD_SHARE: usize = 3;
 
-/// The second bound, in messages of the largest size. With the one that exceeds it, they take a
-/// fifth of a member's memory.
+/// The second bound, in messages of the largest size that needs no turn.
 const UNREAD_LARGEST_MAX: usize = 3;
 
 /// Stops and resumes the deliveries of large messages from other nodes.
@@ -44,7 +43,7 @@ impl Unread {
     fn hold(&self, limits: MemoryLimits) -> DeliveryHold {
         if self.bytes <= limits.total / UNREAD_SHARE {
             DeliveryHold::Off
-        } else if self.bytes <= limits.overdraft.saturating_mul(UNREAD_LARGEST_MAX) {
+        } else if self.bytes <= limits.largest_without_turn().saturating_mul(UNREAD_LARGEST_MAX) {
             DeliveryHold::Behind
         } else {
             DeliveryHold::All
@@ -135,7 +134,7 @@ mod tests {
 
     #[test]
     fn leaders_hold_more_above_each_bound_and_all_resume_below_it() {
-        let limits = MemoryLimits { total: 100 * UNREAD_SHARE, overdraft: 100 };
+        let limits = MemoryLimits::new(100 * UNREAD_SHARE, 100);
         let leaders = BTreeSet::from([NodeId(2), NodeId(3)]);
         let mut unread = Unread::default();
         assert_eq!(unread.add(NodeId(1), 100, limits), DeliveryHold::Off);

@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn large_publish_waits_for_room_or_for_the_longest_wait() {
         let (memory, mut wait) = (Arc::<MemoryBudget>::default(), MemoryWait::default());
-        memory.set_limits(MemoryLimits { total: 1, overdraft: 0 });
+        memory.set_limits(MemoryLimits::new(1, 0));
         let charge = memory.charge(MemoryUse::Messages, 2);
         let mut waits = |bytes, ms| wait.retry_at(&memory, bytes, Timestamp(ms)).is_some();
         assert!(!waits(UNCOUNTED_BYTES_MAX, 0));

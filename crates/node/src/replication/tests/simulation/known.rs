@@ -26,12 +26,6 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "247:ChangePolicy,LoseRaft,MirroredChangingQueue,NonDurable,Redeclare,Restart:23,38,80,91,100,101,102,103,104,105",
     },
     KnownFault {
-        fault: "A node with little memory refuses a message below the maximum size.",
-        symptoms: &["that the node's memory limit allows", "Stream is closed: without a reason"],
-        needs: &["LargeMessages"],
-        case: "1:LargeMessages,SmallBudget",
-    },
-    KnownFault {
         fault: "Messages take a node beyond its memory budget.",
         symptoms: &["M1: a machine has held up to three times its budget"],
         needs: &["SmallBudget"],

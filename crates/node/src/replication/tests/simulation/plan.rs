@@ -464,7 +464,11 @@ impl Resources {
             // As in the server, the total has room for the queues, their logs and the transit.
             let queued =
                 *memory_bytes.get_or_insert(128 << 10) + limits.commit_window_bytes as usize;
-            budget = Some(MemoryLimits { total: queued + (512 << 10), overdraft: 256 << 10 });
+            budget = Some(MemoryLimits {
+                total: queued + (512 << 10),
+                overdraft: 320 << 10,
+                huge: 256 << 10,
+            });
         }
         let mut disk_sizes = Vec::new();
         if themes.has_small_disks {

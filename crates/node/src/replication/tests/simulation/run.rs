@@ -231,6 +231,7 @@ impl Run {
         let limit =
             self.scene.plan.resources.memory_bytes.or_else(|| awaits_check.then_some(usize::MAX));
         limit.inspect(|bytes| node.limit_memory(*bytes));
+        node.resources().review_huge_turns(self.scene.world.time());
         if closes_clients(&self.scene.world, machine) {
             node.close_all("no majority");
         }
