@@ -64,6 +64,13 @@ fn members_take_turns_with_the_largest_messages() {
 }
 
 #[test]
+fn large_message_reaches_many_replicated_queues_in_turn() {
+    let queues = vec![Queue { kind: QueueType::Quorum, consumer: Consumer::Absent }; 10];
+    let group = Group { n_rounds: 1, queues, ..Group::new(Protocol::Amqp091, 1, LARGEST) };
+    run(3, SMALL_LIMIT, &[group]);
+}
+
+#[test]
 fn slow_uploads_beyond_the_budget_all_arrive() {
     let group = Group::new(Protocol::Amqp091, 70, MIB);
     run(1, SMALL_LIMIT, &[Group { n_rounds: 1, pace: Pace::Slow, ..group }]);

@@ -11,6 +11,7 @@ mod publishing;
 mod replies;
 mod requests;
 mod settling;
+mod window;
 
 use std::sync::Arc;
 

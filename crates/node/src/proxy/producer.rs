@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_cluster::ids::ProducerId;
 use leveret_engine::drops::{DropCause, DropDetail, DroppedRuns};
@@ -12,7 +13,7 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{
     Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId, Timestamp,
 };
-use leveret_frontend::memory::Charge;
+use leveret_frontend::memory::{Charge, UNCOUNTED_BYTES_MAX};
 use smallvec::SmallVec;
 
 use crate::state::ConnectionHandle;
@@ -53,11 +54,37 @@ struct PendingBlock {
     bytes: usize,
     published_at: Timestamp,
     _charge: Option<Charge>,
+    in_flight: Option<InFlight>,
+}
+
+/// A block's part of [`ConnectionHandle::large_in_flight`].
+struct InFlight {
+    handle: Arc<ConnectionHandle>,
+    bytes: usize,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.handle.large_in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 impl PendingBlock {
     fn end(&self) -> u64 {
         self.first + u64::from(self.block.len())
+    }
+
+    fn needs_window(&self) -> bool {
+        self.bytes > UNCOUNTED_BYTES_MAX && self.in_flight.is_none()
+    }
+
+    fn enter_window(&mut self, handle: Option<&Arc<ConnectionHandle>>) {
+        if self.needs_window()
+            && let Some(handle) = handle
+        {
+            handle.large_in_flight.fetch_add(self.bytes, Ordering::Relaxed);
+            self.in_flight = Some(InFlight { handle: Arc::clone(handle), bytes: self.bytes });
+        }
     }
 }
 
@@ -117,6 +144,7 @@ impl Producer {
             bytes,
             published_at,
             _charge: charge,
+            in_flight: None,
         });
     }
 
@@ -130,7 +158,9 @@ impl Producer {
     pub(super) fn take_unsent(&mut self) -> SmallVec<[PublishRun; 1]> {
         let mut runs = SmallVec::new();
         while runs.is_empty() {
-            let Some(sent) = self.sent.get(self.n_sent) else { break };
+            let Some(sent) = self.sent.get_mut(self.n_sent) else { break };
+            sent.enter_window(self.handle.as_ref());
+            let sent = &self.sent[self.n_sent];
             self.n_sent += 1;
             let mut at = sent.first;
             while at < sent.end() {
@@ -161,6 +191,18 @@ impl Producer {
     /// Returns the size of the next unsent block in bytes, or 0.
     pub(super) fn next_unsent_bytes(&self) -> usize {
         self.sent.get(self.n_sent).map_or(0, |unsent| unsent.bytes)
+    }
+
+    /// Returns the client in whose window for large blocks the next unsent one needs room, if any.
+    pub(super) fn window_of_next(&self) -> Option<&Arc<ConnectionHandle>> {
+        self.sent.get(self.n_sent).filter(|next| next.needs_window()).and(self.handle.as_ref())
+    }
+
+    /// Lets all retained blocks exceed that window.
+    pub(super) fn exceed_window(&mut self) {
+        for block in &mut self.sent {
+            block.enter_window(self.handle.as_ref());
+        }
     }
 
     /// Returns whether any block has yet to be sent to the leader.

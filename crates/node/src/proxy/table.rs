@@ -310,6 +310,13 @@ impl ProxyState {
         }
     }
 
+    /// Gives a connection's publishes a place among those to send, unless they have one.
+    pub(super) fn note_unsent(&mut self, connection: ConnectionId) {
+        if !self.waiting.contains(&connection) {
+            self.waiting.push_back(connection);
+        }
+    }
+
     /// Returns whether a timeout is running, or work waits for a periodic retry.
     pub(super) fn needs_review(&self) -> bool {
         self.degraded_since.is_some()

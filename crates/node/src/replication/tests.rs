@@ -32,6 +32,7 @@ mod takeover;
 mod takeovers;
 mod tracking;
 mod unreadable;
+mod windows;
 
 use leveret_cluster::ids::{ConfigVersion, Epoch, NodeId, Position, ReplicaId};
 use leveret_cluster::limits::Limits;

@@ -36,6 +36,8 @@ pub(crate) struct ConnectionHandle {
     pub(crate) endpoints: Endpoints,
     /// The size of its unconfirmed publishes to remote or replicated queues.
     pub(crate) unconfirmed: UnconfirmedBytes,
+    /// The part of that in large blocks which have gone to their leaders.
+    pub(crate) large_in_flight: AtomicUsize,
     pub(crate) presence: Presence,
     /// The vhost that it has opened. Unlike `report`, this is set within the turn.
     opened_vhost: OnceLock<Arc<str>>,
@@ -150,6 +152,7 @@ impl ConnectionHandle {
             mailbox: Mailbox::default(),
             endpoints,
             unconfirmed: UnconfirmedBytes::default(),
+            large_in_flight: AtomicUsize::new(0),
             presence: Presence::default(),
             opened_vhost: OnceLock::new(),
             proxied: Mutex::default(),

@@ -29,6 +29,11 @@ impl NodeBroker<'_, '_> {
             self.flush();
         }
         let ClientServices { state, origin, proxies, .. } = self.services;
+        if !self.handle.unconfirmed.is_empty()
+            && let Some(queue) = self.observed_queue(&call)
+        {
+            origin.publishes().exceed_window(queue, self.handle.id, self.turn);
+        }
         match call {
             Call::Open { vhost, user } => return Some(Answer::Opened(self.open(&vhost, &user))),
             Call::OpenChannel { user } => {
@@ -97,6 +102,21 @@ impl NodeBroker<'_, '_> {
             Call::CheckReply(token) => origin.replies().check(token, (self.handle, channel)),
         }
         Some(Answer::Noted)
+    }
+
+    /// Returns the queue whose messages a call takes or counts.
+    fn observed_queue(&self, call: &Call) -> Option<QueueId> {
+        match call {
+            Call::Get { queue, .. } | Call::Purge { queue } | Call::Counts { queue } => {
+                Some(*queue)
+            }
+            Call::DeleteQueue { queue, .. } => Some(queue.id),
+            Call::DeclareQueue(declare) => {
+                let topology = self.services.state.topology().read();
+                topology.queue(&declare.vhost, &declare.name).map(|queue| queue.id)
+            }
+            _ => None,
+        }
     }
 
     fn check_removal(&self) -> Result<(), BrokerError> {

@@ -11,6 +11,7 @@ use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, Queu
 use leveret_frontend::memory::{MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes};
 use smallvec::SmallVec;
 
+use super::window::PublishWindows;
 use crate::proxy::leader::LeaderProxy;
 use crate::proxy::packing::pack;
 use crate::proxy::producer::{Producer, PublishRun};
@@ -26,6 +27,7 @@ pub(crate) struct PublishForwarder {
     peers: Arc<Peers>,
     proxies: Arc<ProxyTable>,
     leader: Arc<LeaderProxy>,
+    windows: PublishWindows,
 }
 
 /// The result of one step of sending a proxy's waiting publishes.
@@ -49,6 +51,7 @@ impl PublishForwarder {
             peers: Arc::clone(state.peers()),
             proxies: Arc::clone(proxies),
             leader: Arc::clone(leader),
+            windows: PublishWindows::new(state.memory()),
         })
     }
 
@@ -80,9 +83,7 @@ impl PublishForwarder {
                 self.state.memory().charge(MemoryUse::Unstored, untracked_bytes(&incoming.block))
             });
             existing.push(incoming, charge, turn.now);
-            if !state.waiting.contains(&connection) {
-                state.waiting.push_back(connection);
-            }
+            state.note_unsent(connection);
         }
         self.send_waiting(&proxy, turn);
         Some(proxy)
@@ -156,6 +157,10 @@ impl PublishForwarder {
             state.waiting.pop_front();
             return NextSend::Sent;
         };
+        if publisher.window_of_next().is_some_and(|client| !self.windows.admits(client, proxy.id)) {
+            state.waiting.pop_front();
+            return NextSend::Sent;
+        }
         let bytes = publisher.next_unsent_bytes();
         if remote_leader.is_some_and(|node| !self.admits(node, proxy.id, bytes)) {
             // Another connection goes first when the peer connection has room.
@@ -199,6 +204,28 @@ impl PublishForwarder {
         if let Some(proxy) = self.proxies.get(queue) {
             self.send_waiting(&proxy, turn);
         }
+    }
+
+    /// Resumes the publishes that have waited for room in their client's window.
+    pub(crate) fn resume_windows(&self, now: Timestamp) {
+        while let Some((connection, queue)) = self.windows.take_open() {
+            let Some(proxy) = self.proxies.get(queue) else { continue };
+            proxy.state.lock().note_unsent(connection);
+            let mut turn = Turn::new(now);
+            self.send_waiting(&proxy, &mut turn);
+            self.state.finish(&mut turn);
+        }
+    }
+
+    /// Sends a client's publishes past its window, so that its request does not overtake them.
+    pub(crate) fn exceed_window(&self, queue: QueueId, client: ConnectionId, turn: &mut Turn<'_>) {
+        let Some(proxy) = self.proxies.get(queue) else { return };
+        let mut state = proxy.state.lock();
+        let Some(producer) = state.producers.get_mut(&client) else { return };
+        producer.exceed_window();
+        state.note_unsent(client);
+        drop(state);
+        self.send_waiting(&proxy, turn);
     }
 
     /// Sends a connection's waiting publishes past the peer connection's budget, so that its get,
