@@ -27,6 +27,7 @@ mod numbers;
 mod origin;
 mod packing;
 mod producer;
+mod rejections;
 mod settlements;
 mod table;
 #[cfg(test)]

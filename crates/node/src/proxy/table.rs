@@ -13,14 +13,15 @@ use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::{ProxyRequest, Roster, SettleAction, SettledRange};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
-    Confirm, ConnectionId, ConsumerId, ConsumerNotice, Effects, Queue, QueueId, Seq, SeqRange,
-    Settle, Timestamp,
+    Amendment, Confirm, ConnectionId, ConsumerId, ConsumerNotice, Effects, Queue, QueueId, Seq,
+    SeqRange, Settle, Timestamp,
 };
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
 use super::annotations::HeldAnnotations;
 use super::numbers::PublishNumbers;
 use super::producer::{Producer, Refused};
+use super::rejections::RecentRejections;
 use super::settlements::settle_of;
 use crate::state::{
     IdMap, Leads, NodeState, Peers, ProxyConsumer, Route, assert_not_routing, connection_of,
@@ -124,6 +125,7 @@ pub(super) struct ProxyState {
     pub(super) settled_early: RangeSet,
     /// The most recent acks, which a failing leader may not have received.
     acked: RangeSet,
+    pub(super) rejected: RecentRejections,
     /// Settlements buffered while no leader was reachable.
     pub(super) late: Vec<SettledRange>,
     /// Producers that ended while no leader was reachable.
@@ -249,7 +251,7 @@ impl ProxyState {
         self.late.extend(settles.into_iter().take(room));
     }
 
-    /// Takes the buffered settlements and the recent acks, which a resync sends first.
+    /// Takes the buffered settlements and the recent acks.
     pub(super) fn take_buffered_settles(&mut self) -> Vec<SettledRange> {
         let (mut late, acked) = (std::mem::take(&mut self.late), std::mem::take(&mut self.acked));
         // Name no real consumer, because the leader may have redelivered these messages.
@@ -447,7 +449,19 @@ impl ProxyTable {
 
     /// Sends settlements to a queue's leader, after their annotations.
     pub(super) fn send_settles(&self, leader: NodeId, queue: QueueId, settles: Vec<SettledRange>) {
-        for (position, amendment) in self.annotations.take(queue, settles.iter().map(settle_of)) {
+        let amendments = self.annotations.take(queue, settles.iter().map(settle_of));
+        self.send_amended(leader, queue, settles, amendments);
+    }
+
+    /// Like [`Self::send_settles`], with annotations that the caller has taken.
+    pub(super) fn send_amended(
+        &self,
+        leader: NodeId,
+        queue: QueueId,
+        settles: Vec<SettledRange>,
+        amendments: Vec<(Seq, Amendment)>,
+    ) {
+        for (position, amendment) in amendments {
             if amendment.author.is_some() {
                 self.peers.send_frame(leader, ProxyCall::Amend { queue, position, amendment });
                 continue;

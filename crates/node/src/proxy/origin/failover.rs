@@ -147,8 +147,11 @@ impl OriginFailover {
                     !consumer.is_announced() || consumer.is_member() && !consumer.is_cancelled()
                 });
             }
-            let late =
-                if leads == Leads::Nobody { Vec::new() } else { state.take_buffered_settles() };
+            let late = if leads == Leads::Nobody {
+                Vec::new()
+            } else {
+                self.settles.take_unsure(proxy.id, state, turn.now)
+            };
             (consumers, late, std::mem::take(&mut state.ended))
         };
         self.settles.flush_buffered_settles(proxy.id, leads, late, turn);

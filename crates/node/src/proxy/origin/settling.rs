@@ -15,7 +15,7 @@ use leveret_engine::{
 
 use crate::executor::QueueExecutor;
 use crate::proxy::settlements::{settle_action, settle_earlier, settle_of};
-use crate::proxy::table::{ProxyTable, QueueProxy};
+use crate::proxy::table::{ProxyState, ProxyTable, QueueProxy};
 use crate::state::{Leads, NodeState, Peers, QueueCell, Source, Turn, row};
 
 /// Passes acks, requeues and rejections to the queue's leader, or buffers them while there is none.
@@ -84,8 +84,10 @@ impl SettleForwarder {
             Leads::There(leader) if self.peers.is_reachable(leader) => {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
                 state.note_acked(acks.map(|settle| settle.range));
-                let settles = settles.iter().map(to_wire).collect();
-                self.proxies.send_settles(leader, proxy.id, settles);
+                let amendments = self.proxies.annotations().take(proxy.id, settles.iter().copied());
+                let settles = Vec::from_iter(settles.iter().map(to_wire));
+                state.rejected.note(&settles, amendments.clone());
+                self.proxies.send_amended(leader, proxy.id, settles, amendments);
             }
             _ if Regression::ResetDropsAcks.is_planted()
                 && settles.iter().all(|settle| settle.how == Settlement::Ack) => {}
@@ -302,6 +304,23 @@ impl SettleForwarder {
             Source::Queue(cell) => self.settle_local(cell, &[settle], turn),
             Source::Proxy(consumer) => _ = self.settle_proxied(consumer.queue, &[settle], turn),
         }
+    }
+
+    /// Takes the settlements that a resync sends first: the buffered ones, and those to repeat.
+    pub(super) fn take_unsure(
+        &self,
+        queue: QueueId,
+        state: &mut ProxyState,
+        now: Timestamp,
+    ) -> Vec<SettledRange> {
+        let mut settles = state.take_buffered_settles();
+        for rejection in state.rejected.take() {
+            for (position, amendment) in rejection.amendments {
+                self.proxies.annotations().hold(queue, position, amendment, now);
+            }
+            settles.push(rejection.settled);
+        }
+        settles
     }
 
     pub(super) fn flush_buffered_settles(

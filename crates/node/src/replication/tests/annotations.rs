@@ -153,6 +153,30 @@ fn annotated_settlement_waits_for_the_next_leader() {
 }
 
 #[test]
+fn rejection_and_deferral_that_a_failing_leader_has_missed_reach_the_next() {
+    // One of the two machines becomes the leader.
+    for (machine, defers) in [(1, false), (2, false), (1, true), (2, true)] {
+        let (mut world, queue, dead) = queues();
+        let mut client = consumer(&mut world, machine, queue);
+        let delivery = deliver(&mut world, &mut client, queue);
+        world.stall(machine, 0, 1_000);
+        if defers {
+            client.defer(queue, &delivery);
+        } else {
+            settle(&mut world, &mut client, (queue, &delivery), Settlement::Reject);
+        }
+        world.crash(0, 0);
+        let leader = wait_for_leader(&mut world, queue);
+        let cell = world.node(leader).unwrap().state().queues().get(queue).unwrap();
+        let counts = cell.queue.lock().counts();
+        assert_eq!((counts.ready, counts.unacked, counts.delayed), (0, 0, u64::from(defers)));
+        if !defers {
+            assert_dead_letter_has_the_reason(&mut world, dead);
+        }
+    }
+}
+
+#[test]
 fn delay_and_reason_survive_a_failover() {
     let (mut world, queue, dead) = queues();
     let mut client = consumer(&mut world, 1, queue);
