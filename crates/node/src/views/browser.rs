@@ -101,6 +101,12 @@ impl QueueBrowser {
         })
     }
 
+    /// Like [`QueueOutline::ends`], with the messages that not all replicas have received yet.
+    pub(crate) fn stored_ends(&self, queue: QueueId) -> Result<Vec<Seq>, WorkbenchError> {
+        let ends = self.cell(queue)?.queue.lock().next_positions();
+        Ok(ends.into_iter().map(|(level, index)| Seq::new(level, index)).collect())
+    }
+
     /// Visits ready messages and delayed retries in order until `visit` breaks. Paged-out blocks
     /// are read from `store` one at a time and bypass the queue. `visit` runs without a lock.
     ///

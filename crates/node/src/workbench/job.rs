@@ -1,5 +1,6 @@
 //! [`Job`]: the plan, progress and audit lines of one redrive, move, deletion or replay.
 
+use crate::node::Node;
 use leveret_engine::auth::{Grant, User};
 use leveret_engine::browse::{Era, MessageId, Selection};
 use leveret_engine::view::{
@@ -75,6 +76,17 @@ impl Job {
 
     pub fn plan(&self) -> &JobPlan {
         &self.plan
+    }
+
+    /// Checks that a scan would see all messages of the plan.
+    ///
+    /// # Errors
+    /// If this node does not lead the queue, or some of them still wait for a replica.
+    pub fn check_visible(&self, node: &Node) -> Result<(), WorkbenchError> {
+        let Scan { queue, until, .. } = &self.plan.scan;
+        let visible = node.browser().outline(*queue)?.ends;
+        let is_hidden = |end: &Seq| visible.iter().any(|it| it.level() == end.level() && it < end);
+        if until.iter().flatten().any(is_hidden) { Err(WorkbenchError::Paused) } else { Ok(()) }
     }
 
     pub fn view(&self) -> RedriveView {

@@ -121,8 +121,11 @@ impl Jobs {
         let n_listed = counts.ready + n_retries + n_in_transfer;
         let total = only.as_ref().map_or(n_listed, |only| only.len());
         let from = Some(Cursor { era: outline.era, seq: START });
+        // A dry run also works on a queue that has lost its majority.
+        let takes_all = only.is_none() && !request.dry_run;
+        let ends = if takes_all { node.browser().stored_ends(source.id)? } else { outline.ends };
         Ok(JobPlan {
-            scan: Scan { queue: source.id, from, skip: 0, until: Some(outline.ends), only },
+            scan: Scan { queue: source.id, from, skip: 0, until: Some(ends), only },
             era: outline.era,
             total: total.min(n_examined_max),
             n_examined_max,

@@ -168,6 +168,10 @@ impl PeerResults {
     }
 }
 
+fn no_response(node: &str) -> ApiError {
+    ApiError::unavailable(format!("node {node} did not respond; repeat the request"))
+}
+
 impl State {
     /// Collects every peer's partial result.
     pub(crate) async fn gather(&self, caller: &Caller, request: &RequestHead) -> PeerResults {
@@ -193,6 +197,31 @@ impl State {
         let response = self.broadcast(caller, request).await;
         let found = response.into_iter().filter_map(|(_, response)| response);
         found.filter(|response| response.status != 404).map(relay).next()
+    }
+
+    /// Like [`Self::broadcast_find`].
+    ///
+    /// # Errors
+    ///
+    /// 503 if no peer has the object, and a running one did not respond.
+    pub(crate) async fn find_on_all_peers(
+        &self,
+        caller: &Caller,
+        request: &RequestHead,
+    ) -> Result<Option<Response>, ApiError> {
+        let mut running = self.cluster.members();
+        running.retain(MemberView::is_running);
+        let mut outcome = Ok(None);
+        for (name, response) in self.broadcast(caller, request).await {
+            match response {
+                Some(response) if response.status != 404 => return Ok(Some(relay(response))),
+                None if running.iter().any(|member| member.name == name) => {
+                    outcome = Err(no_response(&name))
+                }
+                _ => {}
+            }
+        }
+        outcome
     }
 
     /// Sends the request to every peer and returns all responses, whatever their status.
@@ -224,8 +253,7 @@ impl State {
         let mut responses = Vec::new();
         for (name, response) in self.broadcast(caller, request).await {
             if response.is_none() && running.iter().any(|member| member.name == name) {
-                let text = format!("node {name} did not respond; repeat the request");
-                return Err(ApiError::unavailable(text));
+                return Err(no_response(&name));
             }
             let Some(response) = response else { continue };
             let status = response.status;

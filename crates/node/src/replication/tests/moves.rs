@@ -134,6 +134,23 @@ fn redrive(to: Option<&str>) -> Redrive {
     }
 }
 
+#[test]
+fn job_waits_for_the_counted_messages_that_a_replica_lacks() {
+    let (mut world, queue) = super::mirrored(1);
+    world.declare(0, "other");
+    world.stall(0, 1, 500);
+    let node = Arc::clone(world.node(0).unwrap());
+    Client::new(&node, world.time()).publish(queue, &["a"]);
+    let jobs = Jobs::new(Arc::clone(&node), 0);
+    let job = jobs.start(redrive(Some("other")), JobScope::default(), world.time()).unwrap();
+    let check = || job.check_visible(&node);
+    assert!(matches!(check(), Err(WorkbenchError::Paused)));
+    world.pump();
+    world.run_until("the replica has the message", |_| check().is_ok());
+    let batch = Selector::new(node, job).next_batch(world.store(0), || world.time());
+    assert_eq!(batch.unwrap().copies.len(), 1);
+}
+
 /// Returns the ids of the first copies that a new job makes to move the messages of `main`.
 fn ids_of_job(world: &World) -> Vec<SendId> {
     let node = Arc::clone(world.node(0).unwrap());

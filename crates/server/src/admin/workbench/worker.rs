@@ -63,6 +63,7 @@ impl Drop for Held<'_> {
 impl Worker<'_> {
     async fn run(mut self) -> Result<(), WorkbenchError> {
         let (clock, rate) = (&self.broker.clock, self.job.plan().request.rate);
+        after_pause(|| self.job.check_visible(&self.broker.node)).await?;
         let mut selector = Selector::new(Arc::clone(&self.broker.node), Arc::clone(self.job));
         while !self.job.is_cancelled() {
             let started = clock.now();

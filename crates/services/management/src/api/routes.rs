@@ -130,7 +130,12 @@ impl Route {
                 Location::Here => {}
                 Location::Peer(node) => return app.forward(&node, caller, head, Vec::new()).await,
                 Location::Unknown => {
-                    if let Some(response) = app.broadcast_find(caller, head).await {
+                    let found = match object {
+                        // A job goes on when its node does, so it must not count as gone.
+                        Object::Redrive => app.find_on_all_peers(caller, head).await?,
+                        _ => app.broadcast_find(caller, head).await,
+                    };
+                    if let Some(response) = found {
                         return Ok(response);
                     }
                 }

@@ -270,6 +270,14 @@ async fn request_for_all_nodes_fails_if_a_running_one_does_not_respond() {
     }
 }
 
+#[tokio::test]
+async fn job_is_not_reported_as_gone_while_a_running_node_does_not_respond() {
+    let fake = clustered();
+    assert_eq!(fake.call("GET", "/api/leveret/redrives/7", None).await.status, 404);
+    *fake.cluster.lock().unwrap() = Arc::new(SilentPeer);
+    assert_eq!(fake.call("GET", "/api/leveret/redrives/7", None).await.status, 503);
+}
+
 /// Two running nodes, of which the other responds to everything with this status.
 pub(super) struct FailingPeer(pub(super) u16);
 
