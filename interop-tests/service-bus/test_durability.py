@@ -1,11 +1,13 @@
 """Both SDKs keep sending through a kill, and then find everything that they stored before it."""
 import contextlib
+import signal
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from azure.core.exceptions import ResourceExistsError
+import pytest
+from azure.core.exceptions import ResourceExistsError, ServiceResponseError
 from azure.servicebus import ServiceBusClient, ServiceBusMessage, ServiceBusMessageState
 from clients import TIMEOUT_S, Bus, BusBroker, after, take, texts
 from nodes import curl, running, running_cluster, until
@@ -29,6 +31,22 @@ def test_a_leader_kill_loses_no_service_bus_message(tmp_path):
         with ledgers(other):
             until(leader.can_be_missed)
             leader.kill()
+
+
+def test_a_delete_that_its_client_gave_up_on_a_paused_node_does_not_run(tmp_path):
+    with running_cluster(tmp_path, BusBroker) as (first, _, paused), paused.admin() as admin:
+        admin.create_queue("orders")
+        until(paused.can_be_missed)
+        paused.process.send_signal(signal.SIGSTOP)
+        try:
+            with pytest.raises(ServiceResponseError):
+                admin.delete_queue("orders", read_timeout=3)
+        finally:
+            paused.process.send_signal(signal.SIGCONT)
+        paused.await_service()
+        # This change follows the delete in the log, if that has run.
+        admin.create_queue("later")
+        assert "orders" in [queue["name"] for queue in curl(first.http, "queues")]
 
 
 def race_for_names(one, other):
