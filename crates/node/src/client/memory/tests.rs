@@ -160,7 +160,7 @@ fn slow_uploads_beyond_the_budget_finish_and_hold_up_no_prompt_publisher() {
         if may_publish {
             published_at = ms;
         }
-        // An upload keeps its whole size reserved for a second, until it has proved slow.
+        // An upload keeps its whole size reserved until it has proved slow.
         assert!(ms - published_at <= 1_000, "after {ms} ms");
     }
     assert!(uploads.is_empty());

@@ -25,6 +25,9 @@ const SILENT_MS_MAX: u64 = 2000;
 /// a time, and nothing while it has been silent for as long.
 const SLOW_MS: u64 = 1000;
 
+/// The time after which the rate of an upload tells whether it will be slow, in milliseconds.
+const RATE_KNOWN_MS: u64 = 200;
+
 /// How long an upload may go without progress while uploads keep others waiting, in milliseconds.
 /// Its connection is then closed.
 const STALLED_MS: u64 = 5000;
@@ -151,7 +154,7 @@ impl Upload {
         if self.is_stalled(budget, reader) {
             return Err(MemoryError::UploadStalled);
         }
-        let is_slow = self.awaited_ms >= SLOW_MS;
+        let is_slow = self.is_slow();
         if self.counts_as_slow.replace(is_slow) != Some(is_slow) {
             let holder = if is_slow { Holder::SlowUploads } else { Holder::Vhost(reader.vhost) };
             self.reservation.assign(holder);
@@ -188,6 +191,13 @@ impl Upload {
         let large_step = LARGE_STEP_BYTES.min(budget.limits().total / 4);
         let is_large = self.room() == 0 && self.received > 2 * STEP_BYTES;
         is_large.then_some(self.received + large_step)
+    }
+
+    /// Returns whether it has taken [`SLOW_MS`], or will at its rate so far.
+    fn is_slow(&self) -> bool {
+        let due = self.announced as u64 / SLOW_MS * self.awaited_ms.min(SLOW_MS);
+        self.awaited_ms >= SLOW_MS
+            || self.awaited_ms >= RATE_KNOWN_MS && (self.received as u64) < due
     }
 
     fn count_wait(&mut self, now: Timestamp) {

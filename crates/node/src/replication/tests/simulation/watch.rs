@@ -173,7 +173,7 @@ impl Watch {
         }
         if let Some(limits) = scene.plan.resources.budget {
             let held = node.memory().used();
-            let max = limits.total + limits.overdraft;
+            let max = limits.total + limits.largest_without_turn();
             self.has_exceeded_budget |= held > max;
             assert!(
                 held <= 3 * max,
