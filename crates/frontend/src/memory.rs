@@ -119,10 +119,10 @@ pub struct MemoryBudget {
     limit: AtomicUsize,
     overdraft: AtomicUsize,
     huge: AtomicUsize,
-    /// The tracked bodies above that size.
-    n_huge: AtomicUsize,
     /// Whether the line has a waiter. Written under its lock.
-    has_waiters: AtomicBool,
+    must_wake: AtomicBool,
+    /// Likewise, without those that wait for a turn.
+    lacks_room: AtomicBool,
     /// No other lock is taken under this one.
     line: Mutex<Line>,
     closes: CloseCounts,
@@ -136,8 +136,8 @@ impl Default for MemoryBudget {
             limit: AtomicUsize::new(MemoryLimits::NONE.total),
             overdraft: AtomicUsize::new(MemoryLimits::NONE.overdraft),
             huge: AtomicUsize::new(MemoryLimits::NONE.huge),
-            n_huge: AtomicUsize::new(0),
-            has_waiters: AtomicBool::new(false),
+            lacks_room: AtomicBool::new(false),
+            must_wake: AtomicBool::new(false),
             line: Mutex::default(),
             closes: CloseCounts::default(),
         }
@@ -183,18 +183,18 @@ impl MemoryBudget {
         self.used_for(purpose) > self.limit.load(Ordering::Relaxed) / n
     }
 
-    /// Returns whether a reservation waits, or a new one would.
+    /// Returns whether a reservation waits for room, or a new one would.
     #[inline]
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
-        self.has_waiters.load(Ordering::Relaxed)
+        self.lacks_room.load(Ordering::Relaxed)
             || self.total.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a reservation waits.
+    /// Returns whether a reservation waits for room.
     #[must_use]
     pub fn has_waiters(&self) -> bool {
-        self.has_waiters.load(Ordering::Relaxed)
+        self.lacks_room.load(Ordering::Relaxed)
     }
 
     /// Returns whether a huge reservation waits for [`Self::give_turn`].
@@ -208,11 +208,10 @@ impl MemoryBudget {
         self.change_line(|line| line.give_turn(self.usage()));
     }
 
-    /// Returns whether a huge message is in memory, or was given a turn to get there.
+    /// Returns whether the message of the last turn, or a later huge one, is still in memory.
     #[must_use]
     pub fn has_huge(&self) -> bool {
-        // In this order, because a body is tracked before its reservation ends.
-        self.line.lock().has_turns() || self.n_huge.load(Ordering::Relaxed) > 0
+        self.line.lock().has_huge()
     }
 
     /// Returns the connections that wait, first in line first.
@@ -290,15 +289,17 @@ impl MemoryBudget {
         let mut line = self.line.lock();
         let result = change(&mut line);
         // A release that misses this flag is seen in the usage that is read after it.
-        self.has_waiters.store(line.waiters().next().is_some(), Ordering::SeqCst);
-        let waker = line.admissible(self.usage());
+        self.must_wake.store(line.waiters().next().is_some(), Ordering::SeqCst);
+        let usage = self.usage();
+        self.lacks_room.store(line.in_line(usage).next().is_some(), Ordering::Relaxed);
+        let waker = line.admissible(usage);
         drop(line);
         waker.into_iter().for_each(Waker::wake);
         result
     }
 
     fn wake_admissible(&self) {
-        if self.has_waiters.load(Ordering::SeqCst) {
+        if self.must_wake.load(Ordering::SeqCst) {
             self.change_line(|_| ());
         }
     }
@@ -439,21 +440,16 @@ impl Drop for Reservation {
 /// The owner of a tracked body.
 struct Tracked {
     bytes: Bytes,
-    charge: Charge,
-    is_huge: bool,
+    _charge: Charge,
+    _turn: Option<Arc<()>>,
 }
 
 impl Tracked {
     fn wrap(charge: Charge, bytes: Bytes) -> Bytes {
-        let is_huge = bytes.len() > charge.budget.limits().huge;
-        charge.budget.n_huge.fetch_add(is_huge.into(), Ordering::Relaxed);
-        Bytes::from_owner(Self { bytes, charge, is_huge })
-    }
-}
-
-impl Drop for Tracked {
-    fn drop(&mut self) {
-        self.charge.budget.n_huge.fetch_sub(self.is_huge.into(), Ordering::Relaxed);
+        let budget = &charge.budget;
+        let is_huge = bytes.len() > budget.limits().huge;
+        let turn = is_huge.then(|| Arc::clone(&budget.line.lock().huge_bodies));
+        Bytes::from_owner(Self { bytes, _charge: charge, _turn: turn })
     }
 }
 

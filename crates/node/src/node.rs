@@ -612,7 +612,7 @@ impl Node {
 
     /// Resumes the senders that wait for room on a peer connection, until it is full again.
     pub fn resume_senders(&self, now: Timestamp) {
-        self.origin.publishes().resume_windows(now);
+        self.origin.resume_windows(now);
         while let Some(sender) = self.state.peers().send_queues().next_sender() {
             let turn = &mut Turn::new(now);
             match sender {

@@ -3,6 +3,7 @@
 //! A huge reservation has no place in line until it is given a turn.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_model::ConnectionId;
@@ -85,12 +86,16 @@ pub(super) struct Line {
     waiting: BTreeMap<Ticket, Waiter>,
     /// The reservation that has the overdraft.
     overdrawn: Option<Ticket>,
-    /// Its bytes, or a little less.
+    /// Its bytes, or a little less; 0 for a read.
     overdrawn_bytes: usize,
-    /// The last read from disk that had to wait. Reads ask one at a time.
+    /// The last read from disk that had to wait and is not huge. Those ask one at a time.
     read: Option<Ticket>,
     /// The huge reservations that were given a turn.
     turns: BTreeSet<Ticket>,
+    /// The last of them.
+    last_turn: Ticket,
+    /// Each huge body that has entered memory since that turn began holds a clone.
+    pub(super) huge_bodies: Arc<()>,
     pub(super) accounts: Accounts,
 }
 
@@ -115,11 +120,11 @@ impl Line {
             self.overdrawn.get_or_insert(ticket);
         }
         if admission == Admission::Granted {
-            self.note_size(ticket, held + more);
+            self.note_size(ticket, if is_read { 0 } else { held + more });
         }
         if admission != Admission::Waiting {
             self.waiting.remove(&ticket);
-        } else if is_read {
+        } else if is_read && more <= usage.limits.huge {
             self.read = Some(ticket);
         }
         admission
@@ -131,8 +136,8 @@ impl Line {
         let is_decided = |ticket: &Ticket| {
             self.waiting.contains_key(ticket) && self.decide(*ticket, usage) != Admission::Waiting
         };
-        let decided =
-            [self.overdrawn, self.read, Some(first)].into_iter().flatten().find(is_decided);
+        let candidates = [self.overdrawn, self.read, Some(first)].into_iter().flatten();
+        let decided = candidates.chain(self.turns.iter().copied()).find(is_decided);
         let ticket = decided.or_else(|| self.passing(usage))?;
         Some(self.waiting[&ticket].waker.clone())
     }
@@ -170,21 +175,27 @@ impl Line {
     }
 
     pub(super) fn give_turn(&mut self, usage: Usage) {
-        self.turns.extend(self.next_huge(usage));
+        // The waiter may have left since it was seen.
+        if let Some(ticket) = self.next_huge(usage) {
+            self.turns.insert(ticket);
+            self.last_turn = ticket;
+            self.huge_bodies = Arc::default();
+        }
     }
 
-    pub(super) fn has_turns(&self) -> bool {
-        !self.turns.is_empty()
+    pub(super) fn has_huge(&self) -> bool {
+        self.turns.contains(&self.last_turn) || Arc::strong_count(&self.huge_bodies) > 1
     }
 
     /// The holder of the overdraft shares the turn of another, which may be waiting for it.
     fn lacks_turn(&self, ticket: Ticket, waiter: &Waiter, usage: Usage) -> bool {
-        let has_turn =
-            self.turns.contains(&ticket) || self.overdrawn == Some(ticket) && self.has_turns();
+        let has_turn = self.turns.contains(&ticket)
+            || self.overdrawn == Some(ticket) && self.turns.contains(&self.last_turn);
         waiter.held + waiter.more > usage.limits.huge && !has_turn
     }
 
-    fn in_line(&self, usage: Usage) -> impl Iterator<Item = (Ticket, &Waiter)> {
+    /// Returns the waiters that lack room, as opposed to a turn.
+    pub(super) fn in_line(&self, usage: Usage) -> impl Iterator<Item = (Ticket, &Waiter)> {
         let all = self.waiting.iter().map(|(ticket, waiter)| (*ticket, waiter));
         all.filter(move |(ticket, waiter)| !self.lacks_turn(*ticket, waiter, usage))
     }
@@ -202,18 +213,20 @@ impl Line {
         let share = (usage.at_rest() + largest.bytes()).saturating_sub(usage.total);
         let overdrawn_bytes = if self.overdrawn.is_some() { self.overdrawn_bytes } else { 0 };
         let uploads_max = usage.limits.total + usage.limits.overdraft / 8 + overdrawn_bytes;
-        let room = share.min(uploads_max.saturating_sub(usage.uploads));
+        let upload_room = uploads_max.saturating_sub(usage.uploads);
         let mut others = self
             .in_line(usage)
             .filter(|(_, waiter)| !waiter.is_read && waiter.account.as_ref() != Some(largest));
         if self.accounts.is_slow(largest) {
+            // It may turn slow too, and must then leave room for smaller ones.
+            let room = share.min(upload_room / 2);
             return others.find(|(_, waiter)| waiter.more <= room).map(|(ticket, _)| ticket);
         }
         // In order, or two vhosts could starve a waiter by passing each other in turn. One without
         // an account may belong to the largest, and is passed while that alone keeps it waiting.
         let is_dominant = largest.bytes() > usage.at_rest();
         let (ticket, waiter) = others.find(|(_, it)| it.account.is_some() || !is_dominant)?;
-        (waiter.account.is_some() && waiter.more <= room).then_some(ticket)
+        (waiter.account.is_some() && waiter.more <= share.min(upload_room)).then_some(ticket)
     }
 
     fn decide(&self, ticket: Ticket, usage: Usage) -> Admission {

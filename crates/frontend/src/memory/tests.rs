@@ -150,7 +150,8 @@ fn huge_reservation_waits_for_its_turn_and_holds_up_no_other() {
     budget.set_limits(MemoryLimits { huge: 300 * KIB, ..budget.limits() });
     let [mut first, mut second, mut usual] = [1, 2, 3].map(|id| Uploader::new(&budget, id));
     assert_eq!([first.ask(301), second.ask(301), usual.ask(300)], [Waiting, Waiting, Granted]);
-    assert!(budget.wants_turn() && !budget.has_huge());
+    assert!(budget.wants_turn() && !budget.has_huge() && !budget.is_exhausted());
+    let _lingering = budget.track(vec![0; 301 * KIB].into());
     budget.give_turn();
     assert!(first.is_woken());
     assert_eq!([first.ask(301), second.ask(301)], [Granted, Waiting]);

@@ -28,8 +28,9 @@ pub struct ChunkLoader {
     executor: Arc<QueueExecutor>,
     replicas: Arc<ReplicaManager>,
     dispatcher: Arc<Dispatcher>,
-    /// The reads of large chunks that wait for memory, oldest first.
-    waiting: Mutex<VecDeque<WaitingLoad>>,
+    /// The reads of large chunks that wait for memory, oldest first. The second list has the huge
+    /// ones, whose wait for a turn must not hold up the others.
+    waiting: Mutex<[VecDeque<WaitingLoad>; 2]>,
 }
 
 struct WaitingLoad {
@@ -72,21 +73,24 @@ impl ChunkLoader {
                 return Some(load);
             }
             // A chunk that a smaller limit has found on disk must be read all the same.
-            let bytes = bytes.min(self.state.memory().limits().overdraft);
+            let limits = self.state.memory().limits();
+            let bytes = bytes.min(limits.overdraft);
             let mut waiting = self.waiting.lock();
             let reservation = self.state.memory().reservation(MemoryUse::Reads, None);
-            waiting.push_back(WaitingLoad { load, bytes, reservation });
+            waiting[usize::from(bytes > limits.huge)].push_back(WaitingLoad {
+                load,
+                bytes,
+                reservation,
+            });
         }
     }
 
     /// Takes the oldest waiting read if its memory can be reserved.
     fn take_admitted(&self, waker: &Waker) -> Option<ChunkLoad> {
-        let mut waiting = self.waiting.lock();
-        let first = waiting.front_mut()?;
-        if first.reservation.grow_to(first.bytes, waker) != Admission::Granted {
-            return None;
-        }
-        let WaitingLoad { mut load, reservation, .. } = waiting.pop_front()?;
+        let is_granted =
+            |it: &mut WaitingLoad| it.reservation.grow_to(it.bytes, waker) == Admission::Granted;
+        let WaitingLoad { mut load, reservation, .. } =
+            self.waiting.lock().iter_mut().find_map(|list| list.pop_front_if(is_granted))?;
         load.reservation = Some(reservation);
         Some(load)
     }

@@ -215,6 +215,8 @@ impl Producer {
         if self.handle.as_ref().is_some_and(|handle| handle.presence.has_left()) {
             self.abandon_sequenced();
         }
+        // A queue without a leader must not hold back the client's copies for other queues.
+        self.sent.iter_mut().take(self.n_sent).for_each(|block| block.in_flight = None);
         self.n_sent = 0;
     }
 

@@ -3,7 +3,7 @@
 
 use leveret_frontend::contract::Broker;
 use leveret_frontend::limits::ROUTED_PER_TURN_MAX;
-use leveret_frontend::memory::{Admission, MemoryUse, Reservation, UNCOUNTED_BYTES_MAX};
+use leveret_frontend::memory::{Admission, Holder, MemoryUse, Reservation, UNCOUNTED_BYTES_MAX};
 use leveret_frontend::stream::{StreamMessage, StreamPublisher};
 use leveret_frontend::{ErrorReply, check_body_size};
 
@@ -102,7 +102,11 @@ impl Intake {
         }
         let needed = header.memory(publisher.stream().name.len() + entry.filter_value.len());
         if let Some(budget) = cx.broker.memory_budget().filter(|_| needed > UNCOUNTED_BYTES_MAX) {
-            let new = || budget.reservation(MemoryUse::Uploads, Some(cx.client.id));
+            let new = || {
+                let mut reservation = budget.reservation(MemoryUse::Uploads, Some(cx.client.id));
+                reservation.assign(Holder::Vhost(&cx.client.vhost));
+                reservation
+            };
             let reservation = self.reservation.get_or_insert_with(new);
             let admission = if needed > budget.limits().overdraft {
                 Admission::TooLarge

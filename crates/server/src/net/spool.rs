@@ -84,7 +84,8 @@ impl Spool {
         // The senders of returns and direct replies do not wait for their reader.
         let may_overflow =
             out.unqueued_len() >= SPOOLED_BYTES_MIN && budget.exceeds_share(MemoryUse::Output, 4);
-        now >= self.retry_at && (may_overflow || is_late && budget.is_exhausted())
+        now >= self.retry_at
+            && (may_overflow || is_late && (budget.is_exhausted() || budget.has_huge()))
     }
 
     /// Moves the output to a file in `directory`. After an error the rest is still in memory.

@@ -135,7 +135,7 @@ fn prompt_upload_passes_slow_ones_that_hold_the_overdraft() {
         assert_eq!(second.upload(7 * MIB + ms, 8 * MIB, ms as u64), Ok(true));
     }
     assert_eq!(large.upload(0, 8 * MIB, 1000), Ok(false));
-    assert_eq!(small.upload(0, 3 * MIB, 1000), Ok(true));
+    assert_eq!(small.upload(0, MIB, 1000), Ok(true));
 }
 
 #[test]

@@ -188,7 +188,12 @@ impl Upload {
         if self.announced > self.received {
             return Some(self.announced);
         }
-        let large_step = LARGE_STEP_BYTES.min(budget.limits().total / 4);
+        let limits = budget.limits();
+        let mut large_step = LARGE_STEP_BYTES.min(limits.total / 4);
+        if self.received < limits.huge {
+            // A guess must not make it wait for a turn.
+            large_step = large_step.min(limits.huge - self.received);
+        }
         let is_large = self.room() == 0 && self.received > 2 * STEP_BYTES;
         is_large.then_some(self.received + large_step)
     }

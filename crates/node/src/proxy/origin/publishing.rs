@@ -207,13 +207,11 @@ impl PublishForwarder {
     }
 
     /// Resumes the publishes that have waited for room in their client's window.
-    pub(crate) fn resume_windows(&self, now: Timestamp) {
+    pub(crate) fn resume_windows(&self, turn: &mut Turn<'_>) {
         while let Some((connection, queue)) = self.windows.take_open() {
             let Some(proxy) = self.proxies.get(queue) else { continue };
             proxy.state.lock().note_unsent(connection);
-            let mut turn = Turn::new(now);
-            self.send_waiting(&proxy, &mut turn);
-            self.state.finish(&mut turn);
+            self.send_waiting(&proxy, turn);
         }
     }
 
