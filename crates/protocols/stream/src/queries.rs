@@ -83,6 +83,7 @@ impl Queries {
     ) {
         let Some(request) = self.open.remove(&ticket) else { unreachable!("answered twice") };
         let Some(request) = request else { return };
+        self.last_sequence.note_result(ticket, &result);
         let answer = match result {
             Ok(Found::Stream(StreamAnswer::Offset(None))) => {
                 return cx.respond(request, Code::NoOffset);
@@ -91,9 +92,6 @@ impl Queries {
             Ok(other) => unreachable!("{other:?} answers no call to a stream"),
             Err(error) => return cx.refuse(request, error.into()),
         };
-        if let StreamAnswer::Sequence(sequence) = answer {
-            self.last_sequence.note_answer(ticket, sequence.unwrap_or(0));
-        }
         let mut frame = FrameWriter::response(request, Code::Ok, cx.out);
         match answer {
             StreamAnswer::Sequence(value) | StreamAnswer::Offset(value) => {

@@ -4,33 +4,49 @@
 //! since the last query. It cannot do so for good, because it does not know who has queried. The
 //! connection does: its client would reuse those ids, and have its messages dropped as duplicates.
 
+use std::collections::BTreeMap;
+
 use leveret_model::QueueId;
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::queue::tracking::{Reference, StreamAnswer};
 
-/// A connection's last query of a sequence, until it has declared that publisher.
+/// The most sequences that a connection remembers, which is as many as it can have publishers. A
+/// further one replaces another, preferably one whose declare has not failed.
+const SEQUENCES_MAX: usize = 256;
+
+type Key = (QueueId, Reference);
+
+/// The sequence that a connection has last got for each publisher that it has yet to declare.
 #[derive(Debug, Default)]
-pub(crate) struct LastSequence(Option<Query>);
+pub(crate) struct LastSequence {
+    /// The unanswered queries by ticket.
+    open: BTreeMap<u64, Key>,
+    known: BTreeMap<Key, Known>,
+}
 
 #[derive(Debug)]
-struct Query {
-    ticket: u64,
-    stream: QueueId,
-    reference: Reference,
-    /// The sequence as the client has got it.
-    answer: Option<u64>,
+struct Known {
+    sequence: u64,
     has_declare_failed: bool,
 }
 
 impl LastSequence {
     pub(super) fn note_query(&mut self, ticket: u64, stream: QueueId, reference: Reference) {
-        self.0 = Some(Query { ticket, stream, reference, answer: None, has_declare_failed: false });
+        self.open.insert(ticket, (stream, reference));
     }
 
-    pub(super) fn note_answer(&mut self, ticket: u64, sequence: u64) {
-        if let Some(query) = self.0.as_mut().filter(|query| query.ticket == ticket) {
-            query.answer = Some(sequence);
+    /// Takes the result of any query.
+    pub(super) fn note_result(&mut self, ticket: u64, result: &Result<Found, LookupError>) {
+        let Some(key) = self.open.remove(&ticket) else { return };
+        let Ok(Found::Stream(StreamAnswer::Sequence(sequence))) = *result else { return };
+        if self.known.len() >= SEQUENCES_MAX
+            && !self.known.contains_key(&key)
+            && self.known.extract_if(.., |_, it| !it.has_declare_failed).next().is_none()
+        {
+            self.known.pop_first();
         }
+        self.known
+            .insert(key, Known { sequence: sequence.unwrap_or(0), has_declare_failed: false });
     }
 
     /// Turns the result of a repeated declare into a failure if the sequence has moved on.
@@ -40,16 +56,16 @@ impl LastSequence {
         reference: &str,
         result: &mut Result<Found, LookupError>,
     ) {
-        let is_same = |query: &&mut Query| query.stream == stream && *query.reference == *reference;
-        let Some(query) = self.0.as_mut().filter(is_same) else { return };
+        let key = (stream, reference.into());
+        let Some(known) = self.known.get_mut(&key) else { return };
         let Ok(Found::Stream(StreamAnswer::Publisher { sequence, .. })) = *result else {
-            query.has_declare_failed = true;
+            known.has_declare_failed = true;
             return;
         };
-        if query.has_declare_failed && query.answer.is_some() && sequence > query.answer {
+        if known.has_declare_failed && sequence > Some(known.sequence) {
             *result = Err(LookupError::Unavailable);
         } else {
-            self.0 = None;
+            self.known.remove(&key);
         }
     }
 }
@@ -62,9 +78,9 @@ mod tests {
 
     const STREAM: QueueId = QueueId(1);
 
-    fn query(last: &mut LastSequence, sequence: u64) {
-        last.note_query(1, STREAM, "p".into());
-        last.note_answer(1, sequence);
+    fn query(last: &mut LastSequence, reference: &str, sequence: u64) {
+        last.note_query(1, STREAM, reference.into());
+        last.note_result(1, &Ok(Found::Stream(StreamAnswer::Sequence(Some(sequence)))));
     }
 
     fn declares(last: &mut LastSequence, reference: &str, sequence: u64) -> bool {
@@ -78,10 +94,12 @@ mod tests {
     #[test]
     fn repeated_declare_fails_until_its_client_knows_the_sequence() {
         let last = &mut LastSequence::default();
-        query(last, 10);
+        query(last, "p", 10);
         last.check_declare(STREAM, "p", &mut Err(LookupError::Unavailable));
+        (0..2 * SEQUENCES_MAX).for_each(|n| query(last, &format!("q{n}"), 0));
+        assert_eq!(last.known.len(), SEQUENCES_MAX);
         assert_eq!(["p", "other", "p"].map(|it| declares(last, it, 30)), [false, true, false]);
-        query(last, 30);
+        query(last, "p", 30);
         last.check_declare(STREAM, "p", &mut Err(LookupError::Unavailable));
         assert!(declares(last, "p", 30) && declares(last, "p", 40));
     }
@@ -89,7 +107,7 @@ mod tests {
     #[test]
     fn first_declare_may_share_its_reference_with_a_running_publisher() {
         let last = &mut LastSequence::default();
-        query(last, 10);
+        query(last, "p", 10);
         assert!(declares(last, "p", 30));
     }
 }
