@@ -6,7 +6,7 @@ use leveret_tests::mirrored::{self, Load};
 use leveret_tests::node::{Node, SECRET, cluster};
 use leveret_tests::{
     AMQPValue, Client, FieldTable, Folder, Login, Outgoing, TIMEOUT, arguments, basic, eventually,
-    leveret, queue, text,
+    leveret, queue, text, tool_ok,
 };
 use serde_json::{Value, json};
 use std::process::{Command, Output};
@@ -186,13 +186,54 @@ fn former_arguments_are_accepted_and_listed_until_they_are_ended() {
     assert_eq!(queue["leveret_former_arguments"], 1);
     let list: FormerArgumentsList = read(&node.http().get(&format!("{QUEUE}/former-arguments")));
     let former = &list.former[0];
-    assert_eq!((&*former.replaced_by, former.clients[0].declares), ("guest", 2));
+    assert_eq!(former.replaced_by, "guest");
+    let mut declares = Vec::from_iter(former.clients.iter().map(|it| (&*it.protocol, it.declares)));
+    declares.sort_unstable();
+    assert_eq!(declares, [("AMQP 0-9-1", 2), ("HTTP", 1)]);
     assert!(succeeds(&node, "former-arguments q").contains("declared by 'guest' from 127."));
 
     succeeds(&node, "former-arguments q --end");
     client.declare_durable(1, "q", ttl(90_000));
     assert_eq!(client.refused(1, declaration("q", ttl(60_000))).code, 406);
     assert_eq!(node.http().get(QUEUE).get("leveret_former_arguments"), None);
+}
+
+#[test]
+fn former_arguments_survive_an_export_and_its_import() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    let mut client = fill(&node, ttl(60_000), 0);
+    patch(&node, QUEUE, &json!({"x-message-ttl": 90_000}));
+    let export = node.http().get("/api/definitions").to_string();
+    assert_eq!(node.http().request("DELETE", QUEUE, "").0, 204);
+    assert_eq!(node.http().request("POST", "/api/definitions", &export).0, 204);
+    client.declare_durable(1, "q", ttl(60_000));
+    assert_eq!(node.http().get(QUEUE)["arguments"]["x-message-ttl"], 90_000);
+}
+
+#[test]
+fn preview_promises_only_the_dead_letters_that_reach_a_queue() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    fill(&node, FieldTable::default(), 3);
+    node.declare("dead");
+    // The route back to `q` is a cycle.
+    for (key, is_routed) in [("dead", true), ("absent", false), ("q", false)] {
+        let change = json!({"x-max-length": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": key});
+        let preview = patch(&node, &format!("{QUEUE}?dry_run=true"), &change);
+        assert_eq!(preview.messages.dead_lettered, is_routed, "{preview:?}");
+        assert_eq!(preview.notes.join(" ").contains("2 of 2 dead letters"), !is_routed);
+    }
+}
+
+#[test]
+fn rise_of_the_level_names_the_streams_that_it_changes() {
+    let held = [("LEVERET_CLUSTER_FEATURE_LEVEL_MAX", "2".to_owned())];
+    let Some(node) = Node::with(1, SECRET, &held) else { return };
+    fill(&node, arguments([("x-queue-type", text("stream")), ("x-max-age", text("1h"))]), 0);
+    let change = "from level 3, streams whose newest messages expire by max-age too: 1";
+    let names_it =
+        |words: &[&str]| tool_ok("cluster", &node.broker().data_dir(), words).contains(change);
+    assert!(names_it(&["status"]) && !names_it(&["feature-level-max", "2"]));
+    assert!(names_it(&["feature-level-max", "3"]));
 }
 
 #[test]
@@ -276,6 +317,10 @@ fn change_needs_the_permissions_of_a_declare() {
     assert_eq!(send("DELETE", &former, json!({})), 401);
     permit("^q$", "^allowed$");
     assert_eq!(send("PATCH", QUEUE, json!({"x-dead-letter-exchange": "other"})), 401);
+    let policy = json!({"pattern": "q", "definition": {"dead-letter-exchange": "other"}});
+    put(&node, "/api/policies/%2F/p", &policy);
+    assert_eq!(send("PATCH", QUEUE, json!({"x-max-length": 0})), 401);
+    assert_eq!(send("PATCH", &format!("{QUEUE}?dry_run=true"), json!({"x-max-priority": 3})), 200);
     assert_eq!(send("PATCH", QUEUE, json!({"x-dead-letter-exchange": "allowed"})), 200);
 
     Client::connect(node.broker()).declare_durable(1, "q", FieldTable::default());

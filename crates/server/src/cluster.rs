@@ -12,6 +12,7 @@ mod discovery;
 pub(crate) mod growth;
 mod joining;
 mod lease_relay;
+mod level_changes;
 mod maintenance;
 mod majority;
 pub(crate) mod membership;

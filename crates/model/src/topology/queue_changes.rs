@@ -3,6 +3,7 @@
 //! An operator's [`ArgumentPatch`] becomes a [`QueueChange`], which has the whole result. The
 //! caller checks its permissions, asks for its [`ChangePreview`], and proposes it.
 
+mod letters;
 mod patch;
 mod preview;
 
@@ -15,8 +16,9 @@ use crate::command::{Outcome, QueueChange, QueueDeclare};
 use crate::error::{BrokerError, ResourceName};
 use crate::exchange::check::{self, BindingCheck};
 use crate::queue_meta::QueueMeta;
-use crate::queue_meta::history::QueueHistory;
+use crate::queue_meta::history::{FormerArguments, QueueHistory};
 use crate::settings::QueueKind;
+use crate::{QueueId, Timestamp};
 use leveret_codec::Table;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -59,6 +61,29 @@ impl Topology {
         let history = self.history_of(queue).filter(|history| !history.former.is_empty())?;
         let history = QueueHistory { former: Vec::new(), backlog: history.backlog };
         Some(QueueChange::of_history(queue, history))
+    }
+
+    /// Returns the change that gives an imported queue these sets of former arguments.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn import_of_former_arguments(
+        &self,
+        queue: &QueueMeta,
+        sets: &[Table],
+        user: &Arc<str>,
+        now: Timestamp,
+    ) -> QueueChange {
+        let mut backlog = self.history_of(queue).map(|history| history.backlog).unwrap_or_default();
+        let mut former = Vec::new();
+        for arguments in sets {
+            backlog.changed_at = now.max(backlog.changed_at.plus(1));
+            former.push(FormerArguments {
+                arguments: arguments.clone(),
+                replaced_at: backlog.changed_at,
+                replaced_by: Arc::clone(user),
+            });
+        }
+        QueueChange::of_history(queue, QueueHistory { former, backlog })
     }
 
     /// Checks a change before it is proposed.
@@ -150,6 +175,12 @@ enum Bindings {
 }
 
 impl Vhost {
+    /// Returns the histories of the queues that have been changed in place.
+    #[doc(hidden)]
+    pub fn histories(&self) -> impl Iterator<Item = (QueueId, &QueueHistory)> {
+        self.histories.iter().map(|(queue, history)| (*queue, history))
+    }
+
     /// Returns a queue's metadata after a change, except for its settings.
     fn changed(&self, old: &QueueMeta, change: &QueueChange, kind: QueueKind) -> QueueMeta {
         let queue = QueueMeta { kind, arguments: change.arguments.clone(), ..old.clone() };

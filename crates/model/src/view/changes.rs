@@ -4,6 +4,7 @@ use super::BoxFuture;
 use crate::error::BrokerError;
 use crate::ids::{ChannelKey, QueueId};
 use crate::queue_meta::QueueMeta;
+use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
@@ -20,6 +21,9 @@ pub trait QueueChanges: Send + Sync {
     /// Returns the clients that have declared a queue with former arguments on this node since it
     /// started, as long as the queue accepts those arguments.
     fn former_clients(&self, queue: QueueId) -> Vec<FormerClient>;
+
+    /// Adds a declare to those.
+    fn note_former_client(&self, queue: QueueId, client: FormerClient);
 }
 
 /// The consequences of a change for the messages and consumers of a queue.
@@ -27,10 +31,11 @@ pub trait QueueChanges: Send + Sync {
 pub struct ChangeImpact {
     /// The messages in the queue, in any state.
     pub n_messages: u64,
-    /// The ready messages that are older than a new TTL. Paged-out ones count in whole blocks.
+    /// The ready messages that are older than a new TTL, and the delayed ones that are when they
+    /// are due. Paged-out ones count in whole blocks.
     pub n_expiring: u64,
-    /// The ready messages that a length limit or a stream's retention would remove. The sizes of
-    /// paged-out ones are estimated per block.
+    /// The ready and delayed messages that a length limit or a stream's retention would remove. The
+    /// sizes of paged-out ones are estimated per block.
     pub n_excess: u64,
     /// The messages that would be dropped with no dead-lettering: dead letters that are no longer
     /// kept for their targets, or all of a queue that would expire at once.
@@ -44,12 +49,32 @@ pub struct ChangeImpact {
 }
 
 impl ChangeImpact {
-    /// Returns the number of messages that would leave at once. A TTL and a limit both take the
-    /// oldest ones.
+    /// Returns the number of messages that would leave at once, or when their delay ends. A TTL and
+    /// a limit both take the oldest ones.
     #[must_use]
     pub fn n_removed(&self) -> u64 {
         self.n_messages.min(self.n_expiring.max(self.n_excess) + self.n_abandoned)
     }
+}
+
+/// Returns whether new settings have a shorter message TTL.
+#[must_use]
+pub fn shortens_ttl(old: &QueueSettings, new: &QueueSettings) -> bool {
+    is_lower(old.message_ttl, new.message_ttl)
+}
+
+/// Returns whether new settings drop the oldest messages at a lower length than before.
+#[must_use]
+pub fn drops_sooner(old: &QueueSettings, new: &QueueSettings) -> bool {
+    let limits = |settings: &QueueSettings| match settings.overflow {
+        Overflow::DropHead => [settings.max_length, settings.max_length_bytes],
+        _ => [None; 2],
+    };
+    limits(old).into_iter().zip(limits(new)).any(|(old, new)| is_lower(old, new))
+}
+
+fn is_lower(old: Option<u64>, new: Option<u64>) -> bool {
+    new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX)
 }
 
 /// A consumer that the new settings of its queue do not suit.

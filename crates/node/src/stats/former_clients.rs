@@ -25,6 +25,7 @@ impl FormerClients {
         let is_same = |known: &FormerClient| {
             known.replaced_at == client.replaced_at
                 && known.user == client.user
+                && known.protocol == client.protocol
                 && known.host == client.host
                 && known.connection_name == client.connection_name
         };

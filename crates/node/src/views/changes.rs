@@ -62,4 +62,9 @@ impl ChangeDesk<'_> {
         clients.retain(|client| former.iter().any(|own| own.replaced_at == client.replaced_at));
         clients
     }
+
+    /// Adds a declare to those.
+    pub fn note_former_client(&self, queue: QueueId, client: FormerClient) {
+        self.stats.former_clients().note(queue, client);
+    }
 }

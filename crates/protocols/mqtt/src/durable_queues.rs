@@ -7,7 +7,8 @@ use leveret_model::command::QueueChange;
 use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::names::MQTT_QUEUE_PREFIX;
 use leveret_model::settings::DeliveryLimitRules;
-use leveret_model::topology::queue_changes::{ArgumentPatch, Requester};
+use leveret_model::topology::queue_changes::{ArgumentPatch, Requester, refusal};
+use leveret_model::view::changes::{drops_sooner, shortens_ttl};
 use leveret_model::{BrokerError, QueueKind, QueueMeta, Table, Timestamp, Topology};
 
 use crate::hub::Hub;
@@ -76,7 +77,16 @@ impl QueueTerms {
         let arguments = self.type_arguments().0.into_iter();
         let patch = ArgumentPatch(arguments.map(|(name, value)| (name, Some(value))).collect());
         let change = topology.queue_change(queue, &patch, Requester::Broker, now)?;
-        topology.preview_queue_change(&change, &patch, DeliveryLimitRules::default())?;
+        let preview =
+            topology.preview_queue_change(&change, &patch, DeliveryLimitRules::default())?;
+        let new = &preview.after.settings;
+        // Whatever its backlog is now, more can arrive before the change is applied.
+        if shortens_ttl(&queue.settings, new) || drops_sooner(&queue.settings, new) {
+            let reason = "a policy for quorum queues has a TTL or a length limit that could remove \
+                          its messages; change that policy, or run `leveret queue change NAME \
+                          --type quorum --set x-delivery-limit=-1`";
+            return Err(refusal(queue, reason));
+        }
         Ok(change)
     }
 
@@ -98,10 +108,19 @@ impl Hub {
     /// quorum queue.
     #[must_use]
     pub fn awaits_conversion(&self, queue: &QueueMeta, topology: &Topology) -> bool {
+        matches!(self.check_conversion(queue, topology), Some(Ok(())))
+    }
+
+    /// Returns whether they can do so, or `None` if the queue is not to become one.
+    #[must_use]
+    pub fn check_conversion(
+        &self,
+        queue: &QueueMeta,
+        topology: &Topology,
+    ) -> Option<Result<(), BrokerError>> {
         let terms = QueueTerms::new(&self.settings, true);
-        is_durable_queue(queue)
-            && terms.lacks_replicas(queue)
-            && terms.conversion(queue, topology, Timestamp(0)).is_ok()
+        let is_due = is_durable_queue(queue) && terms.lacks_replicas(queue);
+        is_due.then(|| terms.conversion(queue, topology, Timestamp(0)).map(drop))
     }
 }
 

@@ -43,4 +43,8 @@ impl QueueChanges for NodeChanges {
     fn former_clients(&self, queue: QueueId) -> Vec<FormerClient> {
         self.node.browser().changes().former_clients(queue)
     }
+
+    fn note_former_client(&self, queue: QueueId, client: FormerClient) {
+        self.node.browser().changes().note_former_client(queue, client);
+    }
 }

@@ -32,10 +32,11 @@ use leveret_ctl::control_api::{
 };
 use leveret_engine::view::Registry as _;
 use leveret_node::{Membership, Node};
+use leveret_protocol_mqtt::Hub;
 use serde_json::{Value, json};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
@@ -73,6 +74,8 @@ pub(crate) struct ClusterControl {
     /// Whether the requested restart is to give up a cluster of one for an existing cluster.
     pub(crate) is_yielding: Arc<AtomicBool>,
     pub(crate) displacement: Arc<super::Displacement>,
+    /// Empty until the node has an MQTT listener.
+    pub(crate) mqtt: Arc<OnceLock<Arc<Hub>>>,
 }
 
 /// Returns the cluster routes.
@@ -432,6 +435,13 @@ impl ClusterControl {
     }
 
     async fn status(&self) -> ClusterStatus {
+        let mut status = self.status_of_nodes().await;
+        let mqtt = self.mqtt.get().map(Arc::as_ref);
+        self.node.with_topology(&mut |it| super::level_changes::describe(&mut status, it, mqtt));
+        status
+    }
+
+    async fn status_of_nodes(&self) -> ClusterStatus {
         let Some(record) = &self.record else {
             return self.standalone_status();
         };

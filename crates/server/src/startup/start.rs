@@ -353,6 +353,7 @@ impl Server {
             is_restarting: Arc::default(),
             is_yielding: Arc::clone(&self.is_yielding),
             displacement: Arc::clone(&self.displacement),
+            mqtt: Arc::clone(&self.mqtt),
         };
         self.background.spawn(cluster::growth::run(cluster_control.clone()));
         let cluster_routes = cluster::routes::router(cluster_control);

@@ -22,6 +22,12 @@ pub struct ClusterStatus {
     pub feature_level: Option<u8>,
     pub feature_level_supported: u8,
     pub feature_level_blockers: Vec<LevelBlocker>,
+    /// What higher feature levels will change for the queues and clients of this cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub feature_level_changes: Vec<LevelChange>,
+    /// The queues that the broker has not converted by itself, and why, as sentences.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped_conversions: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Vec<Member>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -30,6 +36,15 @@ pub struct ClusterStatus {
     pub version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+}
+
+/// One effect of a rise of the feature level.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LevelChange {
+    /// The level from which it applies.
+    pub level: u8,
+    pub change: String,
 }
 
 /// A node that keeps the feature level from rising.

@@ -89,6 +89,9 @@ pub struct QueueDefinition {
     pub arguments: Object,
     #[serde(rename = "type")]
     pub kind: String,
+    /// The earlier sets of arguments that a changed queue still accepts, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leveret_former_arguments: Vec<Object>,
 }
 
 /// The fields that declare an exchange.

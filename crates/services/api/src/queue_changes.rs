@@ -82,13 +82,13 @@ pub struct ChangedSetting {
 pub struct AffectedMessages {
     /// The messages in the queue, in any state.
     pub total: u64,
-    /// The ready messages that are older than a new TTL.
+    /// The messages that are older than a new TTL, or will be when their delay ends.
     pub expiring: u64,
-    /// The ready messages that exceed a length limit or a stream's retention.
+    /// The ready and delayed messages that exceed a length limit or a stream's retention.
     pub over_limit: u64,
-    /// The messages that leave at once, for either cause.
+    /// The messages that leave at once or when their delay ends, for either cause.
     pub removed: u64,
-    /// Whether all of those go to an existing dead-letter exchange, instead of being dropped.
+    /// Whether a dead-letter exchange routes all of those to a queue.
     pub dead_lettered: bool,
 }
 

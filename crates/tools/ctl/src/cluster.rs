@@ -149,9 +149,11 @@ impl Verb {
                 target
                     .post(CONFIGURATION, &json!({"cluster": {"feature_level_max": level}}))
                     .await?;
-                format!(
+                let mut lines = vec![format!(
                     "this node allows feature levels up to {level}, until its next start or SIGHUP"
-                )
+                )];
+                lines.extend(level_changes(&status, *level));
+                lines.join("\n")
             }
             Self::Status { json } => {
                 let status = target.get(STATUS).await?;
@@ -297,7 +299,18 @@ fn feature_level(status: &ClusterStatus) -> Vec<String> {
         let (name, reason) = (blocker.name.as_deref().unwrap_or("a removed node"), &blocker.reason);
         lines.push(format!("  held back by {name}, which {reason}"));
     }
+    lines.extend(level_changes(status, supported));
+    if !status.skipped_conversions.is_empty() {
+        lines.push("MQTT session queues that stay classic, and so unreplicated:".to_owned());
+        lines.extend(status.skipped_conversions.iter().map(|line| format!("  {line}")));
+    }
     lines
+}
+
+/// Formats what a rise up to `level` will change.
+fn level_changes(status: &ClusterStatus, level: u8) -> impl Iterator<Item = String> {
+    let changes = status.feature_level_changes.iter().filter(move |it| it.level <= level);
+    changes.map(|it| format!("  from level {}, {}", it.level, it.change))
 }
 
 #[cfg(test)]

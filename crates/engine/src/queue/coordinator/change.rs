@@ -11,7 +11,9 @@ use crate::time::Timestamp;
 use crate::view::MessageStats;
 use leveret_model::behaviour::Behaviour;
 use leveret_model::queue_meta::history::BacklogRules;
-use leveret_model::view::changes::{ChangeImpact, ConflictKind, ConsumerConflict};
+use leveret_model::view::changes::{
+    ChangeImpact, ConflictKind, ConsumerConflict, drops_sooner, shortens_ttl,
+};
 use std::ops::Range;
 
 /// An `x-expires` below this leaves nobody the time to use the queue, and was probably meant as
@@ -63,8 +65,6 @@ impl Queue {
     pub fn impact_of(&self, new: &QueueSettings, ttl: Option<u64>, now: Timestamp) -> ChangeImpact {
         let backlog = Backlog { settings: new, is_rejecting: false, ..self.backlog() };
         let ttl = ttl.filter(|_| self.can_retime());
-        let born_by = ttl.and_then(|ttl| now.0.checked_sub(ttl)).map(Timestamp);
-        let n_expiring = |time| self.messages.iter().map(|level| level.n_ready_since(time)).sum();
         let conflict = |spec: &ConsumerSpec| {
             let kind = self.conflict_of(spec, new)?;
             let (tag, user) = (spec.tag.clone(), spec.user.clone());
@@ -72,7 +72,7 @@ impl Queue {
         };
         ChangeImpact {
             n_messages: self.n_messages(),
-            n_expiring: born_by.map_or(0, n_expiring),
+            n_expiring: ttl.map_or(0, |ttl| self.n_expiring_under(new, ttl, now)),
             n_excess: self.n_excess_under(&backlog, now),
             n_abandoned: self.n_abandoned_under(new),
             rejects_publishes: new.overflow != Overflow::DropHead && backlog.is_full(),
@@ -131,6 +131,19 @@ impl Queue {
         !self.is_stream() && !self.behaviours.has(Behaviour::SchedulesMessages)
     }
 
+    /// Returns the number of messages that would expire before a consumer could get them.
+    fn n_expiring_under(&self, new: &QueueSettings, ttl: u64, now: Timestamp) -> u64 {
+        let born_by = now.0.checked_sub(ttl).map(Timestamp);
+        let mut n = 0;
+        for level in self.messages.iter() {
+            n += born_by.map_or(0, |time| level.n_ready_since(time));
+            if shortens_ttl(&self.settings, new) {
+                n += level.n_delayed_beyond(ttl);
+            }
+        }
+        n
+    }
+
     /// Returns the number of messages that the limits of `backlog` would remove.
     fn n_excess_under(&self, backlog: &Backlog<'_>, now: Timestamp) -> u64 {
         if let Some((stream, retention)) =
@@ -139,14 +152,26 @@ impl Queue {
             let (first, next) = self.offsets();
             return stream
                 .segments
-                .excess(retention, next, now)
+                .excess(retention, self.format, next, now)
                 .map_or(0, |end| end.saturating_sub(first));
         }
-        let ceiling = backlog.ceiling().filter(|_| backlog.settings.overflow == Overflow::DropHead);
+        if backlog.settings.overflow != Overflow::DropHead {
+            return 0;
+        }
+        let mut waiting = backlog.ready;
+        if drops_sooner(&self.settings, backlog.settings) {
+            waiting += self.parked.delayed();
+            waiting.n -= self.parked.n_deferred();
+        }
+        let ceiling = Backlog { ready: waiting, ..*backlog }.ceiling();
         let Some(ceiling) = ceiling else { return 0 };
-        let ready = backlog.ready;
-        let n_for_bytes = n_to_free(&self.messages, ready.bytes.saturating_sub(ceiling.bytes));
-        ready.n.saturating_sub(ceiling.n).max(n_for_bytes)
+        let excess_bytes = waiting.bytes.saturating_sub(ceiling.bytes);
+        // Delayed messages count with their average size.
+        let delayed = waiting - backlog.ready;
+        let average = (delayed.bytes / delayed.n.max(1)).max(1);
+        let n_delayed = excess_bytes.saturating_sub(backlog.ready.bytes).div_ceil(average);
+        let n_for_bytes = n_to_free(&self.messages, excess_bytes) + n_delayed.min(delayed.n);
+        waiting.n.saturating_sub(ceiling.n).max(n_for_bytes)
     }
 
     /// Returns the number of messages that these settings would drop without dead-lettering.

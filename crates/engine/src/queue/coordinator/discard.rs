@@ -297,7 +297,7 @@ impl Queue {
             return;
         };
         let (_, next) = self.offsets();
-        if let Some(end) = stream.segments.excess(settings, next, now) {
+        if let Some(end) = stream.segments.excess(settings, self.format, next, now) {
             self.drop_before(end, fx);
             // No op does this for segments whose messages were gone already.
             self.note_truncated(end);

@@ -225,7 +225,7 @@ impl Queue {
                 }
                 if let (Some(stream), Some(settings)) = (&mut self.stream, &self.settings.stream) {
                     let bytes = block.total_bytes() as u64;
-                    stream.segments.appended(first.index(), bytes, at, settings);
+                    stream.segments.appended(first.index(), bytes, at, settings, self.format);
                     stream.references.note_published(&block);
                 }
                 let (format, shown) = (self.format, self.log.visibility());

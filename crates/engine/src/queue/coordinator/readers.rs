@@ -275,7 +275,7 @@ impl Queue {
             return Some(self.last_used.time());
         }
         let handover = stream.groups.next_deadline().map(|(at, _)| at);
-        let retention = stream.segments.deadline(self.settings.stream.as_ref()?);
+        let retention = stream.segments.deadline(self.settings.stream.as_ref()?, self.format);
         handover.into_iter().chain(retention).min()
     }
 

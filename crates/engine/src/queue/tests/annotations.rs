@@ -168,3 +168,18 @@ fn late_delay_for_a_delayed_message_does_not_affect_its_next_requeue() {
     bench.settle(1, 0, 1, Settlement::Requeue);
     assert_eq!(bench.take(1).len(), 1);
 }
+
+#[test]
+fn impact_counts_the_messages_that_leave_when_their_delay_ends() {
+    let mut bench = delivered(4, |_| {});
+    for index in 0..4 {
+        annotate(&mut bench, index, None, Some((index + 1) * 10_000));
+    }
+    bench.settle(1, 0, 4, Settlement::Requeue);
+    let n_removed =
+        |new: QueueSettings| bench.queue.impact_of(&new, new.message_ttl, bench.now).n_removed();
+    let base = QueueSettings::default;
+    assert_eq!(n_removed(QueueSettings { message_ttl: Some(25_000), ..base() }), 2);
+    assert_eq!(n_removed(QueueSettings { max_length: Some(1), ..base() }), 3);
+    assert_eq!(n_removed(QueueSettings { max_length_bytes: Some(24), ..base() }), 1);
+}

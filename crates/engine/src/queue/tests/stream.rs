@@ -81,6 +81,11 @@ impl Bench {
         self.queue = self.disk.recover(settings, Persistence::All, self.now, &mut self.fx);
     }
 
+    fn restart_at_level_3(&mut self) {
+        self.restart();
+        self.queue.raise_format(crate::format::QueueFormat::V3);
+    }
+
     fn consume(&mut self, id: u64, prefetch: u16, from: StreamOffset) {
         self.consume_filtered(id, prefetch, from, None);
     }
@@ -245,7 +250,7 @@ fn size_retention_removes_whole_segments() {
 #[test]
 fn age_retention_empties_a_quiet_stream() {
     let stream = StreamSettings { max_age: Some(5000), segment_bytes: 150, ..PLAIN };
-    let mut bench = Bench::new(stream);
+    let mut bench = Bench::at_level_3(stream);
     bench.publish(0..10);
     bench.now = bench.now.plus(1000);
     bench.publish(10..20);
@@ -256,25 +261,38 @@ fn age_retention_empties_a_quiet_stream() {
     bench.queue.tick(due, &mut bench.fx);
     assert_eq!(bench.queue.offsets(), (10, 20));
     bench.sync();
-    bench.restart();
+    bench.restart_at_level_3();
     assert_eq!(bench.queue.offsets(), (10, 20));
     assert_eq!(ageing(&mut bench), [(Timestamp(2000 + 5000), 20)]);
     bench.checkpoint();
-    bench.restart();
+    bench.restart_at_level_3();
     assert_eq!((bench.queue.offsets(), bench.disk.chunks.len()), ((20, 20), 0));
     bench.publish(20..21);
     assert_eq!(bench.queue.next_deadline(), Some(bench.now.plus(5000)));
 }
 
 #[test]
-fn message_of_a_slow_stream_stays_between_one_and_two_maximum_ages() {
+fn newest_segment_does_not_age_below_level_3() {
     let mut bench = Bench::new(StreamSettings { max_age: Some(5000), ..PLAIN });
+    for id in 0..3 {
+        bench.publish(id..id + 1);
+        bench.sync();
+        bench.now = bench.now.plus(60_000);
+        bench.restart();
+        bench.queue.tick(bench.now, &mut bench.fx);
+    }
+    assert_eq!((bench.queue.offsets(), bench.queue.next_deadline()), ((0, 3), None));
+}
+
+#[test]
+fn message_of_a_slow_stream_stays_between_one_and_two_maximum_ages() {
+    let mut bench = Bench::at_level_3(StreamSettings { max_age: Some(5000), ..PLAIN });
     for id in 0..50 {
         bench.now = bench.now.plus(1000);
         bench.publish(id..id + 1);
         if id % 7 == 0 {
             bench.checkpoint();
-            bench.restart();
+            bench.restart_at_level_3();
         }
         let n_kept = bench.queue.counts().ready;
         assert!(n_kept >= (id + 1).min(5) && n_kept <= 10, "{n_kept} after {id}");
@@ -333,7 +351,7 @@ fn checkpoint_merges_segments_beyond_the_limit() {
         bench.publish(id..id + 1);
     }
     bench.checkpoint();
-    bench.restart();
+    bench.restart_at_level_3();
     let offsets: Vec<_> = ageing(&mut bench).into_iter().map(|(_, first)| first).collect();
     assert_eq!(offsets, (2..=n_full).step_by(2).chain([n_full + 1]).collect::<Vec<_>>());
 }

@@ -112,7 +112,9 @@ impl QueueChange {
     /// Describes the change for the timeline.
     pub(crate) fn summary(&self) -> String {
         let Some(before) = self.expected.as_ref().filter(|_| self.changes_arguments()) else {
-            return "its former arguments are no longer accepted".to_owned();
+            let fate =
+                if self.history.former.is_empty() { "no longer accepted" } else { "imported" };
+            return format!("its former arguments are {fate}");
         };
         let describe = |name: &str| match self.arguments.get(name) {
             Some(value) => format!("{name} was set to {}", text_of(value)),

@@ -5,6 +5,7 @@ use super::{ArgumentPatch, refusal};
 use crate::arguments::table;
 use crate::command::QueueChange;
 use crate::error::BrokerError;
+use crate::json;
 use crate::policy::{Policy, effective_definition};
 use crate::queue_meta::QueueMeta;
 use crate::settings::{DeliveryLimitRules, Overflow, QueueKind};
@@ -29,7 +30,7 @@ pub struct ChangePreview {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingChange {
     /// The name of its policy key, or a similar one.
-    pub name: &'static str,
+    pub name: Arc<str>,
     /// The present value.
     pub before: Option<String>,
     /// The new value.
@@ -64,10 +65,11 @@ impl Topology {
             |name: &&str| !after.arguments.contains_key(name) && patch.get(name).is_none();
         let dropped_arguments = names.filter(is_dropped).map(str::to_owned).collect();
         let pairs = describe(&before, rules).into_iter().zip(describe(&after, rules));
-        let settings = pairs
-            .filter(|(before, after)| before != after)
-            .map(|((name, before), (_, after))| SettingChange { name, before, after })
+        let mut settings: Vec<_> = pairs
+            .map(|((name, before), (_, after))| SettingChange { name: name.into(), before, after })
             .collect();
+        add_policy_keys(&mut settings, &before, &after);
+        settings.retain(|setting| setting.before != setting.after);
         let notes = self.change_notes(&before, &after);
         Ok(ChangePreview { after, dropped_arguments, settings, notes })
     }
@@ -83,6 +85,16 @@ impl Topology {
                 notes.push(format!("The dead-letter exchange '{exchange}' has no bindings."));
             }
         }
+        for (name, _) in after.arguments.iter() {
+            let is_new = name.starts_with("x-") && !before.arguments.contains_key(name);
+            if is_new && table::argument_names().all(|known| known != name) {
+                notes.push(format!("The argument '{name}' is unknown, and has no effect."));
+            }
+        }
+        let is_federated = |queue: &QueueMeta| {
+            let keys = ["federation-upstream", "federation-upstream-set"];
+            keys.iter().any(|key| policy_text(queue, key).is_some())
+        };
         let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
         let becomes_quorum = after.kind == QueueKind::Quorum && before.kind != after.kind;
         note(
@@ -120,6 +132,10 @@ impl Topology {
                 && after.kind == QueueKind::Classic
                 && policy_text(after, "ha-mode").is_none(),
             "No policy with an ha-mode applies, so the queue keeps only one replica.",
+        );
+        note(
+            is_federated(before) && !is_federated(after),
+            "The queue's federation ends, because its policy does not apply to the new type.",
         );
         notes
     }
@@ -170,12 +186,23 @@ fn check_dead_letter_exchange(
     Err(refusal(before, reason))
 }
 
-/// Returns the effective value of a policy key whose value is text.
+/// Adds the keys of the queue's policies for which `settings` has no entry.
+fn add_policy_keys(settings: &mut Vec<SettingChange>, before: &QueueMeta, after: &QueueMeta) {
+    let policies = [before, after].into_iter().flat_map(|it| [&it.policy, &it.operator_policy]);
+    for (name, _) in policies.flatten().flat_map(|policy| policy.definition.iter()) {
+        if settings.iter().all(|setting| setting.name != *name) {
+            let [before, after] = [before, after].map(|queue| policy_text(queue, name));
+            settings.push(SettingChange { name: Arc::clone(name), before, after });
+        }
+    }
+}
+
+/// Returns the effective value of a policy key, as JSON unless it is text.
 fn policy_text(queue: &QueueMeta, key: &str) -> Option<String> {
     let definition =
         effective_definition(queue.policy.as_deref(), queue.operator_policy.as_deref());
     let (_, value) = definition.iter().find(|(name, _)| &**name == key)?;
-    value.as_str().map(str::to_owned)
+    Some(value.as_str().map_or_else(|| json::parameter(value).to_string(), str::to_owned))
 }
 
 /// Lists a queue's effective settings, with the same names in the same order for every queue.

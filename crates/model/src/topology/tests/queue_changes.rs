@@ -62,7 +62,7 @@ fn new_type_drops_its_foreign_arguments_and_gets_its_policies_and_defaults() {
     let id = topology.queue("/", "q").unwrap().id;
     let preview = change(&mut topology, &[(TYPE, "quorum".into())]);
     assert_eq!(preview.dropped_arguments, ["x-queue-mode"]);
-    let names = Vec::from_iter(preview.settings.iter().map(|setting| setting.name));
+    let names = Vec::from_iter(preview.settings.iter().map(|setting| &*setting.name));
     assert_eq!(
         names,
         ["type", "policy", "ha-mode", "max-length", "max-priority", "delivery-limit"]
@@ -72,6 +72,18 @@ fn new_type_drops_its_foreign_arguments_and_gets_its_policies_and_defaults() {
     assert_eq!(topology.reached("amq.direct", &["k"]), ["q"]);
     let back = change(&mut topology, &[(TYPE, "mirrored".into())]).after;
     assert_eq!((back.kind, back.settings.max_length), (QueueKind::Classic, None));
+}
+
+#[test]
+fn preview_names_an_ending_federation_and_an_unknown_argument() {
+    let mut topology = with_queue(&[]);
+    put_policy(&mut topology, ApplyTo::ClassicQueues, "federation-upstream-set", "all".into());
+    let preview = change(&mut topology, &[(TYPE, "quorum".into()), ("x-message-tll", 1.into())]);
+    let last = preview.settings.last().unwrap();
+    assert_eq!((&*last.name, &last.after), ("federation-upstream-set", &None));
+    let notes = preview.notes.join(" ");
+    assert!(notes.contains("federation ends") && notes.contains("'x-message-tll'"), "{notes}");
+    assert_eq!(notes.matches("unknown").count(), 1, "{notes}");
 }
 
 #[test]

@@ -67,6 +67,31 @@ fn lowered_limit_ends_an_offline_session_and_spares_an_imported_one() {
 }
 
 #[test]
+fn queue_stays_classic_if_a_policy_for_quorum_queues_could_remove_its_messages() {
+    use leveret_model::command::{ApplyTo, Command, PolicySpec};
+
+    for key in ["max-length", "max-length-bytes", "message-ttl"] {
+        let durable_queue_type = Some(QueueKind::Quorum);
+        let mut world = World::new(Settings { durable_queue_type, ..with_expiry(u32::MAX) });
+        let policy = PolicySpec {
+            vhost: "/".into(),
+            name: "limits".into(),
+            pattern: ".*".into(),
+            apply_to: ApplyTo::QuorumQueues,
+            priority: 0,
+            definition: vec![(key.into(), 100.into())],
+        };
+        world.node.apply(&Command::PutPolicy(policy)).unwrap();
+        world.import(QUEUE, 30_000, &["t"]);
+        world.pass(60_000);
+        let topology = world.node.topology();
+        let queue = topology.queue("/", QUEUE).unwrap();
+        assert_eq!(queue.kind, QueueKind::Classic);
+        assert!(matches!(world.hub.check_conversion(queue, &topology), Some(Err(_))));
+    }
+}
+
+#[test]
 fn imported_queues_get_the_expiry_and_the_type_in_bounded_steps() {
     let durable_queue_type = Some(QueueKind::Quorum);
     let mut world = World::new(Settings { durable_queue_type, ..with_expiry(u32::MAX) });

@@ -1,6 +1,7 @@
 //! `/definitions`: exports the topology as one JSON document. The `import` module applies such a
 //! document.
 
+mod former;
 mod import;
 mod notes;
 
@@ -121,6 +122,7 @@ fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
     let queues = queues.filter(|queue| {
         queue.exclusive_owner.is_none() && !queue.is_backing_queue() && !queue.is_state_stream()
     });
+    let former = former::of_vhosts(vhosts);
     let exchanges = vhosts.iter().flat_map(|vhost| vhost.exchanges());
     // rabbitmq: as 3.10. 4.3 omits internal exchanges, and then rejects its own export because of
     // the bindings to them.
@@ -138,7 +140,14 @@ fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
     [
         ("parameters", parameters.collect()),
         ("policies", policies.map(|policy| policies::to_api(policy)).collect()),
-        ("queues", Rows::lazy(queues.cloned(), |_| Key::default(), |it| queue_definition(it))),
+        (
+            "queues",
+            Rows::lazy(
+                queues.cloned(),
+                |_| Key::default(),
+                move |it| queue_definition(it, &former),
+            ),
+        ),
         (
             "exchanges",
             Rows::lazy(exchanges.cloned(), |_| Key::default(), |it| exchanges::definition(it)),
@@ -147,7 +156,7 @@ fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
     ]
 }
 
-fn queue_definition(queue: &QueueMeta) -> api::QueueDefinition {
+fn queue_definition(queue: &QueueMeta, former: &former::ByQueue) -> api::QueueDefinition {
     api::QueueDefinition {
         name: queue.name.to_string(),
         vhost: Some(queue.vhost.to_string()),
@@ -155,6 +164,7 @@ fn queue_definition(queue: &QueueMeta) -> api::QueueDefinition {
         auto_delete: queue.auto_delete,
         arguments: json::table(&queue.display_arguments()),
         kind: queue.kind.name().to_owned(),
+        leveret_former_arguments: former.get(&queue.id).cloned().unwrap_or_default(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `PATCH /queues/V/Q`: changes the type and the arguments of a queue in place, on its leader.
 
 pub(super) mod former;
+mod letters;
 mod report;
 mod request;
 
@@ -84,13 +85,19 @@ impl Edit<'_> {
             Ok(preview) => preview,
             Err(error) => return self.refuse(report::unchanged(self.queue, self.wanted), &error),
         };
+        let user = self.caller.user();
+        self.caller
+            .authorize(|| self.app.read(|it| it.authorise_dead_letters(user, &preview)))
+            .await?;
         let Some(impact) = self.support()?.impact(&preview.after) else {
             return Err(ApiError::unavailable("the queue's leader is changing; try again"));
         };
         if !change.changes_arguments() {
             return reply(report::without_effect(self.queue, self.wanted, &impact));
         }
+        let after = preview.after.clone();
         let mut report = report::of_change(self.app, self.queue, self.wanted, preview, &impact);
+        letters::check(self.app, after, &impact, &mut report).await;
         let checked = self.check_consumers(&impact).and_then(|()| self.check_feature_level());
         if let Err(error) = checked {
             return self.refuse(report, &error);

@@ -326,7 +326,7 @@ pub(super) fn spec(
 
 pub(super) async fn put(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
-    let Request { app, caller, head, body, .. } = request;
+    let Request { app, caller, head, body, parts, .. } = request;
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let permitted = || check(&app, &caller, &vhost, &strip(&name), Permission::Configure);
     caller.authorize(permitted).await?;
@@ -340,6 +340,7 @@ pub(super) async fn put(request: Request) -> ApiResult {
     let user = caller.user();
     caller.authorize(|| app.read(|it| it.authorise_queue_declare(user, &declare))).await?;
     check_node(&app, &fields)?;
+    super::queue_changes::former::note_declare(&app, parts.extensions.get(), &declare);
     // rabbitmq: the queue is declared on the node named in the body
     if let Some(node) = fields.text("node")?.filter(|node| *node != app.node.name()) {
         return app.forward(node, &caller, &head, fields.to_bytes()).await;

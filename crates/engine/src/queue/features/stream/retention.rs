@@ -1,11 +1,13 @@
 //! Stream retention: removes whole segments by size or age, oldest first. The open segment is
-//! closed when it is full or spans the maximum age, and is removed only by age.
+//! closed when it is full or spans the maximum age, and is removed only by age. Below feature
+//! level 3 it does not age, as in the releases to which the broker can still go back.
 //!
 //! Segments are derived from publishes. Checkpoints store them; see [`stored`].
 // rabbitmq: retention of streams
 
 mod stored;
 
+use crate::format::QueueFormat;
 use crate::settings::StreamSettings;
 use crate::time::Timestamp;
 use std::collections::VecDeque;
@@ -59,8 +61,10 @@ impl Segments {
         bytes: u64,
         at: Timestamp,
         settings: &StreamSettings,
+        format: QueueFormat,
     ) {
-        let is_old = settings.max_age.is_some_and(|age| at.since(self.opened_at) >= age);
+        let is_old = open_segment_ages(format)
+            && settings.max_age.is_some_and(|age| at.since(self.opened_at) >= age);
         if self.open.bytes > 0 && (self.open.bytes >= settings.segment_bytes || is_old) {
             self.full.push_back(std::mem::take(&mut self.open));
         }
@@ -102,6 +106,7 @@ impl Segments {
     pub(in crate::queue) fn excess(
         &self,
         settings: &StreamSettings,
+        format: QueueFormat,
         next: u64,
         now: Timestamp,
     ) -> Option<u64> {
@@ -116,15 +121,25 @@ impl Segments {
             too_much || is_too_old(segment)
         };
         let n = self.full.iter().take_while(goes).count();
-        if n == self.full.len() && self.open.bytes > 0 && is_too_old(&self.open) {
+        let has_aged = open_segment_ages(format) && self.open.bytes > 0 && is_too_old(&self.open);
+        if n == self.full.len() && has_aged {
             return Some(next);
         }
         n.checked_sub(1).map(|last| self.end(last))
     }
 
     /// Returns the time at which the oldest segment exceeds the maximum age.
-    pub(in crate::queue) fn deadline(&self, settings: &StreamSettings) -> Option<Timestamp> {
-        let oldest = self.full.front().unwrap_or(&self.open);
+    pub(in crate::queue) fn deadline(
+        &self,
+        settings: &StreamSettings,
+        format: QueueFormat,
+    ) -> Option<Timestamp> {
+        let oldest =
+            self.full.front().or_else(|| open_segment_ages(format).then_some(&self.open))?;
         (oldest.bytes > 0).then_some(oldest.last_at.plus(settings.max_age?))
     }
+}
+
+fn open_segment_ages(format: QueueFormat) -> bool {
+    format >= QueueFormat::V3
 }

@@ -46,6 +46,15 @@ impl Level {
         }
         n
     }
+
+    /// Counts the delayed messages that may be `age_ms` old when they are due.
+    pub(in crate::queue) fn n_delayed_beyond(&self, age_ms: u64) -> u64 {
+        let delayed = self.marks.iter().flat_map(|marks| marks.delayed_in(&(0..u64::MAX)));
+        let is_too_old = |&(at, due): &(u64, Timestamp)| {
+            self.slots_in(at..at + 1).any(|slot| slot.arrival_of(at).plus(age_ms) <= due)
+        };
+        delayed.filter(is_too_old).count() as u64
+    }
 }
 
 impl Slot {

@@ -44,12 +44,6 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "5019381",
     },
     KnownFault {
-        fault: "The preview of a change does not count the messages that wait for a retry.",
-        symptoms: &["H1: a preview has counted"],
-        needs: &["Receipts", "RetriesLater"],
-        case: "2:Preview,Requeue,RetriesLater",
-    },
-    KnownFault {
         fault: "A chunk of a stream exceeds the frame size that its client has negotiated.",
         symptoms: &["H3: "],
         needs: &["SmallFrames"],

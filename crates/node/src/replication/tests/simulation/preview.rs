@@ -73,8 +73,14 @@ pub(super) fn check(run: &mut Run) {
 
     let Some(after) = count(id, &run.scene) else { return };
     let n_removed = before.n_live - after.n_live;
+    // A consumer can take a delayed message that the limit would have removed.
+    let n_taken = if feature == Feature::DropsHead {
+        after.n_unacked.saturating_sub(before.n_unacked)
+    } else {
+        0
+    };
     assert!(
-        n_removed == n_announced,
+        n_removed == n_announced.saturating_sub(n_taken),
         "H1: a preview has counted {n_announced} messages, and {n_removed} are removed"
     );
     assert!(
@@ -99,6 +105,7 @@ fn is_suited(queue: usize, plan: &Plan) -> bool {
 
 struct Depth {
     n_ready: u64,
+    n_unacked: u64,
     /// The messages in every state but that of a dead letter.
     n_live: u64,
 }
@@ -106,5 +113,9 @@ struct Depth {
 fn count(id: QueueId, scene: &Scene) -> Option<Depth> {
     let node = scene.world.running(scene.leader(id)?)?;
     let counts = node.state().queues().get(id)?.queue.lock().counts();
-    Some(Depth { n_ready: counts.ready, n_live: counts.ready + counts.unacked + counts.delayed })
+    Some(Depth {
+        n_ready: counts.ready,
+        n_unacked: counts.unacked,
+        n_live: counts.ready + counts.unacked + counts.delayed,
+    })
 }

@@ -5,6 +5,7 @@
 //! Shovels and upstreams are stored last, so that no link runs before its queues and bindings
 //! exist.
 
+use super::former;
 use super::is_reserved;
 use super::notes::{Notes, syntax_error};
 use crate::api::link_owners::{self, Author, ParameterName};
@@ -27,6 +28,7 @@ use leveret_model::topology::{Topology, Vhost};
 use leveret_model::view::BoxFuture;
 use leveret_model::{BrokerError, Outcome, QueueKind, TopologyCommand};
 use serde_json::{Map, Value};
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -99,9 +101,13 @@ pub(super) async fn import_document(
         dry_run.hasher = Some(state.hashing.clone());
         dry_run.link_author = (links == ImportedLinks::Started).then_some(author);
         let (sections, skipped) = dry_run.run(&document, reporting)?;
-        Ok::<_, ApiError>((with_links_last(sections, has_upstreams), skipped))
+        Ok::<_, ApiError>((
+            with_links_last(sections, has_upstreams),
+            skipped,
+            dry_run.former.into_inner(),
+        ))
     };
-    let (sections, skipped) = VALIDATING.run(validate).await?;
+    let (sections, skipped, former) = VALIDATING.run(validate).await?;
     // The import at the start precedes the rise of the level, for which such a shovel waits.
     if reporting == Reporting::Api {
         let mut commands = sections.iter().flat_map(|section| &section.rounds).flatten();
@@ -125,7 +131,8 @@ pub(super) async fn import_document(
         }
         done.push(name);
     }
-    Ok(())
+    let former = former.into_iter().filter_map(|it| it.command(app, &user.name)).collect();
+    propose_all(app, &user.name, former).await
 }
 
 fn check_feature_level(app: &App, command: &TopologyCommand) -> Result<(), ApiError> {
@@ -186,6 +193,8 @@ async fn propose_all(
 pub(super) struct DryRun {
     /// The copy, with all earlier entries applied.
     topology: Topology,
+    /// The former arguments of the queues that the document creates.
+    former: RefCell<Vec<former::Imported>>,
     /// The user who imports the document.
     user: Arc<User>,
     /// The vhost for entries that do not specify one.
@@ -209,7 +218,8 @@ impl DryRun {
     ) -> Self {
         let hashed_with = HashAlgorithm::default();
         let (hasher, link_author) = (None, None);
-        Self { topology, user, vhost, default_queue_type, hashed_with, hasher, link_author }
+        let former = RefCell::default();
+        Self { topology, former, user, vhost, default_queue_type, hashed_with, hasher, link_author }
     }
 
     /// Returns the topology with the documents applied.
@@ -416,6 +426,7 @@ impl DryRun {
             return Ok(Vec::new());
         }
         let declare = crate::api::queues::spec(&vhost, name, entry, true, &self.user.name)?;
+        self.former.borrow_mut().extend(former::Imported::parse(&declare, entry)?);
         Ok(vec![Command::DeclareQueue(declare).into()])
     }
 

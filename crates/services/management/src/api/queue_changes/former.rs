@@ -3,10 +3,10 @@
 
 use crate::api::{ApiResult, App, Request, no_content, queues, reply};
 use crate::caller::Caller;
-use crate::{json, sort};
+use crate::{Client, json, sort};
 use leveret_api::{FormerArguments, FormerArgumentsList, FormerClient, read};
 use leveret_model::view::changes::FormerClient as ClientView;
-use leveret_model::{Permission, QueueMeta};
+use leveret_model::{Permission, QueueDeclare, QueueMeta};
 
 pub(in crate::api) async fn list(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
@@ -40,6 +40,31 @@ pub(in crate::api) async fn end(request: Request) -> ApiResult {
         app.propose(caller, change).await?;
     }
     no_content()
+}
+
+/// Lists the client of a `PUT` if it declares the former arguments of a changed queue.
+pub(in crate::api) fn note_declare(app: &App, client: Option<&Client>, declare: &QueueDeclare) {
+    let found = app.read(|topology| {
+        topology.former_match(declare).map(|(queue, former)| (queue.id, former.replaced_at))
+    });
+    let Some((queue, replaced_at)) = found else { return };
+    let Some(support) = app.propose.queue_changes() else { return };
+    let host = match client {
+        Some(Client::Network(address)) => address.ip().to_canonical().to_string(),
+        // The node that has forwarded the request lists its client.
+        Some(Client::Node(_)) => return,
+        Some(Client::Trusted) | None => "localhost".to_owned(),
+    };
+    let client = ClientView {
+        replaced_at,
+        user: declare.user.clone(),
+        host: host.into(),
+        connection_name: None,
+        protocol: "HTTP",
+        n_declares: 1,
+        last_at: app.propose.now(),
+    };
+    support.note_former_client(queue, client);
 }
 
 /// Returns the number of a queue's sets of former arguments, if it has any.

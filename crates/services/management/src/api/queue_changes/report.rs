@@ -59,8 +59,15 @@ pub(super) fn of_change(
     if let n @ 1.. = impact.n_stranded_letters {
         notes.push(format!("{n} dead letters wait until the queue has a dead-letter exchange."));
     }
+    let replicas = if before.kind == after.kind { None } else { affected_replicas(app, &after) };
+    if let Some(AffectedReplicas { after: n_all, copied: n @ 1.., .. }) = replicas {
+        notes.push(format!(
+            "The change does not wait for {n} of the {n_all} replicas to get the backlog; \
+             `leveret cluster status` lists the queue until they have."
+        ));
+    }
     let setting = |SettingChange { name, before, after }| ChangedSetting {
-        name: name.to_owned(),
+        name: name.to_string(),
         before,
         after,
     };
@@ -70,7 +77,7 @@ pub(super) fn of_change(
         settings: settings.into_iter().map(setting).collect(),
         messages: affected_messages(app, &after, impact),
         consumers: impact.consumers.iter().take(CONSUMERS_MAX).map(affected_consumer).collect(),
-        replicas: if before.kind == after.kind { None } else { affected_replicas(app, &after) },
+        replicas,
         notes,
         ..unchanged(&after, wanted)
     }

@@ -5,6 +5,7 @@
 
 use super::Segment;
 use crate::block::Block;
+use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::limits::STREAM_SEGMENTS_STORED_MAX;
 use crate::queue::features::stream;
@@ -35,6 +36,9 @@ impl Batch {
         (block.arrived_at(last) == Some(at)).then_some(Self { positions, bytes, at })
     }
 }
+
+/// Recovery does not know the feature level, so it takes the format that keeps messages longest.
+const RECOVERED_FORMAT: QueueFormat = QueueFormat::Legacy;
 
 impl Segments {
     /// Returns the stored form for a stream whose next position is `next`.
@@ -72,7 +76,7 @@ impl Segments {
         for Batch { positions, bytes, at } in replayed {
             if positions.start >= end && positions.end <= next {
                 segments.estimate(level, end..positions.start, settings, *at);
-                segments.appended(positions.start, *bytes, *at, settings);
+                segments.appended(positions.start, *bytes, *at, settings, RECOVERED_FORMAT);
                 end = positions.end;
             }
         }
@@ -119,7 +123,7 @@ impl Segments {
             let bytes = amount.bytes + amount.n * record::HEAD as u64;
             // A block's messages arrived no later than the next block's first.
             let last_at = slots.peek().map_or(now, |next| next.arrived_at());
-            self.appended(part.start, bytes, last_at, settings);
+            self.appended(part.start, bytes, last_at, settings, RECOVERED_FORMAT);
         }
     }
 }
