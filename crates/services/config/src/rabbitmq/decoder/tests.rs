@@ -10,7 +10,7 @@ const S3CRET: &str = "OBTybGf96Cwm5FPHRbmvStZaSC58hH/GEsQ7B0jhl94RbWuLKslGyb81He
 const PASSPHRASE: &str = r#"{passphrase, <<"passphrase">>}"#;
 
 /// The options, the encrypted value and its plaintext.
-const VECTORS: [(&str, &str, &str); 7] = [
+const VECTORS: [(&str, &str, &str); 8] = [
     ("", S3CRET, r#"<<"s3cret">>"#),
     // The defaults of earlier releases.
     ("", "Ch8XqBcgvQ81khfEipkF55Ldmi8+6hzTUrKsiuWpoWLj0Qu8rVVQzUZqHu3BWJMP", r#"<<"old">>"#),
@@ -41,6 +41,12 @@ const VECTORS: [(&str, &str, &str); 7] = [
         ", {cipher, des_ede3_cbc}, {hash, sha384}, {iterations, 2}",
         "XrMXeZybVlJtSP99mfWwoiiyvQj8HWXtvRv2kdY7IFI=",
         "17",
+    ),
+    // Made with OpenSSL, which Erlang calls for this cipher.
+    (
+        ", {cipher, blowfish_cfb64}, {hash, sha256}, {iterations, 10000}",
+        "h50PeRYuzYVeWBnt20x789ENTpwJt8vEpG2rTi7YrYkDWxjLCQ==",
+        r#"<<"s3cret">>"#,
     ),
 ];
 
