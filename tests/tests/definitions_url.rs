@@ -23,6 +23,8 @@ fn definitions_are_fetched_from_a_verified_server_with_a_login_and_a_certificate
     let untrusting = format!(
         "definitions.import_backend = https
          definitions.https.url = https://me:s3cret@localhost:{port}/d.json?key=s3cret
+         definitions.tls.ciphers.1 = TLS_AES_128_GCM_SHA256
+         definitions.tls.depth = 2
          definitions.tls.certfile = {files}/server.pem
          definitions.tls.keyfile = {files}/server.key\n"
     );

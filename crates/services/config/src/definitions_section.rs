@@ -66,6 +66,12 @@ pub struct DefinitionsTls {
     pub keyfile: PathBuf,
     /// Password of the private key, if it is encrypted.
     pub password: Secret,
+    /// Maximum number of intermediate CAs between the server's certificate and a trusted CA. A
+    /// longer chain is rejected, as is any with more than 6.
+    pub depth: u32,
+    /// Allowed cipher suites by OpenSSL or IANA name. An empty list allows all that are supported.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub ciphers: Vec<String>,
 }
 
 impl Default for DefinitionsTls {
@@ -76,6 +82,8 @@ impl Default for DefinitionsTls {
             certfile: PathBuf::new(),
             keyfile: PathBuf::new(),
             password: Secret(String::new()),
+            depth: 10,
+            ciphers: Vec::new(),
         }
     }
 }

@@ -90,13 +90,14 @@ impl Merged {
     /// # Errors
     /// Returns the first invalid setting.
     pub fn validate(self, check_parts: CheckParts) -> Result<Validated, ConfigError> {
-        let Self { config, mut warnings, without_effect, plugins, unsupported, .. } = self;
+        let Self { mut config, mut warnings, without_effect, plugins, unsupported, .. } = self;
         if !without_effect.is_empty() {
             let keys = without_effect.join(", ");
             warnings.push(format!("these RabbitMQ keys have no effect in leveret: {keys}"));
         }
         warnings.extend(plugins::warning(&plugins));
         warnings.extend(unsupported.check(&config)?);
+        warnings.extend(protocols::close_listeners_without_certificate(&mut config));
         validate(&config)?;
         warnings.extend(protocols::validate(&config)?);
         warnings.extend(check_parts(&config)?);

@@ -38,6 +38,25 @@ pub(super) fn is_of_closed_protocol(key: &str, table: &Table) -> bool {
         && !listens(&format!("web_{section}"))
 }
 
+/// Removes the TLS addresses of streams and Web AMQP if they have no certificate, and returns a
+/// warning for each. Files with those have started up to 0.3.0, and a closed port admits nobody.
+pub(super) fn close_listeners_without_certificate(config: &mut Config) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (section, own, addresses) in [
+        ("stream", &config.amqp.tls, &mut config.stream.tls_listen),
+        ("web_amqp", &config.web_amqp.tls, &mut config.web_amqp.tls_listen),
+    ] {
+        if !addresses.is_empty() && own.certfile.is_none() && config.tls.certfile.is_none() {
+            let closed = std::mem::take(addresses).join(", ");
+            warnings.push(format!(
+                "{section}.tls_listen: not listening on {closed}, because a TLS listener needs \
+                 tls.certfile (in rabbitmq.conf, ssl_options.certfile)"
+            ));
+        }
+    }
+    warnings
+}
+
 /// Validates the sections of the protocols other than AMQP 0-9-1, and returns their warnings.
 pub(super) fn validate(config: &Config) -> Result<Vec<String>, ConfigError> {
     let amqp_tls = TlsService::Amqp.settings(config);

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The range of the frame sizes, besides 0. The upper end fits the largest message.
-const FRAME_BYTES: std::ops::RangeInclusive<u64> = 64..=513 * 1024 * 1024;
+pub(super) const FRAME_BYTES: std::ops::RangeInclusive<u64> = 64..=513 * 1024 * 1024;
 
 /// The longest host name, in bytes.
 const HOST_BYTES_MAX: usize = 255;
@@ -78,13 +78,10 @@ impl Default for Stream {
 }
 
 impl Stream {
-    /// Validates the keys that are in use. The HTTP API also creates super streams.
+    /// Validates the keys that are in use.
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         let unusable =
             |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
-        if self.max_super_stream_partitions == 0 {
-            return unusable("stream.max_super_stream_partitions", "must be a number above 0");
-        }
         if self.listen.is_empty() && self.tls_listen.is_empty() {
             return Ok(());
         }

@@ -18,7 +18,7 @@ pub use reqwest::{Method, RequestBuilder, StatusCode, header};
 use crate::tls::TlsError;
 use bytes::Bytes;
 use header::HeaderMap;
-use leveret_tls::{IdentityFiles, ServerVerifier};
+use leveret_tls::{IdentityFiles, Restrictions, ServerVerifier};
 use reqwest::redirect::{Action, Attempt, Policy};
 use std::error::Error as _;
 use std::path::Path;
@@ -135,6 +135,21 @@ impl HttpClient {
         Ok(Self(Self::builder_for(url, options, None)?.build()?))
     }
 
+    /// Like [`Self::new`], with further demands on an `https` server.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    #[doc(hidden)]
+    pub fn restricted(
+        url: &HttpUrl,
+        mut options: HttpOptions,
+        restrictions: Restrictions,
+    ) -> Result<Self, HttpError> {
+        let verifier = verifier(url, &options.trust)?.with_restrictions(restrictions);
+        let tls = verifier.client_config(options.identity.take())?;
+        Ok(Self(builder(tls, &options, url.credentials().is_some()).build()?))
+    }
+
     /// Like [`Self::new`], but ignores the proxy variables.
     ///
     /// # Errors
@@ -161,11 +176,7 @@ impl HttpClient {
         mut options: HttpOptions,
         identity: Option<IdentityFiles>,
     ) -> Result<reqwest::ClientBuilder, TlsError> {
-        let verifier = match ServerVerifier::new(&options.trust) {
-            Err(_) if !url.is_https() => ServerVerifier::without_authorities(),
-            verifier => verifier?,
-        };
-        let mut tls = verifier.client_config(options.identity.take())?;
+        let mut tls = verifier(url, &options.trust)?.client_config(options.identity.take())?;
         if let Some(identity) = identity {
             identity.present(&mut tls);
         }
@@ -189,6 +200,13 @@ impl HttpClient {
             Some((user, password)) => request.basic_auth(user, Some(password)),
             None => request,
         }
+    }
+}
+
+fn verifier(url: &HttpUrl, trust: &Trust) -> Result<ServerVerifier, TlsError> {
+    match ServerVerifier::new(trust) {
+        Err(_) if !url.is_https() => Ok(ServerVerifier::without_authorities()),
+        verifier => verifier,
     }
 }
 
@@ -252,6 +270,13 @@ impl HttpResponse {
         }
         Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default())
     }
+
+    fn within(self, body_bytes_max: usize) -> Result<Self, HttpError> {
+        if self.body.len() > body_bytes_max {
+            return Err(HttpError::TooLarge(body_bytes_max));
+        }
+        Ok(self)
+    }
 }
 
 /// Sends a request and reads the response, whatever its status.
@@ -262,11 +287,24 @@ pub async fn send(
     request: RequestBuilder,
     body_bytes_max: usize,
 ) -> Result<HttpResponse, HttpError> {
-    let response = send_for_prefix(request, body_bytes_max.saturating_add(1)).await?;
-    if response.body.len() > body_bytes_max {
-        return Err(HttpError::TooLarge(body_bytes_max));
-    }
-    Ok(response)
+    send_for_prefix(request, body_bytes_max.saturating_add(1)).await?.within(body_bytes_max)
+}
+
+/// Like [`send`], for a body whose syntax shows whether it is complete, such as a JSON object. It
+/// may end with the connection, even if the server omits TLS's `close_notify`.
+///
+/// # Errors
+/// As for [`send`].
+#[doc(hidden)]
+pub async fn send_for_document(
+    request: RequestBuilder,
+    body_bytes_max: usize,
+) -> Result<HttpResponse, HttpError> {
+    let response = request.send().await?;
+    let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
+    let is_framed = framing.iter().any(|name| response.headers().contains_key(name));
+    let is_end = |error: &reqwest::Error| !is_framed && is_unexpected_end(error);
+    read(response, body_bytes_max.saturating_add(1), is_end).await?.within(body_bytes_max)
 }
 
 /// Sends a request, and reads no more than the first `n_bytes` of the response's body.
@@ -278,15 +316,32 @@ pub async fn send_for_prefix(
     request: RequestBuilder,
     n_bytes: usize,
 ) -> Result<HttpResponse, HttpError> {
-    let mut response = request.send().await?;
+    read(request.send().await?, n_bytes, |_| false).await
+}
+
+/// Reads up to `n_bytes` of a body. `is_end` selects the errors that only end it.
+async fn read(
+    mut response: reqwest::Response,
+    n_bytes: usize,
+    is_end: impl Fn(&reqwest::Error) -> bool,
+) -> Result<HttpResponse, HttpError> {
     let mut body = Vec::new();
-    while body.len() < n_bytes
-        && let Some(chunk) = response.chunk().await?
-    {
+    while body.len() < n_bytes {
+        let chunk = match response.chunk().await {
+            Ok(Some(chunk)) => chunk,
+            Err(error) if !is_end(&error) => return Err(error.into()),
+            Ok(None) | Err(_) => break,
+        };
         body.extend_from_slice(&chunk[..chunk.len().min(n_bytes - body.len())]);
     }
     let headers = std::mem::take(response.headers_mut());
     Ok(HttpResponse { status: response.status(), headers, body: body.into() })
+}
+
+fn is_unexpected_end(error: &reqwest::Error) -> bool {
+    std::iter::successors(error.source(), |cause| (*cause).source())
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|cause| cause.kind() == std::io::ErrorKind::UnexpectedEof)
 }
 
 #[cfg(test)]

@@ -91,10 +91,7 @@ impl ClientVerifier {
         let known = self.intermediates.iter().map(|der| &**der);
         let candidates: Vec<CertificateDer<'_>> =
             known.chain(sent.iter().map(|der| &**der)).map(CertificateDer::from).collect();
-        let check_depth = |path: &VerifiedPath<'_>| {
-            let is_short = path.intermediate_certificates().count() <= self.depth;
-            is_short.then_some(()).ok_or(webpki::Error::MaximumPathDepthExceeded)
-        };
+        let check_depth = depth_check(self.depth);
         let (roots, usage) = (&self.roots.roots, KeyUsage::client_auth());
         let path = own
             .verify_for_usage(algorithms, roots, &candidates, now, usage, None, Some(&check_depth))
@@ -183,8 +180,16 @@ fn with_issuers<'p>(path: &'p VerifiedPath<'p>) -> Vec<Issued> {
     certificates.zip(keys).map(issued).collect()
 }
 
+/// Returns a check that a path has at most `depth` intermediate CAs.
+pub(crate) fn depth_check(depth: usize) -> impl Fn(&VerifiedPath<'_>) -> Result<(), webpki::Error> {
+    move |path| {
+        let is_short = path.intermediate_certificates().count() <= depth;
+        is_short.then_some(()).ok_or(webpki::Error::MaximumPathDepthExceeded)
+    }
+}
+
 /// Converts webpki's verdict, which determines the alert that the client receives.
-fn rejection(error: webpki::Error) -> Error {
+pub(crate) fn rejection(error: webpki::Error) -> Error {
     use webpki::Error as E;
     Error::InvalidCertificate(match error {
         E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding,

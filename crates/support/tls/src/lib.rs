@@ -49,6 +49,6 @@ pub use error::TlsError;
 pub use identity::Identity;
 pub use identity_files::IdentityFiles;
 pub use key_file::{Password, private_key, private_key_in};
-pub use server_verifier::ServerVerifier;
+pub use server_verifier::{Restrictions, ServerVerifier};
 pub use trust::Trust;
 pub use watch::{FileWatch, Renewing};

@@ -7,6 +7,8 @@
 //! - a self-signed one that is itself listed as trusted, which `openssl req -x509` marks as a CA
 //! - one that has the host name only as its [common name](CommonName)
 
+use crate::client_verifier::{depth_check, rejection};
+use crate::suites::Suites;
 use crate::trust::Authorities;
 use crate::{CommonName, Identity, Renewing, TlsError, Trust, provider};
 use std::sync::Arc;
@@ -21,8 +23,19 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
 };
+use webpki::{EndEntityCert, KeyUsage};
+
+/// What a client demands of a server, besides a trusted certificate.
+#[derive(Debug)]
+pub struct Restrictions {
+    /// The maximum number of intermediate CAs in the server's path.
+    pub depth: usize,
+    /// The allowed versions and cipher suites.
+    pub suites: Suites,
+}
 
 /// The server certificates that a client accepts. The server must hold the certificate's key, even
 /// with [`Trust::AnyCertificate`].
@@ -30,6 +43,7 @@ use tokio_rustls::rustls::{
 pub struct ServerVerifier {
     source: Source,
     common_name: CommonName,
+    restrictions: Option<Restrictions>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -66,7 +80,7 @@ impl ServerVerifier {
 
     fn of(source: Source) -> Self {
         let algorithms = provider().signature_verification_algorithms;
-        Self { source, common_name: CommonName::Ignored, algorithms }
+        Self { source, common_name: CommonName::Ignored, restrictions: None, algorithms }
     }
 
     /// Sets the treatment of a certificate that has the host name only as its common name.
@@ -75,13 +89,25 @@ impl ServerVerifier {
         Self { common_name, ..self }
     }
 
+    /// Accepts only the servers that also meet `restrictions`.
+    #[must_use]
+    pub fn with_restrictions(self, restrictions: Restrictions) -> Self {
+        Self { restrictions: Some(restrictions), ..self }
+    }
+
     /// Builds the configuration of a client that uses this verifier.
     ///
     /// # Errors
     /// Fails if the client certificate is unusable.
     pub fn client_config(self, identity: Option<Identity>) -> Result<ClientConfig, TlsError> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
-            .with_safe_default_protocol_versions()?
+        let mut provider = provider();
+        let mut versions = DEFAULT_VERSIONS;
+        if let Some(Restrictions { suites, .. }) = &self.restrictions {
+            provider.cipher_suites.clone_from(&suites.ciphers);
+            versions = &suites.versions;
+        }
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(versions)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self));
         let mut config = match identity {
@@ -92,6 +118,24 @@ impl ServerVerifier {
         // A resumed session skips the verifier, so it would outlive the removal of a CA.
         config.resumption = Resumption::disabled();
         Ok(config)
+    }
+
+    /// Searches for a path that is short enough. rustls does not return the one that it has found.
+    fn check_depth(
+        &self,
+        certificate: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        store: &RootCertStore,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let Some(restrictions) = &self.restrictions else { return Ok(()) };
+        let own = EndEntityCert::try_from(certificate).map_err(rejection)?;
+        let check = depth_check(restrictions.depth);
+        let usage = KeyUsage::server_auth();
+        let algorithms = self.algorithms.all;
+        own.verify_for_usage(algorithms, &store.roots, sent, now, usage, None, Some(&check))
+            .map_err(rejection)?;
+        Ok(())
     }
 }
 
@@ -117,7 +161,8 @@ impl ServerCertVerifier for ServerVerifier {
             Err(Error::InvalidCertificate(CertificateError::Other(error)))
                 if matches!(error.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
                     && certificates.iter().any(|trusted| trusted[..] == certificate[..]) => {}
-            result => result?,
+            Err(error) => return Err(error),
+            Ok(()) => self.check_depth(certificate, intermediates, store, now)?,
         }
         verify_server_name(&parsed, name)
             .or_else(|error| self.common_name.reconsider(error, certificate, name))?;
@@ -150,6 +195,7 @@ impl ServerCertVerifier for ServerVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{Holder, ca, leaf};
     use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
     use std::time::Duration;
 
@@ -176,5 +222,27 @@ mod tests {
         assert!(!accepts(&listed, "other.example", 2025));
         assert!(!accepts(&listed, "auth.example", 2035));
         assert!(!accepts(&self_signed(), "auth.example", 2025));
+    }
+
+    #[test]
+    fn restrictions_limit_the_path_and_the_cipher_suites() {
+        let root = Holder::root();
+        let issuer = root.issue(ca("issuer"));
+        let server = issuer.issue(leaf("server"));
+        let sent = [issuer.der, root.der.clone()];
+        let name = ServerName::try_from("localhost").unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(1_700_000_001));
+        for depth in [0, 1] {
+            let mut store = RootCertStore::empty();
+            store.add(root.der.clone()).unwrap();
+            let authorities = Authorities { store, certificates: Vec::new() };
+            let suites = crate::suites::select(&[], &["TLS_AES_128_GCM_SHA256".into()]).unwrap();
+            let verifier = ServerVerifier::of(Source::Fixed(Some(authorities).into()))
+                .with_restrictions(Restrictions { depth, suites });
+            let verified = verifier.verify_server_cert(&server.der, &sent, &name, &[], now);
+            assert_eq!(verified.is_ok(), depth == 1, "{verified:?}");
+            let config = verifier.client_config(None).unwrap();
+            assert_eq!(config.crypto_provider().cipher_suites.len(), 1);
+        }
     }
 }

@@ -4,7 +4,7 @@ use crate::config::definitions::{DefinitionsError, File};
 use anyhow::Context as _;
 use leveret_client::http::{self, HttpClient, HttpError, HttpOptions, HttpUrl, Method};
 use leveret_config::{Config, DefinitionsTls, Verify};
-use leveret_tls::{Identity, Trust};
+use leveret_tls::{Identity, Restrictions, Trust, suites};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -50,7 +50,9 @@ impl Download {
             keep_alive: None,
             ..HttpOptions::default()
         };
-        let client = HttpClient::new(&url, options)?;
+        let suites = suites::select(&[], &tls.ciphers).context("definitions.tls.ciphers")?;
+        let restrictions = Restrictions { depth: tls.depth as usize, suites };
+        let client = HttpClient::restricted(&url, options, restrictions)?;
         let body_bytes_max = config.management.max_body_size.0.try_into().unwrap_or(usize::MAX);
         Ok(Self { client, url, name, body_bytes_max })
     }
@@ -61,7 +63,7 @@ impl Download {
     /// Fails if there is no successful response within the limits.
     pub(super) async fn fetch(self) -> Result<File, DefinitionsError> {
         let request = self.client.request(Method::GET, &self.url);
-        let reason = match http::send(request, self.body_bytes_max).await {
+        let reason = match http::send_for_document(request, self.body_bytes_max).await {
             Ok(response) if response.status.is_success() && response.body.is_empty() => {
                 "the response is empty".to_owned()
             }

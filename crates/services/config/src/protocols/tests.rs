@@ -3,7 +3,7 @@
 use crate::Config;
 use crate::files::Files;
 use crate::load::{Flags, merge_layers};
-use crate::testing::NO_PARTS;
+use crate::testing::{NO_PARTS, Tree};
 
 /// Loads one file of RabbitMQ, with `plugins` enabled.
 fn load(name: &str, text: &str, plugins: &str) -> Result<Config, String> {
@@ -242,12 +242,39 @@ fn stream_keys_come_from_lines_terms_and_erlang_arguments() {
 
 #[test]
 fn stream_listener_refuses_settings_that_it_cannot_apply() {
-    for line in [
-        "stream.tcp_listen_options.ip = 10.0.0.1",
-        "stream.frame_max = 1",
-        "stream.max_super_stream_partitions = infinity",
-        "stream.listeners.ssl.1 = 8",
-    ] {
+    for line in ["stream.tcp_listen_options.ip = 10.0.0.1", "stream.frame_max = 1"] {
         assert!(load("unusable-stream.conf", line, "rabbitmq_stream").is_err(), "{line}");
+    }
+}
+
+#[test]
+fn stream_keys_take_the_extreme_values_of_rabbitmqs_schema() {
+    for (name, value, expected) in [
+        ("max_super_stream_partitions", "infinity", 65_535),
+        ("max_super_stream_partitions", "0", 0),
+        ("max_uncompressed_sub_entry_batch_size", "infinity", 513 << 20),
+        ("max_connections", "9999999999", i64::from(u32::MAX)),
+        ("frame_max", "2147483647", 513 << 20),
+        ("frame_max", "-1", 1 << 20),
+        ("heartbeat", "86400", 60),
+        ("advertised_port", "-1", 0),
+    ] {
+        let line = format!("stream.{name} = {value}");
+        let section = load("extreme.conf", &line, "rabbitmq_stream").unwrap().stream;
+        let section = toml::Table::try_from(section).unwrap();
+        assert_eq!(section[name].as_integer(), Some(expected), "{line}");
+    }
+}
+
+#[test]
+fn tls_port_of_streams_or_web_amqp_opens_only_with_a_certificate() {
+    for (certificate, open, n_warnings) in [("", "", 2), ("ssl_options.certfile = /c", "*:7*:8", 0)]
+    {
+        let text = format!("stream.listeners.ssl.1 = 7\nweb_amqp.tls.port = 8\n{certificate}");
+        let loaded = Tree::with(&[("etc/rabbitmq/rabbitmq.conf", &text)]).load(&[]).unwrap();
+        let Config { stream, web_amqp, .. } = loaded.config;
+        assert_eq!(stream.tls_listen.concat() + &web_amqp.tls_listen.concat(), open);
+        assert!(stream.listen.is_empty() && web_amqp.listen.is_empty());
+        assert_eq!(loaded.warnings.concat().matches("not listening on").count(), n_warnings);
     }
 }

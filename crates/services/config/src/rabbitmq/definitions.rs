@@ -6,13 +6,15 @@ use super::keys::{assign, push};
 use crate::table::put;
 use toml::Table;
 
-/// The keys that [`DefinitionsKeys`] translates.
-pub(super) const KEYS: [&str; 8] = [
+/// The keys that [`DefinitionsKeys`] translates. `$` matches any segment.
+pub(super) const KEYS: [&str; 10] = [
     URL,
     "definitions.import_backend",
     "definitions.local.path",
     "definitions.tls.cacertfile",
     "definitions.tls.certfile",
+    "definitions.tls.ciphers.$",
+    "definitions.tls.depth",
     "definitions.tls.keyfile",
     "definitions.tls.password",
     "definitions.tls.verify",
@@ -45,6 +47,9 @@ impl DefinitionsKeys {
             URL => self.url = Some(value.to_owned()),
             "definitions.import_backend" => self.select(table, value)?,
             "definitions.local.path" if !self.is_remote => push(table, "definitions.load", value),
+            _ if self.is_remote && key.starts_with("definitions.tls.ciphers.") => {
+                push(table, "definitions.tls.ciphers", value);
+            }
             _ if self.is_remote && key.starts_with("definitions.tls.") => {
                 assign(table, known, key, value)?;
             }
@@ -121,5 +126,15 @@ mod tests {
             Tree::with(&[("etc/rabbitmq/advanced.config", text)]).load(&[]).unwrap().config;
         assert_eq!(config.definitions.url, "https://example.test/d");
         assert_eq!(config.definitions.tls.cacertfile.to_str(), Some("/ca.pem"));
+    }
+
+    #[test]
+    fn ciphers_and_depth_take_effect() {
+        let lines = "definitions.tls.depth = 2
+            definitions.tls.ciphers.1 = A\ndefinitions.tls.ciphers.2 = B\n";
+        assert!(load(lines).is_ok());
+        let remote = load(&format!("{lines}definitions.import_backend = https")).unwrap().config;
+        assert_eq!(remote.definitions.tls.depth, 2);
+        assert_eq!(remote.definitions.tls.ciphers, ["A", "B"]);
     }
 }

@@ -255,7 +255,7 @@ impl Translator {
         let key_path = words.join(".");
         if let Some((_, path)) = DIRECT.iter().find(|(key, _)| *key == key_path) {
             self.set(path, value)?;
-        } else if definitions::KEYS.contains(&key_path.as_str()) {
+        } else if definitions::KEYS.iter().any(|pattern| matches_pattern(pattern, words)) {
             self.definitions.add(&mut self.translated, &self.known, &key_path, value)?;
         } else if CONVERTED.iter().any(|pattern| matches_pattern(pattern, words)) {
             self.convert(words, value)?;
@@ -466,10 +466,8 @@ pub(super) fn assign(
     value: &str,
 ) -> Result<(), String> {
     let kind = leaf(known, path);
-    // rabbitmq: words for no limit, which is 0 in leveret
-    let unlimited = matches!(value, "infinity" | "undefined" | "unlimited");
     let value = match kind {
-        Some(Value::Integer(_)) if unlimited => Value::Integer(0),
+        Some(Value::Integer(_)) if is_unlimited(value) => Value::Integer(0),
         kind => parse_variable(value, kind)?,
     };
     // rabbitmq: channel_max = 0 is no limit
@@ -481,6 +479,11 @@ pub(super) fn assign(
         .map_err(|error| toml_error::in_plain_words(&error, Some(path)))?;
     put(table, path, value);
     Ok(())
+}
+
+// rabbitmq: words for no limit, which is 0 in leveret
+pub(super) fn is_unlimited(value: &str) -> bool {
+    matches!(value, "infinity" | "undefined" | "unlimited")
 }
 
 /// Appends an item to a list.

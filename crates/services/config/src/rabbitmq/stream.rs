@@ -1,6 +1,7 @@
 //! Translates the `stream` keys of `rabbitmq.conf`.
 
-use super::keys::{address, assign, expect_none, push};
+use super::keys::{address, assign, expect_none, is_unlimited, push};
+use crate::stream::FRAME_BYTES;
 use crate::table::put;
 use toml::{Table, Value};
 
@@ -19,12 +20,15 @@ const SAME: [&str; 11] = [
     "proxy_protocol",
 ];
 
+/// The partitions that `infinity` allows. A request names only their number, so it needs a bound.
+const PARTITIONS_OF_INFINITY: u64 = 65_535;
+
 /// Returns the keys, as candidates for a spelling hint.
 pub(super) fn keys() -> impl Iterator<Item = String> {
     SAME.iter().chain(&["listeners.ssl.$", "listeners.tcp.$"]).map(|name| format!("stream.{name}"))
 }
 
-/// Adds a setting. Returns `false` if it is none of these keys.
+/// Adds a setting. Returns `false` if it is none of these keys, or its value has no meaning.
 ///
 /// # Errors
 /// Returns the reason why the value is invalid.
@@ -42,8 +46,36 @@ pub(super) fn add(
             put(table, listen(kind), Value::Array(Vec::new()));
         }
         ["listeners", kind @ ("ssl" | "tcp"), _] => push(table, listen(kind), &address(value)),
-        [name] if SAME.contains(name) => assign(table, known, &words.join("."), value)?,
+        [name] if SAME.contains(name) => {
+            if is_meaningless(name, value) {
+                return Ok(false);
+            }
+            let lowered = lowered_limit(name, value).map(|limit| limit.to_string());
+            assign(table, known, &words.join("."), lowered.as_deref().unwrap_or(value))?;
+        }
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// Returns whether a value is a number that RabbitMQ's schema allows, but no connection can use.
+fn is_meaningless(name: &str, value: &str) -> bool {
+    value.parse::<i128>().is_ok_and(|number| match name {
+        "advertised_port" | "advertised_tls_port" | "heartbeat" => u16::try_from(number).is_err(),
+        "frame_max" | "initial_frame_max" => number < 0,
+        _ => false,
+    })
+}
+
+/// Returns the limit that replaces one which is higher than leveret's key can be.
+fn lowered_limit(name: &str, value: &str) -> Option<u64> {
+    let is_infinite = is_unlimited(value);
+    let highest = match name {
+        "max_super_stream_partitions" if is_infinite => return Some(PARTITIONS_OF_INFINITY),
+        "max_uncompressed_sub_entry_batch_size" if is_infinite => return Some(*FRAME_BYTES.end()),
+        "frame_max" | "initial_frame_max" => *FRAME_BYTES.end(),
+        "max_connections" | "max_super_stream_partitions" => u32::MAX.into(),
+        _ => return None,
+    };
+    (value.parse::<u128>().ok()? > u128::from(highest)).then_some(highest)
 }

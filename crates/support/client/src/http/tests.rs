@@ -39,6 +39,17 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str)
     String::from_utf8(head).unwrap()
 }
 
+fn acceptor(own: &rcgen::CertifiedKey<rcgen::KeyPair>) -> TlsAcceptor {
+    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+    let config = ServerConfig::builder_with_provider(crypto::ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![own.cert.der().clone()], key.into())
+        .unwrap();
+    std::sync::Arc::new(config).into()
+}
+
 fn response(status: u16, header: &str, body: &str) -> String {
     format!("HTTP/1.1 {status} X\r\nconnection: close\r\n{header}\r\n\r\n{body}")
 }
@@ -107,16 +118,9 @@ async fn large_and_late_responses_fail() {
 async fn https_is_verified_and_never_redirected_to_http() {
     let [own, other] =
         [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
-    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-    let config = ServerConfig::builder_with_provider(crypto::ring::default_provider().into())
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![own.cert.der().clone()], key.into())
-        .unwrap();
     let (plain, _seen) = serve(vec![ok()], None).await;
     let script = vec![ok(), ok(), ok(), redirect(302, &format!("http://{plain}/"))];
-    let (address, _seen) = serve(script, Some(std::sync::Arc::new(config).into())).await;
+    let (address, _seen) = serve(script, Some(acceptor(&own))).await;
     let url = format!("https://{address}");
     let path = std::env::temp_dir().join(format!("leveret-http-ca-{}", std::process::id()));
     let options = |trust: &Trust| HttpOptions { trust: trust.clone(), ..HttpOptions::default() };
@@ -149,4 +153,26 @@ fn retry_after_is_seconds_or_a_date() {
         let response = HttpResponse { status: StatusCode::OK, headers, body: Bytes::new() };
         assert_eq!(response.retry_after(now), seconds.map(Duration::from_secs), "{text}");
     }
+}
+
+#[tokio::test]
+async fn only_a_document_without_a_length_may_end_without_close_notify() {
+    let tls = acceptor(&rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
+    tokio::spawn(async move {
+        for text in [ok(), response(200, "content-length: 8", "1234"), ok()] {
+            let mut stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+            // The client's head is one record, so this takes all of it from the socket.
+            stream.read_u8().await.unwrap();
+            stream.write_all(text.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+        }
+    });
+    let options = HttpOptions { trust: Trust::AnyCertificate, ..HttpOptions::default() };
+    let client = HttpClient::direct(&url, options).unwrap();
+    let request = || client.request(Method::GET, &url);
+    assert_eq!(send_for_document(request(), 8).await.unwrap().body, "12345678");
+    assert!(send_for_document(request(), 8).await.is_err());
+    assert!(send(request(), 8).await.is_err());
 }
