@@ -107,8 +107,9 @@ fn offline_change_leaves_the_broker_alone() {
     node.run("plugins is_enabled rabbitmq_stomp", 69);
     assert!(node.run("plugins enable --online rabbitmq_stomp", 0).contains("started 1 plugins."));
     assert!(node.run("plugins enable rabbitmq_stomp", 0).contains("configuration unchanged"));
-    node.run("plugins -n other@elsewhere disable --online rabbitmq_stomp", 69);
-    assert!(is_open(stomp));
+    let output = node.run("plugins -n other@elsewhere disable --online rabbitmq_stomp", 0);
+    assert!(output.contains("only the list is used") && is_open(stomp), "{output}");
+    node.run("plugins enable rabbitmq_stomp", 0);
     let output = node.run("plugins set rabbitmq_shovel", 0);
     assert!(output.contains("started 1 plugins and stopped 1 plugins."), "{output}");
     assert!(!is_open(stomp));
@@ -145,6 +146,9 @@ fn management_port_closes_only_if_its_plugin_is_named() {
     let management = node.broker.management();
     node.run("plugins enable rabbitmq_shovel_management", 0);
     node.run("plugins disable rabbitmq_shovel_management", 0);
+    node.run("plugins enable rabbitmq_management rabbitmq_prometheus", 0);
+    let output = node.run("plugins set rabbitmq_shovel", 0);
+    assert!(!output.contains("closed"), "{output}");
     assert!(is_open(management));
     assert!(
         node.run("plugins disable rabbitmq_management", 0).contains("until the broker restarts")

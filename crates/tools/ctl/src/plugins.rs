@@ -94,7 +94,7 @@ struct Options {
     /// Use only the list, and leave a running broker as it is.
     #[arg(long, global = true)]
     offline: bool,
-    /// Fail with 69 if no broker runs, instead of using only the list.
+    /// Warn if no broker runs, and only the list is used.
     #[arg(long, global = true)]
     online: bool,
     /// Enable all built-in plugins, or disable all plugins.
@@ -144,9 +144,6 @@ impl PluginsArgs {
     /// Runs the verb and returns the lines of its output.
     fn execute(&self, host: LocalHost) -> anyhow::Result<Vec<String>> {
         let options = &self.options;
-        if options.online && options.offline {
-            return Err(Failure::usage("cannot set both --online and --offline").into());
-        }
         let target = Target::local(self.data_dir.clone(), host);
         let file = EnabledFile::locate(self.enabled_plugins_file.clone());
         let is_all_disabled =

@@ -29,7 +29,7 @@ impl Broker {
     /// broker that is starting, because that one has read the list already.
     ///
     /// # Errors
-    /// With `--online`, fails if no broker runs.
+    /// Fails if the runtime cannot be created.
     // rabbitmq: without --online or --offline, a node that is down makes the command offline
     pub(super) fn find(target: Target, options: &Options) -> anyhow::Result<Option<Self>> {
         if options.offline {
@@ -59,12 +59,6 @@ impl Broker {
                 format!("no broker answers in {}: {}", broker.directory(), error.root_cause())
             }
         };
-        if options.online {
-            return Err(Failure::unavailable(format!(
-                "--online needs a running node, but {reason}"
-            ))
-            .into());
-        }
         warn(&anyhow!("{reason}; only the list is used"));
         Ok(None)
     }

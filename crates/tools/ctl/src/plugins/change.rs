@@ -65,7 +65,10 @@ impl Change {
             }
             Self::Set(_) => {
                 let by_variables = Enabled::with_variables(Names::new()).all;
-                (needed.clone(), &(before | &by_variables) - &needed)
+                let mut omitted = &(before | &by_variables) - &needed;
+                // The management API and the metrics need no plugin, so lists leave them out.
+                omitted.retain(|name| opens_listener(name));
+                (needed.clone(), omitted)
             }
         };
         let unneeded = &with_dependencies(before) - &needed;

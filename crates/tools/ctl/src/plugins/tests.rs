@@ -185,6 +185,14 @@ fn protocol_runs_only_while_it_is_enabled() {
 }
 
 #[test]
+fn online_change_without_a_broker_updates_the_list() {
+    let file = Scratch::new("online", "[].");
+    assert!(file.run("enable --online a").contains("Offline change"));
+    file.run("enable --online --offline b");
+    assert_eq!(file.text(), "[a,b].\n");
+}
+
+#[test]
 fn failures_have_rabbitmqs_exit_codes() {
     let file = Scratch::new("failures", "[rabbitmq_sharding].");
     for (line, code, start) in [
@@ -196,8 +204,6 @@ fn failures_have_rabbitmqs_exit_codes() {
         ("is_enabled --offline rabbitmq_shovel", 69, "Plugin rabbitmq_shovel is not enabled. "),
         ("is_enabled", 64, "not enough arguments"),
         ("enable", 64, "not enough arguments"),
-        ("enable --online rabbitmq_mqtt", 69, "--online needs a running node, but no broker"),
-        ("enable --online --offline rabbitmq_mqtt", 64, "cannot set both"),
         ("list (", 64, "invalid pattern"),
     ] {
         let error = file.try_run(line).unwrap_err();
