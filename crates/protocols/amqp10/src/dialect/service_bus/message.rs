@@ -56,6 +56,7 @@ pub(crate) fn encode<'a>(
     let token = facts.lock.map(|(token, _)| ("x-opt-lock-token", Value::Uuid(token.to_uuid())));
     let id = default_id(facts);
     let headers = Properties::new(stored.properties).headers().unwrap_or_default();
+    add_counts_of_rejection(&mut annotations, headers, facts);
     let mut application_properties = cause_of_death(headers);
     application_properties.extend(modified::restore(headers));
     let additions = Additions {
@@ -73,6 +74,19 @@ pub(crate) fn encode<'a>(
         default_message_id: Some(&id[..]),
     };
     converter.convert(stored, &additions)
+}
+
+/// Gives a rejected dead letter the counts that it lacks. As in Azure, its rejection is no failed
+/// delivery, but programs for 0.3.0 expect both annotations.
+fn add_counts_of_rejection(annotations: &mut Entries<'_>, headers: TableView<'_>, facts: &Facts) {
+    if headers.get("x-last-death-reason").and_then(|value| value.as_str()) != Some("rejected") {
+        return;
+    }
+    for name in ["x-acquired-count", "x-delivery-count"] {
+        if headers.get(name).is_none() {
+            annotations.push((name, Value::Long(facts.n_failed.max(1).into())));
+        }
+    }
 }
 
 /// Returns the id of a message that was sent without one: 32 hexadecimal digits, as in Azure, and

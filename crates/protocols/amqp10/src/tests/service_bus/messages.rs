@@ -189,6 +189,21 @@ fn copy_has_no_history_and_keeps_the_annotations_of_its_sender() {
 }
 
 #[test]
+fn dead_letter_of_a_first_delivery_has_counts_only_in_its_annotations() {
+    let mut world = with_message(&message(&Head::default(), b"a"));
+    receive(&mut world);
+    world.put(outcome(1, DeliveryState::Rejected(None)));
+    world.attach(&receiver(10, "q/$DeadLetterQueue"));
+    world.put(credit(10, 1));
+    let frame = only_message(&mut world);
+    let head = message_in(&frame).unwrap().head;
+    assert_eq!(head.header.delivery_count, 0);
+    for name in ["x-acquired-count", "x-delivery-count"] {
+        assert_eq!(head.annotations.get(name), Some(Value::Long(1)), "{name}");
+    }
+}
+
+#[test]
 fn time_to_live_may_exceed_the_header() {
     let long_ms = 90 * DAY_MS;
     for (header_ms, lifetime_ms, expected_ms) in [
