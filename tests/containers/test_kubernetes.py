@@ -84,7 +84,7 @@ def restart_one_by_one(pods, programs):
 
 def test_every_option_of_the_chart_is_valid():
     settings = "tls.secretName=a,definitionsSecret=b,auth.existingSecret=c,antiAffinity=required,replicas=5"
-    settings += ",persistence.storageClass=d,service.type=LoadBalancer,service.annotations.e=f,podAnnotations.g=h"
+    settings += ",persistence.storageClass=d,service.type=LoadBalancer,service.annotations.e=true,podAnnotations.g=false"
     settings += ",fullnameOverride=i,podLabels.j=true,priorityClassName=k,serviceAccount.create=true"
     settings += f",image.digest=sha256:{'0' * 64},networkPolicy.enabled=true"
     settings += ",service.loadBalancerSourceRanges={10.0.0.0/8},service.nodePorts.amqp=30672"

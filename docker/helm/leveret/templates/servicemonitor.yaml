@@ -5,7 +5,7 @@ metadata:
   name: {{ include "leveret.name" . }}
   labels:
     {{- include "leveret.labels" . | nindent 4 }}
-    {{- with .Values.serviceMonitor.labels }}
+    {{- with include "leveret.strings" .Values.serviceMonitor.labels | fromYaml }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:

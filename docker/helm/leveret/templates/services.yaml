@@ -32,7 +32,7 @@ metadata:
   name: {{ include "leveret.name" . }}
   labels: {{- include "leveret.labels" . | nindent 4 }}
   {{- with .Values.service.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
+  annotations: {{- include "leveret.strings" . | nindent 4 }}
   {{- end }}
 spec:
   type: {{ $service.type }}

@@ -29,7 +29,7 @@ spec:
         {{- if or $bus.keys $bus.entities }}
         checksum/service-bus: {{ list $bus.keys $bus.entities | toJson | sha256sum }}
         {{- end }}
-        {{- with .Values.podAnnotations }}
+        {{- with include "leveret.strings" .Values.podAnnotations | fromYaml }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
