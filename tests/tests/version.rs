@@ -64,3 +64,16 @@ fn helm_chart_has_the_version_of_the_broker() {
     let chart = include_str!("../../docker/helm/leveret/Chart.yaml");
     assert!(chart.contains(&format!("\nappVersion: \"{VERSION}\"\n")), "{chart}");
 }
+
+/// Runs only where Debian's `qemu-user` is installed.
+#[test]
+#[cfg(all(target_arch = "x86_64", target_os = "linux"))]
+fn cpu_without_sse_4_2_is_told_what_it_lacks() {
+    let run = |model: &str| {
+        Command::new("qemu-x86_64").args(["-cpu", model]).arg(leveret()).arg("--version").output()
+    };
+    let Ok(refused) = run("qemu64") else { return };
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("`-cpu Nehalem`"), "{refused:?}");
+    assert!(run("Nehalem").unwrap().status.success());
+}
