@@ -289,6 +289,9 @@ impl Checks<'_> {
             return Ok(Step::Done(TopologyReply::default()));
         };
         queue.check_owner(self.client.id)?;
+        if queue.is_purged_by_delete(conditions) {
+            return Ok(Step::Call(Call::Purge { queue: queue.id }));
+        }
         let DeleteConditions { if_unused, if_empty } = queue.check_delete(conditions)?;
         Ok(Step::Call(Call::DeleteQueue { queue: queue.clone(), if_unused, if_empty }))
     }

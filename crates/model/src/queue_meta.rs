@@ -153,6 +153,14 @@ impl QueueMeta {
         }
     }
 
+    /// Returns whether a delete only empties the queue. A topic needs its schedule queue, which
+    /// scripts that delete all queues find in the list.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_purged_by_delete(&self, only: DeleteConditions) -> bool {
+        self.scheduling_topic().is_some() && only == DeleteConditions::default()
+    }
+
     /// Returns the delete conditions that apply to this queue type. A quorum queue rejects them,
     /// and a stream ignores them.
     ///

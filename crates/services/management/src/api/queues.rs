@@ -379,6 +379,9 @@ pub(super) async fn delete(request: Request) -> ApiResult {
     caller.authorize(|| check(app, caller, &vhost, &name, Permission::Configure)).await?;
     check_not_exclusive(&queue)?;
     let only = DeleteConditions { if_unused: only.if_unused, if_empty: only.if_empty };
+    if queue.is_purged_by_delete(only) {
+        return purge_at_leader(request, &queue).await;
+    }
     let only = queue.check_delete(only)?;
     if let Some(node) = remote_leader(app, &queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
@@ -392,15 +395,20 @@ pub(super) async fn delete(request: Request) -> ApiResult {
 
 pub(super) async fn purge(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
-    let Request { app, caller, head, .. } = &request;
+    let Request { app, caller, .. } = &request;
     let queue = find(app, caller, &vhost, &name)?;
     caller.authorize(|| check(app, caller, &vhost, &name, Permission::Read)).await?;
     check_not_exclusive(&queue)?;
-    check_leader(app, &queue)?;
-    if let Some(node) = remote_leader(app, &queue) {
+    purge_at_leader(request, &queue).await
+}
+
+async fn purge_at_leader(request: Request, queue: &Arc<QueueMeta>) -> ApiResult {
+    let Request { app, caller, head, .. } = &request;
+    check_leader(app, queue)?;
+    if let Some(node) = remote_leader(app, queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
-    let n_purged = app.propose.purge_queue(&vhost, &name).await?;
-    app.note(caller, &queue, Note::purged(n_purged, app.propose.now()));
+    let n_purged = app.propose.purge_queue(&queue.vhost, &queue.name).await?;
+    app.note(caller, queue, Note::purged(n_purged, app.propose.now()));
     no_content()
 }

@@ -260,3 +260,15 @@ async fn send_to_a_disabled_entity_is_forbidden() {
         assert_eq!(bus.post(&format!("{path}/messages"), &[], "").await, 403);
     }
 }
+
+#[tokio::test]
+async fn delete_of_a_schedule_queue_succeeds_and_leaves_it_to_its_topic() {
+    let bus = Bus::new();
+    assert_eq!(bus.create("Topic", "/t", "").await, 201);
+    let declare = bus.fake.topology.lock().unwrap().missing_schedule_queues().remove(0);
+    bus.fake.topology.lock().unwrap().apply(&declare, Timestamp(0)).unwrap();
+    let path = "/api/queues/%2F/amq.scheduled.t";
+    assert_eq!(bus.fake.call("DELETE", &format!("{path}?if-empty=true"), None).await.status, 401);
+    assert_eq!(bus.fake.call("DELETE", path, None).await.status, 204);
+    assert_eq!(bus.queues(), ["amq.scheduled.t"]);
+}
