@@ -25,10 +25,17 @@ pub(crate) struct HeldAnnotations {
 
 #[derive(Default)]
 struct Inner {
-    /// Each annotation with the time of its arrival.
-    by_message: BTreeMap<(QueueId, Seq), (Amendment, Timestamp)>,
+    by_message: BTreeMap<(QueueId, Seq), Held>,
     /// When annotations were last checked against [`HELD_MS_MAX`].
     swept_at: Timestamp,
+}
+
+struct Held {
+    amendment: Amendment,
+    since: Timestamp,
+    /// The settlements that have yet to take it. A rejection and its repeat can meet on one node,
+    /// and either may reach the leader first.
+    n_settlements: u32,
 }
 
 impl HeldAnnotations {
@@ -42,10 +49,13 @@ impl HeldAnnotations {
     ) {
         let mut inner = self.inner.lock();
         if now.since(inner.swept_at) >= HELD_MS_MAX {
-            inner.by_message.retain(|_, (_, since)| now.since(*since) < HELD_MS_MAX);
+            inner.by_message.retain(|_, held| now.since(held.since) < HELD_MS_MAX);
             inner.swept_at = now;
         }
-        inner.by_message.insert((queue, position), (held.into(), now));
+        let amendment = held.into();
+        let same = inner.by_message.get(&(queue, position)).filter(|it| it.amendment == amendment);
+        let n_settlements = same.map_or(1, |it| it.n_settlements + 1);
+        inner.by_message.insert((queue, position), Held { amendment, since: now, n_settlements });
         self.is_in_use.store(true, Ordering::Release);
     }
 
@@ -63,8 +73,11 @@ impl HeldAnnotations {
         for Settle { range, .. } in settles.into_iter().filter(|it| it.how != Settlement::Ack) {
             let mut inner = self.inner.lock();
             let messages = (queue, range.first)..(queue, range.end());
-            let found = inner.by_message.extract_if(messages, |_, _| true);
-            taken.extend(found.map(|((_, position), (annotation, _))| (position, annotation)));
+            for ((_, position), held) in inner.by_message.range_mut(messages.clone()) {
+                taken.push((*position, held.amendment.clone()));
+                held.n_settlements -= 1;
+            }
+            inner.by_message.extract_if(messages, |_, held| held.n_settlements == 0).for_each(drop);
             self.is_in_use.store(!inner.by_message.is_empty(), Ordering::Release);
         }
         taken
@@ -96,5 +109,9 @@ mod tests {
         assert_eq!(take(Settlement::Ack), []);
         assert_eq!(take(Settlement::Requeue), [Seq(2), Seq(3)]);
         assert_eq!(take(Settlement::Requeue), []);
+        for _ in 0..2 {
+            held.hold(queue, Seq(1), Annotation::default(), Timestamp(HELD_MS_MAX));
+        }
+        assert_eq!([(); 3].map(|()| take(Settlement::Reject).len()), [1, 1, 0]);
     }
 }
