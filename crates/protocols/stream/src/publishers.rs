@@ -14,7 +14,7 @@ use crate::command::Publish;
 use crate::context::{Context, Ending, Progress, Refusal};
 use crate::frame::{Code, FrameWriter, RequestId, key};
 use crate::intake::{Intake, Stop};
-use crate::queries::LastSequence;
+use crate::queries::LastSequences;
 
 /// The publishers, by the ids that the client has given them.
 #[derive(Debug)]
@@ -150,6 +150,7 @@ impl Publishers {
     pub(crate) fn publish<B: Broker>(
         &mut self,
         mut frame: Publish<'_>,
+        last_sequences: &mut LastSequences,
         cx: &mut Context<'_, B>,
     ) -> Result<Progress, Ending> {
         if let Some(Unfinished { n_entries, n_bytes }) = self.unfinished.take() {
@@ -163,6 +164,7 @@ impl Publishers {
         if publisher.request.is_some() {
             return Ok(Progress::Waiting);
         }
+        last_sequences.forget(publisher.inner.stream().id, publisher.inner.reference());
         let n_before = frame.n_entries;
         let result = match publisher.refusal {
             None => self.intake.publish(&mut frame, &mut publisher.inner, cx),
@@ -202,13 +204,13 @@ impl Publishers {
         &mut self,
         id: u8,
         mut event: Event,
-        last_sequence: &mut LastSequence,
+        last_sequences: &mut LastSequences,
         cx: &mut Context<'_, B>,
     ) -> Option<Arc<str>> {
         let Some(publisher) = self.by_id.get_mut(&id) else { unreachable!("it was just found") };
         if let Event::Found { result, .. } = &mut event {
             let inner = &publisher.inner;
-            last_sequence.check_declare(inner.stream().id, inner.reference(), result);
+            last_sequences.check_declare(inner.stream().id, inner.reference(), result);
         }
         let mut is_lost = false;
         match (publisher.inner.on_event(event, cx.client), publisher.request) {

@@ -1,6 +1,6 @@
 //! A connection's requests to the leaders of streams. They do not hold back other frames.
 
-mod last_sequence;
+mod last_sequences;
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::context::{Context, Progress, Refusal};
 use crate::frame::{Code, FrameWriter, RequestId, START_AT_OFFSET};
 use crate::limits::QUERIES_MAX;
 
-pub(crate) use self::last_sequence::LastSequence;
+pub(crate) use self::last_sequences::LastSequences;
 
 /// The unanswered requests.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Queries {
     /// By ticket. StoreOffset has no response, and the node reports its refusal.
     open: BTreeMap<u64, Option<RequestId>>,
     last_ticket: u64,
-    pub(crate) last_sequence: LastSequence,
+    pub(crate) last_sequences: LastSequences,
 }
 
 impl Queries {
@@ -67,7 +67,7 @@ impl Queries {
                 self.last_ticket += 1;
                 self.open.insert(self.last_ticket, request);
                 if let StreamCall::QuerySequence { reference } = &call {
-                    self.last_sequence.note_query(self.last_ticket, queue, reference.clone());
+                    self.last_sequences.note_query(self.last_ticket, queue, reference.clone());
                 }
                 stream::ask(cx.client.key(), self.last_ticket, queue, call, cx.broker);
             }
@@ -83,7 +83,7 @@ impl Queries {
     ) {
         let Some(request) = self.open.remove(&ticket) else { unreachable!("answered twice") };
         let Some(request) = request else { return };
-        self.last_sequence.note_result(ticket, &result);
+        self.last_sequences.note_result(ticket, &result);
         let answer = match result {
             Ok(Found::Stream(StreamAnswer::Offset(None))) => {
                 return cx.respond(request, Code::NoOffset);

@@ -159,7 +159,7 @@ impl Session {
                 cx.log(key::PUBLISH, error.into());
             }
         }
-        let progress = self.publishers.publish(frame, cx)?;
+        let progress = self.publishers.publish(frame, &mut self.queries.last_sequences, cx)?;
         if let Some(stream) = self.publishers.stream_if_spent(id) {
             self.lose_stream(&stream, cx);
         }
@@ -302,7 +302,7 @@ impl Session {
             return self.on_own_event(event, cx);
         }
         let lost = if let Some(id) = self.publishers.find(key) {
-            self.publishers.on_event(id, event, &mut self.queries.last_sequence, cx)
+            self.publishers.on_event(id, event, &mut self.queries.last_sequences, cx)
         } else {
             // It may be for one that has ended.
             self.subscriptions.find(key).and_then(|id| self.subscriptions.on_event(id, event, cx))

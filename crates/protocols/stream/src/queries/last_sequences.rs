@@ -18,7 +18,7 @@ type Key = (QueueId, Reference);
 
 /// The sequence that a connection has last got for each publisher that it has yet to declare.
 #[derive(Debug, Default)]
-pub(crate) struct LastSequence {
+pub(crate) struct LastSequences {
     /// The unanswered queries by ticket.
     open: BTreeMap<u64, Key>,
     known: BTreeMap<Key, Known>,
@@ -30,7 +30,7 @@ struct Known {
     has_declare_failed: bool,
 }
 
-impl LastSequence {
+impl LastSequences {
     pub(super) fn note_query(&mut self, ticket: u64, stream: QueueId, reference: Reference) {
         self.open.insert(ticket, (stream, reference));
     }
@@ -47,6 +47,13 @@ impl LastSequence {
         }
         self.known
             .insert(key, Known { sequence: sequence.unwrap_or(0), has_declare_failed: false });
+    }
+
+    /// Forgets a sequence that the connection's own publisher is about to move on.
+    pub(crate) fn forget(&mut self, stream: QueueId, reference: &str) {
+        if !self.known.is_empty() {
+            self.known.remove(&(stream, reference.into()));
+        }
     }
 
     /// Turns the result of a repeated declare into a failure if the sequence has moved on.
@@ -78,12 +85,12 @@ mod tests {
 
     const STREAM: QueueId = QueueId(1);
 
-    fn query(last: &mut LastSequence, reference: &str, sequence: u64) {
+    fn query(last: &mut LastSequences, reference: &str, sequence: u64) {
         last.note_query(1, STREAM, reference.into());
         last.note_result(1, &Ok(Found::Stream(StreamAnswer::Sequence(Some(sequence)))));
     }
 
-    fn declares(last: &mut LastSequence, reference: &str, sequence: u64) -> bool {
+    fn declares(last: &mut LastSequences, reference: &str, sequence: u64) -> bool {
         let answer =
             StreamAnswer::Publisher { number: PublisherNumber(0), sequence: Some(sequence) };
         let mut result = Ok(Found::Stream(answer));
@@ -93,7 +100,7 @@ mod tests {
 
     #[test]
     fn repeated_declare_fails_until_its_client_knows_the_sequence() {
-        let last = &mut LastSequence::default();
+        let last = &mut LastSequences::default();
         query(last, "p", 10);
         last.check_declare(STREAM, "p", &mut Err(LookupError::Unavailable));
         (0..2 * SEQUENCES_MAX).for_each(|n| query(last, &format!("q{n}"), 0));
@@ -105,8 +112,17 @@ mod tests {
     }
 
     #[test]
+    fn own_entries_do_not_outdate_a_query_that_followed_the_declare() {
+        let last = &mut LastSequences::default();
+        query(last, "p", 10);
+        last.forget(STREAM, "p");
+        last.check_declare(STREAM, "p", &mut Err(LookupError::Unavailable));
+        assert!(declares(last, "p", 1000));
+    }
+
+    #[test]
     fn first_declare_may_share_its_reference_with_a_running_publisher() {
-        let last = &mut LastSequence::default();
+        let last = &mut LastSequences::default();
         query(last, "p", 10);
         assert!(declares(last, "p", 30));
     }
