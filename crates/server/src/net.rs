@@ -6,7 +6,7 @@ pub(crate) mod control_socket;
 mod cork;
 pub(crate) mod deadline;
 pub mod http;
-pub(crate) mod late_deletes;
+pub(crate) mod late_changes;
 pub(crate) mod link_peer;
 pub mod listener;
 mod peekable;

@@ -100,7 +100,7 @@ impl AdminBackend {
             // The request may have been dropped.
             let _ = sender.send(outcome);
         });
-        // A change has one lease period if this future is dropped, as for a late `DELETE`.
+        // A change has one lease period if this future is dropped, as for a late request.
         let waiting = Arc::new(());
         let client = Arc::downgrade(&waiting);
         let at = self.clock.now();

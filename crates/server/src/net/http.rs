@@ -106,7 +106,7 @@ async fn wait_for_closing(closing: &mut watch::Receiver<bool>) {
 }
 
 /// Serves one connection until the client is done or `closing` is set. A received request is
-/// completed even if the client disconnects, unless [`super::late_deletes`] ends it.
+/// completed even if the client disconnects, unless [`super::late_changes`] ends it.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     client: Client,

@@ -7,7 +7,7 @@ use super::{Server, StartError, amqp10};
 use crate::config::tls::TlsService;
 use crate::net::connection_task::Context;
 use crate::net::http;
-use crate::net::late_deletes;
+use crate::net::late_changes;
 use crate::net::listener::protocol::ProtocolListener;
 use crate::net::listener::{self, Bound, ListenError, accept, address};
 use crate::net::port_sharing::SecondaryProtocol;
@@ -130,7 +130,7 @@ impl Server {
             context: Arc::new(context),
             workers: Workers::for_runtime().map_err(StartError::Threads)?,
             state: state.clone(),
-            api: late_deletes::guard(api_router(config, state, sign_on), &self.node, &self.clock),
+            api: late_changes::guard(api_router(config, state, sign_on), &self.node, &self.clock),
             metrics: metrics_router(config, state),
         };
         for listener in listeners {
@@ -227,7 +227,7 @@ impl Server {
             secondaries.push(amqp10::service_bus_websocket(self.live.config.subscribe()));
             let router = |scheme| {
                 let router = service_bus_router(state.clone(), keys.clone(), scheme);
-                late_deletes::guard(router, &self.node, &self.clock)
+                late_changes::guard(router, &self.node, &self.clock)
             };
             secondaries.extend(service_bus::secondaries(router, port, &self.closing.subscribe()));
         }

@@ -26,7 +26,7 @@ use crate::monitor::alarms::Thresholds;
 use crate::monitor::resources;
 use crate::monitor::traces::{self, Exporter};
 use crate::monitor::webhook::{self, WebhookClient};
-use crate::net::late_deletes;
+use crate::net::late_changes;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptors;
 use crate::random::random;
@@ -328,7 +328,7 @@ impl Server {
     fn serve_peers(&self, state: &State, history: &Arc<HistoryService>) {
         if let Some(transport) = &self.transport {
             let router = leveret_management::router(state.clone()).merge(history.peer_router());
-            let router = late_deletes::guard(router, &self.node, &self.clock);
+            let router = late_changes::guard(router, &self.node, &self.clock);
             let closing = self.closing.subscribe();
             transport.set_stream_handler(Arc::new(PeerHttpService { router, closing }));
         }
@@ -361,7 +361,7 @@ impl Server {
         self.requests = Some(receiver);
         let config = self.live.config.subscribe();
         let local = ControlState { sources, config, requests };
-        let api = late_deletes::guard(leveret_management::router(state), &self.node, &self.clock);
+        let api = late_changes::guard(leveret_management::router(state), &self.node, &self.clock);
         control::router(api.merge(cluster_routes), local)
     }
 }

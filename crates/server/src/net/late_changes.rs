@@ -1,4 +1,4 @@
-//! Ends an HTTP `DELETE` that could undo what its client has since done on another node.
+//! Ends an HTTP request that could undo what its client has since done on another node.
 //!
 //! A request otherwise outlives its connection, because a client need not wait for the response.
 
@@ -45,11 +45,13 @@ pub(crate) fn guard(router: Router, node: &Arc<Node>, clock: &Arc<Clock>) -> Rou
     router.layer(from_fn(move |request: Request, next: Next| run(contact.clone(), request, next)))
 }
 
-/// Runs a request, unless its node is fenced meanwhile, or is late and its client has left.
+/// Runs a change, unless its node is late and its client has left. A `DELETE` also ends if its node
+/// is fenced meanwhile, for which any other change is checked when it is proposed.
 async fn run(contact: impl Fn() -> Contact, request: Request, next: Next) -> Response {
-    if request.method() != Method::DELETE {
+    if request.method().is_safe() {
         return next.run(request).await;
     }
+    let is_removal = request.method() == Method::DELETE;
     let stream = request.extensions().get::<Peekable>().cloned();
     let at_start = contact();
     let mut response = pin!(next.run(request));
@@ -60,7 +62,7 @@ async fn run(contact: impl Fn() -> Contact, request: Request, next: Next) -> Res
         let now = contact();
         was_late |= now.is_late;
         let is_abandoned = was_late && stream.as_ref().is_some_and(|it| it.has_ended(cx));
-        if is_abandoned || now.n_interruptions != at_start.n_interruptions {
+        if is_abandoned || is_removal && now.n_interruptions != at_start.n_interruptions {
             let json = [(header::CONTENT_TYPE, "application/json")];
             return Poll::Ready((StatusCode::SERVICE_UNAVAILABLE, json, REFUSAL).into_response());
         }
@@ -81,13 +83,16 @@ mod tests {
     use crate::net::http::serve;
 
     #[tokio::test]
-    async fn delete_ends_with_a_fence_or_if_its_client_leaves_a_late_node() {
+    async fn change_ends_if_its_client_leaves_a_late_node_and_a_delete_also_with_a_fence() {
         for (method, is_late, has_left, is_fenced, status) in [
             ("DELETE", true, true, false, b"503"),
             ("DELETE", false, false, true, b"503"),
             ("DELETE", true, false, false, b"200"),
             ("DELETE", false, true, false, b"200"),
-            ("PUT", true, true, true, b"200"),
+            ("PUT", true, true, false, b"503"),
+            ("POST", true, true, false, b"503"),
+            ("PUT", true, false, true, b"200"),
+            ("GET", true, true, true, b"200"),
         ] {
             let count = Arc::new(AtomicU64::new(0));
             let contact = move || Contact {
