@@ -206,6 +206,10 @@ pub trait Broker: ReleasedMethods {
     /// unless that has had to wait. `None` below feature level 4, whose streams do not use it.
     fn input_time(&self) -> Option<Timestamp>;
 
+    /// Returns whether the client has left while its input had to wait, so that a later connection
+    /// of it may have got ahead.
+    fn is_overtaken(&self) -> bool;
+
     /// Sends a queue a [`Lookup::CheckRoom`](leveret_model::queue::lookup::Lookup::CheckRoom).
     /// `None` means that the result will arrive as an [`Event::Found`], whose ticket is the queue.
     fn check_room(

@@ -70,6 +70,12 @@ pub struct FakeNode {
     /// The result of [`Broker::supports_queue_changes`].
     #[doc(hidden)]
     pub changes_queues: bool,
+    /// The result of [`Broker::queue_format`].
+    #[doc(hidden)]
+    pub queue_format: QueueFormat,
+    /// The result of [`Broker::is_overtaken`].
+    #[doc(hidden)]
+    pub is_overtaken: bool,
     /// The result of [`Broker::memory_budget`].
     #[doc(hidden)]
     pub memory: Option<Arc<crate::memory::MemoryBudget>>,
@@ -118,6 +124,8 @@ impl FakeNode {
             is_remote: false,
             reserved_header: None,
             changes_queues: true,
+            queue_format: QueueFormat::V4,
+            is_overtaken: false,
             memory: None,
             topology,
             version,

@@ -264,6 +264,11 @@ pub trait Broker {
     }
 
     #[doc(hidden)]
+    fn is_overtaken(&self) -> bool {
+        false
+    }
+
+    #[doc(hidden)]
     fn check_room(
         &mut self,
         _channel: ChannelKey,
@@ -440,6 +445,7 @@ macro_rules! forward_shared_methods {
             fn supports_send_ids(&Self) -> bool;
             fn queue_format(&Self) -> QueueFormat;
             fn input_time(&Self) -> Option<Timestamp>;
+            fn is_overtaken(&Self) -> bool;
             fn check_room(&mut Self, channel: ChannelKey, queue: QueueId, demand: Demand)
                 -> Option<Result<Found, LookupError>>;
             fn is_in_local_log(&mut Self, queue: QueueId) -> bool;

@@ -122,8 +122,12 @@ impl Broker for FakeNode {
         self.changes_queues
     }
 
+    fn is_overtaken(&self) -> bool {
+        self.is_overtaken
+    }
+
     fn queue_format(&self) -> QueueFormat {
-        QueueFormat::V4
+        self.queue_format
     }
 
     fn check_room(

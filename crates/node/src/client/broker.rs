@@ -348,6 +348,10 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.peers.queue_format()
     }
 
+    fn is_overtaken(&self) -> bool {
+        self.handle.presence.is_overtaken()
+    }
+
     fn input_time(&self) -> Option<Timestamp> {
         if self.services.peers.feature_level() < FeatureLevel::V4 {
             return None;

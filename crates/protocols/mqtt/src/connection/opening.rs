@@ -177,6 +177,11 @@ impl Opening {
         opened: &mut Opened<'_>,
         cx: &mut Turn<'_, B>,
     ) -> Result<Option<Stage>, Fault> {
+        // The claim would disconnect its successor, or end that one's session.
+        if cx.broker.is_overtaken() {
+            let text = "the client has closed its connection while its CONNECT was waiting";
+            return Err(Fault::new(Reason::UNAVAILABLE, text));
+        }
         let entry = store.lock().get(Kind::Session, &self.client_id);
         let previous = entry.as_ref().and_then(|(_, value)| match &**value {
             Value::Session(record) => Some(record),

@@ -30,6 +30,17 @@ fn session_outlasts_a_crash_and_ends_with_its_queue() {
 }
 
 #[test]
+fn connect_that_its_client_has_given_up_takes_nothing_over() {
+    let mut world = world();
+    let (successor, ..) = world.resume("a");
+    world.subscribe(successor, "t", 1);
+    world.node.is_overtaken = true;
+    let (_, [_, reason], _) = world.try_connect(&with_will(0x02, 0));
+    assert_eq!(reason, 0x88);
+    assert!(!world.is_closed(successor) && world.has_queue(QUEUE));
+}
+
+#[test]
 fn nothing_outlasts_a_deleted_store() {
     let mut world = world();
     let (client, ..) = world.try_connect(&with_will(0, 0));
