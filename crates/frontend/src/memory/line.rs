@@ -142,9 +142,13 @@ impl Line {
         Some(self.waiting[&ticket].waker.clone())
     }
 
-    /// Takes a reservation of `bytes` out of the line. It keeps the overdraft while that is in use.
+    /// Takes a reservation of `bytes` out of the line. It keeps the overdraft while that is in use,
+    /// and its turn while it is huge.
     pub(super) fn withdraw(&mut self, ticket: Ticket, bytes: usize, usage: Usage) {
         self.waiting.remove(&ticket);
+        if bytes <= usage.limits.huge {
+            self.turns.remove(&ticket);
+        }
         self.note_size(ticket, bytes);
         if usage.uploads <= usage.limits.total {
             self.overdrawn.take_if(|holder| *holder == ticket);

@@ -163,6 +163,21 @@ fn huge_reservation_waits_for_its_turn_and_holds_up_no_other() {
 }
 
 #[test]
+fn huge_upload_that_gives_back_its_room_ends_its_turn() {
+    let budget = budget();
+    budget.set_limits(MemoryLimits { huge: 300 * KIB, ..budget.limits() });
+    let mut idle = budget.reservation(MemoryUse::Uploads, None);
+    assert_eq!(idle.grow_to(400 * KIB, Waker::noop()), Waiting);
+    budget.give_turn();
+    assert_eq!(idle.grow_to(400 * KIB, Waker::noop()), Granted);
+    idle.shrink_to(301 * KIB);
+    assert!(budget.has_huge());
+    idle.shrink_to(KIB);
+    assert!(!budget.has_huge());
+    assert_eq!(idle.grow_to(400 * KIB, Waker::noop()), Waiting);
+}
+
+#[test]
 fn holder_of_the_overdraft_shares_a_turn() {
     let budget = budget();
     budget.set_limits(MemoryLimits { huge: 300 * KIB, ..budget.limits() });
