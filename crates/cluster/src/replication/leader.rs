@@ -26,6 +26,10 @@ use std::sync::Arc;
 /// may be unable to reach it for a long time although this node can.
 pub(super) const REJOIN_DELAY_MS: u64 = 2_000;
 
+/// The size of a commit that followers learn of at once, instead of with the next entries. They
+/// cannot page its messages out before, while other queues may send them more.
+const ANNOUNCED_COMMIT_BYTES: usize = 1 << 20;
+
 /// A leader's state in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
@@ -640,7 +644,7 @@ impl Replica {
         if let Some((visible, commit)) = self.isr_watermarks() {
             if self.assignment.as_ref().is_some_and(|assignment| assignment.has_quorum()) {
                 self.advance_visible(visible, fx);
-                self.commit_upto(commit, fx);
+                self.commit_upto(commit, now, fx);
             } else {
                 self.advance_final(commit, fx);
             }
@@ -742,7 +746,7 @@ impl Replica {
         }
     }
 
-    fn commit_upto(&mut self, commit: OpIndex, fx: &mut Effects) {
+    fn commit_upto(&mut self, commit: OpIndex, now: Timestamp, fx: &mut Effects) {
         if commit <= self.commit {
             return;
         }
@@ -754,8 +758,16 @@ impl Replica {
                 fx.confirm(origin);
             }
         }
+        let is_large = self.log.bytes_between(self.commit, commit) >= ANNOUNCED_COMMIT_BYTES;
         self.commit = commit;
         fx.happened.push(ReplicaEvent::Committed(commit));
+        if is_large {
+            let header = self.header();
+            let Role::Leader(leader) = &mut self.role else { unreachable!("only it commits") };
+            for follower in &mut leader.followers {
+                follower.announce_commit(header, &self.log, now, fx);
+            }
+        }
     }
 
     /// Returns the latest assignment that this replica has seen.

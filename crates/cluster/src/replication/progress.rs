@@ -306,6 +306,19 @@ impl Progress {
         true
     }
 
+    /// Sends the commit index to a follower that has the whole log.
+    pub(super) fn announce_commit(
+        &mut self,
+        header: LeaderHeader,
+        log: &OpLog,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if self.is_streaming() && self.received == log.end().index {
+            self.send_append(header, log.end(), Vec::new(), now, fx);
+        }
+    }
+
     /// Records an ack, and returns `false` if it is ignored. Rule R7: acks from an earlier
     /// incarnation do not count.
     pub(super) fn on_ack(&mut self, ack: &Ack, log: &OpLog, now: Timestamp) -> bool {
