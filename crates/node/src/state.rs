@@ -21,6 +21,7 @@ mod memory_grants;
 mod outbox;
 mod peers;
 mod presence;
+mod publish_window;
 mod queue_watchers;
 mod queues;
 mod ranges;
@@ -97,6 +98,7 @@ pub(crate) use self::mailbox::{Errand, LockCall, LockCallId, Mail, Ready, Retry,
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
+pub(crate) use self::publish_window::{InFlight, PublishWindow};
 pub(crate) use self::queues::{
     Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, is_state_stream,
 };

@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leveret_cluster::ids::ProducerId;
 use leveret_engine::drops::{DropCause, DropDetail, DroppedRuns};
@@ -16,7 +15,7 @@ use leveret_engine::{
 use leveret_frontend::memory::{Charge, UNCOUNTED_BYTES_MAX};
 use smallvec::SmallVec;
 
-use crate::state::ConnectionHandle;
+use crate::state::{ConnectionHandle, InFlight, PublishWindow, Turn};
 
 /// The estimated overhead of one retained block, in bytes.
 const ENTRY_BYTES: usize = 128;
@@ -54,19 +53,9 @@ struct PendingBlock {
     bytes: usize,
     published_at: Timestamp,
     _charge: Option<Charge>,
+    /// `None` for a small block.
+    window: Option<PublishWindow>,
     in_flight: Option<InFlight>,
-}
-
-/// A block's part of [`ConnectionHandle::large_in_flight`].
-struct InFlight {
-    handle: Arc<ConnectionHandle>,
-    bytes: usize,
-}
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        self.handle.large_in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
 }
 
 impl PendingBlock {
@@ -74,16 +63,14 @@ impl PendingBlock {
         self.first + u64::from(self.block.len())
     }
 
-    fn needs_window(&self) -> bool {
-        self.bytes > UNCOUNTED_BYTES_MAX && self.in_flight.is_none()
+    /// Returns the window in which it has yet to find room.
+    fn awaited_window(&self) -> Option<&PublishWindow> {
+        if self.in_flight.is_some() { None } else { self.window.as_ref() }
     }
 
-    fn enter_window(&mut self, handle: Option<&Arc<ConnectionHandle>>) {
-        if self.needs_window()
-            && let Some(handle) = handle
-        {
-            handle.large_in_flight.fetch_add(self.bytes, Ordering::Relaxed);
-            self.in_flight = Some(InFlight { handle: Arc::clone(handle), bytes: self.bytes });
+    fn enter_window(&mut self) {
+        if let Some(window) = self.awaited_window() {
+            self.in_flight = Some(window.enter(self.bytes));
         }
     }
 }
@@ -124,7 +111,7 @@ impl Producer {
         &mut self,
         incoming: PublishBatch,
         charge: Option<Charge>,
-        published_at: Timestamp,
+        turn: &mut Turn<'_>,
     ) {
         let n = incoming.block.len();
         let bytes = incoming.block.memory() + ENTRY_BYTES;
@@ -135,6 +122,11 @@ impl Producer {
         if let Some(handle) = &self.handle {
             handle.unconfirmed.add(bytes);
         }
+        let window = match &self.handle {
+            _ if bytes <= UNCOUNTED_BYTES_MAX => None,
+            Some(handle) => Some(handle.window.get_or_init(PublishWindow::default).clone()),
+            None => Some(turn.own_window.get_or_insert_default().clone()),
+        };
         let PublishBatch { block, confirms } = incoming;
         let block = Arc::new(block);
         self.sent.push_back(PendingBlock {
@@ -142,8 +134,9 @@ impl Producer {
             block,
             confirms,
             bytes,
-            published_at,
+            published_at: turn.now,
             _charge: charge,
+            window,
             in_flight: None,
         });
     }
@@ -159,7 +152,7 @@ impl Producer {
         let mut runs = SmallVec::new();
         while runs.is_empty() {
             let Some(sent) = self.sent.get_mut(self.n_sent) else { break };
-            sent.enter_window(self.handle.as_ref());
+            sent.enter_window();
             let sent = &self.sent[self.n_sent];
             self.n_sent += 1;
             let mut at = sent.first;
@@ -193,15 +186,15 @@ impl Producer {
         self.sent.get(self.n_sent).map_or(0, |unsent| unsent.bytes)
     }
 
-    /// Returns the client in whose window for large blocks the next unsent one needs room, if any.
-    pub(super) fn window_of_next(&self) -> Option<&Arc<ConnectionHandle>> {
-        self.sent.get(self.n_sent).filter(|next| next.needs_window()).and(self.handle.as_ref())
+    /// Returns the window in which the next unsent block needs room, if any.
+    pub(super) fn window_of_next(&self) -> Option<&PublishWindow> {
+        self.sent.get(self.n_sent)?.awaited_window()
     }
 
     /// Lets all retained blocks exceed that window.
     pub(super) fn exceed_window(&mut self) {
         for block in &mut self.sent {
-            block.enter_window(self.handle.as_ref());
+            block.enter_window();
         }
     }
 
@@ -391,7 +384,7 @@ mod tests {
     }
 
     fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
-        publisher.push(batch(n, first_tag), None, Timestamp(0));
+        publisher.push(batch(n, first_tag), None, &mut Turn::new(Timestamp(0)));
     }
 
     fn drain_unsent(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {

@@ -18,6 +18,7 @@ use super::baseline::{Baseline, Window};
 use super::id_map::IdMap;
 use super::mailbox::Mailbox;
 use super::presence::Presence;
+use super::publish_window::PublishWindow;
 use super::shards::Shards;
 
 /// The maximum age of a busy connection's details in the management API, in milliseconds.
@@ -37,7 +38,7 @@ pub(crate) struct ConnectionHandle {
     /// The size of its unconfirmed publishes to remote or replicated queues.
     pub(crate) unconfirmed: UnconfirmedBytes,
     /// The part of that in large blocks which have gone to their leaders.
-    pub(crate) large_in_flight: AtomicUsize,
+    pub(crate) window: OnceLock<PublishWindow>,
     pub(crate) presence: Presence,
     /// The vhost that it has opened. Unlike `report`, this is set within the turn.
     opened_vhost: OnceLock<Arc<str>>,
@@ -152,7 +153,7 @@ impl ConnectionHandle {
             mailbox: Mailbox::default(),
             endpoints,
             unconfirmed: UnconfirmedBytes::default(),
-            large_in_flight: AtomicUsize::new(0),
+            window: OnceLock::new(),
             presence: Presence::default(),
             opened_vhost: OnceLock::new(),
             proxied: Mutex::default(),

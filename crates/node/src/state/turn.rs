@@ -23,6 +23,7 @@ use super::journal::GroupHold;
 use super::letters::LetterOutcome;
 use super::mailbox::Ready;
 use super::outbox::Outbox;
+use super::publish_window::PublishWindow;
 use super::queues::{Deletion, QueueCell};
 
 /// The channel that tracked publishes are confirmed to. No client has connection 0.
@@ -44,6 +45,9 @@ pub(crate) struct Turn<'a> {
     pub(crate) batch_bytes: usize,
     /// Whether its input is large enough to need room in the memory budget.
     pub(crate) is_upload: bool,
+    /// The window of the large messages that the node publishes itself. It ends with the turn, so
+    /// that a stalled queue holds up no later letter.
+    pub(crate) own_window: Option<PublishWindow>,
     pub(crate) fx: Effects,
     /// The buffer that is lent to each visited queue for its ops. Empty between visits.
     pub(crate) ops: Vec<EmittedOp>,
@@ -110,6 +114,7 @@ impl<'a> Turn<'a> {
             n_batches: 0,
             batch_bytes: 0,
             is_upload: false,
+            own_window: None,
             fx: Effects::default(),
             ops: Vec::new(),
             outboxes: VecDeque::new(),

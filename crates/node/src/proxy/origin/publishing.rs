@@ -82,7 +82,7 @@ impl PublishForwarder {
             let charge = turn.is_upload.then(|| {
                 self.state.memory().charge(MemoryUse::Unstored, untracked_bytes(&incoming.block))
             });
-            existing.push(incoming, charge, turn.now);
+            existing.push(incoming, charge, turn);
             state.note_unsent(connection);
         }
         self.send_waiting(&proxy, turn);
@@ -157,7 +157,9 @@ impl PublishForwarder {
             state.waiting.pop_front();
             return NextSend::Sent;
         };
-        if publisher.window_of_next().is_some_and(|client| !self.windows.admits(client, proxy.id)) {
+        if let Some(window) = publisher.window_of_next()
+            && !self.windows.admits(window, connection, proxy.id)
+        {
             state.waiting.pop_front();
             return NextSend::Sent;
         }
