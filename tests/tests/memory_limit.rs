@@ -16,6 +16,7 @@ use std::time::Duration;
 use leveret_tests::{
     Client, Login, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause, text,
 };
+use serde_json::json;
 
 use self::load::Load;
 use self::mix::{Consumer, Group, Pace, Queue, QueueType};
@@ -68,6 +69,53 @@ fn large_message_reaches_many_replicated_queues_in_turn() {
     let queues = vec![Queue { kind: QueueType::Quorum, consumer: Consumer::Absent }; 10];
     let group = Group { n_rounds: 1, queues, ..Group::new(Protocol::Amqp091, 1, LARGEST) };
     run(3, SMALL_LIMIT, &[group]);
+}
+
+#[test]
+fn large_dead_letter_reaches_many_replicated_queues_in_turn() {
+    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
+    let mut client = Client::connect(nodes.brokers()[0]);
+    let targets = Vec::from_iter((0..10).map(|n| format!("target{n}")));
+    for target in &targets {
+        client.declare_durable(1, target, arguments([("x-queue-type", text("quorum"))]));
+        let path = format!("/api/bindings/%2f/e/amq.fanout/q/{target}");
+        assert_eq!(nodes.http().request("POST", &path, "{}").0, 201);
+    }
+    let to_all = arguments([("x-dead-letter-exchange", text("amq.fanout"))]);
+    client.declare_durable(1, "source", to_all);
+    client.confirms(1);
+    client.publish_confirmed(1, &Outgoing::new("", "source", vec![0; LARGEST]));
+    assert!(client.get(1, "source", false).is_some());
+    client.reject(1, 1, false);
+    await_lengths(&mut client, &targets, 1);
+    nodes.check_peaks();
+}
+
+#[test]
+fn shovels_take_turns_with_the_largest_messages() {
+    let Some(source) = Nodes::start(1, 4 * SMALL_LIMIT) else { return };
+    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
+    let mut sender = Client::connect(source.brokers()[0]);
+    let mut client = Client::connect(nodes.brokers()[0]);
+    sender.confirms(1);
+    let queues = Vec::from_iter((0..6).map(|n| format!("q{n}")));
+    for queue in &queues {
+        sender.declare_durable(1, queue, arguments([]));
+        sender.publish_confirmed(1, &Outgoing::new("", queue, vec![0; LARGEST]));
+        client.declare_durable(1, queue, arguments([("x-queue-type", text("quorum"))]));
+    }
+    for queue in &queues {
+        let shovel = json!({"value": {
+            "src-uri": format!("amqp://guest:guest@{}", source.first().amqp),
+            "src-queue": queue,
+            "dest-uri": "amqp://",
+            "dest-queue": queue,
+        }});
+        let path = format!("/api/parameters/shovel/%2f/{queue}");
+        assert_eq!(nodes.http().request("PUT", &path, &shovel.to_string()).0, 201);
+    }
+    await_lengths(&mut client, &queues, 1);
+    nodes.check_peaks();
 }
 
 #[test]
@@ -240,6 +288,14 @@ fn run(n_nodes: usize, limit: usize, groups: &[Group]) {
     nodes.beside_bystanders(|| Load::prepare(&nodes, groups).finish());
 }
 
+/// Waits until each of `queues` has `n` ready messages, which may arrive one queue at a time.
+fn await_lengths(client: &mut Client, queues: &[String], n: u32) {
+    const WAIT: Duration = Duration::from_secs(60);
+    for queue in queues {
+        eventually("a message arrives", WAIT, || (client.counts(1, queue).0 == n).then_some(()));
+    }
+}
+
 /// Connects publishers of each protocol during a memory alarm, and ends the alarm.
 fn upload_during_alarm(n_publishers: usize, size: usize) {
     /// The time in which a broker that ignores the alarm would read the uploads.
@@ -267,12 +323,12 @@ fn leave_messages_unfinished(n_connections: usize) {
     run(1, SMALL_LIMIT, &[Group { pace: Pace::Stalled, ..unfinished }, slow]);
 }
 
-/// Lets 300 stream publishers each send a megabyte of small messages in one frame.
+/// Lets 600 stream publishers each send a megabyte of small messages in one frame.
 fn publish_batches(n_nodes: usize) {
     let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
     let mut owner = Client::connect(nodes.brokers()[0]);
     owner.declare_durable(1, "log", arguments([("x-queue-type", text("stream"))]));
-    let mut peers = Vec::from_iter((0..300).map(|n| StreamPeer::connect(nodes.nth(n).stream)));
+    let mut peers = Vec::from_iter((0..600).map(|n| StreamPeer::connect(nodes.nth(n).stream)));
     peers.iter_mut().for_each(|peer| peer.publish("log", ""));
     nodes.beside_bystanders(|| {
         std::thread::scope(|scope| {

@@ -15,6 +15,7 @@ use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::{BoxFuture, LinkId, LinkKind, NodeView as _, Registry as _};
 use leveret_engine::{BrokerError, QueueId, Topology, TopologyCommand, User};
 use leveret_frontend::Peer;
+use leveret_frontend::memory::{Holder, MemoryUse, Reservation};
 use leveret_links::plan::SHOVEL;
 use leveret_links::{Host, Identity, LinkError, LocalSession, Services};
 use leveret_node::{DemandWatch, Endpoints, Node};
@@ -265,6 +266,12 @@ impl Services for LinkHost {
 
     fn message_bytes_max(&self) -> usize {
         self.broker.node.memory().limits().overdraft
+    }
+
+    fn reservation(&self) -> Option<Reservation> {
+        let mut reservation = self.broker.node.memory().reservation(MemoryUse::Uploads, None);
+        reservation.assign(Holder::Vhost(&self.id.vhost));
+        Some(reservation)
     }
 
     fn stores_progress(&self) -> bool {

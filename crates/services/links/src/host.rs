@@ -105,6 +105,10 @@ pub trait Services: Send + Sync {
     fn message_bytes_max(&self) -> usize {
         usize::MAX
     }
+    /// Returns an empty place in the node's memory budget, if it has one.
+    fn reservation(&self) -> Option<leveret_frontend::memory::Reservation> {
+        None
+    }
     /// Returns whether the feature level allows [`Self::store_progress`].
     fn stores_progress(&self) -> bool;
     /// Returns the shovel's stored progress.

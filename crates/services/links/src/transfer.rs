@@ -15,6 +15,7 @@ mod outage;
 mod progress;
 mod publisher;
 mod rewrite;
+mod room;
 mod session;
 pub(crate) mod stream;
 mod surplus;

@@ -13,6 +13,7 @@ use leveret_frontend::internal::PackedMessage;
 use leveret_model::link::Landmark;
 
 use super::progress::STREAM_OFFSET;
+use super::room::Announced;
 use super::stream::digest;
 use super::window::{WINDOW_MESSAGES_MAX, Window};
 use super::{Delivery, Outgoing, Rewrite, Verdict};
@@ -67,6 +68,7 @@ pub(super) struct Intake<'a> {
     address: Vec<u8>,
     outgoing: Outgoing,
     fate: Fate,
+    body_bytes: usize,
     chunk: BytesMut,
     /// Whether the source is a stream. Unless that is ruled out, the first message decides.
     is_stream: Option<bool>,
@@ -97,6 +99,7 @@ impl<'a> Intake<'a> {
             address: Vec::new(),
             outgoing: Outgoing::default(),
             fate: Fate::Left,
+            body_bytes: 0,
             chunk: BytesMut::new(),
             is_stream: (!may_be_stream).then_some(false),
             stream_offset: None,
@@ -108,6 +111,13 @@ impl<'a> Intake<'a> {
     /// Returns whether a message has partly arrived.
     pub(super) fn is_busy(&self) -> bool {
         !matches!(self.expected, Expected::Deliver)
+    }
+
+    /// Returns the message that has partly arrived, if its body is kept.
+    pub(super) fn announced(&self) -> Option<Announced> {
+        let is_kept =
+            matches!((self.expected, self.fate), (Expected::Body { .. }, Fate::Stored(_)));
+        is_kept.then_some(Announced { tag: self.tag, body_bytes: self.body_bytes })
     }
 
     pub(super) fn is_stream(&self) -> bool {
@@ -134,6 +144,17 @@ impl<'a> Intake<'a> {
     pub(super) fn start_shedding(&mut self) {
         if !self.is_stream() {
             self.shed.get_or_insert_default();
+        }
+    }
+
+    /// While shedding, discards the message that has partly arrived too.
+    pub(super) fn shed_announced(&mut self) {
+        if self.announced().is_some()
+            && let Some(tags) = &mut self.shed
+        {
+            tags.push(self.tag);
+            self.fate = Fate::Left;
+            self.chunk = BytesMut::new();
         }
     }
 
@@ -181,8 +202,9 @@ impl<'a> Intake<'a> {
             let text = format!("a message of {body_bytes} bytes exceeds {bytes_max} bytes{reason}");
             return Err(LinkError::new(text));
         }
-        self.fate = self.decide(body_bytes as usize, properties, window)?;
-        self.expect_body(body_bytes as usize, window);
+        self.body_bytes = body_bytes as usize;
+        self.fate = self.decide(self.body_bytes, properties, window)?;
+        self.expect_body(self.body_bytes, window);
         Ok(())
     }
 

@@ -16,6 +16,7 @@ use super::gate::Gate;
 use super::intake::Intake;
 use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
+use super::room::Room;
 use super::window::{Tally, Window};
 use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer, Unroutable};
 use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request, printable};
@@ -80,6 +81,7 @@ pub(super) struct TransferSession<'a> {
     /// The stored revision of the progress, if that is stored.
     stored: Option<watch::Receiver<u64>>,
     intake: Intake<'a>,
+    room: Room,
     window: Window,
     publisher: Publisher,
     unroutable: Option<Unroutable>,
@@ -126,6 +128,7 @@ impl<'a> TransferSession<'a> {
                 quota(settings.limit),
                 settings.progress.may_be_stream(),
             ),
+            room: Room::default(),
             window: Window::new(settings.ack_mode).with_bytes_max(window_bytes),
             publisher: Publisher::new(&settings, unroutable.is_some()),
             unroutable,
@@ -234,7 +237,8 @@ impl<'a> TransferSession<'a> {
         if self.has_source_failed && !self.source.is_usable() {
             return false;
         }
-        let is_reading = !self.has_source_failed && self.intake.has_room(&self.window);
+        let is_reading =
+            !self.has_source_failed && self.intake.has_room(&self.window) && self.poll_memory(cx);
         if is_reading {
             self.n_suspended_ticks = 0;
         }
@@ -253,6 +257,12 @@ impl<'a> TransferSession<'a> {
             self.end(Err(error));
             true
         })
+    }
+
+    /// Returns whether the node has memory for the message that is arriving.
+    fn poll_memory(&mut self, cx: &Context<'_>) -> bool {
+        let is_blocked = self.destination.as_ref().is_some_and(|it| it.blocked_reason().is_some());
+        self.room.poll_admit(self.intake.announced(), is_blocked, &*self.link.host, cx)
     }
 
     fn poll_calls(&mut self, cx: &mut Context<'_>) -> bool {
@@ -310,7 +320,11 @@ impl<'a> TransferSession<'a> {
         // Without a prefetch count, shedding would read the whole queue.
         if self.n_suspended_ticks >= SHED_TICKS && self.settings.ack_mode != AckMode::NoAck {
             self.intake.start_shedding();
+            if self.room.is_waiting() {
+                self.intake.shed_announced();
+            }
         }
+        self.room.on_tick();
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
         let n_received = self.window.n_received();
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
@@ -375,7 +389,11 @@ impl<'a> TransferSession<'a> {
         }
         self.report_counts();
         self.report_condition();
+        if self.window.n_pending() == 0 && !self.intake.is_busy() {
+            self.room.release();
+        }
         let needs_tick = self.window.n_pending() > 0
+            || self.room.is_in_use()
             || self.refusal.is_some()
             || self.ending.is_some()
             || n_received > self.credit_end()

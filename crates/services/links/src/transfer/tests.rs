@@ -270,6 +270,19 @@ async fn long_block_sheds_the_surplus_unless_the_source_is_a_stream() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_body_is_not_read_for_a_blocked_destination_and_is_requeued_after_a_long_block() {
+    let mut rig = Rig::start(Transfer::default()).await;
+    rig.block();
+    sleep(SECOND).await;
+    rig.source.deliver("x", "k", &[0, 0], &vec![1; 4 << 20]);
+    sleep(14 * SECOND).await;
+    assert!(rig.source.change(|script| !script.output.is_empty()));
+    assert_eq!(rig.harness.cx.status.counts().pending, 0);
+    sleep(2 * SECOND).await;
+    assert_eq!(rig.source.quiet().await, [Seen::Requeue { tag: 1 }]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn stalled_destination_stops_the_source_at_the_message_limit() {
     let mut rig = Rig::start(Transfer::default()).await;
     rig.deliver([0]);
