@@ -32,12 +32,6 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "1:Bodies,Burst,SmallBudget",
     },
     KnownFault {
-        fault: "A commit takes a node beyond three times its memory budget.",
-        symptoms: &["bytes with a budget of"],
-        needs: &["Transactions", "Workers"],
-        case: "5015434:Bodies,Burst,DirectExchange,ExclusiveQueue,Paging,SmallBudget,Stomp,StreamQueue,Transactions:64,65,73",
-    },
-    KnownFault {
         fault: "A handover in a group of a stream cancels a member that is slow to settle.",
         symptoms: &["O5: a member of a group is cancelled"],
         needs: &["StreamGroups"],
