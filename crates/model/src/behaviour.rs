@@ -52,6 +52,11 @@ const STATUS_ARGUMENT: &str = "x-service-bus-status";
 pub(crate) const NUMBERS_ARGUMENT: &str = SERVICE_BUS.name();
 
 /// Returns whether a queue's arguments ask for [`Behaviour::NumbersMessages`].
+/// Returns whether an argument belongs to the description of an entity, outside the table.
+pub(crate) fn is_entity_argument(name: &str) -> bool {
+    name.starts_with(NUMBERS_ARGUMENT)
+}
+
 pub(crate) fn asks_for_numbers(arguments: &Table) -> bool {
     arguments.get(NUMBERS_ARGUMENT) == Some(&Value::Bool(true))
 }

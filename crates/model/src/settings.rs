@@ -209,6 +209,14 @@ impl RetryKind {
             _ => None,
         }
     }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::All => "all",
+            Self::Failed => "failed",
+            Self::Returned => "returned",
+        }
+    }
 }
 
 impl DelayedRetry {

@@ -23,6 +23,7 @@ use leveret_codec::Table;
 use std::fmt::Display;
 use std::sync::Arc;
 
+pub use letters::LetterFate;
 pub use patch::{ArgumentPatch, MIRRORED, Requester};
 pub use preview::{ChangePreview, SettingChange};
 
@@ -233,4 +234,14 @@ fn check_changeable(queue: &QueueMeta, kind: QueueKind) -> Result<(), BrokerErro
 #[must_use]
 pub fn refusal(queue: &QueueMeta, reason: impl Display) -> BrokerError {
     BrokerError::Validation(format!("cannot change {}: {reason}", queue.resource()).into())
+}
+
+/// Returns an error's text, without the heading that RabbitMQ gives validation errors.
+#[doc(hidden)]
+#[must_use]
+pub fn reason_of(error: &BrokerError) -> String {
+    match error {
+        BrokerError::Validation(reason) => reason.to_string(),
+        other => other.explain(),
+    }
 }

@@ -34,6 +34,9 @@ pub struct ChangeImpact {
     /// The ready messages that are older than a new TTL, and the delayed ones that are when they
     /// are due. Paged-out ones count in whole blocks.
     pub n_expiring: u64,
+    /// The further messages that a shorter TTL or a lower length limit would remove if the
+    /// unacknowledged ones were requeued.
+    pub n_removed_if_requeued: u64,
     /// The ready and delayed messages that a length limit or a stream's retention would remove. The
     /// sizes of paged-out ones are estimated per block.
     pub n_excess: u64,
@@ -55,6 +58,12 @@ impl ChangeImpact {
     pub fn n_removed(&self) -> u64 {
         self.n_messages.min(self.n_expiring.max(self.n_excess) + self.n_abandoned)
     }
+
+    /// Returns whether the change takes away messages that the queue has.
+    #[must_use]
+    pub fn needs_force(&self) -> bool {
+        self.n_removed() > 0 || self.n_removed_if_requeued > 0
+    }
 }
 
 /// Returns whether new settings have a shorter message TTL.
@@ -71,6 +80,15 @@ pub fn drops_sooner(old: &QueueSettings, new: &QueueSettings) -> bool {
         _ => [None; 2],
     };
     limits(old).into_iter().zip(limits(new)).any(|(old, new)| is_lower(old, new))
+}
+
+/// Returns whether new settings can remove a message that the old ones would have kept.
+#[must_use]
+pub fn removes_sooner(old: &QueueSettings, new: &QueueSettings) -> bool {
+    shortens_ttl(old, new)
+        || drops_sooner(old, new)
+        || is_lower(old.expires, new.expires)
+        || is_lower(old.delivery_limit.map(u64::from), new.delivery_limit.map(u64::from))
 }
 
 fn is_lower(old: Option<u64>, new: Option<u64>) -> bool {

@@ -5,6 +5,7 @@ use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::effects::Effects;
 use crate::queue::features::last_use::LastUse;
 use crate::queue::features::limits::{Backlog, n_to_free};
+use crate::queue::stats::Amount;
 use crate::queue::storage::ops::Persistence;
 use crate::settings::{DeadLetterStrategy, EffectiveSettings, Overflow, QueueKind, QueueSettings};
 use crate::time::Timestamp;
@@ -70,10 +71,14 @@ impl Queue {
             let (tag, user) = (spec.tag.clone(), spec.user.clone());
             Some(ConsumerConflict { tag, user, channel: spec.channel, kind })
         };
+        let n_excess = self.n_excess_under(&backlog, Amount::default(), now);
+        let n_excess_later = self.n_excess_under(&backlog, self.messages.unacked(), now);
+        let n_expiring_later = ttl.map_or(0, |ttl| self.n_unacked_beyond(new, ttl, now));
         ChangeImpact {
             n_messages: self.n_messages(),
             n_expiring: ttl.map_or(0, |ttl| self.n_expiring_under(new, ttl, now)),
-            n_excess: self.n_excess_under(&backlog, now),
+            n_removed_if_requeued: n_expiring_later.max(n_excess_later.saturating_sub(n_excess)),
+            n_excess,
             n_abandoned: self.n_abandoned_under(new),
             rejects_publishes: new.overflow != Overflow::DropHead && backlog.is_full(),
             n_stranded_letters: if new.dead_letter.is_none() { self.parked.dead().n } else { 0 },
@@ -144,8 +149,18 @@ impl Queue {
         n
     }
 
-    /// Returns the number of messages that the limits of `backlog` would remove.
-    fn n_excess_under(&self, backlog: &Backlog<'_>, now: Timestamp) -> u64 {
+    /// Returns the number of unacknowledged messages that are older than a shortened TTL.
+    fn n_unacked_beyond(&self, new: &QueueSettings, ttl: u64, now: Timestamp) -> u64 {
+        match now.0.checked_sub(ttl) {
+            Some(born_by) if shortens_ttl(&self.settings, new) => {
+                self.messages.iter().map(|level| level.n_unacked_since(Timestamp(born_by))).sum()
+            }
+            _ => 0,
+        }
+    }
+
+    /// Returns the number of messages that the limits of `backlog` would remove after a requeue.
+    fn n_excess_under(&self, backlog: &Backlog<'_>, requeued: Amount, now: Timestamp) -> u64 {
         if let Some((stream, retention)) =
             self.stream.as_ref().zip(backlog.settings.stream.as_ref())
         {
@@ -160,13 +175,14 @@ impl Queue {
         }
         let mut waiting = backlog.ready;
         if drops_sooner(&self.settings, backlog.settings) {
+            waiting += requeued;
             waiting += self.parked.delayed();
             waiting.n -= self.parked.n_deferred();
         }
         let ceiling = Backlog { ready: waiting, ..*backlog }.ceiling();
         let Some(ceiling) = ceiling else { return 0 };
         let excess_bytes = waiting.bytes.saturating_sub(ceiling.bytes);
-        // Delayed messages count with their average size.
+        // Those that are not ready count with their average size.
         let delayed = waiting - backlog.ready;
         let average = (delayed.bytes / delayed.n.max(1)).max(1);
         let n_delayed = excess_bytes.saturating_sub(backlog.ready.bytes).div_ceil(average);

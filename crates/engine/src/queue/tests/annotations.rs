@@ -183,3 +183,17 @@ fn impact_counts_the_messages_that_leave_when_their_delay_ends() {
     assert_eq!(n_removed(QueueSettings { max_length: Some(1), ..base() }), 3);
     assert_eq!(n_removed(QueueSettings { max_length_bytes: Some(24), ..base() }), 1);
 }
+
+#[test]
+fn impact_counts_the_unacked_messages_that_a_requeue_would_remove() {
+    let bench = delivered(4, |_| {});
+    for (ttl, n) in [(5_000, 4), (60_000, 0)] {
+        let new = QueueSettings { message_ttl: Some(ttl), ..QueueSettings::default() };
+        let impact = bench.queue.impact_of(&new, new.message_ttl, bench.now.plus(10_000));
+        assert_eq!((impact.n_removed(), impact.n_removed_if_requeued), (0, n));
+        assert_eq!(impact.needs_force(), n > 0);
+    }
+    let new = QueueSettings { max_length: Some(1), ..QueueSettings::default() };
+    let impact = bench.queue.impact_of(&new, None, bench.now);
+    assert_eq!((impact.n_removed(), impact.n_removed_if_requeued), (0, 3));
+}

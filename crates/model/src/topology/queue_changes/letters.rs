@@ -5,14 +5,15 @@ use crate::amendment::with_properties;
 use crate::auth::{Resource, User};
 use crate::exchange::rules::RuleInput;
 use crate::format::QueueFormat;
+use crate::settings::Overflow;
 use crate::{
-    Block, BrokerError, DeadLetter, DeathReason, Permission, QueueMeta, Record, Routable,
-    RouteDecision, Routed, Timestamp, Topology,
+    Block, BrokerError, DeadLetter, DeathReason, Exchange, ExchangeState, Permission, QueueMeta,
+    Record, Routable, RouteDecision, Routed, Timestamp, Topology,
 };
 use std::sync::Arc;
 
 /// The settings that decide which messages are dead-lettered, and where to.
-const DECIDING_SETTINGS: [&str; 8] = [
+const DECIDING_SETTINGS: [&str; 9] = [
     "message-ttl",
     "max-length",
     "max-length-bytes",
@@ -21,6 +22,7 @@ const DECIDING_SETTINGS: [&str; 8] = [
     "visibility-timeout",
     "dead-letter-exchange",
     "dead-letter-routing-key",
+    "dead-letter-expired",
 ];
 
 impl Topology {
@@ -48,20 +50,22 @@ impl Topology {
         Ok(())
     }
 
-    /// Returns whether a message that died in `queue` now would be routed to a queue. Stateful
-    /// exchanges let it pass, and do not see it.
+    /// Returns the fate of a message that died in `queue` now. Stateful exchanges do not see it.
     #[doc(hidden)]
     #[must_use]
-    pub fn routes_dead_letter(
+    pub fn dead_letter_fate(
         &self,
         queue: &QueueMeta,
         record: &Record<'_>,
         reason: DeathReason,
         format: QueueFormat,
         now: Timestamp,
-    ) -> bool {
-        let Some(vhost) = self.vhost(&queue.vhost) else { return false };
-        let Some(target) = queue.settings.dead_letter.clone() else { return false };
+    ) -> LetterFate {
+        let Some((vhost, target)) =
+            self.vhost(&queue.vhost).zip(queue.settings.dead_letter.clone())
+        else {
+            return LetterFate::Unroutable;
+        };
         let dead = DeadLetter {
             block: Arc::new(with_properties(record, record.properties())),
             first: 0,
@@ -74,24 +78,52 @@ impl Topology {
             target,
             held_at: None,
         };
-        dead.republish_in(format, now).all(|letter| {
-            let mut block = Block::new();
-            letter.push_to(&mut block);
-            let record = block.record(0);
-            let keys = letter.routing_keys();
-            let message = Routable::from_record(&record, &keys);
-            let input = || RuleInput::of_record(&record, now);
-            let mut routed = Routed::new(0);
-            vhost.route_with(
-                letter.exchange(),
-                &message,
-                input,
-                |_| RouteDecision::Route,
-                &mut routed,
-            );
-            let copies = routed.copies().iter().filter_map(|copy| self.queue_by_id(copy.queue));
-            vhost.check_sends(letter.exchange(), &keys).is_ok()
-                && vhost.routed(&routed).chain(copies).any(|to| !letter.is_cycle(&to.name))
-        })
+        let Some(letter) = dead.republish_in(format, now).next() else {
+            unreachable!("it has one message")
+        };
+        let mut block = Block::new();
+        letter.push_to(&mut block);
+        let record = block.record(0);
+        let keys = letter.routing_keys();
+        if vhost.check_sends(letter.exchange(), &keys).is_err() {
+            return LetterFate::Unroutable;
+        }
+        let message = Routable::from_record(&record, &keys);
+        let input = || RuleInput::of_record(&record, now);
+        let mut is_deduplicated = false;
+        let decide = |exchange: &Exchange| {
+            is_deduplicated |= ExchangeState::new(exchange).is_some_and(|it| it.seen().is_some());
+            RouteDecision::Route
+        };
+        let mut routed = Routed::new(0);
+        vhost.route_with(letter.exchange(), &message, input, decide, &mut routed);
+        let copies = routed.copies().iter().filter_map(|copy| self.queue_by_id(copy.queue));
+        let targets = vhost.routed(&routed).chain(copies).filter(|to| !letter.is_cycle(&to.name));
+        let fate = |to: &Arc<QueueMeta>| {
+            if is_deduplicated || may_refuse(to) {
+                LetterFate::Uncertain
+            } else {
+                LetterFate::Stored
+            }
+        };
+        targets.map(fate).max().unwrap_or(LetterFate::Unroutable)
     }
+}
+
+/// The outcome of a dead letter, from worst to best.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LetterFate {
+    /// It reaches no queue.
+    Unroutable,
+    /// Each of its queues may be full, or take it for a duplicate.
+    Uncertain,
+    /// A queue stores it.
+    Stored,
+}
+
+fn may_refuse(queue: &QueueMeta) -> bool {
+    let settings = &queue.settings;
+    let has_limit = settings.max_length.is_some() || settings.max_length_bytes.is_some();
+    settings.deduplication.is_some() || has_limit && settings.overflow != Overflow::DropHead
 }

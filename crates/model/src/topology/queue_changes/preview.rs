@@ -3,10 +3,11 @@
 
 use super::{ArgumentPatch, refusal};
 use crate::arguments::table;
+use crate::behaviour::{self, Behaviour};
 use crate::command::QueueChange;
 use crate::error::BrokerError;
 use crate::json;
-use crate::policy::{Policy, effective_definition};
+use crate::policy::{Policy, effective_definition, federation};
 use crate::queue_meta::QueueMeta;
 use crate::settings::{DeliveryLimitRules, Overflow, QueueKind};
 use crate::topology::Topology;
@@ -87,13 +88,14 @@ impl Topology {
         }
         for (name, _) in after.arguments.iter() {
             let is_new = name.starts_with("x-") && !before.arguments.contains_key(name);
-            if is_new && table::argument_names().all(|known| known != name) {
+            let is_known = table::argument_names().any(|known| known == name)
+                || behaviour::is_entity_argument(name);
+            if is_new && !is_known {
                 notes.push(format!("The argument '{name}' is unknown, and has no effect."));
             }
         }
         let is_federated = |queue: &QueueMeta| {
-            let keys = ["federation-upstream", "federation-upstream-set"];
-            keys.iter().any(|key| policy_text(queue, key).is_some())
+            federation::KEYS.iter().any(|key| policy_text(queue, key).is_some())
         };
         let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
         let becomes_quorum = after.kind == QueueKind::Quorum && before.kind != after.kind;
@@ -108,8 +110,9 @@ impl Topology {
              by the new priorities.",
         );
         note(
-            new.message_ttl.is_some() && old.message_ttl != new.message_ttl,
-            "Unacknowledged messages that are older than the TTL expire if they are requeued.",
+            new.delivery_limit.unwrap_or(u32::MAX) < old.delivery_limit.unwrap_or(u32::MAX),
+            "Earlier failed deliveries count against the new delivery limit, so a message that has \
+             reached it leaves at its next failure.",
         );
         let refuses_get = |queue: &QueueMeta| {
             queue.kind == QueueKind::Quorum && queue.settings.single_active_consumer
@@ -215,6 +218,8 @@ fn describe(queue: &QueueMeta, rules: DeliveryLimitRules) -> Vec<(&'static str, 
     let target = settings.dead_letter.as_ref();
     let stream = settings.stream.as_deref();
     let retry = settings.delayed_retry.as_deref();
+    let forward = queue.forward_target();
+    let drops_expired = settings.behaviours.has(Behaviour::DropsExpired);
     vec![
         ("type", text(Some(queue.kind.name()))),
         ("policy", policy_name(&queue.policy)),
@@ -230,12 +235,18 @@ fn describe(queue: &QueueMeta, rules: DeliveryLimitRules) -> Vec<(&'static str, 
         ("dead-letter-exchange", text(target.map(|target| &target.exchange))),
         ("dead-letter-routing-key", text(target.and_then(|target| target.routing_key.as_ref()))),
         ("dead-letter-strategy", text(Some(settings.dead_letter_strategy.name()))),
+        ("dead-letter-expired", text(Some(!drops_expired))),
+        ("forward-exchange", text(forward.as_ref().map(|target| &target.exchange))),
+        ("forward-routing-key", text(forward.and_then(|target| target.routing_key))),
         ("delivery-limit", text(settings.delivery_limit)),
         ("consumer-timeout", text(settings.consumer_timeout)),
         ("visibility-timeout", text(settings.visibility_timeout_ms)),
         ("message-group-header", text(settings.message_group_header.as_ref())),
         ("delayed-retry-min", text(retry.map(|retry| retry.min))),
         ("delayed-retry-max", text(retry.map(|retry| retry.max))),
+        ("delayed-retry-type", text(retry.map(|retry| retry.kind.name()))),
+        ("delayed-retry-multiplier", text(retry.map(|it| f64::from(it.multiplier) / 100.0))),
+        ("delayed-retry-jitter", text(retry.map(|retry| retry.jitter))),
         ("max-age-ms", text(stream.and_then(|stream| stream.max_age))),
         ("stream-max-segment-size-bytes", text(stream.map(|stream| stream.segment_bytes))),
     ]

@@ -87,6 +87,21 @@ fn preview_names_an_ending_federation_and_an_unknown_argument() {
 }
 
 #[test]
+fn preview_names_the_settings_that_no_policy_key_has() {
+    let arguments =
+        [("x-dead-letter-expired", false.into()), ("x-delayed-retry-type", "all".into())];
+    let edits = [
+        ("x-dead-letter-expired", Value::Void),
+        ("x-delayed-retry-jitter", 10.into()),
+        ("x-service-bus-status", "Disabled".into()),
+    ];
+    let preview = change(&mut with_queue(&arguments), &edits);
+    let names = Vec::from_iter(preview.settings.iter().map(|setting| &*setting.name));
+    assert_eq!(names, ["dead-letter-expired", "delayed-retry-jitter"]);
+    assert_eq!(preview.notes, [""; 0]);
+}
+
+#[test]
 fn ttl_that_changes_with_the_policy_of_a_new_type_applies_to_the_backlog() {
     for has_policy in [false, true] {
         let mut topology = with_queue(&[]);

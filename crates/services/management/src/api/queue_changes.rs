@@ -16,7 +16,7 @@ use axum::response::IntoResponse as _;
 use leveret_api::{QueueChangeError, QueueChangeReport};
 use leveret_model::command::{QueueChange, TopologyCommand};
 use leveret_model::settings::DeliveryLimitRules;
-use leveret_model::topology::queue_changes::{ChangePreview, Requester, refusal};
+use leveret_model::topology::queue_changes::{ChangePreview, Requester, reason_of, refusal};
 use leveret_model::view::changes::{ChangeImpact, ConflictKind, QueueChanges};
 use leveret_model::{BrokerError, Permission, QueueKind, QueueMeta};
 use request::ChangeRequest;
@@ -102,9 +102,9 @@ impl Edit<'_> {
         if let Err(error) = checked {
             return self.refuse(report, &error);
         }
-        if impact.n_removed() > 0 && !self.wanted.is_forced {
+        if impact.needs_force() && !self.wanted.is_forced {
             report.needs_force = true;
-            let error = refusal(self.queue, report::removal(&report.messages));
+            let error = refusal(self.queue, report::removal(&report.messages, &impact));
             return self.refuse(report, &error);
         }
         if !self.wanted.is_dry_run {
@@ -187,13 +187,5 @@ impl Edit<'_> {
     fn support(&self) -> Result<&dyn QueueChanges, ApiError> {
         let support = self.app.propose.queue_changes();
         support.ok_or_else(|| ApiError::bad_request("this broker cannot change queues in place"))
-    }
-}
-
-/// Returns an error's text, without the heading that RabbitMQ gives validation errors.
-fn reason_of(error: &BrokerError) -> String {
-    match error {
-        BrokerError::Validation(reason) => reason.to_string(),
-        other => other.explain(),
     }
 }

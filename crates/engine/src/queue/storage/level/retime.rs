@@ -37,10 +37,19 @@ impl Level {
 
     /// Counts the ready messages that may have arrived no later than `time`.
     pub(in crate::queue) fn n_ready_since(&self, time: Timestamp) -> u64 {
+        self.n_since(self.ready_ranges(), time)
+    }
+
+    /// Likewise for the unacknowledged ones.
+    pub(in crate::queue) fn n_unacked_since(&self, time: Timestamp) -> u64 {
+        self.n_since(self.unacked_ranges(), time)
+    }
+
+    fn n_since(&self, ranges: impl IntoIterator<Item = Range<u64>>, time: Timestamp) -> u64 {
         let mut n = 0;
-        for ready in self.ready_ranges() {
-            for slot in self.slots_in(ready.clone()).take_while(|slot| slot.at <= time) {
-                let part = ready.start.max(slot.first)..ready.end.min(slot.end());
+        for range in ranges {
+            for slot in self.slots_in(range.clone()).take_while(|slot| slot.at <= time) {
+                let part = range.start.max(slot.first)..range.end.min(slot.end());
                 n += part.take_while(|position| slot.arrival_of(*position) <= time).count() as u64;
             }
         }

@@ -6,6 +6,7 @@ use crate::error::ApiError;
 use leveret_api::QueueChangeReport;
 use leveret_model::format::QueueFormat;
 use leveret_model::settings::DeadLetterStrategy;
+use leveret_model::topology::queue_changes::LetterFate;
 use leveret_model::view::Scan;
 use leveret_model::view::changes::ChangeImpact;
 use leveret_model::{DeathReason, QueueMeta};
@@ -18,6 +19,7 @@ const SEARCH_MS_MAX: u64 = 1000;
 struct Routes {
     n_checked: u64,
     n_unroutable: u64,
+    n_uncertain: u64,
     is_partial: bool,
 }
 
@@ -39,13 +41,19 @@ pub(super) async fn check(
     let impact = impact.clone();
     // A queue that cannot be read may still need the change.
     let routes = SCANNING.run(move || route(&app, &after, &impact)).await;
-    let Routes { n_checked, n_unroutable, is_partial } =
+    let Routes { n_checked, n_unroutable, n_uncertain, is_partial } =
         routes.unwrap_or_else(|_| Routes { is_partial: true, ..Routes::default() });
     if n_unroutable > 0 {
         report.messages.dead_lettered = false;
         report.notes.push(format!(
             "{n_unroutable} of {n_checked} dead letters would reach no queue, and {fate}; check \
              their routing keys and the bindings."
+        ));
+    }
+    if n_uncertain > 0 {
+        report.notes.push(format!(
+            "{n_uncertain} of {n_checked} dead letters go only to queues that can refuse them, for \
+             a length limit or as duplicates."
         ));
     }
     if is_partial {
@@ -64,10 +72,11 @@ fn route(app: &App, after: &QueueMeta, impact: &ChangeImpact) -> Result<Routes, 
         let expires = ttl.is_some_and(|ttl| message.arrived.start().plus(ttl) <= ready_at);
         if expires || routes.n_checked < impact.n_excess {
             let reason = if expires { DeathReason::Expired } else { DeathReason::MaxLength };
-            let is_routed =
-                app.read(|it| it.routes_dead_letter(after, &message.record, reason, format, now));
+            let fate =
+                app.read(|it| it.dead_letter_fate(after, &message.record, reason, format, now));
             routes.n_checked += 1;
-            routes.n_unroutable += u64::from(!is_routed);
+            routes.n_unroutable += u64::from(fate == LetterFate::Unroutable);
+            routes.n_uncertain += u64::from(fate == LetterFate::Uncertain);
         }
         let is_complete = routes.n_checked >= impact.n_removed();
         routes.is_partial = !is_complete && app.propose.now().since(now) >= SEARCH_MS_MAX;

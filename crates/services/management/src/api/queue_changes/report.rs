@@ -39,7 +39,7 @@ pub(super) fn without_effect(
 ) -> QueueChangeReport {
     QueueChangeReport {
         messages: AffectedMessages { total: impact.n_messages, ..AffectedMessages::default() },
-        notes: notes_on_patch(queue, wanted),
+        notes: notes_on_patch(queue, queue, wanted),
         ..unchanged(queue, wanted)
     }
 }
@@ -52,7 +52,12 @@ pub(super) fn of_change(
     impact: &ChangeImpact,
 ) -> QueueChangeReport {
     let ChangePreview { after, dropped_arguments, settings, mut notes } = preview;
-    notes.extend(notes_on_patch(&after, wanted));
+    notes.extend(notes_on_patch(before, &after, wanted));
+    if let n @ 1.. = impact.n_removed_if_requeued {
+        notes.push(format!(
+            "The new TTL or limit removes {n} messages if the unacknowledged ones are requeued."
+        ));
+    }
     if impact.rejects_publishes {
         notes.push("The queue is full under the new limits, and rejects publishes.".to_owned());
     }
@@ -84,21 +89,27 @@ pub(super) fn of_change(
 }
 
 /// Returns the reason for refusing a change that removes messages.
-pub(super) fn removal(messages: &AffectedMessages) -> String {
-    let fate = if messages.dead_lettered { "dead-lettered" } else { "dropped" };
+pub(super) fn removal(messages: &AffectedMessages, impact: &ChangeImpact) -> String {
+    let (n, fate) = match messages.removed {
+        0 => (impact.n_removed_if_requeued, "be removed after a requeue"),
+        n if messages.dead_lettered => (n, "be dead-lettered at once"),
+        n => (n, "be dropped at once"),
+    };
     format!(
-        "{} of its {} messages would be {fate} at once; to accept that, repeat the change with \
-         --force, or with force=true in the HTTP API",
-        messages.removed, messages.total
+        "{n} of its {} messages would {fate}; to accept that, repeat the change with --force, or \
+         with force=true in the HTTP API",
+        messages.total
     )
 }
 
 /// Names the parts of a patch that do less than they seem to.
-fn notes_on_patch(after: &QueueMeta, wanted: &ChangeRequest) -> Vec<String> {
+fn notes_on_patch(before: &QueueMeta, after: &QueueMeta, wanted: &ChangeRequest) -> Vec<String> {
     let mut notes = Vec::new();
     for (name, value) in &wanted.patch.0 {
         if value.is_some() && !name.starts_with("x-") {
             notes.push(format!("The argument '{name}' has no effect; known ones begin with 'x-'."));
+        } else if value.is_none() && !before.arguments.contains_key(name) {
+            notes.push(format!("The queue has no argument '{name}' to remove."));
         }
     }
     let asks_for_classic = wanted.text("x-queue-type") == Some(QueueKind::Classic.name());
