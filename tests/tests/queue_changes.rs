@@ -222,6 +222,16 @@ fn preview_promises_only_the_dead_letters_that_reach_a_queue() {
         assert_eq!(preview.messages.dead_lettered, is_routed, "{preview:?}");
         assert_eq!(preview.notes.join(" ").contains("2 of 2 dead letters"), !is_routed);
     }
+    let limit = json!({"x-max-length": 1, "x-overflow": "reject-publish"});
+    assert!(patch(&node, "/api/queues/%2F/dead", &limit).changed);
+    let change = json!({
+        "x-max-length": 1,
+        "x-dead-letter-exchange": "",
+        "x-dead-letter-routing-key": "dead",
+        "x-max-lenght": null,
+    });
+    let notes = patch(&node, &format!("{QUEUE}?dry_run=true"), &change).notes.join(" ");
+    assert!(notes.contains("can refuse them") && notes.contains("'x-max-lenght'"), "{notes}");
 }
 
 #[test]
@@ -234,6 +244,8 @@ fn rise_of_the_level_names_the_streams_that_it_changes() {
         |words: &[&str]| tool_ok("cluster", &node.broker().data_dir(), words).contains(change);
     assert!(names_it(&["status"]) && !names_it(&["feature-level-max", "2"]));
     assert!(names_it(&["feature-level-max", "3"]));
+    let output = tool_ok("cluster", &node.broker().data_dir(), &["feature-level-max", "4"]);
+    assert!(output.contains("from level 4, streams that refuse the late entries"), "{output}");
 }
 
 #[test]

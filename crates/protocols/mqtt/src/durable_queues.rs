@@ -8,7 +8,7 @@ use leveret_model::limits::TTL_MS_MAX;
 use leveret_model::names::MQTT_QUEUE_PREFIX;
 use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::topology::queue_changes::{ArgumentPatch, Requester, refusal};
-use leveret_model::view::changes::{drops_sooner, shortens_ttl};
+use leveret_model::view::changes::removes_sooner;
 use leveret_model::{BrokerError, QueueKind, QueueMeta, Table, Timestamp, Topology};
 
 use crate::hub::Hub;
@@ -79,12 +79,11 @@ impl QueueTerms {
         let change = topology.queue_change(queue, &patch, Requester::Broker, now)?;
         let preview =
             topology.preview_queue_change(&change, &patch, DeliveryLimitRules::default())?;
-        let new = &preview.after.settings;
         // Whatever its backlog is now, more can arrive before the change is applied.
-        if shortens_ttl(&queue.settings, new) || drops_sooner(&queue.settings, new) {
-            let reason = "a policy for quorum queues has a TTL or a length limit that could remove \
-                          its messages; change that policy, or run `leveret queue change NAME \
-                          --type quorum --set x-delivery-limit=-1`";
+        if removes_sooner(&queue.settings, &preview.after.settings) {
+            let reason = "a policy for quorum queues has a TTL, an expiry or a limit that could \
+                          remove its messages; change that policy, or run `leveret queue change \
+                          NAME --type quorum --set x-delivery-limit=-1`";
             return Err(refusal(queue, reason));
         }
         Ok(change)
@@ -104,6 +103,12 @@ impl QueueTerms {
 }
 
 impl Hub {
+    /// Returns whether the settings ask for quorum queues even on a standalone broker.
+    #[must_use]
+    pub fn always_converts(&self) -> bool {
+        self.settings.durable_queue_type == Some(QueueKind::Quorum)
+    }
+
     /// Returns whether the workers of a cluster at feature level 3 have yet to make a queue a
     /// quorum queue.
     #[must_use]

@@ -70,7 +70,7 @@ fn lowered_limit_ends_an_offline_session_and_spares_an_imported_one() {
 fn queue_stays_classic_if_a_policy_for_quorum_queues_could_remove_its_messages() {
     use leveret_model::command::{ApplyTo, Command, PolicySpec};
 
-    for key in ["max-length", "max-length-bytes", "message-ttl"] {
+    for key in ["max-length", "max-length-bytes", "message-ttl", "expires", "delivery-limit"] {
         let durable_queue_type = Some(QueueKind::Quorum);
         let mut world = World::new(Settings { durable_queue_type, ..with_expiry(u32::MAX) });
         let policy = PolicySpec {
@@ -79,7 +79,7 @@ fn queue_stays_classic_if_a_policy_for_quorum_queues_could_remove_its_messages()
             pattern: ".*".into(),
             apply_to: ApplyTo::QuorumQueues,
             priority: 0,
-            definition: vec![(key.into(), 100.into())],
+            definition: vec![(key.into(), 1_000_000.into())],
         };
         world.node.apply(&Command::PutPolicy(policy)).unwrap();
         world.import(QUEUE, 30_000, &["t"]);
