@@ -60,6 +60,8 @@ pub struct Consumer {
     pub(super) exclusive: bool,
     pub(super) prefetch: u16,
     pub(super) arguments: Table,
+    /// Whether the timeouts of its queue apply to it.
+    pub(super) is_timed: bool,
     /// The acknowledgement timeout in milliseconds; 0 means none.
     pub(super) consumer_timeout_ms: u64,
     /// The queue's visibility timeout in milliseconds; 0 means none.
@@ -176,7 +178,7 @@ impl Consumers {
     /// Implements [`Protocol::refresh_settings`](crate::contract::Protocol::refresh_settings).
     pub fn refresh_settings(&mut self, topology: &Topology) {
         for (_, consumer) in self.by_id.iter_mut() {
-            consumer.refresh_settings(self.role, topology);
+            consumer.refresh_settings(topology);
         }
     }
 
@@ -199,7 +201,7 @@ impl Consumers {
     }
 
     pub(super) fn insert(&mut self, mut consumer: Consumer, topology: &Topology) {
-        consumer.refresh_settings(self.role, topology);
+        consumer.refresh_settings(topology);
         self.names_failures |= consumer.has_credit || consumer.has_window;
         self.by_id.insert(consumer.id, consumer);
     }
@@ -267,11 +269,10 @@ impl Consumer {
     }
 
     /// Reads the settings of its queue that a policy changes for a running consumer.
-    fn refresh_settings(&mut self, role: Role, topology: &Topology) {
+    fn refresh_settings(&mut self, topology: &Topology) {
         let Some(queue) = topology.queue_by_id(self.queue) else { return };
         self.hides_returns = self.has_credit && !queue.settings.counts_deliveries;
-        // The session's lock stands for the timeouts of its deliveries.
-        if role == Role::Application && !queue.requires_session() {
+        if self.is_timed {
             self.visibility_ms = visibility::timeout_ms(queue, self.no_ack);
         }
     }

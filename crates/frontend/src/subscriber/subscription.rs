@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table};
+use leveret_model::format::QueueFormat;
 use leveret_model::queue::membership::MEMBER_ARGUMENT;
 use leveret_model::{
     ArgumentError, BrokerError, CREDIT_ARGUMENT, ChannelKey, ConsumerSpec, QueueKind, QueueMeta,
@@ -119,6 +120,9 @@ impl Subscription<'_> {
             spec.arguments.insert(CREDIT_ARGUMENT, true);
         }
         member::join(&mut spec, queue, cx)?;
+        let is_timed = is_timed(queue, pacing, cx);
+        let timeout_ms =
+            if is_timed { timeout_ms(&arguments, queue, pacing, cx.consumers) } else { None };
         let consumer = Consumer {
             id: spec.id,
             channel: channel.number,
@@ -128,7 +132,8 @@ impl Subscription<'_> {
             no_ack,
             exclusive,
             prefetch: spec.prefetch,
-            consumer_timeout_ms: timeout_ms(&arguments, queue, pacing, cx.consumers).unwrap_or(0),
+            is_timed,
+            consumer_timeout_ms: timeout_ms.unwrap_or(0),
             visibility_ms: 0,
             has_receipts,
             has_credit,
@@ -166,6 +171,17 @@ fn check_queue_kind(
     Ok(())
 }
 
+/// Returns whether consumer and visibility timeouts apply. A session's lock stands for them, and
+/// the releases below feature level 3 have none for a window.
+fn is_timed<B: Broker>(
+    queue: &QueueMeta,
+    pacing: Pacing<'_>,
+    cx: &SubscribeContext<'_, B>,
+) -> bool {
+    let is_held = matches!(pacing, Pacing::Window(_)) && cx.broker.queue_format() < QueueFormat::V3;
+    cx.consumers.role() == Role::Application && !queue.requires_session() && !is_held
+}
+
 /// Returns the consumer timeout in milliseconds, if there is one.
 fn timeout_ms(
     arguments: &Table,
@@ -176,7 +192,6 @@ fn timeout_ms(
     let own = || u64::try_from(arguments.get("x-consumer-timeout")?.as_i64()?).ok();
     let of_queue = queue.settings.consumer_timeout;
     match queue.kind {
-        _ if consumers.role() != Role::Application || queue.requires_session() => None,
         QueueKind::Quorum => own().or(of_queue).or_else(|| consumers.config().consumer_timeout_ms),
         QueueKind::Classic if matches!(pacing, Pacing::Credit) => own().or(of_queue),
         QueueKind::Classic | QueueKind::Stream => of_queue,

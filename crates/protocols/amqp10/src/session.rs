@@ -19,6 +19,7 @@ use leveret_frontend::{
     Access, Answer, ChannelInfo, ChannelStats, ClientState, Output, Publisher, Run, RunValue as _,
     Unstored,
 };
+use leveret_model::format::QueueFormat;
 use leveret_model::session::SessionError;
 use leveret_model::view::sessions::SessionView;
 use leveret_model::{ChannelKey, Confirm, ConsumerId, Delivery, Permission, Timestamp, names};
@@ -108,7 +109,9 @@ impl Amqp10Session {
             return Err(Fault::connection(RESOURCE_LIMIT_EXCEEDED, text));
         }
         let n_consumers = || self.links.values().filter(|link| link.is_consumer()).count();
+        // The releases below feature level 3 do not apply the limit here.
         if link.is_consumer()
+            && cx.broker.queue_format() >= QueueFormat::V3
             && let Err(reply) = cx.shared.consumers.check_count(n_consumers)
         {
             let fault: Box<Fault> = reply.into();

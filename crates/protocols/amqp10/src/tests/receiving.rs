@@ -186,6 +186,9 @@ fn session_has_a_limited_number_of_consumers() {
     world.put(Detach { handle: 1, closed: true, error: None });
     world.put(receiver(3, "/queues/q"));
     assert_eq!(world.lines()[..2], ["detach", "attach"]);
+    world.node.queue_format = leveret_model::format::QueueFormat::V2;
+    world.put(receiver(4, "/queues/q"));
+    assert_eq!(world.lines()[..1], ["attach"], "a held level has no limit");
 }
 
 #[test]

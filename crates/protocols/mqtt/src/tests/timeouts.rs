@@ -121,6 +121,19 @@ fn consumer_timeout_disconnects_and_keeps_the_message() {
 }
 
 #[test]
+fn no_timeout_applies_below_level_3() {
+    for key in ["consumer-timeout", "visibility-timeout"] {
+        let (mut world, sender) = with_timeout(key);
+        world.node.queue_format = leveret_model::format::QueueFormat::V2;
+        let (client, ..) = world.resume("a");
+        world.subscribe(client, "t", 1);
+        world.send(sender, &publish(0x32, "t", 1, "m"));
+        world.pass(10_000);
+        assert_eq!((world.packets(client).len(), world.is_closed(client)), (1, false), "{key}");
+    }
+}
+
+#[test]
 fn default_consumer_timeout_applies_to_quorum_queues() {
     for kind in [QueueKind::Classic, QueueKind::Quorum] {
         let mut world = world_with_queues(kind);
