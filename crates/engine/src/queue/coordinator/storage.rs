@@ -155,8 +155,9 @@ impl Queue {
         if !references.is_empty() {
             self.raise_format(QueueFormat::V3);
         }
-        let Self { messages, parked, seen, settings, .. } = self;
-        let segments = recovery.install(messages, parked, seen.window_mut(), settings, now);
+        let Self { messages, parked, seen, settings, format, .. } = self;
+        let segments =
+            recovery.install(messages, parked, seen.window_mut(), settings, *format, now);
         if let Some((stream, segments)) = self.stream.as_mut().zip(segments) {
             (stream.segments, stream.references) = (segments, references);
         }

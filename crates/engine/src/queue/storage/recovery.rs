@@ -270,6 +270,7 @@ impl Recovery {
         parked: &mut Parked,
         dedup: Option<&mut DeduplicationWindow>,
         settings: &QueueSettings,
+        format: QueueFormat,
         now: Timestamp,
     ) -> Option<Segments> {
         debug_assert!(messages.is_empty(), "recovered into a queue that was in use");
@@ -290,7 +291,7 @@ impl Recovery {
         }
         parked.rebuild(messages);
         let stream = settings.stream.as_deref()?;
-        Some(Segments::recover(self.segments, &self.batches, messages, stream, now))
+        Some(Segments::recover(self.segments, &self.batches, messages, stream, format, now))
     }
 
     fn set_reason(&mut self, at: Seq, reason: Reason) {

@@ -37,9 +37,6 @@ impl Batch {
     }
 }
 
-/// Recovery does not know the feature level, so it takes the format that keeps messages longest.
-const RECOVERED_FORMAT: QueueFormat = QueueFormat::Legacy;
-
 impl Segments {
     /// Returns the stored form for a stream whose next position is `next`.
     pub(in crate::queue) fn stored(&self, next: u64) -> StoredSegments {
@@ -64,6 +61,7 @@ impl Segments {
         replayed: &[Batch],
         messages: &mut Messages,
         settings: &StreamSettings,
+        format: QueueFormat,
         now: Timestamp,
     ) -> Self {
         let (mut segments, (first, next)) = (Self::default(), stream::offsets(messages));
@@ -75,12 +73,12 @@ impl Segments {
         segments.opened_at = level.arrived_at(segments.open.first).unwrap_or(now);
         for Batch { positions, bytes, at } in replayed {
             if positions.start >= end && positions.end <= next {
-                segments.estimate(level, end..positions.start, settings, *at);
-                segments.appended(positions.start, *bytes, *at, settings, RECOVERED_FORMAT);
+                segments.estimate(level, end..positions.start, settings, format, *at);
+                segments.appended(positions.start, *bytes, *at, settings, format);
                 end = positions.end;
             }
         }
-        segments.estimate(level, end..next, settings, now);
+        segments.estimate(level, end..next, settings, format, now);
         segments
     }
 
@@ -107,6 +105,7 @@ impl Segments {
         level: &Level,
         range: Range<u64>,
         settings: &StreamSettings,
+        format: QueueFormat,
         now: Timestamp,
     ) {
         if range.is_empty() {
@@ -123,7 +122,7 @@ impl Segments {
             let bytes = amount.bytes + amount.n * record::HEAD as u64;
             // A block's messages arrived no later than the next block's first.
             let last_at = slots.peek().map_or(now, |next| next.arrived_at());
-            self.appended(part.start, bytes, last_at, settings, RECOVERED_FORMAT);
+            self.appended(part.start, bytes, last_at, settings, format);
         }
     }
 }
