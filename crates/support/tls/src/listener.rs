@@ -8,7 +8,6 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{Error, ServerConfig};
-use tracing::warn;
 
 /// The settings of a listener.
 pub struct ListenerOptions<'a> {
@@ -43,10 +42,7 @@ impl ListenerOptions<'_> {
             Presented::read(self.certfile, self.keyfile, Some(self.password), self.cacertfile)?;
         let suites = suites::select(self.versions, self.ciphers)
             .map_err(|error| Error::General(error.to_string()))?;
-        if !suites.skipped.is_empty() {
-            let names = suites.skipped.join(", ");
-            warn!(names, "skipping unsupported TLS versions and ciphers");
-        }
+        suites.warn_of_skipped();
         let algorithm = identity.key.algorithm();
         if !suites.ciphers.iter().any(|suite| suite.usable_for_signature_algorithm(algorithm)) {
             let file = self.keyfile.path.display();

@@ -5,6 +5,7 @@
 
 use tokio_rustls::rustls::crypto::ring::cipher_suite as ring;
 use tokio_rustls::rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
+use tracing::warn;
 
 /// The supported cipher suites with their OpenSSL names, in the default order of preference.
 static CIPHERS: [(&str, &SupportedCipherSuite); 9] = [
@@ -26,6 +27,16 @@ pub struct Suites {
     pub(crate) ciphers: Vec<SupportedCipherSuite>,
     /// The configured names that are not supported.
     pub(crate) skipped: Vec<String>,
+}
+
+impl Suites {
+    /// Logs the configured names that are not supported, if there are any.
+    pub fn warn_of_skipped(&self) {
+        if !self.skipped.is_empty() {
+            let names = self.skipped.join(", ");
+            warn!(names, "skipping unsupported TLS versions and ciphers");
+        }
+    }
 }
 
 /// Settings with which no handshake is possible.

@@ -51,6 +51,7 @@ impl Download {
             ..HttpOptions::default()
         };
         let suites = suites::select(&[], &tls.ciphers).context("definitions.tls.ciphers")?;
+        suites.warn_of_skipped();
         let restrictions = Restrictions { depth: tls.depth as usize, suites };
         let client = HttpClient::restricted(&url, options, restrictions)?;
         let body_bytes_max = config.management.max_body_size.0.try_into().unwrap_or(usize::MAX);

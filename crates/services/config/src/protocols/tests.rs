@@ -188,6 +188,12 @@ fn protections_that_leveret_lacks_stop_the_start() {
 }
 
 #[test]
+fn prometheus_listener_takes_an_address() {
+    let loaded = load("metrics.conf", "prometheus.tcp.listener = 127.0.0.1:7", "none").unwrap();
+    assert_eq!(loaded.prometheus.listen, ["127.0.0.1:7"]);
+}
+
+#[test]
 fn hsts_policies_take_effect_and_are_one_line() {
     let text = "management.hsts.policy = max-age=1; includeSubDomains
         web_mqtt.hsts.policy = max-age=2\nweb_amqp.hsts.policy = max-age=3";
@@ -242,7 +248,7 @@ fn stream_keys_come_from_lines_terms_and_erlang_arguments() {
 
 #[test]
 fn stream_listener_refuses_settings_that_it_cannot_apply() {
-    for line in ["stream.tcp_listen_options.ip = 10.0.0.1", "stream.frame_max = 1"] {
+    for line in ["stream.tcp_listen_options.ip = 10.0.0.1", "stream.frame_max = wide"] {
         assert!(load("unusable-stream.conf", line, "rabbitmq_stream").is_err(), "{line}");
     }
 }
@@ -256,6 +262,7 @@ fn stream_keys_take_the_extreme_values_of_rabbitmqs_schema() {
         ("max_connections", "9999999999", i64::from(u32::MAX)),
         ("frame_max", "2147483647", 513 << 20),
         ("frame_max", "-1", 1 << 20),
+        ("frame_max", "63", 1 << 20),
         ("heartbeat", "86400", 60),
         ("advertised_port", "-1", 0),
     ] {

@@ -327,10 +327,10 @@ impl Translator {
             ["default_user_tags", tag] => {
                 self.set_membership("auth.default_user_tags", parse_bool(value)?.then_some(tag));
             }
-            ["prometheus", "tcp", "listener"] => {
-                expect_none(value)?;
+            ["prometheus", "tcp", "listener"] if value == "none" => {
                 self.clear_default("prometheus.listen");
             }
+            ["prometheus", "tcp", "listener"] => self.push("prometheus.listen", &address(value)),
             ["auth_mechanisms", _] => match &*value.to_ascii_uppercase() {
                 name @ ("PLAIN" | "AMQPLAIN" | "EXTERNAL" | "ANONYMOUS") => {
                     self.push("amqp.auth_mechanisms", name)
@@ -433,7 +433,7 @@ impl Translator {
             self.management.port = self.management.port.take().or(port);
         }
         let table = &mut self.translated.table;
-        let is_metrics_off = leaf(table, "prometheus.listen").is_some();
+        let has_metrics_listener = leaf(table, "prometheus.listen").is_some();
         self.oauth2.finish(table);
         for (section, plain, tls, ports) in [
             ("management", &self.management, &self.management_tls, ["15672", "15671"]),
@@ -445,7 +445,7 @@ impl Translator {
                 put(table, &format!("{section}.tls_listen"), listen);
                 put(table, &format!("{section}.listen"), Value::Array(Vec::new()));
             }
-            if plain.is_given() && !(section == "prometheus" && is_metrics_off) {
+            if plain.is_given() && !(section == "prometheus" && has_metrics_listener) {
                 let listen = Value::Array(vec![plain.address(ports[0])]);
                 put(table, &format!("{section}.listen"), listen);
             }

@@ -62,7 +62,8 @@ pub(super) fn add(
 fn is_meaningless(name: &str, value: &str) -> bool {
     value.parse::<i128>().is_ok_and(|number| match name {
         "advertised_port" | "advertised_tls_port" | "heartbeat" => u16::try_from(number).is_err(),
-        "frame_max" | "initial_frame_max" => number < 0,
+        "frame_max" | "initial_frame_max" => number != 0 && number < (*FRAME_BYTES.start()).into(),
+        "max_uncompressed_sub_entry_batch_size" => number <= 0,
         _ => false,
     })
 }
