@@ -2,6 +2,7 @@
 //! limit. The caller routes it.
 
 #[doc(hidden)]
+mod fate;
 pub mod forward;
 mod hops;
 mod origin;
@@ -20,6 +21,7 @@ pub use crate::death::DeathReason;
 #[doc(hidden)]
 pub use crate::death::count_deaths;
 pub use crate::renamed::dead_letter::*;
+pub use fate::LetterFate;
 pub use origin::{Death, first_death, may_come_from};
 pub use republish::Republished;
 

@@ -15,15 +15,15 @@ use crate::behaviour::NUMBERS_ARGUMENT;
 use crate::command::{Outcome, QueueChange, QueueDeclare};
 use crate::error::{BrokerError, ResourceName};
 use crate::exchange::check::{self, BindingCheck};
+use crate::ids::QueueId;
 use crate::queue_meta::QueueMeta;
 use crate::queue_meta::history::{FormerArguments, QueueHistory};
 use crate::settings::QueueKind;
-use crate::{QueueId, Timestamp};
+use crate::time::Timestamp;
 use leveret_codec::Table;
 use std::fmt::Display;
 use std::sync::Arc;
 
-pub use letters::LetterFate;
 pub use patch::{ArgumentPatch, MIRRORED, Requester};
 pub use preview::{ChangePreview, SettingChange};
 

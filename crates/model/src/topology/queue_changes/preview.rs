@@ -6,7 +6,6 @@ use crate::arguments::table;
 use crate::behaviour::{self, Behaviour};
 use crate::command::QueueChange;
 use crate::error::BrokerError;
-use crate::json;
 use crate::policy::{Policy, effective_definition, federation};
 use crate::queue_meta::QueueMeta;
 use crate::settings::{DeliveryLimitRules, Overflow, QueueKind};
@@ -205,7 +204,7 @@ fn policy_text(queue: &QueueMeta, key: &str) -> Option<String> {
     let definition =
         effective_definition(queue.policy.as_deref(), queue.operator_policy.as_deref());
     let (_, value) = definition.iter().find(|(name, _)| &**name == key)?;
-    Some(value.as_str().map_or_else(|| json::parameter(value).to_string(), str::to_owned))
+    value.as_str().map(str::to_owned).or_else(|| serde_json::to_string(value).ok())
 }
 
 /// Lists a queue's effective settings, with the same names in the same order for every queue.

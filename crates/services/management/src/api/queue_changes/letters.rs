@@ -4,9 +4,9 @@ use crate::api::App;
 use crate::api::workbench::{SCANNING, find_workbench};
 use crate::error::ApiError;
 use leveret_api::QueueChangeReport;
+use leveret_model::dead_letter::LetterFate;
 use leveret_model::format::QueueFormat;
 use leveret_model::settings::DeadLetterStrategy;
-use leveret_model::topology::queue_changes::LetterFate;
 use leveret_model::view::Scan;
 use leveret_model::view::changes::ChangeImpact;
 use leveret_model::{DeathReason, QueueMeta};
@@ -73,7 +73,7 @@ fn route(app: &App, after: &QueueMeta, impact: &ChangeImpact) -> Result<Routes, 
         if expires || routes.n_checked < impact.n_excess {
             let reason = if expires { DeathReason::Expired } else { DeathReason::MaxLength };
             let fate =
-                app.read(|it| it.dead_letter_fate(after, &message.record, reason, format, now));
+                app.read(|it| LetterFate::of(it, after, &message.record, reason, format, now));
             routes.n_checked += 1;
             routes.n_unroutable += u64::from(fate == LetterFate::Unroutable);
             routes.n_uncertain += u64::from(fate == LetterFate::Uncertain);
