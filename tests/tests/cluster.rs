@@ -1,6 +1,8 @@
 //! Tests cluster membership and Raft metadata replication, including node failures.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -123,6 +125,32 @@ fn standalone_broker_with_a_cluster_listener_keeps_its_clients() {
     leveret_tests::pause(std::time::Duration::from_secs(13));
     client.declare(1, "later");
     assert_eq!(client.counts(1, "later").0, 0);
+}
+
+#[test]
+fn http_change_that_is_given_up_on_a_paused_node_undoes_no_later_one() {
+    const PATH: &str = "/api/policies/%2F/p";
+    let policy = |n: u32| format!(r#"{{"pattern": "q", "definition": {{"max-length": {n}}}}}"#);
+    let Some(nodes) = cluster() else { return };
+    let leader = nodes[0].leader(3);
+    let paused = nodes.iter().find(|node| node.number != leader).unwrap();
+    let other = nodes.iter().find(|node| node.number == leader).unwrap();
+    paused.broker().signal(Signal::STOP);
+    for (method, body) in [("PUT", policy(1)), ("DELETE", String::new())] {
+        let mut socket = TcpStream::connect(paused.broker().management()).unwrap();
+        let login = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=";
+        let length = format!("Content-Length: {}", body.len());
+        write!(socket, "{method} {PATH} HTTP/1.1\r\n{login}\r\n{length}\r\n\r\n{body}").unwrap();
+    }
+    // It waits for the end of the paused node's lease.
+    assert_eq!(other.http().request("PUT", PATH, &policy(1000)).0, 201);
+    paused.broker().signal(Signal::CONT);
+    eventually("the node serves again", TIMEOUT, || {
+        let (status, _) = paused.http().request("GET", "/api/health/checks/is-in-service", "");
+        (status == 200).then_some(())
+    });
+    paused.declare("after");
+    assert_eq!(paused.http().get(PATH)["definition"]["max-length"], 1000);
 }
 
 #[test]

@@ -670,7 +670,7 @@ impl NodeState {
         if previous != Timestamp(0) && now.since(previous) >= INTERRUPTED_AFTER_MS {
             self.note_interruption();
         }
-        self.lease.renew(until, delivers_until)
+        self.lease.renew(until, delivers_until, now)
     }
 
     /// Returns the configuration for new connections.

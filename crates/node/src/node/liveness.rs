@@ -36,6 +36,12 @@ impl Liveness<'_> {
         self.node.state.lease().delivers_until()
     }
 
+    /// Returns whether input that is read now may have waited for a pause or a late lease renewal.
+    #[must_use]
+    pub fn is_late(self, now: Timestamp) -> bool {
+        self.node.state.lease().is_late(now)
+    }
+
     /// Returns how often this node has been fenced, or without a lease for long.
     #[must_use]
     pub fn n_interruptions(self) -> u64 {

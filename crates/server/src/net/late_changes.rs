@@ -21,12 +21,15 @@ use crate::clock::Clock;
 /// How often a waiting request is checked, besides before each of its steps.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long a late node lets a request wait for the close behind it, which takes a further poll.
+const CLOSE_DELAY: Duration = Duration::from_millis(20);
+
 const REFUSAL: &str = r#"{"error":"service_unavailable","reason":"this node was cut off from its cluster; try again on a node that is in service"}"#;
 
 /// A node's state in its cluster.
 #[derive(Clone, Copy)]
 struct Contact {
-    /// Whether a lease renewal is overdue, as after a cut or a pause.
+    /// Whether a lease renewal is or has just been overdue, as after a cut or a pause.
     is_late: bool,
     n_interruptions: u64,
 }
@@ -39,7 +42,7 @@ pub(crate) fn guard(router: Router, node: &Arc<Node>, clock: &Arc<Clock>) -> Rou
     let node = Arc::clone(node);
     let clock = Arc::clone(clock);
     let contact = move || Contact {
-        is_late: clock.now() >= node.liveness().delivers_until(),
+        is_late: node.liveness().is_late(clock.now()),
         n_interruptions: node.liveness().n_interruptions(),
     };
     router.layer(from_fn(move |request: Request, next: Next| run(contact.clone(), request, next)))
@@ -54,6 +57,9 @@ async fn run(contact: impl Fn() -> Contact, request: Request, next: Next) -> Res
     let is_removal = request.method() == Method::DELETE;
     let stream = request.extensions().get::<Peekable>().cloned();
     let at_start = contact();
+    if at_start.is_late {
+        tokio::time::sleep(CLOSE_DELAY).await;
+    }
     let mut response = pin!(next.run(request));
     let mut checks = tokio::time::interval(CHECK_INTERVAL);
     let mut was_late = at_start.is_late;

@@ -129,6 +129,12 @@ fn with_messages(
 }
 
 pub(super) async fn put(request: Request) -> ApiResult {
+    // A repeated request would find the vhost, and not add its defaults and its permission.
+    let completed = tokio::spawn(put_in_steps(request)).await;
+    completed.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+}
+
+async fn put_in_steps(request: Request) -> ApiResult {
     let [name] = request.path();
     let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
