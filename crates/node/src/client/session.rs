@@ -256,7 +256,7 @@ impl<P: Protocol> ClientSession<P> {
     }
 
     /// Records that the client has closed its socket, which may still have unread input. Its
-    /// publishes are kept, but a request that the node has kept waiting is refused.
+    /// publishes are kept, unless they follow a request that is refused for having waited.
     #[doc(hidden)]
     #[cold]
     pub fn note_client_left(&self, now: Timestamp) {

@@ -24,7 +24,7 @@ use crate::durable_queues::{policy_expiry_s, qos0_queue, without_former_limit};
 use crate::fault::{Fault, Reason};
 use crate::hub::SharedStore;
 use crate::limits::{OPEN_TIMEOUT_MS, TAKEOVER_WAIT_MS};
-use crate::store::entry::{Kind, SessionRecord, StoredMessage, Value, Will};
+use crate::store::entry::{Kind, SessionRecord, SessionState, StoredMessage, Value, Will};
 use crate::store::journal::Ticket;
 use crate::topic::{self, CLIENT_ID_BYTES_MAX};
 
@@ -177,16 +177,20 @@ impl Opening {
         opened: &mut Opened<'_>,
         cx: &mut Turn<'_, B>,
     ) -> Result<Option<Stage>, Fault> {
-        // The claim would disconnect its successor, or end that one's session.
-        if cx.broker.is_overtaken() {
-            let text = "the client has closed its connection while its CONNECT was waiting";
-            return Err(Fault::new(Reason::UNAVAILABLE, text));
-        }
         let entry = store.lock().get(Kind::Session, &self.client_id);
         let previous = entry.as_ref().and_then(|(_, value)| match &**value {
             Value::Session(record) => Some(record),
             _ => None,
         });
+        // The claim could disconnect its successor, or end that one's session.
+        let would_end = |record: &SessionRecord| {
+            matches!(record.state, SessionState::Connected(_))
+                || self.is_clean_start && record.expiry_s > 0
+        };
+        if cx.broker.is_overtaken() && previous.is_some_and(would_end) {
+            let text = "the client has closed its connection while its CONNECT was waiting";
+            return Err(Fault::new(Reason::UNAVAILABLE, text));
+        }
         let queue = self.find_queue(cx).filter(|queue| queue.exclusive_owner.is_none());
         let qos0 = self.find_qos0_queue(cx);
         let settings = &cx.hub.settings;

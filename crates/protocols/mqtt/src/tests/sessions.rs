@@ -38,6 +38,9 @@ fn connect_that_its_client_has_given_up_takes_nothing_over() {
     let (_, [_, reason], _) = world.try_connect(&with_will(0x02, 0));
     assert_eq!(reason, 0x88);
     assert!(!world.is_closed(successor) && world.has_queue(QUEUE));
+    world.drop_socket(successor);
+    assert_eq!(world.try_connect(&with_will(0x02, 0)).1[1], 0x88);
+    assert!(world.resume("a").1, "a claim that ends nothing is let through");
 }
 
 #[test]
