@@ -147,17 +147,6 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// While shedding, discards the message that has partly arrived too.
-    pub(super) fn shed_announced(&mut self) {
-        if self.announced().is_some()
-            && let Some(tags) = &mut self.shed
-        {
-            tags.push(self.tag);
-            self.fate = Fate::Left;
-            self.chunk = BytesMut::new();
-        }
-    }
-
     pub(super) fn is_shedding(&self) -> bool {
         self.shed.is_some()
     }

@@ -40,12 +40,7 @@ impl Room {
         host: &dyn Host,
         cx: &Context<'_>,
     ) -> bool {
-        let Some(message) = message.filter(|it| it.body_bytes > LARGE_BYTES) else {
-            if self.is_waiting {
-                self.release();
-            }
-            return true;
-        };
+        let Some(message) = message.filter(|it| it.body_bytes > LARGE_BYTES) else { return true };
         if message.tag != self.tag {
             *self = Self { tag: message.tag, is_waiting: true, ..Self::default() };
         }
@@ -67,8 +62,11 @@ impl Room {
         !self.is_waiting
     }
 
-    pub(super) fn is_waiting(&self) -> bool {
-        self.is_waiting
+    /// Lets a message be read without any room.
+    pub(super) fn waive(&mut self, message: Option<Announced>) {
+        if let Some(message) = message {
+            *self = Self { tag: message.tag, ..Self::default() };
+        }
     }
 
     /// Returns whether it waits for memory or holds any, so that ticks must go on.

@@ -261,7 +261,10 @@ impl<'a> TransferSession<'a> {
 
     /// Returns whether the node has memory for the message that is arriving.
     fn poll_memory(&mut self, cx: &Context<'_>) -> bool {
-        let is_blocked = self.destination.as_ref().is_some_and(|it| it.blocked_reason().is_some());
+        if self.ending.is_some() {
+            return true;
+        }
+        let is_blocked = self.destination.as_ref().is_none_or(|it| it.blocked_reason().is_some());
         self.room.poll_admit(self.intake.announced(), is_blocked, &*self.link.host, cx)
     }
 
@@ -320,11 +323,12 @@ impl<'a> TransferSession<'a> {
         // Without a prefetch count, shedding would read the whole queue.
         if self.n_suspended_ticks >= SHED_TICKS && self.settings.ack_mode != AckMode::NoAck {
             self.intake.start_shedding();
-            if self.room.is_waiting() {
-                self.intake.shed_announced();
-            }
         }
         self.room.on_tick();
+        if self.n_suspended_ticks >= SHED_TICKS {
+            // The source would close a connection that stays unread.
+            self.room.waive(self.intake.announced());
+        }
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
         let n_received = self.window.n_received();
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
@@ -353,6 +357,7 @@ impl<'a> TransferSession<'a> {
     /// Starts draining. The first reason is the result.
     fn end(&mut self, result: Result<Ending, LinkError>) {
         self.ending.get_or_insert(result);
+        self.room.release();
     }
 
     /// Buffers the requests that the last round has made due, and updates the status.
@@ -538,6 +543,7 @@ impl<'a> TransferSession<'a> {
 
     /// Acknowledges everything that has been forwarded, and closes both connections.
     async fn close(mut self, result: &Result<Ending, LinkError>) {
+        self.room.release();
         if self.source.is_usable() {
             self.consumer.cancel(&mut self.source);
             self.intake.stop_shedding(&mut self.source);

@@ -270,7 +270,7 @@ async fn long_block_sheds_the_surplus_unless_the_source_is_a_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_body_is_not_read_for_a_blocked_destination_and_is_requeued_after_a_long_block() {
+async fn large_body_is_read_for_a_blocked_destination_only_before_the_source_would_give_up() {
     let mut rig = Rig::start(Transfer::default()).await;
     rig.block();
     sleep(SECOND).await;
@@ -279,7 +279,8 @@ async fn large_body_is_not_read_for_a_blocked_destination_and_is_requeued_after_
     assert!(rig.source.change(|script| !script.output.is_empty()));
     assert_eq!(rig.harness.cx.status.counts().pending, 0);
     sleep(2 * SECOND).await;
-    assert_eq!(rig.source.quiet().await, [Seen::Requeue { tag: 1 }]);
+    assert_eq!(rig.harness.cx.status.counts().pending, 1);
+    assert_eq!(rig.source.quiet().await, []);
 }
 
 #[tokio::test(start_paused = true)]
