@@ -173,7 +173,7 @@ fn node_that_has_left_refuses_clients_until_it_is_revived_or_joins() {
     };
     let in_service =
         |node: &Node| node.http().request("GET", "/api/health/checks/is-in-service", "");
-    let takes_clients = |node: &Node| std::net::TcpStream::connect(node.broker().amqp()).is_ok();
+    let takes_clients = |node: &Node| TcpStream::connect(node.broker().amqp()).is_ok();
     let seed = first.address.to_string();
     first.cluster_ok(&["init"]);
     for remedy in ["leveret ctl revive", "leveret cluster join"] {

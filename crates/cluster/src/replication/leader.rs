@@ -764,8 +764,8 @@ impl Replica {
         if is_large {
             let header = self.header();
             let Role::Leader(leader) = &mut self.role else { unreachable!("only it commits") };
-            for follower in &mut leader.followers {
-                follower.announce_commit(header, &self.log, now, fx);
+            for follower in leader.followers.iter_mut().filter(|it| it.durable >= commit) {
+                follower.send_empty(header, &self.log, now, fx);
             }
         }
     }

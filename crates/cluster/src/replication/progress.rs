@@ -297,26 +297,24 @@ impl Progress {
         now: Timestamp,
         fx: &mut Effects,
     ) -> bool {
-        let Flow::Stream { next, bytes_in_flight } = self.flow else { return false };
-        let index = OpIndex(next.0 - 1);
-        let Some(epoch) = log.epoch_at(index).filter(|_| bytes_in_flight > RESEND_BYTES_MAX) else {
-            return false;
-        };
-        self.send_append(header, Position { epoch, index }, Vec::new(), now, fx);
-        true
+        let Flow::Stream { bytes_in_flight, .. } = self.flow else { return false };
+        bytes_in_flight > RESEND_BYTES_MAX && self.send_empty(header, log, now, fx)
     }
 
-    /// Sends the commit index to a follower that has the whole log.
-    pub(super) fn announce_commit(
+    /// Sends the commit index behind the entries in flight. Returns `false` if the follower is not
+    /// streaming, or those entries are compacted.
+    pub(super) fn send_empty(
         &mut self,
         header: LeaderHeader,
         log: &OpLog,
         now: Timestamp,
         fx: &mut Effects,
-    ) {
-        if self.is_streaming() && self.received == log.end().index {
-            self.send_append(header, log.end(), Vec::new(), now, fx);
-        }
+    ) -> bool {
+        let Flow::Stream { next, .. } = self.flow else { return false };
+        let index = OpIndex(next.0 - 1);
+        let Some(epoch) = log.epoch_at(index) else { return false };
+        self.send_append(header, Position { epoch, index }, Vec::new(), now, fx);
+        true
     }
 
     /// Records an ack, and returns `false` if it is ignored. Rule R7: acks from an earlier

@@ -46,7 +46,7 @@ pub(crate) struct Turn<'a> {
     /// Whether its input is large enough to need room in the memory budget.
     pub(crate) is_upload: bool,
     /// The window of the large messages that the node publishes itself. It ends with the turn, so
-    /// that a stalled queue holds up no later letter.
+    /// that a stalled queue holds up only the queues that share a letter with it.
     pub(crate) own_window: Option<PublishWindow>,
     pub(crate) fx: Effects,
     /// The buffer that is lent to each visited queue for its ops. Empty between visits.

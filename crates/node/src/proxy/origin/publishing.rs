@@ -208,7 +208,7 @@ impl PublishForwarder {
         }
     }
 
-    /// Resumes the publishes that have waited for room in their client's window.
+    /// Resumes the publishes that have waited for room in their window.
     pub(crate) fn resume_windows(&self, turn: &mut Turn<'_>) {
         while let Some((connection, queue)) = self.windows.take_open() {
             let Some(proxy) = self.proxies.get(queue) else { continue };
