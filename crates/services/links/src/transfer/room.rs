@@ -69,11 +69,6 @@ impl Room {
         }
     }
 
-    /// Returns whether it waits for memory or holds any, so that ticks must go on.
-    pub(super) fn is_in_use(&self) -> bool {
-        self.is_waiting || self.reservation.is_some()
-    }
-
     pub(super) fn on_tick(&mut self) {
         if !self.is_waiting {
             self.n_held_ticks += 1;

@@ -398,7 +398,7 @@ impl<'a> TransferSession<'a> {
             self.room.release();
         }
         let needs_tick = self.window.n_pending() > 0
-            || self.room.is_in_use()
+            || self.intake.is_busy()
             || self.refusal.is_some()
             || self.ending.is_some()
             || n_received > self.credit_end()
