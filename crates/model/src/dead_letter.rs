@@ -1,8 +1,8 @@
 //! Dead-lettering: builds the message that is published when one is rejected, expires or exceeds a
 //! limit. The caller routes it.
 
-#[doc(hidden)]
 mod fate;
+#[doc(hidden)]
 pub mod forward;
 mod hops;
 mod origin;
@@ -21,6 +21,7 @@ pub use crate::death::DeathReason;
 #[doc(hidden)]
 pub use crate::death::count_deaths;
 pub use crate::renamed::dead_letter::*;
+#[doc(hidden)]
 pub use fate::LetterFate;
 pub use origin::{Death, first_death, may_come_from};
 pub use republish::Republished;
