@@ -1,6 +1,6 @@
 //! Tests that malformed or abusive client input does not affect other clients. During each test a
 //! bystander publishes and consumes, and the broker's peak memory is checked.
-//! `docs/internals/testing.md` lists the inputs.
+//! `docs/internals/testing.md` lists the responses to malformed frames.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::{ErrorKind, Read as _, Write as _};

@@ -1,5 +1,5 @@
 //! The contract between a client protocol and the node: one trait and one message type for each
-//! direction. No method has a default.
+//! direction.
 //!
 //! The same names at the root of the crate are the released forms, which cannot grow.
 

@@ -1,4 +1,46 @@
 //! The [`Protocol`] trait: the interface through which the node drives a client connection.
+//!
+//! # Implementing it
+//!
+//! A connection holds a `ClientState`, a `ConnectionCore` and a `Consumers`, which finds the
+//! channel of a delivery. Each of its channels, or the only one, holds a `Publisher`, a
+//! `Subscriber`, a `Declarer`, an `Operations` and a `ChannelStats`. `Protocol::event` handles
+//! `Answer`, `Settled`, `Cancelled`, `Alarm` and `Close`, and any other event only if the protocol
+//! asks for it.
+//!
+//! The protocol makes these calls:
+//!
+//! - When input arrives: `ConnectionCore::note_input`, then decodes frames while
+//!   `ClientState::budget` lasts and the `Output` has room for responses.
+//! - When the node asks for `incomplete_input`, after every read: `IncompleteInput::one`, or sums
+//!   that it keeps for interleaved messages; the node reserves that memory before it reads on.
+//! - When the client sends credentials: `Broker::identify` and `Login::start`, then
+//!   `Login::advance` at once and with each answer; `Login::open` if the vhost comes in a later
+//!   frame.
+//! - When heartbeats are negotiated: `IdleTimer::new` with its intervals.
+//! - When a channel opens or closes: `Call::OpenChannel`; `Subscriber::close`, `Publisher::close`,
+//!   `ChannelStats::close` and `Call::CloseChannel`.
+//! - When the client publishes: `AlarmState::on_publish`, `check_body_size` and
+//!   `Publisher::publish`; after `enable_confirms`, `on_confirm` for each `Event::Settled`, and
+//!   `flush_confirms`.
+//! - When the client declares, binds or deletes: `Declarer::start`, and `Declarer::finish` with the
+//!   answer.
+//! - When the client subscribes or settles: `Subscriber::subscribe`, `unsubscribe` and `settle`, or
+//!   a `CreditSubscriber` for credit mode.
+//! - When the node answers a call: `Subscriber::absorb` first; for a consumer, `on_subscribed` or
+//!   `on_unsubscribed`, and `on_cancelled` for `Event::Cancelled`.
+//! - When a publish, declare or subscribe returns: `Operations::must_repeat`; if that is true, it
+//!   keeps the operation until `Operations::poll` returns true.
+//! - When the node delivers: `Consumers::recipient` and `Subscriber::deliver`.
+//! - When the node raises or clears an alarm: `ConnectionCore::on_alarm`.
+//! - When the node ticks: `ConnectionCore::set_input_paused`, `track_backpressure` and `tick`, and
+//!   `Publisher::clear_routes` if that asks for it; `Subscriber::check_timeouts` on each channel if
+//!   `Consumers::deadline` is due.
+//! - When any call ends: `ClientState::flush_settles` and `ConnectionCore::track_backpressure`.
+//! - When the connection ends: `ConnectionCore::set_end`, or `note_closed` if the socket is lost.
+//! - When the node asks for a report: `info`, `end` and `next_deadline` of `ConnectionCore`;
+//!   `next_deadline`, `tap` and `refresh_settings` of `Consumers`; `visit_subscribers` passes on
+//!   each `Subscriber`.
 
 use std::sync::Arc;
 

@@ -6,9 +6,12 @@
 //!
 //! ```text
 //! segment:  header │ entry │ entry │ ... │ stale data of an earlier use
-//! header:   magic, number, first group commit, checksum
-//! entry:    length, checksum, group commit, content, zero padding to the next block
+//! header:   magic of 8 bytes, number u64, first group commit u64, CRC-32C u32, padding
+//! entry:    length u32, CRC-32C u32, group commit u64, content, zero padding to the next block
 //! ```
+//!
+//! Integers are little-endian. A commit log segment supersedes earlier ones from its first group
+//! commit onwards.
 //!
 //! Each use of a file gets a new number. The number is the file name and is covered by every
 //! checksum, so stale data is never mistaken for an entry.

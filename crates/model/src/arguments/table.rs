@@ -3,7 +3,8 @@
 //! Validation, redeclare equivalence, policy validation, merging and `docs/reference/arguments.md`
 //! all read this table. Adding an argument takes one row, one
 //! [`EffectiveSettings`](crate::settings::EffectiveSettings) field (filled from the row in
-//! [`merge::effective`](crate::policy::merge::effective)) and the behaviour itself.
+//! [`merge::effective`](crate::policy::merge::effective)) and the behaviour itself. The web UI does
+//! not read this table, so its forms need an entry in `crates/services/management/web/settings.js`.
 //!
 //! | Part of a row | Meaning |
 //! |---|---|

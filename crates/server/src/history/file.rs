@@ -3,6 +3,16 @@
 //!
 //! Unlike the stores, it fails open: a failed write is repeated later, and a damaged file is set
 //! aside once its intact lines have been read.
+//!
+//! The header is `leveret history 1`. Each further line has the CRC-32C of its JSON in eight
+//! hexadecimal digits, a space, and one of these objects:
+//!
+//! - `{"record":{"event":…}}`: a timeline entry as in the HTTP API, whose id is a hash of its
+//!   content. Of two with the same id, the higher count stays.
+//! - `{"record":{"period":…}}`: one node's peaks for a minute or for ten. Of two for the same
+//!   period, the higher value of each figure stays.
+//! - `{"run":…}`: `alive_at` and `is_stopped`, at the end of each write. A start that finds a last
+//!   one without `is_stopped` records a crash.
 
 use crate::config::data_files::HISTORY;
 use crate::monitor::resources;

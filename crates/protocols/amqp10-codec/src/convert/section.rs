@@ -4,7 +4,23 @@
 //! | 2 checksums u32 | 3 lengths u16 | annotations | bare head | footer | data heads |
 //! ```
 //!
-//! `docs/internals/storage.md` describes the fields.
+//! A message is stored with the properties and body that an AMQP 0-9-1 consumer gets. This section
+//! is added only if those would not convert back to the same bare message and footer, and to equal
+//! annotations. Its numbers are little-endian.
+//!
+//! - checksum: CRC-32C of the record's properties at the publish, followed by the rest of this
+//!   content.
+//! - body checksum: CRC-32C of the record's body if there is a footer, or else 0.
+//! - lengths: the sizes of the next three fields.
+//! - annotations: the message-annotations section.
+//! - bare head: the properties and application-properties sections.
+//! - footer: the footer section after data sections.
+//! - data heads: the descriptor, constructor and size of each data section; the record's body is
+//!   their payloads.
+//!
+//! A value or sequence body is stored encoded, with its footer and the type `amqp-1.0`, so the last
+//! two fields are empty. While the checksum matches, a delivery copies these sections. A body that
+//! no longer matches the data heads or its checksum is sent as one data section without the footer.
 
 use crc32c::{crc32c, crc32c_append};
 
