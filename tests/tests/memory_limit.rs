@@ -81,13 +81,15 @@ fn large_dead_letter_reaches_many_replicated_queues_in_turn() {
         let path = format!("/api/bindings/%2f/e/amq.fanout/q/{target}");
         assert_eq!(nodes.http().request("POST", &path, "{}").0, 201);
     }
-    let to_all = arguments([("x-dead-letter-exchange", text("amq.fanout"))]);
-    client.declare_durable(1, "source", to_all);
     client.confirms(1);
-    client.publish_confirmed(1, &Outgoing::new("", "source", vec![0; LARGEST]));
-    assert!(client.get(1, "source", false).is_some());
-    client.reject(1, 1, false);
-    await_lengths(&mut client, &targets, 1);
+    for (n, source) in (1..).zip(["classic", "quorum"]) {
+        let to_all = ("x-dead-letter-exchange", text("amq.fanout"));
+        client.declare_durable(1, source, arguments([to_all, ("x-queue-type", text(source))]));
+        client.publish_confirmed(1, &Outgoing::new("", source, vec![0; LARGEST]));
+        assert!(client.get(1, source, false).is_some());
+        client.reject(1, u64::from(n), false);
+        await_lengths(&mut client, &targets, n);
+    }
     nodes.check_peaks();
 }
 

@@ -98,6 +98,10 @@ pub struct Limits {
     pub early_group_bytes: usize,
     /// The size from which checkpoints get their own batch. Less adds little to an fsync.
     pub split_checkpoint_bytes: usize,
+    /// The size from which any commit record is written on its own. The store holds several copies
+    /// of a record that it must write atomically with checkpoints.
+    #[doc(hidden)]
+    pub huge_record_bytes: u64,
     /// A queue with fewer bytes of resident blocks is never paged out, because the chunk's index
     /// entries would take much of the memory that it frees.
     pub paged_bytes_min: usize,
@@ -142,6 +146,7 @@ impl Limits {
         group_replicas: 4096,
         early_group_bytes: 256 << 10,
         split_checkpoint_bytes: 1 << 20,
+        huge_record_bytes: 16 << 20,
         paged_bytes_min: 4 << 10,
     };
 

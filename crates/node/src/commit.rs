@@ -43,7 +43,7 @@ use crate::proxy::{LeaderProxy, OriginProxy};
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::state::{
-    ClosedGroup, Content, DroppedSlots, Entry, IdMap, NodeState, Peers, Scope, Turn,
+    ClosedGroup, Content, DroppedSlots, Entry, IdMap, NodeState, Peers, ReplicaWrite, Scope, Turn,
 };
 
 pub use self::group::SealedGroup;
@@ -54,16 +54,8 @@ pub use self::recovery::{Delivered, Recovered};
 pub use self::rescue::QueueRescue;
 pub use self::scan::RecoveryError;
 
-/// The size from which a commit record is huge. It is then split from any checkpoints, because the
-/// store holds several copies of a record that it must write atomically with them.
-const HUGE_BYTES: usize = 16 * 1024 * 1024;
-
 /// The size from which a body is worth two more system calls to save its copy into the record.
 const SPLICED_BODY_BYTES_MIN: usize = 64 * 1024;
-
-/// The spliced bytes from which a record is split from any checkpoints. Their separate fsync costs
-/// less than the copies of the record in the store's database.
-const SPLIT_SPLICED_BYTES: usize = 1024 * 1024;
 
 /// Turns the journal's groups into store batches, and confirms their ops after the fsync.
 pub(crate) struct GroupCommit {
@@ -186,7 +178,7 @@ impl GroupCommit {
         let mut batch = Batch::default();
         // Checkpoint before closing, so that every op they cover is in this group or an earlier
         // one.
-        let checkpoints = if journal.is_writing_checkpoints() || self.defers_checkpoints() {
+        let checkpoints = if journal.is_writing_checkpoints() {
             Vec::new()
         } else {
             self.checkpoints.add_due_checkpoints(&mut batch, slot)?
@@ -197,6 +189,7 @@ impl GroupCommit {
         // Allocate once; growing would copy the record several times. Elided ops leave part of the
         // reservation untouched.
         batch.record.reserve(bytes.saturating_sub(spliceable_bytes(&entries, &bodies)));
+        let has_snapshot_end = entries.iter().any(ends_snapshot);
         let mut sealed = SealedGroup {
             batch,
             splices: Vec::new(),
@@ -206,71 +199,45 @@ impl GroupCommit {
             quarantined,
             record_bytes: 0,
             gcn: Gcn(0),
-            is_splittable: false,
-            early_slots: Vec::new(),
+            is_atomic: false,
+            new_slots: Vec::new(),
         };
         for entry in entries {
             sealed.add(entry, &mut bodies, slot)?;
         }
         sealed.record_bytes = (sealed.batch.record.len() + bodies.spliced_bytes()) as u64;
         sealed.splices = bodies.into_splices();
-        // A new slot's checkpoint must be written with its first ops, and replicas write more than
-        // ops.
-        let is_standalone = self.peers.membership().is_none();
-        sealed.is_splittable = new_slots.is_empty() && is_standalone;
-        let is_huge = sealed.record_bytes >= HUGE_BYTES as u64;
-        if sealed.has_large_record() && is_standalone {
-            sealed.early_slots = new_slots;
-        }
         sealed.batch.dropped_slots.extend(dropped);
-        if !is_huge && self.checkpoints.window().skips_record_parts {
+        // A crash must not leave a replica with two slots, or with the log of a snapshot only.
+        let may_change_slots =
+            self.is_member() && !new_slots.is_empty() && !sealed.batch.dropped_slots.is_empty();
+        sealed.is_atomic = has_snapshot_end || may_change_slots;
+        sealed.new_slots = new_slots;
+        if !sealed.has_huge_record() && self.checkpoints.window().skips_record_parts {
             sealed.batch.record_parts.clear();
         }
         Ok(Some(sealed))
     }
 
-    /// Returns whether a member writes the next record without checkpoints, and requests them for
-    /// the group after it. The store holds several copies of a record that has any, and a member
-    /// cannot split them off. Uploads wait meanwhile, so a smaller group follows.
-    fn defers_checkpoints(&self) -> bool {
-        let (memory, journal) = (self.state.memory(), self.state.journal());
-        let limits = memory.limits();
-        let defers = memory.is_exhausted()
-            && self.peers.membership().is_some()
-            && journal.waiting_bytes() >= HUGE_BYTES / 4
-            && self.checkpoints.window().bytes
-                <= (limits.total + limits.largest_without_turn()) as u64;
-        if defers {
-            journal.request_checkpoints();
-        }
-        defers
+    fn is_member(&self) -> bool {
+        self.peers.membership().is_some()
     }
 
-    /// Moves large checkpoints out of a group, so that its confirms do not wait for them. A huge
-    /// record, or one with large splices, is split from checkpoints of any size.
+    /// Moves large checkpoints out of a group, so that its confirms do not wait for them. A large
+    /// record is split from checkpoints of any size.
     ///
     /// The caller writes the result like a group, after `group`. Later groups may be written
-    /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called.
+    /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called. Those of
+    /// a member can replace a replica, so it has only [`SealedGroup::split_after_record`].
     pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
-        let bytes = group.checkpoint_bytes();
-        let goes_alone = group.has_large_record() && !group.batch.is_record_only();
-        if !group.is_splittable || (bytes < Limits::get().split_checkpoint_bytes && !goes_alone) {
+        let is_due = group.has_large_record()
+            || group.checkpoint_bytes() >= Limits::get().split_checkpoint_bytes;
+        if !is_due || self.is_member() {
             return None;
         }
+        let checkpoints = group.take_all_but_record()?;
         self.state.journal().begin_checkpoints();
-        let ops = group.batch.take_record();
-        Some(SealedGroup {
-            batch: std::mem::replace(&mut group.batch, ops),
-            splices: Vec::new(),
-            queues: Vec::new(),
-            number: group.number,
-            checkpoints: std::mem::take(&mut group.checkpoints),
-            quarantined: IdMap::default(),
-            record_bytes: 0,
-            gcn: Gcn(0),
-            is_splittable: false,
-            early_slots: Vec::new(),
-        })
+        Some(checkpoints)
     }
 
     /// Records that the result of [`Self::split_checkpoints`] is written and fsynced.
@@ -374,6 +341,12 @@ impl GroupCommit {
         }
         self.dispatcher.finish(&mut turn);
     }
+}
+
+/// Returns whether an entry replaces a replica with a complete snapshot.
+fn ends_snapshot(entry: &Entry) -> bool {
+    let Content::Replica { writes, .. } = &entry.content else { return false };
+    writes.iter().any(|write| matches!(write, ReplicaWrite::Replace { .. }))
 }
 
 /// Returns the size of the bodies that are likely to stay out of the record's buffer.

@@ -265,11 +265,16 @@ impl Shared {
             self.store.write(slots).unwrap_or_else(|failed| exit_on_failure(&failed));
         }
         let chunks = self.node.split_checkpoints(&mut group);
+        let mut rest = group.split_after_record();
         let is_written = self.write_group(&mut group);
+        if let Some(rest) = &mut rest {
+            self.write_group(rest);
+        }
         if let Some(chunks) = chunks {
             *guard = Some(self.clone().spawn_flush(chunks));
         }
-        self.stages.written.lock().push((group, is_written));
+        let parts = [group].into_iter().chain(rest);
+        self.stages.written.lock().extend(parts.map(|part| (part, is_written)));
         drop(guard);
         // Check again after releasing the sync lock: a thread that failed to take it relies on this
         // one.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use foldhash::HashSet;
 use leveret_cluster::ids::Position;
+use leveret_cluster::limits::Limits;
 use leveret_cluster::replication::WriteTicket;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, write_group_to};
 use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
@@ -14,8 +15,11 @@ use super::encode::{WrittenCheckpoint, encode_producers, encode_replica_writes, 
 use super::format::{ENTRY_HEAD, end_spliced_entry};
 use super::relocate::RepeatedLog;
 use super::window::{Ops, Relocation};
-use super::{HUGE_BYTES, SPLIT_SPLICED_BYTES};
 use crate::state::{Content, Entry, Generation, IdMap, QueueCell, ReplicaWrite, Scope};
+
+/// The spliced bytes from which a record is written on its own. A further fsync costs less than the
+/// copies of the record in the store's database.
+pub(super) const SPLIT_SPLICED_BYTES: usize = 1024 * 1024;
 
 /// A group commit that is encoded and ready to be written.
 pub struct SealedGroup {
@@ -33,10 +37,10 @@ pub struct SealedGroup {
     pub(super) quarantined: IdMap<Slot, Arc<QueueCell>>,
     pub(super) record_bytes: u64,
     pub(super) gcn: Gcn,
-    /// Whether the commit record may be written before the rest of the batch.
-    pub(super) is_splittable: bool,
-    /// The slots that this group allocates, if they may be written before its large record.
-    pub(super) early_slots: Vec<Slot>,
+    /// Whether the batch must be written in one piece.
+    pub(super) is_atomic: bool,
+    /// The slots whose first checkpoint is in the batch. The record must not precede those.
+    pub(super) new_slots: Vec<Slot>,
 }
 
 /// One queue's part of a sealed group.
@@ -110,7 +114,11 @@ impl SealedGroup {
     /// Returns whether the record is worth a write of its own, to save its copies in the database.
     pub(super) fn has_large_record(&self) -> bool {
         let spliced: usize = self.splices.iter().map(|(_, body)| body.len()).sum();
-        self.record_bytes >= HUGE_BYTES as u64 || spliced >= SPLIT_SPLICED_BYTES
+        self.has_huge_record() || spliced >= SPLIT_SPLICED_BYTES
+    }
+
+    pub(super) fn has_huge_record(&self) -> bool {
+        self.record_bytes >= Limits::get().huge_record_bytes
     }
 
     /// Takes the first checkpoints of new slots out of a group with a large record, which the store
@@ -119,14 +127,39 @@ impl SealedGroup {
     ///
     /// These checkpoints only name their queues, so after a crash in between the slots are empty.
     pub fn split_new_slots(&mut self) -> Option<Batch> {
-        let mut slots: HashSet<Slot> = self.early_slots.drain(..).collect();
-        if slots.is_empty() {
+        if self.new_slots.is_empty() || self.is_atomic || !self.has_large_record() {
             return None;
         }
+        let mut slots: HashSet<Slot> = self.new_slots.drain(..).collect();
         let heads = self.batch.checkpoints.extract_if(.., |(slot, _)| slots.remove(slot));
-        let checkpoints = heads.collect();
-        self.is_splittable = true;
-        Some(Batch { checkpoints, ..Batch::default() })
+        Some(Batch { checkpoints: heads.collect(), ..Batch::default() })
+    }
+
+    /// Takes whatever the other splits have left beside a large record. The caller writes the
+    /// result like a group, directly after this one, and reports neither as synced before both are.
+    #[doc(hidden)]
+    pub fn split_after_record(&mut self) -> Option<Self> {
+        if self.has_large_record() { self.take_all_but_record() } else { None }
+    }
+
+    /// Leaves only the record in this group, if the rest of the batch may follow it.
+    pub(super) fn take_all_but_record(&mut self) -> Option<Self> {
+        if self.is_atomic || !self.new_slots.is_empty() || self.batch.is_record_only() {
+            return None;
+        }
+        let record = self.batch.take_record();
+        Some(Self {
+            batch: std::mem::replace(&mut self.batch, record),
+            splices: Vec::new(),
+            queues: Vec::new(),
+            number: self.number,
+            checkpoints: std::mem::take(&mut self.checkpoints),
+            quarantined: IdMap::default(),
+            record_bytes: 0,
+            gcn: Gcn(0),
+            is_atomic: true,
+            new_slots: Vec::new(),
+        })
     }
 
     pub(super) fn add(

@@ -124,6 +124,27 @@ fn large_replication_messages_are_split_across_frames() {
 }
 
 #[test]
+fn member_writes_a_huge_record_apart_from_checkpoints_and_new_slots() {
+    Limits::set(|limits| limits.huge_record_bytes = 20_000);
+    let (mut world, replicated) = mirrored(1);
+    world.set_window(1_000);
+    world.body_bytes = 20_000;
+    let queues = [replicated, world.declare(0, "other")];
+    for queue in queues {
+        assert_eq!(publish(&mut world, queue, 0..20).len(), 20);
+    }
+    for machine in 0..3 {
+        assert!(world.largest_copied_record(machine) < 20_000);
+        world.crash(machine, 0);
+    }
+    (0..3).for_each(|machine| world.start(machine));
+    for queue in queues {
+        wait_for_leader(&mut world, queue);
+        assert_eq!(drain(&mut world, queue), Vec::from_iter(0..20));
+    }
+}
+
+#[test]
 fn confirmed_messages_survive_leader_crash() {
     let (mut world, queue) = mirrored(1);
     assert_eq!(publish(&mut world, queue, 0..100).len(), 100);

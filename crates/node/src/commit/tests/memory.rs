@@ -2,11 +2,11 @@
 
 use std::task::Waker;
 
+use leveret_cluster::limits::Limits;
 use leveret_engine::settings::QueueSettings;
 use leveret_store::MessageStore;
 
 use super::{Bench, NOW, drained};
-use crate::commit::HUGE_BYTES;
 use crate::state::Turn;
 
 /// Returns numbered bodies of `len` bytes.
@@ -162,6 +162,8 @@ fn dead_lettering_a_resident_backlog_pauses_while_the_disk_is_behind() {
     bench.commit();
     assert_eq!((bench.ready(), bench.crash().ready()), ((1, 159), (1, 159)));
 }
+
+const HUGE_BYTES: usize = Limits::DEFAULT.huge_record_bytes as usize;
 
 #[test]
 fn huge_record_is_written_alone_and_a_crash_in_between_loses_nothing() {

@@ -7,7 +7,8 @@ use leveret_engine::Settlement;
 use leveret_store::MessageStore;
 
 use super::Bench;
-use crate::commit::{SPLICED_BODY_BYTES_MIN, SPLIT_SPLICED_BYTES, SealedGroup};
+use crate::commit::group::SPLIT_SPLICED_BYTES;
+use crate::commit::{SPLICED_BODY_BYTES_MIN, SealedGroup};
 
 fn seal_spliced(bench: &Bench) -> SealedGroup {
     let group = bench.node.seal_spliced(Waker::noop(), &mut || bench.store.allocate_slot());

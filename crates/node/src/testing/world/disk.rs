@@ -23,6 +23,7 @@ pub(super) struct Writer {
     written: Vec<(SealedGroup, bool)>,
     syncing: Vec<SealedGroup>,
     most_in_flight: usize,
+    largest_copied_record: usize,
 }
 
 /// A completed step of a storage thread.
@@ -59,6 +60,11 @@ impl World {
     /// Returns the most groups that a machine's process has had written and not yet synced.
     pub(crate) fn most_groups_in_flight(&self, of: usize) -> usize {
         self.machines[of].process.as_ref().map_or(0, |process| process.writer.most_in_flight)
+    }
+
+    /// Returns the size of the largest record that a machine's process has not written on its own.
+    pub(crate) fn largest_copied_record(&self, of: usize) -> usize {
+        self.machines[of].process.as_ref().map_or(0, |it| it.writer.largest_copied_record)
     }
 
     /// Seals the groups that are due and starts the requested reads.
@@ -130,12 +136,22 @@ impl World {
         if self.traces {
             self.digest.write(&sealed.batch.record);
         }
-        let has_data = !sealed.batch.is_empty();
-        if has_data {
-            let gcn = store.write(std::mem::take(&mut sealed.batch)).unwrap();
-            process.node.written(&mut sealed, gcn);
+        if let Some(slots) = sealed.split_new_slots() {
+            store.write(slots).unwrap();
         }
-        process.writer.written.push((sealed, has_data));
+        let rest = sealed.split_after_record();
+        for mut part in [sealed].into_iter().chain(rest) {
+            let has_data = !part.batch.is_empty();
+            if !part.batch.is_record_only() {
+                let largest = &mut process.writer.largest_copied_record;
+                *largest = part.batch.record.len().max(*largest);
+            }
+            if has_data {
+                let gcn = store.write(std::mem::take(&mut part.batch)).unwrap();
+                process.node.written(&mut part, gcn);
+            }
+            process.writer.written.push((part, has_data));
+        }
         let Writer { written, syncing, most_in_flight, .. } = &mut process.writer;
         *most_in_flight = (written.len() + syncing.len()).max(*most_in_flight);
         if syncing.is_empty() {

@@ -66,6 +66,7 @@ fn shrunk(random: &mut StdRng) -> Limits {
         transient_entries_per_step: [1, 3],
         transient_page_bytes: [1, 256],
         transient_deferred_entries: [0, 4],
+        huge_record_bytes: [1, 4 << 10],
     }
     limits
 }
