@@ -39,6 +39,8 @@ pub use log::{Entry, OpBytes, OpLog, Payload, PublishRange, WriteTicket};
 pub use messages::{
     Ack, Append, Conflict, ReplicaMessage, RetainedPositions, SnapshotAck, SnapshotPart, StaleEpoch,
 };
+#[doc(hidden)]
+pub use pace::PeerPace;
 pub use producers::{Duplicates, ProducerState, PublishSet, SequenceGap};
 pub use progress::{APPEND_BYTES_MAX, RESEND_AFTER_MS, WINDOW_ENTRIES_MAX};
 pub use replica::{ISR_LAG_MS, NotLeader, RecoveredReplica, Replica};

@@ -10,6 +10,7 @@
 //! This module feeds inputs to the logs. [`crate::executor`] applies their effects.
 
 mod assignment;
+mod paces;
 mod repair;
 mod room;
 mod scrub;
@@ -29,6 +30,7 @@ use leveret_cluster::replication::{Backlog, ProducerState, ReplicaMessage};
 use leveret_engine::{QueueId, Timestamp};
 
 use self::assignment::AssignmentApplier;
+use self::paces::PeerPaces;
 use self::repair::ChunkRepair;
 use self::room::CopyAdmission;
 use self::snapshots::SnapshotSender;
@@ -61,6 +63,7 @@ pub(crate) struct ReplicaManager {
     suspended: SuspendedFollowers,
     suspects: SuspectReplicas,
     room: CopyAdmission,
+    paces: PeerPaces,
     lease_timer: Armed,
     /// Whether leaders may have stopped delivering in a gap between two leases.
     has_lapsed: AtomicBool,
@@ -86,6 +89,7 @@ impl ReplicaManager {
             suspended: SuspendedFollowers::default(),
             suspects: SuspectReplicas::new(state.peers(), proposer),
             room: CopyAdmission::new(state, proposer, executor),
+            paces: PeerPaces::default(),
             lease_timer: Armed::default(),
             has_lapsed: AtomicBool::default(),
         })
@@ -127,7 +131,9 @@ impl ReplicaManager {
         now: Timestamp,
     ) {
         self.suspects.intercept(from, &mut messages, now);
-        let (mut turn, mut backlog) = (Turn::new(now), Backlog::default());
+        let mut turn = Turn::new(now);
+        let mut backlog = Backlog::default();
+        let mut pace = self.paces.of(from);
         for message in messages {
             // A message for an unknown queue is dropped; the leader resends if necessary.
             if let Some(cell) = self.state.queues().get(message.queue())
@@ -137,10 +143,12 @@ impl ReplicaManager {
                 self.executor.with_replica(&cell, &mut turn, |replica, now, fx| {
                     replica.measure_delay(&message, now, &mut backlog);
                     replica.receive(message, now, fx);
+                    replica.report_pace(from, &mut pace, now, fx);
                 });
             }
         }
         self.peers.note_backlog(from, &backlog);
+        self.paces.update(from, pace, &self.peers, now);
         self.state.finish(&mut turn);
     }
 
@@ -210,6 +218,7 @@ impl ReplicaManager {
     fn tick_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.executor.with_replica(cell, turn, |replica, now, fx| {
             replica.allow_for_delays(now, |node| self.peers.backlog_of(node));
+            replica.keep_out_slow_peers(now, |node| self.paces.of(node));
             for node in self.peers.send_queues().parked_for(cell.id) {
                 replica.postpone_resend(node, now);
             }

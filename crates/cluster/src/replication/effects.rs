@@ -1,7 +1,7 @@
 //! The outputs of a [`Replica`](super::Replica): disk writes, messages, ISR changes and events for
 //! its queue. They are plain values, which the caller carries out.
 
-use super::log::{Entry, WriteTicket};
+use super::log::{Entry, PublishRange, WriteTicket};
 use super::messages::{ReplicaMessage, RetainedPositions, SnapshotPart};
 use crate::ids::{Epoch, NodeId, Position, ProducerId, ReplicaId};
 use crate::metadata::IsrChange;
@@ -23,6 +23,22 @@ pub struct Effects {
     pub happened: Vec<ReplicaEvent>,
     /// Set if the node must stop, because continuing would lose confirmed messages.
     pub fatal: Option<FatalError>,
+}
+
+impl Effects {
+    /// Adds a confirm event, merging it with the previous one if the publishes are consecutive.
+    pub(super) fn confirm(&mut self, origin: PublishRange) {
+        let PublishRange { session, first, n } = origin;
+        if let Some(ReplicaEvent::Confirmed { session: last, first: from, n: so_far }) =
+            self.happened.last_mut()
+            && *last == session
+            && *from + u64::from(*so_far) == first
+        {
+            *so_far += n;
+            return;
+        }
+        self.happened.push(ReplicaEvent::Confirmed { session, first, n });
+    }
 }
 
 /// One write to the store.

@@ -50,7 +50,7 @@ impl Leader {
         self.followers.iter().filter_map(Progress::snapshot_index)
     }
 
-    fn follower(&mut self, node: NodeId) -> Option<&mut Progress> {
+    pub(super) fn follower(&mut self, node: NodeId) -> Option<&mut Progress> {
         self.followers.iter_mut().find(|follower| follower.node == node)
     }
 
@@ -319,8 +319,8 @@ impl Replica {
     }
 
     fn header(&self) -> LeaderHeader {
-        let (epoch, cfg) =
-            (self.leader_epoch().unwrap_or_default(), self.config_version().unwrap_or_default());
+        let epoch = self.leader_epoch().unwrap_or_default();
+        let cfg = self.config_version().unwrap_or_default();
         LeaderHeader { queue: self.queue, epoch, leader: self.node, cfg, commit: self.commit }
     }
 
@@ -750,7 +750,9 @@ impl Replica {
         if commit <= self.commit {
             return;
         }
+        let mut bytes = 0;
         for entry in self.log.committing(self.commit, commit) {
+            bytes += entry.byte_len();
             self.producers.commit(entry);
             if let Payload::Op(op) = &entry.payload
                 && let Some(origin) = op.origin
@@ -758,10 +760,9 @@ impl Replica {
                 fx.confirm(origin);
             }
         }
-        let is_large = self.log.bytes_between(self.commit, commit) >= ANNOUNCED_COMMIT_BYTES;
         self.commit = commit;
         fx.happened.push(ReplicaEvent::Committed(commit));
-        if is_large {
+        if bytes >= ANNOUNCED_COMMIT_BYTES {
             let header = self.header();
             let Role::Leader(leader) = &mut self.role else { unreachable!("only it commits") };
             for follower in leader.followers.iter_mut().filter(|it| it.durable >= commit) {
@@ -780,21 +781,5 @@ impl Replica {
     #[must_use]
     pub fn config_version(&self) -> Option<ConfigVersion> {
         self.assignment.as_ref().map(|assignment| assignment.cfg)
-    }
-}
-
-impl Effects {
-    /// Adds a confirm event, merging it with the previous one if the publishes are consecutive.
-    fn confirm(&mut self, origin: PublishRange) {
-        let PublishRange { session, first, n } = origin;
-        if let Some(ReplicaEvent::Confirmed { session: last, first: from, n: so_far }) =
-            self.happened.last_mut()
-            && *last == session
-            && *from + u64::from(*so_far) == first
-        {
-            *so_far += n;
-            return;
-        }
-        self.happened.push(ReplicaEvent::Confirmed { session, first, n });
     }
 }

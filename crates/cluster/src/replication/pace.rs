@@ -6,9 +6,16 @@
 //! a row leaves the ISR. It rejoins once it has kept up for a while, or at once if the queue needs
 //! it for a majority.
 //!
+//! A load that is spread over many queues is light for each, so [`PeerPace`] adds up their holds.
+//!
 //! Only the timing of ISR changes depends on this module; rules R8 to R11 keep them safe.
 
+mod peer;
+
 use leveret_model::{OpIndex, Timestamp};
+
+use self::peer::Hold;
+pub use self::peer::PeerPace;
 
 /// The least time over which a follower is judged, in milliseconds.
 const PERIOD_MS: u64 = 1_000;
@@ -45,6 +52,8 @@ pub(super) struct Pace {
     observed_at: Timestamp,
     /// The entry that is being followed.
     sample: Option<Sample>,
+    /// The last one that the follower has fsynced, until it is reported to the [`PeerPace`].
+    finished: Option<Hold>,
     period: Period,
     n_slow_periods: u32,
     /// Whether the follower is out of the ISR for being slow, or its removal is proposed.
@@ -62,7 +71,7 @@ struct Sample {
     is_held: bool,
     /// Whether a majority has received the whole log.
     is_majority_idle: bool,
-    held_ms: u64,
+    hold: Hold,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -104,16 +113,21 @@ impl Pace {
         let elapsed_ms = now.0.saturating_sub(self.observed_at.0);
         self.observed_at = self.observed_at.max(now);
         self.period.elapsed_ms += elapsed_ms;
+        if let Some(sample) = &mut self.sample {
+            sample.hold.total_ms += elapsed_ms;
+        }
         if let Some(sample) = self.sample.as_mut().filter(|sample| sample.is_held) {
-            sample.held_ms += elapsed_ms;
+            sample.hold.held_ms += elapsed_ms;
             self.period.held_ms += elapsed_ms;
             self.period.idle_ms += if sample.is_majority_idle { elapsed_ms } else { 0 };
-            self.period.has_long_hold |= sample.held_ms >= PERIOD_MS;
+            self.period.has_long_hold |= sample.hold.held_ms >= PERIOD_MS;
         }
         if self.period.elapsed_ms >= PERIOD_MS {
             self.end_period(now);
         }
-        self.sample.take_if(|sample| sample.index <= durable);
+        if let Some(sample) = self.sample.take_if(|sample| sample.index <= durable) {
+            self.finished = Some(sample.hold);
+        }
         if self.sample.is_none() && durable < majority.end {
             self.sample = Some(Sample { index: majority.end, ..Sample::default() });
             self.period.n_samples += 1;

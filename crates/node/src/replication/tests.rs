@@ -24,6 +24,7 @@ mod sections;
 mod service_bus;
 mod sessions;
 mod simulation;
+mod slow_peer;
 mod sparse;
 mod stalled;
 mod stored;
