@@ -68,7 +68,7 @@ pub struct Config {
     /// AMQP listeners and per-connection limits. Reloaded values apply to new connections.
     pub amqp: Amqp,
     /// Defaults for all TLS listeners; `[amqp.tls]`, `[management.tls]` and `[prometheus.tls]`
-    /// override them and have further settings. The files are read at startup and again on SIGHUP;
+    /// override them and have further settings. The files are read again when they change;
     /// existing connections are not affected.
     pub tls: Tls,
     /// The management HTTP API and web UI.

@@ -25,11 +25,10 @@ pub struct OAuth2 {
     /// Scopes or roles that stand for other scopes, as a table such as `{ admin =
     /// "rabbitmq.tag:administrator rabbitmq.read:*/*" }`.
     pub scope_aliases: BTreeMap<String, String>,
-    /// File with the signing keys as a JSON Web Key Set (JWKS). It is read at startup and on
-    /// SIGHUP; a removed key stays trusted until then.
+    /// File with the signing keys as a JSON Web Key Set (JWKS). It is read again when it changes.
     pub jwks_file: PathBuf,
-    /// PEM files with a public key or a certificate, as a table by key id. They are read at startup
-    /// and on SIGHUP.
+    /// PEM files with a public key or a certificate, as a table by key id. They are read again when
+    /// they change.
     pub signing_keys: BTreeMap<String, PathBuf>,
     /// Signing keys given in place, as a table by key id. Each is a PEM text or a JSON Web Key.
     pub inline_keys: BTreeMap<String, Secret>,
