@@ -630,6 +630,11 @@ impl NodeState {
         self.peers.membership().is_none() || self.lease.allows_delivery(now)
     }
 
+    /// Returns whether input may have waited for this node, as after a cut or a pause.
+    pub(crate) fn is_late(&self, now: Timestamp) -> bool {
+        self.peers.membership().is_some() && self.lease.is_late(now)
+    }
+
     /// Returns the end of the lease.
     pub(crate) fn lease_until(&self) -> Timestamp {
         self.lease.until()

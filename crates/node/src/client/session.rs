@@ -260,9 +260,8 @@ impl<P: Protocol> ClientSession<P> {
     #[doc(hidden)]
     #[cold]
     pub fn note_client_left(&self, now: Timestamp) {
-        // A node that has been paused may not deliver before its next lease renewal, and a close
-        // can wait behind a full socket until the node reads again.
-        let is_late = !self.services.state.may_deliver(now) || self.handle.presence.was_held(now);
+        // A close can wait behind a full socket until the node reads again.
+        let is_late = self.services.state.is_late(now) || self.handle.presence.was_held(now);
         if is_late || !self.is_served(now) {
             return self.handle.presence.give_up();
         }

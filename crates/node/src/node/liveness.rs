@@ -39,7 +39,7 @@ impl Liveness<'_> {
     /// Returns whether input that is read now may have waited for a pause or a late lease renewal.
     #[must_use]
     pub fn is_late(self, now: Timestamp) -> bool {
-        self.node.state.lease().is_late(now)
+        self.node.state.is_late(now)
     }
 
     /// Returns how often this node has been fenced, or without a lease for long.

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_engine::Timestamp;
 
-/// How long a node may take to read the input that has arrived during a lapse, in milliseconds.
-const CATCH_UP_MS: u64 = 1_000;
+/// How long a node may take to read the input that it has left waiting, in milliseconds.
+pub(super) const CATCH_UP_MS: u64 = 1_000;
 
 /// The permission to serve clients and to deliver, which usually ends earlier (R14).
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ impl NodeLease {
 
     /// Returns whether a renewal is overdue, or was a moment ago. A node that wakes from a pause
     /// can have its next lease before it has read what waited meanwhile.
-    pub(crate) fn is_late(&self, now: Timestamp) -> bool {
+    pub(super) fn is_late(&self, now: Timestamp) -> bool {
         now >= self.delivers_until() || now.0 < self.catches_up_until.load(Ordering::Acquire)
     }
 

@@ -9,12 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use leveret_cluster::liveness::LEASE_MS;
 use leveret_engine::Timestamp;
 
+use super::lease::CATCH_UP_MS;
+
 /// How long the requests of a client that has left stay valid on a node that serves it, in
 /// milliseconds. A client need not wait for the response to its last request.
 const GRACE_MS: u64 = LEASE_MS;
-
-/// How long input that has waited on the client's side takes to arrive, in milliseconds.
-const CATCH_UP_MS: u64 = 1_000;
 
 const PRESENT: u64 = u64::MAX;
 

@@ -8,7 +8,6 @@ use crate::admin::workbench::NodeWorkbench;
 use crate::clock::Clock;
 use crate::config::vhost_defaults::VhostDefaults;
 use crate::random::random;
-use leveret_cluster::liveness::LEASE_MS;
 use leveret_config::Config;
 use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
@@ -100,11 +99,11 @@ impl AdminBackend {
             // The request may have been dropped.
             let _ = sender.send(outcome);
         });
-        // A change has one lease period if this future is dropped, as for a late request.
+        // The change is withdrawn if this future is dropped, as that of a late request is.
         let waiting = Arc::new(());
         let client = Arc::downgrade(&waiting);
         let at = self.clock.now();
-        let is_wanted = move |now: Timestamp| client.strong_count() > 0 || now.since(at) < LEASE_MS;
+        let is_wanted = move |_: Timestamp| client.strong_count() > 0;
         self.node.propose_and_ack(command, Some(Box::new(is_wanted)), at, done);
         let outcome = async { receiver.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
         if self.node.membership().is_none() {

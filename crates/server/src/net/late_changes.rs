@@ -13,6 +13,7 @@ use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use hyper::{Method, StatusCode, header};
+use leveret_management::{Client, redact_path};
 use leveret_node::Node;
 
 use super::peekable::Peekable;
@@ -54,7 +55,10 @@ async fn run(contact: impl Fn() -> Contact, request: Request, next: Next) -> Res
     if request.method().is_safe() {
         return next.run(request).await;
     }
-    let is_removal = request.method() == Method::DELETE;
+    let method = request.method().clone();
+    let is_removal = method == Method::DELETE;
+    let path = redact_path(request.uri().path()).into_owned();
+    let client = request.extensions().get::<Client>().map(Client::to_string);
     let stream = request.extensions().get::<Peekable>().cloned();
     let at_start = contact();
     if at_start.is_late {
@@ -69,6 +73,10 @@ async fn run(contact: impl Fn() -> Contact, request: Request, next: Next) -> Res
         was_late |= now.is_late;
         let is_abandoned = was_late && stream.as_ref().is_some_and(|it| it.has_ended(cx));
         if is_abandoned || is_removal && now.n_interruptions != at_start.n_interruptions {
+            tracing::warn!(
+                target: "audit", client, %method, path,
+                "ended a late HTTP change; it may have taken effect before"
+            );
             let json = [(header::CONTENT_TYPE, "application/json")];
             return Poll::Ready((StatusCode::SERVICE_UNAVAILABLE, json, REFUSAL).into_response());
         }
@@ -81,7 +89,6 @@ async fn run(contact: impl Fn() -> Contact, request: Request, next: Next) -> Res
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use leveret_management::Client;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
     use tokio::sync::watch;
 

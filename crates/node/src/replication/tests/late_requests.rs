@@ -224,3 +224,22 @@ fn publish_behind_a_login_waits_until_its_node_knows_the_queue() {
     let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
     assert_eq!(cell.queue.lock().n_messages(), 1);
 }
+
+#[test]
+fn close_that_a_paused_node_reads_after_its_next_lease_still_ends_the_requests() {
+    for is_paused in [true, false] {
+        let mut world = World::new(3, 1);
+        world.run_for(3_000);
+        let node = Arc::clone(world.node(LATE).unwrap());
+        let mut socket = Socket::open(&node, world.time(), |_: &mut stomp::Connection| {});
+        let client = node.state().connections().all().pop().unwrap();
+        if is_paused {
+            world.hang(LATE, 2_000);
+            world.run_for(1_900);
+            world.run_until("a lease", |world| node.state().may_deliver(world.time()));
+        }
+        socket.end();
+        socket.poll(world.time());
+        assert_eq!(client.presence.is_abandoned(world.time()), is_paused);
+    }
+}

@@ -28,6 +28,7 @@ use axum::middleware::{from_fn, map_response};
 use axum::response::{IntoResponse, Response};
 use leveret_service_bus::atom::{self, Content};
 use leveret_service_bus::{Planner, Right, Times};
+use tokio::task::JoinSet;
 
 use self::caller::KeyHolder;
 use self::documents::{Detail, Documents, Page};
@@ -47,11 +48,12 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 pub fn service_bus_router(state: State, keys: Keys, scheme: &'static str) -> Router {
     let app = Arc::new(state);
     let handle = move |request: Request| async move {
-        // The task leaves the connection threads, and completes a change if the client goes away.
-        let answered = tokio::spawn(async move { answer(&app, &keys, scheme, request).await });
-        match answered.await {
-            Ok(result) => result.into_response(),
-            Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+        // The task leaves the connection threads, and ends if a late request is dropped.
+        let mut task = JoinSet::new();
+        task.spawn(async move { answer(&app, &keys, scheme, request).await });
+        match task.join_next().await {
+            Some(Ok(result)) => result.into_response(),
+            _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         }
     };
     let router = Router::new().fallback(handle);

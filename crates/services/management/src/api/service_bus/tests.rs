@@ -272,3 +272,14 @@ async fn delete_of_a_schedule_queue_succeeds_and_leaves_it_to_its_topic() {
     assert_eq!(bus.fake.call("DELETE", path, None).await.status, 204);
     assert_eq!(bus.queues(), ["amq.scheduled.t"]);
 }
+
+#[tokio::test]
+async fn waiting_delete_ends_when_its_request_is_dropped() {
+    let bus = Bus::new();
+    assert_eq!(bus.create("Queue", "/q", "").await, 201);
+    let turn = super::changes::wait_for_turn("/").await;
+    let patience = std::time::Duration::from_millis(50);
+    assert!(tokio::time::timeout(patience, bus.ask("DELETE", "/q", &[], "")).await.is_err());
+    drop(turn);
+    assert_eq!(bus.create("Queue", "/q", "").await, 409);
+}
