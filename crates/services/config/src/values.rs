@@ -235,7 +235,8 @@ pub(super) fn one_or_many<'de, D: Deserializer<'de>>(
 /// Converts a RabbitMQ log level to leveret's.
 pub(crate) fn level(value: &str) -> Result<&'static str, String> {
     Ok(match value {
-        "debug" => "debug",
+        // A range of levels becomes its most verbose one.
+        "debug" | "=debug" | "!=info" | "<=notice" | "<warning" => "debug",
         "info" | "notice" => "info",
         "warning" | "warn" => "warn",
         "error" | "critical" | "alert" | "emergency" => "error",

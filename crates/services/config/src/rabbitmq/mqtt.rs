@@ -98,6 +98,12 @@ pub(super) fn add(
         | ["mqtt", "message_interceptors", "rabbit_mqtt_msg_interceptor_client_id"] => {
             assign(table, known, "mqtt.set_client_id_annotation", value)?;
         }
+        ["mqtt", "retained_message_store", "max_messages"] => {
+            assign(table, known, "mqtt.max_retained_messages", retained_limit(value)?)?;
+        }
+        ["mqtt", "retained_message_store", "max_size_bytes"] => {
+            assign(table, known, "mqtt.max_retained_bytes", retained_limit(value)?)?;
+        }
         ["mqtt", name] if SAME.contains(name) => assign(table, known, &words.join("."), value)?,
         _ => return Ok(false),
     }
@@ -107,4 +113,13 @@ pub(super) fn add(
 /// Returns the user of clients without credentials, which is empty if there is none.
 fn anonymous_user(value: &str) -> &str {
     if matches!(value, "none" | "undefined") { "" } else { value }
+}
+
+/// Converts a limit of retained messages to leveret's form, in which 0 is unlimited.
+fn retained_limit(value: &str) -> Result<&str, String> {
+    match value {
+        "infinity" => Ok("0"),
+        "0" => Err("expected a positive number or infinity".to_owned()),
+        _ => Ok(value),
+    }
 }

@@ -319,3 +319,15 @@ fn overlong_key_gets_no_spelling_hint() {
     };
     assert!(has_hint(128) && !has_hint(129) && !has_hint(1_000_000));
 }
+
+#[test]
+fn limits_of_retained_messages_and_ranges_of_log_levels_are_read() {
+    let store = "mqtt.retained_message_store";
+    let text = format!(
+        "{store}.max_messages = 7\n{store}.max_size_bytes = infinity\nlog.file.level = <=notice\n"
+    );
+    let config = of("retained", &text);
+    assert_eq!((config.mqtt.max_retained_messages, config.mqtt.max_retained_bytes.0), (7, 0));
+    assert_eq!(config.log.level, "debug");
+    assert!(loaded("none-retained", &format!("{store}.max_messages = 0\n")).is_err());
+}
