@@ -61,15 +61,13 @@ pub(super) fn close_listeners_without_certificate(config: &mut Config) -> Vec<St
 pub(super) fn validate(config: &Config) -> Result<Vec<String>, ConfigError> {
     let amqp_tls = TlsService::Amqp.settings(config);
     mqtt::validate(&config.mqtt)?;
-    if !config.mqtt.tls_listen.is_empty() {
-        amqp_tls.validate()?;
-    }
     config.amqp10.validate()?;
     let auth = &config.auth;
     let warnings = config.service_bus.validate(&auth.default_user, &auth.loopback_users)?;
     config.stomp.validate(&config.web_stomp.listener)?;
     config.stream.validate()?;
     for (key, addresses) in [
+        ("mqtt.tls_listen", &config.mqtt.tls_listen),
         ("stomp.tls_listen", &config.stomp.tls_listen),
         ("stream.tls_listen", &config.stream.tls_listen),
     ] {

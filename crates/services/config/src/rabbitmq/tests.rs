@@ -331,3 +331,9 @@ fn limits_of_retained_messages_and_ranges_of_log_levels_are_read() {
     assert_eq!(config.log.level, "debug");
     assert!(loaded("none-retained", &format!("{store}.max_messages = 0\n")).is_err());
 }
+
+#[test]
+fn mqtt_tls_port_without_a_certificate_is_named() {
+    let error = loaded("mqtt-tls", "mqtt.listeners.ssl.1 = 8883\n").err().unwrap();
+    assert!(error.contains("mqtt.tls_listen"), "{error}");
+}
