@@ -159,7 +159,9 @@ impl GroupCommit {
     ///
     /// The caller saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls
     /// [`Self::written`], fsyncs, and calls [`Self::synced`]. Groups must be written in the order
-    /// in which they were sealed.
+    /// in which they were sealed. To save memory, the caller first applies
+    /// [`SealedGroup::split_new_slots`], [`Self::split_checkpoints`] and
+    /// [`SealedGroup::split_after_record`], in that order.
     ///
     /// # Errors
     /// Returns the errors of `slot`.
@@ -227,8 +229,8 @@ impl GroupCommit {
     /// record is split from checkpoints of any size.
     ///
     /// The caller writes the result like a group, after `group`. Later groups may be written
-    /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called. Those of
-    /// a member can replace a replica, so it has only [`SealedGroup::split_after_record`].
+    /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called. A cluster
+    /// member gets `None`, because a later group may replace the replica of a checkpoint.
     pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
         let is_due = group.has_large_record()
             || group.checkpoint_bytes() >= Limits::get().split_checkpoint_bytes;
@@ -328,14 +330,14 @@ impl GroupCommit {
         }
         self.replicas.snapshots().note_synced(sealed.record_bytes, now);
         let window = self.checkpoints.window().bytes_max();
-        for WrittenCheckpoint { cell, number, generation, .. } in sealed.checkpoints {
+        for WrittenCheckpoint { cell, number, retired, generation, .. } in sealed.checkpoints {
             self.executor.store_tasks().flushes().note_synced(cell.id, number);
             if cell.replica.is_present() {
                 let _queue = cell.queue.lock();
                 if cell.journal.is_current(generation, Scope::Queue)
                     && let Some(driver) = cell.replica.lock().as_mut()
                 {
-                    driver.compact(cell.journal.retired(), window);
+                    driver.compact(retired, window);
                 }
             }
         }

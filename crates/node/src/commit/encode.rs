@@ -10,6 +10,7 @@ use leveret_cluster::replication::stored::{
 use leveret_engine::queue::storage::checkpoint::{
     Checkpoint, ChunkBytes, ChunkLocation, DetachedBodies,
 };
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, find_chunk};
 use leveret_store::{
     Batch, ChunkData, ChunkIndex, ChunkPut, ChunkTail, Gcn, RecordPart, Slot, StoreError,
@@ -30,6 +31,9 @@ const SPLICED_OP_BYTES_MIN: usize = 1 << 20;
 pub(crate) struct WrittenCheckpoint {
     pub(super) cell: Arc<QueueCell>,
     pub(super) number: u64,
+    /// The last op that it and the earlier checkpoints cover. A later one may be sealed before this
+    /// one is synced, and must not shorten the log until it is synced itself.
+    pub(super) retired: OpIndex,
     /// The generation in which it was created.
     pub(super) generation: Generation,
     /// The bodies that its chunks in the batch lack.
@@ -209,7 +213,13 @@ pub(super) fn put_checkpoint(
     }));
     batch.dropped_chunks.extend(checkpoint.dropped.into_iter().map(|id| chunk_key(slot, id)));
     cell.journal.note_retired(checkpoint.retires);
-    WrittenCheckpoint { cell: Arc::clone(cell), number: checkpoint.number, generation, tails }
+    WrittenCheckpoint {
+        cell: Arc::clone(cell),
+        number: checkpoint.number,
+        retired: cell.journal.retired(),
+        generation,
+        tails,
+    }
 }
 
 fn in_record(ChunkLocation { gcn, at, len, bodies }: ChunkLocation) -> ChunkData {

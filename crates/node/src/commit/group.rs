@@ -125,7 +125,7 @@ impl SealedGroup {
     /// writes with much less memory on its own. The caller writes the result first, and then calls
     /// [`Node::split_checkpoints`](crate::Node::split_checkpoints).
     ///
-    /// These checkpoints only name their queues, so after a crash in between the slots are empty.
+    /// These checkpoints only name their owners, so after a crash in between the slots are empty.
     pub fn split_new_slots(&mut self) -> Option<Batch> {
         if self.new_slots.is_empty() || self.is_atomic || !self.has_large_record() {
             return None;
