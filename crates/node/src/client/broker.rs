@@ -356,9 +356,8 @@ impl Broker for NodeBroker<'_, '_> {
         if self.services.peers.feature_level() < FeatureLevel::V4 {
             return None;
         }
-        // A node that has been paused may not deliver before its next lease renewal.
         let presence = &self.handle.presence;
-        let has_waited = presence.is_behind() || !self.services.state.may_deliver(self.turn.now);
+        let has_waited = presence.is_behind() || self.services.state.is_late(self.turn.now);
         Some(if has_waited { presence.drained_at() } else { self.turn.now })
     }
 
