@@ -71,6 +71,7 @@ struct Sample {
     is_held: bool,
     /// Whether a majority has received the whole log.
     is_majority_idle: bool,
+    held_ms: u64,
     hold: Hold,
 }
 
@@ -117,10 +118,13 @@ impl Pace {
             sample.hold.total_ms += elapsed_ms;
         }
         if let Some(sample) = self.sample.as_mut().filter(|sample| sample.is_held) {
-            sample.hold.held_ms += elapsed_ms;
+            sample.held_ms += elapsed_ms;
             self.period.held_ms += elapsed_ms;
-            self.period.idle_ms += if sample.is_majority_idle { elapsed_ms } else { 0 };
-            self.period.has_long_hold |= sample.hold.held_ms >= PERIOD_MS;
+            if sample.is_majority_idle {
+                self.period.idle_ms += elapsed_ms;
+                sample.hold.held_ms += elapsed_ms;
+            }
+            self.period.has_long_hold |= sample.held_ms >= PERIOD_MS;
         }
         if self.period.elapsed_ms >= PERIOD_MS {
             self.end_period(now);

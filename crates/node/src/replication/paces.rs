@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::state::Peers;
 
-/// Only the reader of a peer's frames changes its pace, so that works on a copy.
+/// A peer's pace has one writer, the reader of its frames, which can therefore work on a copy.
 #[derive(Default)]
 pub(super) struct PeerPaces(Mutex<BTreeMap<NodeId, PeerPace>>);
 

@@ -2,20 +2,20 @@
 
 use leveret_model::Timestamp;
 
-use super::{KEEP_UP_MS, PERIOD_MS, SLOW_PERIODS};
+use super::{HELD_MIN_MS, KEEP_UP_MS, PERIOD_MS, SLOW_PERIODS};
 use crate::ids::NodeId;
 use crate::replication::effects::Effects;
 use crate::replication::replica::{Replica, Role};
 
 /// The least mean time per entry that a slow node holds, in milliseconds. It is higher than that of
 /// one follower, because it costs every active queue an in-sync replica.
-const HELD_MIN_MS: u64 = 50;
+const PEER_HELD_MIN_MS: u64 = 50;
 
 /// The time that a follower has taken for an entry, or the sum over several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Hold {
     pub(super) total_ms: u64,
-    /// The part of it in which a majority had fsynced the entry already.
+    /// The part of it in which a majority had fsynced the entry, and had nothing else to receive.
     pub(super) held_ms: u64,
 }
 
@@ -25,6 +25,9 @@ pub struct PeerPace {
     period_start: Timestamp,
     sum: Hold,
     n_entries: u64,
+    /// The time in this period for which it has held any entry. Holds that overlap count once.
+    holding_ms: u64,
+    last_hold_end: Timestamp,
     /// The recent slow periods less the other ones. Packet loss spares some periods by chance.
     n_slow_periods: u64,
     slow_until: Timestamp,
@@ -46,6 +49,8 @@ impl PeerPace {
         self.sum.total_ms += hold.total_ms;
         self.sum.held_ms += hold.held_ms;
         self.n_entries += 1;
+        self.holding_ms += hold.held_ms.min(now.since(self.last_hold_end));
+        self.last_hold_end = now;
         if elapsed_ms >= PERIOD_MS {
             self.end_period(elapsed_ms, now);
         }
@@ -54,10 +59,11 @@ impl PeerPace {
     fn end_period(&mut self, elapsed_ms: u64, now: Timestamp) {
         let Hold { total_ms, held_ms } = std::mem::take(&mut self.sum);
         let n_entries = std::mem::take(&mut self.n_entries);
+        let holding_ms = std::mem::take(&mut self.holding_ms);
         self.period_start = now;
-        let was_slow = 2 * held_ms >= elapsed_ms
+        let was_slow = 2 * holding_ms >= elapsed_ms
             && 3 * held_ms >= 2 * total_ms
-            && held_ms >= HELD_MIN_MS * n_entries;
+            && held_ms >= PEER_HELD_MIN_MS * n_entries;
         if !was_slow {
             self.n_slow_periods = self.n_slow_periods.saturating_sub(elapsed_ms / PERIOD_MS);
         } else if self.n_slow_periods + 1 < u64::from(SLOW_PERIODS) {
@@ -71,7 +77,7 @@ impl PeerPace {
 
 impl Replica {
     /// Adds this leader's last measurement of `node` to `peer`, and removes the follower from the
-    /// ISR if that is slow. Call it after [`Replica::receive`].
+    /// ISR if that is slow and has held up this queue too. Call it after [`Replica::receive`].
     #[doc(hidden)]
     pub fn report_pace(
         &mut self,
@@ -84,7 +90,7 @@ impl Replica {
         let Some(pace) = leader.follower(node).and_then(|it| it.pace.as_mut()) else { return };
         let Some(hold) = pace.finished.take() else { return };
         peer.add(hold, now);
-        if peer.is_slow(now) && !pace.is_removed {
+        if peer.is_slow(now) && hold.held_ms >= HELD_MIN_MS && !pace.is_removed {
             pace.n_slow_periods = SLOW_PERIODS;
             self.advance(now, fx);
         }
@@ -124,8 +130,9 @@ mod tests {
     fn only_a_peer_that_keeps_holding_up_most_of_the_work_is_slow() {
         assert!(turns_slow(|n| (200 * n, 200, 190)));
         assert!(!turns_slow(|n| (1_000 * n, 200, 190)), "a light load");
+        assert!(!turns_slow(|n| (n / 10 * 900, 200, 190)), "a light load with a fan-out");
         assert!(!turns_slow(|n| (100 * n, 500, 190)), "a majority that is slow too");
-        assert!(!turns_slow(|n| (50 * n, 50, HELD_MIN_MS - 1)), "a small difference");
+        assert!(!turns_slow(|n| (50 * n, 50, PEER_HELD_MIN_MS - 1)), "a small difference");
         assert!(!turns_slow(|n| (200 * n, 200 * n + 1, 190 * n)), "one burst");
     }
 }

@@ -1,6 +1,6 @@
 //! A quorum queue whose followers are behind connections of limited bandwidth, in virtual time.
 
-use super::super::pace::KEEP_UP_MS;
+use super::super::pace::{KEEP_UP_MS, PeerPace};
 use super::super::{Effects, OpBytes, RecoveredReplica, Replica, ReplicaMessage, WriteTicket};
 use crate::ids::NodeId;
 use crate::metadata::tests::support::{Queues, TestMetadata};
@@ -37,6 +37,7 @@ struct Member {
     unsynced: Option<WriteTicket>,
     syncing: Option<(u64, WriteTicket)>,
     is_up: bool,
+    pace: PeerPace,
 }
 
 /// The first member leads.
@@ -70,6 +71,7 @@ impl Cluster {
                 unsynced: None,
                 syncing: None,
                 is_up: true,
+                pace: PeerPace::default(),
             }
         });
         let members = members.collect();
@@ -112,6 +114,11 @@ impl Cluster {
         while let Some((_, message)) = self.members[at].path.pop_front_if(|it| it.0 <= now * 1_000)
         {
             self.with(at, |replica, now, fx| replica.receive(message, now, fx));
+            for (peer, node) in (0..self.members.len()).zip(1..) {
+                let mut pace = self.members[peer].pace;
+                self.with(at, |it, now, fx| it.report_pace(NodeId(node), &mut pace, now, fx));
+                self.members[peer].pace = pace;
+            }
         }
         if let Some((_, ticket)) = self.members[at].syncing.take_if(|(done, _)| *done <= now) {
             self.with(at, |replica, now, fx| replica.on_durable(ticket, now, fx));

@@ -32,12 +32,6 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         case: "1:Bodies,Burst,SmallBudget",
     },
     KnownFault {
-        fault: "A handover in a group of a stream cancels a member that is slow to settle.",
-        symptoms: &["O5: a member of a group is cancelled"],
-        needs: &["StreamGroups"],
-        case: "5019381",
-    },
-    KnownFault {
         fault: "A chunk of a stream exceeds the frame size that its client has negotiated.",
         symptoms: &["H3: "],
         needs: &["SmallFrames"],
