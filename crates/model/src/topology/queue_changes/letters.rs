@@ -5,14 +5,22 @@ use crate::auth::{Resource, User};
 use crate::error::{BrokerError, Permission};
 use crate::topology::Topology;
 
-/// The settings that decide which messages are dead-lettered, and where to.
-const DECIDING_SETTINGS: [&str; 9] = [
+/// The settings that decide which messages are dead-lettered, and where to. Those that keep a
+/// message from its consumers can let it expire.
+const DECIDING_SETTINGS: [&str; 16] = [
     "message-ttl",
     "max-length",
     "max-length-bytes",
     "overflow",
     "delivery-limit",
     "visibility-timeout",
+    "consumer-timeout",
+    "message-group-header",
+    "delayed-retry-min",
+    "delayed-retry-max",
+    "delayed-retry-type",
+    "delayed-retry-multiplier",
+    "delayed-retry-jitter",
     "dead-letter-exchange",
     "dead-letter-routing-key",
     "dead-letter-expired",
