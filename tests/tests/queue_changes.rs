@@ -235,6 +235,24 @@ fn preview_promises_only_the_dead_letters_that_reach_a_queue() {
 }
 
 #[test]
+fn preview_counts_the_part_with_a_route_and_warns_of_a_short_target() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    fill(&node, FieldTable::default(), 3);
+    put(&node, "/api/queues/%2F/dead", &json!({"arguments": {"x-max-length": 1}}));
+    let post = |path: &str, body: Value| node.http().request("POST", path, &body.to_string()).0;
+    assert_eq!(post("/api/bindings/%2F/e/amq.direct/q/dead", json!({"routing_key": "q"})), 201);
+    assert_eq!(post("/api/bindings/%2F/e/amq.fanout/q/q", json!({})), 201);
+    let mut client = Client::connect(node.broker());
+    client.confirms(1);
+    client.publish_confirmed(1, &Outgoing::new("amq.fanout", "other", vec![0]));
+    let change = "change q --set x-max-length=0 --set x-dead-letter-exchange=amq.direct";
+    fails(&node, change, "4 of its 4 messages would be dead-lettered (3) or dropped");
+    let change = json!({"x-max-length": 0, "x-dead-letter-exchange": "amq.direct"});
+    let notes = patch(&node, &format!("{QUEUE}?dry_run=true"), &change).notes.join(" ");
+    assert!(notes.contains("3 of 4 dead letters go only to queues that can"), "{notes}");
+}
+
+#[test]
 fn rise_of_the_level_names_the_streams_that_it_changes() {
     let held = [("LEVERET_CLUSTER_FEATURE_LEVEL_MAX", "2".to_owned())];
     let Some(node) = Node::with(1, SECRET, &held) else { return };
@@ -332,6 +350,9 @@ fn change_needs_the_permissions_of_a_declare() {
     let policy = json!({"pattern": "q", "definition": {"dead-letter-exchange": "other"}});
     put(&node, "/api/policies/%2F/p", &policy);
     assert_eq!(send("PATCH", QUEUE, json!({"x-max-length": 0})), 401);
+    assert_eq!(send("PATCH", QUEUE, json!({"x-consumer-timeout": 1})), 401);
+    let delay = json!({"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000});
+    assert_eq!(send("PATCH", QUEUE, delay), 401);
     assert_eq!(send("PATCH", &format!("{QUEUE}?dry_run=true"), json!({"x-max-priority": 3})), 200);
     assert_eq!(send("PATCH", QUEUE, json!({"x-dead-letter-exchange": "allowed"})), 200);
 

@@ -9,7 +9,6 @@ use crate::format::QueueFormat;
 use crate::queue_meta::QueueMeta;
 use crate::record::Record;
 use crate::router::{Routable, Routed};
-use crate::settings::Overflow;
 use crate::time::Timestamp;
 use crate::topology::Topology;
 use std::sync::Arc;
@@ -76,14 +75,14 @@ impl LetterFate {
         let copies = routed.copies().iter().filter_map(|copy| topology.queue_by_id(copy.queue));
         let targets = vhost.routed(&routed).chain(copies).filter(|to| !letter.is_cycle(&to.name));
         let fate = |to: &Arc<QueueMeta>| {
-            if is_deduplicated || may_refuse(to) { Self::Uncertain } else { Self::Stored }
+            if is_deduplicated || may_discard(to) { Self::Uncertain } else { Self::Stored }
         };
         targets.map(fate).max().unwrap_or(Self::Unroutable)
     }
 }
 
-fn may_refuse(queue: &QueueMeta) -> bool {
+fn may_discard(queue: &QueueMeta) -> bool {
     let settings = &queue.settings;
     let has_limit = settings.max_length.is_some() || settings.max_length_bytes.is_some();
-    settings.deduplication.is_some() || has_limit && settings.overflow != Overflow::DropHead
+    settings.deduplication.is_some() || has_limit
 }

@@ -90,6 +90,20 @@ pub struct AffectedMessages {
     pub removed: u64,
     /// Whether a dead-letter exchange routes all of those to a queue.
     pub dead_lettered: bool,
+    /// The removed messages that were found to have a route to a dead-letter queue.
+    pub routable: u64,
+}
+
+impl AffectedMessages {
+    /// Returns what happens to the removed messages, as a participle.
+    #[must_use]
+    pub fn fate(&self) -> String {
+        match self.routable {
+            _ if self.dead_lettered => "dead-lettered".to_owned(),
+            0 => "dropped".to_owned(),
+            n => format!("dead-lettered ({n}) or dropped"),
+        }
+    }
 }
 
 /// A consumer that the new settings of its queue do not suit.

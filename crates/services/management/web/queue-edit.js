@@ -30,8 +30,13 @@ function editable(queue) {
   return { type: queue.type === "classic" && "ha-mode" in (queue.effective_policy_definition ?? {}) ? "mirrored" : queue.type, args };
 }
 
-const removal = ({ removed, total, dead_lettered: isDeadLettered }) =>
-  `${number(removed)} of ${plural(total, "message")} would be ${isDeadLettered ? "dead-lettered" : "dropped"} at once`;
+/** @returns {string} what happens to the removed messages */
+function fate({ routable, dead_lettered: isDeadLettered }) {
+  if (isDeadLettered) return "dead-lettered";
+  return routable > 0 ? `dead-lettered (${number(routable)}) or dropped` : "dropped";
+}
+
+const removal = (messages) => `${number(messages.removed)} of ${plural(messages.total, "message")} would be ${fate(messages)} at once`;
 
 /** @returns {(Node | string)[]} the consequences of a change */
 function reportView(report) {

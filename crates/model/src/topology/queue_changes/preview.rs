@@ -79,9 +79,13 @@ impl Topology {
         let mut notes = Vec::new();
         let exchange = new.dead_letter.as_ref().map(|target| &*target.exchange);
         if let Some((vhost, exchange)) = self.vhost(&after.vhost).zip(exchange) {
-            if vhost.exchange(exchange).is_none() {
+            let found = vhost.exchange(exchange);
+            let has_routes = exchange.is_empty()
+                || vhost.bindings_from(exchange).next().is_some()
+                || found.is_some_and(|it| it.alternate.is_some());
+            if found.is_none() {
                 notes.push(format!("The dead-letter exchange '{exchange}' does not exist."));
-            } else if !exchange.is_empty() && vhost.bindings_from(exchange).next().is_none() {
+            } else if !has_routes {
                 notes.push(format!("The dead-letter exchange '{exchange}' has no bindings."));
             }
         }

@@ -43,6 +43,7 @@ pub(super) async fn check(
     let routes = SCANNING.run(move || route(&app, &after, &impact)).await;
     let Routes { n_checked, n_unroutable, n_uncertain, is_partial } =
         routes.unwrap_or_else(|_| Routes { is_partial: true, ..Routes::default() });
+    report.messages.routable = n_checked - n_unroutable;
     if n_unroutable > 0 {
         report.messages.dead_lettered = false;
         report.notes.push(format!(
@@ -52,8 +53,8 @@ pub(super) async fn check(
     }
     if n_uncertain > 0 {
         report.notes.push(format!(
-            "{n_uncertain} of {n_checked} dead letters go only to queues that can refuse them, for \
-             a length limit or as duplicates."
+            "{n_uncertain} of {n_checked} dead letters go only to queues that can refuse them or \
+             drop others, for a length limit or as duplicates."
         ));
     }
     if is_partial {

@@ -61,6 +61,11 @@ pub(super) fn of_change(
     if impact.rejects_publishes {
         notes.push("The queue is full under the new limits, and rejects publishes.".to_owned());
     }
+    if let n @ 1.. = impact.n_abandoned {
+        notes.push(format!(
+            "{n} messages are dropped because the queue expires or stops keeping its dead letters."
+        ));
+    }
     if let n @ 1.. = impact.n_stranded_letters {
         notes.push(format!("{n} dead letters wait until the queue has a dead-letter exchange."));
     }
@@ -91,9 +96,8 @@ pub(super) fn of_change(
 /// Returns the reason for refusing a change that removes messages.
 pub(super) fn removal(messages: &AffectedMessages, impact: &ChangeImpact) -> String {
     let (n, fate) = match messages.removed {
-        0 => (impact.n_removed_if_requeued, "be removed after a requeue"),
-        n if messages.dead_lettered => (n, "be dead-lettered at once"),
-        n => (n, "be dropped at once"),
+        0 => (impact.n_removed_if_requeued, "be removed after a requeue".to_owned()),
+        n => (n, format!("be {} at once", messages.fate())),
     };
     format!(
         "{n} of its {} messages would {fate}; to accept that, repeat the change with --force, or \
@@ -132,6 +136,7 @@ fn affected_messages(app: &App, after: &QueueMeta, impact: &ChangeImpact) -> Aff
         dead_lettered: has_exchange
             && impact.n_abandoned == 0
             && !(drops_expired && impact.n_expiring > 0),
+        routable: 0,
     }
 }
 

@@ -43,8 +43,8 @@ pub(super) fn details(report: &QueueChangeReport) -> Vec<String> {
 }
 
 fn removal(messages: &AffectedMessages) -> Option<String> {
-    let AffectedMessages { total, expiring, over_limit, removed, dead_lettered } = *messages;
-    let fate = if dead_lettered { "dead-lettered" } else { "dropped" };
+    let AffectedMessages { total, expiring, over_limit, removed, .. } = *messages;
+    let fate = messages.fate();
     (removed > 0).then(|| {
         format!(
             "Messages {fate} at once: {removed} of {total} ({expiring} expire, {over_limit} \
