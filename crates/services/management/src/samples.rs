@@ -176,7 +176,7 @@ impl Samples {
         let end = stopped.map_or(started, |stopped| started.min(stopped + 1));
         for ((total, ready), unacked) in samples.filter(|(_, it)| it.timestamp < end) {
             let at = total.timestamp;
-            if let Some(figures) = self.archive.with_charts(|it| it.figures_at(at, node, of))
+            if let Some(figures) = self.archive.with_charts(|it| it.figures_at(at, end, node, of))
                 && (figures.is_zero() || deleted_at.is_none_or(|deleted_at| deleted_at < at))
             {
                 (ready.sample, unacked.sample) = figures.lengths();

@@ -101,14 +101,18 @@ impl Charts {
         History { since, until, step: step_ms / 1000, points, busiest: busiest(&periods, query) }
     }
 
-    /// Returns the peaks of the period in which `at` lies, if it was measured.
+    /// Returns the peaks of the periods with a reading near `at` and before `end`.
     pub(crate) fn figures_at(
         &self,
         at: u64,
+        end: u64,
         node: Option<&str>,
         scope: Scope<'_>,
     ) -> Option<Figures> {
-        let periods = self.between(at.saturating_sub(READING_DELAY_MS / 3), at, node);
+        // A period may have begun so shortly before `end` that no sample falls into it.
+        let near_ms = SAMPLE_INTERVAL.as_millis() as u64;
+        let until = (at + near_ms).min(end.saturating_sub(1));
+        let periods = self.between(at.saturating_sub(near_ms), until, node);
         periods.map(|it| Peak::of(&[it], scope).figures).reduce(|a, b| a.peaks(&b))
     }
 

@@ -155,3 +155,16 @@ fn periods_beyond_the_limit_displace_the_oldest() {
     let kept = archive.changes_since(0);
     assert_eq!((kept.len(), &kept[0].1), (PERIODS_MAX, &period(100)));
 }
+
+#[test]
+fn last_sample_before_a_crash_has_the_peak_of_a_period_that_began_after_it() {
+    let archive = Archive::default();
+    archive.add_reading(reading("n1", &[]), Timestamp(FINE_MS - 4900));
+    archive.add_reading(reading("n1", &[("/", "q", 50)]), Timestamp(FINE_MS + 100));
+    let lengths = |end| {
+        let figures = archive.with_charts(|it| it.figures_at(FINE_MS, end, None, Scope::Totals));
+        figures.unwrap().lengths()
+    };
+    assert_eq!(lengths(FINE_MS + 700), (50, 0));
+    assert_eq!(lengths(FINE_MS + 100), (0, 0), "that reading belongs to the next process");
+}
