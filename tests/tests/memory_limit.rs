@@ -16,7 +16,7 @@ use std::time::Duration;
 use leveret_tests::{
     Client, Login, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause, text,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::load::Load;
 use self::mix::{Consumer, Group, Pace, Queue, QueueType};
@@ -95,8 +95,19 @@ fn large_dead_letter_reaches_many_replicated_queues_in_turn() {
 
 #[test]
 fn shovels_take_turns_with_the_largest_messages() {
+    shovel_largest_messages(3, |queue| json!({"src-queue": queue}));
+}
+
+#[test]
+fn amqp10_shovels_reserve_memory_as_their_messages_grow() {
+    let source =
+        |queue: &str| json!({"src-protocol": "amqp10", "src-address": format!("/queues/{queue}")});
+    shovel_largest_messages(1, source);
+}
+
+fn shovel_largest_messages(n_nodes: usize, from: impl Fn(&str) -> Value) {
     let Some(source) = Nodes::start(1, 4 * SMALL_LIMIT) else { return };
-    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
+    let Some(nodes) = Nodes::start(n_nodes, SMALL_LIMIT) else { return };
     let mut sender = Client::connect(source.brokers()[0]);
     let mut client = Client::connect(nodes.brokers()[0]);
     sender.confirms(1);
@@ -107,12 +118,11 @@ fn shovels_take_turns_with_the_largest_messages() {
         client.declare_durable(1, queue, arguments([("x-queue-type", text("quorum"))]));
     }
     for queue in &queues {
-        let shovel = json!({"value": {
-            "src-uri": format!("amqp://guest:guest@{}", source.first().amqp),
-            "src-queue": queue,
-            "dest-uri": "amqp://",
-            "dest-queue": queue,
-        }});
+        let mut value = from(queue);
+        value["src-uri"] = json!(format!("amqp://guest:guest@{}", source.first().amqp));
+        value["dest-uri"] = json!("amqp://");
+        value["dest-queue"] = json!(queue);
+        let shovel = json!({"value": value});
         let path = format!("/api/parameters/shovel/%2f/{queue}");
         assert_eq!(nodes.http().request("PUT", &path, &shovel.to_string()).0, 201);
     }

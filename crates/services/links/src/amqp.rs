@@ -238,6 +238,12 @@ impl Connection {
         self.publishing.ignores_cc && !self.knows_links
     }
 
+    /// Returns the tag and the bytes so far of an incomplete message whose size is not announced.
+    pub(crate) fn partial_message(&self) -> Option<(u64, usize)> {
+        let End::Amqp10(peer) = &self.end else { return None };
+        peer.partial_message()
+    }
+
     /// Returns the description of the subject of the last call, if that was a passive declare.
     pub(crate) fn description(&self) -> Description {
         self.control.description()

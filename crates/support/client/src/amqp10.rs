@@ -264,6 +264,14 @@ impl Session {
         self.links[link].arriving().is_some()
     }
 
+    /// Returns the tag of the message that has partly arrived on a link, and its bytes so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn partial_message(&self, link: LinkIndex) -> Option<(u64, usize)> {
+        let link = self.links.get(link)?;
+        Some((link.arriving()?, link.arrived_bytes()))
+    }
+
     /// Settles received messages by their tags.
     pub fn settle(&self, tags: Range<u64>, state: DeliveryState<'_>, out: &mut BytesMut) {
         let Some((id, tag)) = self.last_received.filter(|_| self.is_open() && !tags.is_empty())

@@ -245,6 +245,10 @@ impl Amqp10 {
         self.receiver.settle(tags, state, &self.session, &mut self.wire.output);
     }
 
+    pub(super) fn partial_message(&self) -> Option<(u64, usize)> {
+        self.session.partial_message(LINK)
+    }
+
     /// Returns whether the broker accepts another frame of a message.
     #[inline]
     pub(super) fn has_credit(&self) -> bool {

@@ -18,6 +18,8 @@ const HELD_TICKS_MAX: u32 = 20;
 pub(super) struct Room {
     /// The delivery tag of that message.
     tag: u64,
+    /// The size that it has last asked for.
+    body_bytes: usize,
     reservation: Option<Reservation>,
     is_waiting: bool,
     n_held_ticks: u32,
@@ -42,7 +44,11 @@ impl Room {
     ) -> bool {
         let Some(message) = message.filter(|it| it.body_bytes > LARGE_BYTES) else { return true };
         if message.tag != self.tag {
-            *self = Self { tag: message.tag, is_waiting: true, ..Self::default() };
+            *self = Self { tag: message.tag, ..Self::default() };
+        }
+        if message.body_bytes > self.body_bytes {
+            self.body_bytes = message.body_bytes;
+            self.is_waiting = true;
         }
         if !self.is_waiting {
             return true;
@@ -64,8 +70,8 @@ impl Room {
 
     /// Lets a message be read without any room.
     pub(super) fn waive(&mut self, message: Option<Announced>) {
-        if let Some(message) = message {
-            *self = Self { tag: message.tag, ..Self::default() };
+        if let Some(Announced { tag, body_bytes }) = message {
+            *self = Self { tag, body_bytes, ..Self::default() };
         }
     }
 
@@ -79,6 +85,6 @@ impl Room {
     }
 
     pub(super) fn release(&mut self) {
-        *self = Self { tag: self.tag, ..Self::default() };
+        *self = Self { tag: self.tag, body_bytes: self.body_bytes, ..Self::default() };
     }
 }

@@ -10,13 +10,14 @@ use leveret_model::view::LinkState;
 use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
 
+use super::body_bytes_max;
 use super::calls::Responder;
 use super::consumer::Consumer;
 use super::gate::Gate;
 use super::intake::Intake;
 use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
-use super::room::Room;
+use super::room::{Announced, Room};
 use super::window::{Tally, Window};
 use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer, Unroutable};
 use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request, printable};
@@ -124,7 +125,7 @@ impl<'a> TransferSession<'a> {
             intake: Intake::new(
                 hook,
                 destination.frame_max(),
-                super::body_bytes_max(&*link.host),
+                body_bytes_max(&*link.host),
                 quota(settings.limit),
                 settings.progress.may_be_stream(),
             ),
@@ -265,7 +266,21 @@ impl<'a> TransferSession<'a> {
             return true;
         }
         let is_blocked = self.destination.as_ref().is_none_or(|it| it.blocked_reason().is_some());
-        self.room.poll_admit(self.intake.announced(), is_blocked, &*self.link.host, cx)
+        self.room.poll_admit(self.announced(), is_blocked, &*self.link.host, cx)
+    }
+
+    /// Returns the message that is arriving. The room for one of unknown size doubles as it grows.
+    fn announced(&self) -> Option<Announced> {
+        self.intake.announced().or_else(|| {
+            let (tag, bytes) = self.source.partial_message()?;
+            let body_bytes = bytes.next_power_of_two().min(body_bytes_max(&*self.link.host));
+            Some(Announced { tag, body_bytes })
+        })
+    }
+
+    /// Returns whether a message has partly arrived.
+    fn is_receiving(&self) -> bool {
+        self.intake.is_busy() || self.source.partial_message().is_some()
     }
 
     fn poll_calls(&mut self, cx: &mut Context<'_>) -> bool {
@@ -327,12 +342,12 @@ impl<'a> TransferSession<'a> {
         self.room.on_tick();
         if self.n_suspended_ticks >= SHED_TICKS {
             // The source would close a connection that stays unread.
-            self.room.waive(self.intake.announced());
+            self.room.waive(self.announced());
         }
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
         let n_received = self.window.n_received();
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
-            && !self.intake.is_busy()
+            && !self.is_receiving()
             && self.window.n_pending() == 0;
         if !is_idle || !self.consumer.is_active() || self.ending.is_some() {
             return;
@@ -394,11 +409,11 @@ impl<'a> TransferSession<'a> {
         }
         self.report_counts();
         self.report_condition();
-        if self.window.n_pending() == 0 && !self.intake.is_busy() {
+        if self.window.n_pending() == 0 && !self.is_receiving() {
             self.room.release();
         }
         let needs_tick = self.window.n_pending() > 0
-            || self.intake.is_busy()
+            || self.is_receiving()
             || self.refusal.is_some()
             || self.ending.is_some()
             || n_received > self.credit_end()

@@ -172,6 +172,11 @@ impl Link {
         self.arriving.map(|(tag, _)| tag)
     }
 
+    /// Returns the bytes that have arrived of that message.
+    pub(super) fn arrived_bytes(&self) -> usize {
+        self.received.len()
+    }
+
     /// Adds a frame to the message `tag`. After the last, returns whether that is settled, and all
     /// its bytes.
     #[inline]
