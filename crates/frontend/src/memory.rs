@@ -45,8 +45,7 @@ pub enum MemoryUse {
     Reads,
     /// Output that clients have not read.
     Output,
-    /// Small messages that wait for a disk that is behind, or that were part of an upload and wait
-    /// for another node.
+    /// Small messages that wait for a disk that is behind, or for another node.
     Unstored,
 }
 
@@ -240,6 +239,14 @@ impl MemoryBudget {
         charge
     }
 
+    /// Like [`Self::charge`], for a client of `vhost`.
+    #[must_use]
+    pub fn charge_in(self: &Arc<Self>, vhost: &str, purpose: MemoryUse, bytes: usize) -> Charge {
+        let mut charge = self.charge(purpose, bytes);
+        charge.assign(self.line.lock().accounts.of(Holder::Vhost(vhost)));
+        charge
+    }
+
     /// Returns the same bytes. If they are large, they count until their last slice is dropped.
     #[must_use]
     pub fn track(self: &Arc<Self>, bytes: Bytes) -> Bytes {
@@ -258,8 +265,9 @@ impl MemoryBudget {
     /// Like [`Self::track`], for a large body that a client of `vhost` has published.
     #[must_use]
     pub fn track_in(self: &Arc<Self>, vhost: &str, bytes: Bytes) -> Bytes {
-        let mut charge = self.charge(MemoryUse::Messages, bytes.len());
-        self.change_line(|line| charge.assign(line.accounts.of(Holder::Vhost(vhost))));
+        let charge = self.charge_in(vhost, MemoryUse::Messages, bytes.len());
+        // Another holder may be the largest now.
+        self.wake_admissible();
         Tracked::wrap(charge, bytes)
     }
 

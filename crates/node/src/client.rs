@@ -8,6 +8,7 @@ mod broker;
 mod commands;
 mod confirm_sampler;
 mod flush;
+mod gate;
 mod handshake;
 mod leased;
 mod memory;

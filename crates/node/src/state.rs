@@ -9,7 +9,6 @@ mod demand;
 mod disk;
 mod drop_samples;
 mod exchanges;
-mod fan_out;
 mod huge_turns;
 mod id_map;
 mod ids;
@@ -44,7 +43,6 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use self::fan_out::FanOutGate;
 use self::huge_turns::HugeTurns;
 use self::memory_grants::MemoryGrants;
 use self::shortage::Shortage;
@@ -91,7 +89,7 @@ pub(crate) use self::ids::{
 pub use self::journal::ChunkLoad;
 pub(crate) use self::journal::{
     BEFORE_ANY_EXPIRY, ChunkDestination, ClosedGroup, Content, DroppedSlots, Entry, Generation,
-    JournalState, ReplicaWrite, Scope, chunk_id, chunk_key,
+    JournalState, PressureReading, ReplicaWrite, Scope, chunk_id, chunk_key,
 };
 pub(crate) use self::letters::{DeletedSource, Letter, LetterOutcome, LetterTracker, RetryPolicy};
 pub(crate) use self::mailbox::{Errand, LockCall, LockCallId, Mail, Ready, Retry, Source};
@@ -147,7 +145,6 @@ pub(crate) struct NodeState {
     huge_turns: HugeTurns,
     upload_slots: Arc<MemoryBudget>,
     shortage: Shortage,
-    fan_out_gate: FanOutGate,
     objects: Arc<ObjectLedger>,
     journal: Arc<Journal>,
     letters: LetterTracker,
@@ -205,7 +202,6 @@ impl NodeState {
             huge_turns: HugeTurns::default(),
             upload_slots: Arc::default(),
             shortage: Shortage::default(),
-            fan_out_gate: FanOutGate::default(),
             objects: Arc::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
@@ -275,11 +271,6 @@ impl NodeState {
     /// Returns whether the queues are short of memory.
     pub(crate) fn shortage(&self) -> &Shortage {
         &self.shortage
-    }
-
-    #[inline]
-    pub(crate) fn fan_out_gate(&self) -> &FanOutGate {
-        &self.fan_out_gate
     }
 
     /// Returns the totals of what clients have created.

@@ -54,6 +54,11 @@ impl Accounts {
         *account == self.slow
     }
 
+    /// Returns the total of the vhosts that have at most `max` bytes each.
+    pub(super) fn total_up_to(&self, max: usize) -> usize {
+        self.vhosts.values().map(Account::bytes).filter(|bytes| *bytes <= max).sum()
+    }
+
     /// Returns the account with the most bytes, unless all are empty.
     pub(super) fn largest(&self) -> Option<&Account> {
         let all = self.vhosts.values().chain([&self.slow]);

@@ -1,5 +1,6 @@
 //! The order in which reservations are granted: oldest first, and one at a time beyond the limit.
-//! Reads have a share in which they pass the others, and so have all holders besides the largest.
+//! Reads have a share in which they pass the others. So has each vhost, and so have all holders
+//! besides the largest together.
 //! A huge reservation has no place in line until it is given a turn.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,11 @@ use leveret_model::ConnectionId;
 
 use super::MemoryLimits;
 use super::holders::{Account, Accounts};
+
+/// The divisors of the limit that give the bytes which one vhost gets however full the budget is,
+/// and the total of those. Replication can fill a budget on behalf of no vhost.
+const VHOST_SHARE: usize = 32;
+const ALL_VHOSTS_SHARE: usize = 8;
 
 /// The result of asking for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,14 +216,31 @@ impl Line {
         }
     }
 
-    /// Returns the waiter that may pass the largest holder now. The others together get as much as
-    /// still lets an overdraft begin, and their uploads leave room for it to finish.
+    /// Returns the waiter that may pass the others now. It leaves room for an overdraft to finish.
     fn passing(&self, usage: Usage) -> Option<Ticket> {
-        let largest = self.accounts.largest()?;
-        let share = (usage.at_rest() + largest.bytes()).saturating_sub(usage.total);
         let overdrawn_bytes = if self.overdrawn.is_some() { self.overdrawn_bytes } else { 0 };
         let uploads_max = usage.limits.total + usage.limits.overdraft / 8 + overdrawn_bytes;
         let upload_room = uploads_max.saturating_sub(usage.uploads);
+        self.passing_largest(usage, upload_room).or_else(|| self.within_share(usage, upload_room))
+    }
+
+    /// Returns a waiter that fits into the share of its vhost.
+    fn within_share(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
+        let share = usage.limits.total / VHOST_SHARE;
+        let taken = self.accounts.total_up_to(share);
+        let room = upload_room.min((usage.limits.total / ALL_VHOSTS_SHARE).saturating_sub(taken));
+        let fits = |waiter: &Waiter| {
+            let vhost = waiter.account.as_ref().filter(|it| !self.accounts.is_slow(it));
+            waiter.more <= room && vhost.is_some_and(|it| it.bytes() + waiter.more <= share)
+        };
+        self.in_line(usage).find(|(_, waiter)| fits(waiter)).map(|(ticket, _)| ticket)
+    }
+
+    /// Returns the waiter that may pass the largest holder. The others together get as much as
+    /// still lets an overdraft begin.
+    fn passing_largest(&self, usage: Usage, upload_room: usize) -> Option<Ticket> {
+        let largest = self.accounts.largest()?;
+        let share = (usage.at_rest() + largest.bytes()).saturating_sub(usage.total);
         let mut others = self
             .in_line(usage)
             .filter(|(_, waiter)| !waiter.is_read && waiter.account.as_ref() != Some(largest));

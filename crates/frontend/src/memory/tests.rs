@@ -136,6 +136,17 @@ fn other_vhosts_share_room_that_the_largest_cannot_hold() {
 }
 
 #[test]
+fn each_vhost_has_a_share_that_replication_cannot_hold() {
+    let budget = budget();
+    let _replicated = budget.charge(MemoryUse::Messages, 3000 * KIB);
+    let mut all = ["a", "a", "b", "c", "d", "e"].map(|it| uploader_in(&budget, it));
+    let answers = all.each_mut().map(|uploader| uploader.ask(30));
+    assert_eq!(answers, [Granted, Waiting, Granted, Granted, Granted, Waiting]);
+    all[2].reservation.shrink_to(0);
+    assert!(all[5].is_woken() && !all[1].is_woken());
+}
+
+#[test]
 fn vhosts_pass_the_largest_in_order() {
     let budget = budget();
     let _bodies =

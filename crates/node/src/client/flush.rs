@@ -45,8 +45,8 @@ pub(super) fn flush_publishes(
         return;
     }
     let now = turn.now;
-    turn.n_batches += 1;
-    turn.batch_bytes += batch.block.byte_len();
+    let untracked = untracked_bytes(&batch.block);
+    turn.published_bytes += untracked;
     let tails = services.stats.tails();
     if tails.may_watch_queue(batch.cell.id) {
         tails.offer_queued(batch.cell.id, &batch.block, || source_of(publisher), now);
@@ -55,10 +55,6 @@ pub(super) fn flush_publishes(
     if services.origin.publishes().uses_proxy(&batch.cell, Some(publisher)) {
         let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
         settle_anywhere(services, turn, &batch.cell, &settles);
-        // Their confirms keep these publishers within the pace of the disk, but not that of paging.
-        if services.state.journal().is_memory_overrun() {
-            throttle(services, publisher, untracked_bytes(&batch.block), turn);
-        }
         let (queue, incoming) = (batch.cell.id, batch.take_incoming());
         return services.origin.publish_proxied(queue, Some(publisher), incoming, turn);
     }
@@ -72,7 +68,6 @@ pub(super) fn flush_publishes(
     };
     let n = batch.block.len();
     let bytes = batch.block.body_bytes(0..n) + u64::from(n) * MESSAGE_OVERHEAD;
-    let untracked = untracked_bytes(&batch.block);
     let incoming = batch.take_incoming();
     let settled = batch.settles.get(..early).unwrap_or_default();
     let needs_backpressure = services.executor.with_queue(&batch.cell, turn, |queue, fx| {
@@ -90,20 +85,10 @@ pub(super) fn flush_publishes(
     if needs_backpressure {
         turn.backlog_bytes += bytes;
     }
-    throttle(services, publisher, untracked, turn);
-    batch.reuse(turn.take_spare());
-}
-
-/// Pauses a publisher while the disk is behind. Its `untracked` bytes count for as long.
-#[inline]
-fn throttle(
-    services: &ClientServices,
-    publisher: &Arc<ConnectionHandle>,
-    untracked: usize,
-    turn: &mut Turn<'_>,
-) {
-    let charge = || services.state.memory().charge(MemoryUse::Unstored, untracked);
+    let memory = services.state.memory();
+    let charge = || memory.charge_in(publisher.opened_vhost(), MemoryUse::Unstored, untracked);
     turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher, charge));
+    batch.reuse(turn.take_spare());
 }
 
 #[inline]

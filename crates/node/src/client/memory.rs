@@ -131,11 +131,6 @@ impl ConnectionMemory {
         }
     }
 
-    #[inline]
-    pub(super) fn has_upload(&self) -> bool {
-        self.upload.is_some()
-    }
-
     /// Records that a message was completed.
     #[inline]
     pub(super) fn note_completed(&mut self, now: Timestamp) {

@@ -19,6 +19,7 @@ use leveret_frontend::{
 
 use super::batch::Batches;
 use super::broker::NodeBroker;
+use super::gate::PublishGate;
 use super::leased::{LeasedDeliveries, OutputState};
 use super::memory::{Budgets, ConnectionMemory, MemoryError, Reader, output_high};
 use super::{ClientServices, handshake};
@@ -43,11 +44,7 @@ const BACKLOG_BYTES_PER_PAUSE: u64 = 128 * 1024;
 /// The length of that pause in milliseconds.
 const BACKLOG_PAUSE_MS: u64 = 1;
 
-/// The batches and their total bytes from which a turn counts as a fan-out.
-const FAN_OUT_BATCHES_MIN: u32 = 4;
-const FAN_OUT_BYTES_MIN: usize = 16 * 1024;
-
-/// The longest pause at the closed gate for fan-outs, in milliseconds. The pauses vary, so that no
+/// The longest pause at a closed [`PublishGate`], in milliseconds. The pauses vary, so that no
 /// connection is always the first to find it open.
 const GATE_PAUSE_MS_MAX: u64 = 32;
 
@@ -81,8 +78,7 @@ pub struct ClientSession<P> {
     backlog_bytes: u64,
     /// The bytes counted towards [`SOCKET_BUFFERS_BYTES`].
     input_bytes: usize,
-    /// Whether its last turn with publishes was a fan-out.
-    fans_out: bool,
+    gate: PublishGate,
     /// Whether the socket is lost, so that the remaining input must not wait.
     is_finishing: bool,
     out: Output,
@@ -116,7 +112,7 @@ impl<P: Protocol> ClientSession<P> {
             throttled_until: Timestamp(0),
             backlog_bytes: 0,
             input_bytes: 0,
-            fans_out: false,
+            gate: PublishGate::default(),
             is_finishing: false,
             out: Output::default(),
             memory: ConnectionMemory::default(),
@@ -153,6 +149,8 @@ impl<P: Protocol> ClientSession<P> {
         }
         if self.published() > published {
             self.memory.note_completed(now);
+        } else if used > 0 && self.connection.incomplete_input().largest == 0 {
+            self.gate.note_other_input();
         }
         self.input_bytes += used;
         if self.input_bytes > SOCKET_BUFFERS_BYTES {
@@ -319,19 +317,23 @@ impl<P: Protocol> ClientSession<P> {
         let resumes = self.can_resume_input()
             && !(self.connection.has_buffered_input() && self.waits_at_gate(now));
         if resumes || self.next_deadline().is_some_and(|at| at <= now) {
-            let is_paused = self.is_held_back(now)
-                || self.memory.is_waiting()
-                || self.services.state.fan_out_gate().is_closed(self.fans_out);
+            let is_paused =
+                self.is_held_back(now) || self.memory.is_waiting() || self.is_gate_closed();
             self.connection.set_input_paused(is_paused);
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
     }
 
-    /// Pauses the input if the queues have no room for the copies that a turn may make.
+    #[inline]
+    fn is_gate_closed(&self) -> bool {
+        let arriving = || self.connection.incomplete_input().largest;
+        self.gate.is_closed(arriving, &self.handle, &self.services.state)
+    }
+
+    /// Pauses the input if the node has no room for the publishes of another turn.
     #[inline]
     fn waits_at_gate(&mut self, now: Timestamp) -> bool {
-        let is_closed = self.services.state.fan_out_gate().is_closed(self.fans_out);
-        if !is_closed || self.is_finishing || !self.is_open() {
+        if !self.is_gate_closed() || self.is_finishing || !self.is_open() {
             return false;
         }
         let spread = (self.handle.id.0 ^ now.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
@@ -654,7 +656,6 @@ impl<P: Protocol> ClientSession<P> {
         work: impl FnOnce(&mut P, &mut NodeBroker<'_, '_>, &mut Output) -> R,
     ) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
-        turn.is_upload = self.memory.has_upload();
         let mut broker =
             NodeBroker::new(&self.services, &self.handle, &mut self.batches, &mut turn);
         let result = work(&mut self.connection, &mut broker, &mut self.out);
@@ -662,12 +663,8 @@ impl<P: Protocol> ClientSession<P> {
         self.services.dispatcher.finish(&mut turn);
         self.now = now;
         self.backlog_bytes += turn.backlog_bytes;
-        if turn.n_batches > 0 {
-            self.fans_out =
-                turn.n_batches >= FAN_OUT_BATCHES_MIN && turn.batch_bytes >= FAN_OUT_BYTES_MIN;
-            if self.fans_out {
-                self.services.state.fan_out_gate().note_copies(turn.batch_bytes);
-            }
+        if turn.published_bytes > 0 {
+            self.gate.note_published(turn.published_bytes, &self.services.state);
         }
         if turn.throttle_ms > 0 {
             self.throttled_until = now.plus(turn.throttle_ms);

@@ -5,7 +5,7 @@
 //! queue, in the batch that retires the record.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
@@ -22,7 +22,7 @@ use super::reclaim::Reclaimer;
 use super::relocate::LogRelocator;
 use super::window::Window;
 use crate::executor::QueueExecutor;
-use crate::state::{NodeState, QueueCell, ReplicaDriver, Usage, count_visits};
+use crate::state::{NodeState, PressureReading, QueueCell, ReplicaDriver, Usage, count_visits};
 
 /// The number of memory checks between sweeps of obsolete chunks, at most 5 s. Sweeps are batched
 /// because each costs a checkpoint.
@@ -70,6 +70,8 @@ pub(crate) struct Checkpointer {
     n_short_checks: AtomicUsize,
     /// Memory checks since paging last freed anything.
     n_fruitless_checks: AtomicUsize,
+    /// Whether the last memory check has found too much, and so has requested paging.
+    had_excess: AtomicBool,
 }
 
 impl Checkpointer {
@@ -91,6 +93,7 @@ impl Checkpointer {
             n_checks: AtomicUsize::default(),
             n_short_checks: AtomicUsize::default(),
             n_fruitless_checks: AtomicUsize::default(),
+            had_excess: AtomicBool::default(),
         })
     }
 
@@ -137,14 +140,14 @@ impl Checkpointer {
         journal.loads().set_allowance(room.max(freed / 2).max(READ_ALLOWANCE_MIN));
         // Large messages have waited for their room, but the copies of small ones have not.
         let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
-        let is_overrun = used > limits.total + limits.largest_without_turn()
-            || used.saturating_sub(large) > short_from;
         // If paging frees nothing, waiting cannot help, and the alarm is the bound.
-        let pageable = if is_paging { used.saturating_sub(large) } else { 0 };
-        self.state.fan_out_gate().note_check(pageable, short_from);
-        journal.set_memory_overrun(is_paging && is_overrun);
-        journal.set_memory_pressure(is_paging && excess > limit / 2);
-        if !(is_paging && is_overrun) {
+        let was_tried = self.had_excess.swap(excess > 0, Ordering::Relaxed);
+        let pageable = if is_paging || !was_tried { used } else { 0 };
+        let left = |max: usize, used: usize| i64::try_from(max).unwrap_or(i64::MAX) - used as i64;
+        let room = left(limits.total + limits.largest_without_turn(), pageable)
+            .min(left(short_from, pageable.saturating_sub(large)));
+        journal.set_pressure(PressureReading { is_behind: is_paging && excess > limit / 2, room });
+        if room >= 0 {
             self.state.memory_grants().send_due(self.state.peers());
         }
         // Neither uploads nor the next huge message must wait for memory that idle queues hold.
@@ -396,7 +399,8 @@ impl Checkpointer {
                 break;
             }
             ensure_slot(&cell, batch, slot)?;
-            let is_overrun = cell.replica.is_present() && self.state.journal().is_memory_overrun();
+            let is_overrun =
+                cell.replica.is_present() && self.state.journal().pressure().is_overrun();
             let step = if is_overrun { wanted * REPLICA_STEPS } else { wanted };
             let mut freed = 0;
             self.pending.add_checkpoint(batch, written, &cell, |queue, bodies| {

@@ -489,7 +489,7 @@ fn split_checkpoints_lose_no_messages_in_a_crash() {
         next += 1;
         assert_eq!(bench.get(Settlement::Ack).map(|body| body.len()), Some(256 * 1024));
         bench.node.limit_memory(1 << 20);
-        assert!(bench.node.state().journal().has_memory_pressure(), "publishers are throttled");
+        assert!(bench.node.state().journal().pressure().is_behind(), "publishers are throttled");
         let group = bench.seal().expect("the publish needs a group commit");
         assert!(group.batch.is_record_only());
         bench.write(group);

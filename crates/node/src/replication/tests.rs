@@ -32,6 +32,7 @@ mod streams;
 mod takeover;
 mod takeovers;
 mod tracking;
+mod unconfirmed;
 mod unreadable;
 mod windows;
 

@@ -75,6 +75,11 @@ impl UnconfirmedBytes {
             && before - bytes < Limits::get().unconfirmed_bytes
     }
 
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Returns whether no publish is unconfirmed.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {

@@ -22,6 +22,7 @@ mod cell;
 mod closing;
 mod generation;
 mod loads;
+mod pressure;
 mod producers;
 mod replicas;
 mod requests;
@@ -45,6 +46,7 @@ use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
 
 use self::loads::LoadQueue;
+use self::pressure::Pressure;
 use super::connections::ConnectionHandle;
 use super::id_map::IdMap;
 use super::queues::QueueCell;
@@ -54,6 +56,7 @@ pub(crate) use self::closing::DroppedSlots;
 pub(crate) use self::generation::{Generation, Scope};
 pub use self::loads::ChunkLoad;
 pub(crate) use self::loads::{chunk_id, chunk_key};
+pub(crate) use self::pressure::PressureReading;
 pub(crate) use self::replicas::{BEFORE_ANY_EXPIRY, ChunkDestination, ReplicaWrite};
 
 /// For how many groups after an ack more acks are expected. Deferring costs the writer a timer per
@@ -102,10 +105,7 @@ pub(crate) struct Journal {
     checkpoints_wanted: AtomicBool,
     /// The bytes of memory that the next groups should free by paging.
     paging: AtomicUsize,
-    /// Whether paging is falling behind the publishers.
-    memory_pressure: AtomicBool,
-    /// Whether it is so far behind that a closed group does not resume them.
-    is_memory_overrun: AtomicBool,
+    pressure: Pressure,
     /// Whether the next group should remove obsolete chunks.
     sweep: AtomicBool,
     /// The total size of the open and full groups. Written under the lock, and read without it.
@@ -308,7 +308,7 @@ impl Journal {
 
     /// Returns whether publishers are throttled, because writing or paging falls behind.
     pub(crate) fn is_congested(&self) -> bool {
-        self.is_behind() || self.memory_pressure.load(Ordering::Relaxed)
+        self.is_behind() || self.pressure.is_behind()
     }
 
     /// Returns the size of the ops that wait for a group commit.
@@ -335,14 +335,15 @@ impl Journal {
 
     /// Resumes the throttled publishers and reads, unless the write backlog is still too large.
     fn resume_throttled(&self, open: &mut OpenGroup) {
-        if self.is_behind() || self.is_memory_overrun.load(Ordering::Relaxed) {
+        if self.is_behind() {
             return;
         }
         open.excess = Vec::new();
         for publisher in open.throttled.drain(..) {
             publisher.mailbox.resume_reading();
         }
-        if !open.throttled_loads.is_empty() {
+        // With a wide fan-out, one read adds more than one group frees.
+        if !open.throttled_loads.is_empty() && !self.pressure.is_overrun() {
             self.loads.push(open.throttled_loads.drain(..));
         }
     }

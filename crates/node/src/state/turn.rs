@@ -40,11 +40,8 @@ pub(crate) struct Turn<'a> {
     pub(crate) throttle_ms: u64,
     /// The bytes published to queues whose consumers are falling behind.
     pub(crate) backlog_bytes: u64,
-    /// The batches that the connection has published, and the bytes of their blocks.
-    pub(crate) n_batches: u32,
-    pub(crate) batch_bytes: usize,
-    /// Whether its input is large enough to need room in the memory budget.
-    pub(crate) is_upload: bool,
+    /// The bytes that the connection has added to queues, besides large bodies.
+    pub(crate) published_bytes: usize,
     /// The window of the large messages that the node publishes itself. It ends with the turn, so
     /// that a stalled queue holds up only the queues that share a letter with it.
     pub(crate) own_window: Option<PublishWindow>,
@@ -111,9 +108,7 @@ impl<'a> Turn<'a> {
             local: None,
             throttle_ms: 0,
             backlog_bytes: 0,
-            n_batches: 0,
-            batch_bytes: 0,
-            is_upload: false,
+            published_bytes: 0,
             own_window: None,
             fx: Effects::default(),
             ops: Vec::new(),

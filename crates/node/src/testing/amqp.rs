@@ -277,7 +277,10 @@ impl Amqp {
     pub(crate) fn send(&mut self, now: Timestamp) -> bool {
         while !self.unsent.is_empty() && self.session.wants_read(now) {
             let used = self.session.receive(&self.unsent, now);
-            assert!(used > 0, "the node wants input but does not process it");
+            assert!(
+                used > 0 || !self.session.wants_read(now),
+                "the node wants input but does not process it"
+            );
             self.unsent.drain(..used);
         }
         self.session.run(now, Waker::noop());

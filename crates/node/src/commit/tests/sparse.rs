@@ -5,6 +5,7 @@ use leveret_engine::{Effects, PublishBatch, Seq, SeqRange, Settle, Settlement};
 use leveret_store::MessageStore;
 
 use super::{Bench, NOW, drained, numbers, record};
+use crate::state::PressureReading;
 use crate::state::Turn;
 
 const N: u32 = 2000;
@@ -214,10 +215,10 @@ fn nothing_is_rewritten_while_publishers_are_throttled() {
     bench.page_out();
     bench.settle(&delivered, Settlement::Ack, |number| number % 20 != 0);
     (0..2).for_each(|_| bench.node.survey_disk());
-    bench.node.state().journal().set_memory_pressure(true);
+    bench.node.state().journal().set_pressure(PressureReading { is_behind: true, room: 0 });
     assert!(bench.node.reclaim_disk());
     assert!(bench.node.next_load(std::task::Waker::noop()).is_none());
-    bench.node.state().journal().set_memory_pressure(false);
+    bench.node.state().journal().set_pressure(PressureReading::default());
     assert!(bench.node.reclaim_disk());
     assert!(bench.node.next_load(std::task::Waker::noop()).is_some());
 }

@@ -78,9 +78,10 @@ impl PublishForwarder {
                 }
                 self.proxies.numbers().begin(queue, Producer::new(producer, publisher.cloned()))
             });
-            // Publishes that pass the budget's line could otherwise keep it exhausted.
-            let charge = turn.is_upload.then(|| {
-                self.state.memory().charge(MemoryUse::Unstored, untracked_bytes(&incoming.block))
+            // The node's own publishes are bounded where they come from.
+            let charge = publisher.map(|client| {
+                let bytes = untracked_bytes(&incoming.block);
+                self.state.memory().charge_in(client.opened_vhost(), MemoryUse::Unstored, bytes)
             });
             existing.push(incoming, charge, turn);
             state.note_unsent(connection);

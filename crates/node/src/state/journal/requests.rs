@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Journal, wake};
+use super::{Journal, Pressure, PressureReading, wake};
 
 /// The most that one group pages out, as a multiple of the largest write backlog. Publishers wait
 /// until the whole group is written.
@@ -63,29 +63,16 @@ impl Journal {
         self.checkpoints_wanted.store(false, Ordering::Release);
     }
 
-    /// Records whether paging falls behind the publishers, which are then throttled.
-    pub(crate) fn set_memory_pressure(&self, has_pressure: bool) {
-        if self.memory_pressure.swap(has_pressure, Ordering::Relaxed) && !has_pressure {
+    /// Records the result of a memory check.
+    pub(crate) fn set_pressure(&self, reading: PressureReading) {
+        if self.pressure.update(reading) {
             // Transient messages cause no group commit that would resume their publishers.
             self.resume_throttled(&mut self.open.lock());
         }
     }
 
-    /// Records whether the queues hold far more than their limit while they page out. With a wide
-    /// fan-out, one read adds more than one group frees.
-    pub(crate) fn set_memory_overrun(&self, is_overrun: bool) {
-        if self.is_memory_overrun.swap(is_overrun, Ordering::Relaxed) && !is_overrun {
-            self.resume_throttled(&mut self.open.lock());
-        }
-    }
-
     #[inline]
-    pub(crate) fn is_memory_overrun(&self) -> bool {
-        self.is_memory_overrun.load(Ordering::Relaxed)
-    }
-
-    #[cfg(test)]
-    pub(crate) fn has_memory_pressure(&self) -> bool {
-        self.memory_pressure.load(Ordering::Relaxed)
+    pub(crate) fn pressure(&self) -> &Pressure {
+        &self.pressure
     }
 }

@@ -227,7 +227,7 @@ impl Run {
         // Without a limit, only a page-out fault causes memory pressure. Publishers time out of it,
         // but reads wait for the next memory check, which the server runs ten times per second.
         let journal = node.state().journal();
-        let awaits_check = journal.has_memory_pressure() && journal.has_throttled_loads();
+        let awaits_check = journal.pressure().is_behind() && journal.has_throttled_loads();
         let limit =
             self.scene.plan.resources.memory_bytes.or_else(|| awaits_check.then_some(usize::MAX));
         limit.inspect(|bytes| node.limit_memory(*bytes));
