@@ -351,6 +351,7 @@ fn change_needs_the_permissions_of_a_declare() {
     put(&node, "/api/policies/%2F/p", &policy);
     assert_eq!(send("PATCH", QUEUE, json!({"x-max-length": 0})), 401);
     assert_eq!(send("PATCH", QUEUE, json!({"x-consumer-timeout": 1})), 401);
+    assert_eq!(send("PATCH", QUEUE, json!({"x-single-active-consumer": true})), 401);
     let delay = json!({"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000});
     assert_eq!(send("PATCH", QUEUE, delay), 401);
     assert_eq!(send("PATCH", &format!("{QUEUE}?dry_run=true"), json!({"x-max-priority": 3})), 200);

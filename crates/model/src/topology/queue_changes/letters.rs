@@ -7,11 +7,12 @@ use crate::topology::Topology;
 
 /// The settings that decide which messages are dead-lettered, and where to. Those that keep a
 /// message from its consumers can let it expire.
-const DECIDING_SETTINGS: [&str; 16] = [
+const DECIDING_SETTINGS: [&str; 17] = [
     "message-ttl",
     "max-length",
     "max-length-bytes",
     "overflow",
+    "single-active-consumer",
     "delivery-limit",
     "visibility-timeout",
     "consumer-timeout",
