@@ -3,7 +3,9 @@
 //! Like `user-id`, only an impersonator may choose its value. It is removed rather than refused, so
 //! that a consumer can still publish a message with the headers that it has received.
 
-use leveret_codec::{Change, Properties, PropertyChanges, TableView, TableWriter, rewrite};
+use leveret_codec::{
+    Change, DecodeError, Properties, PropertyChanges, TableView, TableWriter, rewrite,
+};
 
 use super::message::{Message, malformed};
 use super::{PublishContext, PublishHooks, Publisher};
@@ -31,6 +33,18 @@ pub fn permitted_headers(headers: &[u8], client: &ClientState, broker: &impl Bro
     if is_claimed(table, client, broker) { without(table, broker) } else { headers.to_vec() }
 }
 
+/// Returns the properties without the reserved header.
+pub(crate) fn without_claim(
+    properties: &[u8],
+    broker: &impl Broker,
+) -> Result<Vec<u8>, DecodeError> {
+    let headers = without(Properties::new(properties).headers().unwrap_or_default(), broker);
+    let changes = PropertyChanges { headers: Change::Set(&headers), ..Default::default() };
+    let mut permitted = Vec::new();
+    rewrite(properties, &changes, &mut permitted)?;
+    Ok(permitted)
+}
+
 /// Returns the other fields of `headers`.
 fn without(headers: TableView<'_>, broker: &impl Broker) -> Vec<u8> {
     let name = broker.reserved_header().map(str::as_bytes);
@@ -49,11 +63,7 @@ impl Publisher {
         message: &Message<'_>,
         context: &mut PublishContext<'_, B, H>,
     ) -> Result<(), Box<PublishError>> {
-        let claimed = Properties::new(message.properties).headers().unwrap_or_default();
-        let headers = without(claimed, context.broker);
-        let changes = PropertyChanges { headers: Change::Set(&headers), ..Default::default() };
-        let mut properties = Vec::new();
-        rewrite(message.properties, &changes, &mut properties)
+        let properties = without_claim(message.properties, context.broker)
             .map_err(|error| malformed(error, message.properties))?;
         self.admit(&Message { properties: &properties, ..*message }, context)
     }

@@ -1,6 +1,7 @@
 //! [`StreamPublisher`]: appends entries to one stream. With a reference, the stream drops those
 //! whose ids it has seen. Hot path.
 
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ pub struct StreamMessage<'a> {
     pub index: u16,
     /// The number of messages in the entry. They are published one after the other.
     pub count: u16,
-    /// The properties, which have passed [`StreamPublisher::check`].
+    /// The properties, from [`StreamPublisher::permitted`].
     pub properties: &'a [u8],
     /// The sections after the sequence.
     pub sections: Sections<'a>,
@@ -167,15 +168,20 @@ impl StreamPublisher {
         self.entries.n_unanswered()
     }
 
-    /// Returns whether properties are well-formed, and name no sender that the user may not claim
-    /// to be.
-    #[inline]
+    /// Returns a message's properties without a header that the user may not set, or `None` if they
+    /// are malformed or have another user's `user-id`.
     #[must_use]
-    pub fn check<B: Broker>(properties: &[u8], client: &ClientState, broker: &B) -> bool {
-        Properties::new(properties).summary().is_ok_and(|summary| {
-            check_user_id(&summary, client).is_ok()
-                && !summary.headers.is_some_and(|it| reserved::is_claimed(it, client, broker))
-        })
+    pub fn permitted<'a, B: Broker>(
+        properties: &'a [u8],
+        client: &ClientState,
+        broker: &B,
+    ) -> Option<Cow<'a, [u8]>> {
+        let summary = Properties::new(properties).summary().ok()?;
+        check_user_id(&summary, client).ok()?;
+        if summary.headers.is_some_and(|it| reserved::is_claimed(it, client, broker)) {
+            return reserved::without_claim(properties, broker).ok().map(Cow::Owned);
+        }
+        Some(Cow::Borrowed(properties))
     }
 
     /// Appends a message.

@@ -144,8 +144,18 @@ fn duplicates_are_confirmed_and_a_deleted_stream_confirms_nothing() {
 #[test]
 fn foreign_user_id_fails_the_check() {
     let Bench { client, node, .. } = Bench::new();
-    let check = |properties: &[u8]| StreamPublisher::check(properties, &client, &node);
+    let check =
+        |properties: &[u8]| StreamPublisher::permitted(properties, &client, &node).is_some();
     assert!(check(b"\x00\x10\x05guest") && !check(b"\x00\x10\x05other") && !check(b"\x00\x10"));
+}
+
+#[test]
+fn reserved_header_is_removed_and_the_other_properties_stay() {
+    let Bench { client, mut node, .. } = Bench::new();
+    node.reserved_header = Some("id");
+    let sent = b"\x20\x80\0\0\0\x09\x02idS\0\0\0\x01x\x02m1";
+    let permitted = StreamPublisher::permitted(sent, &client, &node).unwrap();
+    assert_eq!(*permitted, *b"\x20\x80\0\0\0\0\x02m1");
 }
 
 #[test]

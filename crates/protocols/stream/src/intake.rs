@@ -163,13 +163,14 @@ impl Intake {
         let (id, count) = (entry.id, entry.batch.map_or(1, |header| header.n_messages));
         self.writer.write(message, entry.filter_value, |parts| {
             let RecordParts { properties, sections, body } = parts;
-            let is_permitted = properties == NO_PROPERTIES
-                || StreamPublisher::check(properties, cx.client, cx.broker);
-            if is_permitted {
-                let message = StreamMessage { id, index, count, properties, sections, body };
-                publisher.publish(&message, cx.client, cx.stats, cx.broker);
-            }
-            is_permitted
+            let permitted = match properties {
+                NO_PROPERTIES => Some(properties.into()),
+                _ => StreamPublisher::permitted(properties, cx.client, cx.broker),
+            };
+            let Some(properties) = permitted.as_deref() else { return false };
+            let message = StreamMessage { id, index, count, properties, sections, body };
+            publisher.publish(&message, cx.client, cx.stats, cx.broker);
+            true
         });
     }
 }
