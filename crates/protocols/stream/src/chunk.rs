@@ -26,6 +26,9 @@ const CHECKSUM_AT: usize = 32;
 /// RabbitMQ counts a stream's leaders here, and clients ignore it.
 const EPOCH: u64 = 1;
 
+/// The most bytes that [`put_plain_head`] writes.
+const PLAIN_HEAD_BYTES_MAX: usize = 12;
+
 /// The last frame in the output.
 #[derive(Debug)]
 pub(crate) struct Chunk {
@@ -39,6 +42,8 @@ pub(crate) struct Chunk {
     n_entries: u16,
     checksum: u32,
     next_offset: u64,
+    /// Whether the next message would take the frame beyond its negotiated size.
+    is_full: bool,
 }
 
 impl Chunk {
@@ -75,20 +80,24 @@ impl Chunk {
             n_entries: 0,
             checksum: 0,
             next_offset: first_offset,
+            is_full: false,
         }
     }
 
     /// Returns whether the first message of `run` can be added.
     pub(crate) fn is_continued_by(&self, run: &Delivery, out: &Output) -> bool {
         let is_unwritten = out.total() == self.end && out.len() as u64 >= self.end - self.start;
-        let has_room = self.n_entries < u16::MAX && self.data_bytes() < CHUNK_BYTES_MAX;
+        let has_room =
+            !self.is_full && self.n_entries < u16::MAX && self.data_bytes() < CHUNK_BYTES_MAX;
         is_unwritten && has_room && run.first_seq.index() == self.next_offset
     }
 
-    /// Moves messages from the start of a run that continues the chunk, at least one.
+    /// Moves messages from the start of a run that continues the chunk. Only its first message may
+    /// take the frame beyond `frame_bytes_max`.
     pub(crate) fn extend(
         &mut self,
         run: &mut Delivery,
+        frame_bytes_max: u32,
         reader: &mut EntryReader,
         out: &mut Output,
     ) {
@@ -100,13 +109,21 @@ impl Chunk {
         let (mut hashed, mut n_added) = (out.buf().len(), 0);
         while n_added < n_wanted && out.total() < full_at {
             let record = run.block.record(run.first + n_added);
-            let (body, buffer) = (record.body(), out.buf());
+            let body = record.body();
+            let payload =
+                if EntryReader::is_plain(&record) { None } else { Some(reader.read(&record)) };
+            let entry_bytes = match &payload {
+                Some(payload) => SIZE_BYTES + payload.n_bytes(),
+                None => PLAIN_HEAD_BYTES_MAX + body.len(),
+            };
+            let frame_bytes = out.total() - self.start + entry_bytes as u64;
+            if frame_bytes > frame_bytes_max.into() && (self.n_entries > 0 || n_added > 0) {
+                self.is_full = true;
+                break;
+            }
+            let buffer = out.buf();
             n_added += 1;
-            let suffix = if EntryReader::is_plain(&record) {
-                put_plain_head(body.len(), buffer);
-                &[]
-            } else {
-                let payload = reader.read(&record);
+            let suffix = if let Some(payload) = payload {
                 buffer.put_u32(payload.n_bytes() as u32);
                 buffer.extend_from_slice(payload.prefix);
                 if payload.body.is_empty() {
@@ -114,6 +131,9 @@ impl Chunk {
                     continue;
                 }
                 payload.suffix
+            } else {
+                put_plain_head(body.len(), buffer);
+                &[]
             };
             match body {
                 Body::Inline(bytes) => buffer.extend_from_slice(bytes),

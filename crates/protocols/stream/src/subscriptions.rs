@@ -37,6 +37,7 @@ pub(crate) struct Subscriptions {
     /// The correlation id of the last ConsumerUpdate.
     last_update: u32,
     entries: EntryReader,
+    frame_bytes_max: u32,
 }
 
 #[derive(Debug)]
@@ -72,6 +73,12 @@ enum Committed {
 }
 
 impl Subscriptions {
+    /// `frame_bytes_max` is the negotiated frame size, where 0 means any.
+    pub(crate) fn new(frame_bytes_max: u32) -> Self {
+        let frame_bytes_max = if frame_bytes_max == 0 { u32::MAX } else { frame_bytes_max };
+        Self { frame_bytes_max, ..Self::default() }
+    }
+
     pub(crate) fn subscribe<B: Broker>(
         &mut self,
         request: RequestId,
@@ -151,7 +158,7 @@ impl Subscriptions {
         };
         subscription.n_credits += u64::from(n_chunks);
         let start = cx.out.total();
-        subscription.put_chunks(&mut self.entries, cx.out);
+        subscription.put_chunks(self.frame_bytes_max, &mut self.entries, cx.out);
         cx.out.mark_deliveries(start);
         subscription.update_reading(cx);
     }
@@ -170,7 +177,7 @@ impl Subscriptions {
         };
         if subscription.reader.accept(delivery, client, stats) {
             subscription.surplus.push_back(delivery.clone());
-            subscription.put_chunks(&mut self.entries, out);
+            subscription.put_chunks(self.frame_bytes_max, &mut self.entries, out);
         }
         true
     }
@@ -301,7 +308,7 @@ impl Subscription {
     }
 
     /// Sends the surplus, as far as the credit lasts. Consecutive runs share a chunk.
-    fn put_chunks(&mut self, entries: &mut EntryReader, out: &mut Output) {
+    fn put_chunks(&mut self, frame_bytes_max: u32, entries: &mut EntryReader, out: &mut Output) {
         while let Some(run) = self.surplus.front_mut() {
             let chunk = match &mut self.last_chunk {
                 Some(chunk) if chunk.is_continued_by(run, out) => chunk,
@@ -314,7 +321,7 @@ impl Subscription {
                 }
             };
             let n_before = run.n;
-            chunk.extend(run, entries, out);
+            chunk.extend(run, frame_bytes_max, entries, out);
             self.n_consumed += u64::from(n_before - run.n);
             self.next_offset = Some(run.first_seq.index());
             if run.n == 0 {

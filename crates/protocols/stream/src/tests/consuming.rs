@@ -65,6 +65,17 @@ fn each_start_gives_its_first_message_and_resolves_to_it() {
 }
 
 #[test]
+fn chunk_ends_before_a_message_that_would_exceed_the_frame_size() {
+    let mut world = World::default();
+    let client = with_stream(&mut world, "");
+    for size in [200_000, 900_000, 200_000, 800_000] {
+        world.write(client, &[data(&vec![0; size])]);
+    }
+    let (_, frames) = world.subscribe("s", FIRST, 9, &[]);
+    assert_eq!(extents(&frames), [(0, 1), (1, 1), (2, 2)]);
+}
+
+#[test]
 fn credit_counts_chunks_which_join_what_has_waited() {
     let mut world = World::default();
     let client = with_stream(&mut world, "");
@@ -101,7 +112,7 @@ fn chunk_ends_at_its_count_its_size_and_its_first_written_byte() {
         };
         let mut out = Output::new();
         let mut chunk = Chunk::open(0, None, &run, &mut out);
-        chunk.extend(&mut run, &mut Default::default(), &mut out);
+        chunk.extend(&mut run, u32::MAX, &mut Default::default(), &mut out);
         let is_open = chunk.is_continued_by(&run, &out);
         out.advance(1);
         assert!(!chunk.is_continued_by(&run, &out));
