@@ -349,6 +349,9 @@ impl Subscriber {
         how: Settlement,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Result<(), Box<ErrorReply>> {
+        if let Some(memberships) = &mut cx.consumers.memberships {
+            memberships.keep_alive(cx.broker, cx.now);
+        }
         let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
         self.outstanding.settle(tags, how, cx, |queue, all| prefetch.free(queue, by_tag, all))
     }

@@ -43,8 +43,8 @@ pub const STREAM_OFFSETS_MAX: usize = 10_000;
 #[doc(hidden)]
 pub const STREAM_PUBLISHERS_MAX: usize = 10_000;
 
-/// The milliseconds in which a member of a stream's group must take up or give up its turn. It is
-/// cancelled after that.
+/// The milliseconds in which a client that stores its own offsets must take up or give up its turn
+/// in a stream's group. It is cancelled after that. No other member has less time.
 #[doc(hidden)]
 pub const GROUP_HANDOVER_MS: u64 = 60_000;
 

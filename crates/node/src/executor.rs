@@ -13,6 +13,8 @@ use leveret_cluster::ids::ProducerId;
 use leveret_cluster::replication;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::drops::DropDetail;
+use leveret_engine::queue::membership::GroupIncident;
+use leveret_engine::timeline::{Audience, Note};
 use leveret_engine::{
     Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, QueueKind, Timestamp,
 };
@@ -154,6 +156,9 @@ impl QueueExecutor {
             queue.take_notices(|channel, consumer, notice| {
                 self.state.notify_consumer(cell.id, (channel, consumer), notice);
             });
+            if let Some(incidents) = queue.take_group_incidents() {
+                incidents.into_iter().for_each(|it| self.report_incident(&queue, it, turn.now));
+            }
             self.state.queues().usage().note_changed(cell);
             count_visits(1);
             if queue.wants_letter_grant() {
@@ -196,6 +201,16 @@ impl QueueExecutor {
         self.state.timers().arm(Timer::Queue(cell.id), &cell.armed, deadline);
         self.apply_effects(cell, turn);
         result
+    }
+
+    #[cold]
+    fn report_incident(&self, stream: &Queue, incident: GroupIncident, now: Timestamp) {
+        let GroupIncident { event, detail } = incident;
+        let vhost = stream.vhost();
+        tracing::warn!(?vhost, stream = ?stream.name(), detail, "a group of a stream is in trouble");
+        let note = Note::new(event, Audience::Management, now, detail);
+        let note = note.about(Some(vhost), stream.name()).on(Arc::clone(self.state.name()));
+        self.state.timeline().note(Note { is_warning: true, ..note });
     }
 
     /// Like [`Self::with_queue`], for a step of dead-lettering. Retries the `basic.get` calls that

@@ -88,7 +88,9 @@ impl PeerFrame {
                         Lookup::CheckRoom(_)
                         | Lookup::FindScheduled(_)
                         | Lookup::CancelBefore { .. }
-                        | Lookup::Stream(StreamCall::DeclarePublisherAt { .. }),
+                        | Lookup::Stream(
+                            StreamCall::DeclarePublisherAt { .. } | StreamCall::KeepAlive { .. },
+                        ),
                     ..
                 })
                 | ProxyMessage::Notice(ProxyNotice::Looked {

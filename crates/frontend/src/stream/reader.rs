@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use leveret_codec::{ReplyCode, Table, Value};
+use leveret_model::limits::GROUP_HANDOVER_MS;
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::queue::membership::{MemberNotice, Membership, Mode, Standing};
 use leveret_model::queue::tracking::{
@@ -307,6 +308,9 @@ fn membership<B: Broker>(
     Ok(Some(Membership {
         group: Arc::from(group),
         partition,
+        // rabbitmq: its clients and their tests expect the order modulo the number of members
+        spread: None,
+        handover_ms: GROUP_HANDOVER_MS,
         rank: member::rank(partition, cx),
         mode: Mode::Client,
         standing: Standing::Waiting,

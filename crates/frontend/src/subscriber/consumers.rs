@@ -7,6 +7,7 @@ use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::{ConsumerId, Delivery, QueueId, Settlement, Timestamp, Topology};
 
 use super::deadline::DeliveryDeadline;
+use super::member::Memberships;
 use super::visibility;
 use crate::broker::{Broker, Watchers};
 use crate::client::ClientState;
@@ -40,8 +41,8 @@ pub struct Consumers {
     names_failures: bool,
     by_id: SmallMap<ConsumerId, Consumer>,
     deadline: DeliveryDeadline,
-    /// The connection's rank in the groups of streams, once it has joined one.
-    pub(super) rank: Option<u64>,
+    /// `Some` once it has joined a group of a stream.
+    pub(super) memberships: Option<Box<Memberships>>,
 }
 
 /// The connection's record of a consumer.
@@ -110,7 +111,7 @@ impl Consumers {
             names_failures: false,
             by_id,
             deadline,
-            rank: None,
+            memberships: None,
         }
     }
 
@@ -207,6 +208,7 @@ impl Consumers {
     }
 
     pub(super) fn remove(&mut self, id: ConsumerId) -> Option<Consumer> {
+        self.memberships.iter_mut().for_each(|all| all.remove(id));
         self.by_id.remove(&id)
     }
 

@@ -91,7 +91,8 @@ pub(super) fn send_run<'b>(
 ) -> MessageCounters {
     sink.begin_run(consumer, delivery, first_tag);
     let restores_bcc = consumer.gets_bcc && bcc::is_in(delivery);
-    if receipts.is_some() || restores_bcc || delivery.returns != ReturnCounts::default() {
+    let has_returns = delivery.returns != ReturnCounts::default() && !delivery.from_stream;
+    if receipts.is_some() || restores_bcc || has_returns {
         let returns =
             if consumer.hides_returns { ReturnCounts::default() } else { delivery.returns };
         return for_each(delivery, first_tag, |message| {
@@ -110,7 +111,7 @@ pub(super) fn send_run<'b>(
     for_each(delivery, first_tag, |message| sink.send_unchanged(consumer, message))
 }
 
-/// Sends stream messages with their `x-stream-offset` header. None counts as redelivered.
+/// Sends stream messages with their `x-stream-offset` header. Only a group has redeliveries.
 fn send_with_offsets<'b>(
     consumer: &Consumer,
     delivery: &'b Delivery,
@@ -119,11 +120,18 @@ fn send_with_offsets<'b>(
 ) -> MessageCounters {
     let (mut with_offset, mut offset) = (OffsetProperties::default(), delivery.first_seq.index());
     let counted = for_each(delivery, first_tag, |message| {
+        let message = Outgoing { redelivered: delivery.redelivered, ..message };
         let properties = with_offset.put(message.properties, offset);
-        sink.send_with_offset(consumer, Outgoing { properties, redelivered: false, ..message });
+        if delivery.redelivered {
+            let properties = &with_returns(properties, delivery.returns);
+            sink.send(consumer, Outgoing { properties, ..message });
+        } else {
+            sink.send_with_offset(consumer, Outgoing { properties, ..message });
+        }
         offset += 1;
     });
-    MessageCounters { redeliver: 0, ..counted }
+    let redeliver = if delivery.redelivered { delivery.n.into() } else { 0 };
+    MessageCounters { redeliver, ..counted }
 }
 
 /// Passes each message of a run to `send`, with its stored properties.

@@ -9,6 +9,7 @@
 
 use super::tracking::{Reference, Start, StreamError, is_valid_reference};
 use crate::error::{ArgumentError, BrokerError, ResourceName};
+use crate::limits::GROUP_HANDOVER_MS;
 use crate::settings::QueueKind;
 use crate::time::Timestamp;
 use leveret_codec::{Table, Value};
@@ -48,13 +49,33 @@ pub fn group_argument(
 pub struct Membership {
     /// The name of the group and of its stored offset.
     pub group: Reference,
-    /// The stream's order in its super stream. The active member is then the one at this index,
-    /// modulo the number of members. Without it, the active member stays until it leaves.
+    /// The stream's order in its super stream. The members then share the partitions. Without it,
+    /// the active member stays until it leaves.
     pub partition: Option<u32>,
+    /// Without it, the index of the active member is the order modulo the number of members.
+    pub spread: Option<Spread>,
+    /// How long it may hold up a handover without progress, in milliseconds; 0 means for good.
+    pub handover_ms: u64,
     /// Orders the members in the same way on every partition and every leader.
     pub rank: u64,
     pub mode: Mode,
     pub standing: Standing,
+}
+
+/// The place of a super stream among all that a connection reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Spread {
+    /// The number of partitions of the super streams before it.
+    pub n_before: u32,
+    pub n_partitions: u32,
+}
+
+/// Something that has gone wrong in a group, for the log and the timeline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupIncident {
+    /// The name of the timeline's event.
+    pub event: &'static str,
+    pub detail: String,
 }
 
 /// Who keeps track of a member's progress.
@@ -124,10 +145,14 @@ impl Membership {
             Some("time") => Some(Start::Time(Timestamp(number("at")?))),
             Some(_) => Some(Start::Next),
         };
+        let small = |name| u32::try_from(number(name)?).ok();
+        let spread = small("partitions-before").zip(small("partitions"));
         let standing = fields.get("standing")?.as_str()?;
         Some(Self {
             group: fields.get("group")?.as_str().filter(|it| is_valid_reference(it))?.into(),
-            partition: number("partition").and_then(|order| u32::try_from(order).ok()),
+            partition: small("partition"),
+            spread: spread.map(|(n_before, n_partitions)| Spread { n_before, n_partitions }),
+            handover_ms: number("handover").unwrap_or(GROUP_HANDOVER_MS),
             rank: number("rank")?,
             mode: first.map_or(Mode::Client, |first| Mode::Acks { first }),
             standing: Standing::ALL.into_iter().find(|it| it.name() == standing)?,
@@ -142,6 +167,13 @@ impl Membership {
         fields.insert("standing", self.standing.name());
         if let Some(order) = self.partition {
             fields.insert("partition", i64::from(order));
+        }
+        if let Some(spread) = self.spread {
+            fields.insert("partitions-before", i64::from(spread.n_before));
+            fields.insert("partitions", i64::from(spread.n_partitions));
+        }
+        if self.handover_ms != GROUP_HANDOVER_MS {
+            fields.insert("handover", self.handover_ms.cast_signed());
         }
         if let Mode::Acks { first } = self.mode {
             let (kind, at) = match first {
@@ -191,7 +223,15 @@ mod tests {
         let modes = starts.map(|first| Mode::Acks { first }).into_iter().chain([Mode::Client]);
         for (mode, standing) in modes.zip(Standing::ALL.into_iter().cycle()) {
             let partition = (standing == Standing::Reading).then_some(3);
-            let member = Membership { group: "g".into(), partition, rank: 9, mode, standing };
+            let member = Membership {
+                group: "g".into(),
+                partition,
+                spread: partition.map(|n_before| Spread { n_before, n_partitions: 5 }),
+                handover_ms: 7,
+                rank: 9,
+                mode,
+                standing,
+            };
             let mut arguments = Table::new();
             Membership { standing: Standing::Waiting, ..member.clone() }.write(&mut arguments);
             standing.write(&mut arguments);

@@ -86,6 +86,9 @@ pub enum StreamCall {
     /// Like [`Self::DeclarePublisher`], from feature level 4 on. The stream then refuses the late
     /// entries that were sent before `at`.
     DeclarePublisherAt { reference: Reference, at: Timestamp },
+    /// Says that a member's connection settles messages, of whichever queue, which renews its time
+    /// for a handover. It needs feature level 4, and its client gets no answer.
+    KeepAlive { member: ConsumerId },
 }
 
 impl StreamCall {
@@ -106,6 +109,7 @@ impl StreamCall {
             | Self::ListTracking
             | Self::Truncate { .. }
             | Self::StartReading { .. }
+            | Self::KeepAlive { .. }
             | Self::Release { .. } => None,
         }
     }

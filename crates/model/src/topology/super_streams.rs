@@ -260,6 +260,16 @@ impl Vhost {
             .filter_map(|binding| order_of(&binding.arguments))
             .min()
     }
+
+    /// Returns the super stream in which a stream has this order.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn super_stream_of(&self, stream: &str, order: u32) -> Option<Arc<str>> {
+        self.bindings_to_queue(stream)
+            .filter(|binding| order_of(&binding.arguments) == Some(order))
+            .map(|binding| Arc::clone(&binding.source))
+            .min()
+    }
 }
 
 /// Reads [`PARTITION_ORDER`], which is a number or its text.

@@ -109,8 +109,15 @@ fn memberships_keep_their_released_bytes() {
     ];
     let arguments = |(mode, standing)| {
         let partition = (mode == Mode::Client).then_some(300);
-        let membership =
-            Membership { group: "gé".into(), partition, rank: 1 << 63, mode, standing };
+        let membership = Membership {
+            spread: None,
+            handover_ms: leveret_model::limits::GROUP_HANDOVER_MS,
+            group: "gé".into(),
+            partition,
+            rank: 1 << 63,
+            mode,
+            standing,
+        };
         let mut table = Table::new();
         membership.write(&mut table);
         assert_eq!(Membership::of(&table), Some(membership));
@@ -276,6 +283,7 @@ fn stream_calls() -> Vec<StreamCall> {
         C::Release { .. } => [C::Release { member }];
         unreleased:
         C::DeclarePublisherAt { .. } => [C::DeclarePublisherAt { reference: name(), at: AT }],
+        C::KeepAlive { .. } => [C::KeepAlive { member }],
     ]
 }
 

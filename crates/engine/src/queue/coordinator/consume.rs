@@ -517,7 +517,9 @@ impl Queue {
     /// Returns the consumers of a stream, if there are any.
     pub(super) fn readers(&mut self) -> Option<Readers<'_>> {
         let consumers = self.consumers.as_mut()?;
-        let readers = Readers::new(consumers, &mut self.messages, &self.replica, &mut self.stats);
+        let groups = &mut self.stream.as_mut()?.groups;
+        let readers =
+            Readers::new(consumers, &mut self.messages, &self.replica, &mut self.stats, groups);
         Some(if self.disk.is_short_of_memory() { readers.without_read_ahead() } else { readers })
     }
 }

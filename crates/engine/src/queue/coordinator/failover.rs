@@ -61,6 +61,7 @@ impl Queue {
     /// survive.
     pub fn step_down(&mut self, fx: &mut Effects) {
         self.replica.step_down();
+        self.stream.iter_mut().for_each(|stream| stream.groups.forget_progress());
         self.log.refuse_all(fx);
         self.pause();
     }
@@ -96,6 +97,7 @@ impl Queue {
         }
         if let Some((own, before)) = self.stream.as_mut().zip(before.stream) {
             own.groups = before.groups;
+            own.groups.forget_progress();
         }
         self.throttle_letters(before.letter_flow.is_throttled());
         if let Some((own, before)) = self.seen.window_mut().zip(before.seen.window()) {
@@ -333,8 +335,12 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let may = self.replica.is_leader() && !self.is_stream();
-        let Some(consumers) = self.consumers.as_ref().filter(|_| may) else { return };
+        if self.is_stream() {
+            return self.return_unread(consumer, ranges, now, fx);
+        } else if !self.replica.is_leader() {
+            return;
+        }
+        let Some(consumers) = &self.consumers else { return };
         if let Some(key) = consumers.key(consumer) {
             self.unassign(&[key]);
             // Go from last to first, so that no range counts as overtaken by a later one.

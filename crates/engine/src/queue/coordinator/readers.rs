@@ -7,11 +7,12 @@ use crate::ids::{ConsumerId, SeqRange};
 use crate::queue::delivery::consumers::{ConsumerSpec, Consumers, HandOver};
 use crate::queue::delivery::failover;
 use crate::queue::delivery::failover::Resumed;
-use crate::queue::delivery::settle::Settle;
+use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::stream::references::{Action, StoredOffset};
 use crate::queue::features::stream::{Reader, StreamOffset};
-use crate::queue::membership::{Membership, Mode, Standing};
+use crate::queue::membership::{GroupIncident, Membership, Mode, Standing};
+use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::tracking::{Reference, Start, StreamError};
 use crate::time::Timestamp;
 
@@ -32,6 +33,12 @@ impl Queue {
     #[must_use]
     pub fn held_by_members(&self) -> Vec<(ConsumerId, Vec<SeqRange>)> {
         self.stream.as_ref().map(|stream| stream.groups.held()).unwrap_or_default()
+    }
+
+    /// Takes what has gone wrong in the groups of a stream since the last call.
+    #[inline]
+    pub fn take_group_incidents(&mut self) -> Option<Vec<GroupIncident>> {
+        Some(self.stream.as_mut()?.groups.take_incidents())
     }
 }
 
@@ -110,6 +117,10 @@ impl Queue {
     ) -> bool {
         let n_before = out.len();
         let has_more = self.readers().is_some_and(|mut it| it.read(id, budget, out, fx));
+        if self.format < QueueFormat::V4 {
+            // An older node would send a message that has counts without its offset.
+            out[n_before..].iter_mut().for_each(|it| it.returns = ReturnCounts::default());
+        }
         let consumer = self.consumers.as_ref().and_then(|all| all.find(id));
         if let Some((stream, consumer)) = self.stream.as_mut().zip(consumer) {
             let unacked = if consumer.spec.no_ack { &[] } else { &out[n_before..] };
@@ -121,8 +132,12 @@ impl Queue {
 
     /// Does the work of [`Self::settle`] in a stream.
     pub(super) fn settle_reads(&mut self, settles: &[Settle], now: Timestamp, fx: &mut Effects) {
-        let groups = &mut self.expect_stream().groups;
-        settles.iter().for_each(|settle| _ = groups.settle(settle));
+        for settle in settles {
+            let is_requeue = matches!(settle.how, Settlement::Requeue | Settlement::RequeueFailed);
+            if self.expect_stream().groups.settle(settle) > 0 && is_requeue {
+                self.sample_requeue(settle, now);
+            }
+        }
         self.review_groups(now, fx);
         if self.replica.is_leader() {
             self.readers().into_iter().for_each(|mut readers| readers.settle(settles, fx));
@@ -130,12 +145,32 @@ impl Queue {
         }
     }
 
+    /// Does the work of [`Self::return_undelivered`] in a stream, where only members hold messages.
+    pub(super) fn return_unread(
+        &mut self,
+        id: ConsumerId,
+        ranges: &[SeqRange],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        for range in ranges {
+            let n_held = self.expect_stream().groups.take_back(id, *range, true);
+            self.free_prefetch(Some(id), n_held);
+        }
+        self.review_groups(now, fx);
+    }
+
     /// Settles the deliveries that a member has from an earlier leader. The next tick reviews its
     /// group.
     pub(super) fn settle_adopted_reads(&mut self, settle: &Settle) {
         let n_held = self.expect_stream().groups.settle(settle);
-        if let Some((consumers, id)) = self.consumers.as_mut().zip(settle.consumer)
-            && let Some(key) = consumers.key(id).filter(|_| n_held > 0)
+        self.free_prefetch(settle.consumer, n_held);
+    }
+
+    fn free_prefetch(&mut self, member: Option<ConsumerId>, n_held: u64) {
+        if n_held > 0
+            && let Some((consumers, id)) = self.consumers.as_mut().zip(member)
+            && let Some(key) = consumers.key(id)
         {
             consumers.note_settled(key, n_held as u32);
         }
@@ -174,6 +209,9 @@ impl Queue {
         {
             self.emit_tracking(group, Action::StoreOffset(StoredOffset::before(next)), fx);
         }
+        let stream = self.expect_stream();
+        let next = stream.references.offset(group).map_or(0, StoredOffset::next);
+        stream.groups.forget_progress_below(group, next);
         if may_decide && let Some((member, first)) = self.expect_stream().groups.decide(group, now)
         {
             self.start_at_stored_offset(group, member, first, now, fx);
@@ -211,6 +249,9 @@ impl Queue {
             _ => unreachable!("only a time can need a block"),
         };
         let offset = StoredOffset::before(self.start_member(member, from, now));
+        if let Some(stored) = stored {
+            self.expect_stream().groups.note_jump(member, stored.next(), offset.next());
+        }
         if stored != Some(offset) {
             self.emit_tracking(group, Action::StoreOffset(offset), fx);
         }
@@ -244,14 +285,14 @@ impl Queue {
         offset
     }
 
-    /// Cancels the members that have not taken up or given up their turn in time.
+    /// Ends the turns that their members have not taken up or given up in time.
     pub(super) fn end_late_handovers(&mut self, now: Timestamp, fx: &mut Effects) {
         self.review_groups(now, fx);
         while let Some((_, id)) =
             self.stream.as_ref().and_then(|it| it.groups.next_deadline()).filter(|it| it.0 <= now)
         {
             if self.may_pass_turns() {
-                self.cancel_late_member(id, now, fx);
+                self.end_late_turn(id, now, fx);
             } else {
                 // The delay is the leader's.
                 self.expect_stream().groups.clear_deadline(id);
@@ -260,9 +301,9 @@ impl Queue {
         }
     }
 
-    fn cancel_late_member(&mut self, id: ConsumerId, now: Timestamp, fx: &mut Effects) {
-        self.expect_stream().groups.remove(id);
-        if let Some(channel) = self.consumer(id).map(|consumer| consumer.spec.channel) {
+    fn end_late_turn(&mut self, id: ConsumerId, now: Timestamp, fx: &mut Effects) {
+        let stays = self.expect_stream().groups.end_late_turn(id, now);
+        if !stays && let Some(channel) = self.consumer(id).map(|consumer| consumer.spec.channel) {
             fx.cancelled.push((channel.connection, channel, id));
             self.cancel(id, HandOver::AtOnce, now, fx);
         }

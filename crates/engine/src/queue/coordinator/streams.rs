@@ -169,6 +169,11 @@ impl Queue {
                 self.start_offered_member(*member, offset, now, fx);
                 StreamAnswer::Done
             }
+            StreamCall::KeepAlive { member } => {
+                self.expect_stream().groups.keep_alive(*member, now);
+                self.review_groups(now, fx);
+                StreamAnswer::Done
+            }
             StreamCall::Release { member } => {
                 self.expect_stream().groups.release(*member, now);
                 self.review_groups(now, fx);
@@ -204,6 +209,9 @@ impl Queue {
     ) -> Result<StreamAnswer, StreamError> {
         if self.format < QueueFormat::V3 {
             return Err(StreamError::NeedsLevel3);
+        }
+        if matches!(action, Action::StoreOffset(_) | Action::DeleteOffset) {
+            self.expect_stream().groups.forget_progress_below(reference, u64::MAX);
         }
         self.emit_tracking(reference, action, fx);
         Ok(StreamAnswer::Done)

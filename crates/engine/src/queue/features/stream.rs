@@ -28,7 +28,7 @@ use crate::queue::storage::paging::READ_AHEAD;
 use crate::queue::tracking::StreamError;
 use crate::record::sequence::PublisherNumber;
 use crate::time::Timestamp;
-use groups::ConsumerGroups;
+use groups::{ConsumerGroups, MessageState};
 use queries::SequenceQueries;
 use references::References;
 use std::sync::Arc;
@@ -168,6 +168,7 @@ struct Source<'a> {
     /// The number of blocks after a reader's own that are loaded with it.
     n_read_ahead: usize,
     stats: &'a mut QueueStats,
+    groups: &'a mut ConsumerGroups,
 }
 
 impl<'a> Readers<'a> {
@@ -176,11 +177,12 @@ impl<'a> Readers<'a> {
         messages: &'a mut Messages,
         replica: &Replica,
         stats: &'a mut QueueStats,
+        groups: &'a mut ConsumerGroups,
     ) -> Self {
         let (level, is_delivery_enabled) = (messages.level_mut(LEVEL), replica.may_deliver());
         Self {
             consumers,
-            source: Source { level, is_delivery_enabled, n_read_ahead: READ_AHEAD, stats },
+            source: Source { level, is_delivery_enabled, n_read_ahead: READ_AHEAD, stats, groups },
         }
     }
 
@@ -250,19 +252,21 @@ impl<'a> Readers<'a> {
 impl Source<'_> {
     fn wake(&mut self, consumer: &mut Consumer, fx: &mut Effects) {
         let could = self.is_delivery_enabled && consumer.is_idle_reader();
-        if could && matches!(self.advance_reader(&mut consumer.reader, fx), ReadOutcome::Message) {
+        if could && matches!(self.advance_reader(consumer, fx), ReadOutcome::Message) {
             consumer.wake(fx);
         }
     }
 
     /// Advances a reader past removed messages, and returns the state at its new position.
-    fn advance_reader(&mut self, reader: &mut Reader, fx: &mut Effects) -> ReadOutcome {
+    fn advance_reader(&mut self, consumer: &mut Consumer, fx: &mut Effects) -> ReadOutcome {
+        let reader = &mut consumer.reader;
         let found = self.level.as_deref_mut().and_then(|level| {
             let next = level.live_from(reader.next)?;
             (next < level.visible()).then_some((level, next))
         });
         let Some((level, next)) = found else { return ReadOutcome::End };
 
+        self.groups.note_jump(consumer.spec.id, reader.next, next);
         reader.next = next;
         if level.has_paged_out() {
             level.request_chunks(next, 1 + self.n_read_ahead, &mut fx.loads);
@@ -284,11 +288,19 @@ impl Source<'_> {
     ) -> Option<u32> {
         let room = consumer.room();
         let may = self.is_delivery_enabled && room > 0 && consumer.may_read();
-        if !may || !matches!(self.advance_reader(&mut consumer.reader, fx), ReadOutcome::Message) {
+        if !may || !matches!(self.advance_reader(consumer, fx), ReadOutcome::Message) {
             return None;
         }
         let level = self.level.as_deref()?;
-        let piece = level.piece(consumer.reader.next..level.visible())?;
+        let (end, state) = match self.groups.progress_of(consumer.spec.id) {
+            Some(progress) => progress.leading_run(consumer.reader.next..level.visible()),
+            None => (level.visible(), MessageState::New),
+        };
+        if state == MessageState::Settled {
+            consumer.reader.next = end;
+            return Some(1);
+        }
+        let piece = level.piece(consumer.reader.next..end)?;
         let wanted = piece.n.min(room).min(left.records);
         let filter = consumer.spec.read.filter.as_deref();
         let (skipped, n) = consumer.reader.select(&piece, wanted, filter);
@@ -301,7 +313,12 @@ impl Source<'_> {
             return (skipped > 0).then_some(skipped);
         }
         left.spend(n, piece.block.body_bytes(first..first + n));
-        out.push(delivery(piece.block, first, n, start, consumer.spec.id));
+        let mut delivery = delivery(piece.block, first, n, start, consumer.spec.id);
+        if let MessageState::Repeat(returns) = state {
+            delivery.redelivered = true;
+            delivery.returns = returns;
+        }
+        out.push(delivery);
         consumer.note_read(n);
         self.stats.delivered += u64::from(n);
         Some(skipped)

@@ -108,7 +108,9 @@ impl Bench {
         loop {
             let more = self.queue.take(ConsumerId(id), ALL, self.now, &mut out, &mut self.fx);
             for delivery in out.drain(..) {
-                assert!(delivery.from_stream && !delivery.redelivered);
+                let is_member =
+                    self.queue.tracking(self.now).is_some_and(|it| !it.groups.is_empty());
+                assert!(delivery.from_stream && (is_member || !delivery.redelivered));
                 got.extend((delivery.first_seq.index()..).zip(numbers(&delivery)));
             }
             if self.fx.loads.is_empty() && !more {

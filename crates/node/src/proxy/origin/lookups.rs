@@ -144,9 +144,11 @@ impl Lookups {
         if let Lookup::Stream(StreamCall::StoreOffset { reference, .. }) = lookup {
             self.note_refused_store(queue, reference, error);
         }
-        self.state
-            .connections()
-            .notify(channel, Event::Found { channel, ticket, result: Err(error) });
+        if !matches!(lookup, Lookup::Stream(StreamCall::KeepAlive { .. })) {
+            self.state
+                .connections()
+                .notify(channel, Event::Found { channel, ticket, result: Err(error) });
+        }
     }
 
     /// Like [`Self::start`] for a [`Lookup::CheckRoom`], but returns the result if it is known now.
@@ -457,6 +459,8 @@ impl Lookups {
             self.note_refused_store(open.queue, reference, *error);
         }
         match open.asker {
+            Asker::Client { .. }
+                if matches!(open.work.stream_call(), Some(StreamCall::KeepAlive { .. })) => {}
             Asker::Client { channel, ticket } => {
                 self.state.connections().notify(channel, Event::Found { channel, ticket, result });
             }

@@ -12,6 +12,9 @@ use crate::testing::amqp::{Amqp, short, table};
 use crate::testing::streams::{Member, Progress, Writer, ask_stream, declare_partition};
 use crate::testing::{Client, World};
 
+/// The default of `amqp.consumer_timeout`.
+const CONSUMER_TIMEOUT_MS: u64 = 1_800_000;
+
 const KINDS: [Progress; 2] = [Progress::Acks, Progress::Stores];
 
 /// Returns `n` nodes and a stream on machine 0 with the offsets 0 to 3.
@@ -317,46 +320,70 @@ fn member_of_a_paused_node_is_replaced_soon_after_its_fencing() {
 }
 
 #[test]
-fn member_that_does_not_give_up_its_turn_is_cancelled() {
-    for kind in KINDS {
+fn member_that_does_not_give_up_its_turn_loses_it() {
+    for (kind, timeout_ms) in
+        [(Progress::Acks, CONSUMER_TIMEOUT_MS), (Progress::Stores, GROUP_HANDOVER_MS)]
+    {
         let (mut world, queue) = with_messages(3);
         let mut stuck = Member::new(&world, 1, queue, "g", kind);
         run(&mut world, 200, &mut [&mut stuck]);
         let mut next = Member::new(&world, 2, queue, "g", kind);
-        run(&mut world, GROUP_HANDOVER_MS - 1_000, &mut [&mut stuck, &mut next]);
+        run(&mut world, timeout_ms - 1_000, &mut [&mut stuck, &mut next]);
         assert!(!stuck.is_out && next.held.is_empty(), "{kind:?}");
         run(&mut world, 2_000, &mut [&mut stuck, &mut next]);
-        assert!(stuck.is_out && next.held == [0, 1, 2, 3], "{kind:?}");
+        assert_eq!(next.held, [0, 1, 2, 3], "{kind:?}");
+        assert_eq!(stuck.is_out, matches!(kind, Progress::Stores));
     }
 }
 
 #[test]
-fn named_amqp_consumer_resumes_after_its_last_ack_on_another_node() {
-    let (mut world, _) = with_messages(3);
-    let consume = |world: &mut World, machine| {
-        let mut client = Amqp::connect(world.node(machine).unwrap(), world.time());
-        let arguments = [("x-stream-group", "g".into()), ("x-stream-offset", "first".into())];
-        let arguments = table(&arguments).to_bytes();
-        let length = (arguments.len() as u32).to_be_bytes();
-        client.method(1, (60, 10), &[0, 0, 0, 0, 0, 10, 0]);
-        client.method(
-            1,
-            (60, 20),
-            &[&[0, 0][..], &short("main"), &[0, 0], &length, &arguments].concat(),
-        );
-        for _ in 0..5 {
-            client.flush(world.time());
-            run(world, 40, &mut []);
-        }
-        client
-    };
-    let mut first = consume(&mut world, 1);
-    assert_eq!(first.received.len(), 4);
-    for tag in [1u64, 2, 4] {
-        first.method(1, (60, 80), &[&tag.to_be_bytes()[..], &[0]].concat());
+fn member_keeps_its_turn_while_its_connection_settles_for_another_group() {
+    let (mut world, queue) = with_messages(3);
+    let mut busy = Amqp::connect(world.node(1).unwrap(), world.time());
+    join_over_amqp(&mut world, &mut busy, "other");
+    join_over_amqp(&mut world, &mut busy, "g");
+    let mut next = Member::new(&world, 2, queue, "g", Progress::Acks);
+    for tag in [1, 2] {
+        world.run_for(CONSUMER_TIMEOUT_MS * 2 / 3);
+        ack(&world, &mut busy, tag);
+        run(&mut world, 200, &mut [&mut next]);
     }
-    first.flush(world.time());
+    assert!(next.held.is_empty());
+    world.run_for(CONSUMER_TIMEOUT_MS);
+    run(&mut world, 200, &mut [&mut next]);
+    assert_eq!(next.held, [0, 1, 2, 3]);
+}
+
+#[test]
+fn named_amqp_consumer_gets_what_it_has_not_acknowledged_on_another_node() {
+    let (mut world, _) = with_messages(3);
+    let [mut first, mut second] =
+        [1, 2].map(|at| Amqp::connect(world.node(at).unwrap(), world.time()));
+    join_over_amqp(&mut world, &mut first, "g");
+    assert_eq!(first.received.len(), 4);
+    [1, 2, 4].into_iter().for_each(|tag| ack(&world, &mut first, tag));
     first.disconnect(world.time());
-    let bodies = consume(&mut world, 2).received.into_iter().map(|message| message.body);
-    assert!(bodies.eq([1u64, 1].map(u64::to_be_bytes)));
+    join_over_amqp(&mut world, &mut second, "g");
+    assert!(second.received.into_iter().map(|message| message.body).eq([1u64.to_be_bytes()]));
+}
+
+fn join_over_amqp(world: &mut World, client: &mut Amqp, group: &str) {
+    let arguments = [("x-stream-group", group.into()), ("x-stream-offset", "first".into())];
+    let arguments = table(&arguments).to_bytes();
+    let length = (arguments.len() as u32).to_be_bytes();
+    client.method(1, (60, 10), &[0, 0, 0, 0, 0, 10, 0]);
+    client.method(
+        1,
+        (60, 20),
+        &[&[0, 0][..], &short("main"), &[0, 0], &length, &arguments].concat(),
+    );
+    for _ in 0..5 {
+        client.flush(world.time());
+        run(world, 40, &mut []);
+    }
+}
+
+fn ack(world: &World, client: &mut Amqp, tag: u64) {
+    client.method(1, (60, 80), &[&tag.to_be_bytes()[..], &[0]].concat());
+    client.flush(world.time());
 }

@@ -1,6 +1,7 @@
 //! The origin node's copy of the standing of a group's member, with which it resumes on any leader.
 
 use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::proxy::{ProxyRequest, SettleAction, SettledRange};
 use leveret_engine::queue::membership::{MemberNotice, Membership, Mode, Standing};
 use leveret_engine::{ConsumerNotice, SeqRange, Settlement, Table};
@@ -69,11 +70,19 @@ impl ProxyConsumer {
             inbox.next = Some(offset);
         } else if !inbox.deliveries.is_empty() {
             // Without credit they would hold up the handover, or reach the client in its next turn.
-            let (queue, consumer, how) = (self.queue, self.spec.id, SettleAction::Requeue);
+            let queue = self.queue;
+            let consumer = self.spec.id;
             let bytes = inbox.deliveries.iter().map(weight).sum();
-            let returned = |range| SettledRange { consumer: Some(consumer), range, how };
-            let settles = inbox.clear().into_iter().map(returned).collect();
-            peers.send_request(from, ProxyRequest::Settle { queue, settles });
+            let untaken = inbox.clear();
+            if peers.is_cluster_at(FeatureLevel::V4) {
+                peers.send_request(from, ProxyRequest::PutBack { queue, consumer, untaken });
+            } else {
+                // An older leader takes a stream's messages back only as requeues.
+                let how = SettleAction::Requeue;
+                let returned = |range| SettledRange { consumer: Some(consumer), range, how };
+                let settles = untaken.into_iter().map(returned).collect();
+                peers.send_request(from, ProxyRequest::Settle { queue, settles });
+            }
             peers.send_request(from, ProxyRequest::Room { queue, consumer, bytes });
             self.send_flow(inbox, peers);
         }

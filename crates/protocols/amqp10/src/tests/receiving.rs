@@ -285,7 +285,7 @@ fn group_resumes_after_the_messages_that_are_accepted_or_filtered_out() {
     assert_eq!(receive(&mut world, 1, "n % 2 = 1"), ["1", "3"]);
     world.put(outcome(0, DeliveryState::Accepted));
     world.put(Detach { handle: 1, closed: true, error: None });
-    assert_eq!(receive(&mut world, 2, "n >= 0"), ["3", "4"]);
+    assert_eq!(receive(&mut world, 2, "n >= 0"), ["3"]);
 }
 
 /// Attaches a pre-settled receiver with credit to a queue of one message, and returns the answers.

@@ -2,24 +2,36 @@
 //!
 //! A member that is not waiting *holds* the turn. The turns are derived from the list of members
 //! after every change, and each step of a handover has a deadline, so a group always regains an
-//! active member.
+//! active member. One that has lost its turn at that deadline is *late*, and gets no other until it
+//! has settled its deliveries.
 //!
 //! *Invariant:* a member reads only while it is the sole holder, and a turn is given only while
 //! there is none. Several holders can resume after a failover; they all yield.
 
+mod progress;
+mod sharing;
+
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
-use crate::limits::GROUP_HANDOVER_MS;
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::Delivery;
 use crate::queue::features::stream::LEVEL;
-use crate::queue::membership::{MemberNotice, Membership, Mode, Standing};
+use crate::queue::membership::{GroupIncident, MemberNotice, Membership, Mode, Standing};
+use crate::queue::storage::ops::ReturnCause;
 use crate::queue::tracking::{GroupMember, GroupMembers, Reference, Start};
 use crate::queue::{positions, push_seq_ranges};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
+use sharing::Sharing;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
+
+pub(in crate::queue) use progress::{GroupProgress, MessageState};
+
+/// The multiple of its time for a handover after which only a member's own settlements renew that
+/// time. A client that has forgotten one delivery must not stop a partition for good.
+const KEPT_ALIVE_TIMES_MAX: u64 = 8;
 
 /// The groups that have members.
 #[derive(Debug, Default)]
@@ -30,6 +42,9 @@ pub(in crate::queue) struct ConsumerGroups {
     /// The groups that need a review.
     changed: BTreeSet<Reference>,
     handovers: Handovers,
+    /// Of the groups that have had messages beyond their stored offset, also without members.
+    progress: BTreeMap<Reference, GroupProgress>,
+    incidents: Vec<GroupIncident>,
     /// Whether members of an earlier leader may be missing, which may hold any turn.
     pub(in crate::queue) awaits_members: bool,
 }
@@ -43,10 +58,14 @@ struct Member {
     presence: Presence,
     /// The end of its time to take up or give up the turn.
     deadline: Option<Timestamp>,
+    /// The time since which only other settlements have renewed that.
+    kept_alive_since: Option<Timestamp>,
     /// In [`Mode::Acks`], the offsets that it has yet to settle.
     unacked: RangeSet,
     /// In [`Mode::Acks`], it has processed all offsets below this one but those in `unacked`.
     next: u64,
+    /// In the first member, the last result of [`Sharing::owner`].
+    owner: Option<(Sharing, usize)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,11 +120,13 @@ impl ConsumerGroups {
             membership,
             presence: Presence::Connected,
             deadline: None,
+            kept_alive_since: None,
             unacked: RangeSet::new(),
             // One that yields may have requeued any message.
             next: if standing == Standing::Reading { next } else { 0 },
+            owner: None,
         };
-        if member.acks() && standing != Standing::Waiting {
+        if member.acks() {
             held.iter().for_each(|range| member.unacked.insert(positions(*range)));
         }
         match standing {
@@ -194,39 +215,118 @@ impl ConsumerGroups {
 impl ConsumerGroups {
     /// Records the deliveries that a consumer must settle, and the offset that it examines next.
     pub(in crate::queue) fn note_read(&mut self, id: ConsumerId, unacked: &[Delivery], next: u64) {
-        if self.member(id).is_some_and(|it| it.acks() && it.standing() == Standing::Reading) {
-            self.change(id, |member, _| {
-                unacked.iter().for_each(|it| member.unacked.insert(positions(it.range())));
-                member.next = next;
-            });
+        let is_reading = |it: &&Member| it.acks() && it.standing() == Standing::Reading;
+        let Some(member) = self.member(id).filter(is_reading) else { return };
+        // Filtered messages count as settled, or each would split the settled runs.
+        let mut from = member.next;
+        let progress = self.progress.entry(member.membership.group.clone()).or_default();
+        for delivered in unacked.iter().map(|it| positions(it.range())) {
+            progress.note_settled(from..delivered.start);
+            from = delivered.end;
         }
+        progress.note_settled(from..next);
+        self.change(id, |member, _| {
+            unacked.iter().for_each(|it| member.unacked.insert(positions(it.range())));
+            member.next = next;
+        });
     }
 
     /// Applies a settlement, and returns how many of its messages a member held. After a requeue
-    /// the member yields, so that the group reads that message again.
+    /// the member yields, and the next turn begins with that message.
     pub(in crate::queue) fn settle(&mut self, settle: &Settle) -> u64 {
-        let is_requeue = matches!(settle.how, Settlement::Requeue | Settlement::RequeueFailed);
+        let Some(id) = settle.consumer else { return 0 };
+        let Some(member) = self.member(id) else { return 0 };
+        let cause = match settle.how {
+            Settlement::Requeue => Some(ReturnCause::Consumer),
+            Settlement::RequeueFailed => Some(ReturnCause::Failure),
+            Settlement::Ack | Settlement::Reject | Settlement::RejectFailed => None,
+        };
+        let is_late = member.is_late();
+        let held = member.held_in(positions(settle.range));
+        let progress = self.progress.entry(member.membership.group.clone()).or_default();
+        for range in held {
+            match cause {
+                None => progress.note_settled(range),
+                // The loss of its turn has counted them.
+                Some(_) if is_late => {}
+                Some(cause) => progress.note_returned(range, cause),
+            }
+        }
+        self.take_back(id, settle.range, cause.is_some())
+    }
+
+    /// Takes deliveries from a member, and returns how many it held. If they `are_unprocessed`, it
+    /// yields.
+    pub(in crate::queue) fn take_back(
+        &mut self,
+        id: ConsumerId,
+        range: SeqRange,
+        are_unprocessed: bool,
+    ) -> u64 {
         let apply = |member: &mut Member, handovers: &mut Handovers| {
-            let n_held = member.unacked.remove(positions(settle.range));
+            let n_held = member.unacked.remove(positions(range));
             if n_held > 0 {
                 // A member that makes progress holds nothing up. The review sets a new deadline.
                 handovers.clear_deadline(member);
             }
-            if is_requeue && n_held > 0 {
-                member.next = member.next.min(settle.range.first.index());
+            if are_unprocessed && n_held > 0 {
+                member.next = member.next.min(range.first.index());
                 if member.standing() == Standing::Reading {
                     handovers.notify(member, MemberNotice::Deactivate);
                 }
             }
             n_held
         };
-        settle.consumer.and_then(|id| self.change(id, apply)).unwrap_or(0)
+        self.change(id, apply).unwrap_or(0)
     }
 
     /// Returns the offset below which a holder of the group has processed everything.
     pub(in crate::queue) fn processed_upto(&self, group: &str) -> Option<u64> {
         let holders = self.by_name.get(group)?.iter().filter(|it| it.acks() && it.holds_turn());
         holders.map(|it| it.unacked.first().map_or(it.next, |first| first.start.min(it.next))).max()
+    }
+
+    /// Returns the progress of a member's group, if its acks count and there is any.
+    pub(in crate::queue) fn progress_of(&self, id: ConsumerId) -> Option<&GroupProgress> {
+        self.progress.get(&self.member(id).filter(|it| it.acks())?.membership.group)
+    }
+
+    /// Forgets what a group has done below an offset.
+    pub(in crate::queue) fn forget_progress_below(&mut self, group: &str, next: u64) {
+        let Some(progress) = self.progress.get_mut(group) else { return };
+        progress.forget_below(next);
+        if progress.is_empty() {
+            self.progress.remove(group);
+        } else if !self.by_name.contains_key(group) {
+            progress.shrink();
+        }
+    }
+
+    /// Forgets it for all groups, because another leader can reset their offsets.
+    pub(in crate::queue) fn forget_progress(&mut self) {
+        self.progress.clear();
+    }
+
+    /// Reports a member that continues at `actual`, if its group should have at `expected`.
+    pub(in crate::queue) fn note_jump(&mut self, id: ConsumerId, expected: u64, actual: u64) {
+        if expected != actual
+            && let Some(group) = self.names.get(&id)
+        {
+            let (event, cause) = if expected < actual {
+                (
+                    "stream.group_overtaken",
+                    format!("{} unread messages were removed", actual - expected),
+                )
+            } else {
+                ("stream.group_ahead", format!("its position {expected} is beyond the end"))
+            };
+            let detail = format!("group '{group}' continues at offset {actual}, because {cause}");
+            self.incidents.push(GroupIncident { event, detail });
+        }
+    }
+
+    pub(in crate::queue) fn take_incidents(&mut self) -> Vec<GroupIncident> {
+        std::mem::take(&mut self.incidents)
     }
 
     /// Returns the unsettled deliveries of the members that have any.
@@ -273,7 +373,7 @@ impl ConsumerGroups {
                 self.handovers.announce(member, MemberNotice::Deactivate, now);
             }
             let is_settled = member.unacked.is_empty();
-            if member.presence == Presence::Cancelled && is_settled {
+            if member.presence == Presence::Cancelled && (is_settled || member.is_late()) {
                 gone.push(member.id);
             } else if member.standing() == Standing::Yielding && member.acks() && is_settled {
                 self.handovers.announce(member, MemberNotice::Stopped, now);
@@ -320,6 +420,42 @@ impl ConsumerGroups {
         self.change(id, |member, handovers| handovers.clear_deadline(member));
     }
 
+    /// Like [`Self::clear_deadline`], for a member whose connection settles other messages.
+    pub(in crate::queue) fn keep_alive(&mut self, id: ConsumerId, now: Timestamp) {
+        self.change(id, |member, handovers| {
+            let since = member.kept_alive_since.unwrap_or(now);
+            if now.since(since) / KEPT_ALIVE_TIMES_MAX < member.membership.handover_ms {
+                handovers.clear_deadline(member);
+                member.kept_alive_since = Some(since);
+            }
+        });
+    }
+
+    /// Ends the turn of a member that has missed its deadline. Returns whether it stays a member.
+    /// A client that stores its own offsets does not, since nothing would show that it is back.
+    pub(in crate::queue) fn end_late_turn(&mut self, id: ConsumerId, now: Timestamp) -> bool {
+        let Some(member) = self.member(id) else { unreachable!("only a member has a deadline") };
+        let stays = member.acks();
+        let group = member.membership.group.clone();
+        let detail = format!(
+            "consumer '{}' of group '{group}' has held up a handover for {} s without progress, and {}",
+            member.tag,
+            member.membership.handover_ms / 1000,
+            if stays { "loses its turn" } else { "is cancelled" }
+        );
+        for range in member.held_in(0..u64::MAX) {
+            let progress = self.progress.entry(group.clone()).or_default();
+            progress.note_returned(range, ReturnCause::Consumer);
+        }
+        self.incidents.push(GroupIncident { event: "stream.member_late", detail });
+        if stays {
+            self.change(id, |member, all| all.announce(member, MemberNotice::Stopped, now));
+        } else {
+            self.remove(id);
+        }
+        stays
+    }
+
     /// Takes the notices that the node has yet to send.
     pub(in crate::queue) fn take_notices(&mut self) -> Vec<(ChannelKey, ConsumerId, MemberNotice)> {
         std::mem::take(&mut self.handovers.notices)
@@ -336,16 +472,17 @@ impl ConsumerGroups {
     }
 }
 
-/// Returns the member that should hold the turn. An unreachable one is not given it.
-fn wanted(members: &[Member]) -> Option<ConsumerId> {
-    let present = || members.iter().filter(|it| it.presence != Presence::Cancelled);
-    let is_connected = |member: &&Member| member.presence == Presence::Connected;
-    let partition = present().next()?.membership.partition;
-    let owner = partition.and_then(|order| present().nth(order as usize % present().count()));
+/// Returns the member that should hold the turn. An unreachable or late one is not given it.
+fn wanted(members: &mut [Member]) -> Option<ConsumerId> {
+    let n_members = members.iter().filter(|it| it.is_present()).count();
+    let owner = members.iter_mut().find(|it| it.is_present())?.owner_among(n_members);
+    let present = || members.iter().filter(|it| it.is_present());
+    let can_read = |member: &&Member| member.presence == Presence::Connected && !member.is_late();
     let wanted = owner
-        .filter(is_connected)
+        .and_then(|index| present().nth(index))
+        .filter(can_read)
         .or_else(|| present().find(|it| it.standing() == Standing::Reading))
-        .or_else(|| present().find(is_connected));
+        .or_else(|| present().find(can_read));
     wanted.map(|member| member.id)
 }
 
@@ -356,6 +493,35 @@ impl Member {
 
     fn holds_turn(&self) -> bool {
         self.standing() != Standing::Waiting
+    }
+
+    fn is_present(&self) -> bool {
+        self.presence != Presence::Cancelled
+    }
+
+    fn is_late(&self) -> bool {
+        !self.holds_turn() && !self.unacked.is_empty()
+    }
+
+    /// Returns its unsettled deliveries within `range`.
+    fn held_in(&self, mut range: Range<u64>) -> Vec<Range<u64>> {
+        let mut held = Vec::new();
+        while !range.is_empty() {
+            let (end, is_held) = self.unacked.leading_run(range.clone());
+            if is_held {
+                held.push(range.start..end);
+            }
+            range.start = end;
+        }
+        held
+    }
+
+    /// Returns the index of the member that should read the stream, if it is a partition.
+    fn owner_among(&mut self, n_members: usize) -> Option<usize> {
+        let order = self.membership.partition?;
+        let sharing = Sharing { order, spread: self.membership.spread, n_members };
+        self.owner.take_if(|(known, _)| *known != sharing);
+        Some(self.owner.get_or_insert_with(|| (sharing, sharing.owner())).1)
     }
 
     fn acks(&self) -> bool {
@@ -394,8 +560,9 @@ impl Handovers {
     /// Gives a member a deadline while others wait for it, and none otherwise.
     fn update_deadline(&mut self, member: &mut Member, now: Timestamp) {
         let is_awaited = matches!(member.standing(), Standing::Offered | Standing::Yielding);
-        if is_awaited {
-            let deadline = *member.deadline.get_or_insert_with(|| now.plus(GROUP_HANDOVER_MS));
+        let handover_ms = member.membership.handover_ms;
+        if is_awaited && handover_ms > 0 {
+            let deadline = *member.deadline.get_or_insert_with(|| now.plus(handover_ms));
             self.deadlines.insert((deadline, member.id));
         } else {
             self.clear_deadline(member);
@@ -403,6 +570,7 @@ impl Handovers {
     }
 
     fn clear_deadline(&mut self, member: &mut Member) {
+        member.kept_alive_since = None;
         if let Some(deadline) = member.deadline.take() {
             self.deadlines.remove(&(deadline, member.id));
         }

@@ -1,6 +1,6 @@
 //! Consumer groups: turns, handovers, failovers, and the offsets that acks advance.
 
-use super::{Bench, PLAIN, same};
+use super::{ALL, Bench, PLAIN, same};
 use crate::error::BrokerError;
 use crate::ids::{ConsumerId, SeqRange};
 use crate::limits::{GROUP_HANDOVER_MS, STREAM_OFFSETS_MAX};
@@ -22,8 +22,16 @@ pub(super) const ACKS: Mode = Mode::Acks { first: Start::First };
 pub(super) fn member(id: u64, mode: Mode, partition: Option<u32>) -> ConsumerSpec {
     let mut spec = spec(id);
     let standing = Standing::Waiting;
-    Membership { group: "g".into(), partition, rank: id, mode, standing }
-        .write(&mut spec.arguments);
+    Membership {
+        group: "g".into(),
+        partition,
+        spread: None,
+        handover_ms: GROUP_HANDOVER_MS,
+        rank: id,
+        mode,
+        standing,
+    }
+    .write(&mut spec.arguments);
     spec
 }
 
@@ -82,6 +90,19 @@ impl Bench {
         self.queue.set_consumer_wait(ConsumerWait::None, self.now, &mut self.fx);
     }
 
+    /// Takes a member's messages, and returns the offset and the returns of each repeated one.
+    fn take_repeats(&mut self, id: u64) -> Vec<(u64, u32)> {
+        let mut out = Vec::new();
+        self.queue.raise_format(crate::format::QueueFormat::V4);
+        self.queue.take(ConsumerId(id), ALL, self.now, &mut out, &mut self.fx);
+        assert!(out.iter().all(|it| it.redelivered && it.n == 1));
+        out.iter().map(|it| (it.first_seq.index(), it.returns.all)).collect()
+    }
+
+    fn incidents(&mut self) -> Vec<&'static str> {
+        self.queue.take_group_incidents().unwrap().iter().map(|it| it.event).collect()
+    }
+
     pub(super) fn tick(&mut self, later: u64) {
         self.now = self.now.plus(later);
         self.queue.tick(self.now, &mut self.fx);
@@ -121,7 +142,7 @@ fn partition_moves_only_after_the_old_member_has_answered() {
 }
 
 #[test]
-fn member_that_misses_the_deadline_of_a_handover_is_cancelled() {
+fn stream_client_that_misses_the_deadline_of_a_handover_is_cancelled() {
     for has_started in [false, true] {
         let mut bench = Bench::with_messages(1);
         bench.join(member(1, Mode::Client, Some(1))).unwrap();
@@ -270,7 +291,7 @@ fn successor_waits_for_the_settlements_of_a_cancelled_or_displaced_member() {
 }
 
 #[test]
-fn requeue_restarts_the_group_at_that_message() {
+fn requeue_repeats_only_that_message_with_its_count() {
     let mut bench = Bench::with_messages(5);
     bench.join(member(1, ACKS, None)).unwrap();
     bench.take(1);
@@ -280,7 +301,80 @@ fn requeue_restarts_the_group_at_that_message() {
     assert_eq!((bench.notices(), bench.take(1)), (vec![(1, Deactivate)], vec![]));
     bench.settle(1, 3, 2, Settlement::Ack);
     assert_eq!(bench.notices(), [(1, Stopped), (1, Started { offset: 2 })]);
-    assert_eq!(bench.take(1), same(2..5));
+    assert_eq!(bench.take_repeats(1), [(2, 1)]);
+    bench.cancel(1);
+    bench.settle(1, 2, 1, Settlement::RequeueFailed);
+    bench.join(member(2, ACKS, None)).unwrap();
+    assert_eq!((bench.take_repeats(2), bench.offset("g")), (vec![(2, 2)], Some(1)));
+    bench.settle(2, 2, 1, Settlement::Ack);
+    assert_eq!(bench.offset("g"), Some(4));
+}
+
+#[test]
+fn reset_also_replays_the_settled_messages_after_the_stored_offset() {
+    let mut bench = Bench::with_messages(3);
+    bench.join(member(1, ACKS, None)).unwrap();
+    bench.take(1);
+    bench.settle(1, 1, 2, Settlement::Ack);
+    bench.cancel(1);
+    bench.settle(1, 0, 1, Settlement::RequeueFailed);
+    bench.ask(StreamCall::ResetOffset { reference: "g".into(), to: Start::First }).unwrap();
+    bench.join(member(2, ACKS, None)).unwrap();
+    assert_eq!(bench.take(2), same(0..3));
+}
+
+#[test]
+fn late_member_loses_its_turn_and_gets_another_once_it_has_settled() {
+    let mut bench = Bench::with_messages(2);
+    bench.join(member(1, ACKS, Some(1))).unwrap();
+    bench.take(1);
+    bench.join(member(2, ACKS, Some(1))).unwrap();
+    bench.notices();
+    bench.tick(GROUP_HANDOVER_MS - 1);
+    bench.ask(StreamCall::KeepAlive { member: ConsumerId(1) }).unwrap();
+    bench.tick(GROUP_HANDOVER_MS - 1);
+    assert_eq!(bench.notices(), []);
+    bench.tick(1);
+    assert_eq!(bench.notices(), [(1, Stopped), (2, Started { offset: 0 })]);
+    assert_eq!(bench.incidents(), ["stream.member_late"]);
+    assert_eq!(bench.take_repeats(2), [(0, 1), (1, 1)]);
+
+    bench.cancel(2);
+    bench.settle(2, 0, 2, Settlement::RequeueFailed);
+    bench.settle(1, 0, 1, Settlement::Ack);
+    assert!(bench.notices().is_empty() && bench.fx.cancelled.is_empty());
+    bench.settle(1, 1, 1, Settlement::Requeue);
+    assert_eq!(bench.take_repeats(1), [(1, 2)]);
+}
+
+#[test]
+fn forgotten_delivery_of_a_busy_connection_does_not_stop_a_partition_for_good() {
+    let mut bench = Bench::with_messages(1);
+    bench.join(member(1, ACKS, Some(1))).unwrap();
+    bench.take(1);
+    bench.join(member(2, ACKS, Some(1))).unwrap();
+    let n_halves = (1..100).find(|_| {
+        bench.ask(StreamCall::KeepAlive { member: ConsumerId(1) }).unwrap();
+        bench.tick(GROUP_HANDOVER_MS / 2);
+        !bench.take(2).is_empty()
+    });
+    assert_eq!(n_halves, Some(17));
+}
+
+#[test]
+fn group_that_continues_elsewhere_than_at_its_offset_is_reported() {
+    let mut bench = Bench::with_messages(9);
+    bench.ask(StreamCall::StoreOffset { reference: "g".into(), offset: 0 }).unwrap();
+    bench.ask(StreamCall::Truncate { before: Start::Offset(3) }).unwrap();
+    bench.join(member(1, ACKS, None)).unwrap();
+    bench.ask(StreamCall::Truncate { before: Start::Offset(6) }).unwrap();
+    assert_eq!(bench.take(1), same(6..9));
+    assert_eq!(bench.incidents(), ["stream.group_overtaken"; 2]);
+    bench.settle(1, 6, 3, Settlement::Ack);
+    bench.cancel(1);
+    bench.ask(StreamCall::StoreOffset { reference: "g".into(), offset: 100 }).unwrap();
+    bench.join(member(2, ACKS, None)).unwrap();
+    assert_eq!(bench.incidents(), ["stream.group_ahead"]);
 }
 
 #[test]

@@ -141,8 +141,9 @@ impl World {
                     }
                 }
                 Frame::Message(offset) => {
-                    assert_eq!(offset, client.next, "a member reads in order");
-                    client.next += 1;
+                    assert!(offset >= client.next, "a member reads in order");
+                    assert!((client.next..offset).all(|skipped| self.processed.contains(&skipped)));
+                    client.next = offset + 1;
                     client.unsettled.insert(offset);
                 }
             }

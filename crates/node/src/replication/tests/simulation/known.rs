@@ -31,18 +31,6 @@ pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
         needs: &["SmallBudget"],
         case: "1:Bodies,Burst,SmallBudget",
     },
-    KnownFault {
-        fault: "A chunk of a stream exceeds the frame size that its client has negotiated.",
-        symptoms: &["H3: "],
-        needs: &["SmallFrames"],
-        case: "2:Bodies,Burst,SmallFrames,Stream,StreamQueue",
-    },
-    KnownFault {
-        fault: "A group of a stream gets a requeued message without `redelivered`.",
-        symptoms: &["D4: a group gets the requeued message"],
-        needs: &["StreamGroups"],
-        case: "1:Requeue,StreamGroups,StreamQueue",
-    },
 ];
 
 impl KnownFault {

@@ -1,0 +1,131 @@
+//! What a group has done with the messages after its stored offset, so that a new turn repeats only
+//! the unsettled ones. Only the leader knows it; the next leader starts at the stored offset.
+
+use crate::queue::storage::ops::{ReturnCause, ReturnCounts};
+use crate::seq::RangeSet;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The most messages of a group whose returns are counted. Later ones are only marked.
+const COUNTED_MAX: usize = 1024;
+
+/// The most counts, and the most runs of settled messages, that a group without members keeps.
+/// Later messages are repeated.
+const KEPT_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub(in crate::queue) struct GroupProgress {
+    settled: RangeSet,
+    /// The offsets that a member has had without settling them.
+    repeats: RangeSet,
+    returns: BTreeMap<u64, ReturnCounts>,
+}
+
+/// The state of a message in a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::queue) enum MessageState {
+    New,
+    Repeat(ReturnCounts),
+    Settled,
+}
+
+impl GroupProgress {
+    /// Returns the state of the first offset of `range`, and the end of those that share it.
+    pub(in crate::queue) fn leading_run(&self, range: Range<u64>) -> (u64, MessageState) {
+        let start = range.start;
+        let (end, is_settled) = self.settled.leading_run(range);
+        if is_settled {
+            return (end, MessageState::Settled);
+        }
+        let (end, is_repeat) = self.repeats.leading_run(start..end);
+        if !is_repeat {
+            return (end, MessageState::New);
+        }
+        match self.returns.range(start..end).next() {
+            Some((at, counts)) if *at == start => (start + 1, MessageState::Repeat(*counts)),
+            Some((at, _)) => (*at, MessageState::Repeat(ReturnCounts::default())),
+            None => (end, MessageState::Repeat(ReturnCounts::default())),
+        }
+    }
+
+    pub(super) fn note_settled(&mut self, range: Range<u64>) {
+        if !range.is_empty() {
+            self.forget_repeats(range.clone());
+            self.settled.insert(range);
+        }
+    }
+
+    /// Marks messages as repeats, and counts their return.
+    pub(super) fn note_returned(&mut self, range: Range<u64>, cause: ReturnCause) {
+        for offset in range.clone().take(COUNTED_MAX) {
+            self.returns.entry(offset).or_default().count(cause);
+        }
+        self.keep_counts(COUNTED_MAX);
+        self.repeats.insert(range);
+    }
+
+    /// Forgets the messages that the stored offset covers.
+    pub(super) fn forget_below(&mut self, next: u64) {
+        self.forget_repeats(0..next);
+        self.settled.remove(0..next);
+    }
+
+    /// Shrinks to a fixed size, because no consumer's prefetch accounts for its memory any more.
+    pub(super) fn shrink(&mut self) {
+        self.keep_counts(KEPT_MAX);
+        let ends = [self.settled.last(), self.repeats.last()];
+        let end = ends.into_iter().flatten().map(|run| run.end).max().unwrap_or(0);
+        let kept = Vec::from_iter(self.settled.iter().take(KEPT_MAX));
+        self.settled = RangeSet::new();
+        kept.into_iter().for_each(|run| self.settled.insert(run));
+        self.repeats = RangeSet::new();
+        self.repeats.insert(0..end);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.settled.is_empty() && self.repeats.is_empty()
+    }
+
+    fn forget_repeats(&mut self, range: Range<u64>) {
+        if self.repeats.remove(range.clone()) > 0 {
+            self.returns.extract_if(range, |_, _| true).for_each(drop);
+        }
+    }
+
+    fn keep_counts(&mut self, n: usize) {
+        while self.returns.len() > n {
+            self.returns.pop_last();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONCE: MessageState = MessageState::Repeat(ReturnCounts { all: 1, failed: 1 });
+    const UNCOUNTED: MessageState = MessageState::Repeat(ReturnCounts { all: 0, failed: 0 });
+
+    #[test]
+    fn only_the_oldest_returns_are_counted() {
+        let mut progress = GroupProgress::default();
+        progress.note_returned(1..2000, ReturnCause::Failure);
+        progress.note_returned(0..1, ReturnCause::Failure);
+        let runs = [0, 1023, 1024, 2000].map(|from| progress.leading_run(from..3000));
+        assert_eq!(runs, [(1, ONCE), (1024, ONCE), (2000, UNCOUNTED), (3000, MessageState::New)]);
+    }
+
+    #[test]
+    fn group_without_members_repeats_what_it_cannot_keep() {
+        let mut progress = GroupProgress::default();
+        for at in (0..100).step_by(10) {
+            progress.note_returned(at..at + 1, ReturnCause::Failure);
+            progress.note_settled(at + 1..at + 10);
+        }
+        progress.shrink();
+        let runs = [70, 71, 80].map(|from| progress.leading_run(from..200));
+        assert_eq!(runs, [(71, ONCE), (80, MessageState::Settled), (100, UNCOUNTED)]);
+        progress.forget_below(100);
+        assert!(progress.is_empty());
+    }
+}
