@@ -399,3 +399,17 @@ tests:
             exp_annotations:
               summary: 'a has not stored the offsets of some stream clients'
               description: 'They will read messages again. The log line "offset not stored" has the stream and the reason.'
+
+  - interval: 1m
+    input_series:
+      - {series: 'leveret_stream_group_missed_messages{vhost="/",queue="audit",group="billing"}', values: 0x9 497x9}
+      - {series: 'leveret_stream_group_ahead_messages{vhost="/",queue="audit",group="billing"}', values: 0x19}
+    alert_rule_test:
+      - {alertname: LeveretStreamOffsetOutOfRange, eval_time: 10m, exp_alerts: []}
+      - alertname: LeveretStreamOffsetOutOfRange
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, vhost: /, queue: audit, group: billing}
+            exp_annotations:
+              summary: 'The stored offset of billing is outside the stream audit (vhost /)'
+              description: 'The group misses messages. Check the retention of the stream, then start its consumers or run `leveret ctl reset_offset`.'

@@ -96,6 +96,10 @@ pub struct StreamGroup {
     pub lag: Option<u64>,
     /// The age of the oldest of them, or 0; `null` like `lag`.
     pub lag_ms: Option<u64>,
+    /// The messages after the stored offset that the stream no longer has.
+    pub missed: u64,
+    /// How far the stored offset is beyond the offset of the stream's next message.
+    pub ahead: u64,
     /// The number of members. A client that only stores offsets is not a member.
     pub consumers: u64,
     /// The stream's order in its super stream, if the members share the partitions.
@@ -144,6 +148,8 @@ pub struct StreamPosition {
 pub struct OffsetReset {
     /// The offset of the group's next message. It is within the stream, or its end.
     pub next_offset: u64,
+    /// Whether the stream had no group of this name.
+    pub created: bool,
     /// Why some clients may not continue there, in a sentence.
     pub warning: Option<String>,
 }

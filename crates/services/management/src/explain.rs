@@ -99,7 +99,12 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
             replicas::replication(facts, leader, &mut findings);
             consumers::limits(&facts.settings, leader, &mut findings);
             consumers::parked(&facts.settings, leader, &mut findings);
-            findings.extend(troubles::of_consumers(&leader.troubles, leader.flow.counts.ready));
+            let is_stream = facts.settings.stream.is_some();
+            findings.extend(troubles::of_consumers(
+                &leader.troubles,
+                leader.flow.counts.ready,
+                is_stream,
+            ));
             findings.extend(troubles::dead_letters(
                 &facts.settings,
                 facts.is_dead_letter_exchange_missing,
@@ -108,6 +113,10 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
             ));
             if unavailable.is_none() && facts.pause.is_none() {
                 consumers::delivery(&facts.settings, &leader.flow, &mut findings);
+            }
+            if is_stream && leader.troubles.requeue_loop.is_some() {
+                // The group waits for that message, whatever its prefetch.
+                findings.retain(|finding| finding.cause != Cause::PrefetchFull);
             }
         }
         findings.extend(unavailable);

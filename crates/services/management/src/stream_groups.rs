@@ -37,8 +37,16 @@ pub(crate) fn of_tracking(stream: &QueueMeta, tracking: &Tracking) -> Vec<Stream
     };
     let mut groups = BTreeMap::new();
     for stored in &tracking.offsets {
-        let (offset, lag, lag_ms) = (stored.offset, Some(stored.lag), Some(stored.lag_ms));
-        let group = StreamGroup { offset, lag, lag_ms, ..named(&stored.reference) };
+        let next = stored.offset.map_or(0, |offset| offset.saturating_add(1));
+        let group = StreamGroup {
+            offset: stored.offset,
+            lag: Some(stored.lag),
+            lag_ms: Some(stored.lag_ms),
+            missed: tracking.stats.first.saturating_sub(next),
+            // Some clients store the offset of their next message, which is no fault.
+            ahead: stored.offset.unwrap_or(0).saturating_sub(tracking.stats.end),
+            ..named(&stored.reference)
+        };
         groups.insert(&stored.reference, group);
     }
     for present in &tracking.groups {

@@ -33,6 +33,11 @@ function positionForm(fields, label, kinds, action, submit) {
   return node;
 }
 
+function lag({ lag: messages, missed, ahead }) {
+  if (ahead > 0) return tag(`${number(ahead)} beyond the end`, "bad");
+  return missed > 0 ? [tag(`${number(missed)} missed`, "bad"), " ", number(messages)] : number(messages);
+}
+
 function member({ state, connected, consumer_tag: consumerTag, connection_name: connection, user_provided_name: given }) {
   const kind = connected ? { active: "good", waiting: "" }[state] ?? "warn" : "bad";
   return h("div", {}, tag(connected ? state : "unreachable", kind), " ", connection ? clientLink(connection, given) : h("span", { class: "mono" }, consumerTag));
@@ -56,7 +61,7 @@ export function streamBox(vhost, name, refresh) {
     { title: "Group", cell: (group) => group.name },
     { title: "Members", cell: (group) => (group.members.length ? group.members.map(member) : h("span", { class: "soft" }, "none")) },
     { title: "Stored offset", number: true, cell: (group) => (group.offset === null ? "none" : number(group.offset)) },
-    { title: "Lag (messages)", number: true, cell: (group) => number(group.lag) },
+    { title: "Lag (messages)", number: true, cell: lag },
     { title: "Lag (time)", number: true, cell: ({ lag_ms: ms }) => (ms > LATE_MS ? tag(duration(ms), "warn") : ms === null ? "" : duration(ms)) },
     { title: "", cell: (group) => (mayReset() && group.consumers === 0 ? forget("offsets", group.name, `Delete the stored offset of “${group.name}” in ${full}?`) : "") },
   ], { cards: true, empty: "No consumer has stored an offset." });

@@ -97,6 +97,14 @@ groups:
           summary: '{{ $labels.group }} is more than five minutes behind in the stream {{ $labels.queue }} (vhost {{ $labels.vhost }})'
           description: 'Check its consumers with `leveret ctl list_stream_lag`. If it is retired, run `leveret ctl delete_offset`.'
 
+      - alert: LeveretStreamOffsetOutOfRange
+        expr: leveret_stream_group_missed_messages + leveret_stream_group_ahead_messages > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The stored offset of {{ $labels.group }} is outside the stream {{ $labels.queue }} (vhost {{ $labels.vhost }})'
+          description: 'The group misses messages. Check the retention of the stream, then start its consumers or run `leveret ctl reset_offset`.'
+
       - alert: LeveretStreamOffsetsRefused
         expr: increase(leveret_stream_offsets_refused_total[10m]) > 0
         labels: {severity: warning}

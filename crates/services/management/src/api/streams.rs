@@ -115,11 +115,14 @@ pub(super) async fn reset_offset(request: Request) -> ApiResult {
     let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
     let to = start_of(|key| fields.get(key))?;
+    let offsets = ask_tracking(&app, &stream).await?.offsets;
+    let is_new = offsets.iter().all(|known| *known.reference != *name);
     let call = StreamCall::ResetOffset { reference: name.as_str().into(), to };
     let next_offset = ask_position(&app, &stream, call).await?;
     let detail = format!("{name} continues at offset {next_offset}");
     note(&app, &caller, &stream, "stream.offset_reset", detail);
-    reply(OffsetReset { next_offset, warning: (next_offset == 0).then(|| NO_OFFSET.to_owned()) })
+    let warning = (next_offset == 0).then(|| NO_OFFSET.to_owned());
+    reply(OffsetReset { next_offset, created: is_new, warning })
 }
 
 pub(super) async fn delete_offset(request: Request) -> ApiResult {

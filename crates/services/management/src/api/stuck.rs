@@ -57,7 +57,8 @@ fn of_queues(app: &App, queues: &[(Arc<QueueMeta>, Option<Pause>)]) -> Vec<Stuck
             Vec::from_iter(pause.iter().map(|it| troubles::paused(it, &queue.settings)));
         if let Some(seen) = app.propose.holders().and_then(|it| it.troubles(queue.id)) {
             let figures = seen.released.as_ref().and_then(|_| app.registry.queue_figures(queue.id));
-            found.extend(troubles::of_consumers(&seen, figures.map_or(0, |it| it.counts.ready)));
+            let n_ready = figures.map_or(0, |it| it.counts.ready);
+            found.extend(troubles::of_consumers(&seen, n_ready, queue.settings.stream.is_some()));
         }
         rows.extend(found.into_iter().map(|finding| row(&queue.vhost, &queue.name, finding)));
     }

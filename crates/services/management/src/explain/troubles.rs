@@ -41,17 +41,21 @@ pub(crate) fn pause_warning(settings: &QueueSettings) -> Option<String> {
 }
 
 /// Returns the findings about the consumers that only the queue's leader can make.
-pub(crate) fn of_consumers(troubles: &Troubles, n_ready: u64) -> impl Iterator<Item = Finding> {
+pub(crate) fn of_consumers(
+    troubles: &Troubles,
+    n_ready: u64,
+    is_stream: bool,
+) -> impl Iterator<Item = Finding> {
     let released = troubles.released.as_ref().filter(|_| n_ready > 0).map(|tag| {
         Cause::ConsumerReleased.finding(
             format!("Consumer '{tag}' gets nothing since an operator released its messages."),
             "Restart it. It is also served again once it settles one of those messages.",
         )
     });
-    troubles.requeue_loop.as_ref().map(requeue_loop).into_iter().chain(released)
+    troubles.requeue_loop.as_ref().map(|it| requeue_loop(it, is_stream)).into_iter().chain(released)
 }
 
-fn requeue_loop(found: &RequeueLoop) -> Finding {
+fn requeue_loop(found: &RequeueLoop, is_stream: bool) -> Finding {
     let by = match (&found.by, found.n_consumers) {
         (None, _) => "by a client of basic.get".to_owned(),
         (Some(by), 1) => format!("by consumer '{}' (user '{}')", by.tag, by.user),
@@ -61,11 +65,15 @@ fn requeue_loop(found: &RequeueLoop) -> Finding {
         ),
     };
     let time = period(found.last_at.since(found.first_at));
-    Cause::RequeueLoop.finding(
-        format!("One message was requeued {} times in {time}, {by}.", found.n_requeues),
+    let advice = if is_stream {
+        "The stored offset of its group cannot pass it. Fix the consumer, or have it reject the \
+         message without a requeue once its header x-acquired-count is high."
+    } else {
         "Fix the consumer, or give the queue a requeue-limit and a dead-letter exchange. \
-         `leveret queue unacked QUEUE` shows the message while it is held.",
-    )
+         `leveret queue unacked QUEUE` shows the message while it is held."
+    };
+    let problem = format!("One message was requeued {} times in {time}, {by}.", found.n_requeues);
+    Cause::RequeueLoop.finding(problem, advice)
 }
 
 /// Returns a finding if the dead-letter exchange is missing, or dead letters were lost recently.

@@ -9,10 +9,11 @@ use leveret_api::StreamGroup;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The most groups per vhost on the aggregated endpoint. Those furthest behind are kept.
+/// The most groups per vhost on the aggregated endpoint. Those outside their stream are kept, and
+/// then those furthest behind.
 const GROUPS_MAX: usize = 100;
 
-const GROUP: [Metric<StreamGroup>; 3] = [
+const GROUP: [Metric<StreamGroup>; 5] = [
     Metric::gauge(
         "leveret_stream_lag_messages",
         "Messages of a stream after a group's stored offset",
@@ -27,6 +28,16 @@ const GROUP: [Metric<StreamGroup>; 3] = [
         "leveret_stream_group_consumers",
         "Members of a group of a stream, including those that wait",
         |group| group.consumers,
+    ),
+    Metric::gauge(
+        "leveret_stream_group_missed_messages",
+        "Messages after a group's stored offset that the stream no longer has",
+        |group| group.missed,
+    ),
+    Metric::gauge(
+        "leveret_stream_group_ahead_messages",
+        "Distance by which a group's stored offset is beyond the end of the stream",
+        |group| group.ahead,
     ),
 ];
 
@@ -67,7 +78,7 @@ pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<
         let groups = by_vhost.entry(&stream.vhost).or_default();
         groups.extend(stream_groups::of_led_stream(state, stream));
         if groups.len() > GROUPS_MAX {
-            sort::by_key(groups, |group| Reverse((group.lag_ms, group.lag)));
+            sort::by_key(groups, |it| Reverse((it.missed > 0 || it.ahead > 0, it.lag_ms, it.lag)));
             groups.truncate(GROUPS_MAX);
         }
     }

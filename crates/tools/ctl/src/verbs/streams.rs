@@ -226,15 +226,25 @@ impl ResetArgs {
             None => (at_offset(1), Presence::Required),
         };
         options.print_info("Resetting stored offset ...");
-        let (mut next_offsets, mut last_warning) = (Object::new(), None);
+        let mut next_offsets = Object::new();
+        let mut last_warning = None;
+        let mut is_new = true;
         for stream in group.idle_streams(options, presence).await? {
             let response = put(group.path(options, &stream), &to).send(options).await?;
-            let OffsetReset { next_offset, warning } = read(&response);
+            let OffsetReset { next_offset, created, warning } = read(&response);
+            is_new &= created;
             last_warning = warning.or(last_warning);
             options.print_info(&format!("{stream}: continues at offset {next_offset}"));
             next_offsets.insert(stream, next_offset.into());
         }
         options.print_result("Done", json!({"next_offsets": next_offsets}));
+        if is_new {
+            print_note(&format!(
+                "the group '{}' had no stored offset and was created; if the name is mistyped, \
+                 remove it with delete_offset",
+                group.reference
+            ));
+        }
         last_warning.iter().for_each(|warning| print_note(warning));
         Ok(())
     }
