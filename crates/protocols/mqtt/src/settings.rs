@@ -20,6 +20,7 @@ pub struct Settings {
     pub disconnect_on_unauthorized: bool,
     pub login_timeout_ms: u64,
     pub prefetch: u16,
+    pub copy_per_subscription_prefixes: Vec<String>,
     pub topic_alias_maximum: u16,
     /// `u32::MAX` lets sessions last forever.
     pub max_session_expiry_s: u32,

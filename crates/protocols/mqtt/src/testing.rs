@@ -39,6 +39,7 @@ pub fn settings() -> Settings {
         disconnect_on_unauthorized: true,
         login_timeout_ms: 10_000,
         prefetch: 16,
+        copy_per_subscription_prefixes: vec!["nodered".to_owned()],
         topic_alias_maximum: 16,
         max_session_expiry_s: 86_400,
         max_packet_size_unauthenticated: 1 << 16,

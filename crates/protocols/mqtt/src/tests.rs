@@ -1,5 +1,6 @@
 //! Conversations with a fake node, in MQTT 5.
 
+mod copies;
 mod devices;
 mod exactly_once;
 mod faults;

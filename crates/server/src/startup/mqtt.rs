@@ -192,6 +192,7 @@ fn settings(mqtt: &Mqtt, memory: u64, payload_disk: Option<Arc<dyn PayloadDisk>>
         disconnect_on_unauthorized: mqtt.disconnect_on_unauthorized,
         login_timeout_ms: mqtt.login_timeout,
         prefetch: mqtt.prefetch,
+        copy_per_subscription_prefixes: mqtt.copy_per_subscription_prefixes.clone(),
         topic_alias_maximum: mqtt.topic_alias_maximum,
         max_session_expiry_s: mqtt.max_session_expiry_interval_seconds,
         durable_queue_type: match mqtt.durable_queue_type {

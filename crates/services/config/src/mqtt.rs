@@ -62,6 +62,10 @@ pub struct Mqtt {
     pub login_timeout: u64,
     /// Maximum number of unacknowledged deliveries per client, unless its Receive Maximum is lower.
     pub prefetch: u16,
+    /// Prefixes of the client ids that get one copy of a message for each matching subscription
+    /// identifier, as Node-RED needs. Other clients get one copy with all identifiers.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub copy_per_subscription_prefixes: Vec<String>,
     /// Number of topic aliases that a client may define.
     pub topic_alias_maximum: u16,
     /// Maximum time in seconds for which a session outlasts its connection; 4294967295 is forever.
@@ -132,6 +136,7 @@ impl Default for Mqtt {
             disconnect_on_unauthorized: true,
             login_timeout: 10_000,
             prefetch: 128,
+            copy_per_subscription_prefixes: vec!["nodered".to_owned()],
             topic_alias_maximum: 16,
             max_session_expiry_interval_seconds: 86_400,
             durable_queue_type: DurableQueueType::Auto,

@@ -143,6 +143,10 @@ impl Conversation {
         let asked = connect.properties.number(properties::RECEIVE_MAXIMUM);
         let prefetch = asked.map_or(most, |asked| most.min(asked as u16));
         self.deliveries.set_limits(prefetch, opening::packet_bytes_max(connect));
+        let prefixes = &cx.hub.settings.copy_per_subscription_prefixes;
+        if prefixes.iter().any(|prefix| connect.client_id.starts_with(prefix.as_str())) {
+            self.deliveries.copy_per_subscription();
+        }
         self.opening = Some(Box::new(Opening::start(connect, cx)?));
         self.open(None, cx)
     }

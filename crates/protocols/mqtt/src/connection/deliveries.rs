@@ -3,6 +3,8 @@
 //! A consumer's prefetch is the client's window. The window covers all consumers and lasts until
 //! PUBCOMP, so messages can still have to wait here.
 
+mod copies;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use leveret_frontend::{ConnectionConfig, ConsumerInfo, MessageCounters, Output, 
 use leveret_model::{Annotation, Delivery, QueueId, Settlement, Timestamp};
 use tracing::warn;
 
+use self::copies::{Copies, LastCopy};
 use super::backlog::Backlog;
 use super::consuming::{Consuming, Source, Sources, TaggedRun};
 use super::in_flight::{InFlight, Place};
@@ -45,6 +48,8 @@ pub(super) struct Deliveries {
     n_oversized: u32,
     packet_bytes_max: usize,
     properties: Vec<u8>,
+    /// Present if the client gets one copy of a message for each subscription identifier.
+    copies: Option<Box<Copies>>,
 }
 
 struct Finished {
@@ -99,6 +104,7 @@ impl Deliveries {
             n_oversized: 0,
             packet_bytes_max: 0,
             properties: Vec::new(),
+            copies: None,
         }
     }
 
@@ -281,7 +287,12 @@ impl Deliveries {
         if is_own && self.backlog.take_excess() && qos == 0 && !message.marks.is_copy {
             return Sent::Finished(Fate::Skipped { queue: source.queue });
         }
-        let Some(grant) = grant else { return Sent::Finished(Fate::Done) };
+        let Some(mut grant) = grant else { return Sent::Finished(Fate::Done) };
+        if grant.identified.len() > 1
+            && !self.send_copies(message, &mut grant, LastCopy { tag: place.tag, id, qos }, to)
+        {
+            return Sent::Later;
+        }
         let marks = message.marks;
         let header = Header {
             qos,
@@ -289,7 +300,7 @@ impl Deliveries {
             is_dup: is_redelivered && qos > 0,
             retain: marks.is_copy || grant.keeps_retain && marks.version.is_some(),
             properties: (to.version == Version::V5)
-                .then(|| message.properties(&grant.ids, to.now, &mut self.properties)),
+                .then(|| message.properties(&grant.ids(), to.now, &mut self.properties)),
         };
         if !message.put(&header, self.packet_bytes_max, to.out) {
             self.log_oversized(message, to);

@@ -43,7 +43,8 @@ type Selection<'a> = SmallVec<[&'a Subscription; 4]>;
 pub(super) struct Grant {
     pub(super) qos: u8,
     pub(super) keeps_retain: bool,
-    pub(super) ids: SubscriptionIds,
+    /// The options of those that have an identifier.
+    pub(super) identified: SmallVec<[Options; 2]>,
 }
 
 impl Subscriptions {
@@ -181,7 +182,12 @@ impl Grant {
     pub(super) fn add(&mut self, options: Options) {
         self.qos = self.qos.max(options.qos);
         self.keeps_retain |= options.retain_as_published;
-        self.ids.extend((options.id > 0).then_some(options.id));
+        self.identified.extend((options.id > 0).then_some(options));
+    }
+
+    #[inline]
+    pub(super) fn ids(&self) -> SubscriptionIds {
+        self.identified.iter().map(|options| options.id).collect()
     }
 }
 
