@@ -279,8 +279,8 @@ impl CreditSubscriber {
     /// Takes the place of [`Subscriber::check_timeouts`], and returns the tags that have exceeded
     /// their consumer timeout, in ascending order.
     ///
-    /// The consumer is not cancelled. It rests for one timeout if the queue has others. A single
-    /// active consumer makes way for the next, until its client settles a late delivery.
+    /// The consumer is not cancelled. It gets nothing until its client settles a late delivery.
+    /// One with locks instead rests for one timeout if the queue has others.
     // rabbitmq: AMQP 1.0 consumer timeout, as in 4.3
     pub fn check_timeouts<B: Broker>(
         &mut self,
@@ -291,9 +291,10 @@ impl CreditSubscriber {
         let outstanding = &mut self.subscriber.outstanding;
         let late = outstanding.overdue(cx.consumers.deadline(), cx.now);
         let Some(first) = late.first() else { return Vec::new() };
-        let is_single_active = (cx.broker.topology().queue_by_id(self.queue))
-            .is_some_and(|queue| queue.settings.single_active_consumer);
-        if !(is_single_active && outstanding.suspend(&late, cx)) {
+        // A stream would not deliver again what a suspension takes back from its reader.
+        let is_stream = (cx.broker.topology().queue_by_id(self.queue))
+            .is_some_and(|queue| queue.kind == QueueKind::Stream);
+        if is_stream || !outstanding.suspend(&late, cx) {
             cx.broker.rest(self.queue, self.id, first.value.timeout_ms.into());
         }
         outstanding.time_out(&late, cx, |_: QueueId, _: &super::Consumers| ());

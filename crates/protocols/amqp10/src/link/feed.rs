@@ -97,7 +97,9 @@ impl QueueFeed {
         SettlementPlan { how, delay_ms, headers, .. }: &SettlementPlan,
         cx: &mut SubscribeContext<'_, B>,
     ) -> Handled {
-        self.has_timed_out = false;
+        if std::mem::take(&mut self.has_timed_out) {
+            self.credit.subscriber.resume(cx.broker);
+        }
         if delay_ms.is_none() && headers.is_empty() {
             self.settle_unmodified(tags, *how, cx);
             return Ok(());

@@ -157,6 +157,20 @@ fn consumer_timeout_releases_the_delivery_and_keeps_the_link() {
 }
 
 #[test]
+fn timed_out_consumer_gets_nothing_until_it_settles() {
+    let mut world = with_queue("quorum", &[]);
+    let properties = MapBuf::new(|map| map.entry("rabbitmq:consumer-timeout", 1000_u32));
+    world.publish(["a"]);
+    world.attach(&Attach { properties: properties.view(), ..receiver(1, "/queues/q") });
+    world.put(credit(1, 9));
+    world.pass(2000);
+    world.pass(5000);
+    assert_eq!(world.lines(), ["a", "0..=0 released?"]);
+    world.put(outcome(0, DeliveryState::Accepted));
+    assert_eq!(world.lines(), ["a"]);
+}
+
+#[test]
 fn single_active_consumer_makes_way_after_its_timeout() {
     for kind in ["classic", "quorum"] {
         let arguments = [("x-single-active-consumer", true.into())];
