@@ -99,6 +99,22 @@ fn protocols_serve_clients_from_enable_until_disable() {
 }
 
 #[test]
+fn socket_that_was_open_at_disable_cannot_log_in() {
+    let Some(node) = Node::start() else { return };
+    let addresses = node.assign(["mqtt", "stomp"]);
+    node.run("plugins enable rabbitmq_mqtt rabbitmq_stomp", 0);
+    let clients = addresses.map(|address| TcpStream::connect(address).unwrap());
+    node.run("plugins disable rabbitmq_mqtt rabbitmq_stomp", 0);
+    for (mut client, request) in clients.into_iter().zip([MQTT_CONNECT, STOMP_CONNECT]) {
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut reply = Vec::new();
+        // The socket may be reset.
+        _ = client.write_all(request).and_then(|()| client.read_to_end(&mut reply));
+        assert!(!reply.starts_with(b"\x20\x02\0\0") && !reply.starts_with(b"CONNECTED"));
+    }
+}
+
+#[test]
 fn offline_change_leaves_the_broker_alone() {
     let Some(node) = Node::start() else { return };
     let [stomp] = node.assign(["stomp"]);

@@ -16,6 +16,7 @@ use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{self, Poll};
 use std::thread;
 use std::time::Duration;
@@ -78,6 +79,9 @@ const SLICES: usize = 64;
 /// The logged reason for dropping a connection with stale deliveries.
 const STALE_OUTPUT_TEXT: &str =
     "this node was out of its cluster, and its unsent deliveries may have gone to other consumers";
+
+/// The text for the clients of a plugin that is disabled.
+pub(crate) const DISABLED_TEXT: &str = "the protocol's plugin was disabled";
 
 thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -256,15 +260,17 @@ pub(crate) async fn serve_host<P: Protocol, S: Transport>(
 }
 
 /// Like [`serve_protocol`]. `configure` gives the protocol its own settings before any input.
-/// The session opens at once, so the future must be run.
+/// The session opens at once, so the future must be run. No login succeeds once `is_retired`.
 pub(crate) fn serve_arrival<P: Protocol + Send + 'static>(
     Arrival { stream, input, peer, context, at }: Arrival,
+    is_retired: Option<Arc<AtomicBool>>,
     configure: impl FnOnce(&mut P) + Send + 'static,
 ) -> BoxFuture<'static, ()> {
     // An idle connection keeps the whole future, so that holds neither the arguments nor `finish`.
     let span = connection_log::span(&peer);
     let mut task = Task::open(stream, &peer, &context, &span, at);
     configure(task.session.protocol_mut());
+    task.is_retired = is_retired;
     (task.has_pending_frames, task.pending) = (!input.is_empty(), input);
     Box::pin(async move {
         let end = task.run(&peer, &span).await;
@@ -310,6 +316,8 @@ struct Task<P: Protocol, S> {
     lingers_until: Option<Timestamp>,
     /// Fills in the log span. `None` once the connection is open.
     handshake: Option<SpanFields>,
+    /// Whether the listener's plugin was disabled.
+    is_retired: Option<Arc<AtomicBool>>,
     /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
     busy: bool,
     /// The protocols that the client may turn out to speak. `None` once it is known not to.
@@ -335,6 +343,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             timer: Deadline::default(),
             lingers_until: None,
             handshake: Some(SpanFields::default()),
+            is_retired: None,
             busy: false,
             secondaries: None,
         }
@@ -384,6 +393,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
 
     fn poll(&mut self, peer: &Peer, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS {
+            if let Some(end) = self.refusal() {
+                return Poll::Ready(end);
+            }
             let now = self.clock.now();
             if self.stream.has_ended() {
                 self.session.note_client_left(now);
@@ -406,6 +418,10 @@ impl<P: Protocol, S: Transport> Task<P, S> {
                 return Poll::Ready(end);
             }
             if self.handshake.is_some() && self.session.is_open() {
+                // The plugin may have been disabled during this round.
+                if let Some(end) = self.refusal() {
+                    return Poll::Ready(end);
+                }
                 self.handshake = None;
                 log_open(peer, self.session.protocol(), self.session.protocol_name());
             }
@@ -423,6 +439,14 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Ends a handshake whose plugin is disabled. The node closes the clients that have logged in.
+    #[inline]
+    fn refusal(&self) -> Option<End> {
+        let is_refused = self.handshake.is_some()
+            && self.is_retired.as_ref().is_some_and(|flag| flag.load(Ordering::Acquire));
+        is_refused.then(|| End::Io(io::Error::other(DISABLED_TEXT)))
     }
 
     #[inline]

@@ -20,7 +20,9 @@ pub(super) fn secondary(config: Receiver<Arc<Config>>) -> SecondaryProtocol {
         prefixes: HEADERS,
         serve: Box::new(move |arrival| {
             let settings = source.current();
-            serve_arrival(arrival, |it: &mut Connection| it.configure(settings, Transport::Tcp))
+            serve_arrival(arrival, None, |it: &mut Connection| {
+                it.configure(settings, Transport::Tcp)
+            })
         }),
     }
 }
@@ -52,7 +54,7 @@ pub(super) fn service_bus_websocket(config: Receiver<Arc<Config>>) -> SecondaryP
                 let configure = |connection: &mut Connection| {
                     connection.configure(settings, Transport::WebSocket);
                 };
-                serve_arrival(arrival, configure).await;
+                serve_arrival(arrival, None, configure).await;
             })
         }),
     }

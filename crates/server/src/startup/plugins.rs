@@ -6,6 +6,7 @@ use super::services::{Listener, ListenerKind, Role};
 use super::{Server, StartError};
 use crate::config::ConfigError;
 use crate::config::changes::Changes;
+use crate::net::connection_task::DISABLED_TEXT;
 use leveret_config::Config;
 use leveret_config::plugins::STREAM_MANAGEMENT;
 use leveret_ctl::control_api::{PluginChange, PluginListener, PluginOutcome};
@@ -13,9 +14,6 @@ use leveret_engine::view::Registry as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tracing::{info, warn};
-
-/// The text for the clients of a plugin that is disabled.
-const CLOSE_TEXT: &str = "the protocol's plugin was disabled";
 
 /// The keys of `[mqtt]` that apply from the start, even without an MQTT listener.
 const MQTT_KEYS_OF_THE_START: [&str; 2] = ["mqtt.exchange", "mqtt.set_client_id_annotation"];
@@ -196,7 +194,7 @@ impl Server {
         for client in self.node.connections() {
             let protocol = self.node.protocol_of(client.id).unwrap_or_default();
             if is_client_of(listener, protocol, &client.local) {
-                self.node.close_connection(client.id, CLOSE_TEXT);
+                self.node.close_connection(client.id, DISABLED_TEXT);
             }
         }
     }

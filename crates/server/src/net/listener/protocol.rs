@@ -72,23 +72,27 @@ impl ProtocolListener {
     pub(crate) fn with_endpoints<P: Protocol + Send + 'static>(
         configure: impl Fn(&mut P, Option<Upgrade>, &Endpoints) + Clone + Send + Sync + 'static,
     ) -> Self {
+        let is_retired = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_retired);
         let serve = move |client: Client, context: Arc<Context>| -> BoxFuture<'static, ()> {
             let (Client { stream, peer, upgrade, endpoints }, configure) =
                 (client, configure.clone());
             let at = context.clock.now();
             let arrival = Arrival { stream, input: Vec::new(), peer, context, at };
-            serve_arrival(arrival, move |it: &mut P| configure(it, upgrade, &endpoints))
+            serve_arrival(arrival, Some(Arc::clone(&flag)), move |it: &mut P| {
+                configure(it, upgrade, &endpoints)
+            })
         };
         Self {
             serve: Arc::new(serve),
             proxies: Proxies::Never,
             places: None,
             endpoint: None,
-            is_retired: Arc::default(),
+            is_retired,
         }
     }
 
-    /// Drops the clients that are still in the handshakes of their transport, once those end.
+    /// Drops the clients that have not logged in yet, when they try to.
     pub(crate) fn retire(self) {
         self.is_retired.store(true, Ordering::Release);
     }
@@ -149,13 +153,12 @@ impl ProtocolListener {
         let (tls, endpoint) =
             (acceptor.tls.as_ref().map(ClientTls::current), self.endpoint.clone());
         let (serve, context) = (Arc::clone(&self.serve), Arc::clone(&acceptor.context));
-        let is_retired = Arc::clone(&self.is_retired);
         let task = |mut stream| {
             // Boxed, so that an open connection keeps no space for its handshakes.
             let handshakes = Box::pin(async move {
                 let peer = admission.client(&mut stream, peer).await?;
                 let client = shake_hands(stream, peer, tls, endpoint).await?;
-                (!is_retired.load(Ordering::Acquire)).then(|| serve(client, context))
+                Some(serve(client, context))
             });
             async move {
                 let _held = (slot, place);
