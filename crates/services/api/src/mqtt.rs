@@ -47,7 +47,7 @@ pub struct MqttClientPage {
     pub connected: u64,
     /// All offline sessions.
     pub offline: u64,
-    /// The messages that wait in the queues of all sessions.
+    /// The messages that wait in the queues of all sessions and their shared subscriptions.
     pub messages_ready: u64,
 }
 
@@ -68,7 +68,8 @@ pub struct MqttClient {
     pub subscriptions: Vec<MqttSubscription>,
     /// The session's own queues.
     pub queues: Vec<String>,
-    /// The messages that wait in them; `null` while a queue has no leader that answers.
+    /// The messages that wait in them and in its shared subscriptions; `null` while a queue of its
+    /// own has no leader that answers.
     pub messages_ready: Option<u64>,
     pub messages_unacknowledged: Option<u64>,
     /// In Unix milliseconds, as are the other times.

@@ -146,6 +146,11 @@ pub(crate) fn owns(queue: &QueueMeta) -> bool {
     queue.is_state_stream() || client_of_queue(&queue.name).is_some()
 }
 
+/// Returns whether a queue is that of a shared subscription.
+pub(crate) fn is_shared_queue(name: &str) -> bool {
+    name.starts_with(MQTT_QUEUE_PREFIX) && name.ends_with("-shared")
+}
+
 /// Returns the name of a session's queue.
 pub(crate) fn session_queue(client_id: &str, suffix: &str) -> String {
     format!("{MQTT_QUEUE_PREFIX}{client_id}{suffix}")

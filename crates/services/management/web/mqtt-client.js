@@ -81,7 +81,9 @@ export function view([vhost, clientId]) {
   const full = describe("the session of", clientId, vhost);
   const remove = danger("Delete session", async () => {
     const client = await get(here);
-    const messages = client.messages_ready === null ? "its messages" : plural(client.messages_ready + client.messages_unacknowledged, "message");
+    // The figures include shared subscriptions, whose messages stay for the other members.
+    const shares = client.subscriptions.some((it) => it.filter.startsWith("$share/"));
+    const messages = shares || client.messages_ready === null ? "its messages" : plural(client.messages_ready + client.messages_unacknowledged, "message");
     const connected = client.state === "connected" ? ` The client is disconnected${client.will ? ", and its will is published" : ""}.` : "";
     return `Delete ${full}, with ${plural(client.subscription_count, "subscription")} and ${messages}?${connected}`;
   }, async () => { await ask("DELETE", here); location.hash = "#/mqtt"; return `Deleted ${full}.`; });

@@ -142,6 +142,8 @@ struct Client {
     queues: Vec<Arc<QueueMeta>>,
     /// `None` if the leader of a queue has not answered.
     backlog: Option<Backlog>,
+    /// The backlogs of its shared subscriptions by queue, as far as their leaders report them.
+    shared: Vec<(Arc<str>, Backlog)>,
 }
 
 impl Scope {
@@ -158,6 +160,14 @@ impl Scope {
             };
             let names = QUEUE_SUFFIXES.map(|suffix| mqtt::session_queue(client_id, suffix));
             names.iter().filter_map(|name| vhost.queue(name)).cloned().collect()
+        })
+    }
+
+    /// Returns those of the whole vhost, because a node without a store knows no members.
+    fn shared_queues(&self, app: &App) -> Vec<Arc<QueueMeta>> {
+        app.read(|topology| {
+            let Some(vhost) = topology.vhost(&self.vhost) else { return Vec::new() };
+            vhost.queues().filter(|queue| mqtt::is_shared_queue(&queue.name)).cloned().collect()
         })
     }
 
@@ -179,7 +189,7 @@ impl Scope {
                 part.add_connection(client_id.to_owned(), connection);
             }
         }
-        for queue in self.queues(app) {
+        for queue in self.queues(app).into_iter().chain(self.shared_queues(app)) {
             let Some(figures) = app.registry.queue_figures(queue.id) else { continue };
             let backlog = Backlog { ready: figures.counts.ready, unacked: figures.counts.unacked };
             part.queues.insert(Arc::clone(&queue.name), backlog);
@@ -206,6 +216,7 @@ impl Scope {
         let mut clients = BTreeMap::<Arc<str>, Client>::new();
         for session in sessions {
             let client = clients.entry(Arc::clone(&session.client_id)).or_default();
+            client.shared = all.shared_backlogs(&session);
             client.session = Some(session);
         }
         for queue in self.queues(app) {
@@ -240,6 +251,12 @@ impl NodePart {
         }
     }
 
+    fn shared_backlogs(&self, session: &StoredSession) -> Vec<(Arc<str>, Backlog)> {
+        let shares = session.shares.iter();
+        let known = shares.filter_map(|share| self.queues.get_key_value(share.queue.as_str()));
+        known.map(|(name, backlog)| (Arc::clone(name), *backlog)).collect()
+    }
+
     fn backlog_of(&self, queues: &[Arc<QueueMeta>]) -> Option<Backlog> {
         let mut sum = Backlog::default();
         for queue in queues {
@@ -259,8 +276,18 @@ impl Client {
         if is_connected { CONNECTED } else { OFFLINE }
     }
 
+    /// Returns the backlog of its own queues and its shared subscriptions.
+    fn whole_backlog(&self) -> Option<Backlog> {
+        let mut sum = self.backlog?;
+        for (_, backlog) in &self.shared {
+            sum.ready += backlog.ready;
+            sum.unacked += backlog.unacked;
+        }
+        Some(sum)
+    }
+
     fn n_ready(&self) -> u64 {
-        self.backlog.map_or(0, |backlog| backlog.ready)
+        self.whole_backlog().map_or(0, |backlog| backlog.ready)
     }
 
     /// Returns how long the session lasts without a connection, in seconds, or `None` for ever.
@@ -295,8 +322,8 @@ impl Client {
             subscription_count: subscriptions.len() as u64,
             subscriptions,
             queues: self.queues.iter().map(|queue| queue.name.to_string()).collect(),
-            messages_ready: self.backlog.map(|backlog| backlog.ready),
-            messages_unacknowledged: self.backlog.map(|backlog| backlog.unacked),
+            messages_ready: self.whole_backlog().map(|backlog| backlog.ready),
+            messages_unacknowledged: self.whole_backlog().map(|backlog| backlog.unacked),
             disconnected_at: offline.and_then(|session| session.disconnected_at).map(|at| at.0),
             expiry_interval: self.expiry_s(),
             expires_at: offline.and_then(|session| session.ends_at).map(|at| at.0),
@@ -310,6 +337,14 @@ impl Client {
             }),
         })
     }
+}
+
+/// Returns the waiting messages of all clients. A shared subscription counts once.
+fn total_ready(clients: &[Client]) -> u64 {
+    let shared: HashMap<Arc<str>, Backlog> =
+        clients.iter().flat_map(|client| &client.shared).cloned().collect();
+    let own = clients.iter().filter_map(|client| client.backlog);
+    own.chain(shared.into_values()).map(|backlog| backlog.ready).sum()
 }
 
 /// The validated query of a list.
@@ -354,7 +389,7 @@ impl Selection {
             page: self.page as u64,
             connected: n_connected as u64,
             offline: (clients.len() - n_connected) as u64,
-            messages_ready: clients.iter().map(Client::n_ready).sum(),
+            messages_ready: total_ready(&clients),
             ..MqttClientPage::default()
         };
         clients.retain(|client| {
@@ -377,5 +412,21 @@ impl Selection {
         page.filtered_count = clients.len() as u64;
         page.page_count = clients.len().div_ceil(self.page_size) as u64;
         Ok(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_backlog_counts_for_each_member_and_once_in_the_total() {
+        let members = [1, 2].map(|ready| Client {
+            backlog: Some(Backlog { ready, unacked: 0 }),
+            shared: vec![("jobs".into(), Backlog { ready: 300, unacked: 0 })],
+            ..Client::default()
+        });
+        assert_eq!(members.each_ref().map(Client::n_ready), [301, 302]);
+        assert_eq!(total_ready(&members), 303);
     }
 }
