@@ -58,6 +58,8 @@ pub struct Additions<'a> {
     pub application_properties: &'a [(&'a str, Value<'a>)],
     /// The `message-id` of a message that has none, which also changes the bare message.
     pub default_message_id: Option<&'a [u8]>,
+    /// The start and the end of a time to live that replaces the message's own, in milliseconds.
+    pub lifetime: Option<(i64, i64)>,
 }
 
 /// An encoded message in three parts, so that its body need not be copied.
@@ -95,6 +97,8 @@ pub struct Outbound {
     repeatable_bytes: Option<usize>,
     to_basic: ToBasic,
     address: String,
+    /// The properties section with a replaced lifetime.
+    properties: Vec<u8>,
 }
 
 /// The sections that a record's body becomes.
@@ -161,6 +165,7 @@ impl Outbound {
     /// Frees the buffers that a large message has grown. Call it after a batch of messages.
     pub fn release(&mut self) {
         release(&mut self.prefix);
+        release(&mut self.properties);
         self.repeatable_bytes = None;
         self.to_basic.release();
     }
@@ -226,9 +231,32 @@ impl Outbound {
             });
             from_basic::put_bare_head(out, &basic, extra, &mut self.address, stored.is_from_mqtt);
         }
+        if let Some(lifetime) = additions.lifetime {
+            replace_lifetime(out, lifetime, &mut self.properties);
+        }
         self.repeatable_bytes = is_always_data.then_some(out.len());
         shape
     }
+}
+
+/// Sets the expiry in the properties of `out`, which has the sections before a body.
+fn replace_lifetime(out: &mut Vec<u8>, (start, end): (i64, i64), section: &mut Vec<u8>) {
+    let mut head = Head::default();
+    let mut encoded = EncodedHead::default();
+    if head.take(&mut &out[..], &mut encoded).is_err() {
+        return;
+    }
+    let mut properties = head.properties;
+    // Clients that send both times read their distance as the time to live.
+    if properties.absolute_expiry_time.is_some() || properties.creation_time.is_none() {
+        properties.creation_time = Some(start);
+    }
+    properties.absolute_expiry_time = Some(end);
+    section.clear();
+    properties.put_section(section);
+    let old_end = out.len() - encoded.application_properties.len();
+    let old_start = old_end - encoded.properties.len();
+    out.splice(old_start..old_end, section.iter().copied());
 }
 
 #[inline]
@@ -237,7 +265,10 @@ fn put_header(out: &mut Vec<u8>, basic: &Basic<'_>, additions: &Additions<'_>) {
     let header = Header {
         durable: basic.delivery_mode == Some(PERSISTENT),
         priority: basic.priority,
-        ttl: basic.expiration.and_then(ttl),
+        ttl: match additions.lifetime {
+            Some((start, end)) => Some(u32::try_from(end.abs_diff(start)).unwrap_or(u32::MAX)),
+            None => basic.expiration.and_then(ttl),
+        },
         first_acquirer: additions.first_acquirer,
         delivery_count: additions.delivery_count,
     };

@@ -328,6 +328,7 @@ fn additions_replace_fields_with_and_without_a_section() {
         annotations: &[("x-a", Value::Int(2))],
         application_properties: &[("a", Value::Int(2))],
         default_message_id: None,
+        lifetime: None,
     };
     for subject in [None, Some("s")] {
         let head = Head {

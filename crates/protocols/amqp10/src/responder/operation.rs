@@ -440,6 +440,7 @@ impl<B: Broker> Operation<'_, '_, B> {
             let facts = Facts {
                 number: message.number,
                 enqueued_at: lookup::enqueued_at(&record),
+                expires_at: record.expires_at(),
                 state: message.state,
                 n_failed: failed_deliveries(&delivery, &record),
                 lock: token.zip(message.locked_until),

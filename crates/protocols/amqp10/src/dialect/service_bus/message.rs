@@ -2,6 +2,7 @@
 
 use leveret_amqp10::{Additions, Outbound, Payload, Stored, Value};
 use leveret_codec::{Properties, TableView};
+use leveret_frontend::message_ttl;
 use leveret_model::annotation::{DESCRIPTION_HEADER, REASON_HEADER};
 use leveret_model::queue::lookup::{self, State};
 use leveret_model::{Record, Timestamp};
@@ -15,12 +16,16 @@ use crate::dialect::History;
 pub(super) const REASON: &str = "DeadLetterReason";
 pub(super) const DESCRIPTION: &str = "DeadLetterErrorDescription";
 
+/// The time on its way to its queue that a message may lose and still show its own time to live.
+const TRANSIT_MS_MAX: u64 = 500;
+
 type Entries<'a> = SmallVec<[(&'a str, Value<'a>); 4]>;
 
 /// What the queue knows of a message.
 pub(crate) struct Facts {
     pub(crate) number: u64,
     pub(crate) enqueued_at: Option<Timestamp>,
+    pub(crate) expires_at: Option<Timestamp>,
     pub(crate) state: State,
     pub(crate) n_failed: u32,
     pub(crate) lock: Option<(LockToken, Timestamp)>,
@@ -31,6 +36,7 @@ impl Facts {
         Self {
             number: lookup::sequence_number(history.position),
             enqueued_at: lookup::enqueued_at(record),
+            expires_at: record.expires_at(),
             state: State::Active,
             n_failed: history.n_failed,
             lock: history.lock,
@@ -72,8 +78,18 @@ pub(crate) fn encode<'a>(
         annotations: &annotations,
         application_properties: &application_properties,
         default_message_id: Some(&id[..]),
+        lifetime: imposed_lifetime(stored, facts),
     };
     converter.convert(stored, &additions)
+}
+
+/// Returns the start and the end of the time to live, if the entity has set or shortened it.
+fn imposed_lifetime(stored: &Stored<'_>, facts: &Facts) -> Option<(i64, i64)> {
+    let end = facts.expires_at?;
+    let start = facts.enqueued_at?.min(end);
+    let is_imposed =
+        message_ttl(stored.properties).is_none_or(|own| own > end.since(start) + TRANSIT_MS_MAX);
+    is_imposed.then_some((start.0.cast_signed(), end.0.cast_signed()))
 }
 
 /// Gives a rejected dead letter the counts that it lacks. As in Azure, its rejection is no failed
@@ -120,4 +136,35 @@ fn cause_of_death(headers: TableView<'_>) -> Entries<'_> {
     };
     let named = [REASON, DESCRIPTION].into_iter().zip(texts);
     named.filter_map(|(name, text)| Some((name, Value::String(text?)))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_amqp10::Message;
+
+    use super::*;
+
+    #[test]
+    fn message_shows_the_expiry_that_its_queue_enforces() {
+        let facts = Facts {
+            number: 1,
+            enqueued_at: Some(Timestamp(7)),
+            expires_at: Some(Timestamp(5007)),
+            state: State::Active,
+            n_failed: 0,
+            lock: None,
+        };
+        // No `expiration`, a longer one, and one that the queue has kept.
+        for (properties, expected) in [
+            (&b"\x00\x00"[..], (Some(5000), Some(5007))),
+            (&b"\x01\x00\x049000"[..], (Some(5000), Some(5007))),
+            (&b"\x01\x00\x045001"[..], (Some(5001), None)),
+        ] {
+            let stored = Stored { properties, body: b"a", ..Stored::default() };
+            let bytes = encode(&mut Outbound::default(), &stored, &facts).parts().concat();
+            let head = Message::decode(&bytes).unwrap().head;
+            assert_eq!((head.header.ttl, head.properties.absolute_expiry_time), expected);
+            assert!(!head.properties.message_id.is_null());
+        }
+    }
 }
