@@ -94,6 +94,34 @@ fn large_dead_letter_reaches_many_replicated_queues_in_turn() {
 }
 
 #[test]
+fn small_dead_letters_reach_a_wide_fan_out_in_order() {
+    const N_MESSAGES: u32 = 1000;
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let mut client = Client::connect(nodes.brokers()[0]);
+    let targets = Vec::from_iter((0..60).map(|n| format!("target{n}")));
+    for target in &targets {
+        client.declare_durable(1, target, arguments([]));
+        let path = format!("/api/bindings/%2f/e/amq.fanout/q/{target}");
+        assert_eq!(nodes.http().request("POST", &path, "{}").0, 201);
+    }
+    client.declare_durable(
+        1,
+        "source",
+        arguments([("x-dead-letter-exchange", text("amq.fanout"))]),
+    );
+    let body = |n: u32| n.to_be_bytes().repeat(750);
+    (0..N_MESSAGES).for_each(|n| client.publish(1, &Outgoing::new("", "source", body(n))));
+    await_lengths(&mut client, &["source".to_owned()], N_MESSAGES);
+    nodes.beside_bystanders(|| {
+        let policy = r#"{"pattern": "^source$", "definition": {"max-length": 0}}"#;
+        assert_eq!(nodes.http().request("PUT", "/api/policies/%2f/empty", policy).0, 201);
+        await_lengths(&mut client, &targets, N_MESSAGES);
+    });
+    client.consume(1, "target59", "", true);
+    assert!((0..N_MESSAGES).all(|n| client.next_message(1).body == body(n)));
+}
+
+#[test]
 fn shovels_take_turns_with_the_largest_messages() {
     shovel_largest_messages(3, |queue| json!({"src-queue": queue}));
 }

@@ -27,8 +27,8 @@ use crate::dedup::Deduplicator;
 use crate::proposals::{Deletions, MetadataProposer};
 use crate::remote::RemoteClients;
 use crate::state::{
-    LetterTracker, NodeState, Peers, ProxyWork, QueueCell, Ready, ReplicaDriver, Source, Timer,
-    Turn, count_visits, is_deduplicated, node_of_id, post, producer_of,
+    LetterRoom, LetterTracker, NodeState, Peers, ProxyWork, QueueCell, Ready, ReplicaDriver,
+    Source, Timer, Turn, count_visits, is_deduplicated, node_of_id, post, producer_of,
 };
 use crate::stats::Stats;
 
@@ -140,6 +140,9 @@ impl QueueExecutor {
             queue.raise_format(self.peers.queue_format());
             let throttle = self.state.letter_throttle();
             queue.throttle_letters(throttle.is_on());
+            if queue.settings().dead_letter.is_some() {
+                LetterRoom(&self.state).limit_unparked(&mut queue);
+            }
             queue.set_drop_detail(self.drop_detail());
             debug_assert!(queue.emitted_ops().is_empty(), "a queue was unlocked with ops to log");
             if queue.emitted_ops().is_empty() {

@@ -25,6 +25,7 @@ use leveret_engine::{
     Timestamp,
 };
 use leveret_frontend::Screening;
+use leveret_frontend::memory::untracked_bytes;
 use smallvec::SmallVec;
 
 use crate::dedup::Deduplicator;
@@ -212,6 +213,7 @@ impl Router {
         turn: &mut Turn<'_>,
     ) {
         for block in blocks {
+            self.state.journal().pressure().note_published(untracked_bytes(&block));
             let confirms = SmallVec::from_iter(confirm);
             let incoming = PublishBatch { block, confirms };
             self.origin.publish(cell, None, incoming, attempt, turn);

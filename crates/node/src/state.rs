@@ -14,6 +14,7 @@ mod id_map;
 mod ids;
 mod journal;
 mod lease;
+mod letter_room;
 mod letters;
 mod mailbox;
 mod memory_grants;
@@ -91,6 +92,7 @@ pub(crate) use self::journal::{
     BEFORE_ANY_EXPIRY, ChunkDestination, ClosedGroup, Content, DroppedSlots, Entry, Generation,
     JournalState, PressureReading, ReplicaWrite, Scope, chunk_id, chunk_key,
 };
+pub(crate) use self::letter_room::LetterRoom;
 pub(crate) use self::letters::{DeletedSource, Letter, LetterOutcome, LetterTracker, RetryPolicy};
 pub(crate) use self::mailbox::{Errand, LockCall, LockCallId, Mail, Ready, Retry, Source};
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};

@@ -29,8 +29,9 @@ pub(super) struct Replica {
     /// Whether the queue has other replicas. A stored chunk is then never extended, because a
     /// snapshot transfer may be reading it.
     is_replicated: bool,
-    /// Whether dead letters are parked until their targets confirm, whatever the strategy.
-    always_parks_dead_letters: bool,
+    /// The dead letters of one call beyond which they are parked until their targets confirm,
+    /// whatever the strategy; [`u8::MAX`] means any number.
+    unparked_letters_max: u8,
     /// Whether other nodes may have consumers that are not known here yet.
     consumer_wait: ConsumerWait,
     /// The number of earlier leaders, whose positions no new message may get.
@@ -47,7 +48,7 @@ impl Replica {
         was_interrupted: false,
         is_taking_over: false,
         is_replicated: false,
-        always_parks_dead_letters: false,
+        unparked_letters_max: u8::MAX,
         consumer_wait: ConsumerWait::None,
         n_earlier_leaders: 0,
         is_paused: false,
@@ -107,7 +108,7 @@ impl Replica {
     /// Whether dead letters are parked whatever the strategy. With replicas, the removal here could
     /// otherwise be replicated before the arrival at the target.
     pub(super) fn parks_dead_letters(&self) -> bool {
-        self.is_replicated || self.always_parks_dead_letters
+        self.is_replicated || self.unparked_letters_max == 0
     }
 
     /// Whether the confirms of persistent messages wait until their op is durable. They do in a
@@ -147,8 +148,8 @@ impl Replica {
 
     /// Returns the state for an emptied queue, which keeps what the node has set.
     pub(super) fn emptied(&self) -> Self {
-        let Self { always_parks_dead_letters, consumer_wait, is_paused, .. } = *self;
-        Self { always_parks_dead_letters, consumer_wait, is_paused, ..Self::STANDALONE }
+        let Self { unparked_letters_max, consumer_wait, is_paused, .. } = *self;
+        Self { unparked_letters_max, consumer_wait, is_paused, ..Self::STANDALONE }
     }
 
     pub(super) fn set_paused(&mut self, is_paused: bool) {
@@ -159,8 +160,12 @@ impl Replica {
         self.is_replicated = replicated;
     }
 
-    pub(super) fn always_park_dead_letters(&mut self) {
-        self.always_parks_dead_letters = true;
+    pub(super) fn unparked_letters_max(&self) -> Option<u8> {
+        (self.unparked_letters_max < u8::MAX).then_some(self.unparked_letters_max)
+    }
+
+    pub(super) fn limit_unparked_letters(&mut self, max: Option<u8>) {
+        self.unparked_letters_max = max.unwrap_or(u8::MAX);
     }
 
     /// Returns the previous value.

@@ -11,6 +11,10 @@ pub(crate) struct DirectIndex {
 }
 
 impl DirectIndex {
+    pub(crate) fn n_keys(&self) -> usize {
+        self.keys.len()
+    }
+
     pub(crate) fn add(&mut self, key: &Arc<[u8]>, target: Target) {
         match self.keys.get_mut(key) {
             Some(targets) => targets.add(target),

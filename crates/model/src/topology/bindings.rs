@@ -6,6 +6,7 @@ use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::command::{BindingSpec, Change, Destination, Outcome};
 use crate::error::{BrokerError, ResourceName};
+use crate::exchange::Index;
 use crate::exchange::check::{self, BindingCheck};
 use crate::exchange::targets::Target;
 use crate::footprint;
@@ -13,6 +14,9 @@ use crate::slab::Slab;
 use foldhash::HashMap;
 use leveret_codec::{Table, TableView};
 use std::sync::Arc;
+
+/// The queues that [`Vhost::fan_out`] assumes behind further exchanges.
+const ONWARD_QUEUES: usize = 128;
 
 /// The bindings of a vhost, indexed by slot and by identity.
 #[derive(Debug, Default)]
@@ -103,6 +107,19 @@ impl Vhost {
         self.listed(numbers)
     }
 
+    /// Estimates the most queues that one key reaches through an exchange, in constant time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fan_out(&self, exchange: &str) -> usize {
+        let Some(entry) = self.exchanges.get(exchange) else { return 0 };
+        let n_other_keys = match &entry.index {
+            Index::Direct(index) => index.n_keys().saturating_sub(1),
+            _ => 0,
+        };
+        let goes_on = entry.n_to_exchanges > 0 || entry.meta.alternate.is_some();
+        entry.outgoing.len() - n_other_keys + if goes_on { ONWARD_QUEUES } else { 0 }
+    }
+
     /// Returns the bindings to an exchange.
     pub fn bindings_to_exchange(&self, exchange: &str) -> impl Iterator<Item = Binding> {
         let numbers = self.exchanges.get(exchange).map_or(&[][..], |entry| &entry.incoming);
@@ -184,6 +201,7 @@ impl Vhost {
         self.bindings.by_identity.insert(identity, slot);
         if let Some(from) = self.exchanges.at_mut(source) {
             from.outgoing.push(slot);
+            from.n_to_exchanges += u32::from(target.is_exchange());
         }
         if let Some(list) = self.incoming_mut(target) {
             list.push(slot);
@@ -211,6 +229,7 @@ impl Vhost {
             self.object_bytes -= from.index.parsed_bytes();
             from.index.remove(&identity.key, number, target);
             self.object_bytes += from.index.parsed_bytes();
+            from.n_to_exchanges -= u32::from(target.is_exchange());
             let moved = swap_remove(&mut from.outgoing, at_source);
             if let Some(moved) = moved.and_then(|moved| self.bindings.slots.get_mut(moved)) {
                 moved.at_source = at_source;

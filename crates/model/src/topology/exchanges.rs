@@ -122,6 +122,7 @@ impl Vhost {
             keeps_state: meta.kind.keeps_state(),
             unused: false,
             outgoing: Vec::new(),
+            n_to_exchanges: 0,
             incoming: Vec::new(),
             watches: Watches::default(),
         };

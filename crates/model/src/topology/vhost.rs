@@ -108,6 +108,8 @@ pub(super) struct ExchangeEntry {
     /// Whether this is a durable auto-delete exchange that has lost its last binding.
     pub(super) unused: bool,
     pub(super) outgoing: Vec<u32>,
+    /// How many of those lead to exchanges.
+    pub(super) n_to_exchanges: u32,
     pub(super) incoming: Vec<u32>,
     pub(super) watches: Watches,
 }

@@ -26,7 +26,10 @@ use super::grants::{LetterGrants, size_of_copy};
 use super::{InternalMessage, Router, Targets};
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
-use crate::state::{Letter, LetterOutcome, NodeState, QueueCell, RetryPolicy, Turn};
+use crate::state::{Letter, LetterOutcome, LetterRoom, NodeState, QueueCell, RetryPolicy, Turn};
+
+/// The pause of a queue whose letters find no [`LetterRoom`], in milliseconds.
+const ROOM_PAUSE_MS: u64 = 20;
 
 /// Routes dead letters and delayed messages, and reports the outcome to their source queue.
 pub(crate) struct DeadLetterRouter {
@@ -191,7 +194,14 @@ impl DeadLetterRouter {
                 .with_queue(&source, turn, |queue, _| queue.postpone_letter(position, now));
         }
         let letter = Letter { epoch: self.state.peers().own_epoch(source.id), ..letter };
+        let has_room = LetterRoom(&self.state).admits(vhost, message.exchange);
         let mut queue = source.queue.lock();
+        if !has_room || queue.has_postponed_letter() {
+            drop(queue);
+            return self.executor.with_queue(&source, turn, |queue, _| {
+                queue.postpone_letter_for(position, ROOM_PAUSE_MS, now);
+            });
+        }
         let has_id = self.state.peers().identifies_move(&queue, message.block.is_persistent(0))
             && !Regression::MovesHaveNoIds.is_planted();
         let is_resent = queue.is_letter_resent(position);

@@ -65,6 +65,9 @@ impl QueueCell {
         );
         if clustered {
             queue.always_park_dead_letters();
+        } else {
+            // Until the fan-out of its dead-letter exchange is known.
+            queue.limit_unparked_letters(Some(1));
         }
         let persistence = persistence(meta, clustered).filter(|_| is_persistent);
         let mut cell = Self { persistence, ..Self::detached(queue) };

@@ -357,7 +357,7 @@ impl Queue {
         };
         if !self.dead_letters(reason) {
             self.discard_now(at, range, reason, fx);
-        } else if self.parks_dead_letters() {
+        } else if self.must_park(&range, fx) {
             deaths::count(&self.settings, range.end - range.start, reason, fx);
             self.emit(QueueOp::Die { range: self.messages.seq_range(at, &range), reason }, fx);
             self.send_dead_letters(fx);
@@ -382,8 +382,8 @@ impl Queue {
         while let Some((range, reason)) = self.disk.pop_waiting() {
             let Some(at) = self.messages.index_of(range.first.level()) else { continue };
             for (part, here) in waiting_parts(&self.messages[at], range) {
-                if !self.dead_letters(reason) || self.parks_dead_letters() {
-                    // The settings have changed, and the content is no longer needed.
+                if !self.dead_letters(reason) || self.must_park(&part, fx) {
+                    // The content is no longer needed.
                     self.discard(at, part, reason, fx);
                 } else if here {
                     self.discard_now(at, part, reason, fx);
@@ -430,6 +430,16 @@ impl Queue {
             || self.settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
             || self.letter_flow.is_throttled()
             || self.parked.has_unsent_dead_letters()
+    }
+
+    /// Whether these dead letters are parked. Where their number is limited, earlier ones can still
+    /// be postponed after their hand-out, and must not be overtaken.
+    fn must_park(&self, range: &Range<u64>, fx: &Effects) -> bool {
+        let exceeds = |max: u8| {
+            let n_sent = || fx.dead_letters.iter().map(|run| u64::from(run.n)).sum::<u64>();
+            self.parked.dead().n > 0 || n_sent() + (range.end - range.start) > max.into()
+        };
+        self.parks_dead_letters() || self.replica.unparked_letters_max().is_some_and(exceeds)
     }
 
     /// Whether this call has emitted a whole step of dead letters.

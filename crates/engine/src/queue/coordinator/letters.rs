@@ -26,7 +26,13 @@ impl Queue {
     /// Parks dead letters until their targets confirm them, whatever the dead-letter strategy.
     /// Needed when targets may be on other nodes.
     pub fn always_park_dead_letters(&mut self) {
-        self.replica.always_park_dead_letters();
+        self.limit_unparked_letters(Some(0));
+    }
+
+    /// Parks the dead letters of one call beyond this number, so that their routing can wait.
+    #[doc(hidden)]
+    pub fn limit_unparked_letters(&mut self, max: Option<u8>) {
+        self.replica.limit_unparked_letters(max);
     }
 
     /// Sets the node's memory limit for messages. A delayed message exchange uses most of it to
@@ -108,7 +114,20 @@ impl Queue {
 
     /// Takes back a letter instead of routing it, and pauses all hand-outs for a while.
     pub fn postpone_letter(&mut self, position: Seq, now: Timestamp) {
-        self.parked.postpone(position, &self.messages, &self.settings, now);
+        self.postpone_letter_for(position, crate::limits::DEAD_LETTER_RETRY_MS, now);
+    }
+
+    /// Like [`Self::postpone_letter`], with the length of the pause unless one has begun.
+    #[doc(hidden)]
+    pub fn postpone_letter_for(&mut self, position: Seq, pause_ms: u64, now: Timestamp) {
+        self.parked.postpone(position, pause_ms, &self.messages, &self.settings, now);
+    }
+
+    /// Whether a letter is postponed. Those behind it must be too, or they would overtake it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_postponed_letter(&self) -> bool {
+        self.parked.is_paused()
     }
 
     /// Reports the answer of one target that [`Self::admit_letter`] returned. The letter leaves the

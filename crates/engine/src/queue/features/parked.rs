@@ -464,15 +464,20 @@ impl Parked {
         self.0.as_mut().is_some_and(|parked| parked.letters.end_routing(position, now))
     }
 
+    pub(in crate::queue) fn is_paused(&self) -> bool {
+        self.0.as_ref().is_some_and(|parked| parked.letters.is_paused())
+    }
+
     pub(in crate::queue) fn postpone(
         &mut self,
         position: Seq,
+        pause_ms: u64,
         messages: &Messages,
         settings: &QueueSettings,
         now: Timestamp,
     ) {
         let Some(parked) = &mut self.0 else { return };
-        if !parked.letters.postpone(position, now) {
+        if !parked.letters.postpone(position, pause_ms, now) {
             return;
         }
         match due_key(messages, position).filter(|_| settings.delays_for.is_some()) {

@@ -21,6 +21,9 @@ use crate::state::{
     producer_id,
 };
 
+/// The estimated memory of an unconfirmed block besides its records, in bytes.
+const PUBLISH_OVERHEAD_BYTES: usize = 512;
+
 /// Numbers the publishes of local clients and sends them to the queue's leader, in order.
 pub(crate) struct PublishForwarder {
     state: Arc<NodeState>,
@@ -78,10 +81,11 @@ impl PublishForwarder {
                 }
                 self.proxies.numbers().begin(queue, Producer::new(producer, publisher.cloned()))
             });
-            // The node's own publishes are bounded where they come from.
-            let charge = publisher.map(|client| {
-                let bytes = untracked_bytes(&incoming.block);
-                self.state.memory().charge_in(client.opened_vhost(), MemoryUse::Unstored, bytes)
+            let memory = self.state.memory();
+            let bytes = untracked_bytes(&incoming.block) + PUBLISH_OVERHEAD_BYTES;
+            let charge = Some(match publisher {
+                Some(client) => memory.charge_in(client.opened_vhost(), MemoryUse::Unstored, bytes),
+                None => memory.charge(MemoryUse::Unstored, bytes),
             });
             existing.push(incoming, charge, turn);
             state.note_unsent(connection);

@@ -160,6 +160,11 @@ impl Letters {
             && (continues_batch || self.routing.is_empty() || !self.is_routing_reported)
     }
 
+    /// Whether a letter is postponed. That lasts until all hand-outs behind it are back too.
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused_until.is_some()
+    }
+
     /// Whether the hand-outs wait for the next tick, so that one turn does bounded work.
     pub(super) fn is_step_full(&self) -> bool {
         self.n_in_step >= DEAD_LETTER_STEP_MESSAGES
@@ -416,11 +421,11 @@ impl Letters {
 
     /// Takes back a letter that cannot be routed now, and pauses all hand-outs. Returns whether the
     /// letter is new again, and must wait with the unsent ones.
-    pub(super) fn postpone(&mut self, position: Seq, now: Timestamp) -> bool {
+    pub(super) fn postpone(&mut self, position: Seq, pause_ms: u64, now: Timestamp) -> bool {
         self.is_routing_reported = true;
         let at = self.find_hand_out(position).filter(|at| !self.routing[*at].is_admitted);
         let Some(hand_out) = at.and_then(|at| self.routing.remove(at)) else { return false };
-        self.paused_until.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
+        self.paused_until.get_or_insert_with(|| now.plus(pause_ms));
         if let Some(id) = hand_out.lane {
             if let Some(lane) = self.lanes.get_mut(&id)
                 && let Some(rank) = lane.remove_sent(position)
@@ -553,7 +558,7 @@ impl Letters {
     /// Runs the timers that are due, and starts the next step.
     pub(super) fn tick(&mut self, now: Timestamp) {
         self.n_in_step = 0;
-        self.paused_until.take_if(|at| *at <= now);
+        self.paused_until.take_if(|at| *at <= now && self.routing.is_empty());
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.n_retries_due = self.retries.len().min(DEAD_LETTERS_SENT_MAX as usize);
             let has_more = self.retries.len() > self.n_retries_due;
@@ -587,6 +592,7 @@ impl Letters {
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let resume = self.resumes.first().map(|(at, _)| *at);
         let overdue = self.overdue.map(|(at, _)| at);
-        [self.paused_until, self.retry_at, resume, overdue].into_iter().flatten().min()
+        let pause = if self.routing.is_empty() { self.paused_until } else { None };
+        [pause, self.retry_at, resume, overdue].into_iter().flatten().min()
     }
 }

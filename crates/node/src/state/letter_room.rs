@@ -1,0 +1,59 @@
+//! Bounds the copies of letters, which are dead letters and due messages, whose exchange fans out.
+//!
+//! A queue's own limits count each letter once. Its copies count like a publisher's, and while the
+//! node has no room for them, further letters stay parked in their queue.
+
+use leveret_engine::{Queue, Topology};
+use leveret_frontend::memory::MemoryUse;
+
+use super::NodeState;
+
+/// The most queues per letter for which the limits of its source suffice.
+const NARROW_MAX: usize = 2;
+
+/// The most letters, and the most copies of them, that one call of a queue sends to a wider
+/// exchange without parking them. Only a parked letter can wait.
+const UNPARKED_LETTERS_MAX: usize = 250;
+const UNPARKED_COPIES_MAX: usize = 2048;
+
+/// The divisor of the memory budget that gives the unstored bytes at which letters wait. Publishers
+/// wait earlier, so they cannot starve them.
+const UNSTORED_SHARE: usize = 2;
+
+/// The node's room for the copies of letters.
+#[derive(Clone, Copy)]
+pub(crate) struct LetterRoom<'a>(pub(crate) &'a NodeState);
+
+impl LetterRoom<'_> {
+    /// Returns whether a parked letter may be routed now.
+    pub(crate) fn admits(self, vhost: &str, exchange: &str) -> bool {
+        !self.is_full() || fan_out(&self.0.topology().read(), vhost, exchange) <= NARROW_MAX
+    }
+
+    /// Tells a locked queue how many dead letters it may send at once. In a cluster it parks all.
+    pub(crate) fn limit_unparked(self, queue: &mut Queue) {
+        // The topology comes first in the lock order, so while it is changed the last limit stays.
+        if self.0.peers().membership().is_none()
+            && let Some(target) = &queue.settings().dead_letter
+            && let Some(topology) = self.0.topology().try_read()
+        {
+            let limit = match fan_out(&topology, queue.vhost(), &target.exchange) {
+                0..=NARROW_MAX => None,
+                _ if self.is_full() => Some(0),
+                n_queues => Some((UNPARKED_COPIES_MAX / n_queues).min(UNPARKED_LETTERS_MAX) as u8),
+            };
+            queue.limit_unparked_letters(limit);
+        }
+    }
+
+    fn is_full(self) -> bool {
+        let journal = self.0.journal();
+        journal.pressure().is_overrun()
+            || journal.waiting_bytes() > journal.step_bytes()
+            || self.0.memory().exceeds_share(MemoryUse::Unstored, UNSTORED_SHARE)
+    }
+}
+
+fn fan_out(topology: &Topology, vhost: &str, exchange: &str) -> usize {
+    topology.vhost(vhost).map_or(0, |vhost| vhost.fan_out(exchange))
+}
