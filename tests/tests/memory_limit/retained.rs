@@ -49,3 +49,32 @@ fn retained_messages_of_half_the_memory_are_stored_and_delivered() {
         }
     });
 }
+
+#[test]
+fn subscribers_that_do_not_read_share_the_budget_for_retained_messages() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let connect = || {
+        let mut socket = TcpStream::connect(nodes.first().mqtt).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        socket.write_all(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0").unwrap();
+        expect(&mut socket, b"\x20\x02\0\0");
+        socket
+    };
+    let small = |topic| {
+        [&b"\x31\x80\x08\0\x08"[..], format!("cam/{topic:04}").as_bytes(), &[0; 1014]].concat()
+    };
+    let messages = Vec::from_iter((0..300).flat_map(small));
+    let mut publisher = connect();
+    publisher.write_all(&[&messages[..], &publish(300, 1)].concat()).unwrap();
+    expect(&mut publisher, b"\x40\x02\0\x01");
+    let mut subscribers = Vec::from_iter((0..1000).map(|_| connect()));
+    nodes.beside_bystanders(|| {
+        for socket in &mut subscribers {
+            socket.write_all(b"\x82\x0a\0\x02\0\x05cam/#\0").unwrap();
+        }
+        for socket in &mut subscribers {
+            expect(socket, b"\x90\x03\0\x02\0");
+            expect(socket, &messages);
+        }
+    });
+}

@@ -77,6 +77,14 @@ pub(crate) const OVERSIZED_RETRY_MS: u64 = 5_000;
 /// them. The last message may exceed it.
 pub(crate) const RETAINED_BYTES_PER_STEP: u64 = 256 * 1024;
 
+/// The same while the output of all connections takes more than a quarter of the memory budget. A
+/// step then also waits while as much is unwritten.
+pub(crate) const SHORT_RETAINED_BYTES_PER_STEP: u64 = 4 * 1024;
+
+/// The steps without a match that a vhost's subscribers may take at once. Further ones take turns,
+/// one per millisecond, so that thousands of searches do not hold up the other connections.
+pub(crate) const FRUITLESS_STEPS_MAX: u64 = 128;
+
 /// The topics that such a step compares with filters, which bounds how long it locks the store.
 pub(crate) const TOPICS_PER_STEP: usize = 512;
 

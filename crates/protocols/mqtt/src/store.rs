@@ -16,6 +16,7 @@ pub(crate) mod labels;
 pub(crate) mod payload;
 mod presence;
 pub(crate) mod replay;
+mod search_turns;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,6 +30,7 @@ use self::journal::{Journal, Ticket};
 use self::payload::{Payload, PayloadDisk};
 use self::presence::Presences;
 use self::replay::Replay;
+use self::search_turns::SearchTurns;
 use crate::codec::Message;
 use crate::fault::{Fault, Reason};
 use crate::hub::Bell;
@@ -68,6 +70,7 @@ pub(crate) struct Store {
     pub(crate) index: Index,
     pub(crate) journal: Journal,
     pub(crate) presences: Presences,
+    pub(crate) search_turns: SearchTurns,
 }
 
 /// The current state of one key.
@@ -93,6 +96,7 @@ impl Store {
         let (index, journal) = (Index::new(token), Journal::new(vhost, bell));
         let (stream, is_retired, tombstone_bytes) = (None, false, 0);
         Self {
+            search_turns: SearchTurns::default(),
             token,
             tables,
             clock,

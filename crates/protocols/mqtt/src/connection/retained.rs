@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use leveret_frontend::Access;
 use leveret_frontend::contract::Broker;
+use leveret_frontend::memory::MemoryUse;
 use leveret_model::Timestamp;
 
 use self::outbox::Outbox;
@@ -28,6 +29,7 @@ use crate::codec::Options;
 use crate::hub::{Hub, SharedStore};
 use crate::limits::{
     BACKED_UP_BYTES, LATE_RETAINED_MS, RETAINED_BYTES_PER_STEP, RETAINED_PAUSE_MS_MAX,
+    SHORT_RETAINED_BYTES_PER_STEP,
 };
 use crate::message::outbound::Stored;
 use crate::store::entry::{Qos2State, Released, StoredMessage, Value};
@@ -49,6 +51,8 @@ pub(super) struct Scans {
     /// When to look at a full socket again, and the length of the pause until then.
     retry_at: Option<Timestamp>,
     pause_ms: u64,
+    /// When the searches may go on after a step without a match, if that is yet to come.
+    search_at: Option<Timestamp>,
 }
 
 impl Scans {
@@ -69,6 +73,7 @@ impl Scans {
                 can_step: false,
                 retry_at: None,
                 pause_ms: 0,
+                search_at: None,
             })
         })
     }
@@ -190,7 +195,7 @@ impl Scans {
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         let late_at = self.late_at.filter(|_| self.late_sync.is_none());
-        late_at.into_iter().chain(self.retry_at).min()
+        late_at.into_iter().chain(self.retry_at).chain(self.search_at).min()
     }
 
     /// Returns whether a message of the session's queue may be sent now. One that `cannot_wait`
@@ -230,10 +235,15 @@ impl Scans {
         cx: &mut Turn<'_, B>,
     ) {
         self.start_second_passes(session, &window, cx);
-        let has_socket_room = cx.out.len() < BACKED_UP_BYTES;
+        self.search_at.take_if(|at| *at <= cx.now);
+        let is_short =
+            cx.broker.memory_budget().is_some_and(|it| it.exceeds_share(MemoryUse::Output, 4));
+        let step_bytes =
+            if is_short { SHORT_RETAINED_BYTES_PER_STEP } else { RETAINED_BYTES_PER_STEP };
+        let has_socket_room = cx.out.len() < BACKED_UP_BYTES.min(step_bytes as usize);
         let mut is_window_full = false;
-        if has_socket_room && !self.outbox.has_any_unsent() && self.searches.has_ready() {
-            is_window_full = !self.take(subscriptions, &mut window, cx);
+        if has_socket_room && !self.outbox.has_any_unsent() && self.can_search() {
+            is_window_full = !self.take(step_bytes, subscriptions, &mut window, cx);
         }
         let is_done = !self.searches.has_unfinished() && self.outbox.is_empty();
         if session.is_durable() && self.progress.is_due(is_done, cx.now) {
@@ -246,11 +256,13 @@ impl Scans {
         }
         self.outbox.awaited.take_if(|ticket| session.is_done(*ticket));
         let start = cx.out.total();
-        self.outbox.send(&window, cx.out, &mut cx.client.counters.messages);
+        if has_socket_room {
+            self.outbox.send(step_bytes, &window, cx.out, &mut cx.client.counters.messages);
+        }
         cx.out.mark_deliveries(start);
         let has_more = match self.outbox.has_any_unsent() {
             true => self.outbox.can_send(&window),
-            false => self.searches.has_ready() && !is_window_full,
+            false => self.can_search() && !is_window_full,
         };
         self.can_step = has_more && has_socket_room;
         // No event tells of room in the socket.
@@ -263,9 +275,14 @@ impl Scans {
         }
     }
 
+    fn can_search(&self) -> bool {
+        self.searches.has_ready() && self.search_at.is_none()
+    }
+
     /// Moves the next messages from the store to the outbox. Returns `false` if the window is full.
     fn take<B>(
         &mut self,
+        step_bytes: u64,
         subscriptions: &Subscriptions,
         window: &mut Window<'_>,
         cx: &Turn<'_, B>,
@@ -275,7 +292,7 @@ impl Scans {
         self.searches.step(&self.store.lock(), subscriptions, cx.now, |found| {
             let needs_id = found.qos() > 0;
             has_room = !needs_id || n_free > 0;
-            let is_taken = has_room && bytes < RETAINED_BYTES_PER_STEP;
+            let is_taken = has_room && bytes < step_bytes;
             if is_taken {
                 n_free -= usize::from(needs_id);
                 bytes += found.value.bytes(&found.topic);
@@ -283,6 +300,9 @@ impl Scans {
             }
             is_taken
         });
+        if taken.is_empty() && has_room && self.searches.has_ready() {
+            self.search_at = self.store.lock().search_turns.next(cx.now);
+        }
         self.progress.note_change();
         for found in taken {
             self.outbox.push(&found, window, cx.version, cx.now);

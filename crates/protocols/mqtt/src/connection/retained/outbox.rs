@@ -16,7 +16,6 @@ use crate::codec::Version;
 use crate::codec::encode::{self, REMAINING_MAX, put_binary, put_varint, varint_len};
 use crate::codec::properties::{self, Ids, Properties, Value};
 use crate::connection::in_flight::{InFlight, Place, SPARE_IDS};
-use crate::limits::{BACKED_UP_BYTES, RETAINED_BYTES_PER_STEP};
 use crate::message::CLIENT_ID;
 use crate::store::journal::Ticket;
 use crate::store::payload::Payload;
@@ -151,18 +150,17 @@ impl Outbox {
         self.awaited.is_none() && self.unsent.front().is_some_and(fits)
     }
 
-    /// Writes the messages that can be sent, unless the socket is full.
+    /// Writes the messages that can be sent, up to about `step_bytes`.
     pub(super) fn send(
         &mut self,
+        step_bytes: u64,
         window: &Window<'_>,
         out: &mut Output,
         counters: &mut MessageCounters,
     ) {
-        let has_socket_room = out.len() < BACKED_UP_BYTES;
         // A step's messages go out together, but a resumed session can have many more.
-        let end = out.total() + RETAINED_BYTES_PER_STEP;
-        while has_socket_room
-            && out.total() < end
+        let end = out.total() + step_bytes;
+        while out.total() < end
             && self.can_send(window)
             && let Some(packet) = self.unsent.pop_front()
         {
