@@ -159,6 +159,24 @@ fn shovel_largest_messages(n_nodes: usize, from: impl Fn(&str) -> Value) {
 }
 
 #[test]
+fn http_gets_of_large_messages_take_turns() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.confirms(1);
+    client.declare_durable(1, "q", arguments([]));
+    (0..8).for_each(|_| client.publish_confirmed(1, &Outgoing::new("", "q", vec![0; 15 * MIB])));
+    let request = r#"{"count": 1, "ackmode": "ack_requeue_false", "encoding": "base64"}"#;
+    let gets = [(); 8].map(|()| {
+        let http = nodes.http();
+        std::thread::spawn(move || http.request("POST", "/api/queues/%2f/q/get", request).1)
+    });
+    for get in gets {
+        assert_eq!(get.join().unwrap()[0]["payload_bytes"], 15 * MIB);
+    }
+    nodes.check_peaks();
+}
+
+#[test]
 fn slow_uploads_beyond_the_budget_all_arrive() {
     let group = Group::new(Protocol::Amqp091, 70, MIB);
     run(1, SMALL_LIMIT, &[Group { n_rounds: 1, pace: Pace::Slow, ..group }]);

@@ -39,6 +39,9 @@ const PEEK_COUNT_MAX: u32 = 10_000;
 /// The memory for the messages of all gets and peeks, until they are written.
 pub(super) static FETCHED: MemoryBudget = MemoryBudget::mib(512);
 
+/// The further copies of a message while it is encoded: its payload, and the JSON text.
+const ENCODING_COPIES: usize = 3;
+
 /// How payloads are encoded in responses.
 #[derive(Clone, Copy)]
 pub(super) enum Encoding {
@@ -74,9 +77,17 @@ pub(super) async fn get(request: Request) -> ApiResult {
         settle,
         keep_bytes,
     };
-    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
+    let reservation = FETCHED.reserve(expected_bytes(&app, &queue, keep_bytes)).await?;
     let got = app.propose.get(wanted).await.map_err(get_error)?;
     reply_messages(got, move |it| to_api(it, encoding), reservation).await
+}
+
+/// Returns the memory to reserve for a get or a peek, which takes at least one whole message.
+fn expected_bytes(app: &App, queue: &QueueMeta, keep_bytes: usize) -> usize {
+    let counts = app.registry.queue_figures(queue.id).map(|it| it.counts).unwrap_or_default();
+    let average =
+        (counts.ready_bytes + counts.unacked_bytes) / (counts.ready + counts.unacked).max(1);
+    fetch_bytes_max().max((1 + ENCODING_COPIES) * keep_bytes.min(average as usize))
 }
 
 fn get_error(refused: AdminError) -> ApiError {
@@ -117,12 +128,10 @@ async fn reply_messages(
     mut reservation: Reservation,
 ) -> ApiResult {
     let size = |it: &AdminMessage| size_of_val(it) + it.body.len() + it.properties.len();
-    reservation.shrink_to(messages.iter().map(size).sum());
-    let convert = move |message: &AdminMessage| {
-        let _held = &reservation;
-        to_api(message)
-    };
-    let stream = JsonStream::list(Rows::lazy(messages, |_| Key::default(), convert));
+    let largest = messages.iter().map(size).max().unwrap_or(0);
+    reservation.shrink_to(messages.iter().map(size).sum::<usize>() + ENCODING_COPIES * largest);
+    let stream =
+        JsonStream::list(Rows::lazy(messages, |_| Key::default(), to_api)).holding(reservation);
     Ok(LISTING.finish(|| stream.begin()).await)
 }
 
@@ -139,7 +148,7 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     queues::check_leader(&app, &queue)?;
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);
     let wanted = AdminPeek { queue: queue.id, count: query.count.min(PEEK_COUNT_MAX), keep_bytes };
-    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
+    let reservation = FETCHED.reserve(expected_bytes(&app, &queue, keep_bytes)).await?;
     let seen = app.propose.peek(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;

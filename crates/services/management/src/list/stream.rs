@@ -3,7 +3,7 @@
 use super::Rows;
 use super::columns::Columns;
 use super::rows::{Row, write_json};
-use crate::budget::Workers;
+use crate::budget::{Reservation, Workers};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
@@ -34,6 +34,20 @@ enum Part {
     Text(String),
     /// The remaining items of a list, separated by commas.
     Items(std::vec::IntoIter<Box<dyn Row>>, Columns),
+    /// The memory of the whole text, which its last chunk takes over.
+    Memory(Reservation),
+}
+
+/// A chunk that holds a reservation until it is written.
+struct ReservedChunk {
+    text: Vec<u8>,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for ReservedChunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
 }
 
 /// Builds the [`JsonStream`] of an object, field by field.
@@ -83,6 +97,12 @@ impl JsonStream {
         Self([Part::Text("[".to_owned()), items, Part::Text("]".to_owned())].into())
     }
 
+    /// Keeps a reservation until the client has been sent the whole text.
+    pub(crate) fn holding(mut self, reservation: Reservation) -> Self {
+        self.0.push_back(Part::Memory(reservation));
+        self
+    }
+
     fn text(&mut self, text: String) {
         self.0.push_back(Part::Text(text));
     }
@@ -104,6 +124,12 @@ impl JsonStream {
         while let Some(part) = self.0.front_mut() {
             match part {
                 Part::Text(text) => chunk.extend_from_slice(text.as_bytes()),
+                Part::Memory(reservation) => {
+                    let last =
+                        ReservedChunk { text: chunk, _reservation: std::mem::take(reservation) };
+                    self.0.pop_front();
+                    return Bytes::from_owner(last);
+                }
                 Part::Items(rows, _) if rows.len() == 0 => {}
                 Part::Items(..) if chunk.len() >= CHUNK_BYTES || n_items >= CHUNK_ITEMS => break,
                 Part::Items(rows, columns) => {
