@@ -39,6 +39,8 @@ struct Reservation {
 enum ReservationKind {
     /// A durable queue with this name is being declared.
     Queue,
+    /// A mirrored non-durable queue with this name is being declared.
+    MirroredQueue,
     /// A durable exchange with this name is being declared.
     Exchange,
     /// An unused exchange with this name is being deleted.
@@ -71,6 +73,11 @@ impl Reservations {
             && self.0.contains_key(&Reservation { kind, vhost: vhost.clone(), name: name.clone() })
     }
 
+    /// Returns whether a mirrored non-durable queue of the same name is being declared.
+    pub(super) fn has_mirrored(&self, declare: &QueueDeclare) -> bool {
+        self.has(ReservationKind::MirroredQueue, &declare.vhost, &declare.name)
+    }
+
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -79,7 +86,7 @@ impl Reservations {
     /// Counts the durable queues being declared, in one vhost or in all.
     pub(super) fn queues(&self, vhost: Option<&Vhost>) -> u64 {
         let is_in = |reservation: &&Reservation| {
-            reservation.kind == ReservationKind::Queue
+            matches!(reservation.kind, ReservationKind::Queue | ReservationKind::MirroredQueue)
                 && vhost.is_none_or(|vhost| *vhost.name() == reservation.vhost)
         };
         self.0.keys().filter(is_in).count() as u64
@@ -95,6 +102,9 @@ impl Reservations {
 impl Reservation {
     fn of(command: &Command) -> Option<Self> {
         let (kind, vhost, name) = match command {
+            Command::DeclareQueue(declare) if !declare.effective_durable() => {
+                (ReservationKind::MirroredQueue, &declare.vhost, &declare.name)
+            }
             Command::DeclareQueue(declare) => {
                 (ReservationKind::Queue, &declare.vhost, &declare.name)
             }
@@ -293,9 +303,9 @@ impl Topology {
         match command {
             Command::DeclareQueue(declare) => {
                 let known = || self.queue(&declare.vhost, &declare.name);
-                if self.reservations.has(ReservationKind::Queue, &declare.vhost, &declare.name)
-                    && !known().is_some_and(|it| self.is_committed(it.id))
-                {
+                let is_reserved = self.reservations.has_mirrored(declare)
+                    || self.reservations.has(ReservationKind::Queue, &declare.vhost, &declare.name);
+                if is_reserved && !known().is_some_and(|it| self.is_committed(it.id)) {
                     return reserved_by_durable_declare(&declare.resource());
                 }
                 self.admit_queue(declare).map(|_| ())

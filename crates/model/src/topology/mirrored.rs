@@ -88,7 +88,8 @@ impl Topology {
                 let vhost = self.vhost(&it.vhost)?;
                 match vhost.queue(&it.name) {
                     Some(known) => vhost.mirrored.contains(&known.id),
-                    None => vhost.mirrors_name(&it.name),
+                    // The policy may have ended while an earlier declare is on its way.
+                    None => vhost.mirrors_name(&it.name) || self.reservations.has_mirrored(it),
                 }
             }
             Command::DeclareExchange(it) if !it.durable => {

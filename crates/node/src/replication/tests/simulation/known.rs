@@ -18,20 +18,12 @@ pub(super) struct KnownFault {
     pub(super) case: &'static str,
 }
 
-pub(super) const KNOWN_FAULTS: &[KnownFault] = &[
-    KnownFault {
-        fault: "A declare of a non-durable queue is refused as durable while its mirroring ends.",
-        symptoms: &["inequivalent arg 'durable'"],
-        needs: &["NonDurable"],
-        case: "247:ChangePolicy,LoseRaft,MirroredChangingQueue,NonDurable,Redeclare,Restart:23,38,80,91,100,101,102,103,104,105",
-    },
-    KnownFault {
-        fault: "Messages take a node beyond its memory budget.",
-        symptoms: &["M1: a machine has held up to three times its budget"],
-        needs: &["SmallBudget"],
-        case: "1:Bodies,Burst,SmallBudget",
-    },
-];
+pub(super) const KNOWN_FAULTS: &[KnownFault] = &[KnownFault {
+    fault: "Messages take a node beyond its memory budget.",
+    symptoms: &["M1: a machine has held up to three times its budget"],
+    needs: &["SmallBudget"],
+    case: "1:Bodies,Burst,SmallBudget",
+}];
 
 impl KnownFault {
     /// Returns whether this fault can explain the violation of a run with these options.
