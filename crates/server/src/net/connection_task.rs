@@ -493,6 +493,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     fn receive_pending(&mut self, now: Timestamp) -> usize {
         let used = self.session.receive(&self.pending, now);
         self.pending.drain(..used);
+        if self.pending.is_empty() {
+            self.pending = Vec::new();
+        }
         self.has_pending_frames =
             !self.pending.is_empty() && (used > 0 || !self.session.wants_read(now));
         used
