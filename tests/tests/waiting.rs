@@ -7,6 +7,7 @@ use leveret_tests::{
     AMQPValue, Broker, Client, FieldTable, Folder, Management, Message, Options, Outgoing,
     Stopwatch, TIMEOUT, arguments, basic, eventually, exchange, queue, text,
 };
+use rustix::process::Signal;
 use std::time::Duration;
 
 /// Builds a persistent message with the headers that `put` writes.
@@ -67,6 +68,40 @@ fn dead_letters_wait_for_a_target_and_survive_a_kill() {
     wait_for_count(&mut client, "dead", 3);
     let numbers: Vec<_> = (0..3).map(|_| client.get(1, "dead", true).unwrap().number()).collect();
     assert_eq!(numbers, [0, 1, 2]);
+}
+
+#[test]
+fn bulk_rejects_reach_a_fan_out_although_their_queue_ends_and_the_broker_stops() {
+    const N_MESSAGES: u32 = 20_000;
+    const TARGETS: [&str; 3] = ["a", "b", "c"];
+    for is_deleted in [true, false] {
+        let folder = Folder::new("last-letters");
+        let paging = Options::default().set("LEVERET_RESOURCES_MESSAGE_MEMORY", "1MB");
+        let Some(broker) = folder.broker(paging) else { return };
+        let mut client = Client::connect(&broker);
+        for target in TARGETS {
+            client.declare_durable(1, target, FieldTable::default());
+            let exchange = "amq.fanout".into();
+            client.call(1, queue::Bind { queue: target.into(), exchange, ..Default::default() });
+        }
+        let arguments = arguments([("x-dead-letter-exchange", text("amq.fanout"))]);
+        client.call(1, queue::Declare { queue: "work".into(), arguments, ..Default::default() });
+        let mut message = with_header("", "work", 0, |_| {});
+        message.set_body(&[0; 500]);
+        (0..N_MESSAGES).for_each(|_| client.publish(1, &message));
+        client.consume(1, "work", "", false);
+        (0..N_MESSAGES).for_each(|_| _ = client.next_message(1));
+        client.nack(1, N_MESSAGES.into(), true, false);
+        if is_deleted {
+            client.call(1, queue::Delete { queue: "work".into(), ..Default::default() });
+        }
+        client.close();
+        broker.signal(Signal::TERM);
+        assert!(broker.wait().0.success());
+        let broker = folder.open().unwrap();
+        let mut client = Client::connect(&broker);
+        assert_eq!(TARGETS.map(|target| ready(&mut client, target)), [N_MESSAGES; 3]);
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 mod backlog;
 mod changes;
+mod closing;
 mod difference;
 mod fencing;
 mod mirroring;

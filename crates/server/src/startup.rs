@@ -65,6 +65,11 @@ const SHUTDOWN_TEXT: &str = "broker forced connection closure with reason 'shutd
 /// Container runtimes kill the process after ten seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a shutdown waits for dead letters: in all, between two looks, and without progress.
+const LETTER_TIMEOUT: Duration = Duration::from_secs(30);
+const LETTER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const LETTER_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A running broker. Use [`Server::shutdown`] to stop it gracefully; dropping it does not notify
 /// clients.
 pub struct Server {
@@ -178,6 +183,7 @@ impl Server {
         };
         let (closed, ()) = tokio::join!(closed, handed_over);
         let left = if closed.is_ok() { 0 } else { self.node.connection_count() };
+        send_volatile_letters(&self.node).await;
         self.background.shutdown().await;
         if self.is_yielding.load(Ordering::Acquire) {
             crate::cluster::growth::finish_yielding(&self.node, self.data_dir.path());
@@ -199,5 +205,22 @@ impl Server {
             transport.shutdown();
         }
         left
+    }
+}
+
+/// Waits for the dead letters that would be lost with their queues, for as long as any leave.
+async fn send_volatile_letters(node: &Node) {
+    let mut count = node.resources().n_volatile_letters();
+    let mut waited = Duration::ZERO;
+    let mut stalled = Duration::ZERO;
+    while count > 0 {
+        if stalled >= LETTER_STALL_TIMEOUT || waited >= LETTER_TIMEOUT {
+            tracing::warn!(count, "dropping the dead letters of non-durable or deleted queues");
+            return;
+        }
+        tokio::time::sleep(LETTER_POLL_INTERVAL).await;
+        let n_before = std::mem::replace(&mut count, node.resources().n_volatile_letters());
+        waited += LETTER_POLL_INTERVAL;
+        stalled = if count == n_before { stalled + LETTER_POLL_INTERVAL } else { Duration::ZERO };
     }
 }

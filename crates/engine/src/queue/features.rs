@@ -7,6 +7,8 @@ pub mod deduplication;
 pub(super) mod delays;
 pub(super) mod expiry;
 pub(super) mod groups;
+#[doc(hidden)]
+pub mod last_letters;
 pub(super) mod last_use;
 pub(super) mod limits;
 pub(super) mod lookups;

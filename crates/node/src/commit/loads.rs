@@ -205,14 +205,14 @@ impl ChunkLoader {
     }
 
     /// Runs `offer` on the queue that has requested a chunk, and returns its result. Returns true
-    /// if that queue has been rebuilt or deleted since.
+    /// if that queue has been rebuilt or emptied since.
     fn with_queue(
         &self,
         load: &ChunkLoad,
         now: Timestamp,
         offer: impl FnOnce(&mut Queue, &mut Effects) -> bool,
     ) -> bool {
-        if !load.is_wanted() || load.cell.journal.is_deleted() {
+        if !load.is_wanted() {
             return true;
         }
         let mut turn = Turn::new(now);

@@ -4,22 +4,19 @@
 //! change, and a [`FollowUp`] after the lock is released.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leveret_engine::command::Change;
-use leveret_engine::drops::DropCause;
 use leveret_engine::event::Event;
-use leveret_engine::{Effects, Queue, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_engine::{Effects, QueueId, QueueMeta, Timestamp, Topology};
 
+use super::closing::QueueCloser;
 use crate::dedup::Deduplicator;
 use crate::dispatch::Dispatcher;
 use crate::events::Events;
 use crate::executor::QueueExecutor;
 use crate::proxy::{OriginProxy, ProxyCoordinator};
 use crate::routing::{Replay, Router};
-use crate::state::{
-    DeletedSource, DeliveredByKind, NodeState, Peers, QueueCell, Timer, Turn, add_delivered,
-};
+use crate::state::{NodeState, Peers, QueueCell, Timer, Turn};
 use crate::stats::Stats;
 
 /// Creates, reconfigures and closes the live objects that correspond to the topology.
@@ -34,6 +31,7 @@ pub(crate) struct ChangeHandler {
     coordinator: Arc<ProxyCoordinator>,
     router: Arc<Router>,
     dispatcher: Arc<Dispatcher>,
+    closer: QueueCloser,
 }
 
 /// The work of a change that runs after the topology is unlocked.
@@ -78,7 +76,12 @@ impl ChangeHandler {
             coordinator: Arc::clone(coordinator),
             router: Arc::clone(router),
             dispatcher: Arc::clone(dispatcher),
+            closer: QueueCloser::new(state, executor, dispatcher),
         })
+    }
+
+    pub(crate) fn closer(&self) -> &QueueCloser {
+        &self.closer
     }
 
     /// Like `MetadataApplier::change`, for changes that another node reports on the event exchange.
@@ -140,7 +143,7 @@ impl ChangeHandler {
             }
             Change::QueueRemoved(queue) => {
                 let cell = self.state.queues().remove(&queue)?;
-                self.state.journal().forget(&cell);
+                cell.journal.mark_deleted();
                 Some(FollowUp::Close(cell, queue, by.cloned()))
             }
             Change::QueueChanged(queue) => {
@@ -187,29 +190,16 @@ impl ChangeHandler {
                 }
                 self.origin.publishes().record_unsent_publishes(&meta, &mut turn);
                 self.coordinator.queue_deleted(cell.id, &mut turn);
-                let (mut delivered, mut consumers) = (DeliveredByKind::default(), Vec::new());
-                self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                let mut consumers = Vec::new();
+                self.closer.close(&cell, &meta, &mut turn, |queue| {
                     if self.events.is_listened() {
                         consumers.extend(queue.consumers().map(|view| view.spec.clone()));
                     }
-                    self.report_deletion(&cell, queue, fx);
-                    queue.close(now, fx);
-                    add_delivered(&mut delivered, queue);
                 });
-                self.executor.retry_gets(&cell, &mut turn);
-                // Its last dead letters take their ids from its messages.
-                self.dispatcher.finish(&mut turn);
-                self.state.queues().closed(&cell, &delivered);
                 self.state.notify_watchers(cell.id);
                 self.stats.former_clients().forget(cell.id);
                 for spec in &consumers {
                     self.events.consumer_lost_queue((&meta, spec), by.as_deref(), &mut turn);
-                }
-                let had_replica = cell.replica.is_present();
-                cell.empty(now);
-                if had_replica {
-                    // Other snapshots may have waited for those of this queue.
-                    self.state.journal().request_tasks();
                 }
             }
             FollowUp::Reconfigure(id) => self.reconfigure(id, &mut turn),
@@ -272,21 +262,5 @@ impl ChangeHandler {
                 if is_wanted { queue.pause_deliveries() } else { queue.resume_deliveries(now, fx) }
             });
         }
-    }
-
-    /// Forwards the dead letters of a queue that is being deleted, and reports its other messages
-    /// as dropped. A letter in flight is reported if it fails. Only the leader does this.
-    fn report_deletion(&self, cell: &QueueCell, queue: &mut Queue, fx: &mut Effects) {
-        if !queue.is_leader() {
-            return;
-        }
-        let is_unused = cell.deleting.load(Ordering::Relaxed);
-        let cause = if is_unused { DropCause::QueueUnused } else { DropCause::QueueDeleted };
-        let n_in_flight = queue.flush_dead_letters(fx);
-        if n_in_flight > 0 {
-            let (vhost, name) = (Arc::clone(queue.vhost()), Arc::clone(queue.name()));
-            self.state.letters().note_deleted(cell.id, DeletedSource { vhost, name, cause });
-        }
-        queue.report_deleted(cause, queue.n_messages() - n_in_flight, fx);
     }
 }

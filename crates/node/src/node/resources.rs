@@ -52,6 +52,14 @@ impl<'a> Resources<'a> {
         self.state.huge_turns().review(self.state.memory(), self.state.peers(), now);
     }
 
+    /// Returns the number of dead letters that wait in queues which a restart does not restore.
+    #[must_use]
+    pub fn n_volatile_letters(self) -> u64 {
+        let (queues, deleted) = self.state.queues().all_and_deleted();
+        let transient = queues.iter().filter(|cell| !cell.is_stored() || cell.id.is_transient());
+        transient.chain(deleted.closing.values()).map(|cell| cell.queue.lock().counts().dead).sum()
+    }
+
     /// Sets [`Self::spool_directory`]. Only the first call has an effect.
     pub fn set_spool_directory(self, directory: PathBuf) {
         let _ = self.state.spool_directory().set(directory);

@@ -8,6 +8,7 @@ pub(super) fn fire(node: &Node, timer: Timer, turn: &mut Turn<'_>) {
     match timer {
         Timer::Queue(queue) => node.replicas.tick_queue(queue, turn),
         Timer::Alarms => node.alarms.tick(now),
+        Timer::ClosedQueues => node.applier.changes().closer().tick(now),
         Timer::Declares => node.clients.waiting_declares().tick(turn),
         Timer::Dedup => node.dedup.sharing().tick(now),
         Timer::DropLog => node.stats.drops().tick(now),

@@ -252,9 +252,9 @@ impl Journal {
         }
     }
 
-    /// Marks a queue as deleted and schedules the deletion of its slots.
+    /// Schedules the deletion of a deleted queue's slots.
     pub(crate) fn forget(&self, cell: &QueueCell) {
-        cell.journal.deleted.store(true, Ordering::Relaxed);
+        debug_assert!(cell.journal.is_deleted(), "the queue would write to its slots again");
         let waker = {
             let mut open = self.open.lock();
             open.dropped.extend(cell.journal.slot());

@@ -3,7 +3,7 @@
 //! A queue's own limits count each letter once. Its copies count like a publisher's, and while the
 //! node has no room for them, further letters stay parked in their queue.
 
-use leveret_engine::{Queue, Topology};
+use leveret_engine::{Queue, QueueMeta, Topology};
 use leveret_frontend::memory::MemoryUse;
 
 use super::NodeState;
@@ -44,6 +44,17 @@ impl LetterRoom<'_> {
             };
             queue.limit_unparked_letters(limit);
         }
+    }
+
+    /// Returns how many dead letters a deleted queue may send now.
+    pub(crate) fn step_of(self, queue: &QueueMeta) -> u64 {
+        if self.is_full() {
+            return 0;
+        }
+        let topology = self.0.topology().read();
+        let target = queue.settings.dead_letter.as_ref();
+        let n_queues = target.map_or(0, |it| fan_out(&topology, &queue.vhost, &it.exchange));
+        UNPARKED_COPIES_MAX.div_ceil(n_queues.max(1)) as u64
     }
 
     fn is_full(self) -> bool {

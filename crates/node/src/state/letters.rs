@@ -111,11 +111,21 @@ impl LetterTracker {
 
     /// Remembers a queue that is deleted while it has letters in flight, and forgets the earlier
     /// ones that have none left.
-    pub(crate) fn note_deleted(&self, queue: QueueId, source: DeletedSource) {
+    pub(crate) fn note_deleted(
+        &self,
+        queue: QueueId,
+        source: DeletedSource,
+        is_closing: impl Fn(QueueId) -> bool,
+    ) {
         let Inner { waiting, deleted, .. } = &mut *self.inner.lock();
         let in_use = BTreeSet::from_iter(waiting.values().map(|it| it.letter.queue));
-        deleted.retain(|id, _| in_use.contains(id));
+        deleted.retain(|id, _| in_use.contains(id) || is_closing(*id));
         deleted.insert(queue, source);
+    }
+
+    /// Returns how many copies of a queue's letters wait for an answer.
+    pub(crate) fn n_unanswered(&self, queue: QueueId) -> usize {
+        self.inner.lock().waiting.values().filter(|it| it.letter.queue == queue).count()
     }
 
     /// Returns what [`Self::note_deleted`] was told about a queue.

@@ -101,9 +101,7 @@ impl QueueCell {
         if queue.n_messages() == 0 && !self.replica.is_present() {
             return;
         }
-        self.journal.void_work();
-        *self.replica.lock() = None;
-        self.replica.set_present(false);
+        self.discard_replica(&queue);
         let fx = &mut Effects::default();
         let was_leader = queue.is_leader();
         queue.reset(LogMode::Memory, now, fx);
@@ -112,6 +110,13 @@ impl QueueCell {
             queue.become_leader(OpIndex(0), now, fx);
         }
         queue.close(now, fx);
+    }
+
+    /// Drops the replica and the pending disk work of a closed queue, under its lock.
+    pub(crate) fn discard_replica(&self, _locked: &Queue) {
+        self.journal.void_work();
+        *self.replica.lock() = None;
+        self.replica.set_present(false);
     }
 
     /// Returns whether any messages are stored on disk while the queue has a log.
@@ -257,7 +262,6 @@ impl QueueTable {
         }
         let mut cells = self.cells.write();
         let cell = cells.remove(&meta.id)?;
-        self.usage.request(meta.id);
         self.deleted.lock().closing.insert(Arc::as_ptr(&cell).addr(), Arc::clone(&cell));
         Some(cell)
     }
@@ -273,6 +277,8 @@ impl QueueTable {
         for (sum, of_queue) in deleted.delivered.iter_mut().zip(delivered) {
             sum.add(of_queue);
         }
+        drop(deleted);
+        self.usage.request(cell.id);
     }
 
     /// Returns a queue that is removed and not closed yet.

@@ -48,6 +48,8 @@ pub(crate) enum Timer {
     Locks,
     /// The next renewal of the queues whose declares wait.
     Declares,
+    /// The next steps of the deleted queues that have dead letters left.
+    ClosedQueues,
 }
 
 /// The owner's cache of its deadline, which lets [`Timers::arm`] skip the lock.

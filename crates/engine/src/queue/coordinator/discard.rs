@@ -147,16 +147,20 @@ impl Queue {
     /// but are not collected, because others of them are still being routed.
     #[doc(hidden)]
     pub fn report_deleted(&mut self, cause: DropCause, n: u64, fx: &mut Effects) {
-        if n == 0 {
-            return;
+        if n > 0 {
+            self.report_dropped(cause, n, &self.ranges_without_letters(), fx);
         }
-        let ranges = self.messages.ranges(|level| {
+    }
+
+    /// Returns all messages but the parked dead letters.
+    pub(super) fn ranges_without_letters(&self) -> Vec<SeqRange> {
+        self.messages.ranges(|level| {
             let mut live = level.live_ranges();
-            let dead = level.marks.iter().flat_map(|marks| marks.dead());
-            dead.for_each(|(_, range)| _ = live.remove(range));
+            for (_, range) in level.marks.iter().flat_map(|marks| marks.dead()) {
+                live.remove(range);
+            }
             Vec::from_iter(live.iter())
-        });
-        self.report_dropped(cause, n, &ranges, fx);
+        })
     }
 
     /// Sets how many dropped messages are collected. Unless that is none, the caller must call
@@ -436,8 +440,8 @@ impl Queue {
     /// be postponed after their hand-out, and must not be overtaken.
     fn must_park(&self, range: &Range<u64>, fx: &Effects) -> bool {
         let exceeds = |max: u8| {
-            let n_sent = || fx.dead_letters.iter().map(|run| u64::from(run.n)).sum::<u64>();
-            self.parked.dead().n > 0 || n_sent() + (range.end - range.start) > max.into()
+            self.parked.dead().n > 0
+                || steps::n_letters(&fx.dead_letters) + (range.end - range.start) > max.into()
         };
         self.parks_dead_letters() || self.replica.unparked_letters_max().is_some_and(exceeds)
     }

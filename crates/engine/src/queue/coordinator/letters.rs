@@ -2,15 +2,18 @@
 //! routes them. Letters are parked dead letters and due messages.
 
 use super::Queue;
+use crate::drops::DropCause;
 use crate::ids::{QueueId, Seq, SeqRange};
 use crate::limits::DELAYED_RETRY_STEP_MESSAGES;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::features::delays;
+use crate::queue::features::last_letters::LastLetters;
 use crate::queue::features::moves::MoveNumbers;
 use crate::queue::features::parked::{LetterAnswer, LetterSource, LetterTarget, drop_reason};
 use crate::queue::features::throttle::{LetterFlow, grant_of};
 use crate::queue::lookup::DEFERRED;
+use crate::queue::storage::disk::waiting_parts;
 use crate::queue::storage::messages::transition::{Return, Transition};
 use crate::queue::storage::ops::QueueOp;
 use crate::queue::{deaths, positions};
@@ -165,6 +168,63 @@ impl Queue {
             self.parked.retry(position, now);
         }
         self.send_dead_letters(fx);
+    }
+
+    /// Closes a leader that has unsent at-most-once dead letters, and drops its other messages with
+    /// this cause. Any other queue is left as it is, and the result is `None`.
+    #[doc(hidden)]
+    pub fn close_with_letters(
+        &mut self,
+        cause: DropCause,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Option<LastLetters> {
+        if !self.replica.is_leader()
+            || self.settings.dead_letter.is_none()
+            || self.settings.dead_letter_strategy != DeadLetterStrategy::AtMostOnce
+        {
+            return None;
+        }
+        let mut unsent = self.parked.unsent();
+        let rejected = Vec::from_iter(std::iter::from_fn(|| self.disk.pop_waiting()));
+        if unsent.is_empty() && rejected.is_empty() {
+            return None;
+        }
+        self.unassign_all();
+        self.close(now, fx);
+        for (range, reason) in rejected {
+            let Some(at) = self.messages.index_of(range.first.level()) else { continue };
+            for (part, _) in waiting_parts(&self.messages[at], range) {
+                self.emit(QueueOp::Die { range: self.messages.seq_range(at, &part), reason }, fx);
+                unsent.push_back((range.first.level(), part));
+            }
+        }
+        self.report_deleted(cause, self.n_messages() - self.parked.dead().n, fx);
+        self.emit(QueueOp::Purge(self.ranges_without_letters().into()), fx);
+        Some(LastLetters::new(unsent, &mut self.messages))
+    }
+
+    /// Hands out up to `n_max` of a closed queue's letters, without waiting for their answers. Pass
+    /// the result to [`Self::forget_letters`] once they are routed.
+    #[doc(hidden)]
+    pub fn send_last_letters(
+        &mut self,
+        letters: &mut LastLetters,
+        n_max: u64,
+        fx: &mut Effects,
+    ) -> Vec<SeqRange> {
+        match DeadLetterRoute::of(&self.identity, &self.settings) {
+            Some(route) => letters.send(n_max, route, &mut self.messages, fx),
+            // A policy change has raced the deletion.
+            None => Vec::new(),
+        }
+    }
+
+    /// Frees letters that a closed queue has sent.
+    #[doc(hidden)]
+    pub fn forget_letters(&mut self, sent: Vec<SeqRange>, fx: &mut Effects) {
+        debug_assert!(self.closed, "an open queue keeps its letters until they are confirmed");
+        self.emit(QueueOp::Purge(sent.into()), fx);
     }
 
     /// Hands out the unsent at-most-once dead letters that are in memory, because the queue is

@@ -337,7 +337,7 @@ impl Queue {
 
     /// Continues a leader's work that stops at a paged-out block.
     fn resume_after_load(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.replica.is_leader() {
+        if self.replica.is_leader() && !self.closed {
             self.park_undelayed(now, fx);
             self.discard_waiting(fx);
             self.send_dead_letters(fx);

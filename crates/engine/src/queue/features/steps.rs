@@ -12,8 +12,12 @@ use crate::queue::storage::level::Level;
 pub(in crate::queue) fn is_full(dead_letters: &[DeadLetter]) -> bool {
     let bytes = |run: &DeadLetter| run.block.body_bytes(run.first..run.first + run.n);
     dead_letters.len() >= DEAD_LETTER_STEP_RUNS
-        || dead_letters.iter().map(|run| u64::from(run.n)).sum::<u64>() >= DEAD_LETTER_STEP_MESSAGES
+        || n_letters(dead_letters) >= DEAD_LETTER_STEP_MESSAGES
         || dead_letters.iter().map(bytes).sum::<u64>() >= DEAD_LETTER_STEP_BYTES
+}
+
+pub(in crate::queue) fn n_letters(runs: &[DeadLetter]) -> u64 {
+    runs.iter().map(|run| u64::from(run.n)).sum()
 }
 
 /// Whether the head of a level is being loaded, for which a step may wait.

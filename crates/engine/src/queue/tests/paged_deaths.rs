@@ -2,6 +2,8 @@
 
 use super::disk::Disk;
 use super::support::{Bench, Draft, dead_letter, spec};
+use crate::ConsumerSpec;
+use crate::drops::DropCause;
 use crate::limits::LETTERS_READ_BYTES_MAX;
 use crate::queue::Settlement;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
@@ -101,4 +103,22 @@ fn sparse_chunks_of_dead_letters_are_read_once_for_their_rewrite() {
     disk.seal_for(queue);
     assert!(!queue.load_sparse_chunks(&mut { u64::MAX }, &mut fx.loads));
     assert_eq!((queue.block_memory(), queue.counts().dead), (0, N.div_ceil(8)));
+}
+
+#[test]
+fn closed_queue_sends_paged_out_rejects_in_order_and_drops_the_rest() {
+    let (mut bench, disk) = rejected_behind_a_read();
+    bench.cancel(1);
+    bench.consume(ConsumerSpec { no_ack: true, ..spec(2) });
+    bench.publish(2..5);
+    let Bench { queue, fx, now, .. } = &mut bench;
+    fx.loads.clear();
+    let mut letters = queue.close_with_letters(DropCause::QueueDeleted, *now, fx).unwrap();
+    assert_eq!(queue.n_messages(), 2);
+    assert_eq!(queue.send_last_letters(&mut letters, 9, fx), []);
+    disk.answer_loads(queue, *now, fx);
+    let sent = queue.send_last_letters(&mut letters, 9, fx);
+    queue.forget_letters(sent, fx);
+    assert!(letters.is_empty() && queue.n_messages() == 0);
+    assert_eq!(bench.deaths(), [(0, "rejected"), (1, "rejected")]);
 }

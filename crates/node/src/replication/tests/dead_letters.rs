@@ -4,7 +4,7 @@ use leveret_engine::limits::{
     DEAD_LETTERS_SENT_BYTES_MAX, DEAD_LETTERS_SENT_BYTES_MIN, LETTERS_READ_BYTES_MAX,
 };
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{QueueId, Value};
+use leveret_engine::{Command, QueueId, Value};
 
 use super::{text, wait_in_sync};
 use crate::testing::amqp::table;
@@ -104,4 +104,50 @@ fn length_limit_moves_a_backlog_in_bounded_memory() {
 fn expiry_moves_a_backlog_in_bounded_memory_and_small_nodes_send_less() {
     let peak = Backlog::new(false, true).move_all(0);
     assert!((1..DEAD_LETTERS_SENT_BYTES_MIN + 2 * BODY_BYTES as u64).contains(&peak), "{peak}");
+}
+
+/// Returns a backlog whose queue was deleted while most of it waited as paged-out dead letters.
+fn deleted_with_letters(is_mirrored: bool) -> Backlog {
+    let mut backlog = Backlog::new(is_mirrored, false);
+    let world = &mut backlog.world;
+    let mut policy = vec![("max-length", ParameterValue::Integer(8))];
+    policy.extend(is_mirrored.then(|| ("ha-mode", text("all"))));
+    (1..3).for_each(|of| world.slow_disk(of, 1_000));
+    world.change_policy("main", &policy);
+    let cell = world.node(0).unwrap().state().queues().get(backlog.source).unwrap();
+    world.run_until("dead letters", |_| cell.queue.lock().counts().ready == 8);
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
+    world.commit_topology(0, delete);
+    assert!(world.node(0).unwrap().resources().n_volatile_letters() > 0);
+    backlog
+}
+
+#[test]
+fn deleted_queue_sends_its_paged_out_dead_letters_and_then_frees_the_disk() {
+    for is_mirrored in [false, true] {
+        let Backlog { mut world, target, .. } = deleted_with_letters(is_mirrored);
+        world.run_for(10_000);
+        assert_eq!(world.n_slots(0), 1);
+        assert_eq!(drain(&mut world, target), Vec::from_iter(0..N - 8));
+    }
+}
+
+#[test]
+fn deleted_queue_whose_dead_letters_stall_is_freed() {
+    let Backlog { mut world, .. } = deleted_with_letters(false);
+    let node = world.node(0).unwrap().clone();
+    node.applier().changes().closer().tick(world.time().plus(60_000));
+    assert_eq!(node.resources().n_volatile_letters(), 0);
+    world.run_for(10_000);
+    assert_eq!(world.n_slots(0), 1);
+}
+
+#[test]
+fn crash_frees_a_deleted_queue_that_has_dead_letters_left() {
+    let Backlog { mut world, target, .. } = deleted_with_letters(true);
+    world.crash(0, 0);
+    world.start(0);
+    world.run_for(20_000);
+    wait_in_sync(&mut world, target);
+    assert_eq!(world.n_slots(0), 1);
 }

@@ -64,6 +64,11 @@ impl JournalState {
         self.generation.renew(Scope::Replica);
     }
 
+    /// Ends the writes of a deleted queue. Its chunks stay readable until its slots are deleted.
+    pub(crate) fn mark_deleted(&self) {
+        self.deleted.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn notes(&self) -> u64 {
         self.notes.load(Ordering::Relaxed)
     }

@@ -29,6 +29,7 @@ use crate::queue::storage::messages::Messages;
 use crate::settings::QueueSettings;
 use bytes::Bytes;
 use smallvec::SmallVec;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -125,6 +126,16 @@ impl Parked {
         in_flight.iter().filter(|position| parked.letters.contains(**position)).count() as u64
     }
 
+    /// Returns the priorities and positions of the letters that no target has, oldest first.
+    pub(in crate::queue) fn unsent(&self) -> VecDeque<(u8, Range<u64>)> {
+        let Some(parked) = &self.0 else { return VecDeque::new() };
+        let held = parked.letters.unsent().map(|it| (it.level(), it.index()..it.index() + 1));
+        let waiting = parked.dead_letters.iter().flat_map(|dead_letters| {
+            dead_letters.waiting.iter().map(|range| (dead_letters.priority, range))
+        });
+        held.chain(waiting).collect()
+    }
+
     /// Hands out the unsent dead letters that are in memory, without waiting for their answers.
     /// Returns their number.
     pub(in crate::queue) fn flush(
@@ -133,13 +144,8 @@ impl Parked {
         route: DeadLetterRoute<'_>,
         fx: &mut Effects,
     ) -> u64 {
-        let Some(parked) = &self.0 else { return 0 };
-        let held = parked.letters.unsent().map(|it| (it.level(), it.index()..it.index() + 1));
-        let waiting = parked.dead_letters.iter().flat_map(|dead_letters| {
-            dead_letters.waiting.iter().map(|range| (dead_letters.priority, range))
-        });
         let mut n_flushed = 0;
-        for (priority, mut range) in held.chain(waiting) {
+        for (priority, mut range) in self.unsent() {
             let Some(level) = messages.level(priority) else { continue };
             while !range.is_empty() {
                 let part = range.start..range.end.min(range.start + DEAD_LETTERS_SENT_MAX);

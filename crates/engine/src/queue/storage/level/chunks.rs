@@ -312,6 +312,11 @@ impl Level {
         }
     }
 
+    /// Stops waiting for chunks. Each is requested again when its messages are needed.
+    pub(in crate::queue) fn abandon_loads(&mut self) {
+        self.slots.iter_mut().for_each(Slot::abandon_load);
+    }
+
     /// Evicts the block of the slot at `first`, now or as soon as its chunk is stored. Returns the
     /// bytes that this frees and whether the block is already evicted, or `None` if it has no
     /// intact chunk.

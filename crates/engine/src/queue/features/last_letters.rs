@@ -1,0 +1,74 @@
+//! [`LastLetters`]: the at-most-once dead letters that a deleted queue has yet to send.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use super::steps;
+use crate::ids::{Seq, SeqRange};
+use crate::queue::deaths::DeadLetterRoute;
+use crate::queue::effects::Effects;
+use crate::queue::storage::messages::Messages;
+
+/// The positions of a closed queue's dead letters, in the order in which they leave.
+#[derive(Debug)]
+pub struct LastLetters {
+    /// Each range with its priority.
+    unsent: VecDeque<(u8, Range<u64>)>,
+}
+
+impl LastLetters {
+    /// Also forgets the pending reads of these letters, which the deletion cancels.
+    pub(in crate::queue) fn new(
+        unsent: VecDeque<(u8, Range<u64>)>,
+        messages: &mut Messages,
+    ) -> Self {
+        for level in messages.iter_mut() {
+            level.abandon_loads();
+        }
+        Self { unsent }
+    }
+
+    /// Whether all letters are handed out.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.unsent.is_empty()
+    }
+
+    /// Hands out up to `n_max` letters and returns their positions. Stops at a letter that is paged
+    /// out, and requests its chunk.
+    pub(in crate::queue) fn send(
+        &mut self,
+        mut n_max: u64,
+        route: DeadLetterRoute<'_>,
+        messages: &mut Messages,
+        fx: &mut Effects,
+    ) -> Vec<SeqRange> {
+        let mut sent = Vec::new();
+        while n_max > 0
+            && !steps::is_full(&fx.dead_letters)
+            && let Some((priority, range)) = self.unsent.front_mut()
+        {
+            let Some(level) = messages.level_mut(*priority) else {
+                unreachable!("a closed queue keeps its levels");
+            };
+            if level.needs_load(range.start) {
+                level.request_chunks(range.start, 1, &mut fx.loads);
+                break;
+            }
+            match route.parked(level, range.start..range.end.min(range.start + n_max)) {
+                Some(letter) => {
+                    sent.push(SeqRange { first: Seq::new(*priority, range.start), n: letter.n });
+                    range.start += u64::from(letter.n);
+                    n_max -= u64::from(letter.n);
+                    fx.dead_letters.push(letter);
+                }
+                // An answer that raced the deletion has removed it.
+                None => range.start += 1,
+            }
+            if range.is_empty() {
+                self.unsent.pop_front();
+            }
+        }
+        sent
+    }
+}
