@@ -18,6 +18,11 @@ const HTTP_CONNECTIONS_MAX: u64 = 1000;
 /// The number of HTTP listener kinds: management and metrics, each plain and with TLS.
 const HTTP_LISTENERS: u64 = 4;
 
+/// The most resident bytes of the program's files that count as used memory. The kernel may map far
+/// more than the broker executes, and drops them when it needs the room. No consumer can free them,
+/// so they could keep an alarm on for good.
+const PROGRAM_BYTES_MAX: u64 = 32 << 20;
+
 /// A snapshot of the process's resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Readings {
@@ -40,9 +45,18 @@ pub fn read(data_dir: &Path) -> Readings {
 }
 
 pub(crate) fn resident_bytes() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = text.split_whitespace().nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
+    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    resident_in(&statm, rustix::param::page_size() as u64)
+}
+
+fn resident_in(statm: &str, page_bytes: u64) -> Option<u64> {
+    let bytes_at = |field: usize| {
+        let pages: u64 = statm.split_whitespace().nth(field)?.parse().ok()?;
+        Some(pages * page_bytes)
+    };
+    let resident = bytes_at(1)?;
+    let of_files = bytes_at(2)?;
+    resident.checked_sub(of_files.saturating_sub(PROGRAM_BYTES_MAX))
 }
 
 fn descriptors_used() -> Option<u64> {
@@ -181,6 +195,12 @@ mod tests {
         assert!(after >= before.descriptors_used + 30, "{before:?} {after}");
         drop(files);
         assert!(memory_total().is_some_and(|total| total > before.memory_used));
+    }
+
+    #[test]
+    fn pages_of_the_program_count_up_to_a_limit() {
+        assert_eq!(resident_in("999 30 20 9 0 9 0", 1 << 20), Some(30 << 20));
+        assert_eq!(resident_in("999 78 68 9 0 9 0", 1 << 20), Some(42 << 20));
     }
 
     #[test]
