@@ -303,14 +303,22 @@ impl Checkpointer {
             && window.bytes <= window.limit.saturating_mul(EXHAUSTED_WINDOW_FACTOR);
         let oldest =
             if waits { Vec::new() } else { window.oldest(self.is_member_short_of_memory()) };
+        let mut copied = 0;
         for ops in oldest.into_iter().chain(window.take_early_step()) {
             if ops.is_retired() {
                 continue;
             }
+            // The store copies small chunks several times, and a wide fan-out has many of them.
+            if copied >= journal.step_bytes() && window.is_over_limit() {
+                journal.request_checkpoints();
+                break;
+            }
+            let n_chunks = batch.chunks.len();
             let (upto, cell) = (ops.last, &ops.cell);
             self.pending.add_checkpoint(batch, &mut written, cell, |queue, bodies| {
                 Some(queue.checkpoint_detached(upto, bodies))
             });
+            copied += batch.chunks[n_chunks..].iter().map(copied_bytes).sum::<usize>();
         }
         batch.retire_upto = window.retire();
         self.relocator.relocate_pinned(&mut window);
@@ -444,6 +452,13 @@ impl Checkpointer {
     /// Locks the window of commit records.
     pub(super) fn window(&self) -> MutexGuard<'_, Window> {
         self.window.lock()
+    }
+}
+
+fn copied_bytes(chunk: &ChunkPut) -> usize {
+    match &chunk.data {
+        ChunkData::Bytes(bytes) => bytes.len(),
+        ChunkData::InRecord(_) | ChunkData::Joined(..) => 0,
     }
 }
 

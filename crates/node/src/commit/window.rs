@@ -328,11 +328,18 @@ impl Record {
     }
 }
 
-/// Returns each queue's last ops in `records`, which are given oldest first.
+/// Returns each queue's last ops in `records`, which are given oldest first. The queues are in the
+/// order of the oldest record that they need.
 fn last_ops<'a>(records: impl Iterator<Item = &'a Record>) -> Vec<Ops> {
-    let mut last: IdMap<QueueId, Ops> = IdMap::default();
+    let mut last: Vec<Ops> = Vec::new();
+    let mut places: IdMap<QueueId, usize> = IdMap::default();
     for ops in records.flat_map(|record| &record.queues) {
-        last.insert(ops.cell.id, ops.clone());
+        if let Some(at) = places.get(&ops.cell.id) {
+            last[*at] = ops.clone();
+        } else if !ops.is_retired() {
+            places.insert(ops.cell.id, last.len());
+            last.push(ops.clone());
+        }
     }
-    last.into_values().collect()
+    last
 }
