@@ -212,6 +212,16 @@ impl<'a> Head<'a> {
 }
 
 impl<'a> Properties<'a> {
+    /// Returns the properties of an encoded message, even if a later section is malformed or
+    /// missing. They are empty if they cannot be read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_payload(mut payload: &'a [u8]) -> Self {
+        let mut head = Head::default();
+        let _ = head.take(&mut payload, &mut EncodedHead::default());
+        head.properties
+    }
+
     /// Returns a field by the specification's name, such as `message-id`: null if it is absent, and
     /// `None` if there is no such field.
     #[must_use]

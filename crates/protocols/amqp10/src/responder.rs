@@ -20,7 +20,7 @@ mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_amqp10::Message;
+use leveret_amqp10::Properties;
 use leveret_amqp10::condition::UNAUTHORIZED_ACCESS;
 use leveret_frontend::connection::Operations;
 use leveret_frontend::contract::Broker;
@@ -187,7 +187,7 @@ impl Responder {
         }
         self.stats.flush();
         let Some(result) = staging::finish(&request, result, cx) else { return };
-        let asked = Message::decode(&request.payload).unwrap_or_default().head.properties;
+        let asked = Properties::of_payload(&request.payload);
         let response = response::encode(&request.node, asked.message_id, &result);
         sessions.respond(request.link, asked.reply_to, &response, cx);
     }

@@ -217,6 +217,18 @@ fn connection_without_a_token_has_no_rights_and_is_closed() {
 }
 
 #[test]
+fn response_to_a_malformed_request_has_its_id() {
+    let mut world = with_token();
+    let properties = Properties { message_id: Value::String("r1"), ..Properties::default() };
+    let whole = message(&Head { properties, ..Head::default() }, b"body");
+    send_settled(&mut world, CBS, &whole[..whole.len() - 1]);
+    let frames = world.take_frames();
+    let response = frames.iter().find_map(|(_, frame)| message_in(frame)).unwrap();
+    assert_eq!(response.head.properties.correlation_id, Value::String("r1"));
+    assert!(response.head.application_properties.get("error-condition").is_some());
+}
+
+#[test]
 fn invalid_tokens_give_no_rights() {
     let (mut world, long) = (without_token(), "a".repeat(TOKEN_BYTES_MAX));
     for (token, audience) in [
