@@ -79,7 +79,7 @@ impl Failure {
                 let text = format!("there is no such {kind}: '{name}' in virtual host '{vhost}'");
                 (BAD_DATA, text)
             }
-            ["vhosts", vhost, ..] | [_, vhost] => {
+            ["vhosts", vhost, ..] | ["leveret", "mqtt", vhost, ..] | [_, vhost] => {
                 (BAD_DATA, format!("Virtual host '{vhost}' does not exist"))
             }
             _ => (BAD_DATA, format!("not found: {path}")),
@@ -102,6 +102,7 @@ mod tests {
         for (path, code, text) in [
             ("/api/queues/%2Fnope", BAD_DATA, "Virtual host '/nope' does not exist"),
             ("/api/vhosts/a/permissions", BAD_DATA, "Virtual host 'a' does not exist"),
+            ("/api/leveret/mqtt/a/clients?page=1", BAD_DATA, "Virtual host 'a' does not exist"),
             ("/api/user-limits/anna/max-channels", NO_USER, "User \"anna\" does not exist"),
             (
                 "/api/queues/%2F/jobs?if-empty=false",
