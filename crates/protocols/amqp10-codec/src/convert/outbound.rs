@@ -243,7 +243,10 @@ impl Outbound {
 fn replace_lifetime(out: &mut Vec<u8>, (start, end): (i64, i64), section: &mut Vec<u8>) {
     let mut head = Head::default();
     let mut encoded = EncodedHead::default();
-    if head.take(&mut &out[..], &mut encoded).is_err() {
+    let decoded = head.take(&mut &out[..], &mut encoded);
+    debug_assert_eq!(decoded, Ok(()), "converted sections are valid");
+    if decoded.is_err() {
+        // A panic would close every consumer that gets the message. Its header has the TTL.
         return;
     }
     let mut properties = head.properties;
