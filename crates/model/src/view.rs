@@ -14,6 +14,8 @@ mod protocols;
 mod redrive;
 mod resources;
 #[doc(hidden)]
+pub mod session_store;
+#[doc(hidden)]
 pub mod sessions;
 #[doc(hidden)]
 pub mod streams;

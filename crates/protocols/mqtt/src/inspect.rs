@@ -8,9 +8,11 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::task::Poll;
 
-use bytes::Bytes;
 use leveret_codec::SHORT_STRING_MAX;
 use leveret_model::topology::Vhost;
+use leveret_model::view::session_store::{
+    KeptMessage, StoreTotals, StoredSession, StoredWill, Subscription,
+};
 use leveret_model::{Record, Timestamp, Topology};
 
 use crate::codec::properties::{self, Properties};
@@ -23,71 +25,6 @@ use crate::topic;
 
 /// Reads and changes this node's copy of one vhost's store.
 pub struct Inspector(SharedStore);
-
-/// The totals of a store.
-#[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "the names say it")]
-pub struct Totals {
-    pub n_retained: u64,
-    pub retained_bytes: u64,
-    pub n_wills: u64,
-}
-
-/// A session that outlasts its connection, or that has shared subscriptions.
-#[derive(Clone, Debug)]
-pub struct Session {
-    /// The client id.
-    pub client_id: Arc<str>,
-    /// `None` while its client is connected.
-    pub disconnected_at: Option<Timestamp>,
-    /// How long it lasts without a connection, in seconds; `None` means forever.
-    pub expiry_s: Option<u32>,
-    /// When it ends, unless its client returns.
-    pub ends_at: Option<Timestamp>,
-    /// Its shared subscriptions.
-    pub shares: Vec<Subscription>,
-}
-
-/// A subscription.
-#[derive(Clone, Debug)]
-pub struct Subscription {
-    /// The filter as the client gave it.
-    pub filter: String,
-    /// `None` in a clean session, whose connection alone knows it.
-    pub qos: Option<u8>,
-    /// The queue in which its messages wait.
-    pub queue: Arc<str>,
-}
-
-/// A retained message or the message of a will.
-#[derive(Clone, Debug)]
-pub struct Message {
-    /// The topic.
-    pub topic: Arc<str>,
-    /// The QoS with which it was published.
-    pub qos: u8,
-    /// Whether it has the retain flag.
-    pub retain: bool,
-    /// The whole payload.
-    pub payload: Bytes,
-    /// When it was stored.
-    pub stored_at: Timestamp,
-    /// The end of its expiry interval.
-    pub expires_at: Option<Timestamp>,
-    /// The MQTT 5 properties that are text, by name. A user property has its own name.
-    pub properties: Vec<(String, String)>,
-}
-
-/// A client's will.
-#[derive(Clone, Debug)]
-pub struct Will {
-    /// The message.
-    pub message: Message,
-    /// The Will Delay Interval, in seconds.
-    pub delay_s: u32,
-    /// When it is published; `None` while its client is connected.
-    pub due_at: Option<Timestamp>,
-}
 
 impl Hub {
     /// Returns the access to the store of a vhost that exists.
@@ -126,19 +63,19 @@ impl Inspector {
 
     /// Returns the totals, at a constant cost.
     #[must_use]
-    pub fn totals(&self) -> Totals {
+    pub fn totals(&self) -> StoreTotals {
         let store = self.0.lock();
         let (retained, wills) = (store.index.usage(Kind::Retained), store.index.usage(Kind::Will));
-        Totals { n_retained: retained.n, retained_bytes: retained.bytes, n_wills: wills.n }
+        StoreTotals { n_retained: retained.n, retained_bytes: retained.bytes, n_wills: wills.n }
     }
 
     /// Returns all sessions, by client id.
     #[must_use]
-    pub fn sessions(&self) -> Vec<Session> {
+    pub fn sessions(&self) -> Vec<StoredSession> {
         let (mut sessions, expiry_s_max) = (Vec::new(), self.expiry_s_max());
         self.scan(Kind::Session, "", |client_id, value| {
             if let Some(Value::Session(record)) = value {
-                sessions.push(Session::new(Arc::clone(client_id), record, expiry_s_max));
+                sessions.push(session_view(Arc::clone(client_id), record, expiry_s_max));
             }
             ControlFlow::Continue(())
         });
@@ -147,10 +84,10 @@ impl Inspector {
 
     /// Returns one session.
     #[must_use]
-    pub fn session(&self, client_id: &str) -> Option<Session> {
+    pub fn session(&self, client_id: &str) -> Option<StoredSession> {
         let (_, value) = self.0.lock().get(Kind::Session, client_id)?;
         let Value::Session(record) = &*value else { return None };
-        Some(Session::new(client_id.into(), record, self.expiry_s_max()))
+        Some(session_view(client_id.into(), record, self.expiry_s_max()))
     }
 
     fn expiry_s_max(&self) -> u32 {
@@ -159,19 +96,19 @@ impl Inspector {
 
     /// Returns the will of a client.
     #[must_use]
-    pub fn will(&self, client_id: &str) -> Option<Will> {
+    pub fn will(&self, client_id: &str) -> Option<StoredWill> {
         let (stamp, value) = self.0.lock().get(Kind::Will, client_id)?;
         let Value::Will(will) = &*value else { return None };
-        let message = Message::new(Arc::clone(&will.topic), &will.message, stamp.time());
-        Some(Will { message, delay_s: will.delay_s, due_at: will.due_at })
+        let message = message_view(Arc::clone(&will.topic), &will.message, stamp.time());
+        Some(StoredWill { message, delay_s: will.delay_s, due_at: will.due_at })
     }
 
     /// Returns the retained message of a topic.
     #[must_use]
-    pub fn retained(&self, topic: &str) -> Option<Message> {
+    pub fn retained(&self, topic: &str) -> Option<KeptMessage> {
         let (stamp, value) = self.0.lock().get(Kind::Retained, topic)?;
         let Value::Retained(message) = &*value else { return None };
-        Some(Message::new(topic.into(), message, stamp.time()))
+        Some(message_view(topic.into(), message, stamp.time()))
     }
 
     /// Visits the retained topics from `from` on that match a filter, in byte order.
@@ -229,50 +166,46 @@ impl Inspector {
     }
 }
 
-impl Session {
-    fn new(client_id: Arc<str>, record: &SessionRecord, expiry_s_max: u32) -> Self {
-        let shares = record.shares.iter().map(|share| Subscription {
-            filter: share.filter.to_string(),
-            qos: Some(share.options.qos),
-            queue: topic::shared_queue(&share.filter),
-        });
-        Self {
-            client_id,
-            disconnected_at: match record.state {
-                SessionState::Connected(_) => None,
-                SessionState::DisconnectedAt(at) => Some(at),
-            },
-            expiry_s: Some(record.expiry_s.min(expiry_s_max)).filter(|seconds| *seconds < u32::MAX),
-            ends_at: record.ends_within(expiry_s_max),
-            shares: shares.collect(),
-        }
+fn session_view(client_id: Arc<str>, record: &SessionRecord, expiry_s_max: u32) -> StoredSession {
+    let shares = record.shares.iter().map(|share| Subscription {
+        filter: share.filter.to_string(),
+        qos: Some(share.options.qos),
+        queue: topic::shared_queue(&share.filter),
+    });
+    StoredSession {
+        client_id,
+        disconnected_at: match record.state {
+            SessionState::Connected(_) => None,
+            SessionState::DisconnectedAt(at) => Some(at),
+        },
+        expiry_s: Some(record.expiry_s.min(expiry_s_max)).filter(|seconds| *seconds < u32::MAX),
+        ends_at: record.ends_within(expiry_s_max),
+        shares: shares.collect(),
     }
 }
 
-impl Message {
-    fn new(topic: Arc<str>, stored: &StoredMessage, stored_at: Timestamp) -> Self {
-        let texts = Properties(&stored.properties).iter().filter_map(|property| {
-            let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-            match (property.id, property.value) {
-                (properties::CONTENT_TYPE, properties::Value::Bytes(bytes)) => {
-                    Some(("content-type".to_owned(), text(bytes)))
-                }
-                (properties::RESPONSE_TOPIC, properties::Value::Bytes(bytes)) => {
-                    Some(("response-topic".to_owned(), text(bytes)))
-                }
-                (_, properties::Value::Pair(name, value)) => Some((name.into(), value.into())),
-                _ => None,
+fn message_view(topic: Arc<str>, stored: &StoredMessage, stored_at: Timestamp) -> KeptMessage {
+    let texts = Properties(&stored.properties).iter().filter_map(|property| {
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        match (property.id, property.value) {
+            (properties::CONTENT_TYPE, properties::Value::Bytes(bytes)) => {
+                Some(("content-type".to_owned(), text(bytes)))
             }
-        });
-        Self {
-            topic,
-            qos: stored.qos,
-            retain: stored.retain,
-            payload: stored.payload.read(),
-            stored_at,
-            expires_at: stored.expires_at,
-            properties: texts.collect(),
+            (properties::RESPONSE_TOPIC, properties::Value::Bytes(bytes)) => {
+                Some(("response-topic".to_owned(), text(bytes)))
+            }
+            (_, properties::Value::Pair(name, value)) => Some((name.into(), value.into())),
+            _ => None,
         }
+    });
+    KeptMessage {
+        topic,
+        qos: stored.qos,
+        retain: stored.retain,
+        payload: stored.payload.read(),
+        stored_at,
+        expires_at: stored.expires_at,
+        properties: texts.collect(),
     }
 }
 

@@ -1,14 +1,14 @@
 //! [`NodeMqtt`]: MQTT's stores and live views, for the management API and the metrics.
 
 use crate::clock::Clock;
-use leveret_api::{MqttProperty, MqttSubscription};
 use leveret_engine::topology::Vhost;
+use leveret_engine::view::session_store::{
+    KeptMessage, StoreTotals, StoredSession, StoredWill, Subscription,
+};
 use leveret_engine::view::traffic::{Object, TailPage, TailPosition, Target, TooManyTails};
 use leveret_engine::view::{BoxFuture, Registry as _};
 use leveret_engine::{QueueMeta, Topology};
-use leveret_management::mqtt::{
-    MqttStore, MqttView, StoreTotals, StoredMessage, StoredSession, StoredWill,
-};
+use leveret_management::mqtt::{MqttStore, MqttView};
 use leveret_node::{Node, TailSelector};
 use leveret_protocol_mqtt::Hub;
 use leveret_protocol_mqtt::inspect::{self, Inspector};
@@ -41,8 +41,8 @@ impl MqttView for NodeMqtt {
         Some(Arc::new(VhostStore { inspector: inspector?, clock: Arc::clone(&self.clock) }))
     }
 
-    fn subscriptions(&self, vhost: &Vhost, queue: &Arc<str>) -> Vec<MqttSubscription> {
-        inspect::subscriptions(vhost, &self.exchange, queue).into_iter().map(subscription).collect()
+    fn subscriptions(&self, vhost: &Vhost, queue: &Arc<str>) -> Vec<Subscription> {
+        inspect::subscriptions(vhost, &self.exchange, queue)
     }
 
     fn awaits_conversion(&self, queue: &QueueMeta, topology: &Topology) -> bool {
@@ -90,26 +90,23 @@ impl MqttStore for VhostStore {
     }
 
     fn totals(&self) -> StoreTotals {
-        let inspect::Totals { n_retained, retained_bytes, n_wills } = self.inspector.totals();
-        StoreTotals { n_retained, retained_bytes, n_wills }
+        self.inspector.totals()
     }
 
     fn sessions(&self) -> Vec<StoredSession> {
-        self.inspector.sessions().into_iter().map(session).collect()
+        self.inspector.sessions()
     }
 
     fn session(&self, client_id: &str) -> Option<StoredSession> {
-        self.inspector.session(client_id).map(session)
+        self.inspector.session(client_id)
     }
 
     fn will(&self, client_id: &str) -> Option<StoredWill> {
-        let will = self.inspector.will(client_id)?;
-        let message = message(will.message);
-        Some(StoredWill { message, delay_s: will.delay_s, due_at: will.due_at })
+        self.inspector.will(client_id)
     }
 
-    fn retained(&self, topic: &str) -> Option<StoredMessage> {
-        self.inspector.retained(topic).map(message)
+    fn retained(&self, topic: &str) -> Option<KeptMessage> {
+        self.inspector.retained(topic)
     }
 
     fn visit_retained(
@@ -128,21 +125,4 @@ impl MqttStore for VhostStore {
     fn end_session(&self, client_id: &str) {
         self.inspector.end_session(client_id, self.clock.now());
     }
-}
-
-fn subscription(found: inspect::Subscription) -> MqttSubscription {
-    MqttSubscription { filter: found.filter, qos: found.qos, queue: found.queue.to_string() }
-}
-
-fn session(found: inspect::Session) -> StoredSession {
-    let inspect::Session { client_id, disconnected_at, expiry_s, ends_at, shares } = found;
-    let shares = shares.into_iter().map(subscription).collect();
-    StoredSession { client_id, disconnected_at, expiry_s, ends_at, shares }
-}
-
-fn message(found: inspect::Message) -> StoredMessage {
-    let inspect::Message { topic, qos, retain, payload, stored_at, expires_at, properties } = found;
-    let properties = properties.into_iter().map(|(name, value)| MqttProperty { name, value });
-    let properties = properties.collect();
-    StoredMessage { topic, qos, retain, payload, stored_at, expires_at, properties }
 }

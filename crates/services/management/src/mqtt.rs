@@ -1,13 +1,14 @@
 //! The interface through which the API and the metrics reach MQTT's state.
 
 use crate::State;
-use axum::body::Bytes;
-use leveret_api::{MqttProperty, MqttSubscription};
 use leveret_model::names::MQTT_QUEUE_PREFIX;
 use leveret_model::topology::Vhost;
+use leveret_model::view::session_store::{
+    KeptMessage, StoreTotals, StoredSession, StoredWill, Subscription,
+};
 use leveret_model::view::traffic::{TailPage, TailPosition, TooManyTails};
 use leveret_model::view::{BoxFuture, ConnectionView, family};
-use leveret_model::{QueueMeta, Timestamp, Topology};
+use leveret_model::{QueueMeta, Topology};
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
@@ -24,7 +25,7 @@ pub trait MqttView: Send + Sync {
     /// Returns this node's copy of a vhost's store. It takes the topology's lock.
     fn store(&self, vhost: &str) -> Option<Arc<dyn MqttStore>>;
     /// Returns the subscriptions that the bindings of a session's queue stand for.
-    fn subscriptions(&self, vhost: &Vhost, queue: &Arc<str>) -> Vec<MqttSubscription>;
+    fn subscriptions(&self, vhost: &Vhost, queue: &Arc<str>) -> Vec<Subscription>;
     /// Returns whether the broker has yet to make a session's queue a quorum queue.
     fn awaits_conversion(&self, _queue: &QueueMeta, _topology: &Topology) -> bool {
         false
@@ -64,7 +65,7 @@ pub trait MqttStore: Send + Sync {
     /// Returns the will of a client.
     fn will(&self, client_id: &str) -> Option<StoredWill>;
     /// Returns the retained message of a topic.
-    fn retained(&self, topic: &str) -> Option<StoredMessage>;
+    fn retained(&self, topic: &str) -> Option<KeptMessage>;
     /// Visits the retained topics from `from` on that match a filter, in byte order.
     fn visit_retained(
         &self,
@@ -76,48 +77,6 @@ pub trait MqttStore: Send + Sync {
     fn delete_retained(&self, topics: &[Arc<str>]) -> u64;
     /// Ends a session and closes its connection, on any node. Its durable queue stays.
     fn end_session(&self, client_id: &str);
-}
-
-/// The totals of a store.
-#[derive(Clone, Copy, Debug, Default)]
-#[expect(missing_docs, reason = "`MqttVhost` describes the fields")]
-pub struct StoreTotals {
-    pub n_retained: u64,
-    pub retained_bytes: u64,
-    pub n_wills: u64,
-}
-
-/// A session that outlasts its connection, or that has shared subscriptions.
-#[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "`MqttClient` describes the fields")]
-pub struct StoredSession {
-    pub client_id: Arc<str>,
-    pub disconnected_at: Option<Timestamp>,
-    pub expiry_s: Option<u32>,
-    pub ends_at: Option<Timestamp>,
-    pub shares: Vec<MqttSubscription>,
-}
-
-/// A client's will.
-#[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "`MqttWill` describes the fields")]
-pub struct StoredWill {
-    pub message: StoredMessage,
-    pub delay_s: u32,
-    pub due_at: Option<Timestamp>,
-}
-
-/// A retained message or that of a will, with its whole payload.
-#[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "`MqttMessage` describes the fields")]
-pub struct StoredMessage {
-    pub topic: Arc<str>,
-    pub qos: u8,
-    pub retain: bool,
-    pub payload: Bytes,
-    pub stored_at: Timestamp,
-    pub expires_at: Option<Timestamp>,
-    pub properties: Vec<MqttProperty>,
 }
 
 /// Holds the view. It is part of `Samples`, because the released [`State`] cannot get a field.

@@ -8,13 +8,16 @@ use super::traffic::tail;
 use super::{ApiResult, App, Request, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::mqtt::{self, MqttStore, MqttView, StoredMessage};
+use crate::mqtt::{self, MqttStore, MqttView};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_api::{MqttMessage, MqttOverview, MqttTailParameters, MqttVhost, TailParameters};
+use leveret_api::{
+    MqttMessage, MqttOverview, MqttProperty, MqttTailParameters, MqttVhost, TailParameters,
+};
 use leveret_model::auth::Resource;
 use leveret_model::names::MQTT_STORE;
 use leveret_model::topology::Vhost;
+use leveret_model::view::session_store::KeptMessage;
 use leveret_model::{BrokerError, Permission};
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,7 +180,7 @@ impl Detail {
     }
 }
 
-fn message_to_api(message: StoredMessage, detail: Detail) -> MqttMessage {
+fn message_to_api(message: KeptMessage, detail: Detail) -> MqttMessage {
     let (whole, bytes_max) = (&*message.payload, detail.payload_bytes_max());
     let kept = whole.get(..bytes_max).unwrap_or(whole);
     let text = match str::from_utf8(kept) {
@@ -187,6 +190,8 @@ fn message_to_api(message: StoredMessage, detail: Detail) -> MqttMessage {
         }
         text => text,
     };
+    let properties =
+        message.properties.into_iter().map(|(name, value)| MqttProperty { name, value });
     MqttMessage {
         topic: message.topic.to_string(),
         qos: message.qos,
@@ -195,6 +200,6 @@ fn message_to_api(message: StoredMessage, detail: Detail) -> MqttMessage {
         payload_bytes: whole.len() as u64,
         stored_at: message.stored_at.0,
         expires_at: message.expires_at.map(|at| at.0),
-        properties: if detail == Detail::Whole { message.properties } else { Vec::new() },
+        properties: if detail == Detail::Whole { properties.collect() } else { Vec::new() },
     }
 }

@@ -8,8 +8,9 @@ use super::definition::Metric;
 use super::scrape::Scrape;
 use crate::State;
 use crate::caller::read;
-use crate::mqtt::{self, StoreTotals};
+use crate::mqtt;
 use leveret_model::QueueMeta;
+use leveret_model::view::session_store::StoreTotals;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

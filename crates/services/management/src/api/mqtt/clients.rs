@@ -12,11 +12,14 @@ use crate::api::{ApiResult, App, Request, connection_details, no_content, reply}
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::LISTING;
-use crate::mqtt::{self, MqttStore, QUEUE_SUFFIXES, StoredSession};
+use crate::mqtt::{self, MqttStore, QUEUE_SUFFIXES};
 use crate::sort;
-use leveret_api::{MqttClient, MqttClientPage, MqttClientParameters, MqttConnection, MqttWill};
+use leveret_api::{
+    MqttClient, MqttClientPage, MqttClientParameters, MqttConnection, MqttSubscription, MqttWill,
+};
 use leveret_model::auth::Resource;
 use leveret_model::command::Command;
+use leveret_model::view::session_store::{StoredSession, Subscription};
 use leveret_model::{BrokerError, Permission, QueueMeta};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -85,7 +88,7 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     let mut names = vec![mqtt::session_queue(&client.id, QUEUE_SUFFIXES[0])];
     names.extend(client.queues.iter().map(|queue| queue.name.to_string()));
     let shares = client.session.iter().flat_map(|session| &session.shares);
-    names.extend(shares.map(|share| share.queue.clone()));
+    names.extend(shares.map(|share| share.queue.to_string()));
     for name in &names {
         let (user, queue) = (caller.user(), Resource::Queue(name));
         let check =
@@ -253,7 +256,7 @@ impl NodePart {
 
     fn shared_backlogs(&self, session: &StoredSession) -> Vec<(Arc<str>, Backlog)> {
         let shares = session.shares.iter();
-        let known = shares.filter_map(|share| self.queues.get_key_value(share.queue.as_str()));
+        let known = shares.filter_map(|share| self.queues.get_key_value(&share.queue));
         known.map(|(name, backlog)| (Arc::clone(name), *backlog)).collect()
     }
 
@@ -320,7 +323,7 @@ impl Client {
             persistent: self.expiry_s() != Some(0),
             connection: self.connection.clone(),
             subscription_count: subscriptions.len() as u64,
-            subscriptions,
+            subscriptions: subscriptions.into_iter().map(subscription_to_api).collect(),
             queues: self.queues.iter().map(|queue| queue.name.to_string()).collect(),
             messages_ready: self.whole_backlog().map(|backlog| backlog.ready),
             messages_unacknowledged: self.whole_backlog().map(|backlog| backlog.unacked),
@@ -337,6 +340,10 @@ impl Client {
             }),
         })
     }
+}
+
+fn subscription_to_api(found: Subscription) -> MqttSubscription {
+    MqttSubscription { filter: found.filter, qos: found.qos, queue: found.queue.to_string() }
 }
 
 /// Returns the waiting messages of all clients. A shared subscription counts once.
