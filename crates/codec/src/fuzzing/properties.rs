@@ -8,7 +8,7 @@ use crate::{Change, Properties, PropertiesWriter, PropertyChanges, Summary, rewr
 /// Fuzzes encoded properties: flags and values.
 pub fn fuzz_properties(data: &[u8]) {
     let properties = Properties::new(data);
-    let all = collect(properties);
+    let all = PropertiesWriter::copy_of(properties);
     let mut same = Vec::new();
     let kept = rewrite(data, &PropertyChanges::default(), &mut same);
     match properties.summary() {
@@ -24,25 +24,6 @@ pub fn fuzz_properties(data: &[u8]) {
             assert!(properties.headers().is_some_and(|headers| headers.check().is_err()));
         }
         Err(_) => assert!(same.is_empty()),
-    }
-}
-
-fn collect(from: Properties<'_>) -> PropertiesWriter<'_> {
-    PropertiesWriter {
-        content_type: from.content_type(),
-        content_encoding: from.content_encoding(),
-        headers: from.headers().map(crate::TableView::as_bytes),
-        delivery_mode: from.delivery_mode(),
-        priority: from.priority(),
-        correlation_id: from.correlation_id(),
-        reply_to: from.reply_to(),
-        expiration: from.expiration(),
-        message_id: from.message_id(),
-        timestamp: from.timestamp(),
-        type_: from.type_(),
-        user_id: from.user_id(),
-        app_id: from.app_id(),
-        cluster_id: from.cluster_id(),
     }
 }
 
@@ -82,7 +63,7 @@ fn changed(data: &[u8], all: &PropertiesWriter<'_>) {
         reply_to: Some(b"amq.gen-reply"),
         ..*all
     };
-    assert_eq!(collect(rewritten), expected);
+    assert_eq!(PropertiesWriter::copy_of(rewritten), expected);
 }
 
 /// Checks that amq-protocol reads the same values if all strings are UTF-8.

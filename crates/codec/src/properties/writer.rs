@@ -1,8 +1,8 @@
 //! Encodes properties for messages that the broker or its tools create.
 
-use crate::DecodeError;
 use crate::properties::flag;
 use crate::properties::rewrite::put_value;
+use crate::{DecodeError, Properties, TableView};
 
 /// The properties to encode. `None` fields are omitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,30 @@ pub struct PropertiesWriter<'a> {
     pub cluster_id: Option<&'a [u8]>,
 }
 
-impl PropertiesWriter<'_> {
+impl<'a> PropertiesWriter<'a> {
+    /// Reads all properties of a valid encoding.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn copy_of(from: Properties<'a>) -> Self {
+        Self {
+            content_type: from.content_type(),
+            content_encoding: from.content_encoding(),
+            headers: from.headers().map(TableView::as_bytes),
+            delivery_mode: from.delivery_mode(),
+            priority: from.priority(),
+            correlation_id: from.correlation_id(),
+            reply_to: from.reply_to(),
+            expiration: from.expiration(),
+            message_id: from.message_id(),
+            timestamp: from.timestamp(),
+            type_: from.type_(),
+            user_id: from.user_id(),
+            app_id: from.app_id(),
+            cluster_id: from.cluster_id(),
+        }
+    }
+
     /// Appends the flags and values to `out`. On error `out` is unchanged.
     ///
     /// # Errors

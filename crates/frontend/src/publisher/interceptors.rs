@@ -88,20 +88,9 @@ impl Interceptors {
             Some(StampMode::Overwrite) => Some(now.seconds()),
         };
         let stamped = PropertiesWriter {
-            content_type: sent.content_type(),
-            content_encoding: sent.content_encoding(),
             headers: Some(&buffers.headers),
-            delivery_mode: sent.delivery_mode(),
-            priority: sent.priority(),
-            correlation_id: sent.correlation_id(),
-            reply_to: sent.reply_to(),
-            expiration: sent.expiration(),
-            message_id: sent.message_id(),
             timestamp,
-            type_: sent.type_(),
-            user_id: sent.user_id(),
-            app_id: sent.app_id(),
-            cluster_id: sent.cluster_id(),
+            ..PropertiesWriter::copy_of(sent)
         };
         buffers.properties.clear();
         stamped.write(&mut buffers.properties)

@@ -32,7 +32,6 @@ pub use intake::MESSAGE_BYTES_MAX;
 pub(crate) use intake::body_bytes_max;
 pub(crate) use outage::{Downstream, Redial};
 pub use progress::Progress;
-pub(crate) use rewrite::copy_properties;
 pub use rewrite::{Delivery, Outgoing, Rewrite, Verdict};
 pub(crate) use unroutable::Unroutable;
 pub use window::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};

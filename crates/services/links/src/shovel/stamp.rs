@@ -13,7 +13,7 @@ use leveret_model::view::LinkKind;
 use super::definition::{Definition, expected, number, short_text};
 use crate::amqp::{Forwarder, printable, table_of};
 use crate::endpoint::Endpoint;
-use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict, copy_properties};
+use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict};
 use crate::{Host, LinkContext, LinkError};
 
 const HOPS: &[u8] = b"x-shovelled";
@@ -100,7 +100,7 @@ impl<'a> Stamp<'a> {
         let adds_hop = has_headers && definition.adds_forward_headers;
         Self {
             address: definition.target.address(),
-            overrides: overrides.map(copy_properties),
+            overrides: overrides.map(PropertiesWriter::copy_of),
             hop: adds_hop.then(|| hop(definition, cx, source, destination)),
             clock: (has_headers && definition.adds_timestamp_header).then_some(&*cx.host),
             added: Vec::new(),

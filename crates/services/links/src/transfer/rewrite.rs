@@ -1,6 +1,6 @@
 //! The hook with which a link readdresses, changes or skips each message.
 
-use leveret_codec::{Properties, PropertiesWriter, SHORT_STRING_MAX, TableView};
+use leveret_codec::{Properties, PropertiesWriter, SHORT_STRING_MAX};
 
 use crate::LinkError;
 
@@ -60,27 +60,7 @@ impl<'a> Delivery<'a> {
     pub fn edit(&self) -> Result<PropertiesWriter<'a>, LinkError> {
         let from = self.properties;
         from.check().map_err(|error| LinkError::new(format!("malformed properties: {error}")))?;
-        Ok(copy_properties(from))
-    }
-}
-
-/// Reads all properties of a valid encoding.
-pub(crate) fn copy_properties(from: Properties<'_>) -> PropertiesWriter<'_> {
-    PropertiesWriter {
-        content_type: from.content_type(),
-        content_encoding: from.content_encoding(),
-        headers: from.headers().map(TableView::as_bytes),
-        delivery_mode: from.delivery_mode(),
-        priority: from.priority(),
-        correlation_id: from.correlation_id(),
-        reply_to: from.reply_to(),
-        expiration: from.expiration(),
-        message_id: from.message_id(),
-        timestamp: from.timestamp(),
-        type_: from.type_(),
-        user_id: from.user_id(),
-        app_id: from.app_id(),
-        cluster_id: from.cluster_id(),
+        Ok(PropertiesWriter::copy_of(from))
     }
 }
 
