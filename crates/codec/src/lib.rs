@@ -52,6 +52,8 @@ pub use method::{
 pub use properties::rewrite::{Change, PropertyChanges, rewrite};
 pub use properties::writer::PropertiesWriter;
 pub use properties::{Properties, Summary};
+#[doc(hidden)]
+pub use properties::{RECEIVED_ANNOTATION, RECEIVED_HEADER};
 pub use protocol_header::{ProtocolHeader, REFUSAL};
 pub use reply_code::ReplyCode;
 pub use splitter::{FRAME_PAYLOAD_CAP, Splitter};

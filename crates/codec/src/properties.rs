@@ -9,6 +9,15 @@ use crate::cursor::Cursor;
 use crate::table::check_table;
 use crate::{DecodeError, TableView};
 
+/// The header in which the timestamp interceptor stores the time of arrival.
+// rabbitmq: message_interceptors
+#[doc(hidden)]
+pub const RECEIVED_HEADER: &[u8] = b"timestamp_in_ms";
+
+/// The annotation in which AMQP 1.0 consumers get that time.
+#[doc(hidden)]
+pub const RECEIVED_ANNOTATION: &str = "x-opt-rabbitmq-received-time";
+
 /// The bit of each property in the flag word, in wire order. RabbitMQ ignores and forwards the two
 /// lowest bits, and never reads a second flag word.
 // spec: 4.2.6.1 the content header; rabbitmq: field tables

@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use leveret_codec::{DecodeError, Properties, PropertiesWriter, TableWriter};
+use leveret_codec::{
+    DecodeError, Properties, PropertiesWriter, RECEIVED_ANNOTATION, RECEIVED_HEADER, TableWriter,
+};
 use leveret_model::Timestamp;
 
 use super::message::{Message, malformed};
@@ -14,12 +16,11 @@ use crate::broker::Broker;
 use crate::error::PublishError;
 
 // rabbitmq: message_interceptors
-const TIME_HEADER: &[u8] = b"timestamp_in_ms";
 const NODE_HEADER: &[u8] = b"x-routed-by";
 
-/// The annotation in which AMQP 1.0 consumers get [`TIME_HEADER`]. A publisher's own would take
+/// The annotation in which AMQP 1.0 consumers get [`RECEIVED_HEADER`]. A publisher's own would take
 /// precedence there.
-const TIME_ANNOTATION: &[u8] = b"x-opt-rabbitmq-received-time";
+const TIME_ANNOTATION: &[u8] = RECEIVED_ANNOTATION.as_bytes();
 
 /// The interceptors of a node. `None` turns one off.
 #[doc(hidden)]
@@ -108,18 +109,18 @@ impl Interceptors {
         for field in sent.headers().unwrap_or_default().fields() {
             let field = field?;
             let mode = match field.key {
-                TIME_HEADER | TIME_ANNOTATION => self.timestamp,
+                RECEIVED_HEADER | TIME_ANNOTATION => self.timestamp,
                 NODE_HEADER => self.routing_node,
                 _ => None,
             };
             if mode != Some(StampMode::Overwrite) {
-                needs_time &= field.key != TIME_HEADER;
+                needs_time &= field.key != RECEIVED_HEADER;
                 needs_node &= field.key != NODE_HEADER;
                 writer.copy(&field);
             }
         }
         if needs_time {
-            writer.long(TIME_HEADER, now.0 as i64);
+            writer.long(RECEIVED_HEADER, now.0 as i64);
         }
         if needs_node {
             writer.string(NODE_HEADER, &*self.node_name);
@@ -174,7 +175,7 @@ mod tests {
         let sent = properties(None, |table| table.string("own", "v"));
         let expected = properties(Some(7), |table| {
             table.string("own", "v");
-            table.long(TIME_HEADER, 7_250);
+            table.long(RECEIVED_HEADER, 7_250);
             table.string(NODE_HEADER, "here");
         });
         for mode in [IfAbsent, Overwrite] {
@@ -187,18 +188,18 @@ mod tests {
         let sent = properties(Some(1), |table| {
             table.string(NODE_HEADER, "claimed");
             table.string(NODE_HEADER, "twice");
-            table.long(TIME_HEADER, 1);
+            table.long(RECEIVED_HEADER, 1);
             table.long(TIME_ANNOTATION, 1);
         });
         assert_eq!(stamp(Some(IfAbsent), Some(IfAbsent), &sent).unwrap(), sent);
         let with_time = properties(Some(7), |table| {
             table.string(NODE_HEADER, "claimed");
             table.string(NODE_HEADER, "twice");
-            table.long(TIME_HEADER, 7_250);
+            table.long(RECEIVED_HEADER, 7_250);
         });
         assert_eq!(stamp(Some(Overwrite), None, &sent).unwrap(), with_time);
         let with_node = properties(Some(1), |table| {
-            table.long(TIME_HEADER, 1);
+            table.long(RECEIVED_HEADER, 1);
             table.long(TIME_ANNOTATION, 1);
             table.string(NODE_HEADER, "here");
         });

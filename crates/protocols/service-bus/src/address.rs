@@ -7,7 +7,10 @@ use leveret_model::{Exchange, QueueMeta, Vhost};
 use std::sync::Arc;
 
 const MANAGEMENT: &str = "/$management";
-const TRANSFER_DEAD_LETTERS: &str = "/$Transfer/$DeadLetterQueue";
+
+/// The end of the path of a transfer dead-letter queue.
+#[doc(hidden)]
+pub const TRANSFER_DEAD_LETTERS: &str = "/$Transfer/$DeadLetterQueue";
 
 /// A parsed address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

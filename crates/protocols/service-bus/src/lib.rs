@@ -38,7 +38,7 @@ pub mod read;
 mod tests;
 mod token;
 
-pub use address::{Address, Entity, SubQueue, path_of};
+pub use address::{Address, Entity, SubQueue, TRANSFER_DEAD_LETTERS, path_of};
 pub use authorization::{AUTHORIZATION_RULES_MAX, AuthorizationRule, Claims, Right, SealedRules};
 pub use description::{Description, Kind, Times};
 pub use error::Error;

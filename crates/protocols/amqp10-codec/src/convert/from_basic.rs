@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use leveret_codec::{Field, TableView, ValueView};
+use leveret_codec::{Field, RECEIVED_ANNOTATION, RECEIVED_HEADER, TableView, ValueView};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use super::keys::Keys;
@@ -15,11 +15,6 @@ use super::{
 };
 use crate::message::{APPLICATION_PROPERTIES, put_entries};
 use crate::{Properties, Value, Writer};
-
-/// The header of the timestamp interceptor, and the annotation that repeats it.
-// rabbitmq: message_interceptors
-const RECEIVED_HEADER: &[u8] = b"timestamp_in_ms";
-const RECEIVED_ANNOTATION: &str = "x-opt-rabbitmq-received-time";
 
 /// All but the unreserved characters of a URI.
 pub(super) const ESCAPED: &AsciiSet =

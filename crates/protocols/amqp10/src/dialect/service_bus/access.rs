@@ -4,7 +4,7 @@
 
 use leveret_amqp10::Role;
 use leveret_model::Topology;
-use leveret_service_bus::{Entity, Right};
+use leveret_service_bus::{Entity, Right, TRANSFER_DEAD_LETTERS};
 
 use super::condition::ENTITY_DISABLED;
 use super::{Place, PlaceKind};
@@ -45,7 +45,7 @@ pub(crate) fn check_request(operation: &str, place: &Place, env: &Environment<'_
     };
     // The place of a transfer dead-letter queue has the name of its owner.
     let is_transfer_peek = place.kind == PlaceKind::Empty && operation == "peek-message";
-    let suffix = if is_transfer_peek { "/$Transfer/$DeadLetterQueue" } else { "" };
+    let suffix = if is_transfer_peek { TRANSFER_DEAD_LETTERS } else { "" };
     bus.tokens.check_request(&format!("{}{suffix}", place.name), right, env.now)?;
     let role = match operation {
         "schedule-message" => Role::Sender,
