@@ -10,6 +10,12 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// timer is certainly a mistake.
 pub const TTL_MS_MAX: u64 = 315_360_000_000;
 
+/// The size from which a block or its chunk counts as large. A block of small messages stays below
+/// it. A large head may be paged out although its queue has consumers, and a large chunk waits in
+/// the memory budget's line before it is read.
+#[doc(hidden)]
+pub const LARGE_BLOCK_BYTES: usize = 320 << 10;
+
 /// The highest message priority, which is one octet on the wire.
 pub const PRIORITY_MAX: u64 = 255;
 

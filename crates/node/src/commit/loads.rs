@@ -7,6 +7,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use leveret_cluster::limits::Limits;
+use leveret_engine::limits::LARGE_BLOCK_BYTES;
 use leveret_engine::{Effects, Queue, QueueMeta, Timestamp};
 use leveret_frontend::memory::{Admission, MemoryUse, Reservation};
 use leveret_store::{ChunkKey, ReadError, StoredItem};
@@ -16,10 +17,6 @@ use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::replication::ReplicaManager;
 use crate::state::{ChunkLoad, IdMap, NodeState, QueueCell, Turn, chunk_id};
-
-/// The size from which a chunk waits in the budget's line before it is read. Chunks of small
-/// messages are below it, so that they never wait behind uploads; they have an allowance instead.
-const LARGE_CHUNK_BYTES: usize = 320 * 1024;
 
 /// Loads paged-out chunks back into their queues.
 #[doc(hidden)]
@@ -68,7 +65,8 @@ impl ChunkLoader {
                 queue.live_chunk(load.id)
             };
             let bytes = chunk.map_or(0, |chunk| chunk.bytes as usize);
-            if bytes < LARGE_CHUNK_BYTES {
+            // Small chunks never wait behind uploads; they have an allowance instead.
+            if bytes < LARGE_BLOCK_BYTES {
                 self.state.journal().loads().spend_allowance(bytes);
                 return Some(load);
             }

@@ -7,6 +7,7 @@ use super::checkpoint::{Checkpoint, Checkpointer};
 use super::level::Level;
 use super::slot::Slot;
 use super::sparse;
+use crate::limits::LARGE_BLOCK_BYTES;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::queue::delivery::consumers::Consumers;
@@ -24,10 +25,6 @@ pub(in crate::queue) const READ_AHEAD: usize = 3;
 /// The body bytes at the head beyond which nothing is read ahead, so that a queue of very large
 /// messages loads one at a time.
 const READ_AHEAD_BYTES: u64 = 4 << 20;
-
-/// The body bytes from which a head may be paged out although the queue has consumers. A block of
-/// small messages stays below it.
-const LARGE_HEAD_BYTES: u64 = 320 << 10;
 
 /// The result of [`Queue::page_out`].
 #[derive(Debug, Default)]
@@ -255,7 +252,9 @@ impl Pager<'_> {
         }
         let is_large = |(at, first): (usize, u64)| {
             let slot = self.checkpointer.messages[at].slot(first);
-            slot.is_some_and(|slot| slot.amount(&slot.positions()).bytes >= LARGE_HEAD_BYTES)
+            slot.is_some_and(|slot| {
+                slot.amount(&slot.positions()).bytes >= LARGE_BLOCK_BYTES as u64
+            })
         };
         self.consumers.is_some_and(|consumers| {
             consumers.all().any(|consumer| consumer.room() > 0)
