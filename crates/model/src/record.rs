@@ -396,7 +396,9 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the message, to append it to another block.
-    pub(crate) fn to_new(self) -> NewRecord<'a> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_new(self) -> NewRecord<'a> {
         NewRecord {
             address: self.whole_address(),
             properties: self.properties(),

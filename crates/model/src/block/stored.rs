@@ -9,7 +9,7 @@
 //! Every field except the records and bodies is a varint.
 
 use super::{Block, IndexEntry};
-use crate::record::{HEAD, Record};
+use crate::record::{Body, HEAD, Record};
 use crate::wire::{Corrupt, Reader, put_varint};
 use std::ops::Range;
 
@@ -63,14 +63,19 @@ impl Block {
     #[doc(hidden)]
     pub fn write_run(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
         self.write_records(span, kept, out);
-        if !self.bodies.is_empty() {
-            for at in kept.iter().cloned().flatten() {
-                let record = self.record(at);
-                if record.is_shared() {
-                    out.extend_from_slice(record.body().bytes());
-                }
-            }
+        for body in self.kept_bodies(kept) {
+            out.extend_from_slice(body);
         }
+    }
+
+    /// Returns the shared bodies of the `kept` records, in their order.
+    #[doc(hidden)]
+    pub fn kept_bodies(&self, kept: &[Range<u32>]) -> impl Iterator<Item = &bytes::Bytes> {
+        let searched: &[Range<u32>] = if self.bodies.is_empty() { &[] } else { kept };
+        searched.iter().cloned().flatten().filter_map(move |at| match self.record(at).body() {
+            Body::Shared(body) => Some(body),
+            Body::Inline(_) => None,
+        })
     }
 
     /// Like [`Self::write_run`], but without the trailing shared bodies.

@@ -177,7 +177,8 @@ impl Slot {
         let (data, bodies) = match self.logged_at.as_deref().filter(|_| self.is_fully_durable()) {
             Some(location) => (ChunkBytes::InRecord(*location), Vec::new()),
             None => {
-                (ChunkBytes::New(chunk_records(first, &block, &kept)), kept_bodies(&block, &kept))
+                let bodies: Vec<Bytes> = block.kept_bodies(&kept).cloned().collect();
+                (ChunkBytes::New(chunk_records(first, &block, &kept)), bodies)
             }
         };
         let stored = match &data {
@@ -301,18 +302,6 @@ fn chunk_records(first: Seq, block: &Block, kept: &[Range<u32>]) -> Vec<u8> {
     write_chunk_head(first, &mut data);
     block.write_records(0..block.len(), kept, &mut data);
     data
-}
-
-/// Returns the shared bodies of the `kept` records, in their order.
-fn kept_bodies(block: &Block, kept: &[Range<u32>]) -> Vec<Bytes> {
-    if block.shared_bodies().is_empty() {
-        return Vec::new();
-    }
-    let shared = |at| match block.record(at).body() {
-        record::Body::Shared(body) => Some(body.clone()),
-        record::Body::Inline(_) => None,
-    };
-    kept.iter().cloned().flatten().filter_map(shared).collect()
 }
 
 /// Encodes a chunk with the `kept` records of a block that starts at position `first`.

@@ -392,13 +392,6 @@ impl Outgoing {
 
 #[cold]
 fn count_dropped_reply<B: Broker>(record: &Record<'_>, client: &ClientState, broker: &mut B) {
-    let dropped = NewRecord {
-        address: record.whole_address(),
-        properties: record.properties(),
-        persistent: record.persistent(),
-        priority: record.priority(),
-        expires_at: None,
-        body: record.body(),
-    };
+    let dropped = NewRecord { expires_at: None, ..record.to_new() };
     broker.dropped_message(&client.vhost, record.exchange(), &dropped, DropCause::Refused);
 }
