@@ -151,8 +151,7 @@ impl StateMachine for MetadataApplier {
                 self.transient
                     .change_transients(now, |update| is_fenced = update.cluster_changed(command));
                 if is_fenced {
-                    self.disconnect_subscribers();
-                    self.coordinator.end_locks(now);
+                    self.on_fenced(now);
                 }
                 if let (ClusterCommand::Forget { node }, Ok(_)) = (command, &reply) {
                     self.coordinator.forget_producers_of(*node, now);
@@ -193,8 +192,7 @@ impl StateMachine for MetadataApplier {
         self.schedule_queues.request_scan();
         self.dedup.sharing().refetch_keys();
         self.backlog.follow_now(&metadata_changes.touched, now);
-        self.disconnect_subscribers();
-        self.coordinator.end_locks(now);
+        self.on_fenced(now);
         self.leader.roll_call().recheck_unmirrored(now);
         Ok(())
     }

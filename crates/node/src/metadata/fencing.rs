@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::rare::Rare;
-use leveret_engine::ConnectionId;
+use leveret_engine::{ConnectionId, Timestamp};
 use leveret_frontend::contract::Event;
 
 use super::MetadataApplier;
@@ -19,8 +19,14 @@ const FENCED_TEXT: &str = "this node was cut off from its cluster; its exclusive
                                       non-durable queues may have missed messages";
 
 impl MetadataApplier {
+    /// Ends the subscriptions and locks that a fence of this node may have made stale.
+    pub(super) fn on_fenced(&self, now: Timestamp) {
+        self.disconnect_subscribers();
+        self.coordinator.end_locks(now);
+    }
+
     /// Closes the connections that own, consume from or poll a non-durable queue of this node.
-    pub(super) fn disconnect_subscribers(&self) {
+    fn disconnect_subscribers(&self) {
         let Some(me) = self.peers.membership() else { return };
         self.state.note_interruption();
         let cells = self.state.queues().all();
