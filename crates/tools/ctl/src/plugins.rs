@@ -13,7 +13,6 @@ mod listing;
 
 pub use leveret_config::plugins::{ENABLED_FILE, Support, parse_enabled, parse_names, support};
 
-use crate::control_api::PluginChange;
 use crate::output::print_text;
 use crate::{Failure, LocalHost, Target};
 use broker::Broker;
@@ -152,8 +151,7 @@ impl PluginsArgs {
             // A list that cannot be written lacks the plugins that were enabled since the start.
             let (broker, mut all) = (Broker::find(target, options)?, file.read());
             if let Some(broker) = &broker {
-                let listening = broker.change(&PluginChange::default())?.listening;
-                all.extend(listening.into_iter().filter(|name| opens_listener(name)));
+                all.extend(broker.listening.iter().filter(|name| opens_listener(name)).cloned());
             }
             return Change::Disable(all).apply(&file, broker.as_ref(), options);
         }
@@ -183,9 +181,7 @@ impl PluginsArgs {
 /// Returns the enabled plugins, with the listeners of the broker if one runs.
 fn current(file: &EnabledFile, target: Target, options: &Options) -> anyhow::Result<Enabled> {
     let mut enabled = Enabled::with_variables(file.read());
-    if let Some(broker) = Broker::find(target, options)? {
-        enabled.listening = Some(broker.change(&PluginChange::default())?.listening);
-    }
+    enabled.listening = Broker::find(target, options)?.map(|broker| broker.listening);
     Ok(enabled)
 }
 

@@ -1,7 +1,7 @@
 //! The running broker on this machine, which opens and closes the listeners of plugins.
 
-use super::Options;
 use super::enabled::warn;
+use super::{Names, Options};
 use crate::Failure;
 use crate::control_api::{APP, AppState, AppStatus, PLUGINS, PluginChange, PluginOutcome};
 use crate::target::Target;
@@ -22,6 +22,8 @@ pub(super) struct Broker {
     target: Target,
     runtime: Runtime,
     timeout: Duration,
+    /// The plugins that had a listener when the broker was found.
+    pub(super) listening: Names,
 }
 
 impl Broker {
@@ -37,7 +39,7 @@ impl Broker {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let timeout = Duration::from_secs(options.timeout.unwrap_or(TIMEOUT_S));
-        let broker = Self { target, runtime, timeout };
+        let broker = Self { target, runtime, timeout, listening: Names::new() };
         let answer = broker.within_timeout(async { Ok(broker.settled_status().await) });
         let is_silent = answer.is_err();
         let reason = match answer.flatten() {
@@ -47,7 +49,9 @@ impl Broker {
             // An earlier release, which may run until its restart, lacks the route.
             Ok(AppStatus { state: AppState::Running, .. }) => {
                 match broker.change(&PluginChange::default()) {
-                    Ok(_) => return Ok(Some(broker)),
+                    Ok(PluginOutcome { listening, .. }) => {
+                        return Ok(Some(Self { listening, ..broker }));
+                    }
                     Err(error) => format!("the broker cannot change its plugins ({error})"),
                 }
             }
