@@ -129,6 +129,15 @@ pub enum ReadError {
     Store(#[from] StoreError),
 }
 
+impl ReadError {
+    /// Returns the error for a chunk whose content its reader cannot use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn damaged_chunk(key: ChunkKey, detail: &str) -> Self {
+        Self::Damaged { place: StoredItem::Chunk(key), detail: detail.into() }
+    }
+}
+
 impl StoreError {
     /// Converts the error of a system call.
     pub(crate) fn from_io(doing: &'static str, error: &std::io::Error) -> Self {

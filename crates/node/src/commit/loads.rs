@@ -10,7 +10,7 @@ use leveret_cluster::limits::Limits;
 use leveret_engine::limits::LARGE_BLOCK_BYTES;
 use leveret_engine::{Effects, Queue, QueueMeta, Timestamp};
 use leveret_frontend::memory::{Admission, MemoryUse, Reservation};
-use leveret_store::{ChunkKey, ReadError, StoredItem};
+use leveret_store::{ChunkKey, ReadError};
 use parking_lot::Mutex;
 
 use crate::dispatch::Dispatcher;
@@ -129,7 +129,7 @@ impl ChunkLoader {
             Ok(bytes) if is_accepted => {
                 return self.replicas.repair().note_read(load.key, &bytes, now);
             }
-            Ok(_) => damaged(load.key, "it does not have the queue's messages"),
+            Ok(_) => ReadError::damaged_chunk(load.key, "it does not have the queue's messages"),
             Err(error) => error,
         };
         self.replicas.repair().report(&load.cell, load.key, &error, now);
@@ -144,7 +144,9 @@ impl ChunkLoader {
         {
             return false;
         }
-        let read = bytes.cloned().ok_or_else(|| damaged(load.key, "its reader has rejected it"));
+        let read = bytes
+            .cloned()
+            .ok_or_else(|| ReadError::damaged_chunk(load.key, "its reader has rejected it"));
         match read {
             Ok(bytes) if !has_others => self.replicas.repair().note_read(load.key, &bytes, now),
             read => self.finish_load(load, read, now),
@@ -186,7 +188,8 @@ impl ChunkLoader {
         }
         complete_write();
         for (cell, key) in &owners {
-            let error = damaged(*key, "the commit record with its data cannot be read");
+            let error =
+                ReadError::damaged_chunk(*key, "the commit record with its data cannot be read");
             self.replicas.repair().report(cell, *key, &error, now);
         }
     }
@@ -219,8 +222,4 @@ impl ChunkLoader {
         self.dispatcher.finish(&mut turn);
         is_accepted
     }
-}
-
-fn damaged(key: ChunkKey, detail: &str) -> ReadError {
-    ReadError::Damaged { place: StoredItem::Chunk(key), detail: detail.into() }
 }

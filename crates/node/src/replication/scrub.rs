@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use leveret_engine::{QueueId, Timestamp};
-use leveret_store::{ChunkKey, MessageStore, ReadError, StoredItem};
+use leveret_store::{ChunkKey, MessageStore, ReadError};
 
 use super::repair::ChunkRepair;
 use crate::state::{NodeState, QueueCell, chunk_key};
@@ -46,8 +46,7 @@ impl Scrub {
                 match store.read_chunk(&key) {
                     // A repair of the stopped node leaves a damaged chunk empty.
                     Ok(chunk) if chunk.is_empty() => {
-                        let place = StoredItem::Chunk(key);
-                        let error = ReadError::Damaged { place, detail: "it has no data".into() };
+                        let error = ReadError::damaged_chunk(key, "it has no data");
                         _ = self.repair.report(&visit.cell, key, &error, now);
                     }
                     Ok(chunk) => bytes += (chunk.len() as u64).saturating_sub(VISIT_BYTES),

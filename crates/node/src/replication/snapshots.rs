@@ -20,7 +20,7 @@ use leveret_cluster::replication::stored::{SnapshotChunk, SnapshotPayload};
 use leveret_cluster::replication::{NextPart, SnapshotRead};
 use leveret_engine::queue::storage::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
 use leveret_engine::{Corrupt, Timestamp};
-use leveret_store::{ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError, StoredItem};
+use leveret_store::{ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError};
 use parking_lot::Mutex;
 
 use self::throttle::SnapshotThrottle;
@@ -218,9 +218,8 @@ impl SnapshotSender {
             return None;
         }
         let part = store.read_chunk(&key).and_then(|data| {
-            part_from(&data, &key, index, retained_upto(read, key.priority)).map_err(|error| {
-                ReadError::Damaged { place: StoredItem::Chunk(key), detail: error.to_string() }
-            })
+            part_from(&data, &key, index, retained_upto(read, key.priority))
+                .map_err(|error| ReadError::damaged_chunk(key, &error.to_string()))
         });
         let error = match part {
             Ok(part) => return Some(part),
