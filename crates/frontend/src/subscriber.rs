@@ -208,7 +208,7 @@ impl Subscriber {
         let Some(Pending::Subscribe(consumer)) = self.pending.take() else {
             unreachable!("no subscription is pending");
         };
-        result?;
+        result.inspect_err(|_| cx.consumers.end_membership(consumer.id))?;
         let tag = consumer.tag.clone();
         self.by_tag.insert(consumer.key().clone(), consumer.id);
         cx.consumers.insert(*consumer, &cx.broker.topology());
@@ -512,7 +512,10 @@ impl Subscriber {
     fn abandon_request<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
         match self.pending.take() {
             // Cancel the new consumer, so that the messages assigned to it are requeued.
-            Some(Pending::Subscribe(new)) => self.cancel_without_waiting(new.queue, new.id, cx),
+            Some(Pending::Subscribe(new)) => {
+                cx.consumers.end_membership(new.id);
+                self.cancel_without_waiting(new.queue, new.id, cx);
+            }
             // Cancel again without waiting for the consumer's remaining deliveries.
             Some(Pending::Unsubscribe(id)) => self.remove_and_cancel(id, cx),
             Some(Pending::Fetch { queue, no_ack: false, .. }) => {

@@ -4,7 +4,7 @@ use leveret_codec::{ReplyCode, Table};
 use leveret_model::queue::membership::{GROUP_ARGUMENT, MEMBER_ARGUMENT};
 use leveret_model::queue::tracking::Start;
 use leveret_model::record::sections::Sections;
-use leveret_model::{Command, ConnectionId, PeerAddress, QueueDeclare, Timestamp};
+use leveret_model::{BrokerError, Command, ConnectionId, PeerAddress, QueueDeclare, Timestamp};
 
 use super::*;
 use crate::subscriber::{Consumers, Role, SubscribeContext, Subscription};
@@ -200,4 +200,24 @@ fn group_argument_needs_a_stream_and_level_3_and_a_client_cannot_claim_a_turn() 
     assert_eq!(is_member(&mut bench, "q", GROUP_ARGUMENT), None);
     bench.node.supports_send_ids = false;
     assert_eq!(is_member(&mut bench, "s", GROUP_ARGUMENT), None);
+}
+
+#[test]
+fn refused_or_abandoned_subscription_leaves_no_membership() {
+    for is_refused in [false, true] {
+        let mut bench = Bench::new();
+        let is_known = |bench: &Bench| format!("{:?}", bench.consumers).contains("billing");
+        let arguments = Table(vec![(GROUP_ARGUMENT.into(), "billing".into())]);
+        let wanted =
+            Subscription { queue: "s", tag: "t", no_ack: false, exclusive: false, arguments };
+        let mut subscriber = Subscriber::new(key(1), 1);
+        assert!(subscriber.subscribe(wanted, &mut bench.cx()).is_ok() && is_known(&bench));
+        if is_refused {
+            let refusal = Err(BrokerError::Validation("no room".into()));
+            assert!(subscriber.on_subscribed(refusal, &mut bench.cx()).is_err());
+        } else {
+            subscriber.close(&mut bench.cx());
+        }
+        assert!(!is_known(&bench));
+    }
 }

@@ -208,8 +208,15 @@ impl Consumers {
     }
 
     pub(super) fn remove(&mut self, id: ConsumerId) -> Option<Consumer> {
-        self.memberships.iter_mut().for_each(|all| all.remove(id));
+        self.end_membership(id);
         self.by_id.remove(&id)
+    }
+
+    /// Forgets the group, if any, of a consumer that ends or does not start.
+    pub(super) fn end_membership(&mut self, id: ConsumerId) {
+        if let Some(memberships) = &mut self.memberships {
+            memberships.remove(id);
+        }
     }
 
     pub(super) fn len(&self) -> usize {

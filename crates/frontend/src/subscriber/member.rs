@@ -22,10 +22,6 @@ const CONNECTION_BITS: u32 = 16;
 /// The part of the shortest time for a handover after which a settlement renews it.
 const KEEP_ALIVE_SHARE: u64 = 10;
 
-/// The most members that are no consumers, because their subscription is pending or has failed.
-/// Beyond it they are forgotten, and renew their time only by their own settlements.
-const UNSUBSCRIBED_MAX: usize = 1024;
-
 /// The groups in which a connection is a member.
 #[derive(Debug, Default)]
 pub(super) struct Memberships {
@@ -117,9 +113,6 @@ pub(super) fn join<B: Broker>(
     let timeout_ms = cx.consumers.config().consumer_timeout_ms;
     let handover_ms = timeout_ms.filter(|ms| *ms > 0).map_or(0, |ms| ms.max(GROUP_HANDOVER_MS));
     let mut memberships = cx.consumers.memberships.take().unwrap_or_default();
-    if memberships.members.len() >= cx.consumers.len() + UNSUBSCRIBED_MAX {
-        memberships.members.retain(|id, _| cx.consumers.get(*id).is_some());
-    }
     let super_stream =
         partition.and_then(|order| memberships.place(stream, order, &group, cx.broker));
     let spread = super_stream.as_ref().map(|(_, spread)| *spread);

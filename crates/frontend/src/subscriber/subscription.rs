@@ -72,7 +72,9 @@ impl Subscription<'_> {
         let bytes =
             CONSUMER_BYTES + self.tag.len() + 3 * footprint::table(&self.arguments) as usize;
         let (mut consumer, spec) = self.validate_for(&queue, channel, pacing, cx)?;
-        consumer.charge = Some(Arc::new(ObjectCharge::new(bytes, cx.client, cx.broker)?));
+        let charge = ObjectCharge::new(bytes, cx.client, cx.broker)
+            .inspect_err(|_| cx.consumers.end_membership(spec.id))?;
+        consumer.charge = Some(Arc::new(charge));
         Ok((consumer, spec))
     }
 

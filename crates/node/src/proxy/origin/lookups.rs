@@ -140,15 +140,8 @@ impl Lookups {
         queue: QueueId,
         lookup: &Lookup,
     ) {
-        let error = LookupError::Unavailable;
-        if let Lookup::Stream(StreamCall::StoreOffset { reference, .. }) = lookup {
-            self.note_refused_store(queue, reference, error);
-        }
-        if !matches!(lookup, Lookup::Stream(StreamCall::KeepAlive { .. })) {
-            self.state
-                .connections()
-                .notify(channel, Event::Found { channel, ticket, result: Err(error) });
-        }
+        let call = if let Lookup::Stream(call) = lookup { Some(call) } else { None };
+        self.answer(Asker::Client { channel, ticket }, queue, call, Err(LookupError::Unavailable));
     }
 
     /// Like [`Self::start`] for a [`Lookup::CheckRoom`], but returns the result if it is known now.
@@ -453,14 +446,25 @@ impl Lookups {
                 weights.remove(&account);
             }
         }
-        if let (Some(StreamCall::StoreOffset { reference, .. }), Err(error)) =
-            (open.work.stream_call(), &result)
+        self.answer(open.asker, open.queue, open.work.stream_call(), result);
+    }
+
+    /// Passes on the result of a lookup, which is `call` if it is for a stream.
+    fn answer(
+        &self,
+        asker: Asker,
+        queue: QueueId,
+        call: Option<&StreamCall>,
+        result: Result<Found, LookupError>,
+    ) {
+        if let Some(StreamCall::StoreOffset { reference, .. }) = call
+            && let Err(error) = &result
         {
-            self.note_refused_store(open.queue, reference, *error);
+            self.note_refused_store(queue, reference, *error);
         }
-        match open.asker {
-            Asker::Client { .. }
-                if matches!(open.work.stream_call(), Some(StreamCall::KeepAlive { .. })) => {}
+        match asker {
+            // Its channel expects no answer.
+            Asker::Client { .. } if matches!(call, Some(StreamCall::KeepAlive { .. })) => {}
             Asker::Client { channel, ticket } => {
                 self.state.connections().notify(channel, Event::Found { channel, ticket, result });
             }

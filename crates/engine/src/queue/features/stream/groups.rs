@@ -195,7 +195,7 @@ impl ConsumerGroups {
     }
 
     fn member(&self, id: ConsumerId) -> Option<&Member> {
-        self.by_name.get(self.names.get(&id)?)?.iter().find(|member| member.id == id)
+        find(&self.by_name, &self.names, id)
     }
 
     /// Changes a consumer if it is a member, and schedules the review of its group.
@@ -235,7 +235,7 @@ impl ConsumerGroups {
     /// the member yields, and the next turn begins with that message.
     pub(in crate::queue) fn settle(&mut self, settle: &Settle) -> u64 {
         let Some(id) = settle.consumer else { return 0 };
-        let Some(member) = self.member(id) else { return 0 };
+        let Some(member) = find(&self.by_name, &self.names, id) else { return 0 };
         let cause = match settle.how {
             Settlement::Requeue => Some(ReturnCause::Consumer),
             Settlement::RequeueFailed => Some(ReturnCause::Failure),
@@ -288,16 +288,21 @@ impl ConsumerGroups {
 
     /// Returns the progress of a member's group, if its acks count and there is any.
     pub(in crate::queue) fn progress_of(&self, id: ConsumerId) -> Option<&GroupProgress> {
-        self.progress.get(&self.member(id).filter(|it| it.acks())?.membership.group)
+        let member = self.member(id).filter(|it| it.acks())?;
+        self.progress.get(&member.membership.group).filter(|progress| !progress.is_empty())
     }
 
     /// Forgets what a group has done below an offset.
     pub(in crate::queue) fn forget_progress_below(&mut self, group: &str, next: u64) {
         let Some(progress) = self.progress.get_mut(group) else { return };
         progress.forget_below(next);
+        if self.by_name.contains_key(group) {
+            // The next settlement needs the entry again.
+            return;
+        }
         if progress.is_empty() {
             self.progress.remove(group);
-        } else if !self.by_name.contains_key(group) {
+        } else {
             progress.shrink();
         }
     }
@@ -434,7 +439,9 @@ impl ConsumerGroups {
     /// Ends the turn of a member that has missed its deadline. Returns whether it stays a member.
     /// A client that stores its own offsets does not, since nothing would show that it is back.
     pub(in crate::queue) fn end_late_turn(&mut self, id: ConsumerId, now: Timestamp) -> bool {
-        let Some(member) = self.member(id) else { unreachable!("only a member has a deadline") };
+        let Some(member) = find(&self.by_name, &self.names, id) else {
+            unreachable!("only a member has a deadline")
+        };
         let stays = member.acks();
         let group = member.membership.group.clone();
         let detail = format!(
@@ -472,6 +479,15 @@ impl ConsumerGroups {
     }
 }
 
+/// Finds a member, and leaves the other fields of [`ConsumerGroups`] free to change.
+fn find<'a>(
+    by_name: &'a BTreeMap<Reference, Vec<Member>>,
+    names: &BTreeMap<ConsumerId, Reference>,
+    id: ConsumerId,
+) -> Option<&'a Member> {
+    by_name.get(names.get(&id)?)?.iter().find(|member| member.id == id)
+}
+
 /// Returns the member that should hold the turn. An unreachable or late one is not given it.
 fn wanted(members: &mut [Member]) -> Option<ConsumerId> {
     let n_members = members.iter().filter(|it| it.is_present()).count();
@@ -504,16 +520,17 @@ impl Member {
     }
 
     /// Returns its unsettled deliveries within `range`.
-    fn held_in(&self, mut range: Range<u64>) -> Vec<Range<u64>> {
-        let mut held = Vec::new();
-        while !range.is_empty() {
-            let (end, is_held) = self.unacked.leading_run(range.clone());
-            if is_held {
-                held.push(range.start..end);
+    fn held_in(&self, mut range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        std::iter::from_fn(move || {
+            while !range.is_empty() {
+                let (end, is_held) = self.unacked.leading_run(range.clone());
+                let start = std::mem::replace(&mut range.start, end);
+                if is_held {
+                    return Some(start..end);
+                }
             }
-            range.start = end;
-        }
-        held
+            None
+        })
     }
 
     /// Returns the index of the member that should read the stream, if it is a partition.
