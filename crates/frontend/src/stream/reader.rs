@@ -226,7 +226,7 @@ impl StreamReader {
             (MemberNotice::Stopped, Activating | Active(_)) => {
                 (Inactive, Some(ReaderEvent::Deactivated))
             }
-            (MemberNotice::Stopped, _) => (Inactive, None),
+            // A member that is stopped for being late still owes its answer.
             _ => (before, None),
         };
         self.turn = Some(after);

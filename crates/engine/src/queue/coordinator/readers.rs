@@ -292,20 +292,12 @@ impl Queue {
             self.stream.as_ref().and_then(|it| it.groups.next_deadline()).filter(|it| it.0 <= now)
         {
             if self.may_pass_turns() {
-                self.end_late_turn(id, now, fx);
+                self.expect_stream().groups.end_late_turn(id, now);
             } else {
                 // The delay is the leader's.
                 self.expect_stream().groups.clear_deadline(id);
             }
             self.review_groups(now, fx);
-        }
-    }
-
-    fn end_late_turn(&mut self, id: ConsumerId, now: Timestamp, fx: &mut Effects) {
-        let stays = self.expect_stream().groups.end_late_turn(id, now);
-        if !stays && let Some(channel) = self.consumer(id).map(|consumer| consumer.spec.channel) {
-            fx.cancelled.push((channel.connection, channel, id));
-            self.cancel(id, HandOver::AtOnce, now, fx);
         }
     }
 

@@ -332,7 +332,7 @@ fn member_that_does_not_give_up_its_turn_loses_it() {
         assert!(!stuck.is_out && next.held.is_empty(), "{kind:?}");
         run(&mut world, 2_000, &mut [&mut stuck, &mut next]);
         assert_eq!(next.held, [0, 1, 2, 3], "{kind:?}");
-        assert_eq!(stuck.is_out, matches!(kind, Progress::Stores));
+        assert!(!stuck.is_out, "{kind:?}");
     }
 }
 

@@ -264,6 +264,9 @@ fn partition_is_handed_over_after_the_answer_and_a_silent_member_loses_it() {
     answer(&mut world, old, 2, NEXT);
     assert_eq!(world.take_frames(new), [update(1, true)]);
     world.pass(61_000);
-    assert_eq!(world.take_frames(new), [metadata_update("s")]);
+    assert_eq!(world.take_frames(new), [update(2, false)]);
     assert_eq!(world.take_frames(old), [update(3, true)]);
+    answer(&mut world, old, 3, FIRST);
+    answer(&mut world, new, 2, NEXT);
+    assert_eq!(world.take_frames(old), [update(4, false)], "the silent member is back");
 }

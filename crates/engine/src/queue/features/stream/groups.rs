@@ -3,7 +3,8 @@
 //! A member that is not waiting *holds* the turn. The turns are derived from the list of members
 //! after every change, and each step of a handover has a deadline, so a group always regains an
 //! active member. One that has lost its turn at that deadline is *late*, and gets no other until it
-//! has settled its deliveries.
+//! has settled its deliveries. A late client that stores its own offsets is *silent* until it
+//! answers, and is offered only a turn that no other member can take.
 //!
 //! *Invariant:* a member reads only while it is the sole holder, and a turn is given only while
 //! there is none. Several holders can resume after a failover; they all yield.
@@ -56,6 +57,8 @@ struct Member {
     tag: Arc<str>,
     membership: Membership,
     presence: Presence,
+    /// In [`Mode::Client`], whether it has lost a turn and not answered since.
+    is_silent: bool,
     /// The end of its time to take up or give up the turn.
     deadline: Option<Timestamp>,
     /// The time since which only other settlements have renewed that.
@@ -119,6 +122,7 @@ impl ConsumerGroups {
             tag: spec.tag.clone(),
             membership,
             presence: Presence::Connected,
+            is_silent: false,
             deadline: None,
             kept_alive_since: None,
             unacked: RangeSet::new(),
@@ -181,6 +185,7 @@ impl ConsumerGroups {
     pub(in crate::queue) fn start(&mut self, id: ConsumerId, offset: u64, now: Timestamp) {
         self.change(id, |member, handovers| {
             member.next = offset;
+            member.is_silent = false;
             handovers.announce(member, MemberNotice::Started { offset }, now);
         });
     }
@@ -188,6 +193,7 @@ impl ConsumerGroups {
     /// Ends the turn of a member that was asked to give it up.
     pub(in crate::queue) fn release(&mut self, id: ConsumerId, now: Timestamp) {
         self.change(id, |member, handovers| {
+            member.is_silent = false;
             if member.standing() == Standing::Yielding && !member.acks() {
                 handovers.announce(member, MemberNotice::Stopped, now);
             }
@@ -436,31 +442,31 @@ impl ConsumerGroups {
         });
     }
 
-    /// Ends the turn of a member that has missed its deadline. Returns whether it stays a member.
-    /// A client that stores its own offsets does not, since nothing would show that it is back.
-    pub(in crate::queue) fn end_late_turn(&mut self, id: ConsumerId, now: Timestamp) -> bool {
+    /// Ends the turn of a member that has missed its deadline.
+    pub(in crate::queue) fn end_late_turn(&mut self, id: ConsumerId, now: Timestamp) {
         let Some(member) = find(&self.by_name, &self.names, id) else {
             unreachable!("only a member has a deadline")
         };
-        let stays = member.acks();
         let group = member.membership.group.clone();
         let detail = format!(
-            "consumer '{}' of group '{group}' has held up a handover for {} s without progress, and {}",
+            "consumer '{}' of group '{group}' has held up a handover for {} s without progress, \
+             and loses its turn",
             member.tag,
             member.membership.handover_ms / 1000,
-            if stays { "loses its turn" } else { "is cancelled" }
         );
         for range in member.held_in(0..u64::MAX) {
             let progress = self.progress.entry(group.clone()).or_default();
             progress.note_returned(range, ReturnCause::Consumer);
         }
         self.incidents.push(GroupIncident { event: "stream.member_late", detail });
-        if stays {
-            self.change(id, |member, all| all.announce(member, MemberNotice::Stopped, now));
-        } else {
-            self.remove(id);
-        }
-        stays
+        self.change(id, |member, handovers| {
+            if !member.acks() {
+                member.is_silent = true;
+                // The answer shows that the client is back.
+                handovers.notify(member, MemberNotice::Deactivate);
+            }
+            handovers.announce(member, MemberNotice::Stopped, now);
+        });
     }
 
     /// Takes the notices that the node has yet to send.
@@ -494,10 +500,12 @@ fn wanted(members: &mut [Member]) -> Option<ConsumerId> {
     let owner = members.iter_mut().find(|it| it.is_present())?.owner_among(n_members);
     let present = || members.iter().filter(|it| it.is_present());
     let can_read = |member: &&Member| member.presence == Presence::Connected && !member.is_late();
+    let answers = |member: &&Member| can_read(member) && !member.is_silent;
     let wanted = owner
         .and_then(|index| present().nth(index))
-        .filter(can_read)
+        .filter(answers)
         .or_else(|| present().find(|it| it.standing() == Standing::Reading))
+        .or_else(|| present().find(answers))
         .or_else(|| present().find(can_read));
     wanted.map(|member| member.id)
 }

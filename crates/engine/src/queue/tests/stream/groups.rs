@@ -142,7 +142,7 @@ fn partition_moves_only_after_the_old_member_has_answered() {
 }
 
 #[test]
-fn stream_client_that_misses_the_deadline_of_a_handover_is_cancelled() {
+fn stream_client_that_misses_the_deadline_of_a_handover_loses_its_turn_until_it_answers() {
     for has_started in [false, true] {
         let mut bench = Bench::with_messages(1);
         bench.join(member(1, Mode::Client, Some(1))).unwrap();
@@ -156,8 +156,18 @@ fn stream_client_that_misses_the_deadline_of_a_handover_is_cancelled() {
         bench.tick(GROUP_HANDOVER_MS - 1);
         assert!(bench.notices().is_empty() && bench.fx.cancelled.is_empty());
         bench.tick(1);
-        assert_eq!(Vec::from_iter(bench.fx.cancelled.iter().map(|it| it.2)), [ConsumerId(1)]);
-        assert_eq!(bench.notices(), [(2, Activate)]);
+        assert!(bench.fx.cancelled.is_empty());
+        assert_eq!(bench.notices(), [(1, Deactivate), (1, Stopped), (2, Activate)]);
+        assert_eq!(bench.incidents(), ["stream.member_late"]);
+
+        // Both are silent now, so the first one is asked again.
+        bench.tick(GROUP_HANDOVER_MS);
+        assert_eq!(bench.notices(), [(2, Deactivate), (2, Stopped), (1, Activate)]);
+        bench.start(1, Start::First);
+        assert_eq!(bench.notices(), [(1, Started { offset: 0 })]);
+        bench.release(2);
+        bench.release(1);
+        assert_eq!(bench.notices(), [(1, Deactivate), (1, Stopped), (2, Activate)]);
     }
 }
 

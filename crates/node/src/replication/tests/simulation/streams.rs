@@ -115,9 +115,9 @@ impl Streams {
             group.last_served.replace(member.actor).is_some_and(|it| it != member.actor);
         if is_checked {
             let is_rival = |((actor, _), other): (&(Actor, u64), &Turn)| {
-                // The notice of a cancel can arrive after the successor's first message.
-                let may_be_cancelled = other.at + GROUP_HANDOVER_MS <= turn.at;
-                *actor != member.actor && !may_be_out(other) && !may_be_cancelled
+                // A late member loses its turn with the messages that it holds.
+                let may_be_late = other.at + GROUP_HANDOVER_MS <= turn.at;
+                *actor != member.actor && !may_be_out(other) && !may_be_late
             };
             assert!(!group.held.iter().any(is_rival), "S3: two members of {name} hold messages");
             for offset in 0..turn.offset {
