@@ -5,7 +5,8 @@
 use leveret_tests::node::{Node, SECRET, cluster};
 use leveret_tests::series::metrics;
 use leveret_tests::{
-    Client, Deadline, Outgoing, TIMEOUT, arguments, basic, eventually, free_address, text,
+    AMQPValue, Client, Deadline, Outgoing, TIMEOUT, arguments, basic, eventually, free_address,
+    text,
 };
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -133,6 +134,45 @@ fn join(node: &Node) -> Client {
     };
     client.call(1, consume);
     client
+}
+
+#[test]
+fn group_on_another_node_dead_letters_its_bad_messages_and_moves_on() {
+    let Some(nodes) = cluster() else { return };
+    eventually("the cluster has raised its level", TIMEOUT, || {
+        ctl(&nodes[0], "add_super_stream orders --partitions 1 --leader-locator client-local").ok()
+    });
+    let mut client = Client::connect(nodes[2].broker());
+    client.declare_durable(1, "dead", arguments([]));
+    client.confirms(1);
+    (0..3).for_each(|n| client.publish_confirmed(1, &Outgoing::number("orders-0", n)));
+
+    let mut member = Client::connect(nodes[1].broker());
+    member.prefetch(1, 1);
+    let consume = basic::Consume {
+        queue: "orders-0".into(),
+        arguments: arguments([
+            ("x-stream-group", text("billing")),
+            ("x-stream-offset", text("first")),
+            ("x-delivery-limit", AMQPValue::LongInt(1)),
+            ("x-dead-letter-exchange", text("")),
+            ("x-dead-letter-routing-key", text("dead")),
+        ]),
+        ..basic::Consume::default()
+    };
+    member.call(1, consume);
+    for (number, requeue) in [(0, true), (0, true), (1, false)] {
+        let message = member.next_message(1);
+        assert_eq!(message.number(), number);
+        member.nack(1, message.delivery_tag, false, requeue);
+    }
+    assert_eq!(member.next_message(1).number(), 2);
+    wait_for_group(&nodes[2], 1, 1, 1);
+    for (number, reason) in [(0, "delivery_limit"), (1, "rejected")] {
+        let letter = client.get(1, "dead", true).unwrap();
+        assert_eq!(letter.number(), number);
+        assert_eq!(letter.header_text("x-first-death-reason").unwrap(), reason);
+    }
 }
 
 #[test]

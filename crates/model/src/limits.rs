@@ -50,7 +50,7 @@ pub const STREAM_OFFSETS_MAX: usize = 10_000;
 pub const STREAM_PUBLISHERS_MAX: usize = 10_000;
 
 /// The milliseconds in which a client that stores its own offsets must take up or give up its turn
-/// in a stream's group. It is cancelled after that. No other member has less time.
+/// in a stream's group. It loses the turn after that. No other member has less time.
 #[doc(hidden)]
 pub const GROUP_HANDOVER_MS: u64 = 60_000;
 

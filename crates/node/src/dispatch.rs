@@ -61,6 +61,10 @@ impl Dispatcher {
                 self.route_outbox(outbox, turn);
                 continue;
             }
+            if let Some(letter) = turn.group_letters.pop() {
+                self.dead_letters.of_groups().send(&letter, turn);
+                continue;
+            }
             if let Some(consumer) = turn.ready_remote.pop() {
                 self.leader.deliveries().serve_consumer(consumer, turn);
                 continue;

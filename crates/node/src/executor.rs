@@ -161,6 +161,7 @@ impl QueueExecutor {
             });
             if let Some(incidents) = queue.take_group_incidents() {
                 incidents.into_iter().for_each(|it| self.report_incident(&queue, it, turn.now));
+                turn.group_letters.extend(std::iter::from_fn(|| queue.pop_group_letter()));
             }
             self.state.queues().usage().note_changed(cell);
             count_visits(1);

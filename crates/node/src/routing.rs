@@ -4,6 +4,7 @@
 mod dead_letters;
 mod firehose;
 mod grants;
+mod group_letters;
 mod history;
 #[cfg(test)]
 mod tests;

@@ -270,7 +270,7 @@ impl Queue {
             return;
         }
         self.truncate(now, fx);
-        self.end_late_handovers(now, fx);
+        self.tick_groups(now, fx);
         self.release_due(now, fx);
         self.prune_lookups();
         self.review_rests(now, fx);

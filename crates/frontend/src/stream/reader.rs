@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leveret_codec::{ReplyCode, Table, Value};
 use leveret_model::limits::GROUP_HANDOVER_MS;
 use leveret_model::queue::lookup::{Found, LookupError};
-use leveret_model::queue::membership::{MemberNotice, Membership, Mode, Standing};
+use leveret_model::queue::membership::{FailureRules, MemberNotice, Membership, Mode, Standing};
 use leveret_model::queue::tracking::{
     Start, StreamAnswer, StreamCall, StreamError, is_valid_reference,
 };
@@ -314,6 +314,7 @@ fn membership<B: Broker>(
         rank: member::rank(partition, cx),
         mode: Mode::Client,
         standing: Standing::Waiting,
+        failures: FailureRules::default(),
     }))
 }
 

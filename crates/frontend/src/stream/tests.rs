@@ -221,3 +221,22 @@ fn refused_or_abandoned_subscription_leaves_no_membership() {
         assert!(!is_known(&bench));
     }
 }
+
+#[test]
+fn dead_letter_exchange_of_a_member_needs_valid_arguments_and_the_write_permission() {
+    let mut bench = Bench::new();
+    bench.node.permit(".*", "", ".*");
+    for (argument, code) in [
+        ("x-delivery-limit", ReplyCode::PRECONDITION_FAILED),
+        ("x-dead-letter-routing-key", ReplyCode::PRECONDITION_FAILED),
+        ("x-dead-letter-exchange", ReplyCode::ACCESS_REFUSED),
+    ] {
+        let mut arguments = Table::new();
+        arguments.insert(GROUP_ARGUMENT, "g");
+        arguments.insert(argument, "dead");
+        let wanted =
+            Subscription { queue: "s", tag: "t", no_ack: false, exclusive: false, arguments };
+        let refusal = Subscriber::new(key(1), 1).subscribe(wanted, &mut bench.cx()).unwrap_err();
+        assert_eq!(refusal.code, code, "{argument}");
+    }
+}

@@ -237,26 +237,34 @@ impl Consumers {
         &self,
         how: Settlement,
         queue: QueueId,
+        consumer: Option<ConsumerId>,
         broker: &B,
     ) -> Settlement {
         match (how, self.role) {
             (Settlement::RequeueFailed, Role::Link) => Settlement::Requeue,
             (Settlement::Requeue, Role::Application) if !self.names_failures => {
-                self.requeue_settlement(queue, broker)
+                self.requeue_settlement(queue, consumer, broker)
             }
             _ => how,
         }
     }
 
-    /// Returns the settlement of a client's requeue: a failure if the queue counts every requeue.
-    /// The queue cannot decide this, because the broker also requeues on its own account.
+    /// Returns the settlement of a client's requeue: a failure if the queue or the consumer's group
+    /// counts every requeue. The queue cannot decide this, because the broker also requeues on its
+    /// own account.
     #[cold]
-    fn requeue_settlement<B: Broker>(&self, queue: QueueId, broker: &B) -> Settlement {
+    fn requeue_settlement<B: Broker>(
+        &self,
+        queue: QueueId,
+        consumer: Option<ConsumerId>,
+        broker: &B,
+    ) -> Settlement {
         let topology = broker.topology();
         let rules = DeliveryLimitRules::of_version(&self.config.product_version);
-        if topology.queue_by_id(queue).is_some_and(|meta| meta.counts_requeues_under(rules))
-            && !broker.is_shutting_down()
-        {
+        let member = self.memberships.as_ref().zip(consumer);
+        let counts = member.is_some_and(|(all, id)| all.has_delivery_limit(id))
+            || topology.queue_by_id(queue).is_some_and(|meta| meta.counts_requeues_under(rules));
+        if counts && !broker.is_shutting_down() {
             Settlement::RequeueFailed
         } else {
             Settlement::Requeue

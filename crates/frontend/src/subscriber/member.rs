@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use leveret_model::format::QueueFormat;
 use leveret_model::limits::GROUP_HANDOVER_MS;
-use leveret_model::queue::membership::{Membership, Mode, Spread, Standing, group_argument};
+use leveret_model::queue::membership::{
+    FailureRules, Membership, Mode, Spread, Standing, group_argument,
+};
 use leveret_model::queue::tracking::{Reference, Start, StreamCall};
 use leveret_model::{
-    BrokerError, ChannelKey, ConsumerId, ConsumerSpec, QueueId, QueueMeta, Timestamp,
+    BrokerError, ChannelKey, ConsumerId, ConsumerSpec, Permission, QueueId, QueueMeta, Timestamp,
 };
 
 use super::SubscribeContext;
+use crate::access::Access;
 use crate::broker::Broker;
 use crate::stream::{ask, check_level};
 
@@ -38,12 +41,17 @@ struct Member {
     stream: QueueId,
     group: Reference,
     handover_ms: u64,
+    has_delivery_limit: bool,
     super_stream: Option<(Arc<str>, Spread)>,
 }
 
 impl Memberships {
     pub(super) fn remove(&mut self, id: ConsumerId) {
         self.members.remove(&id);
+    }
+
+    pub(super) fn has_delivery_limit(&self, id: ConsumerId) -> bool {
+        self.members.get(&id).is_some_and(|member| member.has_delivery_limit)
     }
 
     /// Tells all streams now and then that the client settles messages. A worker can be busy with
@@ -109,6 +117,7 @@ pub(super) fn join<B: Broker>(
         return Ok(());
     };
     check_level(cx.broker)?;
+    let failures = failure_rules(spec, stream, cx)?;
     let partition = partition_order(stream, None, cx.broker);
     let timeout_ms = cx.consumers.config().consumer_timeout_ms;
     let handover_ms = timeout_ms.filter(|ms| *ms > 0).map_or(0, |ms| ms.max(GROUP_HANDOVER_MS));
@@ -121,6 +130,7 @@ pub(super) fn join<B: Broker>(
         stream: stream.id,
         group: group.clone(),
         handover_ms,
+        has_delivery_limit: failures.delivery_limit.is_some(),
         super_stream,
     };
     memberships.add(spec.id, member, cx.now);
@@ -133,9 +143,34 @@ pub(super) fn join<B: Broker>(
         rank: rank(partition, cx),
         mode: Mode::Acks { first: Start::of(spec.read.from, cx.now) },
         standing: Standing::Waiting,
+        failures,
     };
     membership.write(&mut spec.arguments);
     Ok(())
+}
+
+/// Returns the rules that a member asks for. The caller has checked that it may read the stream.
+fn failure_rules<B: Broker>(
+    spec: &ConsumerSpec,
+    stream: &QueueMeta,
+    cx: &SubscribeContext<'_, B>,
+) -> Result<FailureRules, BrokerError> {
+    // An older leader ignores them, and a held level keeps that behaviour.
+    if cx.broker.queue_format() < QueueFormat::V4 {
+        return Ok(FailureRules::default());
+    }
+    let rules = FailureRules::of(&spec.arguments).map_err(|(argument, reason)| {
+        let text = format!("invalid arg '{argument}' for {}: {reason}", stream.resource());
+        BrokerError::Validation(text.into())
+    })?;
+    if let Some(target) = &rules.dead_letter {
+        let topology = cx.broker.topology();
+        let access = Access::new(cx.client, &topology);
+        access.check_exchange(Permission::Write, &target.exchange)?;
+        let key = target.routing_key.as_deref().unwrap_or_default();
+        access.check_topic(&target.exchange, key.as_bytes())?;
+    }
+    Ok(rules)
 }
 
 /// Returns the rank of a member that joins now. A connection has the same rank on every partition,

@@ -299,7 +299,7 @@ impl Outstanding {
     ) {
         self.forget(run, how, cx.broker);
         let Delivered { queue, consumer, .. } = run.value;
-        let how = cx.consumers.settlement(how, queue, cx.broker);
+        let how = cx.consumers.settlement(how, queue, consumer, cx.broker);
         let settle = Settle { consumer, range: run.range(), how };
         // A merged ack has the holder of the previous one, unless both are of `basic.get`.
         let is_merged = cx.client.merge_settle(queue, settle, cx.broker) && consumer.is_some();

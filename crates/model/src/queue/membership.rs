@@ -10,16 +10,21 @@
 use super::tracking::{Reference, Start, StreamError, is_valid_reference};
 use crate::error::{ArgumentError, BrokerError, ResourceName};
 use crate::limits::GROUP_HANDOVER_MS;
-use crate::settings::QueueKind;
+use crate::settings::{DeadLetterTarget, QueueKind};
 use crate::time::Timestamp;
-use leveret_codec::{Table, Value};
+use leveret_codec::{SHORT_STRING_MAX, Table, Value};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The consumer argument in which a client names its group and stored offset.
 pub const GROUP_ARGUMENT: &str = "x-stream-group";
 
 /// The argument in which the broker passes a [`Membership`] to the stream's leader.
 pub const MEMBER_ARGUMENT: &str = "x-leveret-member";
+
+const DELIVERY_LIMIT: &str = "x-delivery-limit";
+const EXCHANGE: &str = "x-dead-letter-exchange";
+const ROUTING_KEY: &str = "x-dead-letter-routing-key";
 
 /// Returns the group that a client's arguments name.
 ///
@@ -60,6 +65,58 @@ pub struct Membership {
     pub rank: u64,
     pub mode: Mode,
     pub standing: Standing,
+    pub failures: FailureRules,
+}
+
+/// The treatment of the messages that a member fails to process.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FailureRules {
+    /// The most failed deliveries after which a message is still repeated.
+    pub delivery_limit: Option<u32>,
+    /// The target of the messages that are rejected or exceed the limit.
+    pub dead_letter: Option<DeadLetterTarget>,
+}
+
+impl FailureRules {
+    /// The consumer arguments that set them.
+    pub const ARGUMENTS: [&str; 3] = [DELIVERY_LIMIT, EXCHANGE, ROUTING_KEY];
+
+    /// Reads the rules from a client's arguments. A negative limit is none, as for a queue.
+    ///
+    /// # Errors
+    /// The name of an invalid argument, and the reason.
+    pub fn of(arguments: &Table) -> Result<Self, (&'static str, &'static str)> {
+        let name = |argument: &'static str| match arguments.get(argument).map(Value::as_str) {
+            None => Ok(None),
+            Some(Some(text)) if text.len() <= SHORT_STRING_MAX => Ok(Some(Arc::<str>::from(text))),
+            Some(_) => Err((argument, "expected a string of at most 255 bytes")),
+        };
+        let delivery_limit = match arguments.get(DELIVERY_LIMIT).map(Value::as_i64) {
+            None => None,
+            Some(Some(limit)) => u32::try_from(limit).ok(),
+            Some(None) => return Err((DELIVERY_LIMIT, "expected an integer")),
+        };
+        let routing_key = name(ROUTING_KEY)?;
+        let dead_letter = match name(EXCHANGE)? {
+            Some(exchange) => Some(DeadLetterTarget { exchange, routing_key }),
+            None if routing_key.is_some() => return Err((ROUTING_KEY, "it needs an exchange")),
+            None => None,
+        };
+        Ok(Self { delivery_limit, dead_letter })
+    }
+
+    fn write(&self, fields: &mut Table) {
+        if let Some(limit) = self.delivery_limit {
+            fields.insert(DELIVERY_LIMIT, i64::from(limit));
+        }
+        if let Some(target) = &self.dead_letter {
+            fields.insert(EXCHANGE, &*target.exchange);
+            if let Some(key) = &target.routing_key {
+                fields.insert(ROUTING_KEY, &**key);
+            }
+        }
+    }
 }
 
 /// The place of a super stream among all that a connection reads.
@@ -156,6 +213,7 @@ impl Membership {
             rank: number("rank")?,
             mode: first.map_or(Mode::Client, |first| Mode::Acks { first }),
             standing: Standing::ALL.into_iter().find(|it| it.name() == standing)?,
+            failures: FailureRules::of(fields).ok()?,
         })
     }
 
@@ -186,6 +244,7 @@ impl Membership {
             fields.insert("first", kind);
             fields.insert("at", at.cast_signed());
         }
+        self.failures.write(&mut fields);
         arguments.insert(MEMBER_ARGUMENT, Value::Table(fields));
     }
 }
@@ -229,6 +288,13 @@ mod tests {
                 spread: partition.map(|n_before| Spread { n_before, n_partitions: 5 }),
                 handover_ms: 7,
                 rank: 9,
+                failures: FailureRules {
+                    delivery_limit: partition,
+                    dead_letter: Some(DeadLetterTarget {
+                        exchange: "".into(),
+                        routing_key: Some("dead".into()),
+                    }),
+                },
                 mode,
                 standing,
             };

@@ -23,6 +23,7 @@ use smallvec::SmallVec;
 use tracing::warn;
 
 use super::grants::{LetterGrants, size_of_copy};
+use super::group_letters::GroupLetterRouter;
 use super::{InternalMessage, Router, Targets};
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
@@ -58,6 +59,15 @@ impl DeadLetterRouter {
 
     pub(crate) fn grants(&self) -> &LetterGrants {
         &self.grants
+    }
+
+    pub(crate) fn of_groups(&self) -> GroupLetterRouter<'_> {
+        GroupLetterRouter {
+            state: &self.state,
+            executor: &self.executor,
+            router: &self.router,
+            letters: self,
+        }
     }
 
     pub(crate) fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
@@ -309,7 +319,7 @@ impl DeadLetterRouter {
         refusals.into_iter().for_each(|outcome| self.complete_letter(outcome, turn));
     }
 
-    fn send_to_one(
+    pub(super) fn send_to_one(
         &self,
         cell: &Arc<QueueCell>,
         targets: &Targets,
@@ -324,7 +334,7 @@ impl DeadLetterRouter {
     }
 
     /// Publishes a letter with one outcome for all its targets, of which there may be none.
-    fn send_to_all(
+    pub(super) fn send_to_all(
         &self,
         targets: &Targets,
         message: &InternalMessage<'_>,
@@ -368,6 +378,9 @@ impl DeadLetterRouter {
     }
 
     pub(crate) fn complete_letter(&self, outcome: LetterOutcome, turn: &mut Turn<'_>) {
+        if outcome.letter.is_of_group {
+            return self.of_groups().complete(outcome, turn);
+        }
         let LetterOutcome { letter, mut is_done, mut dropped } = outcome;
         // A target refuses the letters of an earlier epoch, which this node may have led too.
         if dropped == Some(DropCause::DeadLetterRefused)

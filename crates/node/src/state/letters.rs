@@ -27,12 +27,21 @@ pub(crate) struct Letter {
     pub(crate) target: Option<QueueId>,
     /// The epoch in which this node led the source queue when it sent the letter.
     pub(crate) epoch: Epoch,
+    /// Whether it is from a group of a stream. `position` then holds its ticket.
+    pub(crate) is_of_group: bool,
 }
 
 impl Letter {
     /// Creates a letter that is not sent yet.
     pub(crate) fn new(queue: QueueId, position: Seq, retry_policy: RetryPolicy) -> Self {
-        Self { queue, position, retry_policy, target: None, epoch: Epoch::default() }
+        Self {
+            queue,
+            position,
+            retry_policy,
+            target: None,
+            epoch: Epoch::default(),
+            is_of_group: false,
+        }
     }
 }
 

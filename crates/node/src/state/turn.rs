@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_engine::drops::{DropCause, Dropped};
+use leveret_engine::queue::features::stream::GroupLetter;
 use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::{
     Block, ChannelKey, Confirm, ConnectionId, ConsumerId, DeadLetter, Effects, QueueId, Timestamp,
@@ -54,6 +55,8 @@ pub(crate) struct Turn<'a> {
     pub(crate) is_routing: bool,
     /// Dead letters that no other turn may route, because they must follow `tracked`.
     pub(crate) dead_letters: VecDeque<DeadLetter>,
+    /// Dead letters of the groups of streams.
+    pub(crate) group_letters: Vec<GroupLetter>,
     /// Outcomes of dead letters and delayed messages, to be reported to their source queues.
     pub(crate) letter_outcomes: Vec<LetterOutcome>,
     /// Holds the journal's open group until the dead letters are in their queues.
@@ -115,6 +118,7 @@ impl<'a> Turn<'a> {
             outboxes: VecDeque::new(),
             is_routing: false,
             dead_letters: VecDeque::new(),
+            group_letters: Vec::new(),
             letter_outcomes: Vec::new(),
             hold: None,
             deletes: SmallVec::new(),
@@ -150,6 +154,7 @@ impl Turn<'_> {
         self.proxy_work.is_empty()
             && self.tracked.is_empty()
             && self.dead_letters.is_empty()
+            && self.group_letters.is_empty()
             && self.outboxes.is_empty()
             && self.ready_remote.is_empty()
             && self.hold.is_none()

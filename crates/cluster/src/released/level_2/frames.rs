@@ -3,7 +3,7 @@
 use leveret_model::queue::lookup::{
     DEFER_MS, DeferredSettlement, Demand, Found, FoundMessage, Lookup, LookupError, Progress, State,
 };
-use leveret_model::queue::membership::{MemberNotice, Membership, Mode, Standing};
+use leveret_model::queue::membership::{FailureRules, MemberNotice, Membership, Mode, Standing};
 use leveret_model::queue::tracking::{
     GroupMember, GroupMembers, OffsetLag, PublisherSequence, Start, StreamAnswer, StreamCall,
     StreamError, StreamStats, Tracking,
@@ -115,6 +115,7 @@ fn memberships_keep_their_released_bytes() {
             group: "gé".into(),
             partition,
             rank: 1 << 63,
+            failures: FailureRules::default(),
             mode,
             standing,
         };

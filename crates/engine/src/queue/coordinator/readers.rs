@@ -1,6 +1,7 @@
 //! Adds and serves the consumers of a stream, and passes the turns within their groups.
 
 use super::Queue;
+use crate::drops::DropCause;
 use crate::error::{BrokerError, ResourceName};
 use crate::format::QueueFormat;
 use crate::ids::{ConsumerId, SeqRange};
@@ -10,7 +11,7 @@ use crate::queue::delivery::failover::Resumed;
 use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, Delivery, Effects};
 use crate::queue::features::stream::references::{Action, StoredOffset};
-use crate::queue::features::stream::{Reader, StreamOffset};
+use crate::queue::features::stream::{GroupLetter, GroupLetterAnswer, LEVEL, Reader, StreamOffset};
 use crate::queue::membership::{GroupIncident, Membership, Mode, Standing};
 use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::tracking::{Reference, Start, StreamError};
@@ -39,6 +40,24 @@ impl Queue {
     #[inline]
     pub fn take_group_incidents(&mut self) -> Option<Vec<GroupIncident>> {
         Some(self.stream.as_mut()?.groups.take_incidents())
+    }
+
+    /// Takes a dead letter of a group. The caller must [answer](Self::answer_group_letter) it.
+    #[inline]
+    pub fn pop_group_letter(&mut self) -> Option<GroupLetter> {
+        self.stream.as_mut()?.groups.pop_letter()
+    }
+
+    /// Reports the outcome of a group's dead letter to its stream.
+    pub fn answer_group_letter(
+        &mut self,
+        ticket: u64,
+        answer: GroupLetterAnswer,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.expect_stream().groups.answer_letter(ticket, answer, now);
+        self.review_groups(now, fx);
     }
 }
 
@@ -203,7 +222,9 @@ impl Queue {
         let may_decide = self.may_pass_turns();
         let stream = self.expect_stream();
         let stored = stream.references.offset(group).map(StoredOffset::next);
-        if let Some(next) = stream.groups.processed_upto(group)
+        // A letter can be confirmed, or a message skipped, when no member reads on.
+        let settled = stored.and_then(|from| stream.groups.settled_from(group, from));
+        if let Some(next) = stream.groups.processed_upto(group).max(settled)
             && is_leader
             && Some(next) > stored
         {
@@ -216,6 +237,7 @@ impl Queue {
         {
             self.start_at_stored_offset(group, member, first, now, fx);
         }
+        self.pass_on_failures(group, now, fx);
         for (id, may_read) in Vec::from_iter(self.expect_stream().groups.readers(group)) {
             if let Some(consumer) = self.consumers.as_mut().and_then(|all| all.find_mut(id)) {
                 consumer.reader.is_held = !may_read;
@@ -223,6 +245,20 @@ impl Queue {
             if may_read {
                 self.serve_after_change_of(id, now, fx);
             }
+        }
+    }
+
+    /// Counts the skipped messages, and hands out the next dead letter of a group.
+    fn pass_on_failures(&mut self, group: &str, now: Timestamp, fx: &mut Effects) {
+        let n_skipped = self.expect_stream().groups.take_skipped();
+        if n_skipped > 0 {
+            self.report_drop(DropCause::DeliveryLimit, n_skipped, fx);
+        }
+        if self.replica.is_delivery_enabled()
+            && let Some(stream) = &mut self.stream
+            && let Some(level) = self.messages.level_mut(LEVEL)
+        {
+            stream.groups.send_letter(group, &self.identity, level, now, fx);
         }
     }
 
@@ -285,8 +321,12 @@ impl Queue {
         offset
     }
 
-    /// Ends the turns that their members have not taken up or given up in time.
-    pub(super) fn end_late_handovers(&mut self, now: Timestamp, fx: &mut Effects) {
+    /// Ends the turns that their members have not taken up or given up in time, and repeats the
+    /// dead letters that are due.
+    pub(super) fn tick_groups(&mut self, now: Timestamp, fx: &mut Effects) {
+        if let Some(stream) = &mut self.stream {
+            stream.groups.resume_letters(now);
+        }
         self.review_groups(now, fx);
         while let Some((_, id)) =
             self.stream.as_ref().and_then(|it| it.groups.next_deadline()).filter(|it| it.0 <= now)
@@ -309,7 +349,7 @@ impl Queue {
         }
         let handover = stream.groups.next_deadline().map(|(at, _)| at);
         let retention = stream.segments.deadline(self.settings.stream.as_ref()?, self.format);
-        handover.into_iter().chain(retention).min()
+        handover.into_iter().chain(retention).chain(stream.groups.letter_deadline()).min()
     }
 
     /// Whether a consumer is no member of a group, or one that holds its turn.

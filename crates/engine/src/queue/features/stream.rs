@@ -33,6 +33,8 @@ use queries::SequenceQueries;
 use references::References;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use groups::letters::{GroupLetter, GroupLetterAnswer};
 pub use leveret_model::queue::{StreamFilter, StreamOffset, StreamRead};
 pub(in crate::queue) use retention::{Batch, Segments};
 

@@ -1,5 +1,6 @@
 //! Streams: independent readers, crash safety, paging, retention and filters.
 
+mod failures;
 mod groups;
 mod length;
 mod random;

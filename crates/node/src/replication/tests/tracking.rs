@@ -2,10 +2,10 @@
 //! failovers.
 
 use leveret_cluster::metadata::{FeatureLevel, NodeRole};
-use leveret_engine::QueueId;
 use leveret_engine::limits::{GROUP_HANDOVER_MS, STREAM_OFFSETS_MAX};
 use leveret_engine::queue::lookup::{Found, Lookup};
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, StreamError};
+use leveret_engine::{QueueId, Table};
 
 use super::wait_for_leader;
 use crate::testing::amqp::{Amqp, short, table};
@@ -367,9 +367,31 @@ fn named_amqp_consumer_gets_what_it_has_not_acknowledged_on_another_node() {
     assert!(second.received.into_iter().map(|message| message.body).eq([1u64.to_be_bytes()]));
 }
 
+#[test]
+fn rejected_message_whose_letter_is_unconfirmed_returns_after_a_failover() {
+    let (mut world, queue) = with_messages(3);
+    let mut client = Amqp::connect(world.node(1).unwrap(), world.time());
+    join_with(&mut world, &mut client, "g", table(&[("x-dead-letter-exchange", "none".into())]));
+    client.method(1, (60, 90), &[&4u64.to_be_bytes()[..], &[0]].concat());
+    [1, 2, 3].into_iter().for_each(|tag| ack(&world, &mut client, tag));
+    // The member's node has seen no notice since the rejection.
+    world.crash(0, 0);
+    for _ in 0..300 {
+        run(&mut world, 100, &mut []);
+        client.flush(world.time());
+    }
+    assert!(client.received.len() > 4);
+    assert!(stored(&mut world, 1, queue) < Some(3));
+}
+
 fn join_over_amqp(world: &mut World, client: &mut Amqp, group: &str) {
-    let arguments = [("x-stream-group", group.into()), ("x-stream-offset", "first".into())];
-    let arguments = table(&arguments).to_bytes();
+    join_with(world, client, group, Table::new());
+}
+
+fn join_with(world: &mut World, client: &mut Amqp, group: &str, mut arguments: Table) {
+    arguments.insert("x-stream-group", group);
+    arguments.insert("x-stream-offset", "first");
+    let arguments = arguments.to_bytes();
     let length = (arguments.len() as u32).to_be_bytes();
     client.method(1, (60, 10), &[0, 0, 0, 0, 0, 10, 0]);
     client.method(

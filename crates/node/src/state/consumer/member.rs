@@ -13,13 +13,19 @@ use crate::state::ranges::row;
 pub(super) struct RelayedMember {
     /// Whether its acks advance the stored offset.
     has_acks: bool,
+    /// Whether a message that it rejects is unprocessed until its dead letter is confirmed.
+    dead_letters: bool,
     pub(super) standing: Standing,
 }
 
 impl RelayedMember {
     pub(super) fn of(arguments: &Table) -> Option<Self> {
-        let Membership { mode, standing, .. } = Membership::of(arguments)?;
-        Some(Self { has_acks: mode != Mode::Client, standing })
+        let Membership { mode, standing, failures, .. } = Membership::of(arguments)?;
+        Some(Self {
+            has_acks: mode != Mode::Client,
+            dead_letters: failures.dead_letter.is_some(),
+            standing,
+        })
     }
 
     fn apply(&mut self, notice: MemberNotice) {
@@ -55,8 +61,12 @@ impl ProxyConsumer {
 
     /// Records how the client has settled some deliveries.
     pub(crate) fn note_settlement(&self, how: Settlement) {
-        if matches!(how, Settlement::Requeue | Settlement::RequeueFailed) {
-            self.inbox.lock().member.iter_mut().for_each(RelayedMember::yield_turn);
+        let is_requeue = matches!(how, Settlement::Requeue | Settlement::RequeueFailed);
+        if how != Settlement::Ack
+            && let Some(member) = &mut self.inbox.lock().member
+            && (is_requeue || member.dead_letters)
+        {
+            member.yield_turn();
         }
     }
 

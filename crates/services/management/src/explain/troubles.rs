@@ -66,8 +66,8 @@ fn requeue_loop(found: &RequeueLoop, is_stream: bool) -> Finding {
     };
     let time = period(found.last_at.since(found.first_at));
     let advice = if is_stream {
-        "The stored offset of its group cannot pass it. Fix the consumer, or have it reject the \
-         message without a requeue once its header x-acquired-count is high."
+        "The stored offset of its group cannot pass it. Fix the consumer, or give it the \
+         arguments x-delivery-limit and x-dead-letter-exchange."
     } else {
         "Fix the consumer, or give the queue a requeue-limit and a dead-letter exchange. \
          `leveret queue unacked QUEUE` shows the message while it is held."

@@ -9,6 +9,7 @@
 //! *Invariant:* a member reads only while it is the sole holder, and a turn is given only while
 //! there is none. Several holders can resume after a failover; they all yield.
 
+pub(super) mod letters;
 mod progress;
 mod sharing;
 
@@ -17,12 +18,15 @@ use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::Delivery;
 use crate::queue::features::stream::LEVEL;
-use crate::queue::membership::{GroupIncident, MemberNotice, Membership, Mode, Standing};
+use crate::queue::membership::{
+    FailureRules, GroupIncident, MemberNotice, Membership, Mode, Standing,
+};
 use crate::queue::storage::ops::ReturnCause;
 use crate::queue::tracking::{GroupMember, GroupMembers, Reference, Start};
 use crate::queue::{positions, push_seq_ranges};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
+use letters::{GroupLetter, Letters};
 use sharing::Sharing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -45,6 +49,13 @@ pub(in crate::queue) struct ConsumerGroups {
     handovers: Handovers,
     /// Of the groups that have had messages beyond their stored offset, also without members.
     progress: BTreeMap<Reference, GroupProgress>,
+    /// Of the groups that have unconfirmed dead letters.
+    letters: BTreeMap<Reference, Letters>,
+    /// The letters that the node has yet to take.
+    outgoing: Vec<GroupLetter>,
+    last_ticket: u64,
+    /// The messages that were skipped at a delivery limit since the last review.
+    n_skipped: u64,
     incidents: Vec<GroupIncident>,
     /// Whether members of an earlier leader may be missing, which may hold any turn.
     pub(in crate::queue) awaits_members: bool,
@@ -116,6 +127,12 @@ impl ConsumerGroups {
         self.remove(spec.id);
         let name = membership.group.clone();
         let standing = membership.standing;
+        if let Some(letters) = self.letters.get_mut(&name)
+            && let Some(target) = &membership.failures.dead_letter
+        {
+            // A new member can correct a target that has no route.
+            letters.target.clone_from(target);
+        }
         let mut member = Member {
             id: spec.id,
             channel: spec.channel,
@@ -238,27 +255,73 @@ impl ConsumerGroups {
     }
 
     /// Applies a settlement, and returns how many of its messages a member held. After a requeue
-    /// the member yields, and the next turn begins with that message.
+    /// the member yields, and the next turn begins with that message. It also yields after a
+    /// rejection that needs a dead letter.
     pub(in crate::queue) fn settle(&mut self, settle: &Settle) -> u64 {
         let Some(id) = settle.consumer else { return 0 };
         let Some(member) = find(&self.by_name, &self.names, id) else { return 0 };
+        let group = &member.membership.group;
+        let FailureRules { delivery_limit, dead_letter } = &member.membership.failures;
         let cause = match settle.how {
             Settlement::Requeue => Some(ReturnCause::Consumer),
             Settlement::RequeueFailed => Some(ReturnCause::Failure),
-            Settlement::Ack | Settlement::Reject | Settlement::RejectFailed => None,
+            Settlement::Ack => None,
+            Settlement::Reject | Settlement::RejectFailed => {
+                dead_letter.is_some().then_some(ReturnCause::Failure)
+            }
         };
-        let is_late = member.is_late();
-        let held = member.held_in(positions(settle.range));
-        let progress = self.progress.entry(member.membership.group.clone()).or_default();
-        for range in held {
+        let is_rejected = matches!(settle.how, Settlement::Reject | Settlement::RejectFailed);
+        let progress = self.progress.entry(group.clone()).or_default();
+        let mut dead = RangeSet::new();
+        for range in member.held_in(positions(settle.range)) {
             match cause {
                 None => progress.note_settled(range),
-                // The loss of its turn has counted them.
-                Some(_) if is_late => {}
-                Some(cause) => progress.note_returned(range, cause),
+                // The loss of its turn has counted them, and they are the next member's.
+                Some(_) if member.is_late() => {}
+                Some(cause) => {
+                    progress.note_returned(range.clone(), cause);
+                    if is_rejected {
+                        dead.insert(range);
+                    } else if let Some(limit) = *delivery_limit {
+                        progress.over_limit(range, limit).iter().for_each(|run| dead.insert(run));
+                    }
+                }
+            }
+        }
+        for run in dead.iter() {
+            if let Some(target) = dead_letter {
+                let letters =
+                    self.letters.entry(group.clone()).or_insert_with(|| Letters::new(target));
+                let offsets =
+                    if is_rejected { &mut letters.rejected } else { &mut letters.over_limit };
+                offsets.insert(run);
+            } else {
+                self.n_skipped += run.end - run.start;
+                self.incidents.push(skipped(group, &run));
+                progress.note_settled(run);
             }
         }
         self.take_back(id, settle.range, cause.is_some())
+    }
+
+    /// Takes the number of messages that were skipped at a delivery limit.
+    pub(in crate::queue) fn take_skipped(&mut self) -> u64 {
+        std::mem::take(&mut self.n_skipped)
+    }
+
+    /// Returns the end of the settled messages that begin at `from`. A member that reads has to
+    /// pass them itself, so the result is `None` then.
+    pub(in crate::queue) fn settled_from(&self, group: &str, from: u64) -> Option<u64> {
+        if self
+            .by_name
+            .get(group)
+            .into_iter()
+            .flatten()
+            .any(|it| it.standing() == Standing::Reading)
+        {
+            return None;
+        }
+        self.progress.get(group)?.settled_from(from)
     }
 
     /// Takes deliveries from a member, and returns how many it held. If they `are_unprocessed`, it
@@ -300,10 +363,13 @@ impl ConsumerGroups {
 
     /// Forgets what a group has done below an offset.
     pub(in crate::queue) fn forget_progress_below(&mut self, group: &str, next: u64) {
+        self.forget_letters(group, 0..next);
+        let has_members = self.has_members(group);
+        self.abandon_refused_letters(group);
         let Some(progress) = self.progress.get_mut(group) else { return };
         progress.forget_below(next);
-        if self.by_name.contains_key(group) {
-            // The next settlement needs the entry again.
+        if has_members || self.letters.contains_key(group) {
+            // The next settlement or confirm needs the entry again.
             return;
         }
         if progress.is_empty() {
@@ -316,6 +382,7 @@ impl ConsumerGroups {
     /// Forgets it for all groups, because another leader can reset their offsets.
     pub(in crate::queue) fn forget_progress(&mut self) {
         self.progress.clear();
+        self.letters.clear();
     }
 
     /// Reports a member that continues at `actual`, if its group should have at `expected`.
@@ -363,7 +430,7 @@ impl ConsumerGroups {
     }
 
     pub(in crate::queue) fn mark_all_changed(&mut self) {
-        self.changed.extend(self.by_name.keys().cloned());
+        self.changed.extend(self.by_name.keys().chain(self.letters.keys()).cloned());
     }
 
     /// Moves a group towards having the right member as its only holder. Returns a member in
@@ -397,6 +464,10 @@ impl ConsumerGroups {
     }
 
     fn give_turn(&mut self, group: &str, now: Timestamp) -> Option<(ConsumerId, Start)> {
+        // Their confirms move the offset at which the turn begins.
+        if self.letters.contains_key(group) {
+            return None;
+        }
         let members =
             self.by_name.get_mut(group).filter(|it| !it.iter().any(Member::holds_turn))?;
         let wanted = wanted(members)?;
@@ -418,7 +489,8 @@ impl ConsumerGroups {
         let members = self.by_name.get(group).map_or(&[][..], Vec::as_slice);
         let is_decided =
             !self.awaits_members && members.iter().filter(|it| it.holds_turn()).count() == 1;
-        members.iter().map(move |it| (it.id, is_decided && it.standing() == Standing::Reading))
+        let may_read = is_decided && !self.letters.contains_key(group);
+        members.iter().map(move |it| (it.id, may_read && it.standing() == Standing::Reading))
     }
 
     /// Returns the earliest deadline of a handover, and the member that it is for.
@@ -483,6 +555,15 @@ impl ConsumerGroups {
         });
         list.collect()
     }
+}
+
+fn skipped(group: &str, run: &Range<u64>) -> GroupIncident {
+    let offsets = match run.end - 1 {
+        last if last == run.start => format!("offset {last}"),
+        last => format!("offsets {} to {last}", run.start),
+    };
+    let detail = format!("group '{group}' skips {offsets} at its delivery limit");
+    GroupIncident { event: "stream.message_skipped", detail }
 }
 
 /// Finds a member, and leaves the other fields of [`ConsumerGroups`] free to change.

@@ -10,7 +10,7 @@ use crate::queue::delivery::grant::ConsumerNotice;
 use crate::queue::features::stream::StreamOffset;
 use crate::queue::lookup::{Lookup, Progress};
 use crate::queue::membership::MemberNotice::{Activate, Deactivate, Started, Stopped};
-use crate::queue::membership::{MemberNotice, Membership, Mode, Standing};
+use crate::queue::membership::{FailureRules, MemberNotice, Membership, Mode, Standing};
 use crate::queue::tests::support::spec;
 use crate::queue::tracking::{Start, StreamCall, StreamError};
 use crate::queue::{Settle, Settlement};
@@ -28,6 +28,7 @@ pub(super) fn member(id: u64, mode: Mode, partition: Option<u32>) -> ConsumerSpe
         spread: None,
         handover_ms: GROUP_HANDOVER_MS,
         rank: id,
+        failures: FailureRules::default(),
         mode,
         standing,
     }
@@ -99,7 +100,7 @@ impl Bench {
         out.iter().map(|it| (it.first_seq.index(), it.returns.all)).collect()
     }
 
-    fn incidents(&mut self) -> Vec<&'static str> {
+    pub(super) fn incidents(&mut self) -> Vec<&'static str> {
         self.queue.take_group_incidents().unwrap().iter().map(|it| it.event).collect()
     }
 

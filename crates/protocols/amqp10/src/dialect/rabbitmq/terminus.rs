@@ -9,7 +9,7 @@ use leveret_amqp10::{
 use leveret_codec::Table;
 use leveret_frontend::declarer::{Binding, TopologyRequest};
 use leveret_frontend::{REPLY_PREFIX, encode_address};
-use leveret_model::queue::membership::GROUP_ARGUMENT;
+use leveret_model::queue::membership::{FailureRules, GROUP_ARGUMENT};
 use leveret_model::{Destination, QueueKind, names};
 
 use super::address::{self, OldAddress};
@@ -123,6 +123,13 @@ fn plan_source(
     }
     if let Some(group) = attach.properties.get(GROUP_ARGUMENT) {
         arguments.insert(GROUP_ARGUMENT, to_field_value(group));
+    }
+    if arguments.contains_key(GROUP_ARGUMENT) {
+        for argument in FailureRules::ARGUMENTS {
+            if let Some(value) = attach.properties.get(argument) {
+                arguments.insert(argument, to_field_value(value));
+            }
+        }
     }
     let is_settling = !is_stream || arguments.contains_key(GROUP_ARGUMENT);
     ops.push(Op::Subscribe(NewConsumer { queue: Arc::clone(&queue), is_stream, arguments }.into()));

@@ -48,6 +48,11 @@ impl GroupProgress {
         }
     }
 
+    /// Returns the end of the oldest run of settled messages, if that contains `from`.
+    pub(super) fn settled_from(&self, from: u64) -> Option<u64> {
+        self.settled.first().filter(|run| run.contains(&from)).map(|run| run.end)
+    }
+
     pub(super) fn note_settled(&mut self, range: Range<u64>) {
         if !range.is_empty() {
             self.forget_repeats(range.clone());
@@ -62,6 +67,17 @@ impl GroupProgress {
         }
         self.keep_counts(COUNTED_MAX);
         self.repeats.insert(range);
+    }
+
+    /// Returns the offsets in `range` that have failed more than `limit` times.
+    pub(super) fn over_limit(&self, range: Range<u64>, limit: u32) -> RangeSet {
+        let mut over = RangeSet::new();
+        for (&offset, counts) in self.returns.range(range) {
+            if counts.failed > limit {
+                over.insert(offset..offset + 1);
+            }
+        }
+        over
     }
 
     /// Forgets the messages that the stored offset covers.
