@@ -9,6 +9,7 @@ use leveret_amqp10::{
     FRAME_BYTES_MIN, Frame, FrameKind, MapBuf, Open, ProtocolHeader, Sasl, SaslChallenge,
     SaslMechanisms, SaslOutcome, Symbols, to_table,
 };
+use leveret_frontend::connection::sasl::ANONYMOUS;
 use leveret_frontend::connection::{Login, LoginCredentials, LoginFailure, LoginProgress, sasl};
 use leveret_frontend::contract::Broker;
 use leveret_frontend::subscriber::Role;
@@ -19,7 +20,6 @@ use crate::key_login;
 use crate::limits::{IDLE_TIMEOUT_MS_MIN, INITIAL_FRAME_MAX};
 use crate::shared::{Context, Shared};
 
-const ANONYMOUS: &str = "ANONYMOUS";
 /// The name that some Service Bus SDKs use for `ANONYMOUS`.
 const TOKEN_FOLLOWS: &str = "MSSBCBS";
 const CAPABILITIES: &[&str] = &["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"];

@@ -84,8 +84,12 @@ impl Handshake {
             }
             (Step::SaslHandshake, Command::Request(id, Request::SaslHandshake)) => {
                 let offered = sasl::offered(&terms.config, &cx.client.peer);
+                let mut names: Vec<&str> = offered.map(Mechanism::name).collect();
+                if terms.settings.anonymous_login.is_some() {
+                    names.push(sasl::ANONYMOUS);
+                }
                 FrameWriter::response(id, Code::Ok, cx.out)
-                    .list(offered, |frame, it| frame.text(it.name()));
+                    .list(names, |frame, name| frame.text(name));
                 Step::SaslAuthenticate
             }
             (
@@ -94,9 +98,9 @@ impl Handshake {
             ) => {
                 if self.login.is_none() {
                     let (mechanism, credentials) =
-                        read_credentials(mechanism, response, &terms.config, &cx.client.peer)
+                        read_credentials(mechanism, response, terms, &cx.client.peer)
                             .map_err(|code| refuse_sasl(id, code, cx))?;
-                    core.mechanism = mechanism.name();
+                    core.mechanism = mechanism;
                     let info = core.info(cx.client, self.state(), terms.client_properties.clone());
                     cx.broker.identify(crate::NAME, info);
                     self.login =
@@ -159,16 +163,20 @@ impl Handshake {
     }
 }
 
-/// Parses the fields of SaslAuthenticate.
+/// Parses the fields of SaslAuthenticate. Returns the mechanism's name and the login.
 pub(crate) fn read_credentials(
     name: &str,
     response: &[u8],
-    config: &ConnectionConfig,
+    terms: &Terms,
     peer: &Peer,
-) -> Result<(Mechanism, LoginCredentials), Code> {
-    let offered = sasl::offered(config, peer).find(|mechanism| mechanism.name() == name);
+) -> Result<(&'static str, LoginCredentials), Code> {
+    if name == sasl::ANONYMOUS {
+        let login = terms.settings.anonymous_login.clone().ok_or(Code::UnknownMechanism)?;
+        return Ok((sasl::ANONYMOUS, login));
+    }
+    let offered = sasl::offered(&terms.config, peer).find(|mechanism| mechanism.name() == name);
     let mechanism = offered.ok_or(Code::UnknownMechanism)?;
-    Ok((mechanism, sasl::parse(mechanism, response, peer).ok_or(Code::SaslError)?))
+    Ok((mechanism.name(), sasl::parse(mechanism, response, peer).ok_or(Code::SaslError)?))
 }
 
 /// Answers SaslAuthenticate with a failure other than wrong credentials.

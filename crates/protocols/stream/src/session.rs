@@ -113,7 +113,7 @@ impl Session {
             Command::Request(id, Request::SaslAuthenticate { mechanism: name, response }) => {
                 if self.renewal.is_none() {
                     let credentials = if name == mechanism {
-                        read_credentials(name, response, &terms.config, &cx.client.peer)
+                        read_credentials(name, response, terms, &cx.client.peer)
                     } else {
                         Err(Code::MechanismChanged)
                     };

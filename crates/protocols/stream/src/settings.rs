@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_codec::Table;
 use leveret_frontend::ConnectionConfig;
+use leveret_frontend::connection::LoginCredentials;
 use leveret_model::topology::super_streams::PARTITIONS_MAX;
 use leveret_model::view::streams::ErrorCounts;
 
@@ -20,11 +21,13 @@ pub struct Settings {
     pub partitions_max: usize,
     /// The largest sub-entry batch after decompression.
     pub batch_bytes_max: u32,
+    /// The login of SASL `ANONYMOUS`, which is not offered without one.
+    pub anonymous_login: Option<LoginCredentials>,
     /// The node's counts of the response codes that report an error.
     pub errors: Arc<ErrorCounts>,
 }
 
-/// RabbitMQ's defaults.
+/// The defaults of the configuration, but without an anonymous login or post-filters.
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -33,6 +36,7 @@ impl Default for Settings {
             heartbeat_s: 60,
             partitions_max: PARTITIONS_MAX,
             batch_bytes_max: 64 * 1024 * 1024,
+            anonymous_login: None,
             errors: Arc::default(),
         }
     }

@@ -3,9 +3,9 @@
 use std::io::Write as _;
 use std::sync::Arc;
 
-use leveret_frontend::ConnectionConfig;
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::testing::{Driver, FakeNode, Socket, loopback_peer};
+use leveret_frontend::{ConnectionConfig, Peer};
 use leveret_model::{ConnectionId, Timestamp};
 
 use crate::frame::Reader;
@@ -200,9 +200,13 @@ impl Default for World {
 impl World {
     /// Accepts a connection over loopback.
     pub fn accept(&mut self) -> ConnectionId {
+        self.accept_from(loopback_peer())
+    }
+
+    pub(crate) fn accept_from(&mut self, peer: Peer) -> ConnectionId {
         let (id, config) =
             (ConnectionId(self.clients.len() as u64 + 1), Arc::new(self.config.clone()));
-        let mut connection = Connection::new(id, config, loopback_peer(), self.node.now);
+        let mut connection = Connection::new(id, config, peer, self.node.now);
         let address = Address { host: "here".to_owned(), port: 5552 };
         connection.configure(Arc::new(self.settings.clone()), address);
         self.clients.push((connection, Socket::default()));

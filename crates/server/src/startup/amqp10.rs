@@ -71,6 +71,19 @@ pub(super) fn web_listener(config: Receiver<Arc<Config>>) -> ProtocolListener {
     ProtocolListener::new(configure).over_websocket(&section, subprotocols)
 }
 
+/// Returns the login of SASL `ANONYMOUS`, which the stream protocol uses too.
+pub(super) fn anonymous_login(config: &Config) -> Option<LoginCredentials> {
+    let user = &config.amqp10.anonymous_user;
+    let password = config.amqp10.anonymous_pass.0.as_bytes();
+    (!user.is_empty()).then(|| LoginCredentials::new(user, password))
+}
+
+/// Returns whether the configured mechanisms include `ANONYMOUS`.
+pub(super) fn allows_anonymous(config: &Config) -> bool {
+    let mechanisms = &config.amqp.auth_mechanisms;
+    mechanisms.is_empty() || mechanisms.iter().any(|name| name == ANONYMOUS)
+}
+
 /// The settings of new connections. Only the mechanisms follow a reload: the reloaded
 /// configuration also has the values that wait for a restart.
 #[derive(Clone)]
@@ -83,12 +96,10 @@ impl SettingsSource {
     fn new(live: Receiver<Arc<Config>>) -> Self {
         let config = Arc::clone(&live.borrow());
         let section = &config.amqp10;
-        let anonymous =
-            LoginCredentials::new(&section.anonymous_user, section.anonymous_pass.0.as_bytes());
         let at_start = Settings {
             node_name: config.node_name.clone(),
             default_vhost: config.auth.default_vhost.as_str().into(),
-            anonymous_login: Some(anonymous).filter(|login| !login.user().is_empty()),
+            anonymous_login: anonymous_login(&config),
             offers_external: false,
             sessions_max: section.session_max_per_connection,
             links_max: section.link_max_per_session,
@@ -101,10 +112,9 @@ impl SettingsSource {
     fn current(&self) -> Settings {
         let config = self.config.borrow();
         let mechanisms = &config.amqp.auth_mechanisms;
-        let has = |wanted: &str| mechanisms.iter().any(|name| name == wanted);
         let mut settings = self.at_start.clone();
-        settings.offers_external = has(Mechanism::External.name());
-        if !mechanisms.is_empty() && !has(ANONYMOUS) {
+        settings.offers_external = mechanisms.iter().any(|name| name == Mechanism::External.name());
+        if !allows_anonymous(&config) {
             settings.anonymous_login = None;
         }
         settings

@@ -174,7 +174,8 @@ impl Server {
             }
             Role::Stream(settings) => {
                 let errors = Arc::clone(self.node.streams().errors());
-                let protocol = self.protocol(kind, || settings(config, errors));
+                let live = self.live.config.subscribe();
+                let protocol = self.protocol(kind, || settings(config, live, errors));
                 self.serve_protocol(socket, backlog, protocol, self.acceptor(tls, serving))
             }
             Role::Mqtt(settings) => {

@@ -140,13 +140,15 @@ pub(crate) enum Role {
     Protocol(fn(&Config) -> ProtocolListener),
     /// Like `Protocol`, with the state that all MQTT services share.
     Mqtt(fn(&Config, Arc<Hub>) -> ProtocolListener),
-    /// Like `Protocol`, with the node's counts of the stream protocol's errors.
-    Stream(fn(&Config, Arc<ErrorCounts>) -> ProtocolListener),
+    /// Like `Protocol`, with the reloaded settings and the counts of the stream protocol's errors.
+    Stream(StreamListenerFn),
     /// Like `Protocol`, with the settings of `[amqp]` as they are reloaded.
     WebAmqp(fn(Receiver<Arc<Config>>) -> ProtocolListener),
     Management,
     Metrics,
 }
+
+type StreamListenerFn = fn(&Config, Receiver<Arc<Config>>, Arc<ErrorCounts>) -> ProtocolListener;
 
 /// A service, with or without TLS.
 #[derive(Clone, Copy)]

@@ -1,5 +1,6 @@
 //! Converts the configuration to the listeners of the stream protocol.
 
+use super::amqp10::{allows_anonymous, anonymous_login};
 use crate::net::listener::protocol::{Endpoints, ProtocolListener};
 use leveret_config::Config;
 use leveret_config::stream::Stream;
@@ -7,18 +8,34 @@ use leveret_engine::view::streams::ErrorCounts;
 use leveret_protocol_stream::{Address, Connection, Settings};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use tokio::sync::watch::Receiver;
 
-pub(super) fn listener(config: &Config, errors: Arc<ErrorCounts>) -> ProtocolListener {
-    let (stream, settings) = (&config.stream, Arc::new(settings(&config.stream, errors)));
+pub(super) fn listener(
+    config: &Config,
+    live: Receiver<Arc<Config>>,
+    errors: Arc<ErrorCounts>,
+) -> ProtocolListener {
+    let stream = &config.stream;
+    let at_start = Arc::new(settings(config, errors));
     let section = Arc::new(stream.clone());
     ProtocolListener::with_endpoints(move |connection: &mut Connection, _, endpoints| {
-        connection.configure(Arc::clone(&settings), advertised(&section, endpoints));
+        let settings = current(&at_start, &live.borrow());
+        connection.configure(settings, advertised(&section, endpoints));
     })
     .behind_proxies(stream.proxy_protocol, &stream.trusted_proxies)
     .with_max_connections(stream.max_connections)
 }
 
-fn settings(stream: &Stream, errors: Arc<ErrorCounts>) -> Settings {
+/// Returns the settings of a new connection. Only the mechanisms follow a reload.
+fn current(at_start: &Arc<Settings>, reloaded: &Config) -> Arc<Settings> {
+    if allows_anonymous(reloaded) {
+        return Arc::clone(at_start);
+    }
+    Arc::new(Settings { anonymous_login: None, ..Settings::clone(at_start) })
+}
+
+fn settings(config: &Config, errors: Arc<ErrorCounts>) -> Settings {
+    let stream = &config.stream;
     let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
     Settings {
         frame_bytes_max: bytes(stream.frame_max.0),
@@ -26,6 +43,7 @@ fn settings(stream: &Stream, errors: Arc<ErrorCounts>) -> Settings {
         heartbeat_s: stream.heartbeat,
         partitions_max: stream.max_super_stream_partitions as usize,
         batch_bytes_max: bytes(stream.max_uncompressed_sub_entry_batch_size.0),
+        anonymous_login: anonymous_login(config),
         errors,
     }
 }
@@ -72,6 +90,17 @@ mod tests {
         assert_eq!(address(&stream, "[::1]:7", None), "localhost:7");
         assert_eq!(address(&stream, "[::ffff:10.0.0.1]:7", None), "10.0.0.1:7");
         assert_eq!(address(&stream, "10.0.0.1:8", Some("mq.example")), "mq.example:8");
+    }
+
+    #[test]
+    fn anonymous_login_needs_a_user_and_follows_the_reloaded_mechanisms() {
+        let mut config = Config::default();
+        let at_start = Arc::new(settings(&config, Arc::default()));
+        assert!(current(&at_start, &config).anonymous_login.is_some());
+        config.amqp.auth_mechanisms = vec!["PLAIN".to_owned()];
+        assert!(current(&at_start, &config).anonymous_login.is_none());
+        config.amqp10.anonymous_user.clear();
+        assert!(settings(&config, Arc::default()).anonymous_login.is_none());
     }
 
     #[test]

@@ -5,15 +5,16 @@ use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The name in `amqp.auth_mechanisms` of the login without credentials, which only AMQP 1.0 has.
+/// The name in `amqp.auth_mechanisms` of the login without credentials, which AMQP 0-9-1 lacks.
 pub const ANONYMOUS: &str = "ANONYMOUS";
 
 /// The `[amqp10]` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Amqp10 {
-    /// User of a client that logs in with SASL `ANONYMOUS`. `auth.loopback_users` applies to it. An
-    /// empty name refuses such clients, and so does an `amqp.auth_mechanisms` without `ANONYMOUS`.
+    /// User of a client that logs in with SASL `ANONYMOUS`, also on the stream protocol.
+    /// `auth.loopback_users` applies to it. An empty name refuses such clients, and so does an
+    /// `amqp.auth_mechanisms` without `ANONYMOUS`.
     pub anonymous_user: String,
     /// Password of `amqp10.anonymous_user`.
     pub anonymous_pass: Secret,

@@ -246,9 +246,9 @@ pub struct Amqp {
     /// have no default delivery limit and count every requeue, as in RabbitMQ 3.x. Use the same
     /// value on every node.
     pub product_version: String,
-    /// SASL mechanisms to offer: `PLAIN`, `AMQPLAIN`, `EXTERNAL`, and for AMQP 1.0 `ANONYMOUS`. An
-    /// empty list means all, but `EXTERNAL` only for AMQP 0-9-1 with `verify_peer`. On untrusted
-    /// networks, list only those in use.
+    /// SASL mechanisms to offer: `PLAIN`, `AMQPLAIN`, `EXTERNAL`, and for AMQP 1.0 and the stream
+    /// protocol `ANONYMOUS`. An empty list means all, but `EXTERNAL` only for AMQP 0-9-1 with
+    /// `verify_peer`. On untrusted networks, list only those in use.
     #[serde(deserialize_with = "values::one_or_many")]
     pub auth_mechanisms: Vec<String>,
     /// TLS settings of `amqp.tls_listen`.

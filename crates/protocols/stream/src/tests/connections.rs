@@ -1,7 +1,8 @@
 //! The handshake, bad frames, timers and the update of a secret.
 
+use leveret_frontend::connection::LoginCredentials;
 use leveret_frontend::contract::{Event, Protocol as _};
-use leveret_frontend::{ConnectionEnd, ConnectionState, Output};
+use leveret_frontend::{ConnectionEnd, ConnectionState, Output, Peer};
 use leveret_model::auth::{HashAlgorithm, PasswordHash};
 use leveret_model::topology::default_commands;
 
@@ -54,6 +55,27 @@ fn refused_login_or_vhost_is_answered_and_closes() {
         assert_eq!(world.call(client, key, request), code(expected));
         assert_eq!(world.settings.errors.get(expected as u16), 1);
         assert_closes(&mut world, client);
+    }
+}
+
+#[test]
+fn anonymous_login_needs_its_setting_and_keeps_a_loopback_user_local() {
+    let guest = |password: &[u8]| Some(LoginCredentials::new("guest", password));
+    for (login, loopback, expected) in [
+        (guest(b"guest"), true, Code::Ok),
+        (guest(b"guest"), false, Code::LoginFailed),
+        (guest(b"wrong"), true, Code::LoginFailed),
+        (None, true, Code::UnknownMechanism),
+    ] {
+        let is_offered = login.is_some();
+        let mut world = World::default();
+        world.settings.anonymous_login = login;
+        let client = world.accept_from(Peer { loopback, ..Peer::default() });
+        world.send(client, &handshake(0, 0)[..2].concat());
+        assert_eq!(world.take_frames(client)[1].content.0.ends_with(b"ANONYMOUS"), is_offered);
+        let without_data = fields().text("ANONYMOUS").u32(u32::MAX);
+        world.send(client, &without_data.request(key::SASL_AUTHENTICATE));
+        assert_eq!(world.take_frames(client)[0].content, fields().u32(7).u16(expected as u16));
     }
 }
 
