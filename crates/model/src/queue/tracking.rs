@@ -170,6 +170,15 @@ pub struct OffsetLag {
     pub lag_ms: u64,
 }
 
+impl OffsetLag {
+    /// Returns the offset at which a reader resumes, even if it is outside the stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_offset(&self) -> u64 {
+        self.offset.map_or(0, |last| last.saturating_add(1))
+    }
+}
+
 /// The highest id that a publisher has stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublisherSequence {

@@ -37,12 +37,11 @@ pub(crate) fn of_tracking(stream: &QueueMeta, tracking: &Tracking) -> Vec<Stream
     };
     let mut groups = BTreeMap::new();
     for stored in &tracking.offsets {
-        let next = stored.offset.map_or(0, |offset| offset.saturating_add(1));
         let group = StreamGroup {
             offset: stored.offset,
             lag: Some(stored.lag),
             lag_ms: Some(stored.lag_ms),
-            missed: tracking.stats.first.saturating_sub(next),
+            missed: tracking.stats.first.saturating_sub(stored.next_offset()),
             // Some clients store the offset of their next message, which is no fault.
             ahead: stored.offset.unwrap_or(0).saturating_sub(tracking.stats.end),
             ..named(&stored.reference)

@@ -115,14 +115,23 @@ pub(super) async fn reset_offset(request: Request) -> ApiResult {
     let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
     let to = start_of(|key| fields.get(key))?;
-    let offsets = ask_tracking(&app, &stream).await?.offsets;
-    let is_new = offsets.iter().all(|known| *known.reference != *name);
+    let is_new = !has_offset(&app, &stream, &name).await?;
     let call = StreamCall::ResetOffset { reference: name.as_str().into(), to };
     let next_offset = ask_position(&app, &stream, call).await?;
     let detail = format!("{name} continues at offset {next_offset}");
     note(&app, &caller, &stream, "stream.offset_reset", detail);
     let warning = (next_offset == 0).then(|| NO_OFFSET.to_owned());
     reply(OffsetReset { next_offset, created: is_new, warning })
+}
+
+async fn has_offset(app: &App, stream: &QueueMeta, name: &str) -> Result<bool, ApiError> {
+    let answer = ask(app, stream, StreamCall::QueryOffset { reference: name.into() }).await?;
+    if matches!(answer, StreamAnswer::Offset(Some(_))) {
+        return Ok(true);
+    }
+    // Only the list tells an unknown group from one that continues at offset 0.
+    let offsets = ask_tracking(app, stream).await?.offsets;
+    Ok(offsets.iter().any(|known| &*known.reference == name))
 }
 
 pub(super) async fn delete_offset(request: Request) -> ApiResult {
@@ -180,8 +189,7 @@ pub(super) async fn truncate(request: Request) -> ApiResult {
         let detail = format!("removed the messages before offset {first_offset}: {removed}");
         note(&app, &caller, &stream, "stream.truncated", detail);
     }
-    let next_of = |stored: Option<u64>| stored.map_or(0, |offset| offset.saturating_add(1));
-    let behind = offsets.iter().filter(|it| next_of(it.offset).max(stats.first) < first_offset);
+    let behind = offsets.iter().filter(|it| it.next_offset().max(stats.first) < first_offset);
     let unread_by = behind.map(|it| it.reference.to_string()).collect();
     reply(Truncation { first_offset, removed, unread_by })
 }
