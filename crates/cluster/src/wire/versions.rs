@@ -89,7 +89,9 @@ impl PeerFrame {
                         | Lookup::FindScheduled(_)
                         | Lookup::CancelBefore { .. }
                         | Lookup::Stream(
-                            StreamCall::DeclarePublisherAt { .. } | StreamCall::KeepAlive { .. },
+                            StreamCall::DeclarePublisherAt { .. }
+                            | StreamCall::KeepAlive { .. }
+                            | StreamCall::QueryPosition { .. },
                         ),
                     ..
                 })

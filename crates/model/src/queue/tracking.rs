@@ -89,6 +89,9 @@ pub enum StreamCall {
     /// Says that a member's connection settles messages, of whichever queue, which renews its time
     /// for a handover. It needs feature level 4, and its client gets no answer.
     KeepAlive { member: ConsumerId },
+    /// The answer is the [`StreamAnswer::Position`] that a consumer examines next, or 0 for an
+    /// unknown one. It needs feature level 4.
+    QueryPosition { consumer: ConsumerId },
 }
 
 impl StreamCall {
@@ -110,6 +113,7 @@ impl StreamCall {
             | Self::Truncate { .. }
             | Self::StartReading { .. }
             | Self::KeepAlive { .. }
+            | Self::QueryPosition { .. }
             | Self::Release { .. } => None,
         }
     }
@@ -164,7 +168,7 @@ pub struct OffsetLag {
     pub reference: Reference,
     /// The offset of the last processed message; `None` if the next one has offset 0.
     pub offset: Option<u64>,
-    /// The number of retained messages after it.
+    /// The number of retained messages after it, without those that its consumer has filtered out.
     pub lag: u64,
     /// The age of the oldest of those, or of its block if that is paged out; 0 if there is none.
     pub lag_ms: u64,

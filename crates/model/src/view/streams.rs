@@ -1,7 +1,7 @@
 //! The publishers and consumers of the stream protocol's connections, and the tracking of streams.
 
 use super::BoxFuture;
-use crate::ids::{ConnectionId, QueueId};
+use crate::ids::{ConnectionId, ConsumerId, QueueId};
 use crate::queue::lookup::LookupError;
 use crate::queue::tracking::{StreamAnswer, StreamCall, Tracking};
 use std::sync::Arc;
@@ -94,6 +94,8 @@ pub struct StreamConsumerView {
     pub n_consumed: u64,
     /// The offset of the next message to send, once its start is known.
     pub next_offset: Option<u64>,
+    /// Its id, if a filter may have taken it beyond `next_offset`. Only the leader knows how far.
+    pub filtered_consumer: Option<ConsumerId>,
     /// Whether it gets messages.
     pub activity: Activity,
     /// The properties of the subscription, as the client sent them.

@@ -15,7 +15,7 @@ use leveret_frontend::{ChannelStats, ClientState, ConsumerInfo, Output};
 use leveret_model::queue::lookup::{Found, LookupError};
 use leveret_model::queue::tracking::{Start, StreamAnswer, StreamCall};
 use leveret_model::view::streams::{Activity, StreamConsumerView};
-use leveret_model::{ChannelKey, Delivery, StreamFilter};
+use leveret_model::{ChannelKey, ConsumerId, Delivery, StreamFilter};
 
 use crate::chunk::Chunk;
 use crate::command::Subscribe;
@@ -47,6 +47,7 @@ struct Subscription {
     reader: StreamReader,
     stream: Arc<str>,
     properties: Vec<(String, String)>,
+    has_filter: bool,
     /// Its Subscribe, until that is answered.
     request: Option<RequestId>,
     committed: Committed,
@@ -105,6 +106,7 @@ impl Subscriptions {
             super_stream: property(properties, "super-stream"),
             properties: to_table(properties),
         };
+        let has_filter = read.filter.is_some();
         let reader = StreamReader::subscribe(key, read, &mut cx.for_reader())?;
         if self.sends_committed {
             stream::ask(key, STATS_TICKET, reader.queue(), StreamCall::Stats, cx.broker);
@@ -119,6 +121,7 @@ impl Subscriptions {
             reader,
             stream: fields.stream.into(),
             properties: properties.iter().filter(is_charged).map(owned).collect(),
+            has_filter,
             request: Some(request),
             committed: if self.sends_committed { Committed::Asked } else { Committed::Unwanted },
             activity: if group.is_some() { Activity::Waiting } else { Activity::Up },
@@ -280,6 +283,7 @@ impl Subscriptions {
             credits: subscription.n_credits,
             n_consumed: subscription.n_consumed,
             next_offset: subscription.next_offset,
+            filtered_consumer: subscription.filtered_consumer(),
             activity: subscription.activity,
             properties: subscription.properties.clone(),
         };
@@ -288,6 +292,11 @@ impl Subscriptions {
 }
 
 impl Subscription {
+    /// Returns its id if it has a filter and has sent all matching messages that it was given.
+    fn filtered_consumer(&self) -> Option<ConsumerId> {
+        (self.has_filter && self.surplus.is_empty()).then(|| self.reader.id())
+    }
+
     fn answer<B: Broker>(&mut self, result: Result<(), Refusal>, cx: &mut Context<'_, B>) {
         let Some(request) = self.request.take() else { unreachable!("answered twice") };
         match result {

@@ -285,6 +285,7 @@ fn stream_calls() -> Vec<StreamCall> {
         unreleased:
         C::DeclarePublisherAt { .. } => [C::DeclarePublisherAt { reference: name(), at: AT }],
         C::KeepAlive { .. } => [C::KeepAlive { member }],
+        C::QueryPosition { .. } => [C::QueryPosition { consumer: member }],
     ]
 }
 

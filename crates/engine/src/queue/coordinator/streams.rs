@@ -13,6 +13,11 @@ use crate::queue::tracking::{
 };
 use crate::time::Timestamp;
 use leveret_model::behaviour::Behaviour;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The argument in which a consumer that stores its own offsets names their reference.
+const REFERENCE_ARGUMENT: &str = "name";
 
 /// Views, which any replica gives at once, and memory.
 #[doc(hidden)]
@@ -29,7 +34,32 @@ impl Queue {
         let Some((stream, extent)) = self.stream.as_ref().zip(self.extent()) else {
             return Vec::new();
         };
-        stream.references.offsets().map(|(name, offset)| extent.lag(name, offset, now)).collect()
+        let skipped = self.skipped_by_reference();
+        let lags = stream.references.offsets().map(|(name, stored)| {
+            // A client cannot store the offsets of messages that its filter has kept from it.
+            let reached = match skipped.get(&**name) {
+                Some(range) if range.contains(&stored.next()) => StoredOffset::before(range.end),
+                _ => stored,
+            };
+            OffsetLag { offset: stored.0, ..extent.lag(name, reached, now) }
+        });
+        lags.collect()
+    }
+
+    /// Returns the offsets that each named consumer has filtered out since its last delivery.
+    fn skipped_by_reference(&self) -> BTreeMap<&str, Range<u64>> {
+        let mut skipped = BTreeMap::new();
+        let Some(consumers) = &self.consumers else { return skipped };
+        for consumer in consumers.all() {
+            if consumer.spec.read.filter.is_some()
+                && !consumer.reader.is_held
+                && let Some(value) = consumer.spec.arguments.get(REFERENCE_ARGUMENT)
+                && let Some(reference) = value.as_str()
+            {
+                skipped.insert(reference, consumer.reader.skipped());
+            }
+        }
+        skipped
     }
 
     /// Returns the offsets, sequences and groups of a stream. Only its leader knows groups.
@@ -148,6 +178,9 @@ impl Queue {
                 StreamAnswer::Position(next)
             }
             StreamCall::Stats => StreamAnswer::Stats(self.stream_stats().unwrap_or_default()),
+            StreamCall::QueryPosition { consumer } => {
+                StreamAnswer::Position(self.next_offset_of(*consumer).unwrap_or(0))
+            }
             StreamCall::ListTracking => {
                 StreamAnswer::Tracking(Box::new(self.tracking(now).unwrap_or_default()))
             }

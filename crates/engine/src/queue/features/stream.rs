@@ -31,6 +31,7 @@ use crate::time::Timestamp;
 use groups::{ConsumerGroups, MessageState};
 use queries::SequenceQueries;
 use references::References;
+use std::ops::Range;
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -72,6 +73,8 @@ impl Stream {
 pub(in crate::queue) struct Reader {
     /// The next position to examine.
     next: u64,
+    /// The records that it has skipped since its last delivery.
+    n_skipped: u64,
     /// Messages that arrived before this time are skipped, up to this position, which was the end
     /// of the stream when the consumer subscribed.
     since: Option<(Timestamp, u64)>,
@@ -110,6 +113,11 @@ impl Reader {
 
     pub(in crate::queue) fn next(&self) -> u64 {
         self.next
+    }
+
+    /// Returns the positions that it has skipped since its last delivery.
+    pub(in crate::queue) fn skipped(&self) -> Range<u64> {
+        self.next.saturating_sub(self.n_skipped)..self.next
     }
 
     /// Returns the number of readable positions that it has yet to examine; 0 while it is held.
@@ -312,8 +320,10 @@ impl Source<'_> {
         let start = piece.start + u64::from(skipped);
         consumer.reader.next = start + u64::from(n);
         if n == 0 {
+            consumer.reader.n_skipped += u64::from(skipped);
             return (skipped > 0).then_some(skipped);
         }
+        consumer.reader.n_skipped = 0;
         left.spend(n, piece.block.body_bytes(first..first + n));
         let mut delivery = delivery(piece.block, first, n, start, consumer.spec.id);
         if let MessageState::Repeat(returns) = state {

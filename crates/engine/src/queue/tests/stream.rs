@@ -446,6 +446,34 @@ fn filter_delivers_only_matching_messages() {
     assert_eq!(bench.take(2), [(4, 4), (5, 5)]);
 }
 
+/// Returns a stream with these filter values, whose consumer 1 wants `a` and has one argument.
+fn filtering(values: &[Option<&str>], argument: &str, value: leveret_codec::Value) -> Bench {
+    let mut bench = Bench::at_level_3(PLAIN);
+    bench.queue.publish(filtered(values), bench.now, &mut bench.fx);
+    bench.sync();
+    let filter = StreamFilter { values: vec![b"a".to_vec()], unfiltered: false };
+    let read = StreamRead { from: StreamOffset::First, filter: Some(Arc::new(filter)) };
+    let mut spec = crate::queue::ConsumerSpec { prefetch: 1000, read, ..spec(1) };
+    spec.arguments.insert(argument, value);
+    bench.queue.consume(spec, bench.now, &mut bench.fx).unwrap();
+    bench
+}
+
+#[test]
+fn lag_omits_the_messages_that_a_filter_has_skipped_after_the_stored_offset() {
+    use crate::queue::tracking::{StreamAnswer, StreamCall};
+
+    let mut bench = filtering(&["a", "b", "a", "b", "b"].map(Some), "name", "billing".into());
+    assert_eq!(bench.take(1), [(0, 0), (2, 2)]);
+    let position = bench.ask(StreamCall::QueryPosition { consumer: ConsumerId(1) });
+    assert_eq!(position, Ok(StreamAnswer::Position(5)));
+    for (reference, offset, lag) in [("billing", 0, 4), ("billing", 2, 0), ("other", 2, 2)] {
+        bench.ask(StreamCall::StoreOffset { reference: reference.into(), offset }).unwrap();
+        let stored = bench.queue.offset_lags(bench.now).pop().unwrap();
+        assert_eq!((stored.offset, stored.lag), (Some(offset), lag));
+    }
+}
+
 #[test]
 fn empty_filter_value_counts_as_missing() {
     let mut bench = Bench::new(PLAIN);

@@ -234,6 +234,11 @@ impl Lookups {
         if work.stream_call().is_some() && self.state.peers().feature_level() < FeatureLevel::V3 {
             return Err(StreamError::NeedsLevel3.into());
         }
+        if matches!(work.stream_call(), Some(StreamCall::QueryPosition { .. }))
+            && self.state.peers().feature_level() < FeatureLevel::V4
+        {
+            return Err(LookupError::Unavailable);
+        }
         lookup.step().check()
     }
 

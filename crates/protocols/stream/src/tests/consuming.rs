@@ -157,7 +157,9 @@ fn filter_cuts_chunks_which_wait_for_credit_within_the_memory_budget() {
     let (reader, frames) = world.subscribe("s", FIRST, 1, &[("filter.0", "red")]);
     assert_eq!(extents(&frames), [(0, 2)]);
     assert!(budget.used_for(MemoryUse::Output) > 0);
+    assert!(world.connection(reader).stream_clients().consumers[0].filtered_consumer.is_none());
     assert_eq!(extents(&add_credit(&mut world, reader, 0)), [(4, 1)]);
+    assert!(world.connection(reader).stream_clients().consumers[0].filtered_consumer.is_some());
     assert_eq!(budget.used_for(MemoryUse::Output), 0);
     let properties = [("filter.0", "blue"), ("match-unfiltered", "true")];
     assert_eq!(extents(&world.subscribe("s", FIRST, 9, &properties).1), [(2, 2)]);

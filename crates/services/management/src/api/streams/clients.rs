@@ -9,10 +9,10 @@ use crate::error::ApiError;
 use crate::list::{Key, Rows};
 use crate::sort;
 use leveret_api::{QueueName, StreamConnectionDetails, StreamConsumer, StreamPublisher};
-use leveret_model::QueueId;
 use leveret_model::queue::tracking::{StreamAnswer, StreamCall};
 use leveret_model::view::ConnectionView;
 use leveret_model::view::streams::{Activity, StreamClients};
+use leveret_model::{ConsumerId, QueueId};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -150,7 +150,7 @@ fn publishers_to_api(app: &App, all: &[Surveyed]) -> Vec<StreamPublisher> {
 
 async fn consumers_to_api(app: &App, all: &[Surveyed]) -> Result<Vec<StreamConsumer>, ApiError> {
     let streams = all.iter().flat_map(|it| &it.clients.consumers).map(|it| it.stream).collect();
-    let ends = ends_of(app, streams).await?;
+    let (ends, positions) = tokio::try_join!(ends_of(app, streams), positions_of(app, all))?;
     let mut consumers = Vec::new();
     for Surveyed { connection, clients } in all {
         for consumer in &clients.consumers {
@@ -160,9 +160,13 @@ async fn consumers_to_api(app: &App, all: &[Surveyed]) -> Result<Vec<StreamConsu
                 Activity::SingleActive => (true, "single_active"),
                 Activity::Waiting => (false, "waiting"),
             };
-            let offset_lag = match consumer.next_offset.filter(|_| active) {
-                Some(next) => ends.get(&consumer.stream).map(|end| end.saturating_sub(next)),
-                None => Some(0),
+            let position = consumer.filtered_consumer.and_then(|id| positions.get(&id).copied());
+            let offset_lag = match consumer.next_offset {
+                Some(next) if active => {
+                    let next = next.max(position.unwrap_or(0));
+                    ends.get(&consumer.stream).map(|end| end.saturating_sub(next))
+                }
+                _ => Some(0),
             };
             consumers.push(StreamConsumer {
                 subscription_id: consumer.subscription_id,
@@ -189,6 +193,21 @@ async fn ends_of(app: &App, streams: HashSet<QueueId>) -> Result<HashMap<QueueId
         pending.spawn(async move {
             let Ok(StreamAnswer::Stats(stats)) = answer.await else { return None };
             Some((stream, stats.end))
+        });
+    }
+    Ok(pending.join_all().await.into_iter().flatten().collect())
+}
+
+/// Returns the offset that each consumer with a filter examines next, if its leader answers.
+async fn positions_of(app: &App, all: &[Surveyed]) -> Result<HashMap<ConsumerId, u64>, ApiError> {
+    let mut pending = JoinSet::new();
+    for view in all.iter().flat_map(|it| &it.clients.consumers) {
+        let Some(consumer) = view.filtered_consumer else { continue };
+        let call = StreamCall::QueryPosition { consumer };
+        let answer = streams_of(app)?.ask(view.stream, call, STATS_TIMEOUT);
+        pending.spawn(async move {
+            let Ok(StreamAnswer::Position(offset)) = answer.await else { return None };
+            Some((consumer, offset))
         });
     }
     Ok(pending.join_all().await.into_iter().flatten().collect())
