@@ -126,6 +126,14 @@ impl StreamReader {
         })
     }
 
+    /// Lets deliveries include the messages between nearby matches, because the client filters
+    /// again. It must precede the first event.
+    #[doc(hidden)]
+    pub fn rely_on_post_filter(&mut self) {
+        let Some(spec) = &mut self.unsent else { unreachable!("the reader has had no event") };
+        spec.arguments.insert(StreamFilter::POST_FILTER_ARGUMENT, true);
+    }
+
     /// Returns the consumer's id, which its deliveries have.
     #[inline]
     #[must_use]

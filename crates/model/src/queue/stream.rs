@@ -39,6 +39,11 @@ pub struct StreamFilter {
 }
 
 impl StreamFilter {
+    /// The argument of a consumer whose client filters again, so that a run may include messages
+    /// that do not match. A leader that does not know it filters exactly.
+    #[doc(hidden)]
+    pub const POST_FILTER_ARGUMENT: &'static str = "x-stream-post-filter";
+
     /// Returns whether a message passes the filter.
     #[doc(hidden)]
     #[inline]

@@ -70,7 +70,7 @@ impl Session {
         let intake = Intake::new(terms.config.max_message_size, terms.settings.batch_bytes_max);
         Self {
             publishers: Publishers::new(intake),
-            subscriptions: Subscriptions::new(terms.frame_bytes_max),
+            subscriptions: Subscriptions::new(terms.frame_bytes_max, terms.has_post_filter()),
             queries: Queries::default(),
             change: None,
             renewal: None,

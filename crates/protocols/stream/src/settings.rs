@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_codec::Table;
+use leveret_codec::{Table, Value};
 use leveret_frontend::ConnectionConfig;
 use leveret_frontend::connection::LoginCredentials;
 use leveret_model::topology::super_streams::PARTITIONS_MAX;
@@ -21,6 +21,8 @@ pub struct Settings {
     pub partitions_max: usize,
     /// The largest sub-entry batch after decompression.
     pub batch_bytes_max: u32,
+    /// The `platform` properties of the clients that filter again; `*` stands for all clients.
+    pub post_filter_platforms: Vec<String>,
     /// The login of SASL `ANONYMOUS`, which is not offered without one.
     pub anonymous_login: Option<LoginCredentials>,
     /// The node's counts of the response codes that report an error.
@@ -36,6 +38,7 @@ impl Default for Settings {
             heartbeat_s: 60,
             partitions_max: PARTITIONS_MAX,
             batch_bytes_max: 64 * 1024 * 1024,
+            post_filter_platforms: Vec::new(),
             anonymous_login: None,
             errors: Arc::default(),
         }
@@ -60,4 +63,14 @@ pub(crate) struct Terms {
     pub(crate) client_properties: Table,
     /// The negotiated size of a client's frame; 0 is unlimited.
     pub(crate) frame_bytes_max: u32,
+}
+
+impl Terms {
+    /// Returns whether the client discards the messages that do not match its filter.
+    pub(crate) fn has_post_filter(&self) -> bool {
+        let platform = self.client_properties.get("platform").and_then(Value::as_str);
+        self.settings.post_filter_platforms.iter().any(|listed| {
+            listed == "*" || platform.is_some_and(|own| own.eq_ignore_ascii_case(listed))
+        })
+    }
 }

@@ -38,6 +38,9 @@ pub(crate) struct Subscriptions {
     last_update: u32,
     entries: EntryReader,
     frame_bytes_max: u32,
+    /// Whether the client filters again. A chunk has no gaps, so exact filtering can cost a credit
+    /// per message. Chunks cannot share a credit: some clients would handle them concurrently.
+    has_post_filter: bool,
 }
 
 #[derive(Debug)]
@@ -75,9 +78,9 @@ enum Committed {
 
 impl Subscriptions {
     /// `frame_bytes_max` is the negotiated frame size, where 0 means any.
-    pub(crate) fn new(frame_bytes_max: u32) -> Self {
+    pub(crate) fn new(frame_bytes_max: u32, has_post_filter: bool) -> Self {
         let frame_bytes_max = if frame_bytes_max == 0 { u32::MAX } else { frame_bytes_max };
-        Self { frame_bytes_max, ..Self::default() }
+        Self { frame_bytes_max, has_post_filter, ..Self::default() }
     }
 
     pub(crate) fn subscribe<B: Broker>(
@@ -107,7 +110,10 @@ impl Subscriptions {
             properties: to_table(properties),
         };
         let has_filter = read.filter.is_some();
-        let reader = StreamReader::subscribe(key, read, &mut cx.for_reader())?;
+        let mut reader = StreamReader::subscribe(key, read, &mut cx.for_reader())?;
+        if has_filter && self.has_post_filter {
+            reader.rely_on_post_filter();
+        }
         if self.sends_committed {
             stream::ask(key, STATS_TICKET, reader.queue(), StreamCall::Stats, cx.broker);
         }

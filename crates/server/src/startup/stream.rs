@@ -43,6 +43,7 @@ fn settings(config: &Config, errors: Arc<ErrorCounts>) -> Settings {
         heartbeat_s: stream.heartbeat,
         partitions_max: stream.max_super_stream_partitions as usize,
         batch_bytes_max: bytes(stream.max_uncompressed_sub_entry_batch_size.0),
+        post_filter_platforms: stream.post_filter_platforms.clone(),
         anonymous_login: anonymous_login(config),
         errors,
     }

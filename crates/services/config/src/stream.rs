@@ -54,6 +54,11 @@ pub struct Stream {
     pub max_super_stream_partitions: u32,
     /// Maximum size in bytes of a sub-entry batch after decompression; a larger one is refused.
     pub max_uncompressed_sub_entry_batch_size: ByteSize,
+    /// Clients that filter messages again, by their `platform` property in any case, or `*` for
+    /// all. Their filters also deliver the messages between nearby matches, which saves round
+    /// trips. Other clients get only matching messages.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub post_filter_platforms: Vec<String>,
 }
 
 impl Default for Stream {
@@ -73,6 +78,7 @@ impl Default for Stream {
             heartbeat: 60,
             max_super_stream_partitions: 1000,
             max_uncompressed_sub_entry_batch_size: ByteSize(64 * 1024 * 1024),
+            post_filter_platforms: Vec::new(),
         }
     }
 }

@@ -42,6 +42,13 @@ pub(in crate::queue) use retention::{Batch, Segments};
 /// The priority level of all messages in a stream.
 pub(in crate::queue) const LEVEL: u8 = 0;
 
+/// The most messages between two matches that a client with a post-filter is sent. Discarding more
+/// would cost it more than a separate delivery.
+const GAP_RECORDS_MAX: u32 = 64;
+
+/// The same limit for the bytes of their bodies.
+const GAP_BYTES_MAX: u64 = 64 * 1024;
+
 /// The state of a stream besides its messages and consumers.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Stream {
@@ -226,8 +233,10 @@ impl<'a> Readers<'a> {
         let Some(consumer) = self.consumers.find_mut(id) else { return false };
         consumer.note_asked();
         let (mut more, mut scanned) = (true, 0);
+        let has_post_filter = consumer.spec.read.filter.is_some()
+            && consumer.spec.arguments.contains_key(StreamFilter::POST_FILTER_ARGUMENT);
         while more && !left.is_spent() && scanned < STREAM_SCAN_RECORDS {
-            match self.source.read_piece(consumer, &mut left, out, fx) {
+            match self.source.read_piece(consumer, has_post_filter, &mut left, out, fx) {
                 Some(skipped) => scanned += skipped,
                 None => more = false,
             }
@@ -292,6 +301,7 @@ impl Source<'_> {
     fn read_piece(
         &mut self,
         consumer: &mut Consumer,
+        has_post_filter: bool,
         left: &mut Budget,
         out: &mut Vec<Delivery>,
         fx: &mut Effects,
@@ -315,6 +325,13 @@ impl Source<'_> {
         let filter = consumer.spec.read.filter.as_deref();
         let (skipped, n) = consumer.reader.select(&piece, wanted, filter);
         let first = piece.first + skipped;
+        let n = match filter {
+            Some(filter) if has_post_filter && n > 0 => {
+                let n_max = wanted.min(piece.n - skipped);
+                n + bridge_gaps(piece.block, first + n..first + n_max, filter)
+            }
+            _ => n,
+        };
         let n = piece.block.fill(first..first + n, u64::from(left.bytes));
         let n = consumer.take_credit(n);
         let start = piece.start + u64::from(skipped);
@@ -335,6 +352,25 @@ impl Source<'_> {
         self.stats.delivered += u64::from(n);
         Some(skipped)
     }
+}
+
+/// Returns how many of the records that follow a run of matches join it, up to the last match that
+/// only short gaps separate from it.
+fn bridge_gaps(block: &Block, records: Range<u32>, filter: &StreamFilter) -> u32 {
+    let start = records.start;
+    let mut end = start;
+    for at in records {
+        if block.is_hole(at) || at - end > GAP_RECORDS_MAX {
+            break;
+        }
+        if filter.wants(&block.record(at)) {
+            if end < at && block.body_bytes(end..at) > GAP_BYTES_MAX {
+                break;
+            }
+            end = at + 1;
+        }
+    }
+    end - start
 }
 
 /// Returns the offsets of the oldest message and of the next message to be published.

@@ -475,6 +475,13 @@ fn lag_omits_the_messages_that_a_filter_has_skipped_after_the_stored_offset() {
 }
 
 #[test]
+fn post_filter_gets_short_gaps_between_matches_but_no_long_one() {
+    let values = Vec::from_iter((0..140).map(|at| [1, 66, 132].contains(&at).then_some("a")));
+    let mut bench = filtering(&values, StreamFilter::POST_FILTER_ARGUMENT, true.into());
+    assert_eq!(bench.take(1), [same(1..67), same(132..133)].concat());
+}
+
+#[test]
 fn empty_filter_value_counts_as_missing() {
     let mut bench = Bench::new(PLAIN);
     bench.queue.publish(filtered(&[Some(""), Some("a"), None]), bench.now, &mut bench.fx);

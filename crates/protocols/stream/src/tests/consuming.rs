@@ -167,6 +167,25 @@ fn filter_cuts_chunks_which_wait_for_credit_within_the_memory_budget() {
 }
 
 #[test]
+fn interleaved_matches_share_a_chunk_only_for_a_platform_with_a_post_filter() {
+    for (listed, platform, n) in [("java", "Java", 3), ("java", "Python", 1), ("*", "Python", 3)] {
+        let mut world = World::default();
+        world.settings.post_filter_platforms = vec![listed.to_owned()];
+        let client = with_stream(&mut world, "");
+        let entries = ["b", "a", "b", "a", "b"].map(|value| fields().text(value).bytes(b"m"));
+        world.send(client, &publish(2, (1..).zip(entries)));
+        let mut steps = crate::testing::handshake(0, 0);
+        steps[0] = fields().map(&[("platform", platform)]).request(key::PEER_PROPERTIES);
+        let reader = world.accept();
+        world.send(reader, &steps.concat());
+        world.take_frames(reader);
+        let request = fields().u8(0).text("s").raw(FIRST).u16(1).map(&[("filter.0", "a")]);
+        world.send(reader, &request.request(key::SUBSCRIBE));
+        assert_eq!(extents(&world.take_frames(reader)[1..]), [(1, n)], "{listed}, {platform}");
+    }
+}
+
+#[test]
 fn stats_and_version_2_of_deliver_name_the_last_batch() {
     let mut world = World::default();
     let client = with_stream(&mut world, "");
