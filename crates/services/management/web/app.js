@@ -18,6 +18,7 @@ import * as definitions from "./definitions.js";
 import * as missing from "./missing.js";
 import * as mqtt from "./mqtt.js";
 import * as mqttClient from "./mqtt-client.js";
+import * as streams from "./streams.js";
 import * as user from "./user.js";
 import * as vhost from "./vhost.js";
 import * as workbench from "./workbench.js";
@@ -42,14 +43,14 @@ const places = [
 // The pages of each section, by the number of names in the address.
 const views = new Map(Object.entries({
   "": [overview.view], queues: [queues.view, queues.view, queue.view, workbench.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
-  timeline: [timeline.view],
+  timeline: [timeline.view], "stream-groups": [queues.view, queues.view, streams.groupView],
   connections: [clients.connections, clients.connection], channels: [clients.channels, channel.view], users: [people.users, user.view], vhosts: [people.vhosts, vhost.view],
   messages: [missing.view], mqtt: [mqtt.view, mqtt.view, mqttClient.view],
   policies: [rules.policies, rules.policies, rules.policies], links: [links.view, links.view, links.view], definitions: [definitions.view], nodes: [node.list, node.one],
 }));
 
 // The sections whose first name is a virtual host, and all whose first page follows the selector.
-const IN_VHOST = ["queues", "exchanges", "policies", "links", "mqtt"];
+const IN_VHOST = ["queues", "exchanges", "policies", "links", "mqtt", "stream-groups"];
 const SCOPED = [...IN_VHOST, "", "timeline", "topology", "connections", "channels", "messages", "definitions"];
 
 const isOffered = (section) => section !== "mqtt" || session.mqtt.enabled;
@@ -152,12 +153,13 @@ function show() {
   showVhosts();
   updated = null;
   current = view(names, query, refresh);
-  const title = places.find(([place]) => place === section)?.[1].toLowerCase() ?? "not found";
+  const menuPlace = section === "stream-groups" ? "queues" : section;
+  const title = places.find(([place]) => place === menuPlace)?.[1].toLowerCase() ?? "not found";
   document.title = [names[1], names[0] ?? (SCOPED.includes(section) && selectedVhost()), title, "leveret"].filter(Boolean).join(" · ");
   main.replaceChildren(loading, alarms, notices, current.node);
   main.ariaBusy = "true";
   for (const link of document.querySelectorAll(".side a")) {
-    const here = link.dataset.place === section;
+    const here = link.dataset.place === menuPlace;
     if (!here) link.removeAttribute("aria-current");
     else {
       link.setAttribute("aria-current", "page");

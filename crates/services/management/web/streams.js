@@ -1,13 +1,16 @@
-// Streams: the groups of a stream with their lag, its truncation, and the clients on a connection of the stream protocol.
+// Streams: the groups of a stream with their lag, its truncation, the page of a group, and the
+// clients on a connection of the stream protocol.
 
 import { ask, find, get, path } from "./api.js";
-import { box, danger, duration, fold, form, h, number, plural, table, tag } from "./dom.js";
+import { box, danger, duration, fold, form, h, number, plural, stat, table, tag } from "./dom.js";
 import { permitted } from "./permitted.js";
 import { clientLink, MQTT_STORE, queueLink } from "./queues.js";
-import { describe } from "./route.js";
+import { describe, heading, linkTo } from "./route.js";
 
 // The rows of each table of a stream. The groups that are furthest behind come first.
 const ROWS = 100;
+// The streams of a group whose members are named. Each costs a request.
+const DETAILED_ROWS = 24;
 const LATE_MS = 300000;
 
 const flush = (title, list) => box(title, h("div", { class: "box flush" }, list.node));
@@ -43,6 +46,49 @@ function member({ state, connected, consumer_tag: consumerTag, connection_name: 
   return h("div", {}, tag(connected ? state : "unreachable", kind), " ", connection ? clientLink(connection, given) : h("span", { class: "mono" }, consumerTag));
 }
 
+function members(group) {
+  if (group.consumers === 0) return h("span", { class: "soft" }, "none");
+  return group.members?.map(member) ?? plural(group.consumers, "member");
+}
+
+const GROUP_COLUMNS = [
+  { title: "Members", cell: members },
+  { title: "Stored offset", number: true, cell: (group) => (group.offset === null ? "none" : number(group.offset)) },
+  { title: "Lag (messages)", number: true, cell: lag },
+  { title: "Lag (time)", number: true, cell: ({ lag_ms: ms }) => (ms > LATE_MS ? tag(duration(ms), "warn") : ms === null ? "" : duration(ms)) },
+];
+
+const isOutside = (group) => group.missed > 0 || group.ahead > 0;
+const worstFirst = (a, b) => isOutside(b) - isOutside(a) || b.lag_ms - a.lag_ms;
+const byStream = (a, b) => a.stream.localeCompare(b.stream, "en", { numeric: true });
+
+/**
+ * @param {string[]} names the virtual host and the group
+ * @returns {import("./route.js").View} a group on all its streams
+ */
+export function groupView([vhost, name]) {
+  const stats = h("div", { class: "stats" });
+  const more = h("span", { class: "soft" });
+  const list = table([{ title: "Stream", cell: (group) => queueLink(vhost, group.stream) }, ...GROUP_COLUMNS], { cards: true, empty: "No stream has a group of this name." });
+  const isOwn = (group) => group.name === name;
+  async function withMembers(group) {
+    if (group.consumers === 0) return group;
+    const stream = await get(`leveret/streams/${path(vhost, group.stream)}`).catch(() => null);
+    return { ...group, members: stream?.groups.find(isOwn)?.members };
+  }
+  async function update() {
+    const all = (await get(`leveret/stream-groups/${path(vhost)}`)).filter(isOwn).sort(worstFirst);
+    const rows = await Promise.all(all.slice(0, ROWS).map((group, index) => (index < DETAILED_ROWS ? withMembers(group) : group)));
+    stats.replaceChildren(
+      stat("Streams", number(all.length)), stat("Without members", number(all.filter((group) => group.consumers === 0).length)),
+      stat("Lag (messages)", number(all.reduce((sum, group) => sum + (group.lag ?? 0), 0))),
+      stat("Longest lag", duration(all.reduce((max, group) => Math.max(max, group.lag_ms ?? 0), 0))));
+    more.textContent = `Streams without a leader are not listed. ${omittedNote(all.length)}`;
+    list.show(rows.sort(byStream));
+  }
+  return { node: h("div", {}, h("div", { class: "head" }, heading(name, vhost), tag("consumer group")), stats, flush(["Streams ", more], list)), update };
+}
+
 /**
  * @param {string} vhost
  * @param {string} name
@@ -58,11 +104,8 @@ export function streamBox(vhost, name, refresh) {
   // Like purging, these are not offered to a read-only user.
   const mayReset = () => can.read && (can.write || can.configure);
   const groups = table([
-    { title: "Group", cell: (group) => group.name },
-    { title: "Members", cell: (group) => (group.members.length ? group.members.map(member) : h("span", { class: "soft" }, "none")) },
-    { title: "Stored offset", number: true, cell: (group) => (group.offset === null ? "none" : number(group.offset)) },
-    { title: "Lag (messages)", number: true, cell: lag },
-    { title: "Lag (time)", number: true, cell: ({ lag_ms: ms }) => (ms > LATE_MS ? tag(duration(ms), "warn") : ms === null ? "" : duration(ms)) },
+    { title: "Group", cell: (group) => linkTo(group.name, "stream-groups", vhost, group.name) },
+    ...GROUP_COLUMNS,
     { title: "", cell: (group) => (mayReset() && group.consumers === 0 ? forget("offsets", group.name, `Delete the stored offset of “${group.name}” in ${full}?`) : "") },
   ], { cards: true, empty: "No consumer has stored an offset." });
   const writers = table([
