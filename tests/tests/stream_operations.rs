@@ -70,7 +70,11 @@ impl StreamPeer {
     }
 
     fn send(&mut self, key: u16, content: &[&[u8]]) {
-        let frame = [&key.to_be_bytes()[..], &[0, 1], &content.concat()].concat();
+        self.send_version(key, 1, content);
+    }
+
+    fn send_version(&mut self, key: u16, version: u8, content: &[&[u8]]) {
+        let frame = [&key.to_be_bytes()[..], &[0, version], &content.concat()].concat();
         let size = u32::try_from(frame.len()).unwrap().to_be_bytes();
         self.0.write_all(&[&size[..], &frame].concat()).unwrap();
     }
@@ -264,4 +268,28 @@ fn clients_of_the_stream_protocol_are_listed_in_rabbitmqs_columns() {
     wait_for_output(&node, "list_stream_tracking orders-eu --writer", r"writer till\u{1b} 8");
     ctl(&node, "delete_sequence --stream orders-eu --reference till\u{1b}").unwrap();
     wait_for_output(&node, "list_stream_tracking orders-eu", "");
+}
+
+#[test]
+fn filtered_consumer_with_nothing_to_read_has_no_lag() {
+    let address = free_address();
+    let settings = [("LEVERET_STREAM_LISTEN", address.to_string())];
+    let Some(node) = Node::with(1, SECRET, &settings) else { return };
+    ctl(&node, "add_super_stream orders --binding-keys eu").unwrap();
+    let mut publisher = StreamPeer::connect(address);
+    publisher.call(1, &[&[0], &string(""), &string("orders-eu")]);
+    for (id, value) in (1_u64..).zip(["a", "b", "b"]) {
+        let content: [&[u8]; 4] =
+            [&[0, 0, 0, 0, 1], &id.to_be_bytes(), &string(value), b"\0\0\0\x01m"];
+        publisher.send_version(2, 2, &content);
+        publisher.receive(3);
+    }
+    let mut consumer = StreamPeer::connect(address);
+    let properties = ["filter.0", "a", "name", "billing"].map(string).concat();
+    consumer.call(7, &[&[3], &string("orders-eu"), &[0, 1, 0, 9], &[0, 0, 0, 2], &properties]);
+    consumer.receive(8);
+    wait_for_output(&node, "list_stream_consumers offset offset_lag", "0 0");
+
+    consumer.send(10, &[&string("billing"), &string("orders-eu"), &[0; 8]]);
+    wait_for_group(&node, 0, 0, 0);
 }
