@@ -175,8 +175,9 @@ impl Watch {
             let held = node.memory().used();
             let max = limits.total + limits.largest_without_turn();
             self.has_exceeded_budget |= held > max;
+            let is_member = node.membership().is_some();
             assert!(
-                held <= 3 * max,
+                held <= if is_member { 3 * max } else { max },
                 "M1: machine {machine} holds {held} bytes with a budget of {max}"
             );
         }
