@@ -118,6 +118,23 @@ impl<'a> TableView<'a> {
         self.find(key.as_ref()).ok().flatten()
     }
 
+    /// Returns whether a field before the first malformed one has a key that `is_wanted`. It
+    /// decodes no value.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn has_key(self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+        let mut cursor = Cursor(self.0);
+        while let Ok(key) = cursor.short()
+            && skip_value(&mut cursor).is_ok()
+        {
+            if is_wanted(key) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Decodes only the matching value and skips the others.
     fn find(self, key: &[u8]) -> Result<Option<ValueView<'a>>, DecodeError> {
         let mut cursor = Cursor(self.0);

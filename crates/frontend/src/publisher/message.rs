@@ -203,9 +203,7 @@ fn parse_expiration(text: &[u8]) -> Result<u64, String> {
 /// Returns whether the headers contain `CC` or `BCC`. Scans the keys of the table.
 #[inline]
 pub(crate) fn has_cc_or_bcc(headers: Option<TableView<'_>>) -> bool {
-    headers.is_some_and(|table| {
-        table.fields().map_while(Result::ok).any(|field| matches!(field.key, b"CC" | b"BCC"))
-    })
+    headers.is_some_and(|table| table.has_key(|key| matches!(key, b"CC" | b"BCC")))
 }
 
 /// Returns the `CC` and `BCC` arrays; a missing header gives an empty array.
