@@ -30,7 +30,7 @@ struct Route {
 /// An exchange that exists and that the user may publish to.
 #[derive(Debug)]
 struct CheckedExchange {
-    name: Vec<u8>,
+    name: String,
     counters: Arc<ExchangeCounters>,
     dependencies: RouteDependencies,
 }
@@ -169,19 +169,21 @@ impl RouteCache {
         if self.sets.len() == SETS { hash as usize % SETS } else { 0 }
     }
 
-    /// Returns whether `exchange` is the one that last passed its checks.
-    pub(crate) fn is_checked(&self, exchange: &[u8]) -> bool {
-        self.exchange.as_ref().is_some_and(|checked| checked.name == exchange)
+    /// Returns `exchange` as text if it is the one that last passed its checks.
+    #[inline]
+    pub(crate) fn checked_name(&self, exchange: &[u8]) -> Option<&str> {
+        let name = self.exchange.as_ref()?.name.as_str();
+        (name.as_bytes() == exchange).then_some(name)
     }
 
     /// Records that `exchange` passed its checks.
     pub(crate) fn mark_checked(
         &mut self,
-        exchange: &[u8],
+        exchange: &str,
         counters: Arc<ExchangeCounters>,
         dependencies: RouteDependencies,
     ) {
-        self.exchange = Some(CheckedExchange { name: exchange.to_vec(), counters, dependencies });
+        self.exchange = Some(CheckedExchange { name: exchange.to_owned(), counters, dependencies });
     }
 }
 
@@ -213,7 +215,7 @@ mod tests {
         let of = |exchange| RouteDependencies::of_exchange("/", exchange);
         routes.insert(b"a", &[], &Arc::default(), of("a"));
         routes.insert(b"b", &[], &Arc::default(), of("b"));
-        routes.mark_checked(b"b", Arc::default(), of("b"));
+        routes.mark_checked("b", Arc::default(), of("b"));
         let mut cached_after_declare = |name: &str| {
             let declare = ExchangeDeclare {
                 vhost: "/".into(),
@@ -227,7 +229,11 @@ mod tests {
             };
             node.apply(&Command::DeclareExchange(declare)).unwrap();
             routes.validate(node.routing_version(), || node.route_versions());
-            [routes.find(b"a").is_some(), routes.find(b"b").is_some(), routes.is_checked(b"b")]
+            [
+                routes.find(b"a").is_some(),
+                routes.find(b"b").is_some(),
+                routes.checked_name(b"b").is_some(),
+            ]
         };
         assert_eq!(cached_after_declare("c"), [true, true, true]);
         assert_eq!(cached_after_declare("a"), [false, true, true]);
@@ -246,11 +252,11 @@ mod tests {
         assert!(routes.find(b"\0\x01r").is_none());
         assert!(Arc::ptr_eq(routes.counters(Some(slot)).unwrap(), &counters));
         assert!(routes.counters(None).is_none());
-        routes.mark_checked(b"x", counters, RouteDependencies::default());
+        routes.mark_checked("x", counters, RouteDependencies::default());
         routes.validate(7, || None);
-        assert!(routes.find(b"\0\x01q").is_some() && routes.is_checked(b"x"));
+        assert!(routes.find(b"\0\x01q").is_some() && routes.checked_name(b"x").is_some());
         routes.validate(8, || None);
-        assert!(routes.find(b"\0\x01q").is_none() && !routes.is_checked(b"x"));
+        assert!(routes.find(b"\0\x01q").is_none() && routes.checked_name(b"x").is_none());
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The slow path of a publish, which a cached route skips: permission checks, routing, property
 //! rewriting, refusals and direct replies.
 
+use std::borrow::Cow;
+
 use leveret_model::drops::DropCause;
 use leveret_model::exchange::rules::{RuleCopy, RuleInput};
 use leveret_model::record::sections::SectionsBuf;
@@ -20,6 +22,7 @@ use crate::access::Access;
 use crate::broker::{Broker, Screening, Watchers};
 use crate::client::ClientState;
 use crate::error::PublishError;
+use crate::route_cache::RouteCache;
 
 impl Publisher {
     /// Checks, in order: write permission, that the exchange exists, that it is not internal, and
@@ -31,22 +34,24 @@ impl Publisher {
         context: &PublishContext<'_, B, H>,
     ) -> Result<(), Box<PublishError>> {
         let (exchange, routing_key) = message.names();
-        let name = String::from_utf8_lossy(exchange);
+        let key = context.hooks.topic_keys().map_or(routing_key, |keys| keys.whole);
         let topology = context.broker.topology();
         let access = Access::new(context.client, &topology);
-        if !self.routes.is_checked(exchange) {
-            let resource = || ResourceName::exchange(access.vhost_name(), &*name);
-            access.check_exchange(Permission::Write, &name)?;
-            let found = access.find_exchange(&name);
-            let found = found.ok_or_else(|| BrokerError::NotFound(resource()))?;
-            if found.internal {
-                return Err(BrokerError::InternalExchange(resource()).into());
-            }
-            let counters = context.broker.exchange_counters(access.vhost_name(), found);
-            let dependencies = RouteDependencies::of_exchange(access.vhost_name(), &name);
-            self.routes.mark_checked(exchange, counters, dependencies);
+        if let Some(name) = self.routes.checked_name(exchange) {
+            access.check_topic(name, key)?;
+            return Ok(());
         }
-        let key = context.hooks.topic_keys().map_or(routing_key, |keys| keys.whole);
+        let name = String::from_utf8_lossy(exchange);
+        let resource = || ResourceName::exchange(access.vhost_name(), &*name);
+        access.check_exchange(Permission::Write, &name)?;
+        let found = access.find_exchange(&name);
+        let found = found.ok_or_else(|| BrokerError::NotFound(resource()))?;
+        if found.internal {
+            return Err(BrokerError::InternalExchange(resource()).into());
+        }
+        let counters = context.broker.exchange_counters(access.vhost_name(), found);
+        let dependencies = RouteDependencies::of_exchange(access.vhost_name(), &name);
+        self.routes.mark_checked(&name, counters, dependencies);
         access.check_topic(&name, key)?;
         Ok(())
     }
@@ -94,7 +99,7 @@ impl Publisher {
         let by_levels =
             context.hooks.topic_keys().map(|keys| route_levels(message, keys, routed, context));
         let RouteFacts { traced, is_tailed, screening, dependencies } =
-            route(message, checked, &record, routed, context)?;
+            route(message, checked, &record, &self.routes, routed, context)?;
         let mut targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
         if let Some(more) = by_levels {
             targets.extend(more);
@@ -301,6 +306,7 @@ fn route<B: Broker, H: PublishHooks>(
     message: &Message<'_>,
     checked: &CheckedProperties<'_>,
     record: &NewRecord<'_>,
+    routes: &RouteCache,
     routed: &mut Routed,
     context: &PublishContext<'_, B, H>,
 ) -> Result<RouteFacts, Box<PublishError>> {
@@ -309,7 +315,10 @@ fn route<B: Broker, H: PublishHooks>(
     keys.push(context.hooks.topic_keys().map_or(routing_key, |keys| keys.whole));
     let topology = context.broker.topology();
     let access = Access::new(context.client, &topology);
-    let name = String::from_utf8_lossy(exchange);
+    let name = match routes.checked_name(exchange) {
+        Some(name) => Cow::Borrowed(name),
+        None => String::from_utf8_lossy(exchange),
+    };
     if checked.has_extra_keys {
         for array in message::cc_and_bcc(checked.summary.headers)? {
             keys.extend(message::strings(array));
