@@ -15,6 +15,7 @@ use super::direct::DirectIndex;
 use super::targets::{Target, TargetSet};
 use crate::slab::Slab;
 use foldhash::HashMap;
+use std::cell::LazyCell;
 use std::sync::Arc;
 use words::Words;
 
@@ -89,6 +90,10 @@ impl Node {
     fn new(parent: u32, step: Step, bit: u32) -> Self {
         let targets = TargetSet::default();
         Self { parent, step, star: NONE, hash: NONE, children: 0, bit, targets }
+    }
+
+    fn has_literal_child(&self) -> bool {
+        self.children > u32::from(self.star != NONE) + u32::from(self.hash != NONE)
     }
 }
 
@@ -217,7 +222,9 @@ impl TopicIndex {
 
     /// Advances the active nodes by one word.
     fn step(&self, word: &[u8], scratch: &mut TopicScratch) {
-        let number = self.words.number(word);
+        // A word that meets only wildcards is not looked up.
+        let number = LazyCell::new(|| self.words.number(word));
+        let number = || *number;
         scratch.next.clear();
         let before = scratch.active_hashes.len();
         for i in 0..scratch.active.len() {
@@ -230,7 +237,12 @@ impl TopicIndex {
     }
 
     #[inline]
-    fn follow_edges(&self, at: Option<u32>, word: Option<u32>, scratch: &mut TopicScratch) {
+    fn follow_edges(
+        &self,
+        at: Option<u32>,
+        word: impl FnOnce() -> Option<u32>,
+        scratch: &mut TopicScratch,
+    ) {
         let Some(at) = at else { return };
         let Some(node) = self.nodes.get(at) else { return };
         if node.children == 0 {
@@ -239,7 +251,8 @@ impl TopicIndex {
         if node.star != NONE {
             self.activate(node.star, scratch);
         }
-        if let Some(word) = word
+        if node.has_literal_child()
+            && let Some(word) = word()
             && let Some(&child) = self.edges.get(&edge(at, word))
         {
             self.activate(child, scratch);
