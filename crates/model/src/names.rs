@@ -104,7 +104,7 @@ pub fn reply_secret(mut random: [u8; 16], vhost: &str) -> [u8; 16] {
 
 /// Returns the 16 bytes in the last part of a token, in either base64 alphabet.
 pub(crate) fn secret_of(token: &str) -> Option<[u8; 16]> {
-    let text = token.rsplit('.').next().unwrap_or_default();
+    let text = token.as_bytes().rsplit(|byte| *byte == b'.').next().unwrap_or_default();
     [&STANDARD, &URL_SAFE_NO_PAD].into_iter().find_map(|alphabet| {
         let mut secret = [0; 18];
         let len = alphabet.decode_slice(text, &mut secret).ok()?;

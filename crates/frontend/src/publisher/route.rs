@@ -83,7 +83,7 @@ impl Publisher {
             let summary = &checked.summary;
             let token =
                 context.hooks.reply_token().filter(|_| message::wants_direct_reply(summary));
-            let reply_to = token.map(|token| format!("{REPLY_PREFIX}{token}"));
+            let reply_to = token.map(|token| [REPLY_PREFIX, token].concat());
             let reply_to = reply_to.as_deref();
             message::rewrite_properties(
                 message.properties,
