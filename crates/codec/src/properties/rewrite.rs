@@ -4,6 +4,9 @@ use crate::cursor::Cursor;
 use crate::properties::{flag, skip};
 use crate::{DecodeError, SHORT_STRING_MAX};
 
+/// The flags of the properties in [`PropertyChanges`].
+const CHANGEABLE: u16 = flag::HEADERS | flag::DELIVERY_MODE | flag::EXPIRATION | flag::REPLY_TO;
+
 /// The change to one property.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Change<'a> {
@@ -73,8 +76,10 @@ fn append(
     let mut after = before;
     let start = out.len();
     out.extend_from_slice(&[0; 2]);
-    let mut bit = flag::CONTENT_TYPE;
-    while bit >= flag::CLUSTER_ID {
+    // The properties are in the order of their flags, highest first.
+    let mut left = before | CHANGEABLE;
+    while left >= flag::CLUSTER_ID {
+        let bit = 1_u16 << left.ilog2();
         let from = cursor.0;
         if before & bit != 0 {
             skip(&mut cursor, bit)?;
@@ -90,7 +95,7 @@ fn append(
                 put_value(bit, value, out)?;
             }
         }
-        bit >>= 1;
+        left &= !bit;
     }
     if let Some(target) = out.get_mut(start..start + 2) {
         target.copy_from_slice(&after.to_be_bytes());
