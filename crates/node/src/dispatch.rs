@@ -46,6 +46,13 @@ impl Dispatcher {
     /// Ends a turn by draining its work list, including work that this creates. The hold on the
     /// open group is released once the dead letters are routed, and deletions are proposed last.
     pub(crate) fn finish(&self, turn: &mut Turn<'_>) {
+        if !turn.is_drained() {
+            self.run_work_list(turn);
+        }
+    }
+
+    #[inline(never)]
+    fn run_work_list(&self, turn: &mut Turn<'_>) {
         loop {
             while let Some(work) = turn.proxy_work.pop_front() {
                 self.run_proxy_work(work, turn);

@@ -200,9 +200,15 @@ impl Mailbox {
             Some(known) if known.will_wake(waker) => {}
             _ => inner.waker = Some(waker.clone()),
         }
-        mail.events.append(&mut inner.events);
-        mail.ready.append(&mut inner.ready);
-        mail.retries.append(&mut inner.retries);
+        if !inner.events.is_empty() {
+            mail.events.append(&mut inner.events);
+        }
+        if !inner.ready.is_empty() {
+            mail.ready.append(&mut inner.ready);
+        }
+        if !inner.retries.is_empty() {
+            mail.retries.append(&mut inner.retries);
+        }
         if !inner.errands.is_empty() {
             mail.errands.append(&mut inner.errands);
         }

@@ -149,8 +149,10 @@ impl Turn<'_> {
         }
     }
 
-    /// Returns whether the work list is empty.
-    pub(super) fn is_drained(&self) -> bool {
+    /// Returns whether the work list is empty. The dispatcher then skips the turn, so every kind
+    /// of work must be checked here.
+    #[inline]
+    pub(crate) fn is_drained(&self) -> bool {
         self.proxy_work.is_empty()
             && self.tracked.is_empty()
             && self.dead_letters.is_empty()
