@@ -146,8 +146,8 @@ impl ConnectionCore {
     #[inline]
     #[must_use]
     pub fn next_deadline(&self, client: &ClientState) -> Option<Timestamp> {
-        let all = [self.idle.next_deadline(), client.token_deadline(), client.decisions_deadline()];
-        all.into_iter().flatten().min()
+        let access = Timestamp::earliest(client.token_deadline(), client.decisions_deadline());
+        Timestamp::earliest(self.idle.next_deadline(), access)
     }
 
     /// Records why the connection ends. The first reason stands.

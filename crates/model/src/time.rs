@@ -23,6 +23,17 @@ impl Timestamp {
         self.0.saturating_sub(earlier.0)
     }
 
+    /// Returns the earlier of two optional deadlines. It is cheaper than an iterator's `min`.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn earliest(a: Option<Self>, b: Option<Self>) -> Option<Self> {
+        match (a, b) {
+            (Some(a), Some(b)) => Some(a.min(b)),
+            (only, None) | (None, only) => only,
+        }
+    }
+
     /// Returns whole seconds since the Unix epoch, the unit of AMQP timestamps.
     #[must_use]
     #[inline]

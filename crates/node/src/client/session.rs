@@ -546,6 +546,7 @@ impl<P: Protocol> ClientSession<P> {
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let throttle_end = (self.throttled_until > self.now).then_some(self.throttled_until);
         let silence_end = self.silent_until.filter(|until| *until > self.now);
+        let earliest = Timestamp::earliest;
         let own = earliest(self.refresh_due, earliest(throttle_end, silence_end));
         earliest(self.connection.next_deadline(), earliest(own, self.memory.next_deadline()))
     }
@@ -776,11 +777,6 @@ impl<P: Protocol> ClientSession<P> {
             self.connection.refresh_settings(&topology);
         }
     }
-}
-
-#[inline]
-fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
-    a.zip(b).map(|(a, b)| a.min(b)).or(a).or(b)
 }
 
 /// Appends `new` to `ready`. Most turns have none, and draining an empty list is not free.

@@ -689,9 +689,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// Arms the timer for the next deadline. Returns whether the deadline has passed.
     fn poll_deadline(&mut self, cx: &mut task::Context<'_>) -> bool {
         let spool = self.spool.as_ref().and_then(|spool| spool.deadline());
-        let deadlines =
-            [self.session.next_deadline(), self.lingers_until, self.send_timer.deadline(), spool];
-        let Some(deadline) = deadlines.into_iter().flatten().min() else { return false };
+        let output = Timestamp::earliest(self.send_timer.deadline(), spool);
+        let session = Timestamp::earliest(self.session.next_deadline(), self.lingers_until);
+        let Some(deadline) = Timestamp::earliest(session, output) else { return false };
         self.timer.poll(deadline, &self.clock, cx)
     }
 }

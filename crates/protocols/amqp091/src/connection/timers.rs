@@ -43,8 +43,8 @@ impl Connection {
             Phase::Closed | Phase::ClosingByClient => None,
             Phase::Running => {
                 let own = self.core.next_deadline(&self.shared.client);
-                let all = [own, self.shared.consumers.next_deadline(), self.close_wait_deadline()];
-                all.into_iter().flatten().min()
+                let own = Timestamp::earliest(own, self.close_wait_deadline());
+                Timestamp::earliest(own, self.shared.consumers.next_deadline())
             }
             _ => self.core.idle.next_deadline().into_iter().chain(self.handshake_deadline()).min(),
         }
