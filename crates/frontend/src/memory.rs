@@ -182,6 +182,13 @@ impl MemoryBudget {
         self.used_for(purpose) > self.limit.load(Ordering::Relaxed) / n
     }
 
+    /// Returns whether unread output takes so much of the limit that connections must keep less.
+    #[inline]
+    #[must_use]
+    pub fn has_much_unread_output(&self) -> bool {
+        self.exceeds_share(MemoryUse::Output, 4)
+    }
+
     /// Returns whether a reservation waits for room, or a new one would.
     #[inline]
     #[must_use]

@@ -101,7 +101,7 @@ struct LargeOutput {
 /// Returns the output size at which a connection takes no further deliveries.
 #[inline]
 pub(super) fn output_high(budget: &MemoryBudget) -> usize {
-    if budget.exceeds_share(MemoryUse::Output, 4) { SHORT_OUTPUT_HIGH } else { OUTPUT_HIGH }
+    if budget.has_much_unread_output() { SHORT_OUTPUT_HIGH } else { OUTPUT_HIGH }
 }
 
 impl ConnectionMemory {
@@ -217,7 +217,7 @@ impl ConnectionMemory {
         if now >= large.free_at {
             large.free_at = free_at;
             out.free_buffer();
-        } else if budget.exceeds_share(MemoryUse::Output, 4) {
+        } else if budget.has_much_unread_output() {
             out.free_buffer();
         }
         let unread = out.unqueued_len();

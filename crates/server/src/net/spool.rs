@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::Timestamp;
 use leveret_frontend::Output;
-use leveret_frontend::memory::{MemoryBudget, MemoryUse};
+use leveret_frontend::memory::MemoryBudget;
 
 use crate::monitor::resources;
 use crate::scratch;
@@ -83,7 +83,7 @@ impl Spool {
         self.expected.get_or_insert_with(|| (now.plus(wait_ms), out.total()));
         // The senders of returns and direct replies do not wait for their reader.
         let may_overflow =
-            out.unqueued_len() >= SPOOLED_BYTES_MIN && budget.exceeds_share(MemoryUse::Output, 4);
+            out.unqueued_len() >= SPOOLED_BYTES_MIN && budget.has_much_unread_output();
         now >= self.retry_at
             && (may_overflow || is_late && (budget.is_exhausted() || budget.has_huge()))
     }

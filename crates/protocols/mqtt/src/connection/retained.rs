@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use leveret_frontend::Access;
 use leveret_frontend::contract::Broker;
-use leveret_frontend::memory::MemoryUse;
 use leveret_model::Timestamp;
 
 use self::outbox::Outbox;
@@ -236,8 +235,7 @@ impl Scans {
     ) {
         self.start_second_passes(session, &window, cx);
         self.search_at.take_if(|at| *at <= cx.now);
-        let is_short =
-            cx.broker.memory_budget().is_some_and(|it| it.exceeds_share(MemoryUse::Output, 4));
+        let is_short = cx.broker.memory_budget().is_some_and(|it| it.has_much_unread_output());
         let step_bytes =
             if is_short { SHORT_RETAINED_BYTES_PER_STEP } else { RETAINED_BYTES_PER_STEP };
         let has_socket_room = cx.out.len() < BACKED_UP_BYTES.min(step_bytes as usize);
