@@ -336,6 +336,16 @@ impl Charge {
         self.bytes
     }
 
+    /// Returns a further charge with the same use and holder. It takes no lock.
+    #[must_use]
+    pub fn another(&self, bytes: usize) -> Self {
+        let mut charge = self.budget.charge(self.purpose, bytes);
+        if let Some(account) = &self.account {
+            charge.assign(account.clone());
+        }
+        charge
+    }
+
     /// Changes the counted bytes, whether there is room or not.
     pub fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_engine::Settle;
 use leveret_engine::view::traffic::Source;
-use leveret_frontend::memory::{MemoryUse, untracked_bytes};
+use leveret_frontend::memory::untracked_bytes;
 use smallvec::SmallVec;
 
 use super::ClientServices;
@@ -86,7 +86,7 @@ pub(super) fn flush_publishes(
         turn.backlog_bytes += bytes;
     }
     let memory = services.state.memory();
-    let charge = || memory.charge_in(publisher.opened_vhost(), MemoryUse::Unstored, untracked);
+    let charge = || publisher.charge_unstored(memory, untracked);
     turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher, charge));
     batch.reuse(turn.take_spare());
 }

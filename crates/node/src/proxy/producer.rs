@@ -12,13 +12,18 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{
     Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId, Timestamp,
 };
-use leveret_frontend::memory::{Charge, UNCOUNTED_BYTES_MAX};
+use leveret_frontend::memory::{
+    Charge, MemoryBudget, MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes,
+};
 use smallvec::SmallVec;
 
 use crate::state::{ConnectionHandle, InFlight, PublishWindow, Turn};
 
 /// The estimated overhead of one retained block, in bytes.
 const ENTRY_BYTES: usize = 128;
+
+/// The estimated memory of an unconfirmed block besides its records, in bytes.
+const PUBLISH_OVERHEAD_BYTES: usize = 512;
 
 /// Refused messages without a confirm, and their publisher.
 pub(super) type Refused = (DroppedRuns, Option<Arc<ConnectionHandle>>);
@@ -52,7 +57,7 @@ struct PendingBlock {
     confirms: SmallVec<[ConfirmRun; 2]>,
     bytes: usize,
     published_at: Timestamp,
-    _charge: Option<Charge>,
+    _charge: Charge,
     /// `None` for a small block.
     window: Option<PublishWindow>,
     in_flight: Option<InFlight>,
@@ -110,7 +115,7 @@ impl Producer {
     pub(crate) fn push(
         &mut self,
         incoming: PublishBatch,
-        charge: Option<Charge>,
+        memory: &Arc<MemoryBudget>,
         turn: &mut Turn<'_>,
     ) {
         let n = incoming.block.len();
@@ -126,6 +131,11 @@ impl Producer {
             _ if bytes <= UNCOUNTED_BYTES_MAX => None,
             Some(handle) => Some(handle.window.get_or_init(PublishWindow::default).clone()),
             None => Some(turn.own_window.get_or_insert_default().clone()),
+        };
+        let untracked = untracked_bytes(&incoming.block) + PUBLISH_OVERHEAD_BYTES;
+        let charge = match &self.handle {
+            Some(handle) => handle.charge_unstored(memory, untracked),
+            None => memory.charge(MemoryUse::Unstored, untracked),
         };
         let PublishBatch { block, confirms } = incoming;
         let block = Arc::new(block);
@@ -384,7 +394,7 @@ mod tests {
     }
 
     fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
-        publisher.push(batch(n, first_tag), None, &mut Turn::new(Timestamp(0)));
+        publisher.push(batch(n, first_tag), &Arc::default(), &mut Turn::new(Timestamp(0)));
     }
 
     fn drain_unsent(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {

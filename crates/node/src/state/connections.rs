@@ -9,6 +9,7 @@ use leveret_engine::queue::Attempt;
 use leveret_engine::view::{AMQP_0_9_1, TlsView, without_transport};
 use leveret_engine::{ChannelKey, Confirm, ConnectionId, QueueId, Timestamp, link};
 use leveret_frontend::contract::{Event, Protocol};
+use leveret_frontend::memory::{Charge, MemoryBudget, MemoryUse};
 use leveret_frontend::{
     ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Container, Unstored,
 };
@@ -42,6 +43,8 @@ pub(crate) struct ConnectionHandle {
     pub(crate) presence: Presence,
     /// The vhost that it has opened. Unlike `report`, this is set within the turn.
     opened_vhost: OnceLock<Arc<str>>,
+    /// An empty charge in that vhost, which saves looking up the account for each batch.
+    vhost_charge: OnceLock<Charge>,
     /// The queues that it uses through a proxy.
     proxied: Mutex<BTreeSet<QueueId>>,
     /// Whether it has used `basic.get` on a non-durable queue of this node.
@@ -161,6 +164,7 @@ impl ConnectionHandle {
             window: OnceLock::new(),
             presence: Presence::default(),
             opened_vhost: OnceLock::new(),
+            vhost_charge: OnceLock::new(),
             proxied: Mutex::default(),
             polls_transient: AtomicBool::new(false),
             retries: AtomicBool::new(false),
@@ -199,6 +203,12 @@ impl ConnectionHandle {
     /// Returns the vhost that the connection has opened, or an empty name before that.
     pub(crate) fn opened_vhost(&self) -> &str {
         self.opened_vhost.get().map_or("", |vhost| vhost)
+    }
+
+    /// Counts publishes that wait for the disk or for another node, in the connection's vhost.
+    pub(crate) fn charge_unstored(&self, memory: &Arc<MemoryBudget>, bytes: usize) -> Charge {
+        let empty = || memory.charge_in(self.opened_vhost(), MemoryUse::Unstored, 0);
+        self.vhost_charge.get_or_init(empty).another(bytes)
     }
 
     /// Records a `basic.get` on a queue that this node leads.

@@ -8,7 +8,7 @@ use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::drops::DropCause;
 use leveret_engine::queue::Attempt;
 use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueKind, QueueMeta, Timestamp};
-use leveret_frontend::memory::{MemoryUse, UNCOUNTED_BYTES_MAX, untracked_bytes};
+use leveret_frontend::memory::UNCOUNTED_BYTES_MAX;
 use smallvec::SmallVec;
 
 use super::window::PublishWindows;
@@ -20,9 +20,6 @@ use crate::state::{
     ConnectionHandle, Leads, Membership, NodeState, Peers, QueueCell, Sender, Turn, own_connection,
     producer_id,
 };
-
-/// The estimated memory of an unconfirmed block besides its records, in bytes.
-const PUBLISH_OVERHEAD_BYTES: usize = 512;
 
 /// Numbers the publishes of local clients and sends them to the queue's leader, in order.
 pub(crate) struct PublishForwarder {
@@ -81,13 +78,7 @@ impl PublishForwarder {
                 }
                 self.proxies.numbers().begin(queue, Producer::new(producer, publisher.cloned()))
             });
-            let memory = self.state.memory();
-            let bytes = untracked_bytes(&incoming.block) + PUBLISH_OVERHEAD_BYTES;
-            let charge = Some(match publisher {
-                Some(client) => memory.charge_in(client.opened_vhost(), MemoryUse::Unstored, bytes),
-                None => memory.charge(MemoryUse::Unstored, bytes),
-            });
-            existing.push(incoming, charge, turn);
+            existing.push(incoming, self.state.memory(), turn);
             state.note_unsent(connection);
         }
         self.send_waiting(&proxy, turn);
