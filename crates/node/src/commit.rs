@@ -11,6 +11,7 @@ mod group;
 mod loads;
 mod pending;
 mod quarantine;
+mod queue_memory;
 mod rebuild;
 mod reclaim;
 mod recovery;
@@ -34,6 +35,7 @@ use self::checkpoints::Checkpointer;
 use self::encode::WrittenCheckpoint;
 use self::group::GroupMember;
 use self::pending::PendingCheckpoints;
+use self::queue_memory::QueueMemory;
 use self::rebuild::ReplicaRebuilder;
 use self::recovery::QueueRecovery;
 use self::relocate::LogRelocator;
@@ -66,6 +68,7 @@ pub(crate) struct GroupCommit {
     dispatcher: Arc<Dispatcher>,
     relocator: Arc<LogRelocator>,
     checkpoints: Arc<Checkpointer>,
+    queue_memory: Arc<QueueMemory>,
     loader: Arc<ChunkLoader>,
     rebuilder: Arc<ReplicaRebuilder>,
     recovery: Arc<QueueRecovery>,
@@ -83,7 +86,10 @@ impl GroupCommit {
     ) -> Arc<Self> {
         let pending = PendingCheckpoints::new(state, remote);
         let relocator = LogRelocator::new(state, &pending);
-        let checkpoints = Checkpointer::new(state, executor, &pending, &relocator);
+        let window = Arc::default();
+        let queue_memory = QueueMemory::new(state, &pending, &window);
+        let checkpoints =
+            Checkpointer::new(state, executor, &pending, &relocator, &window, &queue_memory);
         let loader = ChunkLoader::new(state, executor, replicas, dispatcher);
         let rebuilder = ReplicaRebuilder::new(state, executor, replicas, origin, dispatcher);
         let recovery = QueueRecovery::new(
@@ -104,6 +110,7 @@ impl GroupCommit {
             dispatcher: Arc::clone(dispatcher),
             relocator,
             checkpoints,
+            queue_memory,
             loader,
             rebuilder,
             recovery,
@@ -112,6 +119,10 @@ impl GroupCommit {
 
     pub(crate) fn checkpoints(&self) -> &Checkpointer {
         &self.checkpoints
+    }
+
+    pub(crate) fn queue_memory(&self) -> &QueueMemory {
+        &self.queue_memory
     }
 
     pub(crate) fn loader(&self) -> &ChunkLoader {

@@ -530,7 +530,7 @@ impl Node {
     /// Checks the memory of the queues; call it about ten times a second. Above `limit` bytes the
     /// next group pages messages out, and publishers are throttled while that does not keep up.
     pub fn limit_memory(&self, limit: usize) {
-        self.commit.checkpoints().limit_memory(limit);
+        self.commit.queue_memory().check(limit);
     }
 
     /// Looks for disk space that settled messages hold; call it every few seconds. Chunks and

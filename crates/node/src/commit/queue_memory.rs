@@ -1,0 +1,239 @@
+//! The memory check: measures the queues, requests paging, and sets how much publishers and reads
+//! from disk may add until the next check.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use foldhash::HashSet;
+use leveret_cluster::limits::Limits;
+use leveret_frontend::memory::MemoryUse;
+use leveret_frontend::objects::SCHEDULED_BYTES;
+use parking_lot::Mutex;
+
+use super::pending::PendingCheckpoints;
+use super::window::Window;
+use crate::state::{NodeState, PressureReading, QueueCell, Usage, count_visits};
+
+/// The number of memory checks between sweeps of obsolete chunks, at most 5 s. Sweeps are batched
+/// because each costs a checkpoint.
+const SWEEP_EVERY_CHECKS: usize = 50;
+
+/// The memory checks for which publishers wait while paging waits for followers, at least 2 s. A
+/// queue without a majority must not hold them up for good.
+const FRUITLESS_CHECKS_MAX: usize = 100;
+
+/// The size from which a body shared by several queues counts once. Tracking smaller ones is too
+/// slow.
+const SHARED_BODY_MIN: usize = 64 * 1024;
+
+/// The bytes of small chunks that may be read between two memory checks even if the queues fill the
+/// budget and paging frees nothing. Only consumers can free that memory then.
+const READ_ALLOWANCE_MIN: usize = 256 * 1024;
+
+/// Holds the memory of all queues to a limit.
+pub(crate) struct QueueMemory {
+    state: Arc<NodeState>,
+    pending: Arc<PendingCheckpoints>,
+    window: Arc<Mutex<Window>>,
+    /// The limit of the last memory check, in bytes.
+    limit: AtomicUsize,
+    /// Bytes of memory that were freed, or are being freed, since the last memory check.
+    freed: AtomicUsize,
+    /// Memory checks since the last one that requested a sweep.
+    n_checks: AtomicUsize,
+    /// Memory checks that found a member's budget exhausted.
+    n_short_checks: AtomicUsize,
+    /// Memory checks since paging last freed anything.
+    n_fruitless_checks: AtomicUsize,
+    /// Whether the last memory check has found too much, and so has requested paging.
+    had_excess: AtomicBool,
+}
+
+impl QueueMemory {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        pending: &Arc<PendingCheckpoints>,
+        window: &Arc<Mutex<Window>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            pending: Arc::clone(pending),
+            window: Arc::clone(window),
+            limit: AtomicUsize::default(),
+            freed: AtomicUsize::default(),
+            n_checks: AtomicUsize::default(),
+            n_short_checks: AtomicUsize::default(),
+            n_fruitless_checks: AtomicUsize::default(),
+            had_excess: AtomicBool::default(),
+        })
+    }
+
+    /// Returns the limit of the last check, in bytes.
+    pub(super) fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Records bytes that paging has freed or is freeing.
+    pub(super) fn note_freed(&self, bytes: usize) {
+        self.freed.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Checks the memory of all queues; call it about ten times per second. It visits only the
+    /// queues that have changed.
+    ///
+    /// Above `limit` bytes it requests paging, and it throttles publishers while paging makes
+    /// progress but falls behind. It also schedules sweeps of obsolete chunks and, on a full disk,
+    /// the retirement of settled records.
+    pub(crate) fn check(&self, limit: usize) {
+        let Usage { memory_bytes: used, n_obsolete_chunks: garbage } = self.measure(limit);
+        if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
+            self.n_checks.store(0, Ordering::Relaxed);
+            self.state.journal().request_sweep();
+        }
+        let excess = used.saturating_sub(limit);
+        let freed = self.freed.swap(0, Ordering::Relaxed);
+        let journal = self.state.journal();
+        // The reclaimer pauses on a full disk, where consumers and purges must still free records.
+        if self.state.letter_throttle().is_disk_exhausted()
+            && self.window.lock().plan_settled_retirement()
+        {
+            journal.request_checkpoints();
+        }
+        if self.is_member_short_of_memory() {
+            self.free_replication_memory();
+        }
+        // Waiting for the store's writer counts as progress, however long it takes.
+        let is_paging = self.has_freed_or_awaits_followers(freed)
+            || journal.is_writing_checkpoints()
+            || journal.has_paging_request()
+            || self.state.shortage().expects_relief();
+        let budget = self.state.memory();
+        let limits = budget.limits();
+        let short_from = limit.midpoint(limits.total);
+        self.state.shortage().note_check(used > short_from);
+        let room = limits.total.saturating_sub(used);
+        journal.loads().set_allowance(room.max(freed / 2).max(READ_ALLOWANCE_MIN));
+        // Large messages have waited for their room, but the copies of small ones have not.
+        let large = budget.used_for(MemoryUse::Messages) + budget.used_for(MemoryUse::Reads);
+        // If paging frees nothing, waiting cannot help, and the alarm is the bound.
+        let was_tried = self.had_excess.swap(excess > 0, Ordering::Relaxed);
+        let pageable = if is_paging || !was_tried { used } else { 0 };
+        let left = |max: usize, used: usize| i64::try_from(max).unwrap_or(i64::MAX) - used as i64;
+        let room = left(limits.total + limits.largest_without_turn(), pageable)
+            .min(left(short_from, pageable.saturating_sub(large)));
+        journal.set_pressure(PressureReading { is_behind: is_paging && excess > limit / 2, room });
+        if room >= 0 {
+            self.state.memory_grants().send_due(self.state.peers());
+        }
+        // Neither uploads nor the next huge message must wait for memory that idle queues hold.
+        let is_awaited = budget.is_exhausted() || budget.has_huge();
+        let limit = if is_awaited { limit.min(limits.total / 4) } else { limit };
+        let excess = used.saturating_sub(limit);
+        if excess > 0 {
+            // Free a little extra, so that the next message does not trigger paging again.
+            journal.request_paging(excess + limit / 8);
+        }
+    }
+
+    /// Returns whether paging has freed memory, or has lately and now waits for a checkpoint's ops
+    /// to be committed.
+    fn has_freed_or_awaits_followers(&self, freed: usize) -> bool {
+        if freed > 0 {
+            self.n_fruitless_checks.store(0, Ordering::Relaxed);
+            return true;
+        }
+        self.n_fruitless_checks.fetch_add(1, Ordering::Relaxed) < FRUITLESS_CHECKS_MAX
+            && !self.pending.is_empty()
+    }
+
+    pub(super) fn is_member_short_of_memory(&self) -> bool {
+        self.state.memory().is_exhausted() && self.state.peers().membership().is_some()
+    }
+
+    /// Starts whatever frees a member's budget without a further publish.
+    fn free_replication_memory(&self) {
+        let (journal, window) = (self.state.journal(), self.window.lock());
+        let (window_bytes, is_over_limit) = (window.bytes, window.is_over_limit());
+        drop(window);
+        // Replication logs hold their messages until a group retires the window's oldest records.
+        if is_over_limit {
+            journal.request_checkpoints();
+        }
+        if !journal.is_congested() && window_bytes <= self.state.memory().limits().total as u64 / 2
+        {
+            self.state.memory_grants().send_all_if_waiting(self.state.peers());
+        }
+        if self.n_short_checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(SWEEP_EVERY_CHECKS) {
+            for cell in self.state.queues().all().iter().filter(|cell| cell.replica.is_present()) {
+                let _queue = cell.queue.lock();
+                if let Some(driver) = cell.replica.lock().as_mut() {
+                    driver.repeat_compaction();
+                }
+            }
+        }
+    }
+
+    /// Measures the queues that have changed, or all of them if `limit` has, and returns the total.
+    fn measure(&self, limit: usize) -> Usage {
+        let queues = self.state.queues();
+        let is_new_limit = self.limit.swap(limit, Ordering::Relaxed) != limit;
+        let changed = queues.usage().take_changed();
+        let is_all_due = is_new_limit || changed.is_none();
+        let mut due = changed.unwrap_or_default();
+        if is_all_due {
+            due.extend(queues.all().iter().map(|cell| cell.id));
+        }
+        count_visits(due.len());
+        // Shared bodies are identified by address, so that each counts once.
+        let mut bodies = HashSet::default();
+        let objects = self.state.objects();
+        let measure = |id| {
+            let Some(cell) = queues.get(id).or_else(|| queues.closing(id)) else {
+                objects.forget_stored(id);
+                return (id, Usage::default());
+            };
+            let mut queue = cell.queue.lock();
+            queue.set_memory_limits(limit, Limits::get().letter_bytes_min);
+            let (mut memory_bytes, mut has_shared) = (queue.memory(), false);
+            // The states and the index of sessions, or the references of a stream, which paging
+            // cannot free.
+            let mut stored = if queue.requires_session() {
+                memory_bytes.saturating_sub(queue.block_memory())
+            } else {
+                queue.reference_memory()
+            };
+            for body in queue.shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN) {
+                has_shared = true;
+                memory_bytes -= if bodies.insert(body.as_ptr()) { 0 } else { body.len() };
+            }
+            cell.is_measured.store(true, Ordering::Relaxed);
+            if has_shared {
+                // Its share depends on the other queues.
+                queues.usage().note_changed(&cell);
+            }
+            let usage = Usage { memory_bytes, n_obsolete_chunks: queue.n_obsolete_chunks() };
+            let vhost = Arc::clone(queue.vhost());
+            let (n_scheduled, is_stream) = (queue.n_scheduled() as usize, queue.is_stream());
+            drop(queue);
+            // The delayed messages of other queues are not scheduled ones.
+            if n_scheduled > 0 && self.schedules_messages(&cell) {
+                stored += n_scheduled * SCHEDULED_BYTES;
+            }
+            objects.set_stored(id, &vhost, stored);
+            if is_stream {
+                let room = objects.reference_room(id, &self.state.topology().read());
+                cell.queue.lock().set_reference_room(stored < room);
+            }
+            (id, usage)
+        };
+        let total = queues.usage().update(due.into_iter().map(measure).collect());
+        objects.end_measurement();
+        total
+    }
+
+    /// Returns whether a queue is a Service Bus entity. The caller must not hold its lock.
+    fn schedules_messages(&self, cell: &QueueCell) -> bool {
+        let topology = self.state.topology().read();
+        topology.queue_by_id(cell.id).is_some_and(|meta| meta.numbers_messages())
+    }
+}
