@@ -164,14 +164,18 @@ fn http_gets_of_large_messages_take_turns() {
     let mut client = Client::connect(nodes.brokers()[0]);
     client.confirms(1);
     client.declare_durable(1, "q", arguments([]));
-    (0..8).for_each(|_| client.publish_confirmed(1, &Outgoing::new("", "q", vec![0; 15 * MIB])));
+    let large = Outgoing::new("", "q", vec![0; 28 * MIB]);
+    (0..8).for_each(|_| client.publish_confirmed(1, &large));
+    // The average size says nothing about the messages at the head.
+    (0..2000).for_each(|_| client.publish(1, &Outgoing::new("", "q", vec![0; 10])));
+    await_lengths(&mut client, &["q".to_owned()], 2008);
     let request = r#"{"count": 1, "ackmode": "ack_requeue_false", "encoding": "base64"}"#;
     let gets = [(); 8].map(|()| {
         let http = nodes.http();
         std::thread::spawn(move || http.request("POST", "/api/queues/%2f/q/get", request).1)
     });
     for get in gets {
-        assert_eq!(get.join().unwrap()[0]["payload_bytes"], 15 * MIB);
+        assert_eq!(get.join().unwrap()[0]["payload_bytes"], 28 * MIB);
     }
     nodes.check_peaks();
 }

@@ -10,6 +10,8 @@ mod diagnostics;
 #[doc(hidden)]
 pub mod holders;
 mod links;
+#[doc(hidden)]
+pub mod payload;
 mod protocols;
 mod redrive;
 mod resources;
@@ -363,6 +365,18 @@ pub trait Proposer: Send + Sync {
     /// Returns messages of a queue that this node leads, without changing the queue. The caller
     /// checks permissions.
     fn peek(&self, wanted: AdminPeek) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>>;
+    /// Like [`Self::get`], which the default calls, but large payloads need not be copied.
+    #[doc(hidden)]
+    fn get_streamed(&self, wanted: AdminGet) -> BoxFuture<'_, payload::Streamed> {
+        let whole = self.get(wanted);
+        Box::pin(async move { whole.await.map(|all| all.into_iter().map(Into::into).collect()) })
+    }
+    /// Like [`Self::peek`], which the default calls, but large payloads need not be copied.
+    #[doc(hidden)]
+    fn peek_streamed(&self, wanted: AdminPeek) -> BoxFuture<'_, payload::Streamed> {
+        let whole = self.peek(wanted);
+        Box::pin(async move { whole.await.map(|all| all.into_iter().map(Into::into).collect()) })
+    }
     /// Enqueues messages directly, bypassing exchanges, and waits until the queue has accepted all
     /// of them. The caller checks permissions.
     fn put<'a>(

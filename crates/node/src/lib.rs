@@ -116,3 +116,5 @@ pub use stats::{Span, Spans, Step, distribution};
 #[doc(hidden)]
 pub use views::{ChangeDesk, HolderDesk, SessionDesk, StreamDesk};
 pub use views::{Peeked, QueueBrowser};
+#[doc(hidden)]
+pub use views::{PeekedPage, admin_message};

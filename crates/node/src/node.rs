@@ -59,7 +59,7 @@ use crate::state::{
     Removal, Sender, StateConfig, Turn,
 };
 use crate::stats::{Spans, Stats};
-use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser, StreamDesk};
+use crate::views::{NodeViews, PeekedPage, QueueAdmin, QueueBrowser, StreamDesk};
 
 /// One broker, without threads, sockets or a clock.
 ///
@@ -379,17 +379,17 @@ impl Node {
         DemandWatch::new(&self.state, queue, observer)
     }
 
-    /// Returns ready messages of a queue that this node leads, starting at `from`, without taking
-    /// them. `limits` is the maximum number of messages and of body bytes per message.
+    /// Returns up to `n` ready messages of a queue that this node leads, starting at `from`.
+    #[doc(hidden)]
     #[must_use]
-    pub fn peek(
+    pub fn peek_page(
         &self,
         queue: QueueId,
         from: Option<Seq>,
-        limits: (u32, usize),
+        n: u32,
         now: Timestamp,
-    ) -> Peeked {
-        self.admin.peek(queue, from, limits, now)
+    ) -> PeekedPage {
+        self.admin.peek(queue, from, n, now)
     }
 }
 

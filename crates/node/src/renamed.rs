@@ -10,14 +10,14 @@ use leveret_cluster::wire::{Frame, PeerFrame};
 use leveret_cluster::{ClusterCallback, ProposalCallback, ProposalResult};
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::record::sections::Sections;
-use leveret_engine::{Command, QueueMeta, Timestamp, TopologyCommand};
+use leveret_engine::{Command, QueueId, QueueMeta, Seq, Timestamp, TopologyCommand};
 use leveret_frontend::Put;
 use leveret_frontend::contract::Protocol;
 use leveret_store::MessageStore;
 
 use crate::{
-    BlockingRunner, ChunkLoad, ClientSession, ClusterEventBatch, Node, PendingClusterEvent,
-    QuarantinedReplica, RecoveryError, ReplicaError, SealedGroup,
+    BlockingRunner, ChunkLoad, ClientSession, ClusterEventBatch, Node, Peeked, PendingClusterEvent,
+    QuarantinedReplica, RecoveryError, ReplicaError, SealedGroup, admin_message,
 };
 
 #[cfg(feature = "amqp")]
@@ -256,5 +256,24 @@ impl Node {
     /// [`Node::loaded`].
     pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
         self.chunk_loader().repair_from_peers(load, now)
+    }
+}
+
+/// The released peek, which copies the bodies.
+impl Node {
+    /// Returns ready messages of a queue that this node leads, starting at `from`, without taking
+    /// them. `limits` is the maximum number of messages and of body bytes per message.
+    #[must_use]
+    pub fn peek(
+        &self,
+        queue: QueueId,
+        from: Option<Seq>,
+        limits: (u32, usize),
+        now: Timestamp,
+    ) -> Peeked {
+        let (n, keep_bytes) = limits;
+        let page = self.peek_page(queue, from, n, now);
+        let messages = page.messages.iter().map(|it| admin_message(it, keep_bytes)).collect();
+        Peeked { messages, ready: page.ready, next: page.next }
     }
 }

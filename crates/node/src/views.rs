@@ -38,8 +38,8 @@ use crate::state::{
 };
 use crate::stats::{Counters, Stats};
 
-pub use self::admin::Peeked;
-pub(crate) use self::admin::{QueueAdmin, admin_message};
+pub(crate) use self::admin::QueueAdmin;
+pub use self::admin::{Peeked, PeekedPage, admin_message};
 pub use self::browser::QueueBrowser;
 pub use self::changes::ChangeDesk;
 pub use self::holders::HolderDesk;

@@ -72,6 +72,13 @@ impl FetchedMessage {
         with_returns(self.record().properties(), self.delivery.returns)
     }
 
+    /// Returns the message as its queue has delivered it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_delivery(self) -> Delivery {
+        self.delivery
+    }
+
     /// Returns whether the message was delivered before.
     #[must_use]
     pub fn is_redelivered(&self) -> bool {

@@ -38,6 +38,15 @@ pub struct Peeked {
     pub next: Option<Seq>,
 }
 
+/// Like [`Peeked`], with messages that share the queue's memory.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct PeekedPage {
+    pub messages: Vec<Delivery>,
+    pub ready: u64,
+    pub next: Option<Seq>,
+}
+
 impl QueueAdmin {
     pub(crate) fn new(
         state: &Arc<NodeState>,
@@ -60,17 +69,17 @@ impl QueueAdmin {
     }
 
     /// Returns up to `n` ready messages of a queue that this node leads, starting at `from` or at
-    /// the head. Bodies are truncated to `keep_bytes`.
+    /// the head.
     #[must_use]
     pub(crate) fn peek(
         &self,
         queue: QueueId,
         from: Option<Seq>,
-        (n, keep_bytes): (u32, usize),
+        n: u32,
         now: Timestamp,
-    ) -> Peeked {
+    ) -> PeekedPage {
         let Some(cell) = self.state.queues().get(queue).filter(|_| self.peers.leads(queue)) else {
-            return Peeked::default();
+            return PeekedPage::default();
         };
         let mut turn = Turn::new(now);
         let mut found = Vec::new();
@@ -79,8 +88,7 @@ impl QueueAdmin {
             (queue.peek(from, budget, &mut found, fx), queue.counts().ready + queue.n_in_transfer())
         });
         self.dispatcher.finish(&mut turn);
-        let messages = found.iter().map(|message| admin_message(message, keep_bytes)).collect();
-        Peeked { messages, ready, next }
+        PeekedPage { messages: found, ready, next }
     }
 
     /// Removes the ready messages and delayed retries of a queue, and returns their number.
@@ -148,7 +156,9 @@ impl QueueAdmin {
 
 /// Converts a delivery to the form that `basic.get` would show. The caller fills in
 /// `message_count`.
-pub(crate) fn admin_message(found: &Delivery, keep_bytes: usize) -> AdminMessage {
+#[doc(hidden)]
+#[must_use]
+pub fn admin_message(found: &Delivery, keep_bytes: usize) -> AdminMessage {
     let record = found.block.record(found.first);
     let body = record.body().bytes();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -14,6 +14,7 @@ use leveret_engine::command::Outcome;
 use leveret_engine::record::sections::SectionsBuf;
 use leveret_engine::view::changes::QueueChanges;
 use leveret_engine::view::holders::Holders;
+use leveret_engine::view::payload::{Streamed, StreamedMessage};
 use leveret_engine::view::sessions::Sessions;
 use leveret_engine::view::streams::Streams;
 use leveret_engine::view::{
@@ -243,10 +244,24 @@ impl Proposer for AdminBackend {
     }
 
     fn get(&self, wanted: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
+        let streamed = self.get_streamed(wanted);
+        Box::pin(
+            async move { streamed.await?.into_iter().map(StreamedMessage::into_whole).collect() },
+        )
+    }
+
+    fn get_streamed(&self, wanted: AdminGet) -> BoxFuture<'_, Streamed> {
         Box::pin(internal_client::get(&self.node, &self.clock, wanted))
     }
 
     fn peek(&self, wanted: AdminPeek) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
+        let streamed = self.peek_streamed(wanted);
+        Box::pin(
+            async move { streamed.await?.into_iter().map(StreamedMessage::into_whole).collect() },
+        )
+    }
+
+    fn peek_streamed(&self, wanted: AdminPeek) -> BoxFuture<'_, Streamed> {
         Box::pin(internal_client::peek(&self.node, &self.clock, wanted))
     }
 

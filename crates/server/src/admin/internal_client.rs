@@ -4,6 +4,7 @@
 //! errors are the same as for an AMQP client. This module contains no broker rule.
 
 pub(crate) mod memory_wait;
+mod payload;
 pub(crate) mod session;
 
 use crate::clock::Clock;
@@ -12,11 +13,11 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::Settlement;
 use leveret_engine::auth::User;
 use leveret_engine::record::sections::SectionsBuf;
+use leveret_engine::view::payload::{Streamed, StreamedMessage};
 use leveret_engine::view::{
-    AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
-    PutMessage,
+    AdminAckMode, AdminError, AdminGet, AdminPeek, AdminPublish, AdminPublishOutcome, PutMessage,
 };
-use leveret_frontend::internal::{FetchedMessage, PackedMessage, Publish, Request};
+use leveret_frontend::internal::{PackedMessage, Publish, Request};
 use leveret_frontend::{Confirmation, Put, encode_address};
 use leveret_management::fetch_bytes_max;
 use leveret_node::Node;
@@ -154,11 +155,7 @@ pub(crate) async fn put(
 }
 
 /// Fetches messages and settles them according to the request's ack mode.
-pub(crate) async fn get(
-    node: &Arc<Node>,
-    clock: &Arc<Clock>,
-    request: AdminGet,
-) -> Result<Vec<AdminMessage>, AdminError> {
+pub(crate) async fn get(node: &Arc<Node>, clock: &Arc<Clock>, request: AdminGet) -> Streamed {
     let no_ack = request.settle == AdminAckMode::Ack;
     let mut messages = Vec::new();
     let work = async {
@@ -169,8 +166,11 @@ pub(crate) async fn get(
             && bytes < fetch_bytes_max()
             && let Some(fetched) = session.get(&request.queue, no_ack).await?
         {
-            let message = to_admin_message(&fetched, request.keep_bytes);
-            bytes += message.body.len() + message.properties.len();
+            let remaining = fetched.remaining;
+            let mut message =
+                payload::to_streamed(fetched.into_delivery(), request.keep_bytes, node);
+            message.head.message_count = remaining;
+            bytes += message.payload.size() + message.head.properties.len();
             messages.push(message);
         }
         if let Some(how) = settlement(request.settle) {
@@ -185,22 +185,19 @@ pub(crate) async fn get(
 }
 
 /// Reads messages without changing the queue. Waits for those that must be loaded from disk.
-pub(crate) async fn peek(
-    node: &Arc<Node>,
-    clock: &Arc<Clock>,
-    request: AdminPeek,
-) -> Result<Vec<AdminMessage>, AdminError> {
+pub(crate) async fn peek(node: &Arc<Node>, clock: &Arc<Clock>, request: AdminPeek) -> Streamed {
     let work = async {
-        let mut messages: Vec<AdminMessage> = Vec::new();
+        let mut messages: Vec<StreamedMessage> = Vec::new();
         let mut from = None;
         let mut bytes = 0;
         while bytes < PEEK_BYTES_MAX.min(fetch_bytes_max()) {
             let n = request.count.saturating_sub(messages.len() as u32);
-            let peeked = node.peek(request.queue, from, (n, request.keep_bytes), clock.now());
+            let peeked = node.peek_page(request.queue, from, n, clock.now());
             let is_loading = peeked.messages.is_empty();
-            for mut message in peeked.messages {
-                bytes += message.body.len() + message.properties.len();
-                message.message_count = peeked.ready.saturating_sub(messages.len() as u64 + 1);
+            for found in peeked.messages {
+                let mut message = payload::to_streamed(found, request.keep_bytes, node);
+                bytes += message.payload.size() + message.head.properties.len();
+                message.head.message_count = peeked.ready.saturating_sub(messages.len() as u64 + 1);
                 messages.push(message);
             }
             from = peeked.next;
@@ -223,21 +220,6 @@ async fn with_timeout<T>(
     match tokio::time::timeout(limit, work).await {
         Ok(outcome) => outcome,
         Err(_) => Err(AdminError { code: 541, text: "timeout".to_owned() }),
-    }
-}
-
-/// Copies a fetched message, with at most `body_bytes_max` bytes of its body.
-fn to_admin_message(fetched: &FetchedMessage, body_bytes_max: usize) -> AdminMessage {
-    let record = fetched.record();
-    let body = record.body().bytes();
-    AdminMessage {
-        redelivered: fetched.is_redelivered(),
-        exchange: String::from_utf8_lossy(record.exchange()).into_owned(),
-        routing_key: String::from_utf8_lossy(record.routing_key()).into_owned(),
-        message_count: fetched.remaining,
-        properties: fetched.properties().into_owned(),
-        body: body.get(..body_bytes_max).unwrap_or(body).to_vec(),
-        body_bytes: body.len() as u64,
     }
 }
 

@@ -128,19 +128,34 @@ impl Spool {
     /// Reads the first of the output's released bytes.
     pub(super) fn read(&self, out: &Output, bytes_max: usize) -> io::Result<Vec<u8>> {
         let Some(spool) = &self.file else { unreachable!("released bytes are in the file") };
-        let mut bytes = vec![0; out.released_len().min(bytes_max)];
-        spool.file.read_exact_at(&mut bytes, spool.len - out.released_len() as u64)?;
-        Ok(bytes)
+        spool.read(spool.len - out.released_len() as u64, out.released_len().min(bytes_max))
     }
 }
 
 /// A file without a name, which counts in [`N_FILES`] and [`N_BYTES`].
-struct SpoolFile {
+pub(crate) struct SpoolFile {
     file: File,
     len: u64,
 }
 
 impl SpoolFile {
+    /// Writes `bytes` to a new file in `directory`.
+    pub(crate) fn of(bytes: &[u8], directory: &Path) -> io::Result<Self> {
+        let total = N_BYTES.load(Ordering::Relaxed) + bytes.len() as u64;
+        scratch::check_room(directory, total * DISK_SHARE)?;
+        let mut spool = Self::create(directory)?;
+        spool.note_written(bytes.len() as u64);
+        spool.file.write_all(bytes)?;
+        Ok(spool)
+    }
+
+    /// Reads `len` bytes from `offset` on.
+    pub(crate) fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        self.file.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+
     fn create(directory: &Path) -> io::Result<Self> {
         if N_FILES.load(Ordering::Relaxed) >= resources::descriptor_limit() / DESCRIPTOR_SHARE {
             return Err(io::Error::other("the open file limit is too low"));

@@ -7,7 +7,7 @@ mod stream;
 mod tests;
 
 pub(crate) use rows::{Key, PeerStats, Row, Rows, write_json};
-pub(crate) use stream::{JsonObject, JsonStream, LISTING};
+pub(crate) use stream::{JsonObject, JsonStream, LISTING, Pieces};
 
 use crate::aggregate::PeerResults;
 use crate::error::ApiError;

@@ -1,12 +1,13 @@
 //! Gets (`/queues/V/Q/get`), peeks at (`/leveret/queues/V/Q/messages`) and publishes
 //! (`/exchanges/V/X/publish`) messages over HTTP.
 
+use self::list::MessageList;
 use super::{ApiResult, App, Request, exchange_name, queues, reply};
 use crate::body::Fields;
 use crate::budget::{MemoryBudget, Reservation, fetch_bytes_max};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::list::{JsonStream, Key, LISTING, Rows};
+use crate::list::{JsonStream, LISTING};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{Message, PeekParameters, Published};
@@ -15,6 +16,7 @@ use leveret_model::auth::Resource;
 use leveret_model::error::Permission;
 use leveret_model::limits::NAME_BYTES_MAX;
 use leveret_model::record::sections::Sections;
+use leveret_model::view::payload::{COPIED_BYTES_MAX, StreamedMessage};
 use leveret_model::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
 };
@@ -23,6 +25,7 @@ use std::sync::Arc;
 
 pub(super) mod amqp10;
 pub(super) mod compressed;
+mod list;
 
 pub(super) use leveret_amqp10_records::saved;
 pub(super) use leveret_model::json::{decode_payload, properties};
@@ -36,11 +39,9 @@ const NOT_IMPLEMENTED: u16 = 540;
 /// Maximum number of messages that one peek returns.
 const PEEK_COUNT_MAX: u32 = 10_000;
 
-/// The memory for the messages of all gets and peeks, until they are written.
+/// The memory for the messages of all gets and peeks, until they are written. A large payload
+/// counts in the node's budget, and here only for its pieces.
 pub(super) static FETCHED: MemoryBudget = MemoryBudget::mib(512);
-
-/// The further copies of a message while it is encoded: its payload, and the JSON text.
-const ENCODING_COPIES: usize = 3;
 
 /// How payloads are encoded in responses.
 #[derive(Clone, Copy)]
@@ -77,17 +78,10 @@ pub(super) async fn get(request: Request) -> ApiResult {
         settle,
         keep_bytes,
     };
-    let reservation = FETCHED.reserve(expected_bytes(&app, &queue, keep_bytes)).await?;
-    let got = app.propose.get(wanted).await.map_err(get_error)?;
-    reply_messages(got, move |it| to_api(it, encoding), reservation).await
-}
-
-/// Returns the memory to reserve for a get or a peek, which takes at least one whole message.
-fn expected_bytes(app: &App, queue: &QueueMeta, keep_bytes: usize) -> usize {
-    let counts = app.registry.queue_figures(queue.id).map(|it| it.counts).unwrap_or_default();
-    let average =
-        (counts.ready_bytes + counts.unacked_bytes) / (counts.ready + counts.unacked).max(1);
-    fetch_bytes_max().max((1 + ENCODING_COPIES) * keep_bytes.min(average as usize))
+    let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
+    let got = app.propose.get_streamed(wanted).await.map_err(get_error)?;
+    reservation.shrink_to(memory_of(&got, COPIED_BYTES_MAX));
+    reply_messages(MessageList::new(got, encoding, None), reservation).await
 }
 
 fn get_error(refused: AdminError) -> ApiError {
@@ -121,17 +115,17 @@ async fn check_permission(
     })
 }
 
-/// Streams messages, and keeps their share of `reservation` until the last one is written.
-async fn reply_messages(
-    messages: Vec<AdminMessage>,
-    to_api: impl Fn(&AdminMessage) -> Message + Send + Sync + 'static,
-    mut reservation: Reservation,
-) -> ApiResult {
-    let size = |it: &AdminMessage| size_of_val(it) + it.body.len() + it.properties.len();
-    let largest = messages.iter().map(size).max().unwrap_or(0);
-    reservation.shrink_to(messages.iter().map(size).sum::<usize>() + ENCODING_COPIES * largest);
-    let stream =
-        JsonStream::list(Rows::lazy(messages, |_| Key::default(), to_api)).holding(reservation);
+/// Returns the memory of fetched messages, with at most `payload_bytes_max` for each payload.
+fn memory_of(messages: &[StreamedMessage], payload_bytes_max: usize) -> usize {
+    let size = |it: &StreamedMessage| {
+        size_of_val(it) + it.head.properties.len() + it.payload.size().min(payload_bytes_max)
+    };
+    messages.iter().map(size).sum()
+}
+
+/// Streams messages, and keeps `reservation` until the last one is written.
+async fn reply_messages(messages: MessageList, reservation: Reservation) -> ApiResult {
+    let stream = JsonStream::pieces(messages).holding(reservation);
     Ok(LISTING.finish(|| stream.begin()).await)
 }
 
@@ -148,15 +142,12 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     queues::check_leader(&app, &queue)?;
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);
     let wanted = AdminPeek { queue: queue.id, count: query.count.min(PEEK_COUNT_MAX), keep_bytes };
-    let reservation = FETCHED.reserve(expected_bytes(&app, &queue, keep_bytes)).await?;
-    let seen = app.propose.peek(wanted).await.map_err(|_| {
+    let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
+    let seen = app.propose.peek_streamed(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
-    let with_preview = move |it: &AdminMessage| Message {
-        decompressed: compressed::preview(&it.properties, &it.body, keep_bytes),
-        ..to_api(it, encoding)
-    };
-    reply_messages(seen, with_preview, reservation).await
+    reservation.shrink_to(memory_of(&seen, COPIED_BYTES_MAX));
+    reply_messages(MessageList::new(seen, encoding, Some(keep_bytes)), reservation).await
 }
 
 /// Returns a queue whose messages the caller may read without removing them.

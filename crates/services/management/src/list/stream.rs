@@ -30,8 +30,15 @@ const CHUNK_ITEMS: usize = 1024;
 #[derive(Default)]
 pub(crate) struct JsonStream(VecDeque<Part>);
 
+/// A text that is written in pieces of bounded size.
+pub(crate) trait Pieces: Send + Sync {
+    /// Appends the next piece, and returns whether more follow.
+    fn write_next(&mut self, out: &mut Vec<u8>) -> bool;
+}
+
 enum Part {
     Text(String),
+    Pieces(Box<dyn Pieces>),
     /// The remaining items of a list, separated by commas.
     Items(std::vec::IntoIter<Box<dyn Row>>, Columns),
     /// The memory of the whole text, which its last chunk takes over.
@@ -97,6 +104,10 @@ impl JsonStream {
         Self([Part::Text("[".to_owned()), items, Part::Text("]".to_owned())].into())
     }
 
+    pub(crate) fn pieces(text: impl Pieces + 'static) -> Self {
+        Self([Part::Pieces(Box::new(text))].into())
+    }
+
     /// Keeps a reservation until the client has been sent the whole text.
     pub(crate) fn holding(mut self, reservation: Reservation) -> Self {
         self.0.push_back(Part::Memory(reservation));
@@ -124,6 +135,12 @@ impl JsonStream {
         while let Some(part) = self.0.front_mut() {
             match part {
                 Part::Text(text) => chunk.extend_from_slice(text.as_bytes()),
+                Part::Pieces(_) if chunk.len() >= CHUNK_BYTES => break,
+                Part::Pieces(text) => {
+                    if text.write_next(&mut chunk) {
+                        continue;
+                    }
+                }
                 Part::Memory(reservation) => {
                     let last =
                         ReservedChunk { text: chunk, _reservation: std::mem::take(reservation) };
