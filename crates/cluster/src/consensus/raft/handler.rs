@@ -22,7 +22,7 @@ use super::messages::{
 use super::network::Network;
 use super::probation::MAJORITY_FOLLOWS;
 use super::proposals::Proposals;
-use super::quorum::confirm_leadership;
+use super::quorum::{confirm_leadership, reaches_majority};
 use super::shared::Shared;
 use super::types::{Config, RaftDataError, log_id, stored_vote, vote};
 use crate::consensus::LogCommand;
@@ -265,7 +265,7 @@ impl RequestHandler {
         bytes: &OpaqueBytes,
         version: u16,
     ) -> Result<RaftResponse, RaftDataError> {
-        if !self.is_leader() {
+        if !self.is_leader() || !reaches_majority(&self.raft, &self.network) {
             return Ok(RaftResponse::NotLeader);
         }
         let batch = Batch::decode(bytes)?;

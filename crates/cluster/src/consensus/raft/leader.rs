@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::messages::{RaftRequest, RaftResponse};
 use super::network::Network;
+use super::quorum::reaches_majority;
 use super::shared::Shared;
 use super::types::Config;
 use crate::consensus::encoding::Batch;
@@ -124,6 +125,9 @@ impl LeaderClient {
         match leader {
             None => Ok(false),
             Some(leader) if leader == self.me => {
+                if !reaches_majority(&self.raft, &self.network) {
+                    return Ok(false);
+                }
                 let _admitted = shared.level.admit(batch).await;
                 *submitted = true;
                 match self.raft.client_write(batch.clone()).await {

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::append::{AppendResult, keepalive};
+use super::network::Network;
 use super::types::Config;
 use crate::liveness::LEASE_MS;
 
@@ -27,6 +28,21 @@ impl VoterSets {
     pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
         self.0.iter().flatten().copied().collect::<BTreeSet<_>>().into_iter()
     }
+
+    fn is_majority(&self, nodes: &BTreeSet<u64>) -> bool {
+        self.0.iter().all(|set| 2 * set.intersection(nodes).count() > set.len())
+    }
+}
+
+/// Returns whether this node has connections to a majority. A leader without one must append no
+/// change, which would take effect whenever the majority returns, long after its client has left.
+pub(super) fn reaches_majority(raft: &Raft<Config>, network: &Network) -> bool {
+    let Some(transport) = &network.0 else { return true };
+    let mut reached = BTreeSet::from_iter(transport.connected().into_iter().map(|node| node.0));
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow();
+    reached.insert(metrics.id);
+    VoterSets::of(metrics.membership_config.membership()).is_majority(&reached)
 }
 
 /// Waits until `me` and the voters that `answers` yields are a majority of each set, or until no
@@ -37,7 +53,7 @@ pub(super) async fn has_majority(
     mut answers: JoinSet<Option<u64>>,
 ) -> bool {
     let mut agreed = BTreeSet::from([me]);
-    while !voters.0.iter().all(|set| 2 * set.intersection(&agreed).count() > set.len()) {
+    while !voters.is_majority(&agreed) {
         let Some(answer) = answers.join_next().await else { return false };
         agreed.extend(answer.ok().flatten());
     }

@@ -167,3 +167,17 @@ fn refused_copy_gives_a_deposed_leader_no_majority() {
 fn old_machine_of_a_moved_node_finds_its_twin_and_stops() {
     World::form(0, 3).move_node();
 }
+
+#[test]
+fn change_that_a_minority_with_the_leader_has_refused_is_never_applied() {
+    let mut world = World::form(0, 5);
+    let hosts = world.by_role();
+    let (minority, others) = hosts.split_at(2);
+    others.iter().for_each(|at| world.kill(*at));
+    world.run_for(40_000);
+    let names = Vec::from_iter(minority.iter().map(|at| world.propose_while(*at, None)));
+    world.run_for(40_000);
+    world.recover();
+    let node = &world.serving(hosts[0]).unwrap().machine.node;
+    assert!(node.with(|it| names.iter().all(|name| it.exchange("/", name).is_none())));
+}
