@@ -12,6 +12,7 @@ use self::share::Shares;
 use crate::caller::AuthenticatedUser;
 use crate::error::ApiError;
 use crate::task::run_blocking;
+use axum::body::Bytes;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -101,6 +102,20 @@ impl MemoryBudget {
 }
 
 impl Reservation {
+    /// Returns the same bytes, which keep this reservation until they are dropped.
+    pub(crate) fn attach(self, text: Bytes) -> Bytes {
+        struct Reserved {
+            text: Bytes,
+            _reservation: Reservation,
+        }
+        impl AsRef<[u8]> for Reserved {
+            fn as_ref(&self) -> &[u8] {
+                &self.text
+            }
+        }
+        Bytes::from_owner(Reserved { text, _reservation: self })
+    }
+
     /// Returns all but `bytes` to the budget.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
         if let Some(permit) = &mut self.0 {
@@ -178,7 +193,7 @@ pub(crate) async fn policy_turn(vhost: &str) -> Result<Option<OwnedSemaphorePerm
     timeout(WAIT_MAX, TURNS.acquire(&vhost.into(), 1)).await.map_err(|_| busy())
 }
 
-fn busy() -> ApiError {
+pub(crate) fn busy() -> ApiError {
     ApiError::unavailable("too many large requests are in progress; retry later")
 }
 

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 pub(super) mod amqp10;
 pub(super) mod compressed;
+pub(super) mod copies;
 mod list;
 
 pub(super) use leveret_amqp10_records::saved;
@@ -137,7 +138,8 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     let queue = find_readable(&app, &caller, &vhost, &name).await?;
     let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     if let Some(node) = queues::remote_leader(&app, &queue) {
-        return app.forward(&node, &caller, &head, Vec::new()).await;
+        let relayed = app.forward(&node, &caller, &head, Vec::new());
+        return copies::RELAYED.run(query.truncate, relayed).await;
     }
     queues::check_leader(&app, &queue)?;
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);

@@ -13,16 +13,16 @@ mod summary;
 use self::filter::Filter;
 use self::summary::Summary;
 use super::messages::amqp10::Amqp10Form;
+use super::messages::copies::{BUILT, RELAYED};
 use super::messages::{self, Encoding, FETCHED, compressed};
 use super::{ApiResult, App, Request, queues};
 use crate::aggregate::RequestHead;
-use crate::budget::{Reservation, Workers, fetch_bytes_max};
+use crate::budget::{Workers, fetch_bytes_max};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::write_json;
-use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{self as api, BrowseParameters};
@@ -71,7 +71,7 @@ async fn page(
 ) -> ApiResult {
     let queue = messages::find_readable(app, caller, vhost, name).await?;
     if let Some(node) = queues::remote_leader(app, &queue) {
-        return app.forward(&node, caller, head, Vec::new()).await;
+        return RELAYED.run(query.truncate, app.forward(&node, caller, head, Vec::new())).await;
     }
     let count = query.count.unwrap_or(PAGE_MESSAGES_DEFAULT);
     if !(1..=PAGE_MESSAGES_MAX).contains(&count) {
@@ -79,7 +79,6 @@ async fn page(
         return Err(ApiError::bad_request(reason));
     }
     let (scanner, format) = (Scanner::new(app, &queue, &query)?, Format::of(&query)?);
-    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
     let work = move || {
         let (mut text, mut n) = (b"{\"messages\":[".to_vec(), 0);
         let scanned = scanner.run(|message| {
@@ -93,7 +92,7 @@ async fn page(
         text.extend(&api::to_json(&scanner.progress(&scanned)).to_string().as_bytes()[1..]);
         Ok(text)
     };
-    Ok(reply_text(SCANNING.run(work).await?, reservation))
+    BUILT.run(query.truncate, reply_text(SCANNING.run(work))).await
 }
 
 pub(super) async fn summary(request: Request) -> ApiResult {
@@ -119,14 +118,18 @@ pub(super) async fn one(request: Request) -> ApiResult {
     let [vhost, name, id] = request.path();
     let Request { app, caller, head, .. } = &request;
     let queue = messages::find_readable(app, caller, &vhost, &name).await?;
+    let query: BrowseParameters = request.parse_query()?;
     if let Some(node) = queues::remote_leader(app, &queue) {
-        return app.forward(&node, caller, head, Vec::new()).await;
+        return RELAYED.run(query.truncate, app.forward(&node, caller, head, Vec::new())).await;
     }
-    let (id, format) = (parse_id(&id)?, Format::of(&request.parse_query()?)?);
-    let reservation = FETCHED.reserve(fetch_bytes_max()).await?;
-    let text =
-        read_one(app, &queue, id, move |it| api::to_json(&format.to_api(it)).to_string()).await?;
-    Ok(reply_text(text.into_bytes(), reservation))
+    let id = parse_id(&id)?;
+    let format = Format::of(&query)?;
+    let text = read_one(app, &queue, id, move |message| {
+        let mut text = Vec::new();
+        write_json(&format.to_api(message), &mut text);
+        text
+    });
+    BUILT.run(query.truncate, reply_text(text)).await
 }
 
 /// Returns the result of `read` on the message with this id, in a queue that this node leads.
@@ -331,20 +334,13 @@ pub(super) fn check_not_stream(queue: &QueueMeta) -> Result<(), ApiError> {
     Err(ApiError::bad_request("the messages of a stream can only be browsed and exported"))
 }
 
-/// Returns a JSON response that keeps its share of `reservation` until it is written.
-fn reply_text(text: Vec<u8>, mut reservation: Reservation) -> Response {
-    struct Reserved {
-        text: Vec<u8>,
-        _reservation: Reservation,
-    }
-    impl AsRef<[u8]> for Reserved {
-        fn as_ref(&self) -> &[u8] {
-            &self.text
-        }
-    }
+/// Reserves memory and builds a JSON response, which keeps its share until it is written.
+async fn reply_text(build: impl Future<Output = Result<Vec<u8>, ApiError>>) -> ApiResult {
+    let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
+    let text = build.await?;
     reservation.shrink_to(text.capacity());
-    let body = Bytes::from_owner(Reserved { text, _reservation: reservation });
-    ([(CONTENT_TYPE, "application/json")], body).into_response()
+    let body = reservation.attach(text.into());
+    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 #[cfg(test)]

@@ -45,18 +45,6 @@ enum Part {
     Memory(Reservation),
 }
 
-/// A chunk that holds a reservation until it is written.
-struct ReservedChunk {
-    text: Vec<u8>,
-    _reservation: Reservation,
-}
-
-impl AsRef<[u8]> for ReservedChunk {
-    fn as_ref(&self) -> &[u8] {
-        &self.text
-    }
-}
-
 /// Builds the [`JsonStream`] of an object, field by field.
 #[derive(Default)]
 pub(crate) struct JsonObject(JsonStream);
@@ -95,10 +83,6 @@ impl JsonObject {
 }
 
 impl JsonStream {
-    pub(crate) fn list(rows: Rows) -> Self {
-        Self::projected_list(rows, Columns::default())
-    }
-
     pub(super) fn projected_list(rows: Rows, columns: Columns) -> Self {
         let items = Part::Items(rows.0.into_iter(), columns);
         Self([Part::Text("[".to_owned()), items, Part::Text("]".to_owned())].into())
@@ -142,10 +126,9 @@ impl JsonStream {
                     }
                 }
                 Part::Memory(reservation) => {
-                    let last =
-                        ReservedChunk { text: chunk, _reservation: std::mem::take(reservation) };
+                    let last = std::mem::take(reservation).attach(chunk.into());
                     self.0.pop_front();
-                    return Bytes::from_owner(last);
+                    return last;
                 }
                 Part::Items(rows, _) if rows.len() == 0 => {}
                 Part::Items(..) if chunk.len() >= CHUNK_BYTES || n_items >= CHUNK_ITEMS => break,

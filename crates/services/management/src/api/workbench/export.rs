@@ -61,6 +61,18 @@ struct Page<'a> {
     until: String,
 }
 
+/// The lines of a page, which keep its reserved memory until they are sent.
+struct PageLines {
+    lines: String,
+    _page: Bytes,
+}
+
+impl AsRef<[u8]> for PageLines {
+    fn as_ref(&self) -> &[u8] {
+        self.lines.as_bytes()
+    }
+}
+
 /// The lines of one page, and the rest of the export.
 type Step = Result<(Bytes, Option<Export>), ApiError>;
 
@@ -83,8 +95,13 @@ impl Export {
     }
 
     async fn advance(self) -> Step {
-        let response = self.fetch().await?;
-        self.convert(response).await
+        loop {
+            match self.fetch().await {
+                // A download that has begun waits for as long as the others take.
+                Err(error) if error == crate::budget::busy() => {}
+                response => return self.convert(response?).await,
+            }
+        }
     }
 
     async fn convert(mut self, response: Response) -> Step {
@@ -98,7 +115,8 @@ impl Export {
             // Messages that arrive during the export are left out, so that it ends.
             self.query.until.get_or_insert(page.until);
             (self.query.from, self.query.skip) = (page.next, 0);
-            Ok((Bytes::from(lines), self.query.from.is_some().then_some(self)))
+            let lines = Bytes::from_owner(PageLines { lines, _page: text });
+            Ok((lines, self.query.from.is_some().then_some(self)))
         };
         SCANNING.finish(work).await
     }
