@@ -13,6 +13,7 @@ mod wire;
 use std::process::Command;
 use std::time::Duration;
 
+use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{
     Client, Login, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause, text,
 };
@@ -122,6 +123,36 @@ fn small_dead_letters_reach_a_wide_fan_out_in_order() {
 }
 
 #[test]
+fn small_messages_reach_thousands_of_queues() {
+    let Some(nodes) = Nodes::start(1, SMALL_LIMIT) else { return };
+    let names = Vec::from_iter((0..5000).map(|n| format!("q{n}")));
+    let queues = names.iter().map(|name| json!({"vhost": "/", "name": name, "durable": true}));
+    let bindings = names.iter().map(|name| {
+        json!({
+            "vhost": "/",
+            "source": "amq.fanout",
+            "destination": name,
+            "destination_type": "queue",
+            "routing_key": "",
+        })
+    });
+    let all = json!({"queues": Vec::from_iter(queues), "bindings": Vec::from_iter(bindings)});
+    assert_eq!(nodes.http().request("POST", "/api/definitions", &all.to_string()).0, 204);
+    let persistent = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
+    let message = Outgoing::new("amq.fanout", "", vec![7; 1000]).with(&persistent);
+    let mut publishers = [(); 2].map(|()| Client::connect(nodes.brokers()[0]));
+    for publisher in &mut publishers {
+        publisher.confirms(1);
+        (0..30).for_each(|_| publisher.publish(1, &message));
+    }
+    for publisher in &mut publishers {
+        publisher.set_timeout(Duration::from_secs(60));
+        publisher.all_confirmed(1, 1, 30);
+    }
+    nodes.check_peaks();
+}
+
+#[test]
 fn shovels_take_turns_with_the_largest_messages() {
     shovel_largest_messages(3, |queue| json!({"src-queue": queue}));
 }
@@ -169,6 +200,12 @@ fn http_gets_of_large_messages_take_turns() {
     // The average size says nothing about the messages at the head.
     (0..2000).for_each(|_| client.publish(1, &Outgoing::new("", "q", vec![0; 10])));
     await_lengths(&mut client, &["q".to_owned()], 2008);
+    let pages = [(); 4].map(|()| {
+        let http = nodes.http();
+        let path = "/api/leveret/queues/%2f/q/browse?count=1&encoding=base64";
+        std::thread::spawn(move || http.request("GET", path, "").0)
+    });
+    assert_eq!(pages.map(|page| page.join().unwrap()), [200; 4]);
     let request = r#"{"count": 1, "ackmode": "ack_requeue_false", "encoding": "base64"}"#;
     let gets = [(); 8].map(|()| {
         let http = nodes.http();

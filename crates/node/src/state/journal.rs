@@ -70,6 +70,11 @@ const BACKLOG_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 /// them, so the limit is higher, but it must stay below the store's 4 GiB record limit.
 const HELD_GROUP_BYTES: usize = 1 << 30;
 
+/// A group with this many queues and bytes is full. One publish to a wide fan-out can exceed the
+/// write backlog many times, and the store holds several copies of a record.
+const WIDE_GROUP_QUEUES: usize = 1024;
+const WIDE_GROUP_BYTES: usize = 2 << 20;
+
 /// The longest pause of a throttled publisher, in milliseconds. Normally the publisher resumes
 /// earlier, when the next group is closed.
 const THROTTLE_MAX_MS: u64 = 1000;
@@ -420,6 +425,7 @@ impl OpenGroup {
         let limits = Limits::get();
         let is_full = if self.holds == 0 {
             self.bytes >= limits.group_bytes
+                || self.entries.len() >= WIDE_GROUP_QUEUES && self.bytes >= WIDE_GROUP_BYTES
                 || is_for_replica && self.entries.len() >= limits.group_replicas
         } else {
             self.bytes >= HELD_GROUP_BYTES
