@@ -12,7 +12,6 @@ use leveret_engine::dead_letter::forward::Forwarded;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::queue::features::parked::{LetterAnswer, LetterTarget};
-use leveret_engine::record::send_id::SendId;
 use leveret_engine::settings::{DeadLetterStrategy, DeadLetterTarget};
 use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{
@@ -189,9 +188,7 @@ impl DeadLetterRouter {
     ) {
         let (position, now) = (letter.position, turn.now);
         let Some(source) = self.state.queues().get(letter.queue) else {
-            let id = self.orphan_id(letter, message.block.is_persistent(0), now);
-            let message = &InternalMessage { id, ..*message };
-            return self.send_orphan(vhost, message, wanted, letter, turn);
+            return self.send_last(vhost, message, wanted, letter, turn);
         };
         // A grant does not know to how many targets its letters go.
         let throttle = Some(self.state.letter_throttle()).filter(|it| it.is_on());
@@ -255,14 +252,38 @@ impl DeadLetterRouter {
             .with_queue(&source, turn, |queue, fx| queue.end_letter_routing(position, now, fx));
     }
 
-    /// Returns the id of a deleted queue's letter, which an earlier leader may have sent.
-    fn orphan_id(&self, letter: Letter, is_persistent: bool, now: Timestamp) -> Option<SendId> {
-        let source = self.state.queues().closing(letter.queue)?;
-        let queue = source.queue.lock();
-        if !self.state.peers().identifies_move(&queue, is_persistent) {
-            return None;
+    /// Publishes a parked letter of a deleted queue to the targets that lack it. It needs an id,
+    /// because an earlier leader may have sent it.
+    fn send_last(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        wanted: impl Fn(&QueueMeta) -> bool,
+        letter: Letter,
+        turn: &mut Turn<'_>,
+    ) {
+        let mut id = None;
+        let mut lacking = SmallVec::new();
+        if let Some(source) = self.state.queues().closing(letter.queue) {
+            let mut queue = source.queue.lock();
+            lacking = queue.take_last_targets(letter.position);
+            if self.state.peers().identifies_move(&queue, message.block.is_persistent(0)) {
+                id = queue.last_letter_id(letter.position, turn.now);
+            }
         }
-        queue.last_letter_id(letter.position, now)
+        let message = &InternalMessage { id, ..*message };
+        if lacking.is_empty() {
+            return self.send_orphan(vhost, message, wanted, letter, turn);
+        }
+        let resend = Screening { is_preview: true, ..Screening::default() };
+        let wanted = |queue: &QueueMeta| lacking.contains(&queue.id);
+        let targets = self.router.targets(vhost, message, wanted, resend, turn.now);
+        if targets.cells.is_empty() {
+            self.send_to_all(&targets, message, letter, turn);
+        }
+        for cell in &targets.cells {
+            self.send_to_one(cell, &targets, message, letter, turn);
+        }
     }
 
     /// Publishes a letter of a deleted queue, which has counted it as sent. Its outcome only

@@ -84,6 +84,12 @@ impl Queue {
         Some(SendId::of_move(self.identity.id, position, number, moved))
     }
 
+    /// Like [`Self::admit_letter`] for a queue that is deleted. No targets stand for all.
+    #[doc(hidden)]
+    pub fn take_last_targets(&mut self, position: Seq) -> SmallVec<[QueueId; 2]> {
+        self.parked.take_last_targets(position)
+    }
+
     /// Makes the targets of a letter remember its id even after a refusal. That is needed where one
     /// answer covers several copies, of which some may be stored.
     #[doc(hidden)]

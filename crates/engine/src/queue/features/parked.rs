@@ -445,6 +445,10 @@ impl Parked {
         self.0.as_mut()?.letters.number(position, log, now)
     }
 
+    pub(in crate::queue) fn take_last_targets(&mut self, position: Seq) -> SmallVec<[QueueId; 2]> {
+        self.0.as_mut().map(|parked| parked.letters.take_last_targets(position)).unwrap_or_default()
+    }
+
     pub(in crate::queue) fn keep_serial(&mut self, position: Seq) {
         if let Some(parked) = &mut self.0 {
             parked.letters.keep_serial(position);

@@ -7,7 +7,7 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueId, Value};
 
 use super::{text, wait_in_sync};
-use crate::testing::amqp::table;
+use crate::testing::amqp::{bind, table};
 use crate::testing::{Publisher, World, drain};
 
 const BODY_BYTES: usize = 256 << 10;
@@ -150,4 +150,31 @@ fn crash_frees_a_deleted_queue_that_has_dead_letters_left() {
     world.run_for(20_000);
     wait_in_sync(&mut world, target);
     assert_eq!(world.n_slots(0), 1);
+}
+
+#[test]
+fn deleted_queue_sends_a_slow_target_the_letters_that_a_fast_one_has() {
+    const N_LETTERS: u32 = 1_500;
+    let mut world = World::new(3, 131);
+    let targets = [(0, "fast"), (1, "slow")].map(|(on, name)| {
+        let target = world.declare(on, name);
+        world.commit_topology(0, bind("amq.fanout", name));
+        target
+    });
+    let arguments = [
+        ("x-dead-letter-exchange", Value::LongString("amq.fanout".into())),
+        ("x-message-ttl", Value::Long(0)),
+    ];
+    let source = world.declare_as(0, "main", table(&arguments));
+    world.slow_disk(1, 8_000);
+    let mut publisher = Publisher::connect(&world, 0, source);
+    publisher.publish(&mut world, 0..N_LETTERS);
+    let fast = world.node(0).unwrap().state().queues().get(targets[0]).unwrap();
+    world.run_until("all letters", |_| fast.queue.lock().n_messages() == u64::from(N_LETTERS));
+    let delete = Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None };
+    world.commit_topology(0, delete);
+    world.run_for(20_000);
+    for target in targets {
+        assert_eq!(drain(&mut world, target), Vec::from_iter(0..N_LETTERS));
+    }
 }

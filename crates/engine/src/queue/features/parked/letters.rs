@@ -280,15 +280,20 @@ impl Letters {
         routing.chain(sent).chain(in_window.map(|(position, _)| position)).copied().collect()
     }
 
-    /// Returns the letters that are not in flight and that no target has taken, oldest first.
+    /// Returns the letters that are held for a target or wait for a route, oldest first.
     pub(super) fn unsent(&self) -> impl Iterator<Item = Seq> + use<> {
-        let in_flight = self.in_flight();
-        let held = self.lanes.values().flat_map(|lane| lane.held.values());
-        let unsent = held.chain(self.retries.values()).filter_map(|position| {
-            let letter = self.by_position.get(position).filter(|letter| !letter.is_answered)?;
-            (!in_flight.contains(position)).then_some((letter.rank, *position))
-        });
-        unsent.collect::<BTreeMap<_, _>>().into_values()
+        let held = self.lanes.values().flat_map(|lane| &lane.held);
+        let unsent = held.chain(&self.retries).filter(|(_, position)| self.contains(**position));
+        BTreeMap::from_iter(unsent.map(|(rank, position)| (*rank, *position))).into_values()
+    }
+
+    /// Ends the hand-out of a deleted queue's letter. Returns the targets that still lack it, or
+    /// none if it is for all.
+    pub(super) fn take_last_targets(&mut self, position: Seq) -> SmallVec<[QueueId; 2]> {
+        match self.find_hand_out(position).and_then(|at| self.routing.remove(at)) {
+            Some(hand_out) => hand_out.lane.into_iter().collect(),
+            None => self.lanes.keys().copied().filter(|lane| self.holds(*lane, position)).collect(),
+        }
     }
 }
 

@@ -119,14 +119,17 @@ impl Parked {
         is_served
     }
 
-    /// Returns the number of letters that are in flight to their targets.
+    /// Returns the number of letters that are in flight to all targets that lack them.
     pub(in crate::queue) fn n_in_flight(&self) -> u64 {
         let Some(parked) = &self.0 else { return 0 };
-        let in_flight = parked.letters.in_flight();
+        let mut in_flight = parked.letters.in_flight();
+        for position in parked.letters.unsent() {
+            in_flight.remove(&position);
+        }
         in_flight.iter().filter(|position| parked.letters.contains(**position)).count() as u64
     }
 
-    /// Returns the priorities and positions of the letters that no target has, oldest first.
+    /// Returns the priorities and positions of the letters that are still to send, oldest first.
     pub(in crate::queue) fn unsent(&self) -> VecDeque<(u8, Range<u64>)> {
         let Some(parked) = &self.0 else { return VecDeque::new() };
         let held = parked.letters.unsent().map(|it| (it.level(), it.index()..it.index() + 1));
