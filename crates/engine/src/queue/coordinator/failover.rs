@@ -119,7 +119,9 @@ impl Queue {
         if !self.replica.become_leader() {
             return;
         }
-        if !self.is_stream() {
+        if self.is_stream() {
+            self.mark_group_backlogs();
+        } else {
             self.mark_all_redelivered();
         }
         self.last_used = LastUse::at(now);

@@ -217,6 +217,16 @@ impl Queue {
         self.review_groups(now, fx);
     }
 
+    /// Marks the messages after each stored offset as redelivered to its group. Only the earlier
+    /// leader or process knew which of them the group has had.
+    pub(super) fn mark_group_backlogs(&mut self) {
+        let (_, end) = self.offsets();
+        let stream = self.expect_stream();
+        for (group, stored) in stream.references.offsets() {
+            stream.groups.mark_repeats(group, stored.next()..end);
+        }
+    }
+
     fn review_group(&mut self, group: &Reference, now: Timestamp, fx: &mut Effects) {
         let is_leader = self.replica.is_leader();
         let may_decide = self.may_pass_turns();

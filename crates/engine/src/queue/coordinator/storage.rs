@@ -160,6 +160,7 @@ impl Queue {
             recovery.install(messages, parked, seen.window_mut(), settings, *format, now);
         if let Some((stream, segments)) = self.stream.as_mut().zip(segments) {
             (stream.segments, stream.references) = (segments, references);
+            self.mark_group_backlogs();
         }
         self.review_backlog();
         self.truncate(now, fx);

@@ -379,7 +379,13 @@ impl ConsumerGroups {
         }
     }
 
-    /// Forgets it for all groups, because another leader can reset their offsets.
+    pub(in crate::queue) fn mark_repeats(&mut self, group: &Reference, offsets: Range<u64>) {
+        if !offsets.is_empty() {
+            self.progress.entry(group.clone()).or_default().mark_repeats(offsets);
+        }
+    }
+
+    /// Forgets the progress of all groups, because another leader can reset their offsets.
     pub(in crate::queue) fn forget_progress(&mut self) {
         self.progress.clear();
         self.letters.clear();

@@ -122,10 +122,10 @@ impl Scene {
         delivery: &Delivery,
     ) {
         let offset = delivery.offset.expect("D2: a stream's message has no offset");
-        let is_calm =
-            self.ledger.is_calm_since(World::BEGINS) && self.streams.is_checked(member.stream);
         assert!(
-            delivery.is_redelivered || !is_calm || !self.streams.is_requeued(member, offset),
+            delivery.is_redelivered
+                || !self.streams.is_checked(member.stream)
+                || !self.streams.is_requeued(member, offset),
             "D4: a group gets the requeued message {number} without the flag"
         );
         let world = &self.world;

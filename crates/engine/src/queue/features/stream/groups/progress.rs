@@ -66,6 +66,10 @@ impl GroupProgress {
             self.returns.entry(offset).or_default().count(cause);
         }
         self.keep_counts(COUNTED_MAX);
+        self.mark_repeats(range);
+    }
+
+    pub(super) fn mark_repeats(&mut self, range: Range<u64>) {
         self.repeats.insert(range);
     }
 
