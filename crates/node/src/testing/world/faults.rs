@@ -103,6 +103,10 @@ impl World {
 
     /// Gives the link between two machines a lasting defect.
     pub(crate) fn impair_link(&mut self, a: usize, b: usize, impairment: Impairment) {
+        // With one such link left, neither of its ends would be the sound one.
+        if matches!(self.network.impairment(a, b), Some(Impairment::BlackHole(_))) {
+            return;
+        }
         self.note(format!("impair {a} {b} with {impairment:?}"));
         self.network.impair(a, b, Some(impairment));
         if let Impairment::BlackHole(_) = impairment {
