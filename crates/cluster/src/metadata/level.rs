@@ -1,7 +1,8 @@
 //! The feature level: which formats and apply rules a standalone broker, or the members of a
 //! cluster, may use.
 //!
-//! `docs/reference/upgrading.md` describes the levels and the rules for changing a format.
+//! `docs/reference/upgrading.md` describes the levels, and `docs/internals/compatibility.md` the
+//! rules for changing a format.
 
 use std::fmt;
 
