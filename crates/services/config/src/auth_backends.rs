@@ -76,7 +76,7 @@ pub struct LdapAuth {
     /// Whether to upgrade connections with StartTLS. A server that refuses it is not used.
     pub use_starttls: bool,
     /// Time in milliseconds for each step of a request: waiting for a free connection, connecting
-    /// and binding to one server, and running one query. The login or operation is then refused.
+    /// and binding to one server, and running one search. The login or operation is then refused.
     pub timeout: u64,
     /// Maximum number of connections, and so of concurrent requests.
     pub connection_pool_size: u16,
