@@ -270,7 +270,8 @@ impl RequestPlan {
                 (ticket.map(Awaited::Store), None)
             }
             Step::Resume { is_present, will } => {
-                let (resumed, ticket) = session.resume(is_present, will.map(|it| *it), cx.now);
+                let (resumed, ticket) =
+                    session.resume(is_present, will.map(|it| *it), cx.client.id, cx.now);
                 self.outcome.resumed = resumed;
                 (ticket.map(Awaited::Store), None)
             }

@@ -142,10 +142,11 @@ impl MqttSession {
         &mut self,
         is_present: bool,
         will: Option<Will>,
+        connection: ConnectionId,
         now: Timestamp,
     ) -> (Option<Qos2State>, Option<Ticket>) {
         let (mut store, id) = (self.store.lock(), &self.client_id);
-        store.presences.stop_waiting(id);
+        store.presences.stop_waiting(id, connection);
         let mut resumed = None;
         if let Some((_, value)) = store.get(Kind::Qos2, id) {
             if let (Value::Qos2(state), true) = (&*value, is_present) {

@@ -54,8 +54,11 @@ impl Presences {
         self.0.get(id).is_none_or(|it| it.n_connections == 1)
     }
 
-    pub(crate) fn stop_waiting(&mut self, id: &str) {
-        if let Some(holder) = self.0.get_mut(id).and_then(|it| it.holder.as_mut()) {
+    /// Ends the wait of a connection. If it has just been replaced, its successor still waits.
+    pub(crate) fn stop_waiting(&mut self, id: &str, connection: ConnectionId) {
+        if let Some(holder) = self.0.get_mut(id).and_then(|it| it.holder.as_mut())
+            && holder.connection == connection
+        {
             holder.is_waiting = false;
         }
     }
@@ -102,5 +105,33 @@ impl Presences {
         if let Some(holder) = holder.filter(|it| it.is_waiting) {
             holder.waker.wake_by_ref();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::Wake;
+
+    use super::*;
+
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn later_of_two_simultaneous_connects_is_woken_when_the_earlier_leaves() {
+        let mut presences = Presences::default();
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let id = Arc::from("a");
+        presences.claim(&id, ConnectionId(1), Waker::noop(), Stamp::default());
+        presences.claim(&id, ConnectionId(2), &Arc::clone(&woken).into(), Stamp::default());
+        presences.stop_waiting(&id, ConnectionId(1));
+        presences.leave(&id, ConnectionId(1));
+        assert!(woken.0.load(Ordering::Relaxed));
     }
 }
