@@ -10,12 +10,15 @@ mod retained;
 mod unread;
 mod wire;
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{
-    Client, Login, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause, text,
+    Client, Login, Management, Outgoing, Stopwatch, TIMEOUT, arguments, eventually, leveret, pause,
+    text,
 };
 use serde_json::{Value, json};
 
@@ -186,6 +189,35 @@ fn shovel_largest_messages(n_nodes: usize, from: impl Fn(&str) -> Value) {
         assert_eq!(nodes.http().request("PUT", &path, &shovel.to_string()).0, 201);
     }
     await_lengths(&mut client, &queues, 1);
+    nodes.check_peaks();
+}
+
+#[test]
+fn unread_downloads_of_a_large_message_delay_no_other_on_any_node() {
+    let Some(nodes) = Nodes::start(3, SMALL_LIMIT) else { return };
+    let mut client = Client::connect(nodes.brokers()[0]);
+    client.confirms(1);
+    client.declare_durable(1, "q", arguments([]));
+    let payload = "x".repeat(20 * MIB);
+    client.publish_confirmed(1, &Outgoing::new("", "q", payload.clone().into_bytes()));
+    let mut unread = Vec::new();
+    for broker in nodes.brokers() {
+        for (route, message) in [("browse", "/messages/0"), ("export", ""), ("messages", "/0")] {
+            let path = format!("/api/leveret/queues/%2f/q/{route}");
+            let mut socket = TcpStream::connect(broker.management()).unwrap();
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+            let guest = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=";
+            write!(socket, "GET {path} HTTP/1.1\r\nHost: localhost\r\n{guest}\r\n\r\n").unwrap();
+            let mut start = [0; 12];
+            socket.read_exact(&mut start).unwrap();
+            assert_eq!(&start, b"HTTP/1.1 200", "{route}");
+            unread.push(socket);
+
+            let (status, body) = Management(broker.management()).request("GET", &path, "");
+            assert_eq!(status, 200, "{route}");
+            assert!(body.pointer(message).unwrap()["payload"] == payload, "{route}");
+        }
+    }
     nodes.check_peaks();
 }
 

@@ -1,9 +1,11 @@
 //! A node's view of the cluster: members, replica placement, and requests to peers. A standalone
 //! node has no members and no peers.
 
+use super::payload::StreamedResponse;
 use super::{BoxFuture, Drained};
 use crate::error::BrokerError;
 use crate::ids::QueueId;
+use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,6 +130,19 @@ pub trait Cluster: Send + Sync {
         _question: PeerRequest,
     ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
         Box::pin(async move { Err(PeerRequestError(format!("there is no node '{node}'"))) })
+    }
+
+    /// Like [`Self::ask`], which the default calls, but the body need not be held whole.
+    #[doc(hidden)]
+    fn ask_streamed<'a>(
+        &'a self,
+        node: &'a str,
+        question: PeerRequest,
+    ) -> BoxFuture<'a, Result<StreamedResponse, PeerRequestError>> {
+        Box::pin(async move {
+            let PeerResponse { status, body } = self.ask(node, question).await?;
+            Ok(StreamedResponse { status, body: Box::new(Some(Bytes::from(body))) })
+        })
     }
 }
 

@@ -1,6 +1,7 @@
-//! Messages of a get or a peek whose payloads are read in pieces, so that none is copied whole.
+//! Payloads and HTTP responses that are read in pieces, so that none is copied whole.
 
-use super::{AdminError, AdminMessage};
+use super::{AdminError, AdminMessage, BoxFuture};
+use bytes::Bytes;
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ pub trait Payload: Send + Sync {
     fn piece(&self, range: Range<usize>) -> Option<Cow<'_, [u8]>>;
 }
 
-impl Payload for Vec<u8> {
+impl Payload for Bytes {
     fn size(&self) -> usize {
         self.len()
     }
@@ -54,6 +55,29 @@ impl StreamedMessage {
 impl From<AdminMessage> for StreamedMessage {
     fn from(mut head: AdminMessage) -> Self {
         let body = std::mem::take(&mut head.body);
-        Self { head, payload: Arc::new(body) }
+        Self { head, payload: Arc::new(Bytes::from(body)) }
     }
+}
+
+/// The body of an HTTP response, which is produced only as fast as it is read.
+pub trait Download: Send {
+    /// Waits for the next piece.
+    fn next_piece(&mut self) -> BoxFuture<'_, NextPiece>;
+}
+
+/// A piece of a [`Download`], `None` at its end, or the reason why it is incomplete.
+pub type NextPiece = Result<Option<Bytes>, String>;
+
+impl Download for Option<Bytes> {
+    fn next_piece(&mut self) -> BoxFuture<'_, NextPiece> {
+        Box::pin(async { Ok(self.take()) })
+    }
+}
+
+/// A peer's HTTP response whose body is not read yet.
+pub struct StreamedResponse {
+    /// The HTTP status code.
+    pub status: u16,
+    /// The body.
+    pub body: Box<dyn Download>,
 }

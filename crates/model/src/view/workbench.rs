@@ -1,6 +1,7 @@
 //! The workbench: scans of a queue, and jobs that redrive, move or delete a selection of its
 //! messages. This module has only the interface and its data types.
 
+use super::payload::Payload;
 use super::{BoxFuture, Redrive};
 use crate::auth::User;
 use crate::browse::{BrowsedMessage, Cursor, Era, MessageId, Selection};
@@ -20,6 +21,11 @@ pub trait Workbench: Send + Sync {
     /// # Errors
     /// If the queue is not led here, the cursor is stale, or a chunk is unreadable.
     fn scan(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError>;
+    /// Copies a visited payload to a temporary file, if there is room for one. It blocks.
+    #[doc(hidden)]
+    fn spool(&self, _payload: &[u8]) -> Option<Arc<dyn Payload>> {
+        None
+    }
     /// Starts a job and returns its id. It is listed and cancelled as a redrive.
     ///
     /// # Errors

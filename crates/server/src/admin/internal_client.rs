@@ -4,7 +4,7 @@
 //! errors are the same as for an AMQP client. This module contains no broker rule.
 
 pub(crate) mod memory_wait;
-mod payload;
+pub(super) mod payload;
 pub(crate) mod session;
 
 use crate::clock::Clock;

@@ -6,7 +6,9 @@ mod replay_slots;
 mod worker;
 
 use self::replay_slots::ReplaySlots;
+use super::internal_client::payload::to_file;
 use crate::clock::Clock;
+use leveret_engine::view::payload::Payload;
 use leveret_engine::view::{
     BoxFuture, DropGroup, DropQuery, JobDetails, JobScope, MessageState, Redrive, RedriveView,
     Replay, Replayed, Scan, Scanned, Visitor, Whereabouts, Workbench, WorkbenchError,
@@ -75,6 +77,10 @@ impl NodeWorkbench {
 impl Workbench for NodeWorkbench {
     fn scan(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
         self.broker.node.browser().scan(scan, &*self.broker.store()?, visit)
+    }
+
+    fn spool(&self, payload: &[u8]) -> Option<Arc<dyn Payload>> {
+        to_file(payload, self.broker.node.resources().spool_directory()?)
     }
 
     fn start(&self, request: Redrive, scope: JobScope) -> Result<u64, WorkbenchError> {

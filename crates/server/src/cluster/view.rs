@@ -6,8 +6,9 @@ use crate::clock::Clock;
 use crate::net::http;
 use axum::Router;
 use axum::body::{Body, to_bytes};
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1;
-use hyper::{Request, header};
+use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
 use leveret_api::control::{UnderReplicated, UnderReplicatedQueue};
 use leveret_cluster::ids::NodeId;
@@ -17,6 +18,7 @@ use leveret_cluster::metadata::{
 };
 use leveret_cluster::transport::{Stream, StreamHandler, Transport};
 use leveret_cluster::{ClusterCommandError, MetaConsensus as _, RaftConsensus};
+use leveret_engine::view::payload::{Download, NextPiece, StreamedResponse};
 use leveret_engine::view::{
     BoxFuture, Cluster, Drained, LeaderView, LinkTiming, MemberState, MemberView, PeerRequest,
     PeerRequestError, PeerResponse, Redundancy, Registry as _, ReplicaChange, ReplicaChangeError,
@@ -26,6 +28,8 @@ use leveret_engine::{BrokerError, QueueId};
 use leveret_management::Client;
 use leveret_node::{Leads, Node};
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -36,6 +40,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The same for the change of a queue, which may first write its transient messages.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How many times [`RESPONSE_TIMEOUT`] a connected peer may take for each step of a download. That
+/// covers its waits for memory and for a thread.
+const DOWNLOAD_TIMEOUTS_MAX: u32 = 25;
 
 /// The size limit of a peer's response in bytes, enough for several hundred thousand queues.
 const RESPONSE_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -223,12 +231,18 @@ impl ClusterView {
         propose(&self.node, &self.consensus, command, &self.clock).await
     }
 
-    async fn forward(&self, node: &str, question: PeerRequest) -> Result<PeerResponse, String> {
+    fn peer(&self, node: &str) -> Result<Peer, String> {
         let found = self.node.with_metadata(|metadata| metadata.node_named(node).map(|(id, _)| id));
-        let id = found.ok_or("not a member of the cluster")?;
-        let transport = self.transport.as_ref().ok_or("this node is standalone")?;
+        Ok(Peer {
+            id: found.ok_or("not a member of the cluster")?,
+            transport: self.transport.clone().ok_or("this node is standalone")?,
+        })
+    }
+
+    async fn send(&self, peer: &Peer, question: PeerRequest) -> Result<Response<Incoming>, String> {
         let asked_at = self.clock.now();
-        let stream = transport.open_stream(id).await.map_err(|error| error.to_string())?;
+        let stream =
+            peer.transport.open_stream(peer.id).await.map_err(|error| error.to_string())?;
         // A cut has just ended, and only the next lease tells whether this node was fenced.
         let now = self.clock.now();
         let was_cut = now.since(asked_at) >= HEARTBEAT_MS && now >= self.consensus.lease_until();
@@ -237,7 +251,7 @@ impl ClusterView {
         }
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-        // The connection task ends when `sender` is dropped. Its errors surface in the request.
+        // The connection task ends with the response, in which its errors surface.
         tokio::spawn(connection);
         let PeerRequest { method, path, headers, body } = question;
         let mut request =
@@ -249,7 +263,23 @@ impl ClusterView {
             request = request.header(name, value);
         }
         let request = request.body(Body::from(body)).map_err(|error| error.to_string())?;
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+        sender.send_request(request).await.map_err(|error| error.to_string())
+    }
+
+    async fn download(
+        &self,
+        node: &str,
+        question: PeerRequest,
+    ) -> Result<StreamedResponse, String> {
+        let peer = self.peer(node)?;
+        let response = peer.wait_for(self.send(&peer, question)).await??;
+        let status = response.status().as_u16();
+        let body = Box::new(PeerBody { peer, body: response.into_body() });
+        Ok(StreamedResponse { status, body })
+    }
+
+    async fn forward(&self, node: &str, question: PeerRequest) -> Result<PeerResponse, String> {
+        let response = self.send(&self.peer(node)?, question).await?;
         let status = response.status().as_u16();
         let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
         Ok(PeerResponse { status, body: body.map_err(|error| error.to_string())?.into() })
@@ -428,9 +458,60 @@ impl Cluster for ClusterView {
             let limit = self.transport.as_ref().map_or(limit, |it| it.allowing_for_distance(limit));
             let response = tokio::time::timeout(limit, self.forward(node, question)).await;
             let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
-            response.map_err(|reason| {
-                PeerRequestError(format!("node '{node}' did not respond: {reason}"))
-            })
+            response.map_err(|reason| no_response(node, &reason))
+        })
+    }
+
+    fn ask_streamed<'a>(
+        &'a self,
+        node: &'a str,
+        question: PeerRequest,
+    ) -> BoxFuture<'a, Result<StreamedResponse, PeerRequestError>> {
+        Box::pin(async move {
+            self.download(node, question).await.map_err(|reason| no_response(node, &reason))
+        })
+    }
+}
+
+fn no_response(node: &str, reason: &str) -> PeerRequestError {
+    PeerRequestError(format!("node '{node}' did not respond: {reason}"))
+}
+
+/// The target of a forwarded request.
+struct Peer {
+    id: NodeId,
+    transport: Arc<Transport>,
+}
+
+impl Peer {
+    /// Waits for one step of a download, beyond the usual time only while the peer is connected.
+    async fn wait_for<T>(&self, step: impl Future<Output = T>) -> Result<T, String> {
+        let mut step = pin!(step);
+        let limit = self.transport.allowing_for_distance(RESPONSE_TIMEOUT);
+        for _ in 0..DOWNLOAD_TIMEOUTS_MAX {
+            if let Ok(done) = tokio::time::timeout(limit, &mut step).await {
+                return Ok(done);
+            }
+            if !self.transport.connected().contains(&self.id) {
+                break;
+            }
+        }
+        Err("timed out".to_owned())
+    }
+}
+
+/// The unread rest of a peer's response.
+struct PeerBody {
+    peer: Peer,
+    body: Incoming,
+}
+
+impl Download for PeerBody {
+    fn next_piece(&mut self) -> BoxFuture<'_, NextPiece> {
+        Box::pin(async {
+            let frame = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context));
+            let frame = self.peer.wait_for(frame).await?.transpose();
+            Ok(frame.map_err(|error| error.to_string())?.and_then(|it| it.into_data().ok()))
         })
     }
 }

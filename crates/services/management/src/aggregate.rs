@@ -8,8 +8,8 @@
 
 use crate::caller::{Caller, forwarded_scopes, forwarded_tags};
 use crate::error::ApiError;
-use crate::sort;
 use crate::{Client, State};
+use crate::{download, sort};
 use axum::body::Bytes;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -308,6 +308,19 @@ impl State {
         self.ask_one(node, caller, request, body).await.map(relay)
     }
 
+    /// Like [`Self::forward`], for a response of any size, which is passed on as it arrives.
+    pub(crate) async fn forward_download(
+        &self,
+        node: &str,
+        caller: &Caller,
+        request: &RequestHead,
+    ) -> Result<Response, ApiError> {
+        let question = request.to_peer_request(caller, false, Vec::new());
+        let response = self.cluster.ask_streamed(node, question).await;
+        let response = response.map_err(|error| ApiError::unavailable(error.to_string()))?;
+        Ok(relay_body(response.status, download::to_body(response.body)))
+    }
+
     /// Like [`Self::forward`], for a route that 0.2.0 lacks and a queue that this node has found.
     pub(crate) async fn forward_to_leader(
         &self,
@@ -338,9 +351,13 @@ impl State {
 }
 
 fn relay(response: PeerResponse) -> Response {
-    let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
+    relay_body(response.status, response.body)
+}
+
+fn relay_body(status: u16, body: impl IntoResponse) -> Response {
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
     let json = HeaderValue::from_static("application/json");
-    let mut response = (status, response.body).into_response();
+    let mut response = (status, body).into_response();
     if status != StatusCode::NO_CONTENT {
         response.headers_mut().insert(header::CONTENT_TYPE, json);
     }

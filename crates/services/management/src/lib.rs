@@ -22,6 +22,7 @@ mod body;
 mod budget;
 mod caller;
 mod counters;
+mod download;
 mod error;
 mod explain;
 mod filter;

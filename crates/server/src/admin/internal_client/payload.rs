@@ -1,9 +1,10 @@
-//! Keeps the large payloads of gets and peeks until the client has read them.
+//! Keeps the large payloads of HTTP responses until the client has read them.
 //!
 //! A payload shares its queue's memory, which counts in the node's budget. Publishers must not wait
 //! for a slow HTTP client, so a payload that is not sent soon moves to a file.
 
 use crate::net::spool::SpoolFile;
+use bytes::Bytes;
 use leveret_engine::Delivery;
 use leveret_engine::view::payload::{COPIED_BYTES_MAX, Payload, StreamedMessage};
 use leveret_node::{Node, admin_message};
@@ -14,7 +15,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tracing::{error, warn};
+use tracing::{debug, error, warn};
 
 /// How long a payload stays in memory.
 const IN_MEMORY_MAX: Duration = Duration::from_millis(250);
@@ -28,7 +29,7 @@ struct LargePayload {
 }
 
 enum Place {
-    Memory(Delivery),
+    Memory(Bytes),
     File(SpoolFile),
 }
 
@@ -39,12 +40,28 @@ pub(super) fn to_streamed(found: Delivery, keep_bytes: usize, node: &Node) -> St
         return admin_message(&found, size).into();
     }
     let head = admin_message(&found, 0);
-    let place = Mutex::new(Place::Memory(found));
+    let place = Mutex::new(Place::Memory(Bytes::from_owner(BodyOf(found))));
     let payload = Arc::new(LargePayload { size, place });
     if let Some(directory) = node.resources().spool_directory() {
         tokio::spawn(spool_when_late(Arc::downgrade(&payload), directory.to_owned()));
     }
     StreamedMessage { head, payload }
+}
+
+/// Copies a payload to a file at once. Returns `None` if that fails.
+pub(in crate::admin) fn to_file(payload: &[u8], directory: &Path) -> Option<Arc<dyn Payload>> {
+    let file = SpoolFile::of(payload, directory)
+        .inspect_err(|error| debug!(%error, "cannot move a browsed payload to a file"))
+        .ok()?;
+    Some(Arc::new(LargePayload { size: payload.len(), place: Mutex::new(Place::File(file)) }))
+}
+
+struct BodyOf(Delivery);
+
+impl AsRef<[u8]> for BodyOf {
+    fn as_ref(&self) -> &[u8] {
+        body(&self.0)
+    }
 }
 
 fn body(found: &Delivery) -> &[u8] {
@@ -66,8 +83,8 @@ async fn spool_when_late(payload: Weak<LargePayload>, directory: PathBuf) {
 impl LargePayload {
     fn spool(&self, directory: &Path) -> io::Result<()> {
         let mut place = self.place.lock();
-        if let Place::Memory(found) = &*place {
-            let file = SpoolFile::of(&body(found)[..self.size], directory)?;
+        if let Place::Memory(body) = &*place {
+            let file = SpoolFile::of(&body[..self.size], directory)?;
             *place = Place::File(file);
         }
         Ok(())
@@ -81,12 +98,32 @@ impl Payload for LargePayload {
 
     fn piece(&self, range: Range<usize>) -> Option<Cow<'_, [u8]>> {
         let read = match &*self.place.lock() {
-            Place::Memory(found) => Ok(body(found).get(range)?.to_vec()),
+            Place::Memory(body) => Ok(body.get(range)?.to_vec()),
             Place::File(file) => file.read(range.start as u64, range.len()),
         };
         if let Err(error) = &read {
             error!(%error, "cannot read a payload from its file; the HTTP response is cut short");
         }
         read.ok().map(Cow::Owned)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn late_payload_frees_its_memory_once_it_is_in_a_file() {
+        let body = Bytes::from(b"abcdef".to_vec());
+        let place = Mutex::new(Place::Memory(body.clone()));
+        let payload = Arc::new(LargePayload { size: 5, place });
+        payload.spool(Path::new("/dev/null")).unwrap_err();
+        assert_eq!(&*payload.piece(0..2).unwrap(), b"ab");
+        assert!(!body.is_unique());
+
+        spool_when_late(Arc::downgrade(&payload), std::env::temp_dir()).await;
+        assert!(body.is_unique());
+        assert_eq!(&*payload.piece(2..5).unwrap(), b"cde");
+        assert_eq!(payload.piece(5..6), None);
     }
 }

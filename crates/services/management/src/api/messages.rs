@@ -7,7 +7,7 @@ use crate::body::Fields;
 use crate::budget::{MemoryBudget, Reservation, fetch_bytes_max};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::list::{JsonStream, LISTING};
+use crate::list::{JsonStream, LISTING, Pieces};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{Message, PeekParameters, Published};
@@ -25,8 +25,7 @@ use std::sync::Arc;
 
 pub(super) mod amqp10;
 pub(super) mod compressed;
-pub(super) mod copies;
-mod list;
+pub(super) mod list;
 
 pub(super) use leveret_amqp10_records::saved;
 pub(super) use leveret_model::json::{decode_payload, properties};
@@ -81,7 +80,7 @@ pub(super) async fn get(request: Request) -> ApiResult {
     };
     let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
     let got = app.propose.get_streamed(wanted).await.map_err(get_error)?;
-    reservation.shrink_to(memory_of(&got, COPIED_BYTES_MAX));
+    reservation.shrink_to(memory_of(&got));
     reply_messages(MessageList::new(got, encoding, None), reservation).await
 }
 
@@ -116,16 +115,19 @@ async fn check_permission(
     })
 }
 
-/// Returns the memory of fetched messages, with at most `payload_bytes_max` for each payload.
-fn memory_of(messages: &[StreamedMessage], payload_bytes_max: usize) -> usize {
+/// Returns the memory of fetched messages, with at most [`COPIED_BYTES_MAX`] for each payload.
+fn memory_of(messages: &[StreamedMessage]) -> usize {
     let size = |it: &StreamedMessage| {
-        size_of_val(it) + it.head.properties.len() + it.payload.size().min(payload_bytes_max)
+        size_of_val(it) + it.head.properties.len() + it.payload.size().min(COPIED_BYTES_MAX)
     };
     messages.iter().map(size).sum()
 }
 
 /// Streams messages, and keeps `reservation` until the last one is written.
-async fn reply_messages(messages: MessageList, reservation: Reservation) -> ApiResult {
+pub(super) async fn reply_messages(
+    messages: impl Pieces + 'static,
+    reservation: Reservation,
+) -> ApiResult {
     let stream = JsonStream::pieces(messages).holding(reservation);
     Ok(LISTING.finish(|| stream.begin()).await)
 }
@@ -138,8 +140,7 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     let queue = find_readable(&app, &caller, &vhost, &name).await?;
     let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     if let Some(node) = queues::remote_leader(&app, &queue) {
-        let relayed = app.forward(&node, &caller, &head, Vec::new());
-        return copies::RELAYED.run(query.truncate, relayed).await;
+        return app.forward_download(&node, &caller, &head).await;
     }
     queues::check_leader(&app, &queue)?;
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);
@@ -148,7 +149,7 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     let seen = app.propose.peek_streamed(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
-    reservation.shrink_to(memory_of(&seen, COPIED_BYTES_MAX));
+    reservation.shrink_to(memory_of(&seen));
     reply_messages(MessageList::new(seen, encoding, Some(keep_bytes)), reservation).await
 }
 

@@ -13,7 +13,7 @@ mod summary;
 use self::filter::Filter;
 use self::summary::Summary;
 use super::messages::amqp10::Amqp10Form;
-use super::messages::copies::{BUILT, RELAYED};
+use super::messages::list::PageText;
 use super::messages::{self, Encoding, FETCHED, compressed};
 use super::{ApiResult, App, Request, queues};
 use crate::aggregate::RequestHead;
@@ -21,12 +21,13 @@ use crate::budget::{Workers, fetch_bytes_max};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::write_json;
-use axum::http::header::CONTENT_TYPE;
-use axum::response::IntoResponse as _;
+use axum::body::Bytes;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{self as api, BrowseParameters};
 use leveret_model::browse::{BrowsedMessage, Cursor, MessageId, Selection};
+use leveret_model::record::Body;
+use leveret_model::view::payload::COPIED_BYTES_MAX;
 use leveret_model::view::{
     AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, Workbench,
     WorkbenchError,
@@ -71,7 +72,7 @@ async fn page(
 ) -> ApiResult {
     let queue = messages::find_readable(app, caller, vhost, name).await?;
     if let Some(node) = queues::remote_leader(app, &queue) {
-        return RELAYED.run(query.truncate, app.forward(&node, caller, head, Vec::new())).await;
+        return app.forward_download(&node, caller, head).await;
     }
     let count = query.count.unwrap_or(PAGE_MESSAGES_DEFAULT);
     if !(1..=PAGE_MESSAGES_MAX).contains(&count) {
@@ -80,19 +81,21 @@ async fn page(
     }
     let (scanner, format) = (Scanner::new(app, &queue, &query)?, Format::of(&query)?);
     let work = move || {
-        let (mut text, mut n) = (b"{\"messages\":[".to_vec(), 0);
+        let mut page = PageText::default();
+        page.text.extend(b"{\"messages\":[");
+        let mut n = 0;
         let scanned = scanner.run(|message| {
-            text.extend((n > 0).then_some(b','));
-            write_json(&format.to_api(message), &mut text);
+            page.text.extend((n > 0).then_some(b','));
+            format.write(message, &*scanner.workbench, &mut page);
             n += 1;
-            n < count && text.len() < fetch_bytes_max() / PAGE_SHARE
+            n < count && page.size() < fetch_bytes_max() / PAGE_SHARE
         })?;
         // The remaining fields continue the object.
-        text.extend(b"],");
-        text.extend(&api::to_json(&scanner.progress(&scanned)).to_string().as_bytes()[1..]);
-        Ok(text)
+        page.text.extend(b"],");
+        page.text.extend(&api::to_json(&scanner.progress(&scanned)).to_string().as_bytes()[1..]);
+        Ok(page)
     };
-    BUILT.run(query.truncate, reply_text(SCANNING.run(work))).await
+    reply_text(SCANNING.run(work)).await
 }
 
 pub(super) async fn summary(request: Request) -> ApiResult {
@@ -120,16 +123,17 @@ pub(super) async fn one(request: Request) -> ApiResult {
     let queue = messages::find_readable(app, caller, &vhost, &name).await?;
     let query: BrowseParameters = request.parse_query()?;
     if let Some(node) = queues::remote_leader(app, &queue) {
-        return RELAYED.run(query.truncate, app.forward(&node, caller, head, Vec::new())).await;
+        return app.forward_download(&node, caller, head).await;
     }
     let id = parse_id(&id)?;
     let format = Format::of(&query)?;
+    let workbench = find_workbench(app)?;
     let text = read_one(app, &queue, id, move |message| {
-        let mut text = Vec::new();
-        write_json(&format.to_api(message), &mut text);
-        text
+        let mut page = PageText::default();
+        format.write(message, &*workbench, &mut page);
+        page
     });
-    BUILT.run(query.truncate, reply_text(text)).await
+    reply_text(text).await
 }
 
 /// Returns the result of `read` on the message with this id, in a queue that this node leads.
@@ -236,7 +240,28 @@ impl Format {
         })
     }
 
-    fn to_api(self, message: &BrowsedMessage<'_>) -> api::BrowsedMessage {
+    /// Appends a message. A large payload moves to a file before the scan goes on: what a scan
+    /// reads from disk is outside the node's budget, and only the number of threads bounds it.
+    fn write(self, message: &BrowsedMessage<'_>, workbench: &dyn Workbench, page: &mut PageText) {
+        let body = message.record.body();
+        let kept = truncate(body.bytes(), self.body_bytes_max);
+        if kept.len() <= COPIED_BYTES_MAX {
+            return write_json(&self.to_api(message, kept), &mut page.text);
+        }
+        let is_text = matches!(self.encoding, Encoding::Auto) && str::from_utf8(kept).is_ok();
+        let encoding = if is_text { Encoding::Auto } else { Encoding::Base64 };
+        write_json(&Self { encoding, ..self }.to_api(message, &[]), &mut page.text);
+        if let Some(file) = workbench.spool(kept) {
+            return page.fill(file, is_text, COPIED_BYTES_MAX);
+        }
+        let payload = match body {
+            Body::Shared(bytes) => bytes.slice_ref(kept),
+            Body::Inline(_) => Bytes::copy_from_slice(kept),
+        };
+        page.fill(Arc::new(payload), is_text, body.len());
+    }
+
+    fn to_api(self, message: &BrowsedMessage<'_>, payload: &[u8]) -> api::BrowsedMessage {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let (record, body) = (message.record, message.record.body().bytes());
         let shown = AdminMessage {
@@ -245,7 +270,7 @@ impl Format {
             routing_key: text(record.routing_key()),
             message_count: 0,
             properties: message.properties().into_owned(),
-            body: truncate(body, self.body_bytes_max).to_vec(),
+            body: payload.to_vec(),
             body_bytes: body.len() as u64,
         };
         let preview = || compressed::preview(record.properties(), body, self.body_bytes_max);
@@ -258,7 +283,7 @@ impl Format {
             dead_letter_reason: header_text(message, REASON_HEADER).map(text),
             dead_letter_description: header_text(message, DESCRIPTION_HEADER).map(text),
             delayed_until: message.delayed_until.map(|at| at.0),
-            truncated: shown.body.len() < body.len(),
+            truncated: self.body_bytes_max < body.len(),
             offset: message.from_stream.then(|| message.cursor.seq.index()),
             message: api::Message {
                 message_count: None,
@@ -335,12 +360,11 @@ pub(super) fn check_not_stream(queue: &QueueMeta) -> Result<(), ApiError> {
 }
 
 /// Reserves memory and builds a JSON response, which keeps its share until it is written.
-async fn reply_text(build: impl Future<Output = Result<Vec<u8>, ApiError>>) -> ApiResult {
+async fn reply_text(build: impl Future<Output = Result<PageText, ApiError>>) -> ApiResult {
     let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
     let text = build.await?;
-    reservation.shrink_to(text.capacity());
-    let body = reservation.attach(text.into());
-    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+    reservation.shrink_to(text.memory());
+    messages::reply_messages(text, reservation).await
 }
 
 #[cfg(test)]

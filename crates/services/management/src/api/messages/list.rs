@@ -1,4 +1,4 @@
-//! Writes the messages of a get or a peek as a JSON list, each payload piece by piece.
+//! Writes the messages of a get, a peek or a scan as JSON, each payload piece by piece.
 
 use super::{Encoding, compressed, to_api};
 use crate::list::{Pieces, write_json};
@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_model::view::payload::{COPIED_BYTES_MAX, Payload, StreamedMessage};
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The most bytes of a payload that are encoded at a time. Base64 pads unless three divides it.
@@ -90,6 +91,57 @@ impl Pieces for MessageList {
     }
 }
 
+/// A JSON text whose large payloads are filled in while it is sent.
+#[derive(Default)]
+pub(in crate::api) struct PageText {
+    pub(in crate::api) text: Vec<u8>,
+    n_written: usize,
+    /// The payloads, each with its position in the text.
+    gaps: VecDeque<(usize, OpenMessage)>,
+    /// The memory that those payloads need, in bytes.
+    payload_memory: usize,
+}
+
+impl PageText {
+    /// Sets the payload of the last message in the text, which was written with an empty one.
+    pub(in crate::api) fn fill(&mut self, payload: Arc<dyn Payload>, is_text: bool, memory: usize) {
+        let Some(start) = memchr::memmem::rfind(&self.text, PAYLOAD_START) else {
+            unreachable!("every message has a payload field")
+        };
+        let open = OpenMessage { payload, is_text, at: 0, end: Vec::new() };
+        self.gaps.push_back((start + PAYLOAD_START.len(), open));
+        self.payload_memory += memory;
+    }
+
+    /// Returns the bytes of the text and of the payloads before their encoding.
+    pub(in crate::api) fn size(&self) -> usize {
+        self.text.len() + self.gaps.iter().map(|(_, open)| open.payload.size()).sum::<usize>()
+    }
+
+    pub(in crate::api) fn memory(&self) -> usize {
+        self.text.capacity() + self.payload_memory
+    }
+}
+
+impl Pieces for PageText {
+    /// An unreadable payload ends the text inside its string.
+    fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
+        let end = self.gaps.front().map_or(self.text.len(), |(gap, _)| *gap);
+        if self.n_written < end {
+            let end = end.min(self.n_written + PIECE_BYTES);
+            out.extend_from_slice(&self.text[self.n_written..end]);
+            self.n_written = end;
+            return true;
+        }
+        let Some((_, open)) = self.gaps.front_mut() else { return false };
+        if open.at < open.payload.size() {
+            return open.write_piece(out);
+        }
+        self.gaps.pop_front();
+        true
+    }
+}
+
 impl OpenMessage {
     /// Writes the next piece of the payload, and returns whether it could be read.
     fn write_piece(&mut self, out: &mut Vec<u8>) -> bool {
@@ -152,6 +204,19 @@ mod tests {
             let mut text = Vec::new();
             while list.write_next(&mut text) {}
             assert_eq!(String::from_utf8(text).unwrap(), serde_json::to_string(&whole).unwrap());
+
+            let mut page = PageText::default();
+            let mut expected = Vec::new();
+            for (mut fields, body) in whole.into_iter().zip(bodies) {
+                write_json(&fields, &mut expected);
+                fields.payload.clear();
+                write_json(&fields, &mut page.text);
+                let payload = Arc::new(axum::body::Bytes::copy_from_slice(body));
+                page.fill(payload, fields.payload_encoding == "string", 0);
+            }
+            let mut text = Vec::new();
+            while page.write_next(&mut text) {}
+            assert_eq!(text, expected);
         }
     }
 

@@ -3,23 +3,23 @@
 //! The node that receives the request reads page after page, each when the client is ready for it.
 //! An error after the first page aborts the response, so a short export never looks complete.
 
-use super::{BrowseParameters, PAGE_MESSAGES_MAX, SCANNING, page};
+use super::{BrowseParameters, PAGE_MESSAGES_MAX, page};
 use crate::aggregate::RequestHead;
 use crate::api::{ApiResult, App, Request};
+use crate::budget::busy;
 use crate::caller::Caller;
+use crate::download;
 use crate::error::ApiError;
-use axum::body::{Body, Bytes, HttpBody, to_bytes};
+use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
-use axum::response::{IntoResponse as _, Response};
-use http_body::Frame;
+use axum::response::IntoResponse as _;
 use leveret_api::openapi::JSON_LINES;
 use leveret_model::view::BoxFuture;
+use leveret_model::view::payload::{Download, NextPiece};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use serde_json::value::RawValue;
-use std::io;
+use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 
 pub(in crate::api) async fn get(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
@@ -38,7 +38,8 @@ pub(in crate::api) async fn get(request: Request) -> ApiResult {
     if !first.status().is_success() {
         return Ok(first);
     }
-    let body = Body::new(Lines(Some(Box::pin(export.convert(first)))));
+    let lines = Lines { export, page: first.into_body(), splitter: Splitter::default() };
+    let body = download::to_body(Box::new(lines));
     let headers = [(CONTENT_TYPE, JSON_LINES.to_owned()), (CONTENT_DISPOSITION, file)];
     Ok((headers, body).into_response())
 }
@@ -54,27 +55,10 @@ struct Export {
 }
 
 #[derive(Deserialize)]
-struct Page<'a> {
-    #[serde(borrow)]
-    messages: Vec<&'a RawValue>,
+struct Progress {
     next: Option<String>,
     until: String,
 }
-
-/// The lines of a page, which keep its reserved memory until they are sent.
-struct PageLines {
-    lines: String,
-    _page: Bytes,
-}
-
-impl AsRef<[u8]> for PageLines {
-    fn as_ref(&self) -> &[u8] {
-        self.lines.as_bytes()
-    }
-}
-
-/// The lines of one page, and the rest of the export.
-type Step = Result<(Bytes, Option<Export>), ApiError>;
 
 impl Export {
     async fn fetch(&self) -> ApiResult {
@@ -94,61 +78,125 @@ impl Export {
         page(&self.app, &self.caller, queue, &head, self.query.clone()).await
     }
 
-    async fn advance(self) -> Step {
+    /// Returns the page after the one that made this progress, if there is one.
+    async fn advance(&mut self, progress: Progress) -> Result<Option<Body>, String> {
+        let Some(next) = progress.next else { return Ok(None) };
+        // Messages that arrive during the export are left out, so that it ends.
+        self.query.until.get_or_insert(progress.until);
+        self.query.from = Some(next);
+        self.query.skip = 0;
         loop {
-            match self.fetch().await {
-                // A download that has begun waits for as long as the others take.
-                Err(error) if error == crate::budget::busy() => {}
-                response => return self.convert(response?).await,
+            let response = self.fetch().await.into_response();
+            if response.status().is_success() {
+                return Ok(Some(response.into_body()));
+            }
+            let text = to_bytes(response.into_body(), usize::MAX).await;
+            let text = text.map_err(|error| error.to_string())?;
+            let error: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+            // A download that has begun waits for as long as the others take, on any node.
+            if error["reason"] != busy().reason() {
+                return Err(String::from_utf8_lossy(&text).into_owned());
             }
         }
     }
+}
 
-    async fn convert(mut self, response: Response) -> Step {
-        let is_success = response.status().is_success();
-        let text = to_bytes(response.into_body(), usize::MAX).await;
-        let text = text.map_err(|error| ApiError::unavailable(error.to_string()))?;
-        let work = move || {
-            let page = serde_json::from_slice::<Page<'_>>(&text).ok().filter(|_| is_success);
-            let page = page.ok_or_else(|| ApiError::unavailable(String::from_utf8_lossy(&text)))?;
-            let lines: String = page.messages.iter().flat_map(|line| [line.get(), "\n"]).collect();
-            // Messages that arrive during the export are left out, so that it ends.
-            self.query.until.get_or_insert(page.until);
-            (self.query.from, self.query.skip) = (page.next, 0);
-            let lines = Bytes::from_owner(PageLines { lines, _page: text });
-            Ok((lines, self.query.from.is_some().then_some(self)))
-        };
-        SCANNING.finish(work).await
+/// The unsent rest of an export.
+struct Lines {
+    export: Export,
+    page: Body,
+    splitter: Splitter,
+}
+
+impl Lines {
+    async fn read(&mut self) -> NextPiece {
+        loop {
+            while let Some(frame) = poll_fn(|cx| Pin::new(&mut self.page).poll_frame(cx)).await {
+                let frame = frame.map_err(|error| error.to_string())?;
+                let lines = self.splitter.split(&frame.into_data().unwrap_or_default());
+                if !lines.is_empty() {
+                    return Ok(Some(lines.into()));
+                }
+            }
+            let progress = self.splitter.progress()?;
+            let Some(page) = self.export.advance(progress).await? else { return Ok(None) };
+            self.page = page;
+            self.splitter = Splitter::default();
+        }
     }
 }
 
-/// The response body: the next step, or `None` at the end.
-struct Lines(Option<BoxFuture<'static, Step>>);
+impl Download for Lines {
+    fn next_piece(&mut self) -> BoxFuture<'_, NextPiece> {
+        Box::pin(async {
+            let piece = self.read().await;
+            piece.inspect_err(|reason| tracing::warn!(reason, "an export of messages was aborted"))
+        })
+    }
+}
 
-impl HttpBody for Lines {
-    type Data = Bytes;
-    type Error = io::Error;
+/// The nesting depth of the list of messages, which is the only list of objects in a page.
+const LIST_DEPTH: usize = 2;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let Some(step) = &mut self.0 else { return Poll::Ready(None) };
-        let step = ready!(step.as_mut().poll(context));
-        self.0 = None;
-        Poll::Ready(Some(match step {
-            Ok((lines, rest)) => {
-                self.0 = rest.map(|rest| Box::pin(rest.advance()) as _);
-                Ok(Frame::data(lines))
+/// Turns the pieces of a page into lines, without holding a whole message.
+#[derive(Default)]
+struct Splitter {
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+    /// The page without the content of its list.
+    outline: Vec<u8>,
+}
+
+impl Splitter {
+    /// Returns the parts of `piece` that belong to messages, with a newline after each message.
+    fn split(&mut self, piece: &[u8]) -> Vec<u8> {
+        let mut lines = Vec::with_capacity(piece.len());
+        for &byte in piece {
+            let before = self.depth;
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' => self.is_escaped = true,
+                b'"' => self.is_in_string = !self.is_in_string,
+                b'{' | b'[' if !self.is_in_string => self.depth += 1,
+                b'}' | b']' if !self.is_in_string => self.depth = before.saturating_sub(1),
+                _ => {}
             }
-            Err(error) => {
-                tracing::warn!(reason = error.reason(), "an export of messages was aborted");
-                Err(io::Error::other(error.reason()))
+            if self.depth > LIST_DEPTH {
+                lines.push(byte);
+            } else if before > LIST_DEPTH {
+                lines.extend([byte, b'\n']);
+            } else if before.min(self.depth) < LIST_DEPTH {
+                self.outline.push(byte);
             }
-        }))
+        }
+        lines
+    }
+
+    fn progress(&self) -> Result<Progress, String> {
+        serde_json::from_slice(&self.outline).map_err(|error| format!("incomplete page: {error}"))
     }
 }
 
 fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn page_becomes_lines_wherever_it_is_cut_and_a_short_one_fails() {
+        let message = r#"{"a":[{"next":"x"}],"payload":"}],\"{\\"}"#;
+        let page = format!(r#"{{"messages":[{message},{message}],"next":"n","until":"7"}}"#);
+        for at in 0..page.len() {
+            let mut splitter = Splitter::default();
+            let mut lines = splitter.split(&page.as_bytes()[..at]);
+            assert!(splitter.progress().is_err());
+            lines.extend(splitter.split(&page.as_bytes()[at..]));
+            assert_eq!(lines, format!("{message}\n{message}\n").as_bytes());
+            assert_eq!(splitter.progress().unwrap().next.as_deref(), Some("n"));
+        }
+    }
 }
