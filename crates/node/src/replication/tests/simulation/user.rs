@@ -400,6 +400,8 @@ impl User {
                     Err(text) => request.refused(&text, scene),
                 }
             }
+            // A stream that is announced as unavailable also refuses the publishes under way.
+            Event::Closed(..) if self.is_closed => {}
             Event::Closed(closure, text) => {
                 trace!(scene, "c{} is closed: {text}", line.name);
                 let is_calm = scene.ledger.is_calm_since(scene.world.now);
