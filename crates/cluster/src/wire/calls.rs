@@ -94,6 +94,13 @@ pub enum ProxyCall {
         /// The lowest goes first. `None` if the sender has no such message.
         number: Option<u64>,
     },
+    /// Asks a producer's node to end it if it no longer exists, from feature level 4 on.
+    CheckProducer {
+        /// The queue, which the sender leads.
+        queue: QueueId,
+        /// The producer.
+        producer: ProducerId,
+    },
 }
 
 /// The consumers of a node that get no deliveries of large messages, from fewest to most.

@@ -103,7 +103,11 @@ impl PeerFrame {
                         ),
                     ..
                 }) => VERSION_7,
-                ProxyMessage::Call(ProxyCall::Purge { .. } | ProxyCall::ClaimHugeTurn { .. })
+                ProxyMessage::Call(
+                    ProxyCall::Purge { .. }
+                    | ProxyCall::ClaimHugeTurn { .. }
+                    | ProxyCall::CheckProducer { .. },
+                )
                 | ProxyMessage::Notice(ProxyNotice::AskAgain { .. }) => VERSION_7,
                 ProxyMessage::Call(
                     ProxyCall::HoldDeliveries { .. }

@@ -227,6 +227,12 @@ impl LeaderProxy {
             }
             ProxyCall::GrantMemory => self.peers.send_queues().grant_memory(from),
             ProxyCall::ClaimHugeTurn { number } => self.state.huge_turns().note_claim(from, number),
+            ProxyCall::CheckProducer { queue, producer } => {
+                if !self.proxies.has_producer(queue, producer) && !self.state.is_deleted(queue) {
+                    let end = ProxyRequest::EndSession { queue, session: producer };
+                    self.peers.send_request(from, end);
+                }
+            }
             ProxyCall::CheckReply { channel, token } => {
                 let is_alive = self.state.replies().find(&token).is_some();
                 self.peers.send_frame(from, ProxyNotice::ReplyChecked { channel, is_alive });

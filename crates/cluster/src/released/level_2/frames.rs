@@ -202,6 +202,7 @@ fn calls() -> Vec<ProxyCall> {
     let flow = |probe| C::Flow { consumer, flow: Flow { number: 1, credit: 2, probe }, n_seen: 3 };
     let holds = variants![DeliveryHold::Off, DeliveryHold::Behind, DeliveryHold::All];
     let awaits = Some((Epoch(4), OpIndex(5)));
+    let producer = ProducerId { incarnation: Incarnation(13), channel: 14 };
     let look_up = |lookup| C::Lookup { id: LOOKUP, queue, lookup, awaits };
     samples![
         C::Flow { .. } => probes.into_iter().map(flow),
@@ -214,6 +215,7 @@ fn calls() -> Vec<ProxyCall> {
         unreleased:
         C::Purge { .. } => [C::Purge { request: 1, queue: QUEUE, epoch: Epoch(4), sent_at: AT }],
         C::ClaimHugeTurn { .. } => [C::ClaimHugeTurn { number: Some(1) }],
+        C::CheckProducer { .. } => [C::CheckProducer { queue, producer }],
     ]
 }
 

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::ProducerId;
 use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::rare::Rare;
+use leveret_cluster::wire::calls::ProxyCall;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::{QueueId, Timestamp};
 use parking_lot::Mutex;
@@ -76,8 +78,12 @@ impl ProducerSweep {
             None => metadata.is_forgotten(origin),
         });
         if !has_restarted && peers.is_foreign(producer.channel) {
-            // The origin ends a producer that it does not know. Others have little to resend.
-            peers.send_event(origin, ProxyEvent::Missing { queue, session: producer });
+            if peers.feature_level() >= FeatureLevel::V4 {
+                peers.send_frame(origin, ProxyCall::CheckProducer { queue, producer });
+            } else {
+                // The origin ends a producer that it does not know, and resends for the others.
+                peers.send_event(origin, ProxyEvent::Missing { queue, session: producer });
+            }
         } else if has_restarted || !self.proxies.has_producer(queue, producer) {
             Rare::ProducerSwept.reached();
             self.publishes.end_producer(queue, producer, turn);

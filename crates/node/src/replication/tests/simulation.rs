@@ -126,6 +126,13 @@ fn invariants_hold_in_rare_states() {
 }
 
 #[test]
+fn sweep_of_producers_makes_no_publish_count_twice_at_a_deletion() {
+    let case = "1798789343381:Bodies,Delete,Devices,ExclusiveQueue,FanoutExchange,NarrowLinks,Paging,\
+                SlowDisk,SlowLink,SmallLimits,SmallWindow:2,4,5,6,8,9,11,21,23,24,26,40,43,45";
+    assert_eq!(simulate(&case.parse().unwrap(), false).violation, None);
+}
+
+#[test]
 fn each_known_fault_still_shows_in_its_case() {
     for known in KNOWN_FAULTS {
         let case = known.case.parse().unwrap();
