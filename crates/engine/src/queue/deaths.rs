@@ -2,7 +2,7 @@
 
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathCount, DeathReason};
-use crate::ids::Seq;
+use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::Effects;
 use crate::queue::identity::Identity;
 use crate::queue::storage::level::Level;
@@ -47,6 +47,10 @@ pub(super) struct DeadLetterRoute<'a> {
 }
 
 impl<'a> DeadLetterRoute<'a> {
+    pub(super) fn new(source: &'a Identity, target: &'a DeadLetterTarget) -> Self {
+        Self { source, target }
+    }
+
     /// Returns `None` if the queue has no dead-letter exchange.
     pub(super) fn of(source: &'a Identity, settings: &'a QueueSettings) -> Option<Self> {
         Some(Self { source, target: settings.dead_letter.as_ref()? })
@@ -101,7 +105,27 @@ impl<'a> DeadLetterRoute<'a> {
         Some(DeadLetter { held_at, ..letter }.with_headers(headers).with_reason(annotated))
     }
 
-    fn letter(
+    /// Emits one dead letter for up to `n_max` leading parked messages, takes them off `range` and
+    /// returns their positions. Skips the first message instead if it is removed or paged out.
+    pub(super) fn send_leading(
+        self,
+        level: &Level,
+        range: &mut Range<u64>,
+        n_max: u64,
+        fx: &mut Effects,
+    ) -> Option<SeqRange> {
+        let Some(letter) = self.parked(level, range.start..range.end.min(range.start + n_max))
+        else {
+            range.start += 1;
+            return None;
+        };
+        let sent = SeqRange { first: Seq::new(level.priority, range.start), n: letter.n };
+        range.start += u64::from(letter.n);
+        fx.dead_letters.push(letter);
+        Some(sent)
+    }
+
+    pub(super) fn letter(
         self,
         block: Arc<Block>,
         records: Range<u32>,

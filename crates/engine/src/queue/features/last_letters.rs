@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::steps;
-use crate::ids::{Seq, SeqRange};
+use crate::ids::SeqRange;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::storage::messages::Messages;
@@ -55,15 +55,9 @@ impl LastLetters {
                 level.request_chunks(range.start, 1, &mut fx.loads);
                 break;
             }
-            match route.parked(level, range.start..range.end.min(range.start + n_max)) {
-                Some(letter) => {
-                    sent.push(SeqRange { first: Seq::new(*priority, range.start), n: letter.n });
-                    range.start += u64::from(letter.n);
-                    n_max -= u64::from(letter.n);
-                    fx.dead_letters.push(letter);
-                }
-                // An answer that raced the deletion has removed it.
-                None => range.start += 1,
+            if let Some(run) = route.send_leading(level, range, n_max, fx) {
+                n_max -= u64::from(run.n);
+                sent.push(run);
             }
             if range.is_empty() {
                 self.unsent.pop_front();

@@ -151,12 +151,9 @@ impl Parked {
         for (priority, mut range) in self.unsent() {
             let Some(level) = messages.level(priority) else { continue };
             while !range.is_empty() {
-                let part = range.start..range.end.min(range.start + DEAD_LETTERS_SENT_MAX);
-                let letter = route.parked(level, part);
-                range.start += letter.as_ref().map_or(1, |letter| u64::from(letter.n));
-                if let Some(letter) = letter {
-                    n_flushed += u64::from(letter.n);
-                    fx.dead_letters.push(letter);
+                if let Some(run) = route.send_leading(level, &mut range, DEAD_LETTERS_SENT_MAX, fx)
+                {
+                    n_flushed += u64::from(run.n);
                 }
             }
         }

@@ -7,6 +7,7 @@ use super::ConsumerGroups;
 use crate::dead_letter::{DeadLetter, DeathReason};
 use crate::ids::QueueId;
 use crate::limits::DEAD_LETTER_RETRY_MS;
+use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::effects::Effects;
 use crate::queue::identity::Identity;
 use crate::queue::membership::GroupIncident;
@@ -148,18 +149,8 @@ impl ConsumerGroups {
         let ticket = (self.last_ticket + 1).max(now.0 << TICKET_BITS);
         self.last_ticket = ticket;
         letters.state = State::Sent { ticket, offset, n_open: 1, is_refused: false };
-        let dead = DeadLetter {
-            block: Arc::clone(piece.block),
-            first: piece.first,
-            n: 1,
-            reason,
-            failures: 0,
-            vhost: Arc::clone(&stream.vhost),
-            source: stream.id,
-            queue: Arc::clone(&stream.name),
-            target: letters.target.clone(),
-            held_at: None,
-        };
+        let route = DeadLetterRoute::new(stream, &letters.target);
+        let dead = route.letter(Arc::clone(piece.block), piece.records(), reason, 0);
         let taken_by = letters.taken.iter().filter(|it| it.0 == offset).map(|it| it.1).collect();
         self.outgoing.push(GroupLetter { ticket, dead, taken_by });
     }
