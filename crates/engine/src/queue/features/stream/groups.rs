@@ -13,20 +13,23 @@ pub(super) mod letters;
 mod progress;
 mod sharing;
 
+use crate::dead_letter::DeathReason;
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::settle::{Settle, Settlement};
-use crate::queue::effects::Delivery;
+use crate::queue::effects::{Delivery, Effects};
 use crate::queue::features::stream::LEVEL;
+use crate::queue::identity::Identity;
 use crate::queue::membership::{
     FailureRules, GroupIncident, MemberNotice, Membership, Mode, Standing,
 };
+use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::ReturnCause;
 use crate::queue::tracking::{GroupMember, GroupMembers, Reference, Start};
 use crate::queue::{positions, push_seq_ranges};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
-use letters::{GroupLetter, Letters};
+use letters::{GroupLetter, GroupLetterAnswer, GroupLetters, Outcome};
 use sharing::Sharing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -49,11 +52,7 @@ pub(in crate::queue) struct ConsumerGroups {
     handovers: Handovers,
     /// Of the groups that have had messages beyond their stored offset, also without members.
     progress: BTreeMap<Reference, GroupProgress>,
-    /// Of the groups that have unconfirmed dead letters.
-    letters: BTreeMap<Reference, Letters>,
-    /// The letters that the node has yet to take.
-    outgoing: Vec<GroupLetter>,
-    last_ticket: u64,
+    letters: GroupLetters,
     /// The messages that were skipped at a delivery limit since the last review.
     n_skipped: u64,
     incidents: Vec<GroupIncident>,
@@ -127,11 +126,9 @@ impl ConsumerGroups {
         self.remove(spec.id);
         let name = membership.group.clone();
         let standing = membership.standing;
-        if let Some(letters) = self.letters.get_mut(&name)
-            && let Some(target) = &membership.failures.dead_letter
-        {
+        if let Some(target) = &membership.failures.dead_letter {
             // A new member can correct a target that has no route.
-            letters.target.clone_from(target);
+            self.letters.redirect(&name, target);
         }
         let mut member = Member {
             id: spec.id,
@@ -272,6 +269,7 @@ impl ConsumerGroups {
         };
         let is_rejected = matches!(settle.how, Settlement::Reject | Settlement::RejectFailed);
         let progress = self.progress.entry(group.clone()).or_default();
+        let reason = if is_rejected { DeathReason::Rejected } else { DeathReason::DeliveryLimit };
         let mut dead = RangeSet::new();
         for range in member.held_in(positions(settle.range)) {
             match cause {
@@ -290,11 +288,7 @@ impl ConsumerGroups {
         }
         for run in dead.iter() {
             if let Some(target) = dead_letter {
-                let letters =
-                    self.letters.entry(group.clone()).or_insert_with(|| Letters::new(target));
-                let offsets =
-                    if is_rejected { &mut letters.rejected } else { &mut letters.over_limit };
-                offsets.insert(run);
+                self.letters.add(group, target, run, reason);
             } else {
                 self.n_skipped += run.end - run.start;
                 self.incidents.push(skipped(group, &run));
@@ -363,12 +357,14 @@ impl ConsumerGroups {
 
     /// Forgets what a group has done below an offset.
     pub(in crate::queue) fn forget_progress_below(&mut self, group: &str, next: u64) {
-        self.forget_letters(group, 0..next);
+        if self.letters.forget(group, 0..next) {
+            self.changed.insert(group.into());
+        }
         let has_members = self.has_members(group);
         self.abandon_refused_letters(group);
         let Some(progress) = self.progress.get_mut(group) else { return };
         progress.forget_below(next);
-        if has_members || self.letters.contains_key(group) {
+        if has_members || self.letters.has_any(group) {
             // The next settlement or confirm needs the entry again.
             return;
         }
@@ -388,7 +384,7 @@ impl ConsumerGroups {
     /// Forgets the progress of all groups, because another leader can reset their offsets.
     pub(in crate::queue) fn forget_progress(&mut self) {
         self.progress.clear();
-        self.letters.clear();
+        self.letters.abandon_all();
     }
 
     /// Reports a member that continues at `actual`, if its group should have at `expected`.
@@ -425,6 +421,64 @@ impl ConsumerGroups {
     }
 }
 
+/// Dead letters.
+impl ConsumerGroups {
+    /// Hands out the oldest letter of a group, if one is due.
+    pub(in crate::queue) fn send_letter(
+        &mut self,
+        group: &str,
+        stream: &Identity,
+        level: &mut Level,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let has_lost_letters = self.letters.send(group, stream, level, now, fx);
+        if has_lost_letters {
+            self.changed.insert(group.into());
+        }
+    }
+
+    pub(in crate::queue) fn pop_letter(&mut self) -> Option<GroupLetter> {
+        self.letters.pop()
+    }
+
+    pub(in crate::queue) fn answer_letter(
+        &mut self,
+        ticket: u64,
+        answer: GroupLetterAnswer,
+        now: Timestamp,
+    ) {
+        let Some((group, outcome)) = self.letters.answer(ticket, answer, now) else { return };
+        match outcome {
+            Outcome::Confirmed { offset } => {
+                self.progress.entry(group.clone()).or_default().note_settled(offset..offset + 1);
+            }
+            Outcome::Refused(incident) => self.incidents.extend(incident),
+        }
+        self.changed.insert(group);
+    }
+
+    /// Forgets the refused letters of a group in which no member names an exchange. The next turn
+    /// repeats those messages.
+    fn abandon_refused_letters(&mut self, group: &str) {
+        let members = || self.by_name.get(group).into_iter().flatten();
+        if self.letters.are_refused(group)
+            && members().all(|member| member.membership.failures.dead_letter.is_none())
+        {
+            self.letters.abandon(group);
+        }
+    }
+
+    pub(in crate::queue) fn letter_deadline(&self) -> Option<Timestamp> {
+        self.letters.deadline()
+    }
+
+    /// Ends the pauses that are over. The next review sends those letters.
+    pub(in crate::queue) fn resume_letters(&mut self, now: Timestamp) {
+        self.letters.resume(now, &mut self.changed);
+    }
+}
+
 /// Turns.
 impl ConsumerGroups {
     pub(in crate::queue) fn have_changed(&self) -> bool {
@@ -436,7 +490,7 @@ impl ConsumerGroups {
     }
 
     pub(in crate::queue) fn mark_all_changed(&mut self) {
-        self.changed.extend(self.by_name.keys().chain(self.letters.keys()).cloned());
+        self.changed.extend(self.by_name.keys().chain(self.letters.groups()).cloned());
     }
 
     /// Moves a group towards having the right member as its only holder. Returns a member in
@@ -471,7 +525,7 @@ impl ConsumerGroups {
 
     fn give_turn(&mut self, group: &str, now: Timestamp) -> Option<(ConsumerId, Start)> {
         // Their confirms move the offset at which the turn begins.
-        if self.letters.contains_key(group) {
+        if self.letters.has_any(group) {
             return None;
         }
         let members =
@@ -495,7 +549,7 @@ impl ConsumerGroups {
         let members = self.by_name.get(group).map_or(&[][..], Vec::as_slice);
         let is_decided =
             !self.awaits_members && members.iter().filter(|it| it.holds_turn()).count() == 1;
-        let may_read = is_decided && !self.letters.contains_key(group);
+        let may_read = is_decided && !self.letters.has_any(group);
         members.iter().map(move |it| (it.id, may_read && it.standing() == Standing::Reading))
     }
 

@@ -3,7 +3,6 @@
 //!
 //! *Invariant:* no member reads while its group has letters, and a group has at most one in flight.
 
-use super::ConsumerGroups;
 use crate::dead_letter::{DeadLetter, DeathReason};
 use crate::ids::QueueId;
 use crate::limits::DEAD_LETTER_RETRY_MS;
@@ -16,6 +15,7 @@ use crate::queue::tracking::Reference;
 use crate::seq::RangeSet;
 use crate::settings::DeadLetterTarget;
 use crate::time::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -57,10 +57,10 @@ pub enum GroupLetterAnswer {
 
 /// The unconfirmed letters of one group.
 #[derive(Debug)]
-pub(super) struct Letters {
-    pub(super) target: DeadLetterTarget,
-    pub(super) rejected: RangeSet,
-    pub(super) over_limit: RangeSet,
+struct Letters {
+    target: DeadLetterTarget,
+    rejected: RangeSet,
+    over_limit: RangeSet,
     state: State,
     /// The refusals since the last confirm.
     n_refusals: u32,
@@ -76,7 +76,7 @@ enum State {
 }
 
 impl Letters {
-    pub(super) fn new(target: &DeadLetterTarget) -> Self {
+    fn new(target: &DeadLetterTarget) -> Self {
         Self {
             target: target.clone(),
             rejected: RangeSet::new(),
@@ -121,30 +121,78 @@ impl Letters {
     }
 }
 
-impl ConsumerGroups {
-    /// Hands out the oldest letter of a group, if one is due.
-    pub(in crate::queue) fn send_letter(
+/// The unconfirmed letters of all groups of a stream.
+#[derive(Debug, Default)]
+pub(super) struct GroupLetters {
+    by_group: BTreeMap<Reference, Letters>,
+    /// The letters that the node has yet to take.
+    outgoing: Vec<GroupLetter>,
+    last_ticket: u64,
+}
+
+/// The end of an attempt to send a letter.
+pub(super) enum Outcome {
+    Confirmed {
+        offset: u64,
+    },
+    /// Only the first refusal in a row has an incident.
+    Refused(Option<GroupIncident>),
+}
+
+impl GroupLetters {
+    pub(super) fn has_any(&self, group: &str) -> bool {
+        self.by_group.contains_key(group)
+    }
+
+    pub(super) fn groups(&self) -> impl Iterator<Item = &Reference> {
+        self.by_group.keys()
+    }
+
+    pub(super) fn add(
+        &mut self,
+        group: &Reference,
+        target: &DeadLetterTarget,
+        offsets: Range<u64>,
+        reason: DeathReason,
+    ) {
+        let letters = self.by_group.entry(group.clone()).or_insert_with(|| Letters::new(target));
+        if reason == DeathReason::Rejected {
+            letters.rejected.insert(offsets);
+        } else {
+            letters.over_limit.insert(offsets);
+        }
+    }
+
+    pub(super) fn redirect(&mut self, group: &str, target: &DeadLetterTarget) {
+        if let Some(letters) = self.by_group.get_mut(group) {
+            letters.target.clone_from(target);
+        }
+    }
+
+    /// Hands out the oldest letter of a group, if one is due. Returns whether the group has lost
+    /// letters to retention instead.
+    pub(super) fn send(
         &mut self,
         group: &str,
         stream: &Identity,
         level: &mut Level,
         now: Timestamp,
         fx: &mut Effects,
-    ) {
-        let due = self.letters.get_mut(group).filter(|it| it.state == State::Ready);
-        let Some(letters) = due else { return };
+    ) -> bool {
+        let due = self.by_group.get_mut(group).filter(|it| it.state == State::Ready);
+        let Some(letters) = due else { return false };
         let Some((offset, reason)) = letters.oldest() else {
             unreachable!("a group without letters has no entry");
         };
         let live = level.live_from(offset).unwrap_or(u64::MAX);
         if live > offset {
             // Retention has removed it, which the group's reader reports.
-            return self.forget_letters(group, 0..live);
+            return self.forget(group, 0..live);
         }
         let Some(piece) = level.piece(offset..offset + 1) else {
             level.request_chunks(offset, 1, &mut fx.loads);
             letters.state = State::Paused(now.plus(PAUSE_MS));
-            return;
+            return false;
         };
         let ticket = (self.last_ticket + 1).max(now.0 << TICKET_BITS);
         self.last_ticket = ticket;
@@ -153,79 +201,79 @@ impl ConsumerGroups {
         let dead = route.letter(Arc::clone(piece.block), piece.records(), reason, 0);
         let taken_by = letters.taken.iter().filter(|it| it.0 == offset).map(|it| it.1).collect();
         self.outgoing.push(GroupLetter { ticket, dead, taken_by });
+        false
     }
 
-    pub(in crate::queue) fn pop_letter(&mut self) -> Option<GroupLetter> {
+    pub(super) fn pop(&mut self) -> Option<GroupLetter> {
         self.outgoing.pop()
     }
 
     /// Applies the answer to a letter, unless a reset or a change of leader has voided that.
-    pub(in crate::queue) fn answer_letter(
+    pub(super) fn answer(
         &mut self,
         ticket: u64,
         answer: GroupLetterAnswer,
         now: Timestamp,
-    ) {
-        let found = self.letters.iter_mut().find(|(_, letters)| letters.has_sent(ticket));
-        let Some((group, letters)) = found else { return };
-        let Some((offset, is_accepted)) = letters.count_answer(answer, now) else { return };
+    ) -> Option<(Reference, Outcome)> {
+        let (group, letters) = self.by_group.iter_mut().find(|(_, it)| it.has_sent(ticket))?;
+        let (offset, is_accepted) = letters.count_answer(answer, now)?;
         let group = Reference::clone(group);
         if is_accepted {
             letters.state = State::Ready;
             letters.n_refusals = 0;
-            self.forget_letters(&group, offset..offset + 1);
-            self.progress.entry(group.clone()).or_default().note_settled(offset..offset + 1);
-        } else {
-            if letters.n_refusals == 0 {
-                let detail = format!(
-                    "group '{group}' waits at offset {offset}, because its dead letter to \
-                         exchange '{}' has no route or is refused",
-                    letters.target.exchange
-                );
-                self.incidents.push(GroupIncident { event: "stream.letter_held", detail });
-            }
-            let pause_ms = DEAD_LETTER_RETRY_MS << letters.n_refusals.min(DOUBLINGS_MAX);
-            letters.state = State::Paused(now.plus(pause_ms));
-            letters.n_refusals += 1;
+            self.forget(&group, offset..offset + 1);
+            return Some((group, Outcome::Confirmed { offset }));
         }
-        self.changed.insert(group);
+        let mut incident = None;
+        if letters.n_refusals == 0 {
+            let detail = format!(
+                "group '{group}' waits at offset {offset}, because its dead letter to \
+                 exchange '{}' has no route or is refused",
+                letters.target.exchange
+            );
+            incident = Some(GroupIncident { event: "stream.letter_held", detail });
+        }
+        let pause_ms = DEAD_LETTER_RETRY_MS << letters.n_refusals.min(DOUBLINGS_MAX);
+        letters.state = State::Paused(now.plus(pause_ms));
+        letters.n_refusals += 1;
+        Some((group, Outcome::Refused(incident)))
     }
 
-    /// Forgets the refused letters of a group in which no member names an exchange. The next turn
-    /// repeats those messages.
-    pub(super) fn abandon_refused_letters(&mut self, group: &str) {
-        let members = || self.by_name.get(group).into_iter().flatten();
-        if self.letters.get(group).is_some_and(|letters| letters.n_refusals > 0)
-            && members().all(|member| member.membership.failures.dead_letter.is_none())
-        {
-            self.letters.remove(group);
-        }
+    pub(super) fn are_refused(&self, group: &str) -> bool {
+        self.by_group.get(group).is_some_and(|letters| letters.n_refusals > 0)
     }
 
-    pub(super) fn forget_letters(&mut self, group: &str, offsets: Range<u64>) {
-        let Some(letters) = self.letters.get_mut(group) else { return };
+    pub(super) fn abandon(&mut self, group: &str) {
+        self.by_group.remove(group);
+    }
+
+    pub(super) fn abandon_all(&mut self) {
+        self.by_group.clear();
+    }
+
+    /// Forgets a group's letters at these offsets, and returns whether it had any.
+    pub(super) fn forget(&mut self, group: &str, offsets: Range<u64>) -> bool {
+        let Some(letters) = self.by_group.get_mut(group) else { return false };
         letters.taken.retain(|(offset, _)| !offsets.contains(offset));
         let n_removed =
             letters.rejected.remove(offsets.clone()) + letters.over_limit.remove(offsets);
         if letters.oldest().is_none() {
-            self.letters.remove(group);
+            self.by_group.remove(group);
         }
-        if n_removed > 0 {
-            self.changed.insert(group.into());
-        }
+        n_removed > 0
     }
 
     /// Returns the earliest end of a letter's pause.
-    pub(in crate::queue) fn letter_deadline(&self) -> Option<Timestamp> {
-        self.letters.values().filter_map(Letters::paused_until).min()
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.by_group.values().filter_map(Letters::paused_until).min()
     }
 
-    /// Ends the pauses that are over. The next review sends those letters.
-    pub(in crate::queue) fn resume_letters(&mut self, now: Timestamp) {
-        for (group, letters) in &mut self.letters {
+    /// Ends the pauses that are over, and adds their groups to `changed`.
+    pub(super) fn resume(&mut self, now: Timestamp, changed: &mut BTreeSet<Reference>) {
+        for (group, letters) in &mut self.by_group {
             if letters.paused_until().is_some_and(|until| until <= now) {
                 letters.state = State::Ready;
-                self.changed.insert(group.clone());
+                changed.insert(group.clone());
             }
         }
     }
