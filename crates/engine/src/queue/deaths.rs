@@ -7,7 +7,7 @@ use crate::queue::effects::Effects;
 use crate::queue::identity::Identity;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::DropReason;
-use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueSettings};
+use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind, QueueSettings};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -37,6 +37,12 @@ pub(super) fn count_confirmed(settings: &QueueSettings, reason: DropReason, fx: 
         let (kind, strategy) = (settings.kind(), Some(strategy));
         fx.deaths.push(DeathCount { kind, reason: None, strategy, n: 1 });
     }
+}
+
+/// Returns the count of a group's dead messages, or without a reason of its confirmed letters.
+pub(super) fn of_group(reason: Option<DeathReason>, has_exchange: bool, n: u64) -> DeathCount {
+    let strategy = has_exchange.then_some(DeadLetterStrategy::AtLeastOnce);
+    DeathCount { kind: QueueKind::Stream, reason, strategy, n }
 }
 
 /// The source and the destination of a queue's dead letters.

@@ -21,6 +21,14 @@ impl Default for DeathCounters {
             }
             cases.push(DeathCount { kind, reason: None, strategy: Some(least), n: 0 });
         }
+        // In a stream, only the messages of a group die.
+        let kind = QueueKind::Stream;
+        for reason in [DeathReason::Rejected, DeathReason::DeliveryLimit] {
+            for strategy in [None, Some(least)] {
+                cases.push(DeathCount { kind, reason: Some(reason), strategy, n: 0 });
+            }
+        }
+        cases.push(DeathCount { kind, reason: None, strategy: Some(least), n: 0 });
         Self(cases.into_iter().map(|case| (case, AtomicU64::new(0))).collect())
     }
 }
@@ -40,5 +48,21 @@ impl DeathCounters {
             ..*case
         };
         self.0.iter().map(read).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn letters_of_stream_groups_have_counters() {
+        let counters = DeathCounters::default();
+        let strategy = Some(DeadLetterStrategy::AtLeastOnce);
+        for reason in [Some(DeathReason::Rejected), Some(DeathReason::DeliveryLimit), None] {
+            let count = DeathCount { kind: QueueKind::Stream, reason, strategy, n: 2 };
+            counters.add(count);
+            assert!(counters.all().contains(&count));
+        }
     }
 }

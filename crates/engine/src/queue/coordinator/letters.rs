@@ -201,6 +201,7 @@ impl Queue {
         for (range, reason) in rejected {
             let Some(at) = self.messages.index_of(range.first.level()) else { continue };
             for (part, _) in waiting_parts(&self.messages[at], range) {
+                deaths::count(&self.settings, part.end - part.start, reason, fx);
                 self.emit(QueueOp::Die { range: self.messages.seq_range(at, &part), reason }, fx);
                 unsent.push_back((range.first.level(), part));
             }
@@ -239,7 +240,7 @@ impl Queue {
     pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
         let mut n = self.parked.n_in_flight();
         if let Some(route) = DeadLetterRoute::of(&self.identity, &self.settings) {
-            n += self.disk.flush_waiting(&self.messages, route, fx);
+            n += self.disk.flush_waiting(&self.messages, &self.settings, route, fx);
             let is_at_most_once =
                 self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce;
             if self.replica.is_leader() && is_at_most_once {

@@ -258,8 +258,9 @@ impl Queue {
         }
     }
 
-    /// Counts the skipped messages, and hands out the next dead letter of a group.
+    /// Counts the dead and the skipped messages, and hands out the next dead letter of a group.
     fn pass_on_failures(&mut self, group: &str, now: Timestamp, fx: &mut Effects) {
+        self.expect_stream().groups.report_deaths(fx);
         let n_skipped = self.expect_stream().groups.take_skipped();
         if n_skipped > 0 {
             self.report_drop(DropCause::DeliveryLimit, n_skipped, fx);

@@ -12,13 +12,14 @@ use super::ops::DropReason;
 use crate::ids::{Seq, SeqRange};
 #[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::deaths::DeadLetterRoute;
+use crate::queue::deaths::{self, DeadLetterRoute};
 use crate::queue::effects::Effects;
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::sessions::states::SessionStates;
 use crate::queue::features::repeats::Repeats;
 use crate::queue::features::stream::Stream;
 use crate::queue::positions;
+use crate::settings::QueueSettings;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -174,15 +175,19 @@ impl Disk {
     pub(in crate::queue) fn flush_waiting(
         &self,
         messages: &Messages,
+        settings: &QueueSettings,
         route: DeadLetterRoute<'_>,
         fx: &mut Effects,
     ) -> u64 {
         let mut n = 0;
         for &(range, reason) in self.0.iter().flat_map(|disk| &disk.waiting) {
             let Some(level) = messages.level(range.first.level()) else { continue };
-            for (part, _) in waiting_parts(level, range).into_iter().filter(|it| it.1) {
-                n += part.end - part.start;
-                route.send(level, part, reason, fx);
+            for (part, is_in_memory) in waiting_parts(level, range) {
+                deaths::count(settings, part.end - part.start, reason, fx);
+                if is_in_memory {
+                    n += part.end - part.start;
+                    route.send(level, part, reason, fx);
+                }
             }
         }
         n

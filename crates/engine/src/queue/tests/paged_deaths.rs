@@ -122,3 +122,16 @@ fn closed_queue_sends_paged_out_rejects_in_order_and_drops_the_rest() {
     assert!(letters.is_empty() && queue.n_messages() == 0);
     assert_eq!(bench.deaths(), [(0, "rejected"), (1, "rejected")]);
 }
+
+#[test]
+fn deletion_counts_the_rejects_that_wait_for_a_chunk_once() {
+    for sends_in_steps in [false, true] {
+        let (mut bench, _) = rejected_behind_a_read();
+        let Bench { queue, fx, now, .. } = &mut bench;
+        if sends_in_steps {
+            queue.close_with_letters(DropCause::QueueDeleted, *now, fx).unwrap();
+        }
+        queue.flush_dead_letters(fx);
+        assert_eq!(fx.deaths.iter().map(|it| it.n).sum::<u64>(), 2);
+    }
+}

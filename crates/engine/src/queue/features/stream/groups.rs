@@ -13,7 +13,7 @@ pub(super) mod letters;
 mod progress;
 mod sharing;
 
-use crate::dead_letter::DeathReason;
+use crate::dead_letter::{DeathCount, DeathReason};
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::settle::{Settle, Settlement};
@@ -26,7 +26,7 @@ use crate::queue::membership::{
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::ReturnCause;
 use crate::queue::tracking::{GroupMember, GroupMembers, Reference, Start};
-use crate::queue::{positions, push_seq_ranges};
+use crate::queue::{deaths, positions, push_seq_ranges};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use letters::{GroupLetter, GroupLetterAnswer, GroupLetters, Outcome};
@@ -55,6 +55,8 @@ pub(in crate::queue) struct ConsumerGroups {
     letters: GroupLetters,
     /// The messages that were skipped at a delivery limit since the last review.
     n_skipped: u64,
+    /// The deaths and confirms since the last review, for the metrics.
+    deaths: Vec<DeathCount>,
     incidents: Vec<GroupIncident>,
     /// Whether members of an earlier leader may be missing, which may hold any turn.
     pub(in crate::queue) awaits_members: bool,
@@ -273,7 +275,16 @@ impl ConsumerGroups {
         let mut dead = RangeSet::new();
         for range in member.held_in(positions(settle.range)) {
             match cause {
-                None => progress.note_settled(range),
+                None => {
+                    if is_rejected && !member.is_late() {
+                        self.deaths.push(deaths::of_group(
+                            Some(reason),
+                            false,
+                            range.end - range.start,
+                        ));
+                    }
+                    progress.note_settled(range);
+                }
                 // The loss of its turn has counted them, and they are the next member's.
                 Some(_) if member.is_late() => {}
                 Some(cause) => {
@@ -287,15 +298,23 @@ impl ConsumerGroups {
             }
         }
         for run in dead.iter() {
+            let n = run.end - run.start;
+            self.deaths.push(deaths::of_group(Some(reason), dead_letter.is_some(), n));
             if let Some(target) = dead_letter {
                 self.letters.add(group, target, run, reason);
             } else {
-                self.n_skipped += run.end - run.start;
+                self.n_skipped += n;
                 self.incidents.push(skipped(group, &run));
                 progress.note_settled(run);
             }
         }
         self.take_back(id, settle.range, cause.is_some())
+    }
+
+    pub(in crate::queue) fn report_deaths(&mut self, fx: &mut Effects) {
+        if !self.deaths.is_empty() {
+            fx.deaths.extend(self.deaths.drain(..));
+        }
     }
 
     /// Takes the number of messages that were skipped at a delivery limit.
@@ -451,6 +470,7 @@ impl ConsumerGroups {
         let Some((group, outcome)) = self.letters.answer(ticket, answer, now) else { return };
         match outcome {
             Outcome::Confirmed { offset } => {
+                self.deaths.push(deaths::of_group(None, true, 1));
                 self.progress.entry(group.clone()).or_default().note_settled(offset..offset + 1);
             }
             Outcome::Refused(incident) => self.incidents.extend(incident),

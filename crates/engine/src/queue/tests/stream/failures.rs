@@ -110,3 +110,27 @@ fn refused_letter_is_abandoned_with_the_last_member_that_names_an_exchange() {
     bench.cancel(1);
     assert_eq!(bench.take(2), same(1..2));
 }
+
+/// Returns the reason and the number of each count, and whether it is of dead letters.
+fn counted(bench: &Bench) -> Vec<(Option<DeathReason>, u64, bool)> {
+    bench.fx.deaths.iter().map(|it| (it.reason, it.n, it.strategy.is_some())).collect()
+}
+
+#[test]
+fn retried_letter_counts_as_one_death_and_one_confirm() {
+    let mut bench = holding_one(Some("dead"));
+    exceed_limit(&mut bench);
+    answer_next(&mut bench, Refused);
+    bench.tick(DEAD_LETTER_RETRY_MS);
+    answer_next(&mut bench, Accepted);
+    assert_eq!(counted(&bench), [(Some(DeathReason::DeliveryLimit), 1, true), (None, 1, true)]);
+}
+
+#[test]
+fn reject_is_counted_with_or_without_an_exchange() {
+    for exchange in [None, Some("dead")] {
+        let mut bench = holding_one(exchange);
+        bench.settle(1, 1, 1, Settlement::Reject);
+        assert_eq!(counted(&bench), [(Some(DeathReason::Rejected), 1, exchange.is_some())]);
+    }
+}
