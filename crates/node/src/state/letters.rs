@@ -2,7 +2,6 @@
 //! source queue until every target queue has confirmed them.
 // rabbitmq: quorum queues, at-least-once dead lettering
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::ids::Epoch;
@@ -92,7 +91,23 @@ pub(crate) struct LetterTracker {
 pub(crate) struct Inner {
     last: u64,
     waiting: IdMap<u64, Waiting>,
+    /// The entries of `waiting` for each source queue that has any.
+    n_waiting: IdMap<QueueId, usize>,
     deleted: IdMap<QueueId, DeletedSource>,
+}
+
+impl Inner {
+    fn remove(&mut self, ticket: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&ticket)?;
+        let Some(n) = self.n_waiting.get_mut(&waiting.letter.queue) else {
+            unreachable!("a waiting letter is counted");
+        };
+        *n -= 1;
+        if *n == 0 {
+            self.n_waiting.remove(&waiting.letter.queue);
+        }
+        Some(waiting)
+    }
 }
 
 struct Waiting {
@@ -110,6 +125,7 @@ impl LetterTracker {
         inner.last += 1;
         let ticket = inner.last;
         inner.waiting.insert(ticket, Waiting { letter, n, refused: false });
+        *inner.n_waiting.entry(letter.queue).or_default() += 1;
         ConfirmRun { first_record: 0, n: 1, channel: LETTER_CHANNEL, first_tag: ticket }
     }
 
@@ -126,15 +142,14 @@ impl LetterTracker {
         source: DeletedSource,
         is_closing: impl Fn(QueueId) -> bool,
     ) {
-        let Inner { waiting, deleted, .. } = &mut *self.inner.lock();
-        let in_use = BTreeSet::from_iter(waiting.values().map(|it| it.letter.queue));
-        deleted.retain(|id, _| in_use.contains(id) || is_closing(*id));
+        let Inner { n_waiting, deleted, .. } = &mut *self.inner.lock();
+        deleted.retain(|id, _| n_waiting.contains_key(id) || is_closing(*id));
         deleted.insert(queue, source);
     }
 
     /// Returns how many copies of a queue's letters wait for an answer.
     pub(crate) fn n_unanswered(&self, queue: QueueId) -> usize {
-        self.inner.lock().waiting.values().filter(|it| it.letter.queue == queue).count()
+        self.inner.lock().n_waiting.get(&queue).copied().unwrap_or(0)
     }
 
     /// Returns what [`Self::note_deleted`] was told about a queue.
@@ -162,7 +177,7 @@ impl LetterTracker {
             waiting.refused |= settled.outcome == ConfirmOutcome::Rejected;
             waiting.n -= 1;
             if waiting.n == 0
-                && let Some(Waiting { letter, refused, .. }) = inner.waiting.remove(&ticket)
+                && let Some(Waiting { letter, refused, .. }) = inner.remove(ticket)
             {
                 let is_done = !refused || letter.retry_policy == RetryPolicy::Once;
                 let dropped = (refused && is_done).then_some(DropCause::DeadLetterRefused);
@@ -197,7 +212,9 @@ mod tests {
         };
         assert_eq!(settle(runs[0].first_tag, ConfirmOutcome::Rejected), None);
         assert_eq!(settle(runs[1].first_tag, ConfirmOutcome::Accepted), Some((1, true)));
+        assert_eq!(letters.n_unanswered(QueueId(1)), 1);
         assert_eq!(settle(runs[0].first_tag, ConfirmOutcome::Accepted), Some((0, false)));
+        assert!(letters.inner.lock().n_waiting.is_empty());
         assert_eq!(settle(runs[0].first_tag, ConfirmOutcome::Accepted), None);
     }
 }

@@ -1,6 +1,6 @@
 //! The table of queues on this node. Each queue has its own lock, in a [`QueueCell`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
@@ -207,8 +207,8 @@ pub(crate) type DeliveredByKind = [MessageStats; QueueKind::ALL.len()];
 #[derive(Clone, Default)]
 pub(crate) struct DeletedQueues {
     /// Queues that are removed from the table but not closed yet. They still count individually.
-    /// The key is the cell's address, because a transient queue can return under the same id.
-    pub(crate) closing: IdMap<usize, Arc<QueueCell>>,
+    /// The key has the cell's address, because a transient queue can return under the same id.
+    pub(crate) closing: BTreeMap<(QueueId, usize), Arc<QueueCell>>,
     /// The summed counters of the closed queues.
     pub(crate) delivered: DeliveredByKind,
 }
@@ -262,7 +262,7 @@ impl QueueTable {
         }
         let mut cells = self.cells.write();
         let cell = cells.remove(&meta.id)?;
-        self.deleted.lock().closing.insert(Arc::as_ptr(&cell).addr(), Arc::clone(&cell));
+        self.deleted.lock().closing.insert((cell.id, Arc::as_ptr(&cell).addr()), Arc::clone(&cell));
         Some(cell)
     }
 
@@ -273,7 +273,7 @@ impl QueueTable {
     /// Adds the final counters of a removed queue to the totals, once it is closed.
     pub(crate) fn closed(&self, cell: &Arc<QueueCell>, delivered: &DeliveredByKind) {
         let mut deleted = self.deleted.lock();
-        deleted.closing.remove(&Arc::as_ptr(cell).addr());
+        deleted.closing.remove(&(cell.id, Arc::as_ptr(cell).addr()));
         for (sum, of_queue) in deleted.delivered.iter_mut().zip(delivered) {
             sum.add(of_queue);
         }
@@ -283,7 +283,8 @@ impl QueueTable {
 
     /// Returns a queue that is removed and not closed yet.
     pub(crate) fn closing(&self, id: QueueId) -> Option<Arc<QueueCell>> {
-        self.deleted.lock().closing.values().find(|cell| cell.id == id).cloned()
+        let deleted = self.deleted.lock();
+        deleted.closing.range((id, 0)..=(id, usize::MAX)).next().map(|(_, cell)| Arc::clone(cell))
     }
 
     /// Returns a consistent view of all queues and the counters of deleted ones.
