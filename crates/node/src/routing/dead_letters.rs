@@ -122,8 +122,6 @@ impl DeadLetterRouter {
         let held_at = |n: u64| {
             Some(Letter::new(dead.source, dead.held_at?.plus(n), self.retry_policy(dead.source)))
         };
-        let is_flushed =
-            dead.held_at.is_none() && self.state.letters().deleted_source(dead.source).is_some();
         let source = Source::internal(SourceKind::DeadLetter, &dead.queue);
         let format = self.state.peers().queue_format();
         for (letter, n) in dead.republish_in(format, turn.now).zip(0..) {
@@ -133,11 +131,6 @@ impl DeadLetterRouter {
             let message = InternalMessage::new(letter.exchange(), &keys, &block, source);
             let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
             match held_at(n) {
-                None if is_flushed => {
-                    // No queue is left to look the position up.
-                    let flushed = Letter::new(dead.source, Seq(0), RetryPolicy::Once);
-                    self.send_orphan(&dead.vhost, &message, wanted, flushed, turn);
-                }
                 None => {
                     if let Some(cause) = self.router.send(&dead.vhost, &message, wanted, turn) {
                         turn.record_drop(&dead.vhost, &dead.queue, cause, 1);
@@ -253,7 +246,8 @@ impl DeadLetterRouter {
     }
 
     /// Publishes a parked letter of a deleted queue to the targets that lack it. It needs an id,
-    /// because an earlier leader may have sent it.
+    /// because an earlier leader may have sent it. The queue has counted it as sent, so its outcome
+    /// only decides whether it is recorded as dropped.
     fn send_last(
         &self,
         vhost: &str,
@@ -272,32 +266,11 @@ impl DeadLetterRouter {
             }
         }
         let message = &InternalMessage { id, ..*message };
-        if lacking.is_empty() {
-            return self.send_orphan(vhost, message, wanted, letter, turn);
-        }
-        let resend = Screening { is_preview: true, ..Screening::default() };
-        let wanted = |queue: &QueueMeta| lacking.contains(&queue.id);
-        let targets = self.router.targets(vhost, message, wanted, resend, turn.now);
-        if targets.cells.is_empty() {
-            self.send_to_all(&targets, message, letter, turn);
-        }
-        for cell in &targets.cells {
-            self.send_to_one(cell, &targets, message, letter, turn);
-        }
-    }
-
-    /// Publishes a letter of a deleted queue, which has counted it as sent. Its outcome only
-    /// decides whether it is recorded as dropped.
-    fn send_orphan(
-        &self,
-        vhost: &str,
-        message: &InternalMessage<'_>,
-        wanted: impl Fn(&QueueMeta) -> bool,
-        letter: Letter,
-        turn: &mut Turn<'_>,
-    ) {
-        let targets = self.router.targets(vhost, message, wanted, Screening::default(), turn.now);
-        if targets.screening.ticket.is_some() || targets.cells.is_empty() {
+        let is_resent = !lacking.is_empty();
+        let screening = Screening { is_preview: is_resent, ..Screening::default() };
+        let wanted = |to: &QueueMeta| if is_resent { lacking.contains(&to.id) } else { wanted(to) };
+        let targets = self.router.targets(vhost, message, wanted, screening, turn.now);
+        if targets.cells.is_empty() || (!is_resent && targets.screening.ticket.is_some()) {
             return self.send_to_all(&targets, message, letter, turn);
         }
         for cell in &targets.cells {
