@@ -68,7 +68,7 @@ impl Carryover {
         let has_backlog = |level: &Level| level.priority <= max && level.has_live_from(changed_at);
         // A higher level may also be left from an earlier type or priority range.
         let is_quorum_level =
-            |level: &Level| level.priority > max && level.last_arrival > changed_at;
+            |level: &Level| level.priority > max && level.has_arrival_after(changed_at);
         state.keeps_classic_levels =
             messages.iter().any(has_backlog) || !messages.iter().any(is_quorum_level);
     }

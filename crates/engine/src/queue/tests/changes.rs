@@ -104,6 +104,21 @@ fn order_survives_changes_of_the_type_in_both_directions() {
 }
 
 #[test]
+fn order_survives_a_restart_after_two_changes_of_the_type() {
+    let (mut bench, mut disk) = (logged(quorum()), Disk::default());
+    bench.publish(1..3);
+    change(&mut bench, classic());
+    let rules = change(&mut bench, quorum());
+    bench.now = bench.now.plus(5_000);
+    bench.publish(3..5);
+    persist(&mut bench, &mut disk);
+    restart(&mut bench, &disk, rules);
+    load_all(&mut bench.queue, &disk, bench.now, &mut bench.fx);
+    bench.publish(5..7);
+    assert_eq!(drain(&mut bench), [1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
 fn transient_messages_need_one_checkpoint_and_then_survive_a_restart() {
     let (mut bench, mut disk) = (logged(classic()), Disk::default());
     bench.publish(2..3);

@@ -35,6 +35,12 @@ impl Level {
         self.slots.iter().find(|slot| slot.is_live()).is_some_and(|slot| slot.at <= time)
     }
 
+    /// Returns whether a message is known to have arrived after `time`. `last_arrival` cannot tell,
+    /// because a recovery sets it to the present.
+    pub(in crate::queue) fn has_arrival_after(&self, time: Timestamp) -> bool {
+        self.slots.back().is_some_and(|slot| slot.at > time)
+    }
+
     /// Counts the ready messages that may have arrived no later than `time`.
     pub(in crate::queue) fn n_ready_since(&self, time: Timestamp) -> u64 {
         self.n_since(self.ready_ranges(), time)
