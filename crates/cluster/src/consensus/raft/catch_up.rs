@@ -48,7 +48,7 @@ pub(super) async fn catch_up(raft: &Raft<Config>, shared: &Shared) -> Result<(),
         }
         n_polls += 1;
         match (n_polls.is_multiple_of(LOG_EVERY_POLLS), target) {
-            (true, 0) => warn!("waiting for a majority of the cluster's nodes"),
+            (true, 0) => warn!("{}", shared.probation.reason_for_waiting()),
             (true, _) => {
                 info!(applied, committed = target, "catching up with the Raft leader's log")
             }

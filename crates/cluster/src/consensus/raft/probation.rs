@@ -39,6 +39,10 @@ const NO_OTHER_VOTER: &str = "a repair has emptied its metadata, and no other no
     `meta` here with a copy of its `meta`, and start both. If no node has the metadata, delete \
     `cluster.json` here to run standalone, which saves the messages in `set-aside`";
 
+const WAITING_AS_OLDER_COPY: &str = "this node waits because its data directory is an older copy, \
+    which does not count towards a majority. Start the other nodes. If they run and refuse it, put \
+    the current directory back or replace this node";
+
 /// The limits on this node's part in elections.
 #[derive(Default)]
 pub(super) struct VoteGate {
@@ -64,6 +68,15 @@ impl VoteGate {
 
     pub(super) fn may_campaign(&self) -> bool {
         self.may_campaign.load(Ordering::Relaxed)
+    }
+
+    /// Returns the log line of a starting node that has not heard from a leader.
+    pub(super) fn reason_for_waiting(&self) -> &'static str {
+        if self.with(|probation, _| probation.is_rolled_back()) == Some(true) {
+            WAITING_AS_OLDER_COPY
+        } else {
+            "waiting for a majority of the cluster's nodes"
+        }
     }
 
     pub(super) fn note_committed(&self, entry: StoredLogId) {
@@ -213,4 +226,20 @@ fn report(response: RaftResponse) -> Option<Report> {
 fn log_end(last: Option<StoredLogId>) -> LogEnd {
     let end = |StoredLogId { term, node, index }| LogEnd { writer: Ballot { term, node }, index };
     last.map(end).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the start time does not affect the result")]
+    fn node_that_is_refused_as_an_older_copy_gives_that_reason_for_waiting() {
+        let gate = VoteGate::default();
+        *gate.probation.lock() = Some((Probation::default(), Instant::now()));
+        assert!(gate.reason_for_waiting().starts_with("waiting for a majority"));
+        let refused = Round { had_index: 71, voters: vec![None, None], ..Round::default() };
+        gate.with(|probation, now_ms| probation.observe(1, &refused, now_ms));
+        assert_eq!(gate.reason_for_waiting(), WAITING_AS_OLDER_COPY);
+    }
 }
