@@ -227,6 +227,16 @@ fn only_voter_cannot_leave_while_other_nodes_remain() {
 }
 
 #[test]
+fn refused_leader_transfer_names_the_node() {
+    let (Some(first), Some(second)) = (Node::new(1, SECRET), Node::new(2, SECRET)) else { return };
+    first.cluster_ok(&["init"]);
+    second.cluster_ok(&["join", &first.address.to_string()]);
+    second.leader(1);
+    let refused = first.cluster_err(&["transfer-leader", &second.name()]);
+    assert!(refused.contains("node 'rabbit@n2' is not a Raft voter"), "{refused}");
+}
+
+#[test]
 fn cluster_shrinks_to_one_node_that_keeps_serving() {
     let Some(nodes) = cluster() else { return };
     nodes[2].cluster_ok(&["leave"]);

@@ -266,8 +266,9 @@ async fn transfer(
 ) -> Result<Json<Value>, Rejection> {
     control.require_member()?;
     let node = control.find(&named.node)?;
+    let name = name_of(&control.node, node).unwrap_or_else(|| named.node.into());
     if !control.consensus.status().voters.contains(&node) {
-        return reject(format!("node {node} is not a Raft voter and cannot become the leader"));
+        return reject(format!("node '{name}' is not a Raft voter and cannot become the leader"));
     }
     let leads = async {
         let mut last_leader = None;
@@ -284,7 +285,7 @@ async fn transfer(
     match tokio::time::timeout(CHANGE_TIMEOUT, leads).await {
         Ok(()) => Ok(Json(json!({"leader": node.0}))),
         Err(_) => reject(format!(
-            "node {node} is not the Raft leader yet; check `leveret cluster status` and retry"
+            "node '{name}' is not the Raft leader yet; check `leveret cluster status` and retry"
         )),
     }
 }
