@@ -105,6 +105,20 @@ fn drain_moves_leaders_and_revive_returns_the_node_to_service() {
 }
 
 #[test]
+fn port_check_does_not_ask_the_peers() {
+    let Some(mut nodes) = cluster() else { return };
+    nodes[2].kill();
+    // A request to all nodes warns of the one that is missing.
+    let checked = nodes[0].ctl(&["check_port_connectivity"]);
+    assert!(checked.status.success() && checked.stderr.is_empty(), "{checked:?}");
+    let port = nodes[0].broker().amqp().port().to_string();
+    assert!(String::from_utf8_lossy(&checked.stdout).contains(&port), "{checked:?}");
+    let own = nodes[0].http().get("/api/overview?leveret-part=own");
+    let listeners = own["listeners"].as_array().unwrap();
+    assert!(listeners.iter().all(|listener| listener["node"] == "rabbit@n1"), "{own}");
+}
+
+#[test]
 fn failures_show_in_lag_status_explanation_and_webhook() {
     let events: Arc<Mutex<Vec<Value>>> = Arc::default();
     let posted = Arc::clone(&events);

@@ -44,7 +44,7 @@ pub(crate) struct RequestHead {
     query: String,
     /// The `x-reason` header, which gives the reason for closing a connection.
     reason: Option<String>,
-    /// Whether a peer requested only this node's data.
+    /// Whether a peer or the CLI requested only this node's data.
     pub(crate) local_only: bool,
 }
 

@@ -49,7 +49,10 @@ const MERGED_FIELDS: [&str; 6] =
 /// The global parameter that holds the cluster name.
 const CLUSTER_NAME: &str = "cluster_name";
 
-pub(super) async fn overview(request: Request) -> ApiResult {
+pub(super) async fn overview(mut request: Request) -> ApiResult {
+    // The CLI asks for this node's part alone, so that its health checks wait for no peer.
+    let parameters: Vec<(String, String)> = request.parse_query()?;
+    request.head.local_only |= parameters.iter().any(|(name, _)| name == aggregate::LOCAL_ONLY);
     let Request { app, caller, head, query, .. } = &request;
     let (exchanges, queues) = app.read(|topology| {
         let visible =

@@ -5,6 +5,10 @@ use leveret_api::{self as api, Overview};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
+/// The path of a node's name and listeners, which waits for no peer. Releases up to 0.4.0 ignore
+/// `leveret-part`, and add the listeners of their peers.
+pub(super) const OWN_OVERVIEW: &str = "/api/overview?columns=node,listeners&leveret-part=own";
+
 /// A listener, with the fields that only rabbitmqctl has.
 #[derive(Serialize)]
 pub(super) struct Listener {
@@ -28,7 +32,7 @@ impl Listener {
 
 /// Returns the name and the listeners of the target's node.
 pub(super) async fn fetch(options: &Options) -> anyhow::Result<(String, Vec<Listener>)> {
-    let overview = options.target.read("/api/overview").await?;
+    let overview = options.target.read(OWN_OVERVIEW).await?;
     let listeners = own(&overview);
     Ok((overview.node.unwrap_or_default(), listeners))
 }

@@ -214,7 +214,7 @@ async fn await_nodes(options: &Options, count: usize) -> anyhow::Result<()> {
 
 /// Returns the node name of the target broker.
 pub(super) async fn node_name(target: &Target) -> anyhow::Result<String> {
-    Ok(target.read::<Overview>("/api/overview?columns=node").await?.node.unwrap_or_default())
+    Ok(target.read::<Overview>(listeners::OWN_OVERVIEW).await?.node.unwrap_or_default())
 }
 
 async fn login_attempts(options: &Options) -> anyhow::Result<()> {
