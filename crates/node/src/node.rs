@@ -59,7 +59,7 @@ use crate::state::{
     Removal, Sender, StateConfig, Turn,
 };
 use crate::stats::{Spans, Stats};
-use crate::views::{NodeViews, PeekedPage, QueueAdmin, QueueBrowser, StreamDesk};
+use crate::views::{NodeViews, PeekedPage, QueueAdmin, QueueBrowser, StreamAdmin};
 
 /// One broker, without threads, sockets or a clock.
 ///
@@ -370,8 +370,8 @@ impl Node {
 
     /// Returns the management API's access to streams and their clients.
     #[doc(hidden)]
-    pub fn streams(&self) -> StreamDesk<'_> {
-        StreamDesk::new(&self.state, &self.origin, &self.views)
+    pub fn streams(&self) -> StreamAdmin<'_> {
+        StreamAdmin::new(&self.state, &self.origin, &self.views)
     }
 
     /// Reports to `observer` whether a federated queue should pull. Only its leader has demand.

@@ -41,11 +41,11 @@ use crate::stats::{Counters, Stats};
 pub(crate) use self::admin::QueueAdmin;
 pub use self::admin::{Peeked, PeekedPage, admin_message};
 pub use self::browser::QueueBrowser;
-pub use self::changes::ChangeDesk;
-pub use self::holders::HolderDesk;
+pub use self::changes::QueueChanges;
+pub use self::holders::UnackedDeliveries;
 pub(crate) use self::name::{NamedConfig, cluster_name};
-pub use self::sessions::SessionDesk;
-pub use self::streams::StreamDesk;
+pub use self::sessions::Amqp10Sessions;
+pub use self::streams::StreamAdmin;
 
 /// The node as the management API reads it.
 pub(crate) struct NodeViews {

@@ -14,7 +14,7 @@ use leveret_engine::{ChunkId, Effects, Queue, QueueId, Seq, Timestamp};
 use leveret_store::MessageStore;
 
 use super::traffic::TrafficView;
-use super::{ChangeDesk, HolderDesk, SessionDesk};
+use super::{Amqp10Sessions, QueueChanges, UnackedDeliveries};
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, QueueCell, Turn, chunk_key};
@@ -54,8 +54,8 @@ impl QueueBrowser {
     /// Returns the access to unacknowledged messages, which scans leave out.
     #[doc(hidden)]
     #[must_use]
-    pub fn holders(&self) -> HolderDesk<'_> {
-        HolderDesk { state: &self.state }
+    pub fn holders(&self) -> UnackedDeliveries<'_> {
+        UnackedDeliveries { state: &self.state }
     }
 
     /// Starts or prolongs the tail of those messages of an exchange that a selector admits.
@@ -76,15 +76,15 @@ impl QueueBrowser {
     /// Returns the access to queues that are changed in place.
     #[doc(hidden)]
     #[must_use]
-    pub fn changes(&self) -> ChangeDesk<'_> {
-        ChangeDesk { state: &self.state, stats: &self.stats, executor: &self.executor }
+    pub fn changes(&self) -> QueueChanges<'_> {
+        QueueChanges { state: &self.state, stats: &self.stats, executor: &self.executor }
     }
 
     /// Returns the access to the sessions of AMQP 1.0 connections.
     #[doc(hidden)]
     #[must_use]
-    pub fn sessions(&self) -> SessionDesk<'_> {
-        SessionDesk { state: &self.state }
+    pub fn sessions(&self) -> Amqp10Sessions<'_> {
+        Amqp10Sessions { state: &self.state }
     }
 
     /// Returns the current era, counts and ends of a queue.

@@ -1,4 +1,4 @@
-//! [`ChangeDesk`]: the part of this node's queues in a change of their type or arguments.
+//! [`QueueChanges`]: the part of this node's queues in a change of their type or arguments.
 
 use std::task::Poll;
 
@@ -14,13 +14,13 @@ const MESSAGE_TTL: &str = "x-message-ttl";
 
 /// The management API's access to queues that are changed in place.
 #[doc(hidden)]
-pub struct ChangeDesk<'a> {
+pub struct QueueChanges<'a> {
     pub(super) state: &'a NodeState,
     pub(super) stats: &'a Stats,
     pub(super) executor: &'a QueueExecutor,
 }
 
-impl ChangeDesk<'_> {
+impl QueueChanges<'_> {
     /// Returns the consequences if a queue got the metadata `after`, or `None` unless this node
     /// leads it.
     #[must_use]

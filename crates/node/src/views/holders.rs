@@ -1,5 +1,5 @@
-//! [`HolderDesk`]: asks this node's connections who holds which messages, and its queues what keeps
-//! going wrong. Nothing is collected until an operator asks.
+//! [`UnackedDeliveries`]: asks this node's connections who holds which messages, and its queues
+//! what keeps going wrong. Nothing is collected until an operator asks.
 
 use leveret_engine::view::Properties;
 use leveret_engine::view::holders::{HolderId, HolderView, MessageOutline, Survey, Troubles};
@@ -14,11 +14,11 @@ const BODY_START_BYTES: usize = 100;
 
 /// The management API's access to unacknowledged deliveries.
 #[doc(hidden)]
-pub struct HolderDesk<'a> {
+pub struct UnackedDeliveries<'a> {
     pub(super) state: &'a NodeState,
 }
 
-impl HolderDesk<'_> {
+impl UnackedDeliveries<'_> {
     /// Sends a survey to the connections that it concerns, judging by details that are up to a
     /// second old. Each of them calls a clone of `answer`, or drops it if it closes.
     pub fn survey(

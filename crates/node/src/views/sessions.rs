@@ -1,4 +1,4 @@
-//! [`SessionDesk`]: asks this node's AMQP 1.0 connections for their sessions and links.
+//! [`Amqp10Sessions`]: asks this node's AMQP 1.0 connections for their sessions and links.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use crate::state::{Errand, NodeState};
 
 /// The management API's access to AMQP 1.0 connections.
 #[doc(hidden)]
-pub struct SessionDesk<'a> {
+pub struct Amqp10Sessions<'a> {
     pub(super) state: &'a NodeState,
 }
 
-impl SessionDesk<'_> {
+impl Amqp10Sessions<'_> {
     /// Returns the container id of a connection, or `None` if it uses another protocol or is gone.
     #[must_use]
     pub fn container_id(&self, connection: ConnectionId) -> Option<Arc<str>> {

@@ -1,4 +1,4 @@
-//! [`StreamDesk`]: asks the leaders of streams, and this node's connections for their stream
+//! [`StreamAdmin`]: asks the leaders of streams, and this node's connections for their stream
 //! publishers and consumers.
 
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use crate::state::{Errand, NodeState};
 
 /// The management API's access to streams and their clients. It checks no permission.
 #[doc(hidden)]
-pub struct StreamDesk<'a> {
+pub struct StreamAdmin<'a> {
     state: &'a NodeState,
     origin: &'a OriginProxy,
     errors: &'a Arc<ErrorCounts>,
 }
 
-impl<'a> StreamDesk<'a> {
+impl<'a> StreamAdmin<'a> {
     pub(crate) fn new(state: &'a NodeState, origin: &'a OriginProxy, views: &'a NodeViews) -> Self {
         Self { state, origin, errors: &views.stream_errors }
     }
