@@ -8,12 +8,12 @@
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 #![allow(clippy::unwrap_used, reason = "a benchmark may panic on failure")]
 
-#[path = "../src/fake.rs"]
+#[path = "../src/testing.rs"]
 #[expect(dead_code, reason = "the unit tests use the rest")]
-mod fake;
+mod testing;
 
-use fake::Fake;
-// `fake` imports these names from the crate root.
+use testing::Fake;
+// `testing` imports these names from the crate root.
 use leveret_management::{
     Client, PasswordHasher, Samples, State, memory_budget, metrics_router, router,
 };

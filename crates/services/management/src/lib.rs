@@ -50,7 +50,7 @@ mod timestamp;
 mod web_ui;
 
 #[cfg(test)]
-mod fake;
+mod testing;
 #[cfg(test)]
 mod tests;
 

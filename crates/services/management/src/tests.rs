@@ -15,7 +15,7 @@ mod sign_on;
 mod streams;
 mod timeline;
 
-use crate::fake::{Fake, send};
+use crate::testing::{Fake, send};
 use crate::{Client, router};
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};

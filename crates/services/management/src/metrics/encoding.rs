@@ -89,7 +89,7 @@ impl<S: Sync> FromRequestParts<S> for Encoding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Fake;
+    use crate::testing::Fake;
     use crate::{metrics_router, with_per_object_metrics};
     use axum::Router;
     use axum::body::Body;

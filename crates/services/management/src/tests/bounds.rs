@@ -2,7 +2,7 @@
 
 use super::routes::example_path;
 use super::{add_user, expect};
-use crate::fake::{Fake, send};
+use crate::testing::{Fake, send};
 use crate::{Client, metrics_router, router};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{Request, header};

@@ -1,7 +1,7 @@
 //! Tests of the cluster fields in `/api/nodes`, of merged statistics and of the cluster metrics.
 
 use super::expect;
-use crate::fake::{Fake, send};
+use crate::testing::{Fake, send};
 use crate::{Client, router};
 use axum::body::Body;
 use axum::http::Request;

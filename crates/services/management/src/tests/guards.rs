@@ -1,7 +1,7 @@
 //! Tests that the API respects exclusive queues, backing queues and an administrator's limits.
 
 use super::{add_user, expect, permit};
-use crate::fake::Fake;
+use crate::testing::Fake;
 use leveret_model::command::{BindingSpec, Destination, QueueDeclare};
 use leveret_model::view::Table;
 use leveret_model::{Command, ConnectionId, Timestamp};

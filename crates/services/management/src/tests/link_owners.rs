@@ -1,8 +1,8 @@
 //! Tests the owners of shovel and federation parameters on every path that writes or reads them.
 
 use super::{add_user, expect, permit};
-use crate::fake::Fake;
 use crate::import_definitions;
+use crate::testing::Fake;
 use axum::http::StatusCode;
 use leveret_model::parameter::owner::Owner;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use super::cluster::{FailingPeer, SilentPeer, WithPeer, clustered};
 use super::{add_user, expect, permit};
-use crate::fake::Fake;
+use crate::testing::Fake;
 use leveret_model::Timestamp;
 use leveret_model::view::{Cluster, LinkCounts, LinkId, LinkKind, LinkState, LinkView, MemberView};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tests of publishing and getting messages over HTTP, and of the node status routes.
 
 use super::expect;
-use crate::fake::Fake;
+use crate::testing::Fake;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Tests of redrive and message import requests, and of their validation.
 
-use crate::fake::Fake;
+use crate::testing::Fake;
 use axum::http::StatusCode;
 use leveret_model::Timestamp;
 use serde_json::json;

@@ -2,8 +2,8 @@
 
 use super::{add_user, expect, permit};
 use crate::api::routes::routes;
-use crate::fake::{Fake, Reply, send};
 use crate::router;
+use crate::testing::{Fake, Reply, send};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use leveret_api::openapi::{ACCESS, Access};

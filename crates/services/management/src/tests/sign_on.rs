@@ -1,8 +1,8 @@
 //! The routes of single sign-on, against a provider that echoes its parameters.
 
-use crate::fake::{Fake, Reply, send};
 use crate::router;
 use crate::sign_on::add_to;
+use crate::testing::{Fake, Reply, send};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, header};

@@ -1,7 +1,7 @@
 //! Tests of the limits and permissions of the routes for streams, and of their metrics.
 
 use super::{add_user, expect, permit};
-use crate::fake::Fake;
+use crate::testing::Fake;
 use leveret_model::queue::tracking::{OffsetLag, StreamStats, Tracking};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Tests of the timeline's and the history's permissions and filters, and of the backlog metric.
 
 use super::{add_user, expect, permit};
-use crate::fake::Fake;
+use crate::testing::Fake;
 use leveret_model::Timestamp;
 use leveret_model::timeline::{Audience, Note, VHOST_DELETED};
 use leveret_model::view::Proposer as _;

@@ -538,7 +538,7 @@ fn default_algorithm(rabbit_version: Option<&str>) -> HashAlgorithm {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Fake;
+    use crate::testing::Fake;
     use serde_json::json;
 
     #[tokio::test]

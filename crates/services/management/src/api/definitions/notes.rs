@@ -46,7 +46,7 @@ pub(super) fn syntax_error(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::fake::Fake;
+    use crate::testing::Fake;
     use crate::{dry_run_definitions, examine_definitions, import_definitions};
     use leveret_model::{Topology, TopologyConfig};
 

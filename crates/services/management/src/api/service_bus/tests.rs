@@ -16,7 +16,7 @@ use super::rest_message::{self, BATCH_MESSAGES_MAX};
 use super::send::SEND_BYTES_MAX;
 use super::{Keys, service_bus_router};
 use crate::Client;
-use crate::fake::{Fake, Reply, send};
+use crate::testing::{Fake, Reply, send};
 
 const IDLE: &str = "<AutoDeleteOnIdle>PT5M</AutoDeleteOnIdle>";
 const IDLE_MS: u64 = 300_000;
