@@ -18,7 +18,7 @@
 //! |---|---|
 //! | `legacy` | the stored forms of earlier releases |
 //! | [`event`] | the events of the event exchange |
-//! | [`view`] | the views and traits for management |
+//! | [`view`] | the values that operators see |
 //! | [`timeline`] | the notes of the timeline |
 //! | [`json`] | JSON forms of values and properties |
 //! | [`browse`] | names messages, and selects them |

@@ -107,43 +107,7 @@ pub(crate) mod auth {
     pub type LogIn<'a> = crate::auth::LoginRequest<'a>;
 }
 
-pub(crate) mod view {
-    pub use crate::view::AdminAckMode as HandSettle;
-    pub use crate::view::AdminPublishOutcome as HandPublished;
-    pub use crate::view::PeerRequestError as Unanswered;
-    pub use crate::view::Proposer as Propose;
-    pub use crate::view::ReplicaChange as CopiesChange;
-    pub use crate::view::ReplicaChangeError as NotChanged;
-    pub use crate::view::Standalone as Alone;
-    #[deprecated(note = "renamed to `ReplicaSetView`")]
-    pub type CopiesView = crate::view::ReplicaSetView;
-    #[deprecated(note = "renamed to `ReplicaView`")]
-    pub type CopyView = crate::view::ReplicaView;
-    #[deprecated(note = "renamed to `PeerRequest`")]
-    pub type Question = crate::view::PeerRequest;
-    #[deprecated(note = "renamed to `PeerResponse`")]
-    pub type Told = crate::view::PeerResponse;
-    #[deprecated(note = "renamed to `AdminPublish`")]
-    pub type HandPublish = crate::view::AdminPublish;
-    #[deprecated(note = "renamed to `AdminGet`")]
-    pub type HandGet = crate::view::AdminGet;
-    #[deprecated(note = "renamed to `AdminPeek`")]
-    pub type HandPeek = crate::view::AdminPeek;
-    #[deprecated(note = "renamed to `AdminMessage`")]
-    pub type HandGot = crate::view::AdminMessage;
-    #[deprecated(note = "renamed to `DelayedMessageView`")]
-    pub type HandDelayed = crate::view::DelayedMessageView;
-    #[deprecated(note = "renamed to `MessageSummary`")]
-    pub type HandWaiting = crate::view::MessageSummary;
-    #[deprecated(note = "renamed to `AdminError`")]
-    pub type HandRefused = crate::view::AdminError;
-    #[deprecated(note = "renamed to `QueueMetrics`")]
-    pub type QueueFigures = crate::view::QueueMetrics;
-    #[deprecated(note = "renamed to `RaftView`")]
-    pub type AgreementView = crate::view::RaftView;
-    #[deprecated(note = "renamed to `DeleteConditions`")]
-    pub type DeleteOnly = crate::view::DeleteConditions;
-}
+pub(crate) mod view;
 
 impl ChannelCredit {
     #[deprecated(note = "renamed to `reserve_for`")]

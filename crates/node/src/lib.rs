@@ -114,7 +114,9 @@ pub use state::{ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, LinkWa
 pub use stats::{DropSpan, TailSelector};
 pub use stats::{Span, Spans, Step, distribution};
 #[doc(hidden)]
-pub use views::{Amqp10Sessions, QueueChanges, StreamAdmin, UnackedDeliveries};
+pub use views::{
+    Amqp10Sessions, NodeViews, QueueChanges, StreamAdmin, TrafficView, UnackedDeliveries,
+};
 pub use views::{Peeked, QueueBrowser};
 #[doc(hidden)]
 pub use views::{PeekedPage, admin_message};

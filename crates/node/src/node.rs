@@ -17,16 +17,11 @@ use leveret_cluster::{
     ProposalCallback, ProposalResult, StateMachine, StateSnapshot, TopologyOutcome,
 };
 use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
-use leveret_engine::drops::DropTotal;
 use leveret_engine::event::cluster::ClusterEvent;
-use leveret_engine::view::{
-    Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
-    DeleteConditions, Distribution, ExchangeTotals, PeerAlarm, ProtocolTotals, QueueFlow,
-    QueueMetrics, Registry, ReplicaLogView, RoutedTotals, Totals, VhostTotals,
-};
+use leveret_engine::view::{DeleteConditions, PeerAlarm};
 use leveret_engine::{
-    AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
-    Seq, Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
+    AuthError, BrokerError, Command, ConnectionId, QueueId, QueueMeta, Seq, Timestamp, Topology,
+    TopologyCommand, TraceSampler,
 };
 use leveret_frontend::contract::Protocol;
 use leveret_frontend::memory::{MemoryBudget, MemoryLimits};
@@ -366,6 +361,18 @@ impl Node {
     /// Returns the entry point for scanning queues and for removing chosen messages.
     pub fn browser(&self) -> &QueueBrowser {
         self.admin.browser()
+    }
+
+    /// Runs `f` with the topology locked. `f` must be quick and must not call the node.
+    #[doc(hidden)]
+    pub fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
+        f(&self.state.topology().read());
+    }
+
+    /// Returns the operator's view of queues, clients and counters.
+    #[doc(hidden)]
+    pub fn views(&self) -> &NodeViews {
+        &self.views
     }
 
     /// Returns the management API's access to streams and their clients.
@@ -744,39 +751,6 @@ impl Node {
     /// Logs the dropped messages that the rate limit has held back. Call it before exiting.
     pub fn flush_drop_log(&self) {
         self.stats.drops().flush_all();
-    }
-}
-
-impl Registry for Node {
-    delegate! { views:
-        fn with_topology(f: &mut dyn FnMut(&Topology));
-        fn queue_figures(id: QueueId) -> Option<QueueMetrics>;
-        fn queue_residence(id: QueueId) -> Option<QueueResidence>;
-        fn delayed(id: QueueId, n: usize) -> Vec<DelayedMessageView>;
-        fn n_deferred(id: QueueId) -> u64;
-        fn unused_since(id: QueueId) -> Option<Timestamp>;
-        fn login_counts() -> Vec<LoginCounts>;
-        fn connections() -> Vec<ConnectionView>;
-        fn channels() -> Vec<ChannelView>;
-        fn consumers() -> Vec<ConsumerView>;
-        fn totals() -> Totals;
-        fn times(stage: Stage) -> Distribution;
-        fn exchange_totals() -> Vec<ExchangeTotals>;
-        fn routed() -> Vec<RoutedTotals>;
-        fn flows() -> Vec<ChannelFlows>;
-        fn traffic() -> Option<&dyn leveret_engine::view::traffic::Traffic>;
-        fn deaths() -> Vec<DeathCount>;
-        fn visibility_timeouts() -> u64;
-        fn drops() -> Vec<DropTotal>;
-        fn vhost_totals() -> std::collections::HashMap<Arc<str>, VhostTotals>;
-        fn timeline() -> Arc<leveret_engine::timeline::Inbox>;
-        fn replica_log(id: QueueId, now: Timestamp) -> Option<ReplicaLogView>;
-        fn queue_flow(id: QueueId) -> Option<QueueFlow>;
-        fn backlogs() -> Backlogs;
-        fn confirm_times() -> Distribution;
-        fn protocol_of(id: ConnectionId) -> Option<&'static str>;
-        fn protocol_logins() -> Vec<leveret_engine::view::ProtocolLogins>;
-        fn protocol_totals() -> Vec<ProtocolTotals>;
     }
 }
 

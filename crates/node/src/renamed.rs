@@ -1,5 +1,7 @@
 //! Deprecated aliases for the names that release 0.1.0 had.
 
+mod registry;
+
 use std::sync::Arc;
 use std::task::Waker;
 

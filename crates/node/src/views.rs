@@ -1,5 +1,4 @@
-//! Implements [`Registry`] for the management API. Each view is copied from the live state on
-//! request.
+//! The node as operators see it. Each view is copied from the live state on request.
 
 mod admin;
 mod browser;
@@ -19,19 +18,17 @@ use leveret_engine::drops::DropTotal;
 use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::timeline::Inbox;
 use leveret_engine::view::streams::ErrorCounts;
-use leveret_engine::view::traffic::Traffic;
 use leveret_engine::view::{
     AMQP_0_9_1, Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView,
     DelayedMessageView, Distribution, ExchangeTotals, MessageStats, MessageSummary, ProtocolLogins,
-    ProtocolTotals, QueueFlow, QueueMetrics, Registry, ReplicaLogView, RoutedTotals, Totals,
-    VhostTotals, without_transport,
+    ProtocolTotals, QueueFlow, QueueMetrics, ReplicaLogView, RoutedTotals, Totals, VhostTotals,
+    without_transport,
 };
 use leveret_engine::{
     ConnectionId, DeathCount, QueueId, QueueResidence, Stage, Timestamp, Topology,
 };
 use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
-use self::traffic::TrafficView;
 use crate::auth::Authenticator;
 use crate::state::{
     ConnectionHandle, DeliveredByKind, NodeState, Peers, add_delivered, is_state_stream,
@@ -46,9 +43,11 @@ pub use self::holders::UnackedDeliveries;
 pub(crate) use self::name::{NamedConfig, cluster_name};
 pub use self::sessions::Amqp10Sessions;
 pub use self::streams::StreamAdmin;
+pub use self::traffic::TrafficView;
 
 /// The node as the management API reads it.
-pub(crate) struct NodeViews {
+#[doc(hidden)]
+pub struct NodeViews {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
     stats: Arc<Stats>,
@@ -80,7 +79,7 @@ impl NodeViews {
         all.filter(|it| it.container_id.is_some()).map(|it| it.connection.channels as u64).sum()
     }
 
-    /// Returns the deliveries and the consumers of [`Registry::totals`] by protocol.
+    /// Returns the deliveries and the consumers of [`Self::totals`] by protocol.
     fn deliveries_by_protocol(
         &self,
     ) -> (BTreeMap<&'static str, DeliveredByKind>, HashMap<&'static str, u64>) {
@@ -109,15 +108,10 @@ impl NodeViews {
         }
         (self.stats.deliveries().divide(&delivered), consumers)
     }
-}
 
-#[deny(clippy::missing_trait_methods)]
-impl Registry for NodeViews {
-    fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
-        f(&self.state.topology().read());
-    }
-
-    fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics> {
+    /// Returns the metrics of a queue, or `None` if it does not exist or this node does not lead
+    /// it.
+    pub fn queue_metrics(&self, id: QueueId) -> Option<QueueMetrics> {
         let cell = self.state.queues().get(id).filter(|_| self.peers.leads(id))?;
         let queue = cell.queue.lock();
         let single = queue.settings().single_active_consumer;
@@ -140,7 +134,9 @@ impl Registry for NodeViews {
         })
     }
 
-    fn delayed(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView> {
+    /// Returns up to `n` messages from the backing queue of a delayed message exchange, earliest
+    /// due first.
+    pub fn delayed_messages(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView> {
         let Some(cell) = self.state.queues().get(id) else { return Vec::new() };
         let queue = cell.queue.lock();
         let shown = queue.delayed().take(n).map(|(position, due, record)| DelayedMessageView {
@@ -155,27 +151,34 @@ impl Registry for NodeViews {
         shown.collect()
     }
 
-    fn n_deferred(&self, id: QueueId) -> u64 {
+    /// Returns how many of a queue's delayed messages are deferred.
+    pub fn n_deferred(&self, id: QueueId) -> u64 {
         self.state.queues().get(id).map_or(0, |cell| cell.queue.lock().n_deferred())
     }
 
-    fn unused_since(&self, id: QueueId) -> Option<Timestamp> {
+    /// Returns when a queue was last received from, peeked at or declared.
+    pub fn unused_since(&self, id: QueueId) -> Option<Timestamp> {
         self.state.queues().get(id).and_then(|cell| cell.queue.lock().unused_since())
     }
 
-    fn login_counts(&self) -> Vec<LoginCounts> {
+    /// Returns the login counters per protocol, since startup or the last reset.
+    pub(crate) fn login_counts(&self) -> Vec<LoginCounts> {
         self.auth.login_counts()
     }
 
-    fn queue_residence(&self, id: QueueId) -> Option<QueueResidence> {
+    /// Returns where a queue's messages reside, or `None` if it does not exist or this node does
+    /// not lead it.
+    pub fn queue_residence(&self, id: QueueId) -> Option<QueueResidence> {
         Some(self.state.queues().get(id)?.queue.lock().residence())
     }
 
-    fn connections(&self) -> Vec<ConnectionView> {
+    /// Returns this node's client connections, in no particular order.
+    pub fn connections(&self) -> Vec<ConnectionView> {
         self.state.connections().all().iter().filter_map(|handle| connection_view(handle)).collect()
     }
 
-    fn channels(&self) -> Vec<ChannelView> {
+    /// Returns this node's channels, in no particular order.
+    pub fn channels(&self) -> Vec<ChannelView> {
         let handles = self.state.connections().all();
         let all: Vec<_> = handles.iter().filter_map(|handle| handle.details()).collect();
         // Reserve once: memory freed by repeated growth would stay resident for a while.
@@ -184,7 +187,8 @@ impl Registry for NodeViews {
         channels
     }
 
-    fn consumers(&self) -> Vec<ConsumerView> {
+    /// Returns the consumers of this node's queues, in no particular order.
+    pub fn consumers(&self) -> Vec<ConsumerView> {
         let mut consumers = Vec::new();
         let default_timeout = self.state.consumer_timeout_ms();
         for cell in self.state.queues().all() {
@@ -219,7 +223,8 @@ impl Registry for NodeViews {
         consumers
     }
 
-    fn totals(&self) -> Totals {
+    /// Returns this node's counters and totals.
+    pub fn totals(&self) -> Totals {
         let counters = self.stats.connections().connection_counters();
         let (cells, deleted) = self.state.queues().all_and_deleted();
         let n_open = counters.channels_opened.saturating_sub(counters.channels_closed);
@@ -269,20 +274,26 @@ impl Registry for NodeViews {
         totals
     }
 
-    fn times(&self, stage: Stage) -> Distribution {
+    /// Returns the latency distribution of a stage, in seconds.
+    pub fn stage_times(&self, stage: Stage) -> Distribution {
         self.stats.stages().distribution(stage)
     }
 
-    fn exchange_totals(&self) -> Vec<ExchangeTotals> {
+    /// Returns the counters of each exchange that was published to on this node, in no particular
+    /// order.
+    pub fn exchange_totals(&self) -> Vec<ExchangeTotals> {
         self.stats.exchanges().forget_queues(&self.state.topology().read());
         self.stats.exchanges().totals()
     }
 
-    fn routed(&self) -> Vec<RoutedTotals> {
+    /// Returns the messages that this node's clients routed to existing queues, per exchange and
+    /// queue, in no particular order.
+    pub fn routed(&self) -> Vec<RoutedTotals> {
         self.stats.exchanges().routed(&self.state.topology().read())
     }
 
-    fn flows(&self) -> Vec<ChannelFlows> {
+    /// Returns each channel's counters per exchange and queue, in no particular order.
+    pub fn channel_flows(&self) -> Vec<ChannelFlows> {
         let all_details =
             self.state.connections().all().into_iter().filter_map(|handle| handle.details());
         let all_details: Vec<_> = all_details.collect();
@@ -294,23 +305,30 @@ impl Registry for NodeViews {
         channels.collect()
     }
 
-    fn traffic(&self) -> Option<&dyn Traffic> {
-        Some(&self.traffic)
+    /// Returns the publishers, flows and tails.
+    pub fn traffic(&self) -> &TrafficView {
+        &self.traffic
     }
 
-    fn deaths(&self) -> Vec<DeathCount> {
+    /// Returns the dead-letter counters of the queues that this node leads, by queue type, reason
+    /// and strategy, including confirmed dead letters where the strategy waits for confirms.
+    pub fn deaths(&self) -> Vec<DeathCount> {
         self.stats.deaths().all()
     }
 
-    fn visibility_timeouts(&self) -> u64 {
+    /// Returns the number of deliveries to this node's clients that exceeded their visibility
+    /// timeout.
+    pub fn visibility_timeouts(&self) -> u64 {
         self.stats.visibility_timeouts()
     }
 
-    fn drops(&self) -> Vec<DropTotal> {
+    /// Returns the number of messages that this node has permanently dropped, for every cause.
+    pub fn drops(&self) -> Vec<DropTotal> {
         self.stats.drops().totals()
     }
 
-    fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {
+    /// Returns the counters of each vhost that has had clients.
+    pub fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {
         let by_vhost = self.stats.connections().vhost_counters().into_iter();
         let show = |counters: Counters| VhostTotals {
             received_bytes: counters.bytes_received,
@@ -320,11 +338,13 @@ impl Registry for NodeViews {
         by_vhost.map(|(vhost, counters)| (vhost, show(counters))).collect()
     }
 
-    fn timeline(&self) -> Arc<Inbox> {
+    /// Returns the inbox of the timeline.
+    pub fn timeline(&self) -> Arc<Inbox> {
         Arc::clone(self.state.timeline())
     }
 
-    fn replica_log(&self, id: QueueId, now: Timestamp) -> Option<ReplicaLogView> {
+    /// Returns the log of this node's replica of a queue, or `None` if it has none.
+    pub fn replica_log(&self, id: QueueId, now: Timestamp) -> Option<ReplicaLogView> {
         let cell = self.state.queues().get(id)?;
         if cell.replica.is_present() {
             return replicas::replicated_log(&cell, now);
@@ -332,11 +352,14 @@ impl Registry for NodeViews {
         self.peers.leads(id).then(|| replicas::unreplicated_log(&cell, self.peers.epoch_of(id)))?
     }
 
-    fn queue_flow(&self, id: QueueId) -> Option<QueueFlow> {
+    /// Returns the state of a queue's limits and consumers, or `None` if it does not exist or this
+    /// node does not lead it.
+    pub fn queue_flow(&self, id: QueueId) -> Option<QueueFlow> {
         Some(self.state.queues().get(id).filter(|_| self.peers.leads(id))?.queue.lock().flow())
     }
 
-    fn backlogs(&self) -> Backlogs {
+    /// Returns the data that waits for this node's disk and for its peers.
+    pub fn backlogs(&self) -> Backlogs {
         let waiting = self.peers.send_queues().waiting_bytes().into_iter();
         let waiting = waiting.filter(|(node, _)| self.peers.is_reachable(*node));
         Backlogs {
@@ -346,19 +369,25 @@ impl Registry for NodeViews {
         }
     }
 
-    fn confirm_times(&self) -> Distribution {
+    /// Returns the distribution of the time from a publish to its confirm, in seconds.
+    pub fn confirm_times(&self) -> Distribution {
         self.stats.stages().confirm_distribution()
     }
 
-    fn protocol_of(&self, id: ConnectionId) -> Option<&'static str> {
+    /// Returns the name of a connection's protocol, or `None` if the connection has ended.
+    pub fn protocol_of(&self, id: ConnectionId) -> Option<&'static str> {
         self.state.connections().with(id, ConnectionHandle::protocol)
     }
 
-    fn protocol_logins(&self) -> Vec<ProtocolLogins> {
+    /// Returns the login counters of AMQP 0-9-1, of HTTP and of each other protocol that has had a
+    /// login.
+    pub fn protocol_logins(&self) -> Vec<ProtocolLogins> {
         self.auth.protocol_logins()
     }
 
-    fn protocol_totals(&self) -> Vec<ProtocolTotals> {
+    /// Returns the totals of AMQP 0-9-1 and of each other protocol that has had a connection, by
+    /// name.
+    pub fn protocol_totals(&self) -> Vec<ProtocolTotals> {
         let mut publishers = HashMap::<_, u64>::new();
         for handle in self.state.connections().all() {
             let details = handle.details();

@@ -31,8 +31,6 @@ pub(crate) mod stopped;
 mod time_file;
 mod view;
 
-use leveret_engine::view::Registry as _;
-
 pub(crate) use maintenance::Maintenance;
 pub(crate) use majority::MajorityWatch;
 pub(crate) use peering::{PeerHandler, watch_lease};
@@ -45,6 +43,6 @@ pub(crate) use view::{ClusterView, PeerHttpService};
 
 /// Returns the number of messages in the queues that a node leads.
 pub(crate) fn count_messages(node: &leveret_node::Node) -> u64 {
-    let totals = node.totals();
+    let totals = node.views().totals();
     totals.ready + totals.unacked
 }

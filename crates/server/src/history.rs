@@ -11,9 +11,8 @@ use axum::Router;
 use file::{HistoryFile, Run};
 use leveret_engine::Timestamp;
 use leveret_engine::timeline::{Audience, Inbox, Note};
-use leveret_engine::view::Registry as _;
 use leveret_management::history::{Archive, TimelineEntry};
-use leveret_management::{SAMPLE_INTERVAL, State};
+use leveret_management::{Management, SAMPLE_INTERVAL};
 use leveret_node::Node;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -30,7 +29,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(250);
 
 /// The writer and the sender of this node's history.
 pub(crate) struct HistoryService {
-    state: State,
+    state: Management,
     node: Arc<Node>,
     inbox: Arc<Inbox>,
     clock: Arc<Clock>,
@@ -45,7 +44,7 @@ impl HistoryService {
     /// Reads the history file, and notes a crash if the last run did not stop.
     pub(crate) fn open(
         data_dir: &Path,
-        state: &State,
+        state: &Management,
         node: &Arc<Node>,
         clock: &Arc<Clock>,
     ) -> Arc<Self> {
@@ -54,7 +53,7 @@ impl HistoryService {
         let service = Self {
             state: state.clone(),
             node: Arc::clone(node),
-            inbox: node.timeline(),
+            inbox: node.views().timeline(),
             clock: Arc::clone(clock),
             file: Mutex::new(file),
             run_id: u64::from_le_bytes(crate::random::random()),
@@ -74,7 +73,7 @@ impl HistoryService {
 
     /// Returns the last event about this node's alarm for `resource`.
     pub(crate) fn last_alarm_event(&self, resource: &str) -> Option<Arc<TimelineEntry>> {
-        let node = Some(self.state.node.name());
+        let node = Some(self.state.admin.node_name());
         self.state.samples.archive().last_event(|it| {
             it.event.starts_with("alarm.") && it.node.as_deref() == node && it.names == [resource]
         })
@@ -130,7 +129,7 @@ impl HistoryService {
     }
 
     fn node_note(&self, event: &'static str, at: Timestamp, what: &str) -> Note {
-        let name = self.state.node.name();
+        let name = self.state.admin.node_name();
         Note::new(event, Audience::Monitoring, at, format!("node {name} {what}")).on(name)
     }
 }

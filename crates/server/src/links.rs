@@ -18,7 +18,7 @@ use crate::net::listener::accept::ConnectionSlots;
 use crate::net::listener::switch::ListenerSwitch;
 use leveret_cluster::RaftConsensus;
 use leveret_config::Config;
-use leveret_engine::view::{LinkState, LinkView, Links};
+use leveret_engine::view::{LinkState, LinkView};
 use leveret_links::LinkError;
 use leveret_links::endpoint::Endpoint;
 use leveret_links::supervisor::{LINKS_MAX, Supervisor};
@@ -73,9 +73,9 @@ impl LinkService {
         Self { process, supervisor, planner: JoinSet::new(), data_dir, has_started }
     }
 
-    /// Returns the management API's view of the links.
-    pub(crate) fn view(&self) -> Arc<dyn Links> {
-        Arc::clone(&self.supervisor) as _
+    /// Returns the supervisor, through which operators list and restart the links.
+    pub(crate) fn supervisor(&self) -> Arc<Supervisor> {
+        Arc::clone(&self.supervisor)
     }
 
     /// Stops the links of a restored backup, at its first start.

@@ -1,30 +1,9 @@
 //! The running broker's part in changing a queue in place.
 
-use super::BoxFuture;
-use crate::error::BrokerError;
-use crate::ids::{ChannelKey, QueueId};
-use crate::queue_meta::QueueMeta;
+use crate::ids::ChannelKey;
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;
 use std::sync::Arc;
-
-/// A node's queues, before and after a change. The caller checks permissions.
-pub trait QueueChanges: Send + Sync {
-    /// Returns the consequences for messages and consumers if a queue got the metadata `after`, or
-    /// `None` unless this node leads it.
-    fn impact(&self, after: &QueueMeta) -> Option<ChangeImpact>;
-
-    /// Makes all present and later messages of a queue that this node leads persistent, and
-    /// resolves once they are fsynced. Call it before a queue becomes a quorum queue.
-    fn persist(&self, queue: QueueId) -> BoxFuture<'_, Result<(), BrokerError>>;
-
-    /// Returns the clients that have declared a queue with former arguments on this node since it
-    /// started, as long as the queue accepts those arguments.
-    fn former_clients(&self, queue: QueueId) -> Vec<FormerClient>;
-
-    /// Adds a declare to those.
-    fn note_former_client(&self, queue: QueueId, client: FormerClient);
-}
 
 /// The consequences of a change for the messages and consumers of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 //! A *holder* is a consumer, or a channel's `basic.get` calls on one queue. The client's node knows
 //! its holders, wherever the queue is led. The queue's leader knows its [`Troubles`].
 
-use super::BoxFuture;
 use crate::drops::DropCause;
 use crate::ids::{ConnectionId, ConsumerId, QueueId, Seq};
 use crate::time::Timestamp;
@@ -13,24 +12,7 @@ use std::sync::Arc;
 /// The length of a rest that only the consumer's client ends.
 pub const REST_UNTIL_SETTLED: u64 = u64::MAX;
 
-/// A node's holders and queues. The caller checks permissions.
-pub trait Holders: Send + Sync {
-    /// Asks this node's connections for their holders. One that does not answer in time is left
-    /// out.
-    fn survey(&self, survey: Survey) -> BoxFuture<'_, Vec<HolderView>>;
-
-    /// Requeues the deliveries of a holder on this node, and returns their number. `None` means
-    /// that its connection is gone, or has not answered in time.
-    fn release(&self, queue: QueueId, holder: HolderId) -> BoxFuture<'_, Option<u64>>;
-
-    /// Returns the troubles of a queue, or `None` unless this node leads it.
-    fn troubles(&self, queue: QueueId) -> Option<Troubles>;
-
-    /// Returns a message of a queue that this node leads, unless it is gone or paged out.
-    fn message(&self, queue: QueueId, position: Seq) -> Option<MessageOutline>;
-}
-
-/// The question that [`Holders::survey`] asks.
+/// The question that connections are asked about their holders.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Survey {
     /// The queue; `None` asks the connections that hold or keep getting redelivered messages.

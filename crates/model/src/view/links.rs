@@ -4,23 +4,6 @@ use crate::parameter::ParameterValue;
 use crate::time::Timestamp;
 use std::sync::Arc;
 
-/// The links that one node runs or reports.
-pub trait Links: Send + Sync {
-    /// Returns the links that are placed on this node, including stopped ones, sorted by id.
-    fn list(&self) -> Vec<LinkView>;
-    /// Closes a link's connections and starts it again without delay. Returns false if the link is
-    /// not placed on this node. A stopped link stays stopped.
-    fn restart(&self, id: &LinkId) -> bool;
-    /// Returns the links that this node knows of, on whichever node they are placed, sorted.
-    fn defined(&self) -> Vec<LinkId> {
-        self.list().into_iter().map(|link| link.id).collect()
-    }
-    /// Returns the sums of the counters of this node's links, including removed and moved ones.
-    fn totals(&self) -> LinkCounts {
-        LinkCounts::default()
-    }
-}
-
 /// The kinds of link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LinkKind {

@@ -38,20 +38,6 @@ pub struct StreamedMessage {
     pub payload: Arc<dyn Payload>,
 }
 
-impl StreamedMessage {
-    /// Copies the payload into the message.
-    ///
-    /// # Errors
-    /// If the payload cannot be read.
-    pub fn into_whole(self) -> Result<AdminMessage, AdminError> {
-        let Self { head, payload } = self;
-        let Some(body) = payload.piece(0..payload.size()).map(Cow::into_owned) else {
-            return Err(AdminError { code: 541, text: "cannot read the payload".to_owned() });
-        };
-        Ok(AdminMessage { body, ..head })
-    }
-}
-
 impl From<AdminMessage> for StreamedMessage {
     fn from(mut head: AdminMessage) -> Self {
         let body = std::mem::take(&mut head.body);

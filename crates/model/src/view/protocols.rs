@@ -2,7 +2,7 @@
 //!
 //! A name is RabbitMQ's: an optional `Web `, the protocol, and its version, as in `Web MQTT 5-0`.
 
-use super::{MESSAGE_SIZE_BOUNDS, MessageStats, Registry, Totals};
+use super::{MESSAGE_SIZE_BOUNDS, MessageStats};
 use crate::auth::{LoginCounts, LoginProtocol};
 use crate::settings::QueueKind;
 
@@ -63,35 +63,16 @@ pub struct ProtocolTotals {
     pub name: &'static str,
     /// The open channels that have published.
     pub publishers: u64,
-    /// Its part of [`Totals::consumers`].
+    /// Its part of [`super::Totals::consumers`].
     pub consumers: u64,
-    /// Its part of [`Totals::delivered`].
+    /// Its part of [`super::Totals::delivered`].
     pub delivered: [MessageStats; QueueKind::ALL.len()],
-    /// As in [`Totals::messages`].
+    /// As in [`super::Totals::messages`].
     pub messages: MessageStats,
-    /// As in [`Totals::published_bytes`].
+    /// As in [`super::Totals::published_bytes`].
     pub published_bytes: u64,
-    /// As in [`Totals::published_sizes`].
+    /// As in [`super::Totals::published_sizes`].
     pub published_sizes: [u64; MESSAGE_SIZE_BOUNDS.len() + 1],
-}
-
-impl ProtocolTotals {
-    /// Returns the totals of a registry whose only protocol is AMQP 0-9-1.
-    pub(super) fn of_amqp(registry: &(impl Registry + ?Sized)) -> Self {
-        let Totals { consumers, delivered, messages, published_bytes, published_sizes, .. } =
-            registry.totals();
-        let channels = registry.channels();
-        let publishers = channels.iter().filter(|channel| channel.stats.publish > 0).count() as u64;
-        Self {
-            name: AMQP_0_9_1,
-            publishers,
-            consumers,
-            delivered,
-            messages,
-            published_bytes,
-            published_sizes,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,18 +1,6 @@
 //! The sessions and links of AMQP 1.0 connections. Only a connection knows them, so it is asked.
 
-use super::BoxFuture;
-use crate::ids::ConnectionId;
 use std::sync::Arc;
-
-/// A node's AMQP 1.0 connections. The caller checks permissions.
-pub trait Sessions: Send + Sync {
-    /// Returns the container id of a connection, or `None` if it uses another protocol or is gone.
-    fn container_id(&self, connection: ConnectionId) -> Option<Arc<str>>;
-
-    /// Asks a connection for its sessions. `None` means that it is gone, or has not answered in
-    /// time.
-    fn of(&self, connection: ConnectionId) -> BoxFuture<'_, Option<Vec<SessionView>>>;
-}
 
 /// A session at one moment. Windows and ids count transfer frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,40 +1,8 @@
 //! The publishers and consumers of the stream protocol's connections, and the tracking of streams.
 
-use super::BoxFuture;
-use crate::ids::{ConnectionId, ConsumerId, QueueId};
-use crate::queue::lookup::LookupError;
-use crate::queue::tracking::{StreamAnswer, StreamCall, Tracking};
+use crate::ids::{ConsumerId, QueueId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-
-/// A node's streams and their clients. The caller checks permissions.
-pub trait Streams: Send + Sync {
-    /// Asks a connection for its publishers and consumers. `None` means that it is gone, or has not
-    /// answered in time.
-    fn clients(&self, connection: ConnectionId) -> BoxFuture<'static, Option<StreamClients>>;
-
-    /// Asks a stream's leader, on whichever node. After `timeout` it fails as unavailable, although
-    /// the call may still have its effect.
-    fn ask(
-        &self,
-        stream: QueueId,
-        call: StreamCall,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<StreamAnswer, LookupError>>;
-
-    /// Returns the tracking of a stream without waiting, or `None` unless this node leads it.
-    fn tracking(&self, stream: QueueId) -> Option<Tracking>;
-
-    /// Returns the limit on the partitions of a new super stream.
-    fn partitions_max(&self) -> usize;
-
-    /// Returns how often this node has sent a response code of the stream protocol.
-    fn n_errors(&self, code: u16) -> u64;
-
-    /// Returns how many offsets of this node's clients were not stored. They are not told.
-    fn n_refused_stores(&self) -> u64;
-}
 
 /// How often a node has sent each response code of the stream protocol.
 #[derive(Debug, Default)]

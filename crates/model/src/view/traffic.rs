@@ -6,31 +6,6 @@ use crate::ids::{ChannelKey, QueueId};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
-/// The messages that enter the cluster through one node.
-pub trait Traffic: Send + Sync {
-    /// Returns the recent publishers of a queue or exchange, in no particular order.
-    fn publishers(&self, target: &Target, now: Timestamp) -> Vec<PublisherView>;
-    /// Returns the routes into a queue or out of an exchange that clients' messages have taken.
-    fn routes(&self, target: &Target, now: Timestamp) -> Vec<RouteView>;
-    /// Returns the counters of the open channels that publish to an exchange or consume a queue.
-    fn flows_of(&self, target: &Target, now: Timestamp) -> Vec<FlowView>;
-    /// Returns the counters of a channel, per exchange and queue.
-    fn flows_on(&self, channel: ChannelKey, now: Timestamp) -> Vec<FlowView>;
-    /// Starts or prolongs the tail of a queue or exchange, and returns the messages from `from` on.
-    ///
-    /// # Errors
-    /// The vhost or the node has no room for another tail.
-    fn tail(
-        &self,
-        target: &Target,
-        from: Option<TailPosition>,
-        now: Timestamp,
-    ) -> Result<TailPage, TooManyTails>;
-    /// Forgets old publishers and ends the tails that are no longer polled. Call it every few
-    /// seconds.
-    fn sweep(&self, now: Timestamp);
-}
-
 /// A queue or an exchange, with its vhost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {

@@ -1,24 +1,8 @@
 //! The whereabouts of messages: the recent drops of a node, and scans of all that a queue stores.
-//! This module has only the interface and its data types.
 
-use super::{Scan, Scanned, Visitor, WorkbenchError};
 use crate::drops::{DropCause, DropSite};
-use crate::ids::{QueueId, Seq};
 use crate::time::Timestamp;
 use std::sync::Arc;
-
-/// Finds messages on this node. The caller checks permissions.
-pub trait Whereabouts: Send + Sync {
-    /// Returns the matching drops that this node remembers, the latest first.
-    fn recent_drops(&self, query: &DropQuery) -> Vec<DropGroup>;
-    /// Like [`super::Workbench::scan`], but visits every stored message, whatever its state.
-    ///
-    /// # Errors
-    /// If the queue is not led here, the cursor is stale, or a chunk is unreadable.
-    fn scan_stored(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError>;
-    /// Returns the state of a message, or `None` if it has left its queue.
-    fn state_of(&self, queue: QueueId, position: Seq) -> Option<MessageState>;
-}
 
 /// The state of a stored message.
 #[derive(Clone, Debug, PartialEq, Eq)]

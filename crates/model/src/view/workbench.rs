@@ -1,8 +1,6 @@
 //! The workbench: scans of a queue, and jobs that redrive, move or delete a selection of its
-//! messages. This module has only the interface and its data types.
+//! messages.
 
-use super::payload::Payload;
-use super::{BoxFuture, Redrive};
 use crate::auth::User;
 use crate::browse::{BrowsedMessage, Cursor, Era, MessageId, Selection};
 use crate::ids::{QueueId, Seq};
@@ -11,31 +9,6 @@ use crate::queue_meta::QueueMeta;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-
-/// Operations on the messages of the queues that this node leads. The caller checks permissions.
-pub trait Workbench: Send + Sync {
-    /// Visits ready messages and delayed retries in order until `visit` breaks, which leaves that
-    /// message to the next scan. Changes nothing. It reads the disk, so call it on a blocking
-    /// thread.
-    ///
-    /// # Errors
-    /// If the queue is not led here, the cursor is stale, or a chunk is unreadable.
-    fn scan(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError>;
-    /// Copies a visited payload to a temporary file, if there is room for one. It blocks.
-    #[doc(hidden)]
-    fn spool(&self, _payload: &[u8]) -> Option<Arc<dyn Payload>> {
-        None
-    }
-    /// Starts a job and returns its id. It is listed and cancelled as a redrive.
-    ///
-    /// # Errors
-    /// If too many jobs are running, or [`JobScope::counted`] is unusable.
-    fn start(&self, request: Redrive, scope: JobScope) -> Result<u64, WorkbenchError>;
-    /// Returns the part of a job's status that its [`super::RedriveView`] lacks.
-    fn details(&self, id: u64) -> Option<JobDetails>;
-    /// Copies one message to a queue, and removes the original once the copy is confirmed.
-    fn replay(&self, replay: Replay) -> BoxFuture<'_, Result<Replayed, WorkbenchError>>;
-}
 
 /// The receiver of a scan's messages. No lock is held while it runs.
 pub type Visitor<'a> = &'a mut dyn FnMut(&BrowsedMessage<'_>) -> ControlFlow<()>;
@@ -85,7 +58,7 @@ pub struct Scanned {
     pub next: Option<Cursor>,
 }
 
-/// The part of a job's request that a [`Redrive`] lacks.
+/// The part of a job's request that a [`super::Redrive`] lacks.
 #[derive(Clone, Debug, Default)]
 pub struct JobScope {
     /// Whether the messages are deleted instead of moved.

@@ -6,19 +6,17 @@ use std::sync::Arc;
 use leveret_engine::browse::{BrowsedMessage, Cursor, Era, START, Slice};
 use leveret_engine::queue::features::moves::MoveNumbers;
 use leveret_engine::record::send_id::{MoveNumber, Moved, SendId};
-use leveret_engine::view::traffic::{TailPage, TailPosition, Target, TooManyTails};
 use leveret_engine::view::{
     DropGroup, DropQuery, MessageState, QueueOutline, Scan, Scanned, Visitor, WorkbenchError,
 };
 use leveret_engine::{ChunkId, Effects, Queue, QueueId, Seq, Timestamp};
 use leveret_store::MessageStore;
 
-use super::traffic::TrafficView;
 use super::{Amqp10Sessions, QueueChanges, UnackedDeliveries};
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, QueueCell, Turn, chunk_key};
-use crate::stats::{DropSpan, Stats, TailSelector};
+use crate::stats::{DropSpan, Stats};
 
 /// Takes the next block's worth of the messages that a scan visits.
 type TakeSlice = fn(&Queue, Seq, &[Seq]) -> Option<Slice>;
@@ -56,21 +54,6 @@ impl QueueBrowser {
     #[must_use]
     pub fn holders(&self) -> UnackedDeliveries<'_> {
         UnackedDeliveries { state: &self.state }
-    }
-
-    /// Starts or prolongs the tail of those messages of an exchange that a selector admits.
-    ///
-    /// # Errors
-    /// The vhost or the node has no room for another tail.
-    #[doc(hidden)]
-    pub fn tail_selected(
-        &self,
-        target: &Target,
-        selector: TailSelector,
-        from: Option<TailPosition>,
-        now: Timestamp,
-    ) -> Result<TailPage, TooManyTails> {
-        TrafficView::new(&self.state, &self.stats).poll_tail(target, Some(selector), from, now)
     }
 
     /// Returns the access to queues that are changed in place.

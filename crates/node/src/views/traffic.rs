@@ -1,4 +1,4 @@
-//! Implements [`Traffic`] from the publisher table, the tails and the connections' snapshots.
+//! [`TrafficView`]: reads the publisher table, the tails and the connections' snapshots.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use leveret_engine::topology::Vhost;
 use leveret_engine::view::MessageStats;
 use leveret_engine::view::traffic::{
     FlowView, Object, PublisherView, RouteView, Source, TailPage, TailPosition, Target,
-    TooManyTails, Traffic,
+    TooManyTails,
 };
 use leveret_engine::{ChannelKey, QueueId, Timestamp};
 use leveret_frontend::{ChannelInfo, FlowsInfo};
@@ -17,7 +17,8 @@ use crate::state::{ConnectionHandle, NodeState};
 use crate::stats::{Counted, Sender, Stats, TailSelector};
 
 /// The traffic that enters through this node, as the management API reads it.
-pub(super) struct TrafficView {
+#[doc(hidden)]
+pub struct TrafficView {
     state: Arc<NodeState>,
     stats: Arc<Stats>,
 }
@@ -27,8 +28,12 @@ impl TrafficView {
         Self { state: Arc::clone(state), stats: Arc::clone(stats) }
     }
 
-    /// Like [`Traffic::tail`], for the messages that a selector admits.
-    pub(super) fn poll_tail(
+    /// Starts or prolongs the tail of a queue or exchange, and returns the messages from `from` on
+    /// that `selector` admits.
+    ///
+    /// # Errors
+    /// The vhost or the node has no room for another tail.
+    pub fn tail(
         &self,
         target: &Target,
         selector: Option<TailSelector>,
@@ -103,10 +108,9 @@ impl TrafficView {
         handles.retain(|handle| handle.opened_vhost() == vhost);
         handles
     }
-}
 
-impl Traffic for TrafficView {
-    fn publishers(&self, target: &Target, now: Timestamp) -> Vec<PublisherView> {
+    /// Returns the recent publishers of a queue or exchange, in no particular order.
+    pub fn publishers(&self, target: &Target, now: Timestamp) -> Vec<PublisherView> {
         let rows = match &target.object {
             Object::Queue(id) => {
                 self.stats.publishers().select(&target.vhost, |_, queue| queue == Some(*id), now)
@@ -136,7 +140,8 @@ impl Traffic for TrafficView {
         publishers.into_values().collect()
     }
 
-    fn routes(&self, target: &Target, now: Timestamp) -> Vec<RouteView> {
+    /// Returns the routes into a queue or out of an exchange that clients' messages have taken.
+    pub fn routes(&self, target: &Target, now: Timestamp) -> Vec<RouteView> {
         let wanted = |from: Option<&str>, queue: Option<QueueId>| match &target.object {
             Object::Queue(id) => queue == Some(*id),
             Object::Exchange(name) => from == Some(&**name),
@@ -157,7 +162,8 @@ impl Traffic for TrafficView {
         routes.collect()
     }
 
-    fn flows_of(&self, target: &Target, now: Timestamp) -> Vec<FlowView> {
+    /// Returns the counters of the open channels that publish to an exchange or consume a queue.
+    pub fn flows_of(&self, target: &Target, now: Timestamp) -> Vec<FlowView> {
         let select = |channel: &ChannelInfo| match counters(&channel.flows, &target.object) {
             Some(_) => vec![target.object.clone()],
             None => Vec::new(),
@@ -166,7 +172,8 @@ impl Traffic for TrafficView {
         handles.iter().flat_map(|handle| flows(handle, select, now)).collect()
     }
 
-    fn flows_on(&self, key: ChannelKey, now: Timestamp) -> Vec<FlowView> {
+    /// Returns the counters of a channel, per exchange and queue.
+    pub fn flows_on(&self, key: ChannelKey, now: Timestamp) -> Vec<FlowView> {
         let select = |channel: &ChannelInfo| {
             if channel.key != key {
                 return Vec::new();
@@ -179,16 +186,9 @@ impl Traffic for TrafficView {
         handle.map(|handle| flows(&handle, select, now)).unwrap_or_default()
     }
 
-    fn tail(
-        &self,
-        target: &Target,
-        from: Option<TailPosition>,
-        now: Timestamp,
-    ) -> Result<TailPage, TooManyTails> {
-        self.poll_tail(target, None, from, now)
-    }
-
-    fn sweep(&self, now: Timestamp) {
+    /// Forgets old publishers and ends the tails that are no longer polled. Call it every few
+    /// seconds.
+    pub fn sweep(&self, now: Timestamp) {
         self.stats.tails().sweep(now);
         self.stats.publishers().sweep(&self.state.topology().read(), now);
     }

@@ -4,7 +4,7 @@ use super::job::Job;
 use super::selector::MessageCopy;
 use crate::node::Node;
 use leveret_engine::auth::{Resource, User};
-use leveret_engine::view::{Registry as _, WorkbenchError};
+use leveret_engine::view::WorkbenchError;
 use leveret_engine::{Permission, Seq, Timestamp};
 use leveret_frontend::Confirmation;
 

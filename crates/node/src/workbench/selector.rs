@@ -7,7 +7,7 @@ use leveret_engine::dead_letter::{Death, may_come_from};
 use leveret_engine::queue::features::moves::MoveNumbers;
 use leveret_engine::record::sections::{SectionKind, SectionsBuf};
 use leveret_engine::view::{
-    MessageState, Properties, Redrive, RedriveFailure, Registry as _, Scan, WorkbenchError,
+    MessageState, Properties, Redrive, RedriveFailure, Scan, WorkbenchError,
 };
 use leveret_engine::{BrokerError, QueueMeta, Seq, Timestamp};
 use leveret_frontend::encode_address;

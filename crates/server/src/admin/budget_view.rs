@@ -1,29 +1,15 @@
-//! [`BudgetView`]: the node's memory budget, for the management API and the metrics.
+//! The node's memory budget, for the management API and the metrics.
 
 use leveret_api::MemoryBudgetStats;
-use leveret_engine::ConnectionId;
 use leveret_frontend::memory::{MemoryBudget, MemoryUse};
-use leveret_management::memory_budget::MemoryBudgetView;
 use leveret_node::Node;
-use std::sync::Arc;
 
-/// Reads the budget at each request.
-pub(crate) struct BudgetView {
-    pub(crate) node: Arc<Node>,
-}
-
-impl MemoryBudgetView for BudgetView {
-    fn stats(&self) -> MemoryBudgetStats {
-        let (used, limit) = self.node.resources().client_object_bytes();
-        MemoryBudgetStats {
-            client_objects_bytes: used as u64,
-            client_objects_limit_bytes: limit as u64,
-            ..stats_of(self.node.memory())
-        }
-    }
-
-    fn waiting_connections(&self) -> Vec<ConnectionId> {
-        self.node.memory().waiting_connections()
+pub(super) fn stats(node: &Node) -> MemoryBudgetStats {
+    let (used, limit) = node.resources().client_object_bytes();
+    MemoryBudgetStats {
+        client_objects_bytes: used as u64,
+        client_objects_limit_bytes: limit as u64,
+        ..stats_of(node.memory())
     }
 }
 
@@ -47,7 +33,9 @@ fn stats_of(budget: &MemoryBudget) -> MemoryBudgetStats {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use leveret_engine::ConnectionId;
     use leveret_frontend::memory::{Admission, CloseReason, MemoryLimits};
+    use std::sync::Arc;
     use std::task::Waker;
 
     #[test]

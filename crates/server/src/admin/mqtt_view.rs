@@ -1,14 +1,10 @@
 //! [`NodeMqtt`]: MQTT's stores and live views, for the management API and the metrics.
 
 use crate::clock::Clock;
-use leveret_engine::topology::Vhost;
-use leveret_engine::view::session_store::{
-    KeptMessage, StoreTotals, StoredSession, StoredWill, Subscription,
-};
+use leveret_engine::view::BoxFuture;
+use leveret_engine::view::session_store::{KeptMessage, StoreTotals, StoredSession, StoredWill};
 use leveret_engine::view::traffic::{Object, TailPage, TailPosition, Target, TooManyTails};
-use leveret_engine::view::{BoxFuture, Registry as _};
-use leveret_engine::{QueueMeta, Topology};
-use leveret_management::mqtt::{MqttStore, MqttView};
+use leveret_management::admin::MqttStore;
 use leveret_node::{Node, TailSelector};
 use leveret_protocol_mqtt::Hub;
 use leveret_protocol_mqtt::inspect::{self, Inspector};
@@ -23,16 +19,8 @@ pub(crate) struct NodeMqtt {
     pub(crate) exchange: Arc<str>,
 }
 
-impl MqttView for NodeMqtt {
-    fn is_enabled(&self) -> bool {
-        self.hub.get().is_some()
-    }
-
-    fn exchange(&self) -> &str {
-        &self.exchange
-    }
-
-    fn store(&self, vhost: &str) -> Option<Arc<dyn MqttStore>> {
+impl NodeMqtt {
+    pub(crate) fn store(&self, vhost: &str) -> Option<Arc<dyn MqttStore>> {
         let hub = self.hub.get()?;
         let mut inspector = None;
         self.node.with_topology(&mut |topology| {
@@ -41,23 +29,7 @@ impl MqttView for NodeMqtt {
         Some(Arc::new(VhostStore { inspector: inspector?, clock: Arc::clone(&self.clock) }))
     }
 
-    fn subscriptions(&self, vhost: &Vhost, queue: &Arc<str>) -> Vec<Subscription> {
-        inspect::subscriptions(vhost, &self.exchange, queue)
-    }
-
-    fn awaits_conversion(&self, queue: &QueueMeta, topology: &Topology) -> bool {
-        self.hub.get().is_some_and(|hub| hub.awaits_conversion(queue, topology))
-    }
-
-    fn topic_key(&self, topic: &str) -> Vec<u8> {
-        inspect::topic_key(topic)
-    }
-
-    fn filter_keys(&self, filter: &str) -> Result<Vec<Vec<u8>>, String> {
-        inspect::filter_keys(filter)
-    }
-
-    fn tail(
+    pub(crate) fn tail(
         &self,
         vhost: &str,
         filter: &str,
@@ -71,7 +43,7 @@ impl MqttView for NodeMqtt {
             name: filter.into(),
             select: Box::new(move |record| inspect::matching_topic(&own_filter, &exchange, record)),
         };
-        self.node.browser().tail_selected(&target, selector, from, self.clock.now())
+        self.node.views().traffic().tail(&target, Some(selector), from, self.clock.now())
     }
 }
 

@@ -10,9 +10,7 @@ use crate::net::tls::Acceptors;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::wire::ClusterId;
 use leveret_config::Config;
-use leveret_engine::view::{
-    Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, RaftView, Resources, StoreView,
-};
+use leveret_engine::view::{Alarm, CertificateView, ListenerView, RaftView, Resources, StoreView};
 use leveret_engine::{QueueKind, Timestamp};
 use leveret_node::{Node, distribution};
 use leveret_store::{GROUP_BOUNDS_BYTES, LATENCY_BOUNDS_MICROS, MessageStore};
@@ -113,31 +111,52 @@ impl ProcessView {
     pub(crate) fn message_store(&self) -> &Arc<dyn MessageStore> {
         &self.store
     }
-}
 
-impl NodeView for ProcessView {
-    fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.info.name
     }
 
-    fn data_dir(&self) -> String {
-        self.info.data_dir.display().to_string()
+    pub(crate) fn cluster_id(&self) -> String {
+        // rabbitmq: internal_cluster_id
+        let id = self.info.cluster.map(|id| format!("rabbitmq-cluster-id-{id}"));
+        id.unwrap_or_else(|| self.node.cluster_name())
     }
 
-    fn unread_data(&self) -> Vec<String> {
-        self.info.unread_data.iter().map(|path| path.display().to_string()).collect()
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.clock.now().since(self.started)
     }
 
-    fn configuration(&self) -> String {
+    pub(crate) fn listeners(&self) -> Vec<ListenerView> {
+        self.listeners.lock().clone()
+    }
+
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        let (_, alarms) = *self.last.lock();
+        let all = [(Alarm::Disk, alarms.disk), (Alarm::Memory, alarms.memory)];
+        all.into_iter().filter(|(_, on)| *on).map(|(alarm, _)| alarm).collect()
+    }
+
+    pub(crate) fn resources(&self) -> Resources {
+        let (readings, thresholds) = (self.readings(), self.thresholds());
+        Resources {
+            memory_used: readings.memory_used,
+            memory_limit: thresholds.memory,
+            disk_free: readings.disk_free.unwrap_or(0),
+            disk_limit: thresholds.disk,
+            descriptors_used: readings.descriptors_used,
+            descriptors_total: resources::descriptor_limit(),
+            sockets_total: self.info.sockets_total,
+            processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
+            os_pid: std::process::id(),
+        }
+    }
+
+    pub(crate) fn configuration(&self) -> String {
         let shown = self.config.borrow().without_secrets();
         toml::to_string(&shown).unwrap_or_else(|error| error.to_string())
     }
 
-    fn default_queue_type(&self) -> Option<QueueKind> {
-        self.info.default_queue_type
-    }
-
-    fn certificates(&self) -> Vec<CertificateView> {
+    pub(crate) fn certificates(&self) -> Vec<CertificateView> {
         let mut all = self.certificates.shown();
         let mut of_peers = self.peer_tls.as_ref().map(|tls| tls.shown()).unwrap_or_default();
         of_peers.retain(|certificate| !all.contains(certificate));
@@ -145,17 +164,11 @@ impl NodeView for ProcessView {
         all
     }
 
-    fn cluster_name(&self) -> String {
-        self.node.cluster_name()
+    pub(crate) fn raft(&self) -> Option<RaftView> {
+        Some(self.meta.stats())
     }
 
-    fn cluster_id(&self) -> String {
-        // rabbitmq: internal_cluster_id
-        let id = self.info.cluster.map(|id| format!("rabbitmq-cluster-id-{id}"));
-        id.unwrap_or_else(|| self.cluster_name())
-    }
-
-    fn store(&self) -> Option<StoreView> {
+    pub(crate) fn store_stats(&self) -> Option<StoreView> {
         let figures = self.store.figures();
         Some(StoreView {
             groups: figures.writes,
@@ -172,52 +185,7 @@ impl NodeView for ProcessView {
         })
     }
 
-    fn agreement(&self) -> Option<RaftView> {
-        Some(self.meta.stats())
-    }
-
-    fn commit(&self) -> Option<&str> {
-        crate::version::commit()
-    }
-
-    fn product_version(&self) -> &str {
-        &self.info.product_version
-    }
-
-    fn uptime_ms(&self) -> u64 {
-        self.clock.now().since(self.started)
-    }
-
-    fn listeners(&self) -> Vec<ListenerView> {
-        self.listeners.lock().clone()
-    }
-
-    fn alarms(&self) -> Vec<Alarm> {
-        let (_, alarms) = *self.last.lock();
-        let all = [(Alarm::Disk, alarms.disk), (Alarm::Memory, alarms.memory)];
-        all.into_iter().filter(|(_, on)| *on).map(|(alarm, _)| alarm).collect()
-    }
-
-    fn peer_alarms(&self) -> Vec<PeerAlarm> {
-        self.node.peer_alarms()
-    }
-
-    fn resources(&self) -> Resources {
-        let (readings, thresholds) = (self.readings(), self.thresholds());
-        Resources {
-            memory_used: readings.memory_used,
-            memory_limit: thresholds.memory,
-            disk_free: readings.disk_free.unwrap_or(0),
-            disk_limit: thresholds.disk,
-            descriptors_used: readings.descriptors_used,
-            descriptors_total: resources::descriptor_limit(),
-            sockets_total: self.info.sockets_total,
-            processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
-            os_pid: std::process::id(),
-        }
-    }
-
-    fn connection_max(&self) -> Option<u64> {
-        self.info.connection_max
+    pub(super) fn info(&self) -> &ProcessInfo {
+        &self.info
     }
 }

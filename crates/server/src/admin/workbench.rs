@@ -6,21 +6,18 @@ mod replay_slots;
 mod worker;
 
 use self::replay_slots::ReplaySlots;
-use super::internal_client::payload::to_file;
 use crate::clock::Clock;
-use leveret_engine::view::payload::Payload;
 use leveret_engine::view::{
-    BoxFuture, DropGroup, DropQuery, JobDetails, JobScope, MessageState, Redrive, RedriveView,
-    Replay, Replayed, Scan, Scanned, Visitor, Whereabouts, Workbench, WorkbenchError,
+    JobDetails, JobScope, Redrive, RedriveView, Replay, Replayed, Scan, Scanned, Visitor,
+    WorkbenchError,
 };
-use leveret_engine::{QueueId, Seq};
 use leveret_node::Node;
 use leveret_node::workbench::Jobs;
 use leveret_store::MessageStore;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
-/// Implements [`Workbench`] on a [`Node`], and holds this node's running and recent jobs.
+/// This node's running and recent jobs.
 pub(crate) struct NodeWorkbench {
     broker: Arc<Broker>,
     jobs: Jobs,
@@ -59,7 +56,7 @@ impl NodeWorkbench {
         self.jobs.find(id).filter(|job| job.is_running()).inspect(|job| job.cancel()).is_some()
     }
 
-    async fn run_replay(&self, replay: Replay) -> Result<Replayed, WorkbenchError> {
+    pub(crate) async fn replay(&self, replay: Replay) -> Result<Replayed, WorkbenchError> {
         self.jobs.check_replay(&replay)?;
         let slot = self.replays.of(&replay.source.vhost).acquire_owned().await;
         let job = self.jobs.plan_replay(replay, self.broker.clock.now())?;
@@ -72,44 +69,28 @@ impl NodeWorkbench {
         task.await.map_err(|error| WorkbenchError::Unavailable(error.to_string()))??;
         job.replayed()
     }
-}
 
-impl Workbench for NodeWorkbench {
-    fn scan(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
+    pub(crate) fn scan(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
         self.broker.node.browser().scan(scan, &*self.broker.store()?, visit)
     }
 
-    fn spool(&self, payload: &[u8]) -> Option<Arc<dyn Payload>> {
-        to_file(payload, self.broker.node.resources().spool_directory()?)
-    }
-
-    fn start(&self, request: Redrive, scope: JobScope) -> Result<u64, WorkbenchError> {
+    pub(crate) fn start(&self, request: Redrive, scope: JobScope) -> Result<u64, WorkbenchError> {
         let job = self.jobs.start(request, scope, self.broker.clock.now())?;
         let id = job.id();
         tokio::spawn(worker::run(Arc::clone(&self.broker), job));
         Ok(id)
     }
 
-    fn details(&self, id: u64) -> Option<JobDetails> {
+    pub(crate) fn details(&self, id: u64) -> Option<JobDetails> {
         self.jobs.find(id).map(|job| job.details())
     }
 
-    fn replay(&self, replay: Replay) -> BoxFuture<'_, Result<Replayed, WorkbenchError>> {
-        Box::pin(self.run_replay(replay))
-    }
-}
-
-impl Whereabouts for NodeWorkbench {
-    fn recent_drops(&self, query: &DropQuery) -> Vec<DropGroup> {
-        self.broker.node.browser().recent_drops(query)
-    }
-
-    fn scan_stored(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
+    pub(crate) fn scan_stored(
+        &self,
+        scan: &Scan,
+        visit: Visitor<'_>,
+    ) -> Result<Scanned, WorkbenchError> {
         self.broker.node.browser().scan_stored(scan, &*self.broker.store()?, visit)
-    }
-
-    fn state_of(&self, queue: QueueId, position: Seq) -> Option<MessageState> {
-        self.broker.node.browser().state_of(queue, position)
     }
 }
 

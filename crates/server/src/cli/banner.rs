@@ -5,7 +5,6 @@ mod ready_lines;
 use crate::config::LogFormat;
 use crate::startup::services::{Listener, Role};
 use crate::startup::{Server, ServerInfo};
-use leveret_engine::view::Registry as _;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::SocketAddr;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{Metadata, QueueAssignment};
-use leveret_engine::view::Registry as _;
 use leveret_engine::{QueueId, QueueMeta};
 use leveret_node::Node;
 

@@ -16,7 +16,7 @@ use crate::net::listener::switch::ListenerSwitch;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState};
-use leveret_engine::view::{Drained, Registry as _, ReplicaChangeError};
+use leveret_engine::view::{Drained, ReplicaChangeError};
 use leveret_node::{Membership, Node};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -188,7 +188,7 @@ impl Maintenance {
 
     /// Closes the network clients if the mode is on, and returns how many are still connected.
     fn close_clients(&self) -> u64 {
-        let mut clients = self.node.connections();
+        let mut clients = self.node.views().connections();
         clients.retain(|client| self.is_on() && &*client.peer != INTERNAL_PEER);
         // Links close their own connections, after they have settled the messages in flight.
         for client in clients.iter().filter(|client| !is_link(&client.peer)) {

@@ -11,7 +11,6 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::transport::Transport;
 use leveret_engine::Timestamp;
 use leveret_engine::timeline::{Audience, Note};
-use leveret_engine::view::Registry as _;
 use leveret_node::Node;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -159,7 +158,7 @@ impl MajorityWatch {
         self.counts[change as usize].fetch_add(1, Ordering::Relaxed);
         let note = Note::new(event, Audience::Monitoring, at, &detail).on(Arc::clone(&node));
         let is_warning = matches!(change, MajorityChange::Lost | MajorityChange::Partitioned);
-        self.node.timeline().note(Note { is_warning, ..note });
+        self.node.views().timeline().note(Note { is_warning, ..note });
         // There is no receiver without a webhook.
         let _ = self.events.send(MajorityEvent { change, node, at, detail });
     }

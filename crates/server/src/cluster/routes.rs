@@ -30,7 +30,6 @@ use leveret_cluster::{
 use leveret_ctl::control_api::{
     FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER, UNREACHABLE,
 };
-use leveret_engine::view::Registry as _;
 use leveret_node::{Membership, Node};
 use leveret_protocol_mqtt::Hub;
 use serde_json::{Value, json};

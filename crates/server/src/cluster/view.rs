@@ -20,9 +20,8 @@ use leveret_cluster::transport::{Stream, StreamHandler, Transport};
 use leveret_cluster::{ClusterCommandError, MetaConsensus as _, RaftConsensus};
 use leveret_engine::view::payload::{Download, NextPiece, StreamedResponse};
 use leveret_engine::view::{
-    BoxFuture, Cluster, Drained, LeaderView, LinkTiming, MemberState, MemberView, PeerRequest,
-    PeerRequestError, PeerResponse, Redundancy, Registry as _, ReplicaChange, ReplicaChangeError,
-    ReplicaSetView,
+    BoxFuture, LeaderView, LinkTiming, MemberState, MemberView, PeerRequest, PeerRequestError,
+    PeerResponse, ReplicaChange, ReplicaChangeError,
 };
 use leveret_engine::{BrokerError, QueueId};
 use leveret_management::Client;
@@ -59,7 +58,7 @@ const LISTED_MAX: usize = 20;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(LEASE_MS);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Implements [`Cluster`] for the management API.
+/// The members and the health of the cluster, and the operator's requests to it.
 pub(crate) struct ClusterView {
     pub(crate) node: Arc<Node>,
     pub(crate) consensus: Arc<RaftConsensus>,
@@ -284,10 +283,8 @@ impl ClusterView {
         let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
         Ok(PeerResponse { status, body: body.map_err(|error| error.to_string())?.into() })
     }
-}
 
-impl Cluster for ClusterView {
-    fn members(&self) -> Vec<MemberView> {
+    pub(crate) fn members(&self) -> Vec<MemberView> {
         let Some(me) = self.node.membership() else { return Vec::new() };
         let status = self.consensus.status();
         let connected =
@@ -314,65 +311,11 @@ impl Cluster for ClusterView {
         self.node.with_metadata(|metadata| metadata.nodes().map(view).collect())
     }
 
-    fn leader(&self, queue: QueueId) -> LeaderView {
-        match self.node.leader_of(queue) {
-            Leads::Here => LeaderView::Here,
-            Leads::There(id) => {
-                name_of(&self.node, id).map_or(LeaderView::Nobody, LeaderView::There)
-            }
-            Leads::Nobody => LeaderView::Nobody,
-        }
+    pub(crate) fn isolation(&self) -> Option<String> {
+        self.node.health().pause_reason(self.clock.now()).or_else(|| self.majority.isolation())
     }
 
-    fn copies(&self, queue: QueueId) -> Option<ReplicaSetView> {
-        self.node.with_metadata(|metadata| metadata.replica_set(queue))
-    }
-
-    fn catch_up(&self) -> BoxFuture<'_, bool> {
-        // A lease counts from its heartbeat, and begins once the commit index of then is applied.
-        let renewed_after = self.clock.now().plus(LEASE_MS);
-        let renewal = async move {
-            while self.consensus.lease_until() <= renewed_after {
-                tokio::time::sleep(CATCH_UP_INTERVAL).await;
-            }
-        };
-        Box::pin(async { tokio::time::timeout(CATCH_UP_TIMEOUT, renewal).await.is_ok() })
-    }
-
-    fn awaits_first_replicas(&self) -> bool {
-        let Some(me) = self.node.membership() else { return false };
-        let is_filling = !self.has_first_replicas.load(Ordering::Relaxed)
-            && self.node.with_metadata(|metadata| metadata.is_filling(me.node));
-        self.has_first_replicas.fetch_or(!is_filling, Ordering::Relaxed);
-        // Such a copy can move only at a higher level, which the rollout must be able to reach.
-        is_filling && !self.node.has_unreported_shortage()
-    }
-
-    fn redundancy(&self, queue: QueueId) -> Option<Redundancy> {
-        self.node.with_metadata(|metadata| metadata.redundancy(queue))
-    }
-
-    fn partitions(&self) -> Vec<Arc<str>> {
-        self.node.health().partitioned_peers()
-    }
-
-    fn link_timing(&self, peer: u64) -> Option<LinkTiming> {
-        self.transport.as_ref()?.link_timing(NodeId(peer))
-    }
-
-    fn has_late_leases(&self) -> bool {
-        self.node.health().has_late_leases()
-    }
-
-    fn feature_level(&self) -> u8 {
-        self.node.feature_level().0
-    }
-
-    fn target_size(&self) -> usize {
-        self.target_size
-    }
-
-    fn trouble(&self) -> Option<String> {
+    pub(crate) fn trouble(&self) -> Option<String> {
         if let Some(reason) = self.maintenance.reason() {
             return Some(reason.to_owned());
         }
@@ -400,76 +343,85 @@ impl Cluster for ClusterView {
         }
     }
 
-    fn isolation(&self) -> Option<String> {
-        self.node.health().pause_reason(self.clock.now()).or_else(|| self.majority.isolation())
+    pub(crate) fn link_timing(&self, peer: u64) -> Option<LinkTiming> {
+        self.transport.as_ref()?.link_timing(NodeId(peer))
     }
 
-    fn clock_skew_ms(&self) -> i64 {
-        self.clock.wall_offset().ms()
-    }
-
-    fn is_in_maintenance(&self) -> bool {
-        self.maintenance.is_on()
-    }
-
-    fn drain(&self) -> BoxFuture<'_, Result<Drained, ReplicaChangeError>> {
-        Box::pin(self.maintenance.drain())
-    }
-
-    fn revive(&self) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
-        Box::pin(self.maintenance.revive())
-    }
-
-    fn change(&self, change: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
-        Box::pin(async move {
-            let command = self.command(change)?;
-            self.decide(command).await
-        })
-    }
-
-    fn rebalance(&self) -> BoxFuture<'_, Result<u64, ReplicaChangeError>> {
-        Box::pin(async {
-            let moves = self.node.with_metadata(|metadata| metadata.rebalance(MOVES_MAX));
-            let mut moved = 0;
-            for command in moves {
-                // Skip a queue that has changed in the meantime.
-                match self.decide(command).await {
-                    Ok(()) => moved += 1,
-                    Err(ReplicaChangeError::Refused(_)) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok(moved)
-        })
-    }
-
-    fn notices(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn cluster_event_counts(&self) -> Vec<(&'static str, u64)> {
         let counts = self.node.cluster_event_counts().into_iter();
         counts.map(|(event, count)| (event.name(), count)).chain(self.majority.counts()).collect()
     }
 
-    fn ask<'a>(
-        &'a self,
-        node: &'a str,
-        question: PeerRequest,
-    ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
-        Box::pin(async move {
-            let limit = if question.method == "PATCH" { CHANGE_TIMEOUT } else { RESPONSE_TIMEOUT };
-            let limit = self.transport.as_ref().map_or(limit, |it| it.allowing_for_distance(limit));
-            let response = tokio::time::timeout(limit, self.forward(node, question)).await;
-            let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
-            response.map_err(|reason| no_response(node, &reason))
-        })
+    pub(crate) fn catch_up(&self) -> BoxFuture<'_, bool> {
+        // A lease counts from its heartbeat, and begins once the commit index of then is applied.
+        let renewed_after = self.clock.now().plus(LEASE_MS);
+        let renewal = async move {
+            while self.consensus.lease_until() <= renewed_after {
+                tokio::time::sleep(CATCH_UP_INTERVAL).await;
+            }
+        };
+        Box::pin(async { tokio::time::timeout(CATCH_UP_TIMEOUT, renewal).await.is_ok() })
     }
 
-    fn ask_streamed<'a>(
-        &'a self,
-        node: &'a str,
+    pub(crate) async fn ask_peer(
+        &self,
+        node: &str,
         question: PeerRequest,
-    ) -> BoxFuture<'a, Result<StreamedResponse, PeerRequestError>> {
-        Box::pin(async move {
-            self.download(node, question).await.map_err(|reason| no_response(node, &reason))
-        })
+    ) -> Result<PeerResponse, PeerRequestError> {
+        let limit = if question.method == "PATCH" { CHANGE_TIMEOUT } else { RESPONSE_TIMEOUT };
+        let limit = self.transport.as_ref().map_or(limit, |it| it.allowing_for_distance(limit));
+        let response = tokio::time::timeout(limit, self.forward(node, question)).await;
+        let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
+        response.map_err(|reason| no_response(node, &reason))
+    }
+
+    pub(crate) async fn download_from_peer(
+        &self,
+        node: &str,
+        question: PeerRequest,
+    ) -> Result<StreamedResponse, PeerRequestError> {
+        self.download(node, question).await.map_err(|reason| no_response(node, &reason))
+    }
+
+    pub(crate) fn leader(&self, queue: QueueId) -> LeaderView {
+        match self.node.leader_of(queue) {
+            Leads::Here => LeaderView::Here,
+            Leads::There(id) => {
+                name_of(&self.node, id).map_or(LeaderView::Nobody, LeaderView::There)
+            }
+            Leads::Nobody => LeaderView::Nobody,
+        }
+    }
+
+    pub(crate) fn awaits_first_replicas(&self) -> bool {
+        let Some(me) = self.node.membership() else { return false };
+        let is_filling = !self.has_first_replicas.load(Ordering::Relaxed)
+            && self.node.with_metadata(|metadata| metadata.is_filling(me.node));
+        self.has_first_replicas.fetch_or(!is_filling, Ordering::Relaxed);
+        // Such a copy can move only at a higher level, which the rollout must be able to reach.
+        is_filling && !self.node.has_unreported_shortage()
+    }
+
+    pub(crate) async fn change_replicas(
+        &self,
+        change: ReplicaChange,
+    ) -> Result<(), ReplicaChangeError> {
+        let command = self.command(change)?;
+        self.decide(command).await
+    }
+
+    pub(crate) async fn rebalance(&self) -> Result<u64, ReplicaChangeError> {
+        let moves = self.node.with_metadata(|metadata| metadata.rebalance(MOVES_MAX));
+        let mut moved = 0;
+        for command in moves {
+            // Skip a queue that has changed in the meantime.
+            match self.decide(command).await {
+                Ok(()) => moved += 1,
+                Err(ReplicaChangeError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(moved)
     }
 }
 

@@ -12,7 +12,7 @@ use leveret_config::Config;
 use leveret_engine::link::{LinkProgress, ProgressKey, ProgressSpec};
 use leveret_engine::parameter::owner::{self, Owner};
 use leveret_engine::topology::BindingWatch;
-use leveret_engine::view::{BoxFuture, LinkId, LinkKind, NodeView as _, Registry as _};
+use leveret_engine::view::{BoxFuture, LinkId, LinkKind};
 use leveret_engine::{BrokerError, QueueId, Topology, TopologyCommand, User};
 use leveret_frontend::Peer;
 use leveret_frontend::memory::{Holder, MemoryUse, Reservation};
@@ -203,7 +203,7 @@ impl Host for LinkHost {
     }
 
     fn cluster_name(&self) -> String {
-        self.broker.view.cluster_name()
+        self.broker.node.cluster_name()
     }
 
     fn downstream_name(&self) -> String {

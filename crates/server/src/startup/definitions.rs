@@ -11,7 +11,7 @@ use crate::config::definitions::{
 use crate::config::topology::dry_run_topology;
 use leveret_config::Config;
 use leveret_engine::Command;
-use leveret_management::{DefinitionNote, State, examine_definitions};
+use leveret_management::{DefinitionNote, Management, examine_definitions};
 use sha2::{Digest as _, Sha256};
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ const HASH: &str = "imported_definition_hash_value";
 ///
 /// # Errors
 /// Names the first file that cannot be read or is rejected.
-pub(super) async fn load(state: &State, whole: &Config) -> Result<(), DefinitionsError> {
+pub(super) async fn load(state: &Management, whole: &Config) -> Result<(), DefinitionsError> {
     let config = &whole.definitions;
     if !config.has_sources() {
         return Ok(());
@@ -40,7 +40,8 @@ pub(super) async fn load(state: &State, whole: &Config) -> Result<(), Definition
         return Ok(());
     }
     for (path, bytes) in &files {
-        leveret_management::import_definitions(state, bytes)
+        state
+            .import_definitions(bytes)
             .await
             .map_err(|reason| DefinitionsError::Refused { path: path.clone(), reason })?;
         info!(file = %path.display(), "definitions imported");
@@ -48,7 +49,7 @@ pub(super) async fn load(state: &State, whole: &Config) -> Result<(), Definition
     if config.skip_if_unchanged {
         let command =
             Command::PutGlobalParameter { name: HASH.into(), value: hash.as_str().into() };
-        state.propose.propose_command(command.into()).await.map_err(DefinitionsError::Hash)?;
+        state.admin.propose(command.into()).await.map_err(DefinitionsError::Hash)?;
     }
     Ok(())
 }
@@ -80,9 +81,9 @@ pub(crate) fn check(
     Ok(checked)
 }
 
-fn stored_hash(state: &State) -> Option<String> {
+fn stored_hash(state: &Management) -> Option<String> {
     let mut stored = None;
-    state.registry.with_topology(&mut |topology| {
+    state.admin.with_topology(&mut |topology| {
         let value = topology.global_parameter(HASH);
         stored = value.and_then(|value| value.as_str()).map(str::to_owned);
     });

@@ -23,7 +23,7 @@ use leveret_api::sign_on::SignOn;
 use leveret_auth::oauth2::sign_on;
 use leveret_config::Config;
 use leveret_engine::view::BoxFuture;
-use leveret_management::State;
+use leveret_management::Management;
 use leveret_management::service_bus::service_bus_router;
 use leveret_protocol::Connection;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl OpenListener {
 pub(super) struct Serving {
     context: Arc<Context>,
     workers: Workers,
-    state: State,
+    state: Management,
     api: Router,
     metrics: Router,
 }
@@ -122,7 +122,7 @@ impl Server {
         &mut self,
         config: &Config,
         listeners: Vec<BoundListener>,
-        state: &State,
+        state: &Management,
     ) -> Result<(), StartError> {
         let sign_on = sign_on::Plan::new(config).start(Arc::clone(&self.clock) as _);
         let context = Context { node: Arc::clone(&self.node), clock: Arc::clone(&self.clock) };
@@ -218,7 +218,12 @@ impl Server {
     }
 
     /// Returns the further protocols of an AMQP listener.
-    fn secondaries(&self, config: &Config, state: &State, has_tls: bool) -> Vec<SecondaryProtocol> {
+    fn secondaries(
+        &self,
+        config: &Config,
+        state: &Management,
+        has_tls: bool,
+    ) -> Vec<SecondaryProtocol> {
         let mut secondaries = vec![amqp10::secondary(self.live.config.subscribe())];
         if let Some(keys) = service_bus::keys(config) {
             let certificates = (!config.amqp.tls_listen.is_empty())
@@ -265,8 +270,8 @@ impl Server {
     }
 }
 
-fn api_router(config: &Config, state: &State, sign_on: SignOn) -> Router {
-    let router = leveret_management::router(state.clone());
+fn api_router(config: &Config, state: &Management, sign_on: SignOn) -> Router {
+    let router = state.clone().router();
     let mut router = leveret_management::sign_on::add_to(router, sign_on);
     if config.management.disable_basic_auth {
         router = leveret_management::without_basic_auth(router);
@@ -286,13 +291,13 @@ fn with_hsts(policy: &str, router: Router) -> Router {
     }))
 }
 
-fn metrics_router(config: &Config, state: &State) -> Router {
-    let mut router = leveret_management::metrics_router(state.clone(), &config.prometheus.path);
+fn metrics_router(config: &Config, state: &Management) -> Router {
+    let mut router = state.clone().metrics_router(&config.prometheus.path);
     if config.prometheus.return_per_object_metrics {
         router = leveret_management::with_per_object_metrics(router);
     }
     if config.prometheus.authentication.enabled {
-        return leveret_management::for_monitors_only(router, state.clone());
+        return state.clone().for_monitors_only(router);
     }
     router
 }

@@ -2,7 +2,6 @@
 
 use super::Server;
 use super::services::{ListenerKind, Role};
-use crate::admin::mqtt_view::NodeMqtt;
 use crate::clock::Clock;
 use crate::config::ByteSize;
 use crate::config::mqtt::{ClientIdFrom, DurableQueueType, Mqtt};
@@ -19,7 +18,6 @@ use crate::storage::payloads::PayloadFile;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::{QueueKind, User};
-use leveret_management::State;
 use leveret_node::{ClientSession, Node};
 use leveret_protocol_mqtt::{Connection, Hub, PayloadDisk, Settings, StoreWorker};
 use std::future::poll_fn;
@@ -53,20 +51,13 @@ impl Server {
         Arc::clone(hub)
     }
 
-    /// Lets the management API and the metrics show MQTT.
-    pub(super) fn attach_mqtt_view(&mut self, config: &Config, state: &State) {
+    /// Starts the hub if MQTT has a listener, so that the first management request finds it.
+    pub(super) fn start_mqtt_hub(&mut self, config: &Config) {
         let is_mqtt = |kind: ListenerKind| matches!(kind.role(), Role::Mqtt(_));
         let has_listener = ListenerKind::configured(config).any(|(kind, _)| is_mqtt(kind));
         if has_listener {
             self.mqtt_hub(config);
         }
-        let view = NodeMqtt {
-            hub: Arc::clone(&self.mqtt),
-            node: Arc::clone(&self.node),
-            clock: Arc::clone(&self.clock),
-            exchange: config.mqtt.exchange.as_str().into(),
-        };
-        leveret_management::mqtt::attach(state, Arc::new(view));
     }
 }
 

@@ -10,7 +10,6 @@ use crate::net::connection_task::DISABLED_TEXT;
 use leveret_config::Config;
 use leveret_config::plugins::STREAM_MANAGEMENT;
 use leveret_ctl::control_api::{PluginChange, PluginListener, PluginOutcome};
-use leveret_engine::view::Registry as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tracing::{info, warn};
@@ -191,8 +190,8 @@ impl Server {
         if let Some(protocol) = self.protocols.remove(listener.kind.service()) {
             protocol.retire();
         }
-        for client in self.node.connections() {
-            let protocol = self.node.protocol_of(client.id).unwrap_or_default();
+        for client in self.node.views().connections() {
+            let protocol = self.node.views().protocol_of(client.id).unwrap_or_default();
             if is_client_of(listener, protocol, &client.local) {
                 self.node.close_connection(client.id, DISABLED_TEXT);
             }

@@ -8,7 +8,7 @@ use axum::Router;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_config::Config;
 use leveret_engine::view::AMQP_0_9_1;
-use leveret_management::State;
+use leveret_management::Management;
 use leveret_management::service_bus::{Keys, delete_idle_entities, import_entities};
 use leveret_node::Node;
 use leveret_service_bus::emulator::{self, Declaration};
@@ -53,7 +53,11 @@ pub(super) fn screened(all: Arc<SasKeys>, node: &Node, clock: &Arc<Clock>) -> Ke
 }
 
 /// Starts the deletion of idle entities, if Service Bus is on.
-pub(super) fn watch_idle_entities(config: &Config, state: &State, background: &mut JoinSet<()>) {
+pub(super) fn watch_idle_entities(
+    config: &Config,
+    state: &Management,
+    background: &mut JoinSet<()>,
+) {
     if keys(config).is_some() {
         background.spawn(delete_idle_entities(state.clone()));
     }
@@ -110,7 +114,7 @@ impl Entities {
     /// may need it to reach the feature level or a majority.
     pub(super) async fn import(
         self,
-        (node, state): (&Arc<Node>, &State),
+        (node, state): (&Arc<Node>, &Management),
         background: &mut JoinSet<()>,
     ) -> Result<(), DefinitionsError> {
         if node.membership().is_some() {
@@ -124,7 +128,7 @@ impl Entities {
         Ok(())
     }
 
-    async fn import_in_cluster(self, node: Arc<Node>, state: State) {
+    async fn import_in_cluster(self, node: Arc<Node>, state: Management) {
         let (file, mut has_warned) = (self.path.display(), false);
         loop {
             let reason = if node.feature_level() < FeatureLevel::V2 {

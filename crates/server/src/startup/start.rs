@@ -7,8 +7,7 @@ use super::service_bus::{self, Entities};
 use super::services::Listener;
 use super::settings::limit;
 use super::{Live, Protocol, Server, ServerInfo, StartError, definitions, timers};
-use crate::admin::backend::AdminBackend;
-use crate::admin::budget_view::BudgetView;
+use crate::admin::backend::ServerAdmin;
 use crate::admin::control::{self, ControlState};
 use crate::admin::process_view::{ProcessInfo, ProcessView};
 use crate::clock::Clock;
@@ -39,8 +38,7 @@ use leveret_auth::oauth2::Keys;
 use leveret_config::Config;
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
-use leveret_engine::view::Registry as _;
-use leveret_management::{PasswordHasher, State, memory_budget};
+use leveret_management::{Management, PasswordHasher};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -126,7 +124,7 @@ impl Server {
 
         // Start the background tasks and import the definitions.
         server.set_backends(backends, &config, integrations.tokens.clone());
-        let mut alarms = AlarmEvents::new(&config.node_name, server.node.timeline());
+        let mut alarms = AlarmEvents::new(&config.node_name, server.node.views().timeline());
         server.start_integrations(integrations, &alarms);
         server.start_lease_watch();
         let state = server.management_state(&config);
@@ -149,7 +147,7 @@ impl Server {
         server.start_timers(&state, alarms);
 
         // Serve peers, clients and local commands.
-        server.attach_mqtt_view(&config, &state);
+        server.start_mqtt_hub(&config);
         server.serve_peers(&state, &history);
         server.serve_listeners(&config, bound, &state)?;
         server.links.start(&server.raft.consensus, server.maintenance.listeners());
@@ -276,43 +274,36 @@ impl Server {
     }
 
     /// Returns the state behind the management API and the metrics.
-    fn management_state(&self, config: &Config) -> State {
-        let (node, clock, store) = (&self.node, &self.clock, self.live.view.message_store());
-        let state = State {
-            registry: Arc::clone(node) as _,
-            node: Arc::clone(&self.live.view) as _,
-            propose: Arc::new(AdminBackend::new(
-                Arc::clone(node),
-                Arc::clone(clock),
-                store,
-                self.links.view(),
-                config,
-            )),
-            cluster: Arc::new(ClusterView {
-                node: Arc::clone(node),
-                consensus: Arc::clone(&self.raft.consensus),
-                transport: self.transport.clone(),
-                clock: Arc::clone(clock),
-                target_size: Formation::of(config).size_hint.unwrap_or(1),
-                majority: Arc::clone(&self.majority),
-                maintenance: Arc::clone(&self.maintenance),
-                displacement: Arc::clone(&self.displacement),
-                has_first_replicas: false.into(),
-            }),
+    fn management_state(&self, config: &Config) -> Management {
+        let cluster = ClusterView {
+            node: Arc::clone(&self.node),
+            consensus: Arc::clone(&self.raft.consensus),
+            transport: self.transport.clone(),
+            clock: Arc::clone(&self.clock),
+            target_size: Formation::of(config).size_hint.unwrap_or(1),
+            majority: Arc::clone(&self.majority),
+            maintenance: Arc::clone(&self.maintenance),
+            displacement: Arc::clone(&self.displacement),
+            has_first_replicas: false.into(),
+        };
+        let process = Arc::clone(&self.live.view);
+        let hub = Arc::clone(&self.mqtt);
+        let admin = ServerAdmin::new(process, cluster, self.links.supervisor(), hub, config);
+        Management {
+            admin: Arc::new(admin),
             samples: Arc::default(),
+            unreported_links: Arc::default(),
             body_bytes_max: config.management.max_body_size.0 as usize,
             hashing: PasswordHasher::new(config.auth.password_hashing.algorithm(), random),
-        };
-        memory_budget::attach(&state, Arc::new(BudgetView { node: Arc::clone(node) }));
-        state
+        }
     }
 
     /// Starts rate sampling, the node's deadlines, paging, the resource alarms and the upkeep of
     /// maintenance mode.
-    fn start_timers(&mut self, state: &State, alarms: AlarmEvents) {
+    fn start_timers(&mut self, state: &Management, alarms: AlarmEvents) {
         let (node, clock, config) = (&self.node, &self.clock, self.live.config.subscribe());
         let view = Arc::clone(&self.live.view);
-        self.background.spawn(timers::samples(state.clone(), Arc::clone(clock)));
+        self.background.spawn(timers::samples(state.clone(), Arc::clone(node)));
         self.background.spawn(timers::deadlines(Arc::clone(node), Arc::clone(clock)));
         self.background.spawn(paging(Arc::clone(node), Arc::clone(clock), config.clone()));
         self.background.spawn(timers::alarms(
@@ -325,9 +316,9 @@ impl Server {
     }
 
     /// Starts answering the management requests that peers forward, and receiving their history.
-    fn serve_peers(&self, state: &State, history: &Arc<HistoryService>) {
+    fn serve_peers(&self, state: &Management, history: &Arc<HistoryService>) {
         if let Some(transport) = &self.transport {
-            let router = leveret_management::router(state.clone()).merge(history.peer_router());
+            let router = state.clone().router().merge(history.peer_router());
             let router = late_changes::guard(router, &self.node, &self.clock);
             let closing = self.closing.subscribe();
             transport.set_stream_handler(Arc::new(PeerHttpService { router, closing }));
@@ -337,7 +328,7 @@ impl Server {
     /// Returns the control socket's router for a running broker, and starts to watch its cluster.
     fn control_router(
         &mut self,
-        state: State,
+        state: Management,
         cluster: Option<ClusterEndpoint>,
         sources: BackupSources,
     ) -> Router {
@@ -361,7 +352,7 @@ impl Server {
         self.requests = Some(receiver);
         let config = self.live.config.subscribe();
         let local = ControlState { sources, config, requests };
-        let api = late_changes::guard(leveret_management::router(state), &self.node, &self.clock);
+        let api = late_changes::guard(state.router(), &self.node, &self.clock);
         control::router(api.merge(cluster_routes), local)
     }
 }

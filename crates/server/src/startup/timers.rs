@@ -41,7 +41,7 @@ pub(super) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
 }
 
 /// Collects the samples from which the management API computes rates. Runs until it is dropped.
-pub(super) async fn samples(state: leveret_management::State, clock: Arc<Clock>) {
+pub(super) async fn samples(state: leveret_management::Management, node: Arc<Node>) {
     let mut interval = tokio::time::interval(leveret_management::SAMPLE_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -49,10 +49,8 @@ pub(super) async fn samples(state: leveret_management::State, clock: Arc<Clock>)
         // With many queues this takes milliseconds and must not stall connections. `spawn_blocking`
         // would let a round outlive this task while it holds state that shutdown closes next.
         tokio::task::block_in_place(|| {
-            if let Some(traffic) = state.registry.traffic() {
-                traffic.sweep(clock.now());
-            }
-            state.samples.take(&*state.registry, &*state.node, clock.now())
+            node.views().traffic().sweep(state.admin.now());
+            state.samples.measure(&*state.admin, state.admin.now());
         });
     }
 }

@@ -16,6 +16,7 @@ mod legacy;
 mod link;
 pub mod placement;
 pub mod plan;
+mod renamed;
 pub mod shovel;
 mod status;
 pub mod supervisor;

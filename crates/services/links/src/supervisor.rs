@@ -18,7 +18,7 @@ use std::time::Duration;
 use leveret_model::Timestamp;
 use leveret_model::parameter::ParameterValue;
 use leveret_model::parameter::owner::Owner;
-use leveret_model::view::{BoxFuture, LinkCounts, LinkId, LinkState, LinkView, Links};
+use leveret_model::view::{BoxFuture, LinkCounts, LinkId, LinkState, LinkView};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -302,14 +302,17 @@ impl Supervisor {
         tasks.insert(instance.id().clone(), task);
         Ok(Activity::Started { _stop: sender })
     }
-}
 
-impl Links for Supervisor {
-    fn list(&self) -> Vec<LinkView> {
+    /// Returns the links that are placed on this node, including stopped ones, sorted by id.
+    #[doc(hidden)]
+    pub fn list(&self) -> Vec<LinkView> {
         self.state.lock().entries.iter().map(|(id, entry)| entry.view(id)).collect()
     }
 
-    fn restart(&self, id: &LinkId) -> bool {
+    /// Closes a link's connections and starts it again without delay. Returns false if the link is
+    /// not placed on this node. A stopped link stays stopped.
+    #[doc(hidden)]
+    pub fn restart(&self, id: &LinkId) -> bool {
         let state = &mut *self.state.lock();
         let Some(entry) = state.entries.get_mut(id) else { return false };
         if let (true, Ok(instance)) = (entry.is_started(), &entry.instance)
@@ -320,14 +323,18 @@ impl Links for Supervisor {
         true
     }
 
-    fn defined(&self) -> Vec<LinkId> {
+    /// Returns the links that this node knows of, on whichever node they are placed, sorted.
+    #[doc(hidden)]
+    pub fn defined(&self) -> Vec<LinkId> {
         let state = self.state.lock();
         let mut ids: Vec<_> = state.entries.keys().chain(&state.elsewhere).cloned().collect();
         ids.sort();
         ids
     }
 
-    fn totals(&self) -> LinkCounts {
+    /// Returns the sums of the counters of this node's links, including removed and moved ones.
+    #[doc(hidden)]
+    pub fn totals(&self) -> LinkCounts {
         let state = self.state.lock();
         let current = state.entries.values().filter_map(|entry| entry.instance.as_ref().ok());
         let mut totals = state.retired_counts;

@@ -14,9 +14,7 @@ mod testing;
 
 use testing::Fake;
 // `testing` imports these names from the crate root.
-use leveret_management::{
-    Client, PasswordHasher, Samples, State, memory_budget, metrics_router, router,
-};
+use leveret_management::{Client, Management, PasswordHasher, Samples, UnreportedLinks, admin};
 use std::time::Instant;
 
 const QUEUES: u64 = 10_000;

@@ -6,9 +6,10 @@
 //! The user's name is passed in a header. The peer trusts it because the connection between nodes
 //! is authenticated.
 
+use crate::Client;
 use crate::caller::{Caller, forwarded_scopes, forwarded_tags};
 use crate::error::ApiError;
-use crate::{Client, State};
+use crate::state::Management;
 use crate::{download, sort};
 use axum::body::Bytes;
 use axum::http::request::Parts;
@@ -172,7 +173,7 @@ fn no_response(node: &str) -> ApiError {
     ApiError::unavailable(format!("node {node} did not respond; repeat the request"))
 }
 
-impl State {
+impl Management {
     /// Collects every peer's partial result.
     pub(crate) async fn gather(&self, caller: &Caller, request: &RequestHead) -> PeerResults {
         let mut peers = PeerResults::default();
@@ -209,7 +210,7 @@ impl State {
         caller: &Caller,
         request: &RequestHead,
     ) -> Result<Option<Response>, ApiError> {
-        let mut running = self.cluster.members();
+        let mut running = self.admin.members();
         running.retain(MemberView::is_running);
         let mut outcome = Ok(None);
         for (name, response) in self.broadcast(caller, request).await {
@@ -248,7 +249,7 @@ impl State {
         caller: &Caller,
         request: &RequestHead,
     ) -> Result<Option<Response>, ApiError> {
-        let mut running = self.cluster.members();
+        let mut running = self.admin.members();
         running.retain(MemberView::is_running);
         let mut responses = Vec::new();
         for (name, response) in self.broadcast(caller, request).await {
@@ -273,7 +274,7 @@ impl State {
         caller: &Caller,
         request: &RequestHead,
     ) -> Vec<(Arc<str>, Option<PeerResponse>)> {
-        let members = if request.local_only { Vec::new() } else { self.cluster.members() };
+        let members = if request.local_only { Vec::new() } else { self.admin.members() };
         let mut response = Vec::new();
         let mut pending = JoinSet::new();
         for member in members.into_iter().filter(|member| !member.here) {
@@ -281,10 +282,10 @@ impl State {
                 response.push((member.name, None));
                 continue;
             }
-            let cluster = Arc::clone(&self.cluster);
+            let admin = Arc::clone(&self.admin);
             let question = request.to_peer_request(caller, true, Vec::new());
             pending.spawn(async move {
-                let response = cluster.ask(&member.name, question).await;
+                let response = admin.ask_peer(&member.name, question).await;
                 let response = response.inspect_err(
                     |error| tracing::debug!(%error, "peer did not respond to an API request"),
                 );
@@ -316,7 +317,7 @@ impl State {
         request: &RequestHead,
     ) -> Result<Response, ApiError> {
         let question = request.to_peer_request(caller, false, Vec::new());
-        let response = self.cluster.ask_streamed(node, question).await;
+        let response = self.admin.download_from_peer(node, question).await;
         let response = response.map_err(|error| ApiError::unavailable(error.to_string()))?;
         Ok(relay_body(response.status, download::to_body(response.body)))
     }
@@ -345,7 +346,8 @@ impl State {
         request: &RequestHead,
         body: Vec<u8>,
     ) -> Result<PeerResponse, ApiError> {
-        let response = self.cluster.ask(node, request.to_peer_request(caller, false, body)).await;
+        let response =
+            self.admin.ask_peer(node, request.to_peer_request(caller, false, body)).await;
         response.map_err(|error| ApiError::unavailable(error.to_string()))
     }
 }

@@ -41,11 +41,11 @@ mod users;
 mod vhosts;
 mod workbench;
 
-use crate::State;
 use crate::audit;
-use crate::caller::{Caller, check_exists, read};
+use crate::caller::{Caller, check_exists};
 use crate::error::ApiError;
 use crate::json;
+use crate::state::Management;
 use axum::Router;
 use axum::extract;
 use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
@@ -65,7 +65,7 @@ use std::sync::Arc;
 use tower::util::MapRequest;
 
 /// The shared state that handlers receive.
-type App = Arc<State>;
+type App = Arc<Management>;
 
 /// The return type of handlers.
 type ApiResult = Result<Response, ApiError>;
@@ -165,25 +165,20 @@ fn no_content() -> ApiResult {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-impl State {
-    /// Runs `f` with read access to the topology.
-    fn read<R>(&self, f: impl FnOnce(&Topology) -> R) -> R {
-        read(&*self.registry, f)
-    }
-
+impl Management {
     /// Fails with 404 unless `name` is this node.
     fn check_local_node(&self, name: &str) -> Result<(), ApiError> {
-        if name == self.node.name() { Ok(()) } else { Err(ApiError::not_found()) }
+        if name == self.admin.node_name() { Ok(()) } else { Err(ApiError::not_found()) }
     }
 
     /// Returns whether `name` is this node or another member of its cluster.
     fn has_node(&self, name: &str) -> bool {
-        name == self.node.name() || self.find_peer(name).is_some()
+        name == self.admin.node_name() || self.find_peer(name).is_some()
     }
 
     /// Returns the cluster member called `name`, unless it is this node.
     fn find_peer(&self, name: &str) -> Option<MemberView> {
-        self.cluster.members().into_iter().find(|member| !member.here && *member.name == *name)
+        self.admin.members().into_iter().find(|member| !member.here && *member.name == *name)
     }
 
     /// Checks that the caller may see the vhost's objects, then runs `f` with the topology.
@@ -212,13 +207,13 @@ impl State {
         caller: &Caller,
         command: impl Into<TopologyCommand>,
     ) -> Result<Outcome, BrokerError> {
-        self.propose.propose_command(command.into().by(caller.name())).await
+        self.admin.propose(command.into().by(caller.name())).await
     }
 
     /// Puts the caller's action on a queue on the timeline.
     fn note(&self, caller: &Caller, queue: &QueueMeta, note: Note) {
         let note = note.about(Some(&queue.vhost), &queue.name).by(Some(caller.name()));
-        self.registry.timeline().note(note.on(self.node.name()));
+        self.admin.timeline().note(note.on(self.admin.node_name()));
     }
 
     /// Proposes a command that creates or updates an object, and returns 201 or 204.

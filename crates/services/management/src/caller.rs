@@ -4,9 +4,10 @@ mod backend;
 
 pub(crate) use backend::{forwarded_scopes, forwarded_tags};
 
+use crate::Client;
 use crate::aggregate;
 use crate::error::ApiError;
-use crate::{Client, State};
+use crate::state::Management;
 use axum::extract::{self, Request};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -19,7 +20,6 @@ use leveret_api::openapi::Access;
 use leveret_model::AuthError;
 use leveret_model::auth::{Credentials, Grant, LoginError, LoginProtocol, LoginRequest, User};
 use leveret_model::topology::Topology;
-use leveret_model::view::Registry;
 use std::sync::{Arc, OnceLock};
 
 const ADMINISTRATOR: &str = "administrator";
@@ -57,7 +57,7 @@ pub(crate) struct Caller {
 
 /// Middleware that admits only users with the `monitoring` or `administrator` tag.
 pub(crate) async fn admit_monitors(
-    extract::State(state): extract::State<Arc<State>>,
+    extract::State(state): extract::State<Arc<Management>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -75,7 +75,7 @@ impl Caller {
     /// Authenticates a request to the API, and requires a tag that grants access to it. `vhost` is
     /// the one in the path.
     pub(crate) async fn of_request(
-        state: &State,
+        state: &Management,
         parts: &Parts,
         vhost: Option<&str>,
     ) -> Result<Self, ApiError> {
@@ -84,7 +84,7 @@ impl Caller {
         Ok(caller)
     }
 
-    async fn authenticate(parts: &Parts, state: &State) -> Result<Self, ApiError> {
+    async fn authenticate(parts: &Parts, state: &Management) -> Result<Self, ApiError> {
         let user = match parts.extensions.get() {
             Some(Client::Trusted) => Arc::new(User::operator()),
             Some(Client::Node(_)) => forwarded_user(state, &parts.headers)?,
@@ -103,7 +103,7 @@ impl Caller {
 
     /// Authenticates with a user name and password. `extensions` holds the client's address.
     pub(crate) async fn log_in(
-        state: &State,
+        state: &Management,
         extensions: &Extensions,
         name: &str,
         password: &str,
@@ -116,7 +116,7 @@ impl Caller {
     }
 
     async fn verify(
-        state: &State,
+        state: &Management,
         extensions: &Extensions,
         name: &str,
         password: &str,
@@ -130,7 +130,7 @@ impl Caller {
             address: &address,
             loopback: client.is_some_and(Client::is_loopback),
         };
-        let user = state.propose.authenticate(&login).await.map_err(|error| match error {
+        let user = state.admin.authenticate(&login).await.map_err(|error| match error {
             LoginError::Refused(AuthError::TooManyFailures) => ApiError::too_many_failures(),
             LoginError::Refused(AuthError::LoopbackOnly) => {
                 ApiError::not_allowed("User can only log in via localhost")
@@ -158,14 +158,14 @@ impl Caller {
 }
 
 /// Returns the user that a peer has already authenticated and names in the request headers.
-fn forwarded_user(state: &State, headers: &HeaderMap) -> Result<Arc<User>, ApiError> {
+fn forwarded_user(state: &Management, headers: &HeaderMap) -> Result<Arc<User>, ApiError> {
     let Some(name) = aggregate::user_of(headers) else { return Ok(Arc::new(User::operator())) };
     if let Some(scopes) = aggregate::scopes_of(headers) {
         // A token user is unrelated to an internal user of the same name.
         let (grant, tags) = Grant::from_scopes(scopes.split_whitespace(), None);
         return Ok(Arc::new(User::from_token(name.into(), tags, grant)));
     }
-    let user = read(&*state.registry, |topology| topology.user(&name).cloned());
+    let user = state.read(|topology| topology.user(&name).cloned());
     let mut user = user.ok_or_else(|| ApiError::login_failed("Not_Authorized"))?;
     // The backend that authenticated the user may have added tags.
     if let Some(tags) = aggregate::tags_of(headers) {
@@ -338,17 +338,4 @@ pub(crate) fn check_exists(topology: &Topology, vhost: &str) -> Result<(), ApiEr
 fn hidden_vhost() -> ApiError {
     // rabbitmq: an inaccessible vhost is reported as not found
     ApiError::hidden()
-}
-
-/// Runs `f` with read access to the topology and returns its result.
-pub(crate) fn read<R>(registry: &dyn Registry, f: impl FnOnce(&Topology) -> R) -> R {
-    let mut work = Some(f);
-    let mut result = None;
-    registry.with_topology(&mut |topology| {
-        if let Some(work) = work.take() {
-            result = Some(work(topology));
-        }
-    });
-    #[expect(clippy::expect_used, reason = "with_topology always calls its closure")]
-    result.expect("with_topology must call its closure")
 }

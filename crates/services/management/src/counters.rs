@@ -4,7 +4,7 @@
 
 use leveret_model::QueueCounts;
 use leveret_model::view::{
-    ChannelView, ConnectionView, ExchangeTotals, MessageStats, NodeView, QueueMetrics, Totals,
+    ChannelView, ConnectionView, ExchangeTotals, MessageStats, QueueMetrics, StoreView, Totals,
     VhostTotals,
 };
 
@@ -30,8 +30,7 @@ const N_LENGTHS: usize = 3;
 const N_CHURN_COUNTERS: usize = 7;
 
 /// Returns the group commits written and the chunks read.
-pub(crate) fn disk(node: &dyn NodeView) -> [u64; 2] {
-    let store = node.store().unwrap_or_default();
+pub(crate) fn disk(store: &StoreView) -> [u64; 2] {
     [store.groups, store.chunk_reads]
 }
 
@@ -93,9 +92,9 @@ pub(crate) fn churn(totals: &Totals) -> [u64; N_CHURN_COUNTERS] {
     ]
 }
 
-pub(crate) fn of_node(totals: &Totals, node: &dyn NodeView) -> Box<[u64]> {
+pub(crate) fn of_node(totals: &Totals, store: &StoreView) -> Box<[u64]> {
     let lengths = Lengths { ready: totals.ready, unacked: totals.unacked }.values();
-    [&messages(&totals.messages)[..], &lengths, &churn(totals), &disk(node)].concat().into()
+    [&messages(&totals.messages)[..], &lengths, &churn(totals), &disk(store)].concat().into()
 }
 
 pub(crate) fn of_queue(metrics: &QueueMetrics) -> Box<[u64]> {

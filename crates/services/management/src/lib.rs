@@ -1,20 +1,21 @@
 //! The management HTTP API, the web UI and the Prometheus endpoint. Paths, JSON and metric names
 //! are RabbitMQ's, so its tools, dashboards and client test suites work unchanged.
 //!
-//! This crate builds routers and opens no sockets. It reads the broker through `Registry` and
-//! `NodeView`, changes it through `Proposer`, and reaches peers through `Cluster`.
+//! This crate builds routers and opens no sockets. It reaches the broker through the one trait
+//! `Admin`, which `Management` holds.
 //!
 //! ```text
-//!  request ─▶ routes (login, tag, forwarding) ───▶ api/* ─▶ Registry, NodeView   read
-//!                                                    ├────▶ Propose              change
+//!  request ─▶ routes (login, tag, forwarding) ───▶ api/* ─▶ Admin                read, change
 //!                                                    ├────▶ aggregate ─▶ peers   merge
 //!          ◀─ list (filter, sort, page, stream) ◀────┘
 //! ```
 //!
-//! Start reading at [`router`]. Each file in `api/` handles one resource.
+//! Start reading at `Management::router`. Each file in `api/` handles one resource.
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod admin;
 mod aggregate;
 mod api;
 mod audit;
@@ -34,16 +35,15 @@ mod legacy;
 mod links;
 mod list;
 mod memory;
-#[doc(hidden)]
-pub mod memory_budget;
+mod memory_budget;
 mod metrics;
-#[doc(hidden)]
-pub mod mqtt;
+mod mqtt;
 mod renamed;
 mod samples;
 #[doc(hidden)]
 pub mod sign_on;
 mod sort;
+mod state;
 mod stream_groups;
 mod task;
 mod timestamp;
@@ -69,31 +69,14 @@ pub use leveret_model::json::redact_parameters;
 pub use leveret_text::decode_text;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]
 pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
+pub use renamed::{State, for_monitors_only, import_definitions, metrics_router, router};
 pub use samples::{SAMPLE_INTERVAL, Samples};
+#[doc(hidden)]
+pub use state::{Management, UnreportedLinks};
 
 use axum::Router;
-use leveret_model::view::{Cluster, NodeView, Proposer, Registry};
 use std::net::SocketAddr;
 use std::sync::Arc;
-
-/// The broker interfaces and settings that handlers use.
-#[derive(Clone)]
-pub struct State {
-    /// Read access to the topology, queues and connections.
-    pub registry: Arc<dyn Registry>,
-    /// Information about this node's process.
-    pub node: Arc<dyn NodeView>,
-    /// Write access to the broker.
-    pub propose: Arc<dyn Proposer>,
-    /// Access to cluster membership and peers.
-    pub cluster: Arc<dyn Cluster>,
-    /// Recent counter samples. The server adds one every [`SAMPLE_INTERVAL`].
-    pub samples: Arc<Samples>,
-    /// Maximum size of a request body in bytes. Definitions files are the largest bodies.
-    pub body_bytes_max: usize,
-    /// The hasher for new passwords.
-    pub hashing: PasswordHasher,
-}
 
 /// The origin of a request, which the server puts into the request extensions. A request without
 /// one is treated as remote.
@@ -139,17 +122,6 @@ impl std::fmt::Display for Client {
     }
 }
 
-/// Builds the router for the HTTP API under `/api` and for the web UI.
-pub fn router(state: State) -> Router {
-    api::router(Arc::new(state)).merge(web_ui::router())
-}
-
-/// Builds the router for the Prometheus endpoint at `path`, usually `/metrics`. As in RabbitMQ, it
-/// needs no authentication.
-pub fn metrics_router(state: State, path: &str) -> Router {
-    metrics::router(Arc::new(state), path)
-}
-
 /// Makes a metrics router report each queue, channel and connection at its main path too.
 pub fn with_per_object_metrics(router: Router) -> Router {
     router.layer(axum::Extension(metrics::PerObject))
@@ -160,16 +132,29 @@ pub fn without_basic_auth(router: Router) -> Router {
     router.layer(axum::Extension(caller::TokensOnly))
 }
 
-/// Makes a router require a user with the `monitoring` or `administrator` tag.
-pub fn for_monitors_only(router: Router, state: State) -> Router {
-    router.layer(axum::middleware::from_fn_with_state(Arc::new(state), caller::admit_monitors))
-}
+impl Management {
+    /// Builds the router for the HTTP API under `/api` and for the web UI.
+    pub fn router(self) -> Router {
+        api::router(Arc::new(self)).merge(web_ui::router())
+    }
 
-/// Imports a definitions document in RabbitMQ's export format. Existing queues and exchanges are
-/// not modified.
-///
-/// # Errors
-/// Returns a human-readable description of the problem.
-pub async fn import_definitions(state: &State, document: &[u8]) -> Result<(), String> {
-    api::import_definitions(&Arc::new(state.clone()), document).await
+    /// Builds the router for the Prometheus endpoint at `path`, usually `/metrics`. As in RabbitMQ,
+    /// it needs no authentication.
+    pub fn metrics_router(self, path: &str) -> Router {
+        metrics::router(Arc::new(self), path)
+    }
+
+    /// Makes a router require a user with the `monitoring` or `administrator` tag.
+    pub fn for_monitors_only(self, router: Router) -> Router {
+        router.layer(axum::middleware::from_fn_with_state(Arc::new(self), caller::admit_monitors))
+    }
+
+    /// Imports a definitions document in RabbitMQ's export format. Existing queues and exchanges
+    /// are not modified.
+    ///
+    /// # Errors
+    /// Returns a human-readable description of the problem.
+    pub async fn import_definitions(&self, document: &[u8]) -> Result<(), String> {
+        api::import_definitions(&Arc::new(self.clone()), document).await
+    }
 }

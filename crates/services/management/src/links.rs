@@ -1,13 +1,7 @@
 //! The states of shovels and federation links, under the names that the API and the metrics use.
 
-use crate::State;
-use leveret_model::view::{LinkState, LinkView};
+use leveret_model::view::LinkState;
 use serde::Deserialize;
-
-/// Returns the links that are placed on this node.
-pub(crate) fn local_links(state: &State) -> Vec<LinkView> {
-    state.propose.links().map(|links| links.list()).unwrap_or_default()
-}
 
 /// A [`LinkState`] without its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

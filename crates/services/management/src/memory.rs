@@ -1,7 +1,6 @@
 //! The process's memory breakdown, in RabbitMQ's categories.
 
-use crate::State;
-use crate::caller::read;
+use crate::state::Management;
 use leveret_api::{MemoryBreakdown, MemoryTotal};
 use leveret_model::settings::QueueKind;
 
@@ -17,18 +16,17 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub(crate) fn of(state: &State) -> Self {
-        let all: Vec<_> = read(&*state.registry, |topology| {
+    pub(crate) fn of(state: &Management) -> Self {
+        let all: Vec<_> = state.read(|topology| {
             let queues = topology.vhosts().flat_map(|vhost| vhost.queues());
             queues.map(|queue| (queue.id, queue.kind)).collect()
         });
         let mut queues = [0; QueueKind::ALL.len()];
         for (id, kind) in all {
-            queues[kind as usize] +=
-                state.registry.queue_figures(id).map_or(0, |stats| stats.memory);
+            queues[kind as usize] += state.admin.queue_metrics(id).map_or(0, |stats| stats.memory);
         }
-        let store = state.node.store().map_or(0, |store| store.memory_bytes);
-        let rss = state.node.resources().memory_used;
+        let store = state.admin.store_stats().map_or(0, |store| store.memory_bytes);
+        let rss = state.admin.resources().memory_used;
         let other = rss.saturating_sub(queues.iter().sum::<u64>() + store);
         Self { rss, queues, store, other }
     }

@@ -25,11 +25,11 @@ mod response;
 mod scrape;
 mod streams;
 
-use crate::State;
 use crate::budget::Workers;
 use crate::error::ApiError;
 use crate::filter::Filter;
 use crate::memory::Memory;
+use crate::state::Management;
 use axum::body::Body;
 use axum::extract::{self, Query};
 use axum::http::StatusCode;
@@ -47,7 +47,7 @@ use scrape::Scrape;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-pub(crate) fn router(state: Arc<State>, path: &str) -> Router {
+pub(crate) fn router(state: Arc<Management>, path: &str) -> Router {
     let path = path.trim_end_matches('/');
     let whole = if path.is_empty() { "/" } else { path };
     Router::new()
@@ -59,7 +59,7 @@ pub(crate) fn router(state: Arc<State>, path: &str) -> Router {
         .with_state(state)
 }
 
-type App = extract::State<Arc<State>>;
+type App = extract::State<Arc<Management>>;
 
 /// The threads for aggregated scrapes. Each kind of scrape has its own, so that expensive requests
 /// do not delay routine monitoring.
@@ -122,7 +122,7 @@ fn whole(encoding: Encoding, render: impl FnOnce(&mut dyn FnMut(&str))) -> Body 
 }
 
 fn render_to(
-    state: &State,
+    state: &Management,
     selection: &Selection,
     writer: &mut ResponseWriter,
 ) -> Result<(), ApiError> {
@@ -170,8 +170,8 @@ async fn unknown() -> impl IntoResponse {
     (StatusCode::NOT_FOUND, "Unknown Registry")
 }
 
-fn render(state: &State, selection: &Selection, sink: &mut dyn FnMut(&str)) {
-    let totals = state.registry.totals();
+fn render(state: &Management, selection: &Selection, sink: &mut dyn FnMut(&str)) {
+    let totals = state.admin.totals();
     let mut scrape = Scrape::new(selection.prefix(), sink);
     node::identity(state, selection.endpoint, &mut scrape);
     node::collect(state, selection, &totals, &mut scrape);

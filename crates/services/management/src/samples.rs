@@ -5,17 +5,16 @@
 
 mod history;
 mod peaks;
+mod round;
 
 pub(crate) use history::{History, Range};
+pub(crate) use round::Round;
 
-use crate::counters::{self, Lengths};
+use crate::admin::Admin;
 use crate::history::{Archive, Scope, Timeline};
-use crate::memory_budget::BudgetSlot;
-use crate::mqtt::MqttSlot;
 use crate::sort;
 use leveret_api::Details;
-use leveret_model::view::{LinkId, LinkState};
-use leveret_model::view::{NodeView, QueueMetrics, Registry};
+use leveret_model::view::QueueMetrics;
 use leveret_model::{ChannelKey, ConnectionId, QueueId, QueueMeta, Timestamp};
 use peaks::Peaks;
 use std::cell::LazyCell;
@@ -77,10 +76,6 @@ pub struct Samples {
     started: OnceLock<u64>,
     /// The time of the last round of this node's previous process.
     stopped: OnceLock<Option<u64>>,
-    /// The links that no node reported in their last listing, with the first time of that state.
-    pub(crate) unreported_links: Mutex<HashMap<LinkId, (LinkState, Timestamp)>>,
-    pub(crate) memory_budget: BudgetSlot,
-    pub(crate) mqtt: MqttSlot,
 }
 
 #[derive(Default)]
@@ -110,14 +105,25 @@ struct Point {
 
 impl Samples {
     /// Samples every object once. Locks each queue briefly, so call it on a thread that may block.
-    pub fn take(&self, registry: &dyn Registry, node: &dyn NodeView, now: Timestamp) {
-        let totals = registry.totals();
-        let rows = read_all(registry, counters::of_node(&totals, node));
+    #[doc(hidden)]
+    pub fn measure(&self, admin: &dyn Admin, now: Timestamp) {
+        let store = admin.store_stats().unwrap_or_default();
+        let mut round = Round::new(admin.node_name(), &admin.totals(), &admin.resources(), &store);
+        admin.with_topology(&mut |topology| round.list_queues(topology));
+        round.add_queues(&admin.vhost_totals(), |id| admin.queue_metrics(id));
+        round.add_connections(&admin.connections());
+        round.add_channels(&admin.channels());
+        round.add_exchanges(admin.exchange_totals());
+        self.add(round, now);
+    }
+
+    pub(crate) fn add(&self, round: Round, now: Timestamp) {
+        let (reading, rows) = round.finish();
         let started = *self.started.get_or_init(|| now.0);
         let mut retained = self.lock();
         let Retained { rounds, series } = &mut *retained;
         let elapsed_ms = rounds.back().map_or(0, |before| now.since(Timestamp(*before)));
-        let mut peaks = Peaks::new(node, totals.connections, elapsed_ms);
+        let mut peaks = Peaks::new(reading, elapsed_ms);
         rounds.push_back(now.0);
         while rounds.len() > ROUNDS_MAX {
             rounds.pop_front();
@@ -319,58 +325,6 @@ impl Series {
                 index += 1;
             }
         }
-    }
-}
-
-/// Reads the current values of up to [`OBJECTS_MAX`] objects.
-fn read_all(registry: &dyn Registry, of_node: Box<[u64]>) -> Vec<Row> {
-    let mut rows = vec![Row::new(Subject::Node, of_node)];
-    read_queues(registry, &mut rows);
-    for connection in registry.connections() {
-        let values = counters::of_connection(&connection);
-        rows.push(Row::new(Subject::Connection(connection.id), values));
-    }
-    for channel in registry.channels() {
-        rows.push(Row::new(Subject::Channel(channel.key), counters::of_channel(&channel)));
-    }
-    for totals in registry.exchange_totals() {
-        let values = Box::new(counters::passed(&totals));
-        rows.push(Row::new(Subject::Exchange(totals.vhost, totals.exchange), values));
-    }
-    rows.truncate(OBJECTS_MAX);
-    rows
-}
-
-/// Appends a row for each queue, and one for each vhost with the total length of its queues.
-fn read_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
-    let mut vhosts: Vec<(Arc<str>, Vec<Arc<QueueMeta>>)> = Vec::new();
-    let mut room = OBJECTS_MAX;
-    registry.with_topology(&mut |topology| {
-        for vhost in topology.vhosts() {
-            let queues: Vec<_> = vhost.queues().take(room).cloned().collect();
-            room -= queues.len();
-            vhosts.push((vhost.info().name.clone(), queues));
-        }
-    });
-    let totals = registry.vhost_totals();
-    // Reserve once: memory freed by repeated growth would stay resident until the next round.
-    rows.reserve((OBJECTS_MAX - room).next_power_of_two());
-    for (vhost, queues) in vhosts {
-        let mut lengths = Lengths::default();
-        for queue in queues {
-            let id = queue.id;
-            let Some(stats) = registry.queue_figures(id) else { continue };
-            if !queue.is_state_stream() {
-                lengths.add(&stats.counts);
-            }
-            rows.push(Row {
-                delivers_at_once: stats.delivers_at_once,
-                queue: Some(queue),
-                ..Row::new(Subject::Queue(id), counters::of_queue(&stats))
-            });
-        }
-        let totals = totals.get(&vhost).copied().unwrap_or_default();
-        rows.push(Row::new(Subject::Vhost(vhost), counters::of_vhost(&totals, lengths)));
     }
 }
 

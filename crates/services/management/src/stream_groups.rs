@@ -1,8 +1,7 @@
 //! The groups of streams, as the API and the metrics show them: each stored offset, joined with the
 //! members that have its name.
 
-use crate::State;
-use crate::caller::read;
+use crate::state::Management;
 use leveret_api::StreamGroup;
 use leveret_model::queue::tracking::Tracking;
 use leveret_model::{QueueKind, QueueMeta, Topology};
@@ -11,10 +10,10 @@ use std::sync::Arc;
 
 /// Returns the streams of the vhosts that `keep` accepts, except the broker's own.
 pub(crate) fn streams(
-    state: &State,
+    state: &Management,
     keep: impl Fn(&Topology, &str) -> bool,
 ) -> Vec<Arc<QueueMeta>> {
-    read(&*state.registry, |topology| {
+    state.read(|topology| {
         let vhosts = topology.vhosts().filter(|vhost| keep(topology, vhost.name()));
         let queues = vhosts.flat_map(|vhost| vhost.queues());
         queues.filter(|it| it.kind == QueueKind::Stream && !it.is_state_stream()).cloned().collect()
@@ -22,8 +21,8 @@ pub(crate) fn streams(
 }
 
 /// Returns the groups of a stream that this node leads. Any other has none.
-pub(crate) fn of_led_stream(state: &State, stream: &QueueMeta) -> Vec<StreamGroup> {
-    let tracking = state.propose.streams().and_then(|streams| streams.tracking(stream.id));
+pub(crate) fn of_led_stream(state: &Management, stream: &QueueMeta) -> Vec<StreamGroup> {
+    let tracking = state.admin.stream_tracking(stream.id);
     tracking.map(|tracking| of_tracking(stream, &tracking)).unwrap_or_default()
 }
 

@@ -1,43 +1,35 @@
 //! A fake broker for this crate's tests. The topology is real; queue statistics, connections and
 //! process state are plain values.
 
-use crate::memory_budget::{self, MemoryBudgetView};
-use crate::{Client, PasswordHasher, Samples, State, metrics_router, router};
+// The benchmark includes this file by its path, which would change the default directory.
+#[path = "testing/admin.rs"]
+mod admin;
+
+use crate::{Client, Management, PasswordHasher, Samples, UnreportedLinks};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_api::MemoryBudgetStats;
 use leveret_model::auth::{
-    Credentials, HashAlgorithm, LoginCounts, LoginProtocol, LoginRequest, PasswordHash,
-    PeerAddress, SALT_BYTES, User,
+    Credentials, HashAlgorithm, LoginRequest, PasswordHash, PeerAddress, SALT_BYTES, User,
 };
-use leveret_model::command::Outcome;
-use leveret_model::drops::{DropCause, DropTotal};
-use leveret_model::queue::lookup::LookupError;
-use leveret_model::queue::tracking::{StreamAnswer, StreamCall, Tracking};
-use leveret_model::record::sections::SectionsBuf;
+use leveret_model::queue::tracking::Tracking;
 use leveret_model::timeline::Inbox;
 use leveret_model::topology::{Topology, TopologyConfig, default_commands};
-use leveret_model::view::streams::{StreamClients, Streams};
 use leveret_model::view::{
-    AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
-    BoxFuture, CertificateView, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
-    DelayedMessageView, DeleteConditions, Distribution, ExchangeTotals, FollowerState,
-    FollowerView, Lag, LinkCounts, LinkId, LinkView, Links, ListenerView, MessageStats, NodeView,
-    PeerAlarm, Proposer, PutMessage, QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView,
-    Registry, ReplicaLogView, Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
+    AdminPublish, Alarm, BoxFuture, ChannelView, ConnectionView, ConsumerView, Drained, LinkCounts,
+    LinkId, LinkTiming, LinkView, MemberView, PeerAlarm, PeerRequest, PeerRequestError,
+    PeerResponse, PutMessage, QueueMetrics, RedriveView, Redundancy, ReplicaChange,
+    ReplicaChangeError, ReplicaSetView, Scan, Scanned, Visitor, WorkbenchError,
 };
-use leveret_model::{
-    AuthError, BrokerError, Command, ConnectionId, DeathCount, DeathReason, QueueCounts, QueueId,
-    QueueKind, QueueResidence, QueueStats, Stage, Timestamp, TopologyCommand,
-};
+use leveret_model::{AuthError, ConnectionId, QueueCounts, QueueId, QueueStats, Timestamp};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tower::ServiceExt as _;
+
+type ScanStored = fn(&Scan, Visitor<'_>) -> Result<Scanned, WorkbenchError>;
 
 pub(crate) struct Fake {
     pub(crate) topology: Mutex<Topology>,
@@ -59,10 +51,12 @@ pub(crate) struct Fake {
     pub(crate) trackings: Mutex<HashMap<QueueId, Tracking>>,
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
     pub(crate) links: Arc<FakeLinks>,
-    pub(crate) budget: Arc<FakeBudget>,
+    pub(crate) memory_waiters: Mutex<Vec<ConnectionId>>,
+    pub(crate) scan: Mutex<ScanStored>,
+    pub(crate) unreported_links: Arc<UnreportedLinks>,
     pub(crate) samples: Arc<Samples>,
     pub(crate) inbox: Arc<Inbox>,
-    pub(crate) cluster: Mutex<Arc<dyn Cluster>>,
+    pub(crate) cluster: Mutex<Arc<dyn FakeCluster>>,
 }
 
 impl Fake {
@@ -90,7 +84,9 @@ impl Fake {
             trackings: Mutex::default(),
             redrives: Mutex::default(),
             links: Arc::default(),
-            budget: Arc::default(),
+            memory_waiters: Mutex::default(),
+            scan: Mutex::new(|_, _| Err(WorkbenchError::QueueGone)),
+            unreported_links: Arc::default(),
             samples: Arc::default(),
             inbox: Arc::default(),
             cluster: Mutex::new(Arc::new(Standalone)),
@@ -109,18 +105,27 @@ impl Fake {
         self.metrics.lock().unwrap().insert(self.queue_id(name), metrics);
     }
 
-    pub(crate) fn state(self: &Arc<Self>) -> State {
-        let state = State {
-            registry: self.clone(),
-            node: self.clone(),
-            propose: self.clone(),
-            cluster: self.cluster.lock().unwrap().clone(),
+    pub(crate) fn state(self: &Arc<Self>) -> Management {
+        Management {
+            admin: self.clone(),
+            unreported_links: Arc::clone(&self.unreported_links),
             samples: Arc::clone(&self.samples),
             body_bytes_max: 10_000,
             hashing: PasswordHasher::new(HashAlgorithm::default(), || [7; SALT_BYTES]),
+        }
+    }
+
+    fn cluster(&self) -> Arc<dyn FakeCluster> {
+        self.cluster.lock().unwrap().clone()
+    }
+
+    pub(crate) fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError> {
+        let Credentials::Password(password) = login.proof else {
+            let user = self.topology.lock().unwrap().user(login.user).cloned();
+            return user.ok_or(AuthError::InvalidCredentials);
         };
-        memory_budget::attach(&state, self.budget.clone());
-        state
+        let peer = PeerAddress { loopback: login.loopback };
+        self.topology.lock().unwrap().authenticate(login.user, password, peer)
     }
 
     /// Sends a request as `guest` from localhost.
@@ -153,13 +158,13 @@ impl Fake {
             .header(header::AUTHORIZATION, login)
             .extension(Client::Network("127.0.0.1:9".parse().unwrap()));
         let body = body.map_or_else(Body::empty, |body| Body::from(body.to_string()));
-        send(router(self.state()), request.body(body).unwrap()).await
+        send(self.state().router(), request.body(body).unwrap()).await
     }
 
     /// Returns the body of a Prometheus endpoint.
     pub(crate) async fn scrape(self: &Arc<Self>, path: &str) -> String {
         let request = Request::get(path).body(Body::empty()).unwrap();
-        let response = metrics_router(self.state(), "/metrics").oneshot(request).await.unwrap();
+        let response = self.state().metrics_router("/metrics").oneshot(request).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK);
         let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
         String::from_utf8(bytes.into()).unwrap()
@@ -186,367 +191,6 @@ pub(crate) async fn send(router: Router, request: Request<Body>) -> Reply {
     Reply { status: parts.status, headers: parts.headers, body }
 }
 
-impl Registry for Fake {
-    fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
-        f(&self.topology.lock().unwrap());
-    }
-
-    fn timeline(&self) -> Arc<Inbox> {
-        Arc::clone(&self.inbox)
-    }
-
-    fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics> {
-        let figures = self.metrics.lock().unwrap().get(&id).cloned().unwrap_or_default();
-        self.has_figures.lock().unwrap().then_some(figures)
-    }
-
-    fn unused_since(&self, _id: QueueId) -> Option<Timestamp> {
-        Some(Timestamp(0))
-    }
-
-    /// Returns a log with a follower on node 2, which lacks the ready messages.
-    fn replica_log(&self, id: QueueId, _now: Timestamp) -> Option<ReplicaLogView> {
-        let messages = self.queue_figures(id)?.counts.ready;
-        let lag = Lag { messages, bytes: 10 * messages, age_ms: 500 * messages };
-        let state = FollowerState::Syncing { total_bytes: 100, remaining_bytes: lag.bytes };
-        let followers = vec![FollowerView { node: 2, state, lag }];
-        Some(ReplicaLogView { epoch: 3, last_index: 9, followers, ..ReplicaLogView::default() })
-    }
-
-    fn queue_flow(&self, id: QueueId) -> Option<QueueFlow> {
-        let counts = self.queue_figures(id)?.counts;
-        Some(QueueFlow { counts, is_delivering: true, ..QueueFlow::default() })
-    }
-
-    fn exchange_totals(&self) -> Vec<ExchangeTotals> {
-        let (vhost, exchange) = ("/".into(), "amq.topic".into());
-        vec![ExchangeTotals {
-            vhost,
-            exchange,
-            published: 5,
-            confirmed: 4,
-            routed: 9,
-            returned: 0,
-            dropped: 1,
-        }]
-    }
-
-    fn routed(&self) -> Vec<RoutedTotals> {
-        let (vhost, exchange, queue) = ("/".into(), "amq.topic".into(), "q".into());
-        vec![RoutedTotals { vhost, exchange, queue, messages: 9 }]
-    }
-
-    fn flows(&self) -> Vec<ChannelFlows> {
-        let counted = |stats| vec![("some".into(), stats)];
-        let flows = |channel: ChannelView| ChannelFlows {
-            key: channel.key,
-            vhost: "/".into(),
-            exchanges: counted(channel.stats),
-            queues: counted(channel.stats),
-            routed: self.routed(),
-        };
-        self.channels().into_iter().map(flows).collect()
-    }
-
-    fn delayed(&self, _id: QueueId, _n: usize) -> Vec<DelayedMessageView> {
-        Vec::new()
-    }
-
-    fn login_counts(&self) -> Vec<LoginCounts> {
-        vec![LoginCounts { protocol: LoginProtocol::Http, succeeded: 3, failed: 1 }]
-    }
-
-    fn queue_residence(&self, id: QueueId) -> Option<QueueResidence> {
-        let ready = self.queue_figures(id)?.counts.ready;
-        Some(QueueResidence { resident: ready, ready_resident: ready, ..Default::default() })
-    }
-
-    fn drops(&self) -> Vec<DropTotal> {
-        let total = |cause, n_messages, n_unmeasured| DropTotal { cause, n_messages, n_unmeasured };
-        vec![total(DropCause::Expired, 3, 0), total(DropCause::NodeLost, 0, 1)]
-    }
-
-    fn deaths(&self) -> Vec<DeathCount> {
-        let (kind, reason) = (QueueKind::Classic, Some(DeathReason::Expired));
-        vec![DeathCount { kind, reason, strategy: None, n: 2 }]
-    }
-
-    fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {
-        let channels = self.channels();
-        let totals = |connection: &ConnectionView| VhostTotals {
-            received_bytes: connection.received_bytes,
-            sent_bytes: connection.sent_bytes,
-            messages: channels.first().map(|channel| channel.stats).unwrap_or_default(),
-        };
-        let connections = self.connections();
-        connections.iter().map(|c| (c.vhost.clone(), totals(c))).collect()
-    }
-
-    fn connections(&self) -> Vec<ConnectionView> {
-        self.connections.lock().unwrap().clone()
-    }
-
-    fn channels(&self) -> Vec<ChannelView> {
-        self.channels.lock().unwrap().clone()
-    }
-
-    fn consumers(&self) -> Vec<ConsumerView> {
-        self.consumers.lock().unwrap().clone()
-    }
-
-    fn totals(&self) -> Totals {
-        Totals {
-            connections: self.connections.lock().unwrap().len() as u64,
-            queues: self.topology.lock().unwrap().n_queues(),
-            ready: self.metrics.lock().unwrap().values().map(|f| f.counts.ready).sum(),
-            connections_opened: 5,
-            messages: MessageStats {
-                publish: 10,
-                drop_unroutable: 1,
-                deliver_no_ack: 7,
-                ..MessageStats::default()
-            },
-            delivered: [MessageStats { deliver_no_ack: 7, ..MessageStats::default() }; 3],
-            ..Totals::default()
-        }
-    }
-
-    fn times(&self, stage: Stage) -> Distribution {
-        let count = if stage == Stage::Queue { 7 } else { 0 };
-        Distribution { buckets: vec![(0.001, count)], count, sum: 0.0 }
-    }
-}
-
-impl NodeView for Fake {
-    fn name(&self) -> &str {
-        "rabbit@test"
-    }
-
-    fn data_dir(&self) -> String {
-        "/data".to_owned()
-    }
-
-    fn cluster_name(&self) -> String {
-        let topology = self.topology.lock().unwrap();
-        let given = topology.global_parameter("cluster_name").and_then(|value| value.as_str());
-        given.unwrap_or("rabbit@test").to_owned()
-    }
-
-    fn product_version(&self) -> &str {
-        "4.3.6"
-    }
-
-    fn uptime_ms(&self) -> u64 {
-        61_000
-    }
-
-    fn listeners(&self) -> Vec<ListenerView> {
-        vec![ListenerView { protocol: "amqp".into(), ip: "0.0.0.0".into(), port: 5672 }]
-    }
-
-    fn peer_alarms(&self) -> Vec<PeerAlarm> {
-        self.peer_alarms.lock().unwrap().clone()
-    }
-
-    fn alarms(&self) -> Vec<Alarm> {
-        self.alarms.lock().unwrap().clone()
-    }
-
-    fn resources(&self) -> Resources {
-        Resources { memory_used: 1000, descriptors_used: 20, os_pid: 7, ..Resources::default() }
-    }
-
-    fn connection_max(&self) -> Option<u64> {
-        *self.connection_max.lock().unwrap()
-    }
-
-    fn certificates(&self) -> Vec<CertificateView> {
-        let expiring = |ms| CertificateView { file: "ca.pem".into(), not_after: Timestamp(ms) };
-        [9_000_000_000_000, 8_000_000_000_000].map(expiring).into()
-    }
-
-    fn store(&self) -> Option<StoreView> {
-        let sync_seconds = Distribution { buckets: vec![(0.001, 3), (0.1, 5)], count: 6, sum: 0.5 };
-        Some(StoreView { sync_seconds, window_bytes: 1234, ..StoreView::default() })
-    }
-}
-
-/// The leaders of its streams answer only the request for their tracking.
-impl Streams for Fake {
-    fn clients(&self, _connection: ConnectionId) -> BoxFuture<'static, Option<StreamClients>> {
-        Box::pin(std::future::ready(None))
-    }
-
-    fn ask(
-        &self,
-        stream: QueueId,
-        call: StreamCall,
-        _timeout: Duration,
-    ) -> BoxFuture<'static, Result<StreamAnswer, LookupError>> {
-        let tracking = self.tracking(stream).filter(|_| call == StreamCall::ListTracking);
-        let answer = tracking.map(|tracking| StreamAnswer::Tracking(Box::new(tracking)));
-        Box::pin(std::future::ready(answer.ok_or(LookupError::Unavailable)))
-    }
-
-    fn tracking(&self, stream: QueueId) -> Option<Tracking> {
-        self.trackings.lock().unwrap().get(&stream).cloned()
-    }
-
-    fn partitions_max(&self) -> usize {
-        10
-    }
-
-    fn n_refused_stores(&self) -> u64 {
-        0
-    }
-
-    fn n_errors(&self, _code: u16) -> u64 {
-        0
-    }
-}
-
-impl Proposer for Fake {
-    fn streams(&self) -> Option<&dyn Streams> {
-        Some(self)
-    }
-
-    fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError> {
-        let Credentials::Password(password) = login.proof else {
-            let user = self.topology.lock().unwrap().user(login.user).cloned();
-            return user.ok_or(AuthError::InvalidCredentials);
-        };
-        let peer = PeerAddress { loopback: login.loopback };
-        self.topology.lock().unwrap().authenticate(login.user, password, peer)
-    }
-
-    fn forget_login_counts(&self) {}
-
-    fn cancel_delayed(&self, _queue: QueueId, _id: u64) -> bool {
-        false
-    }
-
-    fn propose(&self, command: Command) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
-        self.propose_command(TopologyCommand::from_legacy(command))
-    }
-
-    fn propose_command(
-        &self,
-        command: TopologyCommand,
-    ) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
-        Box::pin(async move {
-            self.topology.lock().unwrap().apply_command(&command).map(|applied| applied.outcome)
-        })
-    }
-
-    fn delete_queue<'a>(
-        &'a self,
-        vhost: &'a str,
-        name: &'a str,
-        only: DeleteConditions,
-        _user: &'a Arc<str>,
-    ) -> BoxFuture<'a, Result<u64, BrokerError>> {
-        let id = self.queue_id(name);
-        let ready = self.queue_figures(id).map_or(0, |metrics| metrics.counts.ready);
-        let (vhost, name) = (vhost.into(), name.into());
-        Box::pin(async move {
-            if only.if_empty && ready > 0 {
-                let name = leveret_model::ResourceName::queue(&vhost, name);
-                return Err(BrokerError::NotEmpty(name));
-            }
-            self.propose(Command::DeleteQueue { vhost, name, id: None }).await?;
-            Ok(ready)
-        })
-    }
-
-    fn purge_queue<'a>(
-        &'a self,
-        _vhost: &'a str,
-        name: &'a str,
-    ) -> BoxFuture<'a, Result<u64, BrokerError>> {
-        let id = self.queue_id(name);
-        let purged = self.metrics.lock().unwrap().remove(&id);
-        Box::pin(async move { Ok(purged.map_or(0, |metrics| metrics.counts.ready)) })
-    }
-
-    fn put<'a>(
-        &'a self,
-        _vhost: &'a str,
-        _queue: &'a str,
-        messages: Vec<PutMessage>,
-    ) -> BoxFuture<'a, Result<(), AdminError>> {
-        self.put.lock().unwrap().extend(messages);
-        Box::pin(async { Ok(()) })
-    }
-
-    fn links(&self) -> Option<Arc<dyn Links>> {
-        Some(self.links.clone())
-    }
-
-    fn now(&self) -> Timestamp {
-        Timestamp(1_000_000_000)
-    }
-
-    fn redrive(&self, request: Redrive) -> Option<u64> {
-        let mut redrives = self.redrives.lock().unwrap();
-        let id = redrives.len() as u64 + 1;
-        redrives.push(RedriveView::new(id, request, self.now()));
-        Some(id)
-    }
-
-    fn redrives(&self) -> Vec<RedriveView> {
-        self.redrives.lock().unwrap().clone()
-    }
-
-    fn cancel_redrive(&self, id: u64) -> bool {
-        let mut redrives = self.redrives.lock().unwrap();
-        let found = redrives.iter_mut().find(|view| view.id == id);
-        found.map(|view| view.state = RedriveState::Cancelled).is_some()
-    }
-
-    fn publish(
-        &self,
-        message: AdminPublish,
-    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>> {
-        let outcome = match &*message.routing_key {
-            "full" => Ok(AdminPublishOutcome::Rejected),
-            "nowhere" => Ok(AdminPublishOutcome::Unroutable),
-            _ => Ok(AdminPublishOutcome::Routed),
-        };
-        self.published.lock().unwrap().push(message);
-        Box::pin(async move { outcome })
-    }
-
-    fn publish_extended(
-        &self,
-        messages: Vec<(AdminPublish, SectionsBuf)>,
-    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>> {
-        self.published.lock().unwrap().extend(messages.into_iter().map(|(message, _)| message));
-        Box::pin(async { Ok(AdminPublishOutcome::Routed) })
-    }
-
-    /// Returns the published messages whose routing key is the queue's name.
-    fn get(&self, request: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
-        let messages = self.published.lock().unwrap();
-        let got = messages.iter().filter(|message| message.routing_key == request.queue);
-        let got = got.take(request.count as usize);
-        let got = got.map(|message| to_received(message, request.keep_bytes)).collect();
-        Box::pin(async move { Ok(got) })
-    }
-
-    /// Returns the published messages, regardless of the queue.
-    fn peek(&self, request: AdminPeek) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
-        let messages = self.published.lock().unwrap();
-        let seen = messages.iter().take(request.count as usize);
-        let seen = seen.map(|message| to_received(message, request.keep_bytes)).collect();
-        Box::pin(async move { Ok(seen) })
-    }
-
-    fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {
-        self.closed.lock().unwrap().push((id, reason.to_owned()));
-        true
-    }
-}
-
 /// The shovels and federation links of a [`Fake`].
 #[derive(Default)]
 pub(crate) struct FakeLinks {
@@ -557,61 +201,66 @@ pub(crate) struct FakeLinks {
     pub(crate) restarted: Mutex<Vec<LinkId>>,
 }
 
-impl Links for FakeLinks {
-    fn list(&self) -> Vec<LinkView> {
-        self.placed.lock().unwrap().clone()
+/// The cluster of a [`Fake`]. A test overrides the answers that differ from a standalone broker's.
+pub(crate) trait FakeCluster: Send + Sync {
+    fn members(&self) -> Vec<MemberView> {
+        Vec::new()
     }
 
-    fn restart(&self, id: &LinkId) -> bool {
-        self.restarted.lock().unwrap().push(id.clone());
-        true
+    fn replicas(&self, _queue: QueueId) -> Option<ReplicaSetView> {
+        None
     }
 
-    fn defined(&self) -> Vec<LinkId> {
-        let placed = self.list().into_iter().map(|link| link.id);
-        placed.chain(self.elsewhere.lock().unwrap().clone()).collect()
+    fn redundancy(&self, _queue: QueueId) -> Option<Redundancy> {
+        None
     }
 
-    fn totals(&self) -> LinkCounts {
-        *self.totals.lock().unwrap()
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    fn awaits_first_replicas(&self) -> bool {
+        false
+    }
+
+    fn link_timing(&self, _peer: u64) -> Option<LinkTiming> {
+        None
+    }
+
+    fn feature_level(&self) -> u8 {
+        0
+    }
+
+    fn isolation(&self) -> Option<String> {
+        None
+    }
+
+    fn drain(&self) -> BoxFuture<'_, Result<Drained, ReplicaChangeError>> {
+        let reason = "this broker has no maintenance mode".to_owned();
+        Box::pin(async move { Err(ReplicaChangeError::Refused(reason)) })
+    }
+
+    fn cluster_event_counts(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
+
+    fn change_replicas(
+        &self,
+        _change: ReplicaChange,
+    ) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
+        let reason = "this broker is standalone: a queue has only one replica".to_owned();
+        Box::pin(async move { Err(ReplicaChangeError::Refused(reason)) })
+    }
+
+    fn ask_peer<'a>(
+        &'a self,
+        node: &'a str,
+        _question: PeerRequest,
+    ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
+        Box::pin(async move { Err(PeerRequestError(format!("there is no node '{node}'"))) })
     }
 }
 
-fn to_received(message: &AdminPublish, keep_bytes: usize) -> AdminMessage {
-    AdminMessage {
-        routing_key: message.routing_key.to_string(),
-        properties: message.properties.clone(),
-        body: message.body.iter().take(keep_bytes).copied().collect(),
-        body_bytes: message.body.len() as u64,
-        ..AdminMessage::default()
-    }
-}
+struct Standalone;
 
-/// A memory budget with constant use.
-#[derive(Default)]
-pub(crate) struct FakeBudget {
-    pub(crate) waiting: Mutex<Vec<ConnectionId>>,
-}
-
-impl MemoryBudgetView for FakeBudget {
-    fn stats(&self) -> MemoryBudgetStats {
-        let n_waiting = self.waiting_connections().len() as u64;
-        MemoryBudgetStats {
-            limit_bytes: 900,
-            largest_message_bytes: 800,
-            uploads_bytes: 10,
-            messages_bytes: 20,
-            output_bytes: 30,
-            client_objects_bytes: 40,
-            client_objects_limit_bytes: 700,
-            waiting_reservations: n_waiting + 1,
-            waiting_connections: n_waiting,
-            first_waiting: Vec::new(),
-            closed_connections: [("upload_stalled".to_owned(), 3)].into(),
-        }
-    }
-
-    fn waiting_connections(&self) -> Vec<ConnectionId> {
-        self.waiting.lock().unwrap().clone()
-    }
-}
+impl FakeCluster for Standalone {}

@@ -15,8 +15,8 @@ mod sign_on;
 mod streams;
 mod timeline;
 
+use crate::Client;
 use crate::testing::{Fake, send};
-use crate::{Client, router};
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
 use leveret_model::view::{Alarm, ChannelView, ConnectionView, ConsumerView, MessageStats};
@@ -71,7 +71,7 @@ async fn responses_forbid_caching_and_sniffing() {
 async fn missing_or_wrong_credentials_get_401() {
     let fake = Fake::new();
     let request = Request::get("/api/overview").body(Body::empty()).unwrap();
-    let reply = send(router(fake.state()), request).await;
+    let reply = send(fake.state().router(), request).await;
     assert_eq!(reply.status, StatusCode::UNAUTHORIZED);
     assert_eq!(reply.headers[header::WWW_AUTHENTICATE], "Basic realm=\"RabbitMQ Management\"");
     assert_eq!(reply.body, json!({"error": "not_authorized", "reason": "Not_Authorized"}));
@@ -91,7 +91,7 @@ async fn guest_logs_in_only_from_localhost() {
             .extension(Client::Network(address.parse().unwrap()))
             .body(Body::empty())
             .unwrap();
-        let reply = send(router(fake.state()), request).await;
+        let reply = send(fake.state().router(), request).await;
         assert_eq!(reply.status.as_u16(), status, "{address}");
         if status == 401 {
             assert_eq!(reply.body["reason"], "User can only log in via localhost");
@@ -208,7 +208,7 @@ async fn vhost_created_by_token_user_grants_nothing_to_internal_namesake() {
         .extension(Client::Node(2))
         .body(Body::empty())
         .unwrap();
-    let reply = send(router(fake.state()), request).await;
+    let reply = send(fake.state().router(), request).await;
     assert_eq!(reply.status, StatusCode::CREATED, "{}", reply.body);
     let permissions = fake.get("/api/permissions").await;
     assert!(permissions.as_array().unwrap().iter().all(|p| p["vhost"] != "new"), "{permissions}");
@@ -751,7 +751,7 @@ async fn health_checks_fail_with_503_and_a_reason() {
     *fake.connection_max.lock().unwrap() = Some(0);
     for (check, status) in [("ready-to-serve-clients", 503), ("reached-target-cluster-size", 200)] {
         let request = Request::get(format!("/api/health/checks/{check}"));
-        let reply = send(router(fake.state()), request.body(Body::empty()).unwrap()).await;
+        let reply = send(fake.state().router(), request.body(Body::empty()).unwrap()).await;
         assert_eq!(reply.status.as_u16(), status, "the check needs no authentication");
     }
 }

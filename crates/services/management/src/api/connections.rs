@@ -7,7 +7,6 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, Rows};
-use crate::memory_budget;
 use crate::samples::Subject;
 use crate::sort;
 use axum::body::Bytes;
@@ -79,11 +78,11 @@ fn to_api(
     };
     Connection {
         name: name(connection),
-        node: app.node.name().to_owned(),
+        node: app.admin.node_name().to_owned(),
         vhost: connection.vhost.to_string(),
         user: connection.user.to_string(),
         user_who_performed_action: connection.user.to_string(),
-        protocol: app.registry.protocol_of(connection.id).unwrap_or(AMQP_0_9_1).to_owned(),
+        protocol: app.admin.protocol_of(connection.id).unwrap_or(AMQP_0_9_1).to_owned(),
         auth_mechanism: connection.mechanism.to_owned(),
         kind: "network".to_owned(),
         state: connection.state.to_owned(),
@@ -126,7 +125,7 @@ fn to_api(
 /// Returns the local connections that the caller may see, oldest first.
 // rabbitmq: only connections that have opened a vhost are listed
 pub(super) fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
-    let mut connections = app.registry.connections();
+    let mut connections = app.admin.connections();
     let is_seen = |of: &ConnectionView| caller.is_monitor() || caller.owns(&of.user);
     connections.retain(|connection| !connection.vhost.is_empty() && is_seen(connection));
     sort::by_key(&mut connections, |connection| connection.id);
@@ -144,7 +143,7 @@ pub(super) async fn reply_connections(
     let has_ids = head.local_only && head.path() == CONNECTIONS;
     let rows = move |query: &ListQuery| {
         let (all, query) = (visible(&app, &caller), query.clone());
-        let waiting: HashSet<_> = memory_budget::waiting_ids(&app).into_iter().collect();
+        let waiting: HashSet<_> = app.admin.memory_waiters().into_iter().collect();
         let names =
             |it: &ConnectionView| (Key::new(&it.vhost, name(it)), it.user_provided_name.clone());
         Rows::of_clients(all.into_iter().filter(keep), names, move |connection| Connection {
@@ -168,7 +167,7 @@ pub(super) async fn list_in(request: Request) -> ApiResult {
 
 /// Returns whether the named connection is on this node.
 pub(super) fn is_local(app: &App, wanted: &str) -> bool {
-    app.registry.connections().iter().any(|connection| name(connection) == wanted)
+    app.admin.connections().iter().any(|connection| name(connection) == wanted)
 }
 
 /// Returns the name of the connection in a channel's name.
@@ -187,7 +186,7 @@ pub(super) fn find_in_path(request: &Request) -> Result<ConnectionView, ApiError
 }
 
 fn find(app: &App, caller: &Caller, wanted: &str) -> Result<ConnectionView, ApiError> {
-    let connection = app.registry.connections().into_iter().find(|c| name(c) == wanted);
+    let connection = app.admin.connections().into_iter().find(|c| name(c) == wanted);
     let connection = connection.ok_or_else(ApiError::not_found)?;
     if caller.is_monitor() || caller.owns(&connection.user) {
         return Ok(connection);
@@ -199,7 +198,7 @@ pub(super) async fn one(request: Request) -> ApiResult {
     let connection = find_in_path(&request)?;
     let Request { app, query, .. } = &request;
     query.reply_one(&Connection {
-        leveret_waits_for_memory: memory_budget::waiting_ids(app).contains(&connection.id),
+        leveret_waits_for_memory: app.admin.memory_waiters().contains(&connection.id),
         ..to_api(app, &connection, query, Some(""))
     })
 }
@@ -214,7 +213,7 @@ pub(super) async fn close(request: Request) -> ApiResult {
         request.caller.require_administrator()?;
     }
     let reason = request.head.reason().unwrap_or(CLOSE_REASON);
-    if request.app.propose.close_connection(connection.id, reason) {
+    if request.app.admin.close_connection(connection.id, reason) {
         return no_content();
     }
     Err(ApiError::not_found())
@@ -228,10 +227,10 @@ pub(super) async fn of_user(request: Request) -> ApiResult {
 pub(super) async fn close_of_user(request: Request) -> ApiResult {
     let [user] = request.path();
     let Request { app, caller, head, .. } = &request;
-    for connection in app.registry.connections() {
+    for connection in app.admin.connections() {
         if *connection.user == *user {
             // A connection that has closed in the meantime is not an error.
-            app.propose.close_connection(connection.id, head.reason().unwrap_or(CLOSE_REASON));
+            app.admin.close_connection(connection.id, head.reason().unwrap_or(CLOSE_REASON));
         }
     }
     app.instruct_peers(caller, head).await?;
@@ -253,7 +252,7 @@ fn channel_to_api(
     Channel {
         name: channel_name(connection, channel.key.number),
         number: channel.key.number,
-        node: app.node.name().to_owned(),
+        node: app.admin.node_name().to_owned(),
         vhost: connection.vhost.to_string(),
         user: connection.user.to_string(),
         user_who_performed_action: connection.user.to_string(),
@@ -278,7 +277,7 @@ fn channel_to_api(
 fn channels_on(app: &App, connections: Vec<ConnectionView>, query: &ListQuery) -> Rows {
     let by_id: HashMap<ConnectionId, Arc<ConnectionView>> =
         connections.into_iter().map(|connection| (connection.id, Arc::new(connection))).collect();
-    let mut channels = app.registry.channels();
+    let mut channels = app.admin.channels();
     sort::by_key(&mut channels, |channel| channel.key);
     let found = channels
         .into_iter()
@@ -327,7 +326,7 @@ pub(super) async fn channel(request: Request) -> ApiResult {
         channel.key.connection == connection.id
             && channel_name(&connection, channel.key.number) == wanted
     };
-    let channel = app.registry.channels().into_iter().find(is_wanted);
+    let channel = app.admin.channels().into_iter().find(is_wanted);
     let channel = channel.ok_or_else(ApiError::not_found)?;
     let mut value = channel_to_api(app, &connection, &channel, query);
     let number = channel.key.number;
@@ -366,11 +365,11 @@ async fn remote_consumers(
 
 /// Returns the consumers of local queues that match `keep`.
 fn consumer_rows(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Rows {
-    let mut consumers = app.registry.consumers();
+    let mut consumers = app.admin.consumers();
     consumers.retain(|consumer| keep(consumer));
     sort::by_key(&mut consumers, |consumer| consumer.id);
     let connections: HashMap<ConnectionId, ConnectionView> =
-        app.registry.connections().into_iter().map(|c| (c.id, c)).collect();
+        app.admin.connections().into_iter().map(|c| (c.id, c)).collect();
     let app = Arc::clone(app);
     Rows::lazy(
         consumers,
@@ -468,7 +467,7 @@ struct ConnectionSummary {
 impl ConnectionSummary {
     fn of(app: &App, connection: &ConnectionView) -> Self {
         let has_sessions = sessions::container_id(app, connection.id).is_some();
-        Self { node: app.node.name().to_owned(), details: details(connection), has_sessions }
+        Self { node: app.admin.node_name().to_owned(), details: details(connection), has_sessions }
     }
 
     fn fill(&self, channel: &mut ChannelDetails) {

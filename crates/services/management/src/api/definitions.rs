@@ -42,7 +42,7 @@ pub(super) async fn export(request: Request) -> ApiResult {
     let download: ExportParameters = request.parse_query()?;
     let app = request.app;
     let export = move || {
-        let (version, cluster) = (app.node.product_version(), app.node.cluster_name());
+        let (version, cluster) = (app.admin.product_version(), app.admin.cluster_name());
         Ok(app.read(|topology| export_all(topology, version, &cluster)))
     };
     reply_export(download, export).await
@@ -52,7 +52,7 @@ pub(super) async fn export_vhost(request: Request) -> ApiResult {
     let [name] = request.path();
     let download: ExportParameters = request.parse_query()?;
     let export = move || {
-        let version = request.app.node.product_version();
+        let version = request.app.admin.product_version();
         let found = request.app.read(|topology| Some(export_one(topology.vhost(&name)?, version)));
         found.ok_or_else(|| ApiError::bad_request("vhost_not_found"))
     };

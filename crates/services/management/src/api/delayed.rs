@@ -26,7 +26,9 @@ pub(super) async fn list(request: Request) -> ApiResult {
         return app.forward(&node, &caller, &head, Vec::new()).await;
     }
     query
-        .reply(move |_| app.registry.delayed(queue.id, LISTED_MAX).iter().map(to_api).collect())
+        .reply(move |_| {
+            app.admin.delayed_messages(queue.id, LISTED_MAX).iter().map(to_api).collect()
+        })
         .await
 }
 
@@ -39,7 +41,7 @@ pub(super) async fn cancel(request: Request) -> ApiResult {
     if let Some(node) = super::queues::remote_leader(app, &queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
-    if app.propose.cancel_delayed(queue.id, id) {
+    if app.admin.cancel_delayed(queue.id, id) {
         return no_content();
     }
     Err(ApiError::missing(format!(

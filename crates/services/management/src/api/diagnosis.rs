@@ -41,8 +41,8 @@ pub(super) async fn quorum_status(request: Request) -> ApiResult {
             Some(leader) if *leader == replica.node => "leader",
             _ => "follower",
         };
-        let is_here = *replica.node == *app.node.name();
-        let log = is_here.then(|| app.registry.replica_log(queue.id, app.propose.now()));
+        let is_here = *replica.node == *app.admin.node_name();
+        let log = is_here.then(|| app.admin.replica_log(queue.id, app.admin.now()));
         status_row(app, replica, state, log.flatten().as_ref())
     };
     Ok(peers.mark_missing(reply(view.copies.iter().map(to_api).collect::<Vec<_>>())?))
@@ -69,7 +69,7 @@ fn status_row(
         snapshot_index: known(&|log| log.snapshot_index),
         // A standalone node has had one leader.
         term: known(&|log| log.epoch.max(1)),
-        machine_version: known(&|_| app.cluster.feature_level().into()),
+        machine_version: known(&|_| app.admin.feature_level().into()),
     }
 }
 
@@ -105,19 +105,19 @@ fn is_dead_letter_exchange_missing(app: &App, queue: &QueueMeta) -> bool {
 
 /// Collects this node's knowledge. `missing` are the peers that have not reported.
 fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
-    let node: Arc<str> = app.node.name().into();
-    let own = app.node.alarms().into_iter().map(|alarm| PeerAlarm { node: node.clone(), alarm });
-    let backlogs = app.registry.backlogs();
-    let mut members = app.cluster.members();
+    let node: Arc<str> = app.admin.node_name().into();
+    let own = app.admin.alarms().into_iter().map(|alarm| PeerAlarm { node: node.clone(), alarm });
+    let backlogs = app.admin.backlogs();
+    let mut members = app.admin.members();
     for member in members.iter_mut().filter(|member| !member.here) {
         member.connected &= backlogs.of_link(member.number).is_some();
     }
-    let leader = match app.cluster.leader(queue.id) {
-        LeaderView::Here => app.registry.queue_flow(queue.id).map_or(Leader::Nobody, |flow| {
-            let log = app.registry.replica_log(queue.id, app.propose.now()).unwrap_or_default();
-            let troubles = app.propose.holders().and_then(|it| it.troubles(queue.id));
+    let leader = match app.admin.leader(queue.id) {
+        LeaderView::Here => app.admin.queue_flow(queue.id).map_or(Leader::Nobody, |flow| {
+            let log = app.admin.replica_log(queue.id, app.admin.now()).unwrap_or_default();
+            let troubles = app.admin.queue_troubles(queue.id);
             let (troubles, is_throttling) = (troubles.unwrap_or_default(), backlogs.is_throttling);
-            let n_deferred = app.registry.n_deferred(queue.id);
+            let n_deferred = app.admin.n_deferred(queue.id);
             Leader::Here(Box::new(LeaderFacts { flow, log, troubles, n_deferred, is_throttling }))
         }),
         LeaderView::There(name) if !members.iter().any(|it| it.name == name && it.connected) => {
@@ -127,24 +127,24 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
         LeaderView::There(_) => Leader::Peer,
         LeaderView::Nobody => Leader::Nobody,
     };
-    let link_to_leader = match app.cluster.leader(queue.id) {
+    let link_to_leader = match app.admin.leader(queue.id) {
         LeaderView::There(name) => members
             .iter()
             .find(|it| it.name == name)
-            .and_then(|it| app.cluster.link_timing(it.number)),
+            .and_then(|it| app.admin.link_timing(it.number)),
         LeaderView::Here | LeaderView::Nobody => None,
     };
     Facts {
         pause: app.read(|topology| topology.pause_of(queue).cloned()),
         is_dead_letter_exchange_missing: is_dead_letter_exchange_missing(app, queue),
-        now: app.propose.now(),
-        isolation: app.cluster.isolation(),
-        has_late_leases: app.cluster.has_late_leases(),
+        now: app.admin.now(),
+        isolation: app.admin.isolation(),
+        has_late_leases: app.admin.has_late_leases(),
         link_to_leader,
-        partitioned: app.cluster.partitions(),
-        alarms: own.chain(app.node.peer_alarms()).collect(),
+        partitioned: app.admin.partitions(),
+        alarms: own.chain(app.admin.peer_alarms()).collect(),
         settings: Arc::clone(&queue.settings),
-        replicas: app.cluster.copies(queue.id),
+        replicas: app.admin.replicas(queue.id),
         node,
         members,
         leader,

@@ -66,7 +66,7 @@ async fn reply_list(request: Request, vhost: Option<String>) -> ApiResult {
     let parts = std::mem::take(&mut peers.parts);
     let rows = move |query: &ListQuery| {
         let key = |exchange: &Arc<Exchange>| Key::new(&exchange.vhost, exchange.name.clone());
-        let totals = app.registry.exchange_totals().into_iter();
+        let totals = app.admin.exchange_totals().into_iter();
         let counted: HashMap<_, _> =
             totals.map(|it| (Key::new(&it.vhost, it.exchange.clone()), it)).collect();
         let mut exchanges: Vec<Arc<Exchange>> = app.read(|topology| {
@@ -115,7 +115,7 @@ pub(super) async fn one(request: Request) -> ApiResult {
     let Request { app, caller, head, query, .. } = &request;
     let exchange = find(app, caller, &vhost, &name)?;
     let peers = gather(app, caller, head, query).await;
-    let mut totals = app.registry.exchange_totals().into_iter();
+    let mut totals = app.admin.exchange_totals().into_iter();
     let totals = totals.find(|t| t.vhost == exchange.vhost && t.exchange == exchange.name);
     let mut shown = to_api(&exchange, totals.and_then(|it| stats::of_exchange(app, &it, query)));
     if query.selects("incoming") || query.selects("outgoing") {

@@ -46,8 +46,8 @@ pub(super) async fn always_ok(_: Request) -> ApiResult {
 pub(super) async fn reached_target_size(request: Request) -> ApiResult {
     let is_running =
         |node: &&MemberView| node.here || node.connected && node.state == MemberState::Up;
-    let running = request.app.cluster.members().iter().filter(is_running).count().max(1);
-    let target = request.app.cluster.target_size();
+    let running = request.app.admin.members().iter().filter(is_running).count().max(1);
+    let target = request.app.admin.target_size();
     if running >= target {
         return ok();
     }
@@ -59,7 +59,7 @@ pub(super) async fn in_service(request: Request) -> ApiResult {
         return failed(&reason);
     }
     let InServiceParameters { restored } = request.parse_query()?;
-    if restored.as_deref() == Some("true") && request.app.cluster.awaits_first_replicas() {
+    if restored.as_deref() == Some("true") && request.app.admin.awaits_first_replicas() {
         return failed("this node is still receiving its replicas");
     }
     ok()
@@ -67,8 +67,8 @@ pub(super) async fn in_service(request: Request) -> ApiResult {
 
 /// Returns the reason why a load balancer must not send clients to this node, if there is one.
 fn unfit_for_clients(app: &App) -> Option<String> {
-    app.cluster.trouble().or_else(|| {
-        let is_witness = app.cluster.members().iter().any(|member| member.here && member.witness);
+    app.admin.trouble().or_else(|| {
+        let is_witness = app.admin.members().iter().any(|member| member.here && member.witness);
         is_witness.then(|| "this node is a witness, and serves no clients".to_owned())
     })
 }
@@ -82,12 +82,12 @@ pub(super) async fn alive(request: Request) -> ApiResult {
         caller.check_objects_visible(topology, &vhost)?;
         caller.check_can_connect(topology, &vhost)
     })?;
-    app.cluster.isolation().map_or_else(ok, |reason| failed(&reason))
+    app.admin.isolation().map_or_else(ok, |reason| failed(&reason))
 }
 
 pub(super) async fn node(request: Request) -> ApiResult {
     // rabbitmq: the node health check fails during a partition
-    let unreachable = request.app.cluster.partitions();
+    let unreachable = request.app.admin.partitions();
     if !unreachable.is_empty() {
         let reason =
             format!("cluster partition in effect: cannot reach {}", unreachable.join(", "));
@@ -107,12 +107,12 @@ pub(super) async fn node_named(request: Request) -> ApiResult {
 }
 
 fn alarm_names(app: &App) -> Vec<&'static str> {
-    app.node.alarms().into_iter().map(Alarm::resource).collect()
+    app.admin.alarms().into_iter().map(Alarm::resource).collect()
 }
 
 /// Returns the alarms on peers that block this node's publishers.
 pub(super) fn peer_alarms(app: &App) -> Vec<NodeAlarm> {
-    let alarms = app.node.peer_alarms().into_iter();
+    let alarms = app.admin.peer_alarms().into_iter();
     alarms
         .map(|it| NodeAlarm { node: it.node.to_string(), resource: it.alarm.resource().to_owned() })
         .collect()
@@ -121,7 +121,7 @@ pub(super) fn peer_alarms(app: &App) -> Vec<NodeAlarm> {
 fn own_alarms(app: &App) -> Vec<NodeAlarm> {
     let names = alarm_names(app).into_iter();
     names
-        .map(|name| NodeAlarm { node: app.node.name().to_owned(), resource: name.to_owned() })
+        .map(|name| NodeAlarm { node: app.admin.node_name().to_owned(), resource: name.to_owned() })
         .collect()
 }
 
@@ -168,13 +168,13 @@ pub(super) async fn certificates(request: Request) -> ApiResult {
     };
     let within: u64 =
         within.parse().map_err(|_| ApiError::bad_request("Invalid expiration value."))?;
-    let end = request.app.propose.now().plus(within.saturating_mul(days * DAY_MS));
-    let all = request.app.node.certificates();
+    let end = request.app.admin.now().plus(within.saturating_mul(days * DAY_MS));
+    let all = request.app.admin.certificates();
     let expiring: Vec<_> = all
         .iter()
         .filter(|certificate| certificate.not_after <= end)
         .map(|certificate| ExpiringCertificate {
-            node: request.app.node.name().to_owned(),
+            node: request.app.admin.node_name().to_owned(),
             file: certificate.file.to_string(),
             certfile_expires_on: rfc3339(certificate.not_after),
         })
@@ -192,7 +192,7 @@ pub(super) async fn port(request: Request) -> ApiResult {
     let [port] = request.path();
     let port: u16 = port.parse().map_err(|_| ApiError::bad_request("Invalid port"))?;
     let ports: Vec<u16> =
-        request.app.node.listeners().iter().map(|listener| listener.port).collect();
+        request.app.admin.listeners().iter().map(|listener| listener.port).collect();
     if ports.contains(&port) {
         return ok_with(HealthCheck { port: Some(port), ..HealthCheck::default() });
     }
@@ -202,7 +202,7 @@ pub(super) async fn port(request: Request) -> ApiResult {
 
 pub(super) async fn protocol(request: Request) -> ApiResult {
     let [protocols] = request.path();
-    let listeners = request.app.node.listeners();
+    let listeners = request.app.admin.listeners();
     let wanted: Vec<&str> = protocols.split(',').map(canonical).collect();
     let is_active = |name: &&str| listeners.iter().any(|listener| *listener.protocol == **name);
     let protocols = Some(json::strings(listeners.iter().map(|listener| &listener.protocol)));
@@ -235,8 +235,8 @@ fn canonical(name: &str) -> &str {
 
 /// Returns whether the node is below its connection limit.
 fn is_below_connection_limit(app: &App) -> bool {
-    let connections = app.registry.totals().connections;
-    app.node.connection_max().is_none_or(|max| connections < max)
+    let connections = app.admin.totals().connections;
+    app.admin.connection_max().is_none_or(|max| connections < max)
 }
 
 pub(super) async fn below_limit(request: Request) -> ApiResult {

@@ -66,14 +66,14 @@ pub(super) async fn survey(
     caller: &Caller,
     survey: Survey,
 ) -> Vec<(Holder, HolderView)> {
-    let Some(holders) = app.propose.holders() else { return Vec::new() };
-    let (views, now) = (holders.survey(survey).await, app.propose.now());
+    let views = app.admin.holders(survey).await;
+    let now = app.admin.now();
     let found: Vec<(Arc<QueueMeta>, HolderView)> = app.read(|topology| {
         let with_queue = |it: HolderView| Some((Arc::clone(topology.queue_by_id(it.queue)?), it));
         let all = views.into_iter().filter_map(with_queue);
         all.filter(|(queue, _)| caller.can_list_objects(topology, &queue.vhost)).collect()
     });
-    let all = if found.is_empty() { Vec::new() } else { app.registry.connections() };
+    let all = if found.is_empty() { Vec::new() } else { app.admin.connections() };
     let visible = all.iter().filter(|it| caller.is_monitor() || caller.owns(&it.user));
     let visible: HashMap<_, _> = visible.map(|connection| (connection.id, connection)).collect();
     let to_api = |(queue, view): (Arc<QueueMeta>, HolderView)| {
@@ -89,7 +89,7 @@ pub(super) async fn survey(
             kind: kind.to_owned(),
             consumer_tag: view.tag.as_deref().map(str::to_owned),
             user: view.user.to_string(),
-            node: app.node.name().to_owned(),
+            node: app.admin.node_name().to_owned(),
             connection_name: connection.as_ref().map(|it| it.name.clone()),
             user_provided_name: connection.and_then(|it| it.user_provided_name),
             channel: super::sessions::channel_number(app, view.id.connection, view.id.channel),
@@ -150,7 +150,7 @@ fn oldest_deliveries(app: &App, holders: &[(Holder, HolderView)], count: usize) 
     sort::by_key(&mut all, |(_, delivery)| (delivery.at, delivery.position));
     all.truncate(count);
     let n_unacked: u64 = holders.iter().map(|(holder, _)| holder.unacked).sum();
-    let now = app.propose.now();
+    let now = app.admin.now();
     let messages = all.iter().map(|(holder, delivery)| UnackedMessage {
         holder: holder.id.clone(),
         consumer_tag: holder.consumer_tag.clone(),
@@ -168,8 +168,9 @@ fn oldest_deliveries(app: &App, holders: &[(Holder, HolderView)], count: usize) 
 
 /// Replaces the position of a message with its content, if this node has that in memory.
 fn add_content(app: &App, queue: &QueueMeta, message: &mut UnackedMessage) {
-    let place = app.propose.holders().zip(message.position.take());
-    if let Some(found) = place.and_then(|(holders, at)| holders.message(queue.id, Seq(at))) {
+    if let Some(at) = message.position.take()
+        && let Some(found) = app.admin.message_outline(queue.id, Seq(at))
+    {
         (message.exchange, message.routing_key) = (Some(found.exchange), Some(found.routing_key));
         message.message_id = found.message_id;
         message.payload_start = Some(found.body_start);
@@ -207,11 +208,10 @@ pub(super) async fn release(request: Request) -> ApiResult {
     }
     let unanswered = "the consumer's connection has closed or is busy; list its messages and retry";
     let silent = || ApiError::unavailable(unanswered);
-    if holder.node != app.node.name() {
+    if holder.node != app.admin.node_name() {
         return app.broadcast_find(caller, head).await.ok_or_else(silent);
     }
-    let holders = app.propose.holders().ok_or_else(gone)?;
-    let released = holders.release(queue.id, holder_id).await.ok_or_else(silent)?;
+    let released = app.admin.release_holder(queue.id, holder_id).await.ok_or_else(silent)?;
     if released == 0 && holder.unacked > 0 {
         return Err(ApiError::bad_request(
             "nothing was released: the consumer has settled its messages just now, or holds them in \
@@ -224,7 +224,7 @@ pub(super) async fn release(request: Request) -> ApiResult {
 /// Refuses a release of `n` messages after which the queue's own settings may drop some.
 fn check_room(app: &App, queue: &QueueMeta, n: u64) -> Result<(), ApiError> {
     let settings = &queue.settings;
-    let counts = app.registry.queue_figures(queue.id).unwrap_or_default().counts;
+    let counts = app.admin.queue_metrics(queue.id).unwrap_or_default().counts;
     let overflows = settings.max_length.is_some_and(|max| counts.ready + n > max)
         || settings
             .max_length_bytes

@@ -27,7 +27,7 @@ pub(super) struct Author {
 impl Author {
     /// Describes a write by `owner` at this moment. It takes the topology's lock.
     pub(super) fn new(app: &App, owner: Owner) -> Self {
-        Self { owner, now: app.propose.now(), cluster_name: app.node.cluster_name() }
+        Self { owner, now: app.admin.now(), cluster_name: app.admin.cluster_name() }
     }
 
     fn claim(&self, topology: &Topology, parameter: ParameterName<'_>) -> Ownership {

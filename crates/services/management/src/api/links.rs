@@ -13,7 +13,7 @@ use crate::aggregate::RequestHead;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::links::{Phase, local_links};
+use crate::links::Phase;
 use crate::list::ListQuery;
 use crate::timestamp::date_and_time;
 use leveret_api::LinkStatus;
@@ -61,8 +61,8 @@ impl Listing {
             let is_wanted =
                 |id: &LinkId| self.kinds.contains(&id.kind) && vhosts.contains(&*id.vhost);
             let mut merged = Merged::default();
-            for link in local_links(&app).iter().filter(|link| is_wanted(&link.id)) {
-                merged.add(&self.row(&app, link, status(link, app.node.name())).to_string());
+            for link in app.admin.links().iter().filter(|link| is_wanted(&link.id)) {
+                merged.add(&self.row(&app, link, status(link, app.admin.node_name())).to_string());
             }
             parts.iter().for_each(|part| merged.add_list(part));
             if !head.local_only {
@@ -84,10 +84,10 @@ impl Listing {
 
     /// Adds a row for each wanted link that has none.
     fn add_unreported(&self, app: &App, merged: &mut Merged, is_wanted: impl Fn(&LinkId) -> bool) {
-        let node = if app.cluster.members().is_empty() { app.node.name() } else { "" };
-        let (obstacle, now) = (unreported::obstacle(app), app.propose.now());
+        let node = if app.admin.members().is_empty() { app.admin.node_name() } else { "" };
+        let (obstacle, now) = (unreported::obstacle(app), app.admin.now());
         let defined = (self.defined)(app);
-        let mut seen = app.samples.unreported_links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = app.unreported_links.lock().unwrap_or_else(PoisonError::into_inner);
         let is_defined: HashSet<_> = defined.iter().collect();
         seen.retain(|id, _| !self.kinds.contains(&id.kind) || is_defined.contains(id));
         for id in defined.iter().filter(|id| is_wanted(id)) {
@@ -152,7 +152,7 @@ async fn restart(
     listing: &Listing,
     is_wanted: impl Fn(&LinkId) -> bool,
 ) -> ApiResult {
-    if let Some(link) = local_links(app).into_iter().find(|link| is_wanted(&link.id)) {
+    if let Some(link) = app.admin.links().into_iter().find(|link| is_wanted(&link.id)) {
         let of_peers = if link.id.kind == LinkKind::StaticShovel {
             app.instruct_peers(caller, head).await
         } else {
@@ -161,7 +161,7 @@ async fn restart(
         if let LinkState::Stopped(reason) = &link.state {
             return Err(stopped(reason));
         }
-        if app.propose.links().is_some_and(|links| links.restart(&link.id)) {
+        if app.admin.restart_link(&link.id) {
             return of_peers?.map_or_else(no_content, Ok);
         }
     }

@@ -13,12 +13,12 @@ const LISTED_MAX: usize = 100;
 /// Enters maintenance mode, and reports the connections and queue leaders that remain.
 pub(super) async fn drain(request: Request) -> ApiResult {
     let app = &request.app;
-    let drained = app.cluster.drain().await?;
+    let drained = app.admin.drain().await?;
     let mut queues: Vec<Arc<QueueMeta>> = Vec::new();
     // A standalone broker has nowhere to move its queues.
-    if !app.cluster.members().is_empty() {
+    if !app.admin.members().is_empty() {
         queues = app.read(|all| all.vhosts().flat_map(|vhost| vhost.queues()).cloned().collect());
-        queues.retain(|queue| app.cluster.leader(queue.id) == LeaderView::Here);
+        queues.retain(|queue| app.admin.leader(queue.id) == LeaderView::Here);
         sort::by(&mut queues, |a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     }
     let listed = queues.iter().take(LISTED_MAX).map(|queue| RemainingLeader {
@@ -35,7 +35,7 @@ pub(super) async fn drain(request: Request) -> ApiResult {
 
 /// Returns the reason why a queue's leader has not moved.
 fn reason(app: &App, queue: &QueueMeta) -> &'static str {
-    let view = app.cluster.copies(queue.id).unwrap_or_default();
+    let view = app.admin.replicas(queue.id).unwrap_or_default();
     let mut followers = view.copies.iter().filter(|it| Some(&it.node) != view.leader.as_ref());
     if view.copies.len() < 2 {
         "it has no other replica"
@@ -47,6 +47,6 @@ fn reason(app: &App, queue: &QueueMeta) -> &'static str {
 }
 
 pub(super) async fn revive(request: Request) -> ApiResult {
-    request.app.cluster.revive().await?;
+    request.app.admin.revive().await?;
     no_content()
 }

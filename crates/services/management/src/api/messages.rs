@@ -79,7 +79,7 @@ pub(super) async fn get(request: Request) -> ApiResult {
         keep_bytes,
     };
     let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
-    let got = app.propose.get_streamed(wanted).await.map_err(get_error)?;
+    let got = app.admin.get_messages(wanted).await.map_err(get_error)?;
     reservation.shrink_to(memory_of(&got));
     reply_messages(MessageList::new(got, encoding, None), reservation).await
 }
@@ -146,7 +146,7 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);
     let wanted = AdminPeek { queue: queue.id, count: query.count.min(PEEK_COUNT_MAX), keep_bytes };
     let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
-    let seen = app.propose.peek_streamed(wanted).await.map_err(|_| {
+    let seen = app.admin.peek_messages(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
     reservation.shrink_to(memory_of(&seen));
@@ -273,7 +273,7 @@ pub(super) async fn publish(request: Request) -> ApiResult {
         body: payload(&fields)?,
         properties: properties::read(&fields.0)?,
     };
-    let published = app.propose.publish(message).await.map_err(publish_error)?;
+    let published = app.admin.publish(message).await.map_err(publish_error)?;
     match published {
         AdminPublishOutcome::Routed => reply(Published { routed: true }),
         AdminPublishOutcome::Unroutable => reply(Published { routed: false }),

@@ -8,17 +8,9 @@ pub(super) mod search;
 
 use super::App;
 use crate::caller::Caller;
-use crate::error::ApiError;
 use leveret_model::auth::Resource;
 use leveret_model::error::Permission;
-use leveret_model::view::Whereabouts;
 use std::convert::identity;
-use std::sync::Arc;
-
-fn find_whereabouts(app: &App) -> Result<Arc<dyn Whereabouts>, ApiError> {
-    let missing = || ApiError::bad_request("this broker cannot look for messages");
-    app.propose.whereabouts().ok_or_else(missing)
-}
 
 /// Returns whether the caller may see the messages of a queue or exchange, as for a peek.
 fn may_read(app: &App, caller: &Caller, vhost: &str, resource: Resource<'_>) -> bool {

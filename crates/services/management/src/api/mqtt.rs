@@ -6,9 +6,10 @@ pub(super) mod retained;
 
 use super::traffic::tail;
 use super::{ApiResult, App, Request, reply};
+use crate::admin::{Feature, MqttStore};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::mqtt::{self, MqttStore, MqttView};
+use crate::mqtt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_api::{
@@ -33,18 +34,21 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn overview(request: Request) -> ApiResult {
     let Request { app, caller, .. } = &request;
-    let Ok(view) = enabled_view(app) else { return reply(MqttOverview::default()) };
+    if !app.admin.supports(Feature::Mqtt) {
+        return reply(MqttOverview::default());
+    }
     let mut vhosts: Vec<_> = app.read(|topology| {
         let all = topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
         all.map(count_queues).filter(|vhost| vhost.has_store || vhost.session_queues > 0).collect()
     });
     for vhost in &mut vhosts {
-        let totals = view.store(&vhost.vhost).map(|store| store.totals()).unwrap_or_default();
+        let totals =
+            app.admin.mqtt_store(&vhost.vhost).map(|store| store.totals()).unwrap_or_default();
         vhost.retained = totals.n_retained;
         vhost.retained_bytes = totals.retained_bytes;
         vhost.wills = totals.n_wills;
     }
-    reply(MqttOverview { enabled: true, exchange: view.exchange().to_owned(), vhosts })
+    reply(MqttOverview { enabled: true, exchange: app.admin.mqtt_exchange().to_owned(), vhosts })
 }
 
 fn count_queues(vhost: &Vhost) -> MqttVhost {
@@ -65,22 +69,14 @@ pub(super) async fn tail(request: Request) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
     app.check_vhost_access(caller, &vhost)?;
     // Only the node that has authenticated the user can ask an external backend.
-    let view = if head.local_only {
-        mqtt::view(app).ok_or_else(disabled)?
-    } else {
-        let view = enabled_view(app)?;
+    if !head.local_only {
         check_subscribe(app, caller, &vhost, filter).await?;
-        view
-    };
-    reply(tail::poll(app, caller, head, &query, |from| view.tail(&vhost, filter, from)).await?)
-}
-
-fn enabled_view(app: &App) -> Result<&Arc<dyn MqttView>, ApiError> {
-    mqtt::view(app).filter(|view| view.is_enabled()).ok_or_else(disabled)
-}
-
-fn disabled() -> ApiError {
-    ApiError::missing("this node has no MQTT listener")
+    }
+    // A peer takes part even if it has no MQTT listener.
+    let admin = app.admin_for(Feature::Traffic)?;
+    reply(
+        tail::poll(app, caller, head, &query, |from| admin.mqtt_tail(&vhost, filter, from)).await?,
+    )
 }
 
 /// Returns the store of a vhost that the caller may see, once this node has read it.
@@ -90,7 +86,7 @@ async fn open_store(
     vhost: &str,
 ) -> Result<Arc<dyn MqttStore>, ApiError> {
     app.check_vhost_access(caller, vhost)?;
-    let store = enabled_view(app)?.store(vhost).ok_or_else(ApiError::not_found)?;
+    let store = app.admin_for(Feature::Mqtt)?.mqtt_store(vhost).ok_or_else(ApiError::not_found)?;
     if !store.is_loaded() {
         synchronise(&*store).await?;
     }
@@ -114,7 +110,8 @@ async fn check_subscribe(
     vhost: &str,
     filter: &str,
 ) -> Result<(), ApiError> {
-    let keys = enabled_view(app)?.filter_keys(filter).map_err(ApiError::bad_request)?;
+    let keys =
+        app.admin_for(Feature::Mqtt)?.mqtt_filter_keys(filter).map_err(ApiError::bad_request)?;
     check_keys(app, caller, vhost, Permission::Read, &keys).await
 }
 
@@ -126,7 +123,7 @@ async fn check_keys(
     permission: Permission,
     keys: &[Vec<u8>],
 ) -> Result<(), ApiError> {
-    let (user, exchange) = (caller.user(), enabled_view(app)?.exchange());
+    let (user, exchange) = (caller.user(), app.admin_for(Feature::Mqtt)?.mqtt_exchange());
     let check = || {
         app.read(|topology| {
             topology.check(user, vhost, permission, Resource::Exchange(exchange))?;

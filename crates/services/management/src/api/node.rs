@@ -1,6 +1,7 @@
 //! Broker-wide resources: `/overview`, `/nodes`, the cluster name and the version.
 
 use super::{ApiResult, App, Request, no_content, reply, stats};
+use crate::admin::Admin;
 use crate::aggregate;
 use crate::caller::Caller;
 use crate::counters::Lengths;
@@ -18,7 +19,7 @@ use leveret_api::{
 use leveret_model::command::Command;
 use leveret_model::exchange::ExchangeKind;
 use leveret_model::topology::Vhost;
-use leveret_model::view::{Alarm, MemberState, MemberView, NodeView};
+use leveret_model::view::{Alarm, MemberState, MemberView};
 use serde_json::Value;
 
 /// The Erlang version to report. Tools parse a number from the start of this field.
@@ -77,7 +78,7 @@ pub(super) async fn overview(mut request: Request) -> ApiResult {
     }
     // Every node has the same exchanges, so they must not be summed.
     overview["object_totals"]["exchanges"] = exchanges.into();
-    if !head.local_only && !app.cluster.members().is_empty() {
+    if !head.local_only && !app.admin.members().is_empty() {
         // Count from the topology, which includes queues without a leader.
         overview["object_totals"]["queues"] = queues.into();
     }
@@ -86,7 +87,7 @@ pub(super) async fn overview(mut request: Request) -> ApiResult {
 
 /// Returns this node's part of the overview, without the number of exchanges.
 fn local_overview(app: &App, query: &ListQuery) -> Overview {
-    let (node, totals) = (&*app.node, app.registry.totals());
+    let (node, totals) = (&*app.admin, app.admin.totals());
     let lengths = Lengths { ready: totals.ready, unacked: totals.unacked };
     Overview {
         management_version: node.product_version().to_owned(),
@@ -117,7 +118,7 @@ fn local_overview(app: &App, query: &ListQuery) -> Overview {
             queues: totals.queues,
             consumers: Some(totals.consumers),
         },
-        node: Some(node.name().to_owned()),
+        node: Some(node.node_name().to_owned()),
         listeners: Some(listeners(node)),
         contexts: Some(contexts(node)),
         ..Overview::default()
@@ -134,7 +135,7 @@ fn restrict_to_caller(app: &App, caller: &Caller, query: &ListQuery, overview: &
         aggregate::merge(&mut messages, to_json(&vhost.message_stats));
     }
     (overview.queue_totals, overview.message_stats) = (read(&lengths), read(&messages));
-    let mut connections = app.registry.connections();
+    let mut connections = app.admin.connections();
     connections.retain(|connection| caller.owns(&connection.user));
     let objects = &mut overview.object_totals;
     objects.connections = connections.len() as u64;
@@ -162,7 +163,7 @@ fn exchange_types() -> Vec<Capability> {
 }
 
 /// Returns the plugins that always run, and those of the protocols that have a listener.
-fn plugins(node: &dyn NodeView) -> Vec<&'static str> {
+fn plugins(node: &dyn Admin) -> Vec<&'static str> {
     let mut names: Vec<_> = PLUGINS.into_iter().chain(LINK_PLUGINS).collect();
     for listener in node.listeners() {
         names.extend_from_slice(match &*listener.protocol {
@@ -181,7 +182,7 @@ fn plugins(node: &dyn NodeView) -> Vec<&'static str> {
 }
 
 /// Returns the broker and its plugins as Erlang applications, where some tools look for a plugin.
-fn applications(node: &dyn NodeView) -> Vec<Application> {
+fn applications(node: &dyn Admin) -> Vec<Application> {
     let application = |name: &str| Application {
         name: name.to_owned(),
         description: "leveret".to_owned(),
@@ -190,9 +191,9 @@ fn applications(node: &dyn NodeView) -> Vec<Application> {
     ["rabbit"].into_iter().chain(plugins(node)).map(application).collect()
 }
 
-fn listeners(node: &dyn NodeView) -> Vec<Listener> {
+fn listeners(node: &dyn Admin) -> Vec<Listener> {
     let all = node.listeners().into_iter().map(|listener| Listener {
-        node: node.name().to_owned(),
+        node: node.node_name().to_owned(),
         protocol: listener.protocol.to_string(),
         ip_address: listener.ip.to_string(),
         port: listener.port,
@@ -201,7 +202,7 @@ fn listeners(node: &dyn NodeView) -> Vec<Listener> {
     all.collect()
 }
 
-fn contexts(node: &dyn NodeView) -> Vec<WebContext> {
+fn contexts(node: &dyn Admin) -> Vec<WebContext> {
     node.listeners()
         .iter()
         .filter_map(|listener| {
@@ -211,7 +212,7 @@ fn contexts(node: &dyn NodeView) -> Vec<WebContext> {
                 _ => return None,
             };
             Some(WebContext {
-                node: node.name().to_owned(),
+                node: node.node_name().to_owned(),
                 description: description.to_owned(),
                 path: "/".to_owned(),
                 ip: listener.ip.to_string(),
@@ -232,7 +233,7 @@ pub(super) async fn list(request: Request) -> ApiResult {
         }
     }
     if !head.local_only {
-        let missing = app.cluster.members().into_iter();
+        let missing = app.admin.members().into_iter();
         let missing = missing.filter(|member| peers.missing.contains(&member.name));
         nodes.extend(missing.map(|member| to_json(&unreachable_node(&member))));
     }
@@ -291,7 +292,7 @@ pub(super) async fn one(request: Request) -> ApiResult {
     }
     app.check_local_node(&name)?;
     let mut shown = node(app, query);
-    shown.leveret_store = store_stats(&*app.node);
+    shown.leveret_store = store_stats(&*app.admin);
     if memory.memory.as_deref() == Some("true") {
         shown.memory = Some(Memory::of(app).in_bytes());
     }
@@ -299,8 +300,8 @@ pub(super) async fn one(request: Request) -> ApiResult {
 }
 
 /// Returns the message store statistics, for which RabbitMQ has no fields.
-fn store_stats(node: &dyn NodeView) -> Option<StoreStats> {
-    let store = node.store()?;
+fn store_stats(node: &dyn Admin) -> Option<StoreStats> {
+    let store = node.store_stats()?;
     let syncs = store.sync_seconds.count.max(1) as f64;
     Some(StoreStats {
         groups: store.groups,
@@ -334,12 +335,12 @@ fn zeros(keys: &[&str]) -> Object {
 }
 
 fn node(app: &App, query: &ListQuery) -> Node {
-    let node = &*app.node;
-    let totals = &app.registry.totals();
+    let node = &*app.admin;
+    let totals = &app.admin.totals();
     let resources = node.resources();
     let alarms = node.alarms();
     let mut value = Node {
-        name: node.name().to_owned(),
+        name: node.node_name().to_owned(),
         kind: "disc".to_owned(),
         running: true,
         os_pid: resources.os_pid.to_string(),
@@ -387,7 +388,7 @@ fn node(app: &App, query: &ListQuery) -> Node {
 
 /// Inserts this node's membership fields, network partitions and peer connections.
 fn insert_cluster(app: &App, n_led: u64, value: &mut Node) {
-    let members = app.cluster.members();
+    let members = app.admin.members();
     if let Some(own) = members.iter().find(|member| member.here) {
         // The cluster metadata lacks the non-durable queues without mirrors.
         let n_unlisted = n_led.saturating_sub(own.leads);
@@ -395,17 +396,17 @@ fn insert_cluster(app: &App, n_led: u64, value: &mut Node) {
         value.leveret_cluster = Some(membership(&MemberView { leads, copies, ..own.clone() }));
         value.being_drained = own.state == MemberState::Draining;
     }
-    value.being_drained |= app.cluster.is_in_maintenance();
+    value.being_drained |= app.admin.is_in_maintenance();
     let peers = members.iter().filter(|member| !member.here);
     // rabbitmq: partitions are the nodes that are running but unreachable
-    let reported = app.cluster.partitions();
+    let reported = app.admin.partitions();
     let partitioned = peers.clone().filter(|member| {
         member.is_running() && !member.connected || reported.contains(&member.name)
     });
     value.partitions = json::strings(partitioned.map(|member| &member.name));
     let connection = |member: &MemberView| {
         let (peer_addr, peer_port) = super::connections::host_and_port(&member.address);
-        let timing = app.cluster.link_timing(member.number);
+        let timing = app.admin.link_timing(member.number);
         PeerConnection {
             name: member.name.to_string(),
             peer_addr,
@@ -419,7 +420,7 @@ fn insert_cluster(app: &App, n_led: u64, value: &mut Node) {
 }
 
 pub(super) async fn cluster_name(request: Request) -> ApiResult {
-    reply(Name { name: request.app.node.cluster_name() })
+    reply(Name { name: request.app.admin.cluster_name() })
 }
 
 pub(super) async fn put_cluster_name(request: Request) -> ApiResult {
@@ -432,11 +433,11 @@ pub(super) async fn put_cluster_name(request: Request) -> ApiResult {
 
 /// Returns the effective configuration as text. RabbitMQ returns Erlang terms here.
 pub(super) async fn configuration(request: Request) -> ApiResult {
-    Ok(request.app.node.configuration().into_response())
+    Ok(request.app.admin.configuration().into_response())
 }
 
 pub(super) async fn version(request: Request) -> ApiResult {
-    Ok(request.app.node.product_version().to_owned().into_response())
+    Ok(request.app.admin.product_version().to_owned().into_response())
 }
 
 pub(super) async fn extensions(_: Request) -> ApiResult {

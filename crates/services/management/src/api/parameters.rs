@@ -104,7 +104,7 @@ pub(super) async fn put(request: Request) -> ApiResult {
     let parameter = ParameterName { vhost: &vhost, component: &component, name: &name };
     let (value, ownership) = link_owners::for_put(&app, &caller, parameter, value).await?;
     // RabbitMQ refuses such a value, but programs may rely on 0.1.0, which stores it.
-    let warning = app.propose.link_defect(&component, &value).map(|reason| {
+    let warning = app.admin.link_defect(&component, &value).map(|reason| {
         let name = name.escape_debug();
         format!("{component} '{name}' is stored, but cannot run: {reason}")
     });
@@ -124,7 +124,7 @@ pub(super) fn check_feature_level(
     let is_amqp_1 = |key| value.get(key).and_then(ParameterValue::as_str) == Some("amqp10");
     if component == "shovel"
         && (is_amqp_1("src-protocol") || is_amqp_1("dest-protocol"))
-        && app.cluster.feature_level() < 2
+        && app.admin.feature_level() < 2
     {
         return Err(ApiError::bad_request(
             "AMQP 1.0 shovels need feature level 2; see `leveret cluster status`",

@@ -15,7 +15,7 @@ pub(super) async fn pause(request: Request) -> ApiResult {
     if let Some(node) = sole_keeper(app, &queue)? {
         return app.forward_to_leader(&node, caller, head).await;
     }
-    let pause = Pause { by: Arc::clone(caller.name()), at: app.propose.now() };
+    let pause = Pause { by: Arc::clone(caller.name()), at: app.admin.now() };
     app.propose(caller, PauseSpec::command(&queue, Some(pause.clone()))).await?;
     // An earlier pause stays in effect.
     reply(of_queue(app, &queue).unwrap_or_else(|| to_api(&pause, &queue)))

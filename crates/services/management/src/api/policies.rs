@@ -251,9 +251,10 @@ fn unknown_nodes(app: &App, spec: &PolicySpec) -> Vec<String> {
     if value("ha-mode").and_then(ParameterValue::as_str) != Some("nodes") {
         return Vec::new();
     }
-    let members = app.cluster.members();
-    let is_known =
-        |name: &str| name == app.node.name() || members.iter().any(|member| *member.name == *name);
+    let members = app.admin.members();
+    let is_known = |name: &str| {
+        name == app.admin.node_name() || members.iter().any(|member| *member.name == *name)
+    };
     let wanted = value("ha-params").and_then(ParameterValue::as_list).unwrap_or_default();
     let wanted = wanted.iter().filter_map(ParameterValue::as_str);
     wanted.filter(|name| !is_known(name)).map(str::to_owned).collect()

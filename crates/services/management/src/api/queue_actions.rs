@@ -28,8 +28,8 @@ pub(super) async fn act(request: Request) -> ApiResult {
         other => return Err(ApiError::bad_value("unknown", other)),
     };
     // Without replicas there is nothing to do, which is not an error in RabbitMQ 3.x either.
-    if app.cluster.copies(queue.id).is_some() {
-        app.cluster.change(change).await?;
+    if app.admin.replicas(queue.id).is_some() {
+        app.admin.change_replicas(change).await?;
     }
     no_content()
 }
@@ -44,7 +44,7 @@ async fn change(
     change: impl FnOnce(QueueId, Arc<str>) -> ReplicaChange,
 ) -> ApiResult {
     let queue = super::queues::find(app, caller, vhost, name)?;
-    app.cluster.change(change(queue.id, fields.required_text("node")?.into())).await?;
+    app.admin.change_replicas(change(queue.id, fields.required_text("node")?.into())).await?;
     no_content()
 }
 
@@ -216,7 +216,7 @@ async fn apply_each(
 ) -> Vec<ReplicaResult> {
     let mut done = Vec::new();
     for (change, queue) in changes {
-        let (result, reason) = match app.cluster.change(change).await {
+        let (result, reason) = match app.admin.change_replicas(change).await {
             Ok(()) => ("ok", None),
             Err(error) => ("error", Some(error.to_string())),
         };

@@ -6,6 +6,7 @@ mod report;
 mod request;
 
 use super::{ApiResult, App, Request, queues, reply};
+use crate::admin::Feature;
 use crate::aggregate::RequestHead;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -17,7 +18,7 @@ use leveret_api::{QueueChangeError, QueueChangeReport};
 use leveret_model::command::{QueueChange, TopologyCommand};
 use leveret_model::settings::DeliveryLimitRules;
 use leveret_model::topology::queue_changes::{ChangePreview, Requester, reason_of, refusal};
-use leveret_model::view::changes::{ChangeImpact, ConflictKind, QueueChanges};
+use leveret_model::view::changes::{ChangeImpact, ConflictKind};
 use leveret_model::{BrokerError, Permission, QueueKind, QueueMeta};
 use request::ChangeRequest;
 
@@ -34,7 +35,7 @@ pub(super) async fn patch(request: Request) -> ApiResult {
     let wanted = ChangeRequest::parse(&fields, &parameters, &queue)?;
     let edit = Edit { app: &app, caller: &caller, queue: &queue, wanted: &wanted };
 
-    let (requester, now) = (Requester::Operator(caller.name()), app.propose.now());
+    let (requester, now) = (Requester::Operator(caller.name()), app.admin.now());
     let change = app.read(|topology| topology.queue_change(&queue, &wanted.patch, requester, now));
     let change = match change {
         Ok(change) => change,
@@ -74,7 +75,7 @@ impl Edit<'_> {
         })?;
         if response.status().is_success() {
             // The caller's next declare or request on this node must find the changed queue.
-            self.app.cluster.catch_up().await;
+            self.app.admin.catch_up().await;
         }
         Ok(response)
     }
@@ -89,7 +90,8 @@ impl Edit<'_> {
         self.caller
             .authorize(|| self.app.read(|it| it.authorise_dead_letters(user, &preview)))
             .await?;
-        let Some(impact) = self.support()?.impact(&preview.after) else {
+        let admin = self.app.admin_for(Feature::QueueChanges)?;
+        let Some(impact) = admin.change_impact(&preview.after) else {
             return Err(ApiError::unavailable("the queue's leader is changing; try again"));
         };
         if !change.changes_arguments() {
@@ -123,7 +125,7 @@ impl Edit<'_> {
         if let Some(rehearsal) = self.app.read(|topology| topology.rehearsal(&command)) {
             run_blocking(move || rehearsal.run_bounded()).await?;
         }
-        let rules = DeliveryLimitRules::of_version(self.app.node.product_version());
+        let rules = DeliveryLimitRules::of_version(self.app.admin.product_version());
         self.app.read(|topology| topology.preview_queue_change(change, &self.wanted.patch, rules))
     }
 
@@ -139,7 +141,7 @@ impl Edit<'_> {
     }
 
     fn check_feature_level(&self) -> Result<(), BrokerError> {
-        let level = self.app.cluster.feature_level();
+        let level = self.app.admin.feature_level();
         if level >= FEATURE_LEVEL {
             return Ok(());
         }
@@ -152,16 +154,15 @@ impl Edit<'_> {
     }
 
     async fn commit(&self, change: QueueChange, becomes_quorum: bool) -> Result<(), ApiError> {
-        let support = self.support()?;
         if becomes_quorum {
-            let persisted = support.persist(self.queue.id).await;
+            let persisted = self.app.admin.persist_queue(self.queue.id).await;
             persisted.map_err(|error| ApiError::unavailable(reason_of(&error)))?;
         }
         self.app.propose(self.caller, change).await.map_err(|error| match error {
             BrokerError::Validation(reason) => ApiError::bad_request(&*reason),
             other => other.into(),
         })?;
-        if becomes_quorum && support.persist(self.queue.id).await.is_err() {
+        if becomes_quorum && self.app.admin.persist_queue(self.queue.id).await.is_err() {
             return Err(ApiError::unavailable(
                 "the queue has been changed, but its transient messages are still being written",
             ));
@@ -182,10 +183,5 @@ impl Edit<'_> {
         let body =
             QueueChangeError { error: "bad_request".to_owned(), reason, preview: Some(report) };
         Ok((StatusCode::BAD_REQUEST, json::response(&body)).into_response())
-    }
-
-    fn support(&self) -> Result<&dyn QueueChanges, ApiError> {
-        let support = self.app.propose.queue_changes();
-        support.ok_or_else(|| ApiError::bad_request("this broker cannot change queues in place"))
     }
 }

@@ -27,13 +27,13 @@ use std::sync::Arc;
 
 /// Returns a queue as a list item. With `disable_stats`, statistics are omitted.
 pub(super) fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
-    let queue_stats = app.registry.queue_figures(queue.id);
+    let queue_stats = app.admin.queue_metrics(queue.id);
     let policies = [&queue.policy, &queue.operator_policy].map(Option::as_deref);
     let mut value = Queue {
         name: queue.name.to_string(),
         vhost: queue.vhost.to_string(),
         kind: queue.kind.name().to_owned(),
-        node: app.node.name().to_owned(),
+        node: app.admin.node_name().to_owned(),
         state: if queue_stats.is_some() { "running" } else { "down" }.to_owned(),
         durable: queue.durable,
         auto_delete: queue.auto_delete,
@@ -60,7 +60,7 @@ pub(super) fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
     }
     insert_constants(&mut value);
     // rabbitmq: 3.x has no such field, and NServiceBus takes that for no default limit
-    let rules = DeliveryLimitRules::of_version(app.node.product_version());
+    let rules = DeliveryLimitRules::of_version(app.admin.product_version());
     let is_3_quorum = rules == DeliveryLimitRules::Rabbit3 && queue.settings.quorum_consumers;
     if queue.settings.counts_deliveries && !is_3_quorum {
         let limit = queue.settings.delivery_limit;
@@ -69,8 +69,7 @@ pub(super) fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
     }
     if let Some(queue_stats) = queue_stats {
         insert_stats(&mut value, &queue_stats);
-        value.messages_deferred =
-            queue.numbers_messages().then(|| app.registry.n_deferred(queue.id));
+        value.messages_deferred = queue.numbers_messages().then(|| app.admin.n_deferred(queue.id));
         insert_residence(app, &mut value, queue, &queue_stats);
         let subject = &Subject::Queue(queue.id);
         value.idle_since = Some(stats::idle_since(app, subject));
@@ -125,7 +124,7 @@ fn insert_stats(value: &mut Queue, queue_stats: &QueueMetrics) {
 
 /// Inserts the in-memory and persistent message counts, and the consumer capacity.
 fn insert_residence(app: &App, value: &mut Queue, queue: &QueueMeta, queue_stats: &QueueMetrics) {
-    let residence = app.registry.queue_residence(queue.id).unwrap_or_default();
+    let residence = app.admin.queue_residence(queue.id).unwrap_or_default();
     // A non-durable queue loses its messages on restart, whatever their delivery mode.
     let persistent = |n: u64| if queue.durable { n } else { 0 };
     value.messages_ram = Some(residence.resident);
@@ -143,7 +142,7 @@ fn insert_residence(app: &App, value: &mut Queue, queue: &QueueMeta, queue_stats
 /// Inserts the connection that owns an exclusive queue.
 fn insert_owner(app: &App, value: &mut Queue, queue: &QueueMeta) {
     let Some(owner) = queue.exclusive_owner else { return };
-    if let Some(connection) = app.registry.connections().into_iter().find(|c| c.id == owner) {
+    if let Some(connection) = app.admin.connections().into_iter().find(|c| c.id == owner) {
         value.owner_pid_details = Some(super::connections::details(&connection));
     }
 }
@@ -165,7 +164,7 @@ impl Row for QueueRow {
 
     fn column(&self, column: &str) -> Option<Value> {
         let count = |of: fn(&QueueCounts) -> u64| {
-            let queue_stats = self.list.0.registry.queue_figures(self.queue.id);
+            let queue_stats = self.list.0.admin.queue_metrics(self.queue.id);
             Value::from(queue_stats.map(|queue_stats| of(&queue_stats.counts)))
         };
         Some(match column {
@@ -207,7 +206,7 @@ async fn reply_list(
         if leveret_without_mqtt.as_deref() == Some("true") {
             queues.retain(|queue| !crate::mqtt::owns(queue));
         }
-        queues.retain(|queue| match app.cluster.leader(queue.id) {
+        queues.retain(|queue| match app.admin.leader(queue.id) {
             LeaderView::Here => true,
             LeaderView::There(node) => missing.contains(&node),
             LeaderView::Nobody => !head.local_only,
@@ -220,7 +219,7 @@ async fn reply_list(
 
 /// Returns the queue's leader if that is another node.
 pub(super) fn remote_leader(app: &App, queue: &QueueMeta) -> Option<Arc<str>> {
-    match app.cluster.leader(queue.id) {
+    match app.admin.leader(queue.id) {
         LeaderView::There(node) => Some(node),
         LeaderView::Here | LeaderView::Nobody => None,
     }
@@ -228,10 +227,10 @@ pub(super) fn remote_leader(app: &App, queue: &QueueMeta) -> Option<Arc<str>> {
 
 /// Fails with 503 if the queue has no leader.
 pub(super) fn check_leader(app: &App, queue: &QueueMeta) -> Result<(), ApiError> {
-    if app.cluster.leader(queue.id) != LeaderView::Nobody {
+    if app.admin.leader(queue.id) != LeaderView::Nobody {
         return Ok(());
     }
-    let copies = app.cluster.copies(queue.id).unwrap_or_default().copies;
+    let copies = app.admin.replicas(queue.id).unwrap_or_default().copies;
     let node = copies.first().map_or_else(|| "?".into(), |replica| Arc::clone(&replica.node));
     Err(leveret_model::BrokerError::HomeNodeDown { queue: queue.resource(), node }.into())
 }
@@ -342,7 +341,7 @@ pub(super) async fn put(request: Request) -> ApiResult {
     check_node(&app, &fields)?;
     super::queue_changes::former::note_declare(&app, parts.extensions.get(), &declare);
     // rabbitmq: the queue is declared on the node named in the body
-    if let Some(node) = fields.text("node")?.filter(|node| *node != app.node.name()) {
+    if let Some(node) = fields.text("node")?.filter(|node| *node != app.admin.node_name()) {
         return app.forward(node, &caller, &head, fields.to_bytes()).await;
     }
     app.put(&caller, Command::DeclareQueue(declare)).await
@@ -389,7 +388,7 @@ pub(super) async fn delete(request: Request) -> ApiResult {
     if only != DeleteConditions::default() {
         check_leader(app, &queue)?;
     }
-    app.propose.delete_queue(&vhost, &name, only, caller.name()).await?;
+    app.admin.delete_queue(&vhost, &name, only, caller.name()).await?;
     no_content()
 }
 
@@ -408,7 +407,7 @@ async fn purge_at_leader(request: Request, queue: &Arc<QueueMeta>) -> ApiResult 
     if let Some(node) = remote_leader(app, queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
-    let n_purged = app.propose.purge_queue(&queue.vhost, &queue.name).await?;
-    app.note(caller, queue, Note::purged(n_purged, app.propose.now()));
+    let n_purged = app.admin.purge_queue(&queue.vhost, &queue.name).await?;
+    app.note(caller, queue, Note::purged(n_purged, app.admin.now()));
     no_content()
 }

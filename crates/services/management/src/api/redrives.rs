@@ -5,8 +5,9 @@
 
 use super::messages::saved::read_sections;
 use super::workbench::filter::{Filter, check_reason};
-use super::workbench::{check_not_stream, find_workbench, parse_ids};
+use super::workbench::{check_not_stream, parse_ids};
 use super::{ApiResult, App, Request, no_content, reply};
+use crate::admin::Feature;
 use crate::aggregate;
 use crate::body::{Document, Fields};
 use crate::budget::Workers;
@@ -46,7 +47,7 @@ pub(super) async fn list(request: Request) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
     let mut peers = app.gather(caller, head).await;
     let mut seen = Vec::new();
-    for view in app.propose.redrives() {
+    for view in app.admin.jobs() {
         if is_visible(app, caller, &view).await {
             seen.push(to_api(app, &view));
         }
@@ -60,7 +61,7 @@ pub(super) async fn list(request: Request) -> ApiResult {
 
 /// Returns whether a job runs on this node.
 pub(super) fn is_local(app: &App, id: u64) -> bool {
-    app.propose.redrives().iter().any(|view| view.id == id)
+    app.admin.jobs().iter().any(|view| view.id == id)
 }
 
 pub(super) async fn one(request: Request) -> ApiResult {
@@ -71,7 +72,7 @@ pub(super) async fn one(request: Request) -> ApiResult {
 pub(super) async fn cancel(request: Request) -> ApiResult {
     let id = request.id()?;
     find(&request.app, &request.caller, id).await?;
-    if !request.app.propose.cancel_redrive(id) {
+    if !request.app.admin.cancel_job(id) {
         return Err(ApiError::not_found());
     }
     no_content()
@@ -79,7 +80,7 @@ pub(super) async fn cancel(request: Request) -> ApiResult {
 
 /// Returns a job of this node that the caller may see.
 async fn find(app: &App, caller: &Caller, id: u64) -> Result<RedriveView, ApiError> {
-    match app.propose.redrives().into_iter().find(|view| view.id == id) {
+    match app.admin.jobs().into_iter().find(|view| view.id == id) {
         Some(view) if is_visible(app, caller, &view).await => Ok(view),
         _ => Err(ApiError::not_found()),
     }
@@ -113,19 +114,14 @@ pub(super) async fn start(request: Request) -> ApiResult {
         return app.forward(&node, &caller, &head, fields.to_bytes()).await;
     }
     super::queues::check_leader(&app, &queue)?;
-    let note = job_note(&wanted, fields.text("action")?, app.propose.now());
+    let note = job_note(&wanted, fields.text("action")?, app.admin.now());
     let is_plain = SCOPE_FIELDS.iter().all(|key| fields.get(key).is_none());
-    let id = match find_workbench(&app) {
-        Err(_) if is_plain => app.propose.redrive(wanted).ok_or_else(|| {
-            let reason = "too many redrives are running; wait for one to finish or cancel one";
-            ApiError::bad_request(reason)
-        })?,
-        workbench => workbench?.start(wanted, scope)?,
-    };
+    let admin = if is_plain { &app.admin } else { app.admin_for(Feature::Workbench)? };
+    let id = admin.start_job(wanted, scope)?;
     if let Some(note) = note {
         app.note(&caller, &queue, note);
     }
-    let all = app.propose.redrives();
+    let all = app.admin.jobs();
     let view = all.iter().find(|view| view.id == id).map(|view| to_api(&app, view));
     Ok((StatusCode::ACCEPTED, json::response(&view)).into_response())
 }
@@ -196,13 +192,13 @@ fn parse_redrive(
 ) -> Result<(Redrive, JobScope), ApiError> {
     check_known(fields, &[&FIELDS[..], &SCOPE_FIELDS].concat())?;
     let (vhost, queue) = (fields.required_text("vhost")?, fields.required_text("queue")?);
-    let (to, scope) = (fields.text("to")?, parse_scope(fields, app.propose.now())?);
+    let (to, scope) = (fields.text("to")?, parse_scope(fields, app.admin.now())?);
     check_access(app, caller, (vhost, queue), to, !scope.deletes)?;
     if to == Some(queue) {
         return Err(ApiError::bad_request("the target queue must differ from the source queue"));
     }
     let older = positive(fields, "older_than")?;
-    let now = app.propose.now();
+    let now = app.admin.now();
     let text = |key: &str| Ok::<_, ApiError>(fields.text(key)?.map(Arc::from));
     let wanted = Redrive {
         user: Arc::clone(caller.user()),
@@ -258,7 +254,7 @@ fn check_target(queue: &QueueMeta) -> Result<(), ApiError> {
 }
 
 fn to_api(app: &App, view: &RedriveView) -> api::Redrive {
-    let details = app.propose.workbench().and_then(|workbench| workbench.details(view.id));
+    let details = app.admin.job_details(view.id);
     let JobDetails { scope, n_deleted, n_missing, failed_ids } = details.unwrap_or_default();
     let action = match view.wanted.to {
         Some(_) => "move",
@@ -328,14 +324,14 @@ pub(super) async fn put(request: Request) -> ApiResult {
     let target = super::queues::find(&app, &caller, &vhost, &queue)
         .map_err(|error| error.or_missing("queue_not_found"))?;
     check_target(&target)?;
-    let largest_message = (app.propose.message_bytes_max() + PUT_OVERHEAD_BYTES).div_ceil(3) * 4;
+    let largest_message = (app.admin.message_bytes_max() + PUT_OVERHEAD_BYTES).div_ceil(3) * 4;
     let request_bytes_max = app.body_bytes_max.max(largest_message);
     // The reservation of the text stands for the messages until they are confirmed.
     let text = body.with_bytes_max(request_bytes_max).bytes().await?;
     let bytes = Bytes::clone(&text);
     let messages = DECODING.run(move || parse_messages(&bytes)).await?;
     let n = messages.len();
-    let put = app.propose.put_extended(&vhost, &queue, messages).await;
+    let put = app.admin.put_messages(&vhost, &queue, messages).await;
     put.map_err(|refused| ApiError::bad_request(refused.text))?;
     let request_bytes_max = (n == 0).then_some(request_bytes_max as u64);
     reply(api::Imported {

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 /// Inserts the queue's leader and followers, and overrides `state` if the queue is unavailable.
 pub(super) fn insert(app: &App, value: &mut Queue, queue: &QueueMeta) {
-    match app.cluster.leader(queue.id) {
+    match app.admin.leader(queue.id) {
         LeaderView::Here => {}
         LeaderView::There(node) => value.node = node.to_string(),
         LeaderView::Nobody => value.state = "down".to_owned(),
     }
-    let Some(view) = app.cluster.copies(queue.id) else {
+    let Some(view) = app.admin.replicas(queue.id) else {
         return insert_single_replica(value, queue);
     };
     let leader = view.leader.clone();
@@ -47,7 +47,7 @@ pub(super) fn insert(app: &App, value: &mut Queue, queue: &QueueMeta) {
         }
         QueueKind::Classic => {}
     }
-    if let Some(found) = app.cluster.redundancy(queue.id).filter(|it| it.target > 1) {
+    if let Some(found) = app.admin.redundancy(queue.id).filter(|it| it.target > 1) {
         value.leveret_replicas = Some(ReplicaCounts {
             target: found.target as u64,
             in_sync: found.n_in_sync as u64,
@@ -62,8 +62,8 @@ pub(super) fn insert(app: &App, value: &mut Queue, queue: &QueueMeta) {
 
 /// Returns the replicas of a queue. On a standalone broker, the only replica is local.
 pub(super) fn of_queue(app: &App, queue: &QueueMeta) -> ReplicaSetView {
-    app.cluster.copies(queue.id).unwrap_or_else(|| {
-        let node: Arc<str> = app.node.name().into();
+    app.admin.replicas(queue.id).unwrap_or_else(|| {
+        let node: Arc<str> = app.admin.node_name().into();
         let only = ReplicaView { node: Arc::clone(&node), in_sync: true, online: true };
         ReplicaSetView { leader: Some(node), copies: vec![only], min_in_sync: 1, lost: false }
     })

@@ -35,7 +35,8 @@ use self::documents::{Detail, Documents, Page};
 use self::failure::Failure;
 use self::resource::Resource;
 use super::App;
-use crate::{State, audit};
+use crate::audit;
+use crate::state::Management;
 
 pub use caller::Keys;
 pub use idle::delete_idle_entities;
@@ -45,7 +46,7 @@ pub use import::{ImportError, import_entities};
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns the router of the administration API. `scheme` is that of the URLs in its responses.
-pub fn service_bus_router(state: State, keys: Keys, scheme: &'static str) -> Router {
+pub fn service_bus_router(state: Management, keys: Keys, scheme: &'static str) -> Router {
     let app = Arc::new(state);
     let handle = move |request: Request| async move {
         // The task leaves the connection threads, and ends if a late request is dropped.
@@ -98,7 +99,7 @@ async fn answer(
             let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(too_large)?;
             let mut content = atom::read(&leveret_text::decode_text(&body))?;
             if let Content::Entity { description, .. } = &mut content {
-                description.times = Times::at(app.propose.now());
+                description.times = Times::at(app.admin.now());
             }
             holder.check_forwarding(&content)?;
             let is_update = parts.headers.contains_key(IF_MATCH);
@@ -120,7 +121,7 @@ async fn answer(
 
 /// Answers as Microsoft's emulator does, for the Testcontainers modules that wait for it.
 fn health(app: &App) -> Response {
-    let (status, body) = match app.cluster.isolation() {
+    let (status, body) = match app.admin.isolation() {
         None => (StatusCode::OK, r#"{"status":"healthy"}"#),
         Some(_) => (StatusCode::SERVICE_UNAVAILABLE, r#"{"status":"unhealthy"}"#),
     };

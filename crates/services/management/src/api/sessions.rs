@@ -10,7 +10,7 @@ use serde_json::Value;
 
 /// Returns the container id of a local connection, if it uses AMQP 1.0.
 pub(super) fn container_id(app: &App, connection: ConnectionId) -> Option<String> {
-    app.propose.sessions()?.container_id(connection).as_deref().map(str::to_owned)
+    app.admin.container_id(connection).as_deref().map(str::to_owned)
 }
 
 /// Returns the number by which the client of a local connection knows a channel or session.
@@ -21,12 +21,12 @@ pub(super) fn channel_number(app: &App, connection: ConnectionId, key_number: u1
 
 /// Lists the sessions of a local connection that the caller may see.
 pub(super) async fn list(app: &App, connection: ConnectionId) -> ApiResult {
-    let sessions = app.propose.sessions().filter(|it| it.container_id(connection).is_some());
-    let sessions =
-        sessions.ok_or_else(|| ApiError::bad_request("connection does not use AMQP 1.0"))?;
-    match sessions.of(connection).await {
+    if app.admin.container_id(connection).is_none() {
+        return Err(ApiError::bad_request("connection does not use AMQP 1.0"));
+    }
+    match app.admin.sessions(connection).await {
         Some(all) => reply(all.into_iter().map(to_api).collect::<Vec<_>>()),
-        None if sessions.container_id(connection).is_none() => Err(ApiError::not_found()),
+        None if app.admin.container_id(connection).is_none() => Err(ApiError::not_found()),
         None => Err(ApiError::unavailable("the connection did not answer in time; try again")),
     }
 }

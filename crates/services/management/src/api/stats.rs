@@ -96,7 +96,8 @@ fn has_counted(values: &[u64]) -> bool {
 
 /// Adds the disk read and write counters of this node.
 pub(super) fn insert_disk(app: &App, shown: &mut api::MessageStats, query: &ListQuery) {
-    [shown.disk_writes, shown.disk_reads] = counters::disk(&*app.node).map(Some);
+    [shown.disk_writes, shown.disk_reads] =
+        counters::disk(&app.admin.store_stats().unwrap_or_default()).map(Some);
     [shown.disk_writes_details, shown.disk_reads_details] =
         details(app, &Subject::Node, DISK_AT, query.ranges.messages).map(Some);
 }
@@ -136,7 +137,7 @@ pub(super) fn length_details(
     let mut all = details(app, subject, LENGTHS_AT, query.ranges.lengths);
     if query.ranges.lengths.is_some() {
         // Each node reports its own part of a total, but a queue may have had another leader.
-        let node = (!matches!(scope, Scope::Queue(..))).then(|| app.node.name());
+        let node = (!matches!(scope, Scope::Queue(..))).then(|| app.admin.node_name());
         app.samples.recall_lengths(&mut all, node, scope);
     }
     all.map(Some)
@@ -162,7 +163,7 @@ pub(super) fn of_churn(app: &App, totals: &Totals, query: &ListQuery) -> ChurnRa
 /// Returns the time of the object's last change, or the current time if it has not been sampled
 /// yet.
 pub(super) fn idle_since(app: &App, subject: &Subject) -> String {
-    rfc3339(app.samples.idle_since(subject).unwrap_or_else(|| app.propose.now()))
+    rfc3339(app.samples.idle_since(subject).unwrap_or_else(|| app.admin.now()))
 }
 
 /// Returns the details of the `N` values from offset `at` of an object's samples. Values beyond

@@ -142,7 +142,7 @@ pub(super) async fn tables(request: Request) -> ApiResult {
 }
 
 pub(super) async fn rebalance(request: Request) -> ApiResult {
-    request.app.cluster.rebalance().await?;
+    request.app.admin.rebalance().await?;
     no_content()
 }
 
@@ -181,7 +181,7 @@ pub(super) async fn login_attempts(request: Request) -> ApiResult {
         auth_attempts_failed: counts.failed,
         auth_attempts_succeeded: counts.succeeded,
     };
-    query.reply(move |_| app.registry.protocol_logins().iter().map(to_api).collect()).await
+    query.reply(move |_| app.admin.protocol_logins().iter().map(to_api).collect()).await
 }
 
 /// Returns an empty list: attempts are not tracked by source, which is also RabbitMQ's default.
@@ -194,7 +194,7 @@ pub(super) async fn login_sources(request: Request) -> ApiResult {
 pub(super) async fn reset_login_attempts(request: Request) -> ApiResult {
     let [name] = request.path();
     request.app.check_local_node(&name)?;
-    request.app.propose.forget_login_counts();
+    request.app.admin.reset_login_counts();
     no_content()
 }
 

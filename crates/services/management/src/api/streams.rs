@@ -5,6 +5,7 @@ pub(super) mod clients;
 pub(super) mod super_streams;
 
 use super::{ApiResult, App, Request, connections, no_content, queues, redrives, reply};
+use crate::admin::Feature;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::{Key, ListQuery, Rows};
@@ -19,7 +20,6 @@ use leveret_model::queue::tracking::{
     GroupMember, Start, StreamAnswer, StreamCall, StreamError, Tracking,
 };
 use leveret_model::timeline::{Audience, Note};
-use leveret_model::view::streams::Streams;
 use leveret_model::{Permission, QueueKind, QueueMeta, Timestamp};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -169,7 +169,7 @@ pub(super) async fn truncate(request: Request) -> ApiResult {
     // Such a position resolves to the end, so a typing error would remove everything.
     let is_beyond_end = match before {
         Start::Offset(offset) => offset > stats.end,
-        Start::Time(time) => time.since(app.propose.now()) > CLOCK_SKEW_MS,
+        Start::Time(time) => time.since(app.admin.now()) > CLOCK_SKEW_MS,
         Start::First | Start::Last | Start::Next => false,
     };
     if is_beyond_end {
@@ -233,13 +233,9 @@ async fn authorize(
     caller.authorize(|| queues::check(app, caller, &stream.vhost, &stream.name, permission)).await
 }
 
-fn streams_of(app: &App) -> Result<&dyn Streams, ApiError> {
-    app.propose.streams().ok_or_else(ApiError::not_found)
-}
-
 async fn ask(app: &App, stream: &QueueMeta, call: StreamCall) -> Result<StreamAnswer, ApiError> {
     queues::check_leader(app, stream)?;
-    let answer = streams_of(app)?.ask(stream.id, call, LEADER_TIMEOUT).await;
+    let answer = app.admin_for(Feature::Streams)?.ask_stream(stream.id, call, LEADER_TIMEOUT).await;
     answer.map_err(|error| match error {
         LookupError::QueueDeleted => ApiError::not_found(),
         LookupError::Stream(error @ StreamError::NoSuchReference) => {
@@ -268,5 +264,5 @@ async fn ask_tracking(app: &App, stream: &QueueMeta) -> Result<Tracking, ApiErro
 }
 
 fn note(app: &App, caller: &Caller, stream: &QueueMeta, event: &'static str, detail: String) {
-    app.note(caller, stream, Note::new(event, Audience::Management, app.propose.now(), detail));
+    app.note(caller, stream, Note::new(event, Audience::Management, app.admin.now(), detail));
 }

@@ -55,8 +55,8 @@ fn of_queues(app: &App, queues: &[(Arc<QueueMeta>, Option<Pause>)]) -> Vec<Stuck
     for (queue, pause) in queues {
         let mut found =
             Vec::from_iter(pause.iter().map(|it| troubles::paused(it, &queue.settings)));
-        if let Some(seen) = app.propose.holders().and_then(|it| it.troubles(queue.id)) {
-            let figures = seen.released.as_ref().and_then(|_| app.registry.queue_figures(queue.id));
+        if let Some(seen) = app.admin.queue_troubles(queue.id) {
+            let figures = seen.released.as_ref().and_then(|_| app.admin.queue_metrics(queue.id));
             let n_ready = figures.map_or(0, |it| it.counts.ready);
             found.extend(troubles::of_consumers(&seen, n_ready, queue.settings.stream.is_some()));
         }

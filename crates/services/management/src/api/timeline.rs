@@ -20,7 +20,7 @@ pub(super) async fn entries(request: Request) -> ApiResult {
     let query: TimelineParameters = request.parse_query().map_err(ApiError::into_text)?;
     let Request { app, caller, .. } = request;
     let find = move || {
-        let now = app.propose.now();
+        let now = app.admin.now();
         let since = start_of(query.since, query.age, query.until.unwrap_or(now.0))?.unwrap_or(0);
         let access = Access::of(&app, &caller, now);
         let is_wanted = |it: &TimelineEntry| it.last_timestamp >= since && access.may_read(it);
@@ -45,7 +45,7 @@ pub(super) async fn history(request: Request) -> ApiResult {
 }
 
 fn chart(app: &App, caller: &Caller, query: &HistoryParameters) -> Result<api::History, ApiError> {
-    let now = app.propose.now();
+    let now = app.admin.now();
     let until = query.until.unwrap_or(now.0);
     let since = start_of(query.since, query.age, until)?;
     let since = since.unwrap_or_else(|| until.saturating_sub(HISTORY_AGE_DEFAULT * 1000));
@@ -116,7 +116,7 @@ impl<'a> Access<'a> {
     /// Also collects the latest notes, so that callers see their own changes.
     fn of(app: &App, caller: &'a Caller, now: Timestamp) -> Self {
         let archive = app.samples.archive();
-        archive.collect(&app.registry.timeline(), now);
+        archive.collect(&app.admin.timeline(), now);
         let vhosts = (!caller.is_administrator()).then(|| {
             let deleted = archive.with_timeline(Timeline::vhost_deletions);
             let since = |name: &str| deleted.get(name).map_or(0, |at| at + 1);

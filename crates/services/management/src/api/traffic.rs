@@ -6,21 +6,15 @@ pub(super) mod flows;
 pub(super) mod publishers;
 pub(super) mod tail;
 
-use super::App;
 use crate::aggregate::PeerResults;
 use crate::caller::Caller;
-use crate::error::ApiError;
 use leveret_api::MessageSource;
-use leveret_model::view::traffic::{Object, Source, Target, Traffic};
+use leveret_model::view::traffic::{Object, Source, Target};
 use leveret_model::{Exchange, QueueMeta};
 use std::sync::Arc;
 
 /// The kind that stands for the publishers whom the caller may not see.
 const HIDDEN: &str = "hidden";
-
-fn traffic(app: &App) -> Result<&dyn Traffic, ApiError> {
-    app.registry.traffic().ok_or_else(|| ApiError::missing("this broker does not track publishers"))
-}
 
 fn queue_target(queue: &QueueMeta) -> Target {
     Target { vhost: Arc::clone(&queue.vhost), object: Object::Queue(queue.id) }

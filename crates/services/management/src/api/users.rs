@@ -119,7 +119,7 @@ pub(super) async fn authenticate(request: Request) -> ApiResult {
         address: "",
         loopback: true,
     };
-    match request.app.propose.authenticate(&login).await {
+    match request.app.admin.authenticate(&login).await {
         Ok(_) => no_content(),
         Err(_) => Err(ApiError::bad_request(format!("user '{name}' - invalid credentials"))),
     }

@@ -23,7 +23,7 @@ pub(super) async fn list(request: Request) -> ApiResult {
     let parts = std::mem::take(&mut peers.parts);
     let rows = move |query: &ListQuery| {
         let (query, others) = (query.clone(), PeerStats::new(&parts));
-        let (vhosts, totals) = (visible(&app, &caller), app.registry.vhost_totals());
+        let (vhosts, totals) = (visible(&app, &caller), app.admin.vhost_totals());
         let to_json = move |row: &Row| with_messages(&app, row.clone(), &totals, &query);
         Rows::lazy(vhosts, |(name, ..)| Key::named(name), to_json)
             .map(move |vhost| others.merge_into(vhost, &MERGED_FIELDS))
@@ -37,7 +37,7 @@ pub(super) fn list_local(
     caller: &Caller,
     query: &ListQuery,
 ) -> impl Iterator<Item = api::Vhost> {
-    let totals = app.registry.vhost_totals();
+    let totals = app.admin.vhost_totals();
     visible(app, caller).into_iter().map(move |row| with_messages(app, row, &totals, query))
 }
 
@@ -45,7 +45,7 @@ fn visible(app: &App, caller: &Caller) -> Vec<Row> {
     app.read(|topology| {
         let visible =
             topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
-        visible.map(|vhost| row(vhost, app.node.name())).collect()
+        visible.map(|vhost| row(vhost, app.admin.node_name())).collect()
     })
 }
 
@@ -53,9 +53,10 @@ pub(super) async fn one(request: Request) -> ApiResult {
     let [name] = request.path();
     let Request { app, caller, head, query, .. } = &request;
     let peers = app.gather(caller, &head.with_query(query.unshaped_query())).await;
-    let row = app.read(|topology| topology.vhost(&name).map(|vhost| row(vhost, app.node.name())));
+    let row =
+        app.read(|topology| topology.vhost(&name).map(|vhost| row(vhost, app.admin.node_name())));
     let row = row.ok_or_else(ApiError::not_found)?;
-    let mut vhost = api::to_json(&with_messages(app, row, &app.registry.vhost_totals(), query));
+    let mut vhost = api::to_json(&with_messages(app, row, &app.admin.vhost_totals(), query));
     PeerStats::new(&peers.parts).merge_into(&mut vhost, &MERGED_FIELDS);
     Ok(peers.mark_missing(query.reply_one(&vhost)?))
 }
@@ -115,7 +116,7 @@ fn with_messages(
     query: &ListQuery,
 ) -> api::Vhost {
     let mut lengths = Lengths::default();
-    for metrics in queues.into_iter().filter_map(|id| app.registry.queue_figures(id)) {
+    for metrics in queues.into_iter().filter_map(|id| app.admin.queue_metrics(id)) {
         lengths.add(&metrics.counts);
     }
     let totals = totals.get(&name).copied().unwrap_or_default();
@@ -138,7 +139,7 @@ async fn put_in_steps(request: Request) -> ApiResult {
     let [name] = request.path();
     let Request { app, caller, body, .. } = request;
     let fields = body.fields().await?;
-    let mut spec = parse_spec(&name, &fields, app.node.default_queue_type())?;
+    let mut spec = parse_spec(&name, &fields, app.admin.default_queue_type())?;
     let before = app.read(|topology| is_protected(topology, &name));
     spec.protected = before.unwrap_or(spec.protected);
     let response = app.put(&caller, Command::PutVhost(spec)).await?;

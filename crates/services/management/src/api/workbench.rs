@@ -16,6 +16,7 @@ use super::messages::amqp10::Amqp10Form;
 use super::messages::list::PageText;
 use super::messages::{self, Encoding, FETCHED, compressed};
 use super::{ApiResult, App, Request, queues};
+use crate::admin::{Admin, Feature};
 use crate::aggregate::RequestHead;
 use crate::budget::{Workers, fetch_bytes_max};
 use crate::caller::Caller;
@@ -29,8 +30,7 @@ use leveret_model::browse::{BrowsedMessage, Cursor, MessageId, Selection};
 use leveret_model::record::Body;
 use leveret_model::view::payload::COPIED_BYTES_MAX;
 use leveret_model::view::{
-    AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, Workbench,
-    WorkbenchError,
+    AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, WorkbenchError,
 };
 use leveret_model::{QueueMeta, Seq, Timestamp};
 use std::ops::ControlFlow;
@@ -86,7 +86,7 @@ async fn page(
         let mut n = 0;
         let scanned = scanner.run(|message| {
             page.text.extend((n > 0).then_some(b','));
-            format.write(message, &*scanner.workbench, &mut page);
+            format.write(message, &*scanner.admin, &mut page);
             n += 1;
             n < count && page.size() < fetch_bytes_max() / PAGE_SHARE
         })?;
@@ -127,10 +127,10 @@ pub(super) async fn one(request: Request) -> ApiResult {
     }
     let id = parse_id(&id)?;
     let format = Format::of(&query)?;
-    let workbench = find_workbench(app)?;
+    let admin = Arc::clone(app.admin_for(Feature::Workbench)?);
     let text = read_one(app, &queue, id, move |message| {
         let mut page = PageText::default();
-        format.write(message, &*workbench, &mut page);
+        format.write(message, &*admin, &mut page);
         page
     });
     reply_text(text).await
@@ -155,8 +155,7 @@ async fn read_one<T: Send + 'static>(
 
 /// A scan that is ready to run on a blocking thread.
 struct Scanner {
-    app: App,
-    workbench: Arc<dyn Workbench>,
+    admin: Arc<dyn Admin>,
     scan: Scan,
     filter: Option<Filter>,
 }
@@ -165,7 +164,7 @@ impl Scanner {
     fn new(app: &App, queue: &QueueMeta, query: &BrowseParameters) -> Result<Self, ApiError> {
         queues::check_leader(app, queue)?;
         let filter = query.filter.as_deref().filter(|text| !text.is_empty());
-        let filter = filter.map(|text| Filter::parse_text(text, app.propose.now())).transpose()?;
+        let filter = filter.map(|text| Filter::parse_text(text, app.admin.now())).transpose()?;
         let invalid = |key| ApiError::bad_request(format!("{key} is not from an earlier response"));
         let from = query.from.as_deref().map(|it| Cursor::parse(it).ok_or_else(|| invalid("from")));
         let until = query.until.as_deref().map(|it| parse_ends(it).ok_or_else(|| invalid("until")));
@@ -180,7 +179,7 @@ impl Scanner {
         if scan.skip > 0 && scan.only.is_some() {
             return Err(ApiError::bad_request("skip and ids exclude each other"));
         }
-        Ok(Self { app: Arc::clone(app), workbench: find_workbench(app)?, scan, filter })
+        Ok(Self { admin: Arc::clone(app.admin_for(Feature::Workbench)?), scan, filter })
     }
 
     /// Passes the matching messages to `take` while it returns true, for [`SCAN_MS`] at most.
@@ -188,8 +187,8 @@ impl Scanner {
         let visit = |message: &BrowsedMessage<'_>| {
             self.filter.as_ref().is_some_and(|filter| !filter.matches(message)) || take(message)
         };
-        let mut visit = time_limited(|| self.app.propose.now(), visit);
-        Ok(self.workbench.scan(&self.scan, &mut visit)?)
+        let mut visit = time_limited(|| self.admin.now(), visit);
+        Ok(self.admin.scan(&self.scan, &mut visit)?)
     }
 
     /// Returns the fields that tell how far a scan got.
@@ -242,7 +241,7 @@ impl Format {
 
     /// Appends a message. A large payload moves to a file before the scan goes on: what a scan
     /// reads from disk is outside the node's budget, and only the number of threads bounds it.
-    fn write(self, message: &BrowsedMessage<'_>, workbench: &dyn Workbench, page: &mut PageText) {
+    fn write(self, message: &BrowsedMessage<'_>, admin: &dyn Admin, page: &mut PageText) {
         let body = message.record.body();
         let kept = truncate(body.bytes(), self.body_bytes_max);
         if kept.len() <= COPIED_BYTES_MAX {
@@ -251,7 +250,7 @@ impl Format {
         let is_text = matches!(self.encoding, Encoding::Auto) && str::from_utf8(kept).is_ok();
         let encoding = if is_text { Encoding::Auto } else { Encoding::Base64 };
         write_json(&Self { encoding, ..self }.to_api(message, &[]), &mut page.text);
-        if let Some(file) = workbench.spool(kept) {
+        if let Some(file) = admin.spool(kept) {
             return page.fill(file, is_text, COPIED_BYTES_MAX);
         }
         let payload = match body {
@@ -344,11 +343,6 @@ pub(super) fn parse_ids<'a>(
         return Err(ApiError::bad_request(format!("ids must have between 1 and {n_max} entries")));
     }
     Ok(ids)
-}
-
-pub(super) fn find_workbench(app: &App) -> Result<Arc<dyn Workbench>, ApiError> {
-    let missing = || ApiError::bad_request("this broker cannot browse or select messages");
-    app.propose.workbench().ok_or_else(missing)
 }
 
 /// Fails for a stream, whose messages leave only by retention.

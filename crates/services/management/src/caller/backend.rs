@@ -3,8 +3,8 @@
 //! Vhost access is fetched before the handler runs, because lists filter by it. Other permissions
 //! are fetched by [`Caller::authorize`]; without it they are refused.
 
-use super::{Caller, read};
-use crate::State;
+use super::Caller;
+use crate::state::Management;
 use leveret_model::auth::{AccessCheck, Decisions, User};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::sync::Arc;
@@ -33,15 +33,15 @@ pub(super) async fn prefetch_vhosts(
     caller: &Caller,
     path: &str,
     named: Option<&str>,
-    state: &State,
+    state: &Management,
 ) {
     let Some(decisions) = caller.user.decisions() else { return };
     let vhosts: Vec<Arc<str>> = match named {
         Some(vhost) => vec![vhost.into()],
         None if caller.is_administrator() || path == "/whoami" => Vec::new(),
-        None => read(&*state.registry, |topology| {
-            topology.vhosts().map(|vhost| Arc::clone(vhost.name())).collect()
-        }),
+        None => {
+            state.read(|topology| topology.vhosts().map(|vhost| Arc::clone(vhost.name())).collect())
+        }
     };
     for batch in vhosts.chunks(CONCURRENT_MAX) {
         let mut requests = JoinSet::new();

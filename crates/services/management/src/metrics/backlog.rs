@@ -5,8 +5,7 @@ use super::age_seconds;
 use super::collector::labels;
 use super::definition::Kind;
 use super::scrape::Scrape;
-use crate::State;
-use crate::caller::read;
+use crate::state::Management;
 use crate::{mqtt, sort};
 use leveret_model::exchange::ExchangeKind;
 use leveret_model::topology::Vhost;
@@ -23,10 +22,10 @@ const AGE_MIN: u64 = 60;
 /// those of MQTT sessions last, because a fleet would take every place.
 const QUEUES_MAX: usize = 10;
 
-pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
+pub(super) fn collect(state: &Management, totals: &Totals, scrape: &mut Scrape<'_>) {
     let vhosts: Vec<Vec<Arc<QueueMeta>>> = match totals.ready {
         0 => Vec::new(),
-        _ => read(&*state.registry, |topology| {
+        _ => state.read(|topology| {
             topology.vhosts().map(|vhost| vhost.queues().cloned().collect()).collect()
         }),
     };
@@ -42,17 +41,17 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
 }
 
 /// Returns the queues of one vhost that have a backlog, each with its age in seconds.
-fn oldest<'a>(state: &State, queues: &'a [Arc<QueueMeta>]) -> Vec<(&'a QueueMeta, u64)> {
-    let (now, mut targets, mut found) = (state.propose.now(), None, Vec::new());
+fn oldest<'a>(state: &Management, queues: &'a [Arc<QueueMeta>]) -> Vec<(&'a QueueMeta, u64)> {
+    let (now, mut targets, mut found) = (state.admin.now(), None, Vec::new());
     for queue in queues.iter().filter(|it| it.kind != QueueKind::Stream && !it.is_backing_queue()) {
-        let Some(metrics) = state.registry.queue_figures(queue.id) else { continue };
+        let Some(metrics) = state.admin.queue_metrics(queue.id) else { continue };
         let age = age_seconds(metrics.oldest_ready, now);
         if age < AGE_MIN || mqtt::owns(queue) && metrics.counts.consumers == 0 {
             continue;
         }
         if !has_had_consumer(&metrics) {
             let targets = targets.get_or_insert_with(|| {
-                read(&*state.registry, |it| it.vhost(&queue.vhost).map(dead_letter_targets))
+                state.read(|it| it.vhost(&queue.vhost).map(dead_letter_targets))
             });
             if is_delay(queue) || targets.as_ref().is_some_and(|it| is_parking(queue, it)) {
                 continue;

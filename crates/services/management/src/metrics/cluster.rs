@@ -5,8 +5,7 @@ use super::Selection;
 use super::collector::{Labels, labels};
 use super::definition::Kind;
 use super::scrape::Scrape;
-use crate::State;
-use crate::caller::read;
+use crate::state::Management;
 use leveret_model::Exchange;
 use leveret_model::topology::Vhost;
 use leveret_model::view::{LeaderView, MemberView, Redundancy};
@@ -15,9 +14,9 @@ use leveret_model::view::{LeaderView, MemberView, Redundancy};
 type Count = fn(&Vhost, &Exchange) -> usize;
 
 /// Adds the selected cluster-wide vhost and exchange metrics.
-pub(super) fn topology(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
+pub(super) fn topology(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) {
     if selection.has_cluster_group("vhost_status") {
-        let vhosts: Vec<_> = read(&*state.registry, |topology| {
+        let vhosts: Vec<_> = state.read(|topology| {
             let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
             seen.map(|vhost| (labels(&[("vhost", vhost.name())]), 1)).collect()
         });
@@ -47,8 +46,8 @@ pub(super) fn topology(state: &State, selection: &Selection, scrape: &mut Scrape
     }
 }
 
-fn exchanges(state: &State, selection: &Selection, count: Count) -> Vec<(Labels, u64)> {
-    read(&*state.registry, |topology| {
+fn exchanges(state: &Management, selection: &Selection, count: Count) -> Vec<(Labels, u64)> {
+    state.read(|topology| {
         let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
         let series = seen.flat_map(|vhost| {
             vhost.exchanges().map(move |exchange| {
@@ -61,20 +60,20 @@ fn exchanges(state: &State, selection: &Selection, count: Count) -> Vec<(Labels,
     })
 }
 
-pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
-    let members = state.cluster.members();
+pub(super) fn collect(state: &Management, scrape: &mut Scrape<'_>) {
+    let members = state.admin.members();
     let count =
         |keep: fn(&MemberView) -> bool| members.iter().filter(|member| keep(member)).count() as u64;
     let unreachable = count(|member| !member.connected);
     let help = "Number of peers in the cluster the current node cannot reach.";
     scrape.gauge("unreachable_cluster_peers_count", help, unreachable);
     let help = "Feature level that this node has applied, in a cluster or standalone";
-    scrape.gauge("leveret_cluster_feature_level", help, u64::from(state.cluster.feature_level()));
+    scrape.gauge("leveret_cluster_feature_level", help, u64::from(state.admin.feature_level()));
     if members.is_empty() {
         return;
     }
     // `/api/nodes` reports the same nodes as running: this one, and those that it can ask.
-    let backlogs = state.registry.backlogs();
+    let backlogs = state.admin.backlogs();
     let is_up = |it: &&MemberView| {
         it.here || it.is_running() && it.connected && backlogs.of_link(it.number).is_some()
     };
@@ -96,21 +95,21 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
         (
             "leveret_cluster_has_majority",
             "1 if this node is in contact with a majority of the cluster, otherwise 0",
-            u64::from(state.cluster.isolation().is_none()),
+            u64::from(state.admin.isolation().is_none()),
         ),
         (
             "leveret_cluster_in_service",
             "1 if this node is ready to serve clients, otherwise 0",
-            u64::from(state.cluster.trouble().is_none()),
+            u64::from(state.admin.trouble().is_none()),
         ),
     ] {
         scrape.gauge(name, help, n);
     }
     let help = "How far this machine's wall clock is ahead of the cluster time";
-    let skew_seconds = state.cluster.clock_skew_ms() as f64 / 1000.0;
+    let skew_seconds = state.admin.clock_skew_ms() as f64 / 1000.0;
     scrape.value(Kind::Gauge, "leveret_cluster_clock_skew_seconds", help, skew_seconds);
     queues(state, scrape);
-    let events = state.cluster.notices();
+    let events = state.admin.cluster_event_counts();
     for (name, help) in [
         ("leveret_cluster_events_total", "Cluster events that this node has observed"),
         ("leveret_cluster_notices_total", "Alias of leveret_cluster_events_total"),
@@ -120,15 +119,15 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
 }
 
 /// Adds the metrics of queue leadership, and of the followers of queues that this node leads.
-fn queues(state: &State, scrape: &mut Scrape<'_>) {
+fn queues(state: &Management, scrape: &mut Scrape<'_>) {
     let mut ids = Vec::new();
-    state.registry.with_topology(&mut |topology| {
+    state.admin.with_topology(&mut |topology| {
         ids.extend(topology.vhosts().flat_map(|vhost| vhost.queues()).map(|queue| queue.id));
     });
     let (mut led, mut followers, mut in_sync, mut unprotected, mut leaderless) = (0, 0, 0, 0, 0);
     let (mut without_quorum, mut under_replicated) = (0, 0);
     for id in ids {
-        match state.cluster.leader(id) {
+        match state.admin.leader(id) {
             LeaderView::Here => {}
             LeaderView::There(_) => continue,
             LeaderView::Nobody => {
@@ -137,7 +136,7 @@ fn queues(state: &State, scrape: &mut Scrape<'_>) {
             }
         }
         led += 1;
-        let Some(view) = state.cluster.copies(id) else { continue };
+        let Some(view) = state.admin.replicas(id) else { continue };
         let replicas =
             view.copies.iter().filter(|replica| Some(&replica.node) != view.leader.as_ref());
         let ready =
@@ -145,7 +144,7 @@ fn queues(state: &State, scrape: &mut Scrape<'_>) {
         let all = replicas.count() as u64;
         without_quorum += u64::from(ready + 1 < u64::from(view.min_in_sync));
         under_replicated +=
-            u64::from(state.cluster.redundancy(id).is_some_and(Redundancy::is_below_target));
+            u64::from(state.admin.redundancy(id).is_some_and(Redundancy::is_below_target));
         followers += all;
         in_sync += ready;
         unprotected += u64::from(all > 0 && ready == 0);

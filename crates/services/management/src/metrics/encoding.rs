@@ -90,7 +90,7 @@ impl<S: Sync> FromRequestParts<S> for Encoding {
 mod tests {
     use super::*;
     use crate::testing::Fake;
-    use crate::{metrics_router, with_per_object_metrics};
+    use crate::with_per_object_metrics;
     use axum::Router;
     use axum::body::Body;
     use axum::http::Request;
@@ -112,7 +112,7 @@ mod tests {
 
     #[tokio::test]
     async fn every_endpoint_is_compressed_only_on_request() {
-        let router = metrics_router(Fake::new().state(), "/metrics");
+        let router = Fake::new().state().metrics_router("/metrics");
         for path in ["", "/per-object", "/detailed", "/memory-breakdown"] {
             for (accepted, expected) in
                 [("br, GZIP;q=0.5", true), ("gzip; q=0", false), ("identity", false)]
@@ -129,7 +129,7 @@ mod tests {
     async fn default_endpoint_can_report_each_object() {
         let fake = Fake::new();
         fake.call("PUT", "/api/queues/%2F/orders", Some(serde_json::json!({}))).await;
-        let router = metrics_router(fake.state(), "/metrics");
+        let router = fake.state().metrics_router("/metrics");
         assert!(!scrape(router.clone(), "/metrics", "gzip").await.1.contains("orders"));
         let (_, text) = scrape(with_per_object_metrics(router), "/metrics", "gzip").await;
         assert!(text.contains("queue=\"orders\""), "{text}");

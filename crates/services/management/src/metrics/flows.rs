@@ -4,7 +4,7 @@ use super::Selection;
 use super::collector::{Labels, labels};
 use super::definition::Metric;
 use super::scrape::Scrape;
-use crate::State;
+use crate::state::Management;
 use leveret_model::ChannelKey;
 use leveret_model::view::{ChannelFlows, MessageStats, RoutedTotals, Totals};
 
@@ -88,7 +88,7 @@ pub(super) fn channel_name(channel: ChannelKey) -> String {
 
 /// Adds the selected flow metrics.
 pub(super) fn collect(
-    state: &State,
+    state: &Management,
     selection: &Selection,
     totals: &Totals,
     scrape: &mut Scrape<'_>,
@@ -100,7 +100,7 @@ pub(super) fn collect(
         return scrape.object(&CHANNEL_QUEUE_EXCHANGE, &totals.routed);
     }
     if selection.has("queue_exchange_metrics") {
-        let all = state.registry.routed().into_iter().filter(|one| is_selected(selection, one));
+        let all = state.admin.routed().into_iter().filter(|one| is_selected(selection, one));
         let all = all.map(|RoutedTotals { vhost, exchange, queue, messages }| {
             (labels(&[("vhost", &vhost), ("exchange", &exchange), ("queue", &queue)]), messages)
         });
@@ -110,14 +110,14 @@ pub(super) fn collect(
 }
 
 /// Adds the selected per-channel flow metrics.
-fn channels(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
+fn channels(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) {
     const GROUPS: [&str; 3] =
         ["channel_exchange_metrics", "channel_queue_metrics", "channel_queue_exchange_metrics"];
     let [to_exchanges, from_queues, routed] = GROUPS.map(|group| selection.has(group));
     if ![to_exchanges, from_queues, routed].contains(&true) {
         return;
     }
-    let channels = state.registry.flows();
+    let channels = state.admin.channel_flows();
     let channels = channels.iter().filter(|channel| selection.includes_vhost(&channel.vhost));
     let channels = channels.map(|channel| (channel_name(channel.key), channel));
     let channels: Vec<(String, &ChannelFlows)> = channels.collect();

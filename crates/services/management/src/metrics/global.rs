@@ -4,7 +4,7 @@ use super::collector::labels;
 use super::compat::MESSAGE_SIZE_BOUNDS;
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
-use crate::State;
+use crate::state::Management;
 use leveret_model::settings::{DeadLetterStrategy, QueueKind};
 use leveret_model::view::{AMQP_0_9_1, Distribution, MessageStats, ProtocolTotals, Totals};
 use leveret_model::{DeathCount, DeathReason};
@@ -86,14 +86,14 @@ const DELIVERED: [Metric<MessageStats>; 8] = [
     ),
 ];
 
-pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
-    let protocols = state.registry.protocol_totals();
+pub(super) fn collect(state: &Management, totals: &Totals, scrape: &mut Scrape<'_>) {
+    let protocols = state.admin.protocol_totals();
     let of_protocol = |it: &ProtocolTotals| labels(&[("protocol", &protocol_label(it.name))]);
     let (all_labels, messages): (Vec<_>, Vec<_>) =
         protocols.iter().map(|it| (of_protocol(it), it.messages)).unzip();
     scrape.objects(&PUBLISHED, &messages, Some(&all_labels));
     delivered(&protocols, totals, scrape);
-    dead_letters(&state.registry.deaths(), scrape);
+    dead_letters(&state.admin.deaths(), scrape);
     let publishers = protocols.iter().map(|it| (of_protocol(it), it.publishers));
     scrape.series(Kind::Gauge, "global_publishers", "Current number of publishers", publishers);
     let consumers = protocols.iter().map(|it| (of_protocol(it), it.consumers));

@@ -4,15 +4,15 @@ use super::collector::{Labels, labels};
 use super::definition::Kind;
 use super::scrape::Scrape;
 use super::{OLDEST_MESSAGE_AGE, age_seconds};
-use crate::State;
+use crate::state::Management;
 use leveret_model::Stage;
 use leveret_model::drops::{DropCause, DropTotal};
 use leveret_model::view::{CertificateView, StoreView, Totals};
 use std::collections::BTreeMap;
 
-pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
+pub(super) fn collect(state: &Management, totals: &Totals, scrape: &mut Scrape<'_>) {
     // The per-object endpoint has already reported this family per queue, and skips it here.
-    let age = age_seconds(totals.oldest_ready, state.propose.now());
+    let age = age_seconds(totals.oldest_ready, state.admin.now());
     scrape.gauge(OLDEST_MESSAGE_AGE, "Age of the oldest ready message", age);
     super::backlog::collect(state, totals, scrape);
     for (stage, name, help) in [
@@ -23,20 +23,20 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
             "Time from delivery to consumer acknowledgement (sampled)",
         ),
     ] {
-        scrape.histogram(name, help, Labels::new(), &state.registry.times(stage));
+        scrape.histogram(name, help, Labels::new(), &state.admin.stage_times(stage));
     }
     let help = "Time from a publish to its confirm (sampled)";
-    let times = state.registry.confirm_times();
+    let times = state.admin.confirm_times();
     scrape.histogram("leveret_confirm_seconds", help, Labels::new(), &times);
     let help = "Size of the changes that wait for the next group commit";
-    scrape.gauge("leveret_journal_bytes", help, state.registry.backlogs().journal_bytes);
+    scrape.gauge("leveret_journal_bytes", help, state.admin.backlogs().journal_bytes);
     let help = "1 if this node is in maintenance mode, otherwise 0";
-    scrape.gauge("leveret_maintenance", help, u64::from(state.cluster.is_in_maintenance()));
-    drops(&state.registry.drops(), scrape);
+    scrape.gauge("leveret_maintenance", help, u64::from(state.admin.is_in_maintenance()));
+    drops(&state.admin.drops(), scrape);
     let help = "Deliveries to this node's clients that were requeued by a visibility timeout";
-    scrape.counter("leveret_visibility_timeouts_total", help, state.registry.visibility_timeouts());
-    certificates(&state.node.certificates(), scrape);
-    if let Some(view) = state.node.store() {
+    scrape.counter("leveret_visibility_timeouts_total", help, state.admin.visibility_timeouts());
+    certificates(&state.admin.certificates(), scrape);
+    if let Some(view) = state.admin.store_stats() {
         store(&view, scrape);
     }
 }

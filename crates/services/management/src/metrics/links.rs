@@ -4,8 +4,8 @@ use super::Selection;
 use super::collector::{Labels, labels};
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
-use crate::State;
-use crate::links::{Phase, local_links};
+use crate::links::Phase;
+use crate::state::Management;
 use leveret_model::view::{LinkCounts, LinkKind, LinkView};
 use std::collections::BTreeMap;
 
@@ -48,15 +48,15 @@ const COUNTS: [Metric<LinkCounts>; 5] = [
 ];
 
 /// Adds the selected metrics of links.
-pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
+pub(super) fn collect(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) {
     if !selection.has(GROUP) {
         return;
     }
-    let mut links = local_links(state);
+    let mut links = state.admin.links();
     links.retain(|link| selection.includes_vhost(&link.id.vhost));
     let help = "Shovels and federation links on this node, by state";
     scrape.series(Kind::Gauge, "leveret_links", help, states(&links, selection));
-    let totals = state.propose.links().map(|links| links.totals()).unwrap_or_default();
+    let totals = state.admin.link_totals();
     let counts = selection.counted(totals, &links, |link| link.counts);
     scrape.objects(&COUNTS, &counts, selection.labels(&links, link_labels).as_deref());
     if selection.groups.is_none() {

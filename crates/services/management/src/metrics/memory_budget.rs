@@ -3,7 +3,7 @@
 use super::collector::labels;
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
-use crate::{State, memory_budget};
+use crate::state::Management;
 use leveret_api::MemoryBudgetStats;
 
 const GAUGES: [Metric<MemoryBudgetStats>; 6] = [
@@ -39,8 +39,8 @@ const GAUGES: [Metric<MemoryBudgetStats>; 6] = [
     ),
 ];
 
-pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
-    let Some(stats) = memory_budget::stats(state) else { return };
+pub(super) fn collect(state: &Management, scrape: &mut Scrape<'_>) {
+    let Some(stats) = state.admin.memory_budget() else { return };
     scrape.object(&GAUGES, &stats);
     let uses = [
         ("uploads", stats.uploads_bytes),

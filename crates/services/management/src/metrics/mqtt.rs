@@ -6,9 +6,9 @@
 use super::collector::labels;
 use super::definition::Metric;
 use super::scrape::Scrape;
-use crate::State;
-use crate::caller::read;
+use crate::admin::Feature;
 use crate::mqtt;
+use crate::state::Management;
 use leveret_model::QueueMeta;
 use leveret_model::view::session_store::StoreTotals;
 use std::collections::BTreeMap;
@@ -46,23 +46,25 @@ const METRICS: [Metric<Figures>; 7] = [
     }),
 ];
 
-pub(super) fn collect(state: &State, scrape: &mut Scrape<'_>) {
-    let Some(view) = mqtt::view(state).filter(|view| view.is_enabled()) else { return };
+pub(super) fn collect(state: &Management, scrape: &mut Scrape<'_>) {
+    if !state.admin.supports(Feature::Mqtt) {
+        return;
+    }
     let mut vhosts = BTreeMap::<Arc<str>, Figures>::new();
     for (connection, _) in mqtt::connections(state) {
         vhosts.entry(connection.vhost).or_default().n_connections += 1;
     }
-    let queues: Vec<Arc<QueueMeta>> = read(&*state.registry, |topology| {
+    let queues: Vec<Arc<QueueMeta>> = state.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
         all.filter(|queue| mqtt::owns(queue)).cloned().collect()
     });
     for queue in queues {
         let figures = vhosts.entry(Arc::clone(&queue.vhost)).or_default();
-        let Some(led) = state.registry.queue_figures(queue.id) else { continue };
+        let Some(led) = state.admin.queue_metrics(queue.id) else { continue };
         if !queue.is_state_stream() {
             figures.n_offline_messages +=
                 if led.counts.consumers == 0 { led.counts.ready } else { 0 };
-        } else if let Some(store) = view.store(&queue.vhost) {
+        } else if let Some(store) = state.admin.mqtt_store(&queue.vhost) {
             let sessions = store.sessions();
             let offline = sessions.iter().filter(|session| session.disconnected_at.is_some());
             figures.n_sessions = sessions.len() as u64;

@@ -4,7 +4,7 @@ use super::Selection;
 use super::collector::labels;
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
-use crate::State;
+use crate::state::Management;
 use leveret_model::view::ProtocolLogins;
 use leveret_model::view::{Alarm, RaftView, Resources, StoreView, Totals};
 
@@ -136,7 +136,7 @@ const RAFT_LEGACY: [Metric<RaftView>; 6] = [
 
 /// Adds the selected node metric groups.
 pub(super) fn collect(
-    state: &State,
+    state: &Management,
     selection: &Selection,
     totals: &Totals,
     scrape: &mut Scrape<'_>,
@@ -144,26 +144,26 @@ pub(super) fn collect(
     if selection.has("connection_churn_metrics") {
         scrape.object(&CHURN, totals);
     }
-    let resources = state.node.resources();
+    let resources = state.admin.resources();
     if selection.has("node_coarse_metrics") {
         scrape.object(&USED, &resources);
     }
     if selection.has("node_metrics") {
         scrape.object(&LIMITS, &resources);
-        let uptime = state.node.uptime_ms() as f64 / 1000.0;
+        let uptime = state.admin.uptime_ms() as f64 / 1000.0;
         scrape.value(Kind::Gauge, "erlang_uptime_seconds", "Node uptime", uptime);
     }
     if selection.has("node_persister_metrics") {
-        scrape.object(&DISK, &state.node.store().unwrap_or_default());
+        scrape.object(&DISK, &state.admin.store_stats().unwrap_or_default());
     }
     if selection.has("auth_attempt_metrics") {
-        let logins = state.registry.protocol_logins();
+        let logins = state.admin.protocol_logins();
         let label = |one: &ProtocolLogins| labels(&[("protocol", &one.label)]);
         let labels: Vec<_> = logins.iter().map(label).collect();
         scrape.objects(&LOGINS, &logins, Some(&labels));
     }
     if selection.has("ra_metrics")
-        && let Some(raft) = state.node.agreement()
+        && let Some(raft) = state.admin.raft()
     {
         scrape.objects(&RAFT, &[raft], Some(&[labels(&GROUP)]));
         scrape.object(&RAFT_LEGACY, &raft);
@@ -171,8 +171,8 @@ pub(super) fn collect(
 }
 
 /// Adds the metrics that belong to no group: object counts, sockets and alarms.
-pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
-    let sockets = state.node.resources().sockets_total;
+pub(super) fn process(state: &Management, totals: &Totals, scrape: &mut Scrape<'_>) {
+    let sockets = state.admin.resources().sockets_total;
     for (name, help, n) in [
         ("connections", "Connections currently open", totals.connections),
         ("channels", "Channels currently open", totals.channels),
@@ -183,7 +183,7 @@ pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
     ] {
         scrape.gauge(name, help, n);
     }
-    let alarms = state.node.alarms();
+    let alarms = state.admin.alarms();
     for (name, help, alarm) in [
         (
             "alarms_free_disk_space_watermark",
@@ -200,8 +200,8 @@ pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape<'_>) {
     }
 }
 
-pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape<'_>) {
-    let node = &*state.node;
+pub(super) fn identity(state: &Management, endpoint: &str, scrape: &mut Scrape<'_>) {
+    let node = &*state.admin;
     let build = labels(&[
         ("rabbitmq_version", node.product_version()),
         ("prometheus_plugin_version", node.product_version()),
@@ -216,7 +216,7 @@ pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape<'_>) {
     // Every panel of RabbitMQ's dashboards joins on this series.
     let cluster = node.cluster_name();
     let identity = labels(&[
-        ("rabbitmq_node", node.name()),
+        ("rabbitmq_node", node.node_name()),
         ("rabbitmq_cluster", &cluster),
         ("rabbitmq_cluster_permanent_id", &node.cluster_id()),
         ("rabbitmq_endpoint", endpoint),

@@ -8,9 +8,8 @@ use super::definition::{Kind, Metric};
 use super::flows::channel_name;
 use super::scrape::Scrape;
 use super::{OLDEST_MESSAGE_AGE, Selection, age_seconds};
-use crate::State;
-use crate::caller::read;
 use crate::counters::queue_messages;
+use crate::state::Management;
 use leveret_model::queue_meta::QueueMeta;
 use leveret_model::view::{ChannelView, ConnectionView, MessageStats, QueueMetrics, Totals};
 use leveret_model::{QueueCounts, QueueResidence};
@@ -258,7 +257,7 @@ const CONNECTION_CHANNELS: [Metric<ConnectionView>; 1] =
 
 /// Adds the selected object metrics.
 pub(super) fn collect(
-    state: &State,
+    state: &Management,
     selection: &Selection,
     totals: &Totals,
     scrape: &mut Scrape<'_>,
@@ -269,7 +268,7 @@ pub(super) fn collect(
     connections(state, selection, totals, scrape);
 }
 
-fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
+fn queues(state: &Management, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
     const GROUPS: [&str; 4] =
         ["queue_coarse_metrics", "queue_consumer_count", "queue_metrics", "queue_delivery_metrics"];
     let [coarse, consumers, all, delivery] = GROUPS.map(|group| selection.has(group));
@@ -303,8 +302,8 @@ fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Sc
     }
 }
 
-fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
-    let mut metas: Vec<(Arc<QueueMeta>, bool)> = read(&*state.registry, |topology| {
+fn find_queues(state: &Management, selection: &Selection, all: bool) -> Vec<Queue> {
+    let mut metas: Vec<(Arc<QueueMeta>, bool)> = state.read(|topology| {
         let vhosts = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
         let queues = vhosts.flat_map(|vhost| vhost.queues());
         let queues = queues.filter(|queue| !queue.is_state_stream());
@@ -313,10 +312,10 @@ fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
     // Matching can be slow, so it runs without the topology lock.
     metas.retain(|(queue, _)| selection.includes_queue(&queue.name));
     let look = |(meta, is_paused): (Arc<QueueMeta>, bool)| {
-        let metrics = state.registry.queue_figures(meta.id)?;
+        let metrics = state.admin.queue_metrics(meta.id)?;
         let (residence, capacity) = if all {
             let capacity = state.samples.capacity(meta.id, &metrics);
-            (state.registry.queue_residence(meta.id)?, capacity)
+            (state.admin.queue_residence(meta.id)?, capacity)
         } else {
             Default::default()
         };
@@ -329,7 +328,7 @@ fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
 
 /// Adds the queues' disk metrics and, per object, the age of their oldest message.
 fn disk_and_age(
-    state: &State,
+    state: &Management,
     queues: &[Queue],
     labels: Option<&[Labels]>,
     scrape: &mut Scrape<'_>,
@@ -338,7 +337,7 @@ fn disk_and_age(
     let help = "Total number of stream segment files";
     let Some(labels) = labels else {
         scrape.counter("stream_segments", help, segments.sum());
-        let store = state.node.store().unwrap_or_default();
+        let store = state.admin.store_stats().unwrap_or_default();
         let (disk_reads, disk_writes) = (store.chunk_reads, store.groups);
         return scrape.object(
             &QUEUE_DISK,
@@ -351,7 +350,7 @@ fn disk_and_age(
     scrape.objects(&QUEUE_HEAD, queues, Some(labels));
     let residences: Vec<_> = queues.iter().map(|queue| queue.residence).collect();
     scrape.objects(&QUEUE_DISK, &residences, Some(labels));
-    let now = state.propose.now();
+    let now = state.admin.now();
     let ages = queues.iter().map(|queue| age_seconds(queue.metrics.oldest_ready, now));
     let help = "Age of the oldest ready message in the queue";
     scrape.series(Kind::Gauge, OLDEST_MESSAGE_AGE, help, labels.iter().cloned().zip(ages));
@@ -366,20 +365,20 @@ fn info(queue: &Queue) -> Labels {
     ])
 }
 
-fn channels(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
+fn channels(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) {
     if selection.has("channel_metrics") {
-        let channels = state.registry.channels();
+        let channels = state.admin.channels();
         let labels =
             selection.labels(&channels, |one| labels(&[("channel", &channel_name(one.key))]));
         scrape.objects(&CHANNEL, &channels, labels.as_deref());
     }
 }
 
-fn exchanges(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
+fn exchanges(state: &Management, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
     if !selection.has("exchange_metrics") {
         return;
     }
-    let mut exchanges = state.registry.exchange_totals();
+    let mut exchanges = state.admin.exchange_totals();
     exchanges.retain(|one| selection.includes_vhost(&one.vhost));
     let labels = selection
         .labels(&exchanges, |one| labels(&[("vhost", &one.vhost), ("exchange", &one.exchange)]));
@@ -393,8 +392,13 @@ fn exchanges(state: &State, selection: &Selection, totals: &Totals, scrape: &mut
     scrape.objects(&EXCHANGE, &messages, labels.as_deref());
 }
 
-fn connections(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape<'_>) {
-    let connections = state.registry.connections();
+fn connections(
+    state: &Management,
+    selection: &Selection,
+    totals: &Totals,
+    scrape: &mut Scrape<'_>,
+) {
+    let connections = state.admin.connections();
     let label =
         |c: &ConnectionView| labels(&[("connection", &format!("{} -> {}", c.peer, c.local))]);
     let labels = selection.labels(&connections, label);

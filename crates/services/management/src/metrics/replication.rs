@@ -5,8 +5,7 @@ use super::Selection;
 use super::collector::{Labels, labels};
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
-use crate::State;
-use crate::caller::read;
+use crate::state::Management;
 use leveret_model::queue_meta::QueueMeta;
 use leveret_model::view::{FollowerState, FollowerView, Lag, LinkTiming, MemberView};
 use std::sync::Arc;
@@ -78,8 +77,8 @@ const FOLLOWERS: [Metric<Followers>; 7] = [
 ];
 
 /// Adds the selected replication metrics. A standalone broker has none.
-pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
-    let mut peers = state.cluster.members();
+pub(super) fn collect(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) {
+    let mut peers = state.admin.members();
     if peers.is_empty() || !selection.has(GROUP) {
         return;
     }
@@ -89,9 +88,9 @@ pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<
         series = peers.iter().map(peer_label).collect();
         followers = vec![Followers::default(); peers.len()];
     }
-    let now = state.propose.now();
+    let now = state.admin.now();
     for queue in queues(state, selection) {
-        let Some(log) = state.registry.replica_log(queue.id, now) else { continue };
+        let Some(log) = state.admin.replica_log(queue.id, now) else { continue };
         log_bytes += log.bytes;
         for follower in &log.followers {
             let Some(mut at) = peers.iter().position(|it| it.number == follower.node) else {
@@ -129,8 +128,8 @@ const LINKS: [Metric<LinkTiming>; 2] = [
     ),
 ];
 
-fn queues(state: &State, selection: &Selection) -> Vec<Arc<QueueMeta>> {
-    let mut queues: Vec<Arc<QueueMeta>> = read(&*state.registry, |topology| {
+fn queues(state: &Management, selection: &Selection) -> Vec<Arc<QueueMeta>> {
+    let mut queues: Vec<Arc<QueueMeta>> = state.read(|topology| {
         let vhosts = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
         vhosts.flat_map(|vhost| vhost.queues()).cloned().collect()
     });
@@ -139,8 +138,8 @@ fn queues(state: &State, selection: &Selection) -> Vec<Arc<QueueMeta>> {
     queues
 }
 
-fn peer_connections(state: &State, peers: &[MemberView], scrape: &mut Scrape<'_>) {
-    let backlogs = state.registry.backlogs();
+fn peer_connections(state: &Management, peers: &[MemberView], scrape: &mut Scrape<'_>) {
+    let backlogs = state.admin.backlogs();
     let connections = || peers.iter().map(|peer| (peer_label(peer), backlogs.of_link(peer.number)));
     scrape.series(
         Kind::Gauge,
@@ -154,8 +153,7 @@ fn peer_connections(state: &State, peers: &[MemberView], scrape: &mut Scrape<'_>
         "Bytes that wait for room on the connection to the peer",
         connections().map(|(peer, bytes)| (peer, bytes.unwrap_or(0))),
     );
-    let timed =
-        |peer: &MemberView| Some((peer_label(peer), state.cluster.link_timing(peer.number)?));
+    let timed = |peer: &MemberView| Some((peer_label(peer), state.admin.link_timing(peer.number)?));
     let (labels, timings): (Vec<_>, Vec<_>) = peers.iter().filter_map(timed).unzip();
     scrape.objects(&LINKS, &timings, Some(&labels));
 }

@@ -4,7 +4,8 @@ use super::Selection;
 use super::collector::labels;
 use super::definition::Metric;
 use super::scrape::Scrape;
-use crate::{State, sort, stream_groups};
+use crate::state::Management;
+use crate::{sort, stream_groups};
 use leveret_api::StreamGroup;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -62,7 +63,7 @@ const ERRORS: [(&str, u16); 17] = [
     ("vhost_access_failure", 12),
 ];
 
-pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape<'_>) {
+pub(super) fn collect(state: &Management, selection: &Selection, scrape: &mut Scrape<'_>) {
     if !selection.has("stream_consumer_metrics") {
         return;
     }
@@ -103,16 +104,15 @@ fn add_groups<I: Iterator<Item = StreamGroup>>(
 }
 
 /// Adds the counter of refused offsets, and those that RabbitMQ's stream dashboard queries.
-pub(super) fn errors(state: &State, scrape: &mut Scrape<'_>) {
-    let streams = state.propose.streams();
+pub(super) fn errors(state: &Management, scrape: &mut Scrape<'_>) {
     scrape.counter(
         "leveret_stream_offsets_refused_total",
         "Offsets that this node's stream clients sent and that were not stored",
-        streams.map_or(0, |streams| streams.n_refused_stores()),
+        state.admin.n_refused_stores(),
     );
     for (error, code) in ERRORS {
         let help = "Total number of errors of the stream protocol";
-        let count = streams.map_or(0, |streams| streams.n_errors(code));
+        let count = state.admin.n_stream_errors(code);
         scrape.counter(&format!("global_stream_error_{error}_total"), help, count);
     }
 }

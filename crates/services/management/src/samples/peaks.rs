@@ -3,7 +3,6 @@
 use super::{Row, Subject};
 use crate::counters::{LENGTHS_AT, RATES_AT};
 use crate::history::{self, Figures, ROWS_MAX, Reading};
-use leveret_model::view::NodeView;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -15,15 +14,7 @@ pub(super) struct Peaks {
 }
 
 impl Peaks {
-    pub(super) fn new(node: &dyn NodeView, connections: u64, elapsed_ms: u64) -> Self {
-        let resources = node.resources();
-        let reading = Reading {
-            node: node.name().into(),
-            connections,
-            memory_used: resources.memory_used,
-            disk_free: resources.disk_free,
-            ..Reading::default()
-        };
+    pub(super) fn new(reading: Reading, elapsed_ms: u64) -> Self {
         Self { reading, elapsed_ms }
     }
 

@@ -2,8 +2,8 @@
 
 use super::routes::example_path;
 use super::{add_user, expect};
+use crate::Client;
 use crate::testing::{Fake, send};
-use crate::{Client, metrics_router, router};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{Request, header};
 use http_body::Frame;
@@ -54,7 +54,7 @@ async fn no_route_reads_the_body_of_a_user_without_permissions() {
                 .extension(Client::Network("127.0.0.1:1".parse().unwrap()))
                 .body(Body::new(Watched(Arc::clone(&was_read))))
                 .unwrap();
-            let reply = send(router(fake.state()), request).await;
+            let reply = send(fake.state().router(), request).await;
             assert_ne!(reply.body["error"], "not_authorized", "the login must succeed");
             assert!(!was_read.load(Ordering::Relaxed), "{method} {route}: {}", reply.status);
         }
@@ -68,7 +68,7 @@ async fn login_form_must_be_small() {
         .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
         .body(Body::from(format!("username=guest&password={}", "x".repeat(70_000))))
         .unwrap();
-    let reply = send(router(fake.state()), request).await;
+    let reply = send(fake.state().router(), request).await;
     assert_eq!(reply.body["reason"], "Exceeded HTTP request body size limit");
 }
 
@@ -117,7 +117,7 @@ async fn expensive_filters_are_refused() {
         assert_eq!(expect(&fake, "GET", &path, None, 400).await["reason"], reason);
         let path = format!("/metrics/detailed?family=queue_coarse_metrics&queue={pattern}");
         let scrape = Request::get(path).body(Body::empty()).unwrap();
-        let reply = send(metrics_router(fake.state(), "/metrics"), scrape).await;
+        let reply = send(fake.state().metrics_router("/metrics"), scrape).await;
         assert_eq!(reply.status.as_u16(), 400);
         assert!(reply.body.as_str().unwrap().ends_with(reason), "{}", reply.body);
     }

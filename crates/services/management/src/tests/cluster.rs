@@ -1,15 +1,14 @@
 //! Tests of the cluster fields in `/api/nodes`, of merged statistics and of the cluster metrics.
 
 use super::expect;
-use crate::testing::{Fake, send};
-use crate::{Client, router};
+use crate::Client;
+use crate::testing::{Fake, FakeCluster, send};
 use axum::body::Body;
 use axum::http::Request;
 use leveret_model::QueueId;
 use leveret_model::view::{
-    BoxFuture, Cluster, Drained, LinkTiming, MemberState, MemberView, PeerRequest,
-    PeerRequestError, PeerResponse, Redundancy, ReplicaChange, ReplicaChangeError, ReplicaSetView,
-    ReplicaView,
+    BoxFuture, Drained, LinkTiming, MemberState, MemberView, PeerRequest, PeerRequestError,
+    PeerResponse, Redundancy, ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use std::time::Duration;
 /// A cluster in which this node is the Raft leader, and its only peer is a non-voter that is down.
 struct TwoNodes;
 
-impl Cluster for TwoNodes {
+impl FakeCluster for TwoNodes {
     fn members(&self) -> Vec<MemberView> {
         let member = |number, name: &str, here| MemberView {
             number,
@@ -44,7 +43,7 @@ impl Cluster for TwoNodes {
         (peer == 2).then_some(timing)
     }
 
-    fn notices(&self) -> Vec<(&'static str, u64)> {
+    fn cluster_event_counts(&self) -> Vec<(&'static str, u64)> {
         vec![("node.down", 2)]
     }
 
@@ -149,7 +148,7 @@ async fn drain_counts_every_remaining_leader_and_lists_the_first_hundred() {
 /// A node whose only peer is up in the metadata, but out of reach.
 struct CutOff;
 
-impl Cluster for CutOff {
+impl FakeCluster for CutOff {
     fn members(&self) -> Vec<MemberView> {
         let up = |member| MemberView { state: MemberState::Up, ..member };
         TwoNodes.members().into_iter().map(up).collect()
@@ -187,7 +186,7 @@ async fn standalone_broker_has_no_cluster_metrics_except_the_feature_level() {
 /// A cluster whose peer is another fake broker, which is reached through its router.
 pub(super) struct WithPeer(pub(super) Arc<Fake>);
 
-impl Cluster for WithPeer {
+impl FakeCluster for WithPeer {
     fn members(&self) -> Vec<MemberView> {
         let up = |member| MemberView { state: MemberState::Up, connected: true, ..member };
         TwoNodes.members().into_iter().map(up).collect()
@@ -197,7 +196,7 @@ impl Cluster for WithPeer {
         TwoNodes.link_timing(peer)
     }
 
-    fn ask<'a>(
+    fn ask_peer<'a>(
         &'a self,
         _node: &'a str,
         question: PeerRequest,
@@ -209,7 +208,7 @@ impl Cluster for WithPeer {
         for (name, value) in question.headers {
             request = request.header(name, value);
         }
-        let reply = send(router(self.0.state()), request.body(Body::empty()).unwrap());
+        let reply = send(self.0.state().router(), request.body(Body::empty()).unwrap());
         Box::pin(async {
             let reply = reply.await;
             Ok(PeerResponse { status: reply.status.as_u16(), body: reply.body.to_string().into() })
@@ -250,7 +249,7 @@ async fn node_and_metrics_show_the_timing_of_each_link() {
 /// Two running nodes, of which the other does not respond.
 pub(super) struct SilentPeer;
 
-impl Cluster for SilentPeer {
+impl FakeCluster for SilentPeer {
     fn members(&self) -> Vec<MemberView> {
         let up = |member| MemberView { state: MemberState::Up, ..member };
         TwoNodes.members().into_iter().map(up).collect()
@@ -281,13 +280,13 @@ async fn job_is_not_reported_as_gone_while_a_running_node_does_not_respond() {
 /// Two running nodes, of which the other responds to everything with this status.
 pub(super) struct FailingPeer(pub(super) u16);
 
-impl Cluster for FailingPeer {
+impl FakeCluster for FailingPeer {
     fn members(&self) -> Vec<MemberView> {
         let connected = |member| MemberView { connected: true, ..member };
         SilentPeer.members().into_iter().map(connected).collect()
     }
 
-    fn ask<'a>(
+    fn ask_peer<'a>(
         &'a self,
         _node: &'a str,
         _question: PeerRequest,
@@ -317,7 +316,7 @@ struct OneReplicaShort {
 
 const FIVE_NODES: [&str; 5] = ["rabbit@test", "rabbit@2", "rabbit@3", "rabbit@4", "rabbit@new"];
 
-impl Cluster for OneReplicaShort {
+impl FakeCluster for OneReplicaShort {
     fn members(&self) -> Vec<MemberView> {
         let own = TwoNodes.members().remove(0);
         let member = |(number, name): (u64, &str)| {
@@ -327,7 +326,7 @@ impl Cluster for OneReplicaShort {
         (1..).zip(FIVE_NODES).map(member).collect()
     }
 
-    fn copies(&self, _: QueueId) -> Option<ReplicaSetView> {
+    fn replicas(&self, _: QueueId) -> Option<ReplicaSetView> {
         let replica =
             |node: &&str| ReplicaView { node: (*node).into(), in_sync: true, online: true };
         let copies = FIVE_NODES[..4].iter().map(replica).collect();
@@ -351,7 +350,7 @@ impl Cluster for OneReplicaShort {
         self.is_restoring
     }
 
-    fn change(&self, _: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
+    fn change_replicas(&self, _: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
         Box::pin(async { Ok(()) })
     }
 }

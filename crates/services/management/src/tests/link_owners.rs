@@ -1,7 +1,6 @@
 //! Tests the owners of shovel and federation parameters on every path that writes or reads them.
 
 use super::{add_user, expect, permit};
-use crate::import_definitions;
 use crate::testing::Fake;
 use axum::http::StatusCode;
 use leveret_model::parameter::owner::Owner;
@@ -20,7 +19,7 @@ fn definitions(value: &Value) -> Value {
 
 fn owner(fake: &Arc<Fake>) -> Option<Owner> {
     let state = fake.state();
-    crate::caller::read(&*state.registry, |topology| {
+    state.read(|topology| {
         let vhost = topology.vhost("/").unwrap();
         assert!(vhost.parameter("shovel", "s").unwrap().get("leveret-owner").is_none());
         vhost.ownership("shovel", "s").map(|it| it.owner.clone())
@@ -50,13 +49,13 @@ async fn import_starts_a_stopped_link_only_if_it_changes_it() {
     let file = definitions(&shovel("amqp://"));
     expect(&fake, "POST", "/api/definitions?links=stopped", Some(file.clone()), 204).await;
     expect(&fake, "POST", "/api/definitions", Some(file.clone()), 204).await;
-    import_definitions(&fake.state(), file.to_string().as_bytes()).await.unwrap();
+    fake.state().import_definitions(file.to_string().as_bytes()).await.unwrap();
     assert_eq!(owner(&fake), None);
     expect(&fake, "PUT", PATH, Some(json!({"value": shovel("amqp://")})), 204).await;
-    import_definitions(&fake.state(), file.to_string().as_bytes()).await.unwrap();
+    fake.state().import_definitions(file.to_string().as_bytes()).await.unwrap();
     assert_eq!(owner(&fake), Some(Owner::User("guest".into())));
     let changed = definitions(&shovel("amqp://other")).to_string();
-    import_definitions(&fake.state(), changed.as_bytes()).await.unwrap();
+    fake.state().import_definitions(changed.as_bytes()).await.unwrap();
     assert_eq!(owner(&fake), Some(Owner::Operator));
 }
 

@@ -2,9 +2,9 @@
 
 use super::cluster::{FailingPeer, SilentPeer, WithPeer, clustered};
 use super::{add_user, expect, permit};
-use crate::testing::Fake;
+use crate::testing::{Fake, FakeCluster};
 use leveret_model::Timestamp;
-use leveret_model::view::{Cluster, LinkCounts, LinkId, LinkKind, LinkState, LinkView, MemberView};
+use leveret_model::view::{LinkCounts, LinkId, LinkKind, LinkState, LinkView, MemberView};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -236,7 +236,7 @@ struct Standing {
     isolation: Option<&'static str>,
 }
 
-impl Cluster for Standing {
+impl FakeCluster for Standing {
     fn members(&self) -> Vec<MemberView> {
         self.members.clone()
     }
@@ -269,18 +269,13 @@ async fn unreported_link_names_its_obstacle_and_keeps_its_time() {
         assert!(first["reason"].as_str().unwrap().starts_with(reason), "{first}");
         assert_ne!(first["leveret_since"], 7, "the state has changed");
         // The fake's clock stands still, so the record is made older instead.
-        fake.samples
-            .unreported_links
-            .lock()
-            .unwrap()
-            .values_mut()
-            .for_each(|it| it.1 = Timestamp(7));
+        fake.unreported_links.lock().unwrap().values_mut().for_each(|it| it.1 = Timestamp(7));
         assert_eq!(row().await["leveret_since"], 7);
         expect(&fake, "DELETE", "/api/shovels/vhost/%2F/move/restart", None, 400).await;
     }
     place(&fake, [shovel("move", LinkState::Running)]);
     assert_eq!(row().await["leveret_state"], "running");
-    assert!(fake.samples.unreported_links.lock().unwrap().is_empty());
+    assert!(fake.unreported_links.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
@@ -371,7 +366,7 @@ async fn static_shovel_is_restarted_on_every_node_and_cannot_be_deleted() {
 
 #[tokio::test]
 async fn restart_of_a_static_shovel_fails_if_a_peer_does_not_carry_it_out() {
-    let clusters: [(Arc<dyn Cluster>, u16); 3] = [
+    let clusters: [(Arc<dyn FakeCluster>, u16); 3] = [
         (Arc::new(SilentPeer), 503),
         (Arc::new(FailingPeer(500)), 503),
         (Arc::new(FailingPeer(400)), 400),

@@ -12,7 +12,7 @@ async fn connection_is_marked_and_named_only_while_it_waits() {
     add_client(&fake);
     for waiting in [vec![ConnectionId(4)], Vec::new()] {
         let waits = !waiting.is_empty();
-        *fake.budget.waiting.lock().unwrap() = waiting;
+        *fake.memory_waiters.lock().unwrap() = waiting;
         let listed = &fake.get("/api/connections").await[0];
         assert_eq!(listed["leveret_waits_for_memory"], waits);
         assert_eq!(listed["state"], "running", "RabbitMQ's states stay");
@@ -36,7 +36,7 @@ async fn node_names_the_first_open_connections_in_line_and_counts_all() {
     };
     *fake.connections.lock().unwrap() = (1..150).map(connection).collect();
     // The first in line has just closed.
-    *fake.budget.waiting.lock().unwrap() = (1..=150).rev().map(ConnectionId).collect();
+    *fake.memory_waiters.lock().unwrap() = (1..=150).rev().map(ConnectionId).collect();
     let budget = &fake.get("/api/nodes").await[0]["leveret_memory_budget"];
     assert_eq!(budget["waiting_connections"], 150);
     assert_eq!(budget["first_waiting"].as_array().unwrap().len(), WAITING_NAMED_MAX);

@@ -159,7 +159,7 @@ async fn rates_and_samples_come_from_sampling_rounds() {
     fake.call("PUT", "/api/queues/%2F/q", Some(json!({}))).await;
     for (round, n) in [(1, 10), (2, 60)] {
         fake.fill("q", n, n);
-        fake.samples.take(&*fake, &*fake, leveret_model::Timestamp(round * 5000));
+        fake.samples.measure(&*fake, leveret_model::Timestamp(round * 5000));
     }
     let queue = fake.get("/api/queues/%2F/q?msg_rates_age=5&msg_rates_incr=5").await;
     let stats = &queue["message_stats"];

@@ -2,7 +2,6 @@
 
 use super::{add_user, expect, permit};
 use crate::api::routes::routes;
-use crate::router;
 use crate::testing::{Fake, Reply, send};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -116,7 +115,7 @@ async fn broker_with_users() -> Arc<Fake> {
 
 async fn anonymous(fake: &Arc<Fake>, method: &str, path: &str) -> Reply {
     let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
-    send(router(fake.state()), request).await
+    send(fake.state().router(), request).await
 }
 
 /// Fills the parameters of a route with the names of objects that [`broker_with_users`] creates.

@@ -1,6 +1,5 @@
 //! The routes of single sign-on, against a provider that echoes its parameters.
 
-use crate::router;
 use crate::sign_on::add_to;
 use crate::testing::{Fake, Reply, send};
 use axum::Router;
@@ -40,7 +39,7 @@ impl Provider for Echo {
 fn with(flow: Flow) -> Router {
     let resources = vec![Resource { id: "mq".to_owned(), label: "Broker".to_owned(), flow }];
     let settings = SignOn { resources, offers_password: false, uses_logout_callback: false };
-    add_to(router(Fake::new().state()), settings)
+    add_to(Fake::new().state().router(), settings)
 }
 
 fn code_flow() -> Router {
@@ -65,7 +64,7 @@ async fn get(router: Router, path: &str, authorization: &str) -> Reply {
 #[tokio::test]
 async fn without_sign_on_the_page_offers_only_passwords() {
     let settings = SignOn { resources: vec![], offers_password: true, uses_logout_callback: false };
-    let plain = add_to(router(Fake::new().state()), settings);
+    let plain = add_to(Fake::new().state().router(), settings);
     let options = get(plain.clone(), "/sign-on/options", "Bearer t").await;
     assert_eq!(options.body["password"], true);
     assert_eq!(options.body["resources"], json!([]));
@@ -76,7 +75,7 @@ async fn without_sign_on_the_page_offers_only_passwords() {
 #[tokio::test]
 async fn public_router_leaves_the_login_path_to_its_embedder() {
     let own = Router::new().route("/login", axum::routing::get(async || axum::Json("own")));
-    assert_eq!(get(router(Fake::new().state()).merge(own), "/login", "").await.body, "own");
+    assert_eq!(get(Fake::new().state().router().merge(own), "/login", "").await.body, "own");
 }
 
 #[tokio::test]

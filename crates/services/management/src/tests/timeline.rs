@@ -1,10 +1,10 @@
 //! Tests of the timeline's and the history's permissions and filters, and of the backlog metric.
 
 use super::{add_user, expect, permit};
+use crate::admin::Admin as _;
 use crate::testing::Fake;
 use leveret_model::Timestamp;
 use leveret_model::timeline::{Audience, Note, VHOST_DELETED};
-use leveret_model::view::Proposer as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ async fn history_has_peaks_and_rates_within_the_callers_vhosts() {
     expect(&fake, "PUT", "/api/queues/%2F/q", None, 201).await;
     for (ago, ready, published) in [(15_000, 0, 0), (10_000, 500, 500), (5000, 1, 500)] {
         fake.fill("q", ready, published);
-        fake.samples.take(&*fake, &*fake, Timestamp(fake.now().0 - ago));
+        fake.samples.measure(&*fake, Timestamp(fake.now().0 - ago));
     }
     for name in ["insider", "outsider"] {
         add_user(&fake, name, "management").await;
@@ -92,7 +92,7 @@ async fn history_of_a_deleted_vhost_is_hidden_from_the_users_of_its_successor() 
     expect(&fake, "PUT", "/api/queues/%2F/q", None, 201).await;
     fake.fill("q", 500, 500);
     let measured = fake.now().0 - 10_000;
-    fake.samples.take(&*fake, &*fake, Timestamp(measured));
+    fake.samples.measure(&*fake, Timestamp(measured));
     let deletion = Note::new(VHOST_DELETED, Audience::Administrator, Timestamp(measured + 1), "");
     fake.inbox.note(deletion.about(Some(&"/".into()), &"/".into()));
     add_user(&fake, "successor", "management").await;

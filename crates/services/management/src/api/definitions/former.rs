@@ -54,7 +54,7 @@ impl Imported {
     /// Returns the command that restores them, which needs the id that the queue has got.
     pub(super) fn command(self, app: &App, user: &Arc<str>) -> Option<TopologyCommand> {
         let Self { vhost, name, sets } = self;
-        if app.cluster.feature_level() < FEATURE_LEVEL {
+        if app.admin.feature_level() < FEATURE_LEVEL {
             tracing::warn!(
                 vhost = &*vhost,
                 queue = &*name,
@@ -62,7 +62,7 @@ impl Imported {
             );
             return None;
         }
-        let now = app.propose.now();
+        let now = app.admin.now();
         app.read(|it| {
             Some(it.import_of_former_arguments(it.queue(&vhost, &name)?, &sets, user, now).into())
         })

@@ -97,7 +97,7 @@ pub(super) async fn import_document(
         let author = Author::new(&state, Owner::of(&acting, &topology));
         let has_upstreams =
             topology.vhosts().any(|it| it.parameters().any(|it| **it.0 == *UPSTREAM));
-        let mut dry_run = DryRun::new(topology, acting, vhost, state.node.default_queue_type());
+        let mut dry_run = DryRun::new(topology, acting, vhost, state.admin.default_queue_type());
         dry_run.hasher = Some(state.hashing.clone());
         dry_run.link_author = (links == ImportedLinks::Started).then_some(author);
         let (sections, skipped) = dry_run.run(&document, reporting)?;
@@ -179,7 +179,7 @@ async fn propose_all(
     user: &Arc<str>,
     commands: Vec<TopologyCommand>,
 ) -> Result<(), ApiError> {
-    let propose = |command: TopologyCommand| app.propose.propose_command(command.by(user));
+    let propose = |command: TopologyCommand| app.admin.propose(command.by(user));
     let mut commands = commands.into_iter().peekable();
     while commands.peek().is_some() {
         let batch = commands.by_ref().take(IN_FLIGHT_MAX);

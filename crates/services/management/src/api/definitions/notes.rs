@@ -47,7 +47,7 @@ pub(super) fn syntax_error(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use crate::testing::Fake;
-    use crate::{dry_run_definitions, examine_definitions, import_definitions};
+    use crate::{dry_run_definitions, examine_definitions};
     use leveret_model::{Topology, TopologyConfig};
 
     fn empty() -> Topology {
@@ -78,7 +78,7 @@ mod tests {
             ("{\r\"vhosts\": [\r{},\r]}", "invalid JSON: expected value at line 4"),
             ("[]", "expected a JSON object"),
         ] {
-            let error = import_definitions(&state, text.as_bytes()).await.unwrap_err();
+            let error = state.import_definitions(text.as_bytes()).await.unwrap_err();
             assert!(error.starts_with(start), "{error}");
             assert_eq!(dry_run_definitions(empty(), text.as_bytes()).err(), Some(error));
         }
@@ -89,7 +89,7 @@ mod tests {
         let fake = Fake::new();
         let text = "\u{feff}{\"vhosts\": [{\"name\": \"v\", \"metadata\": \
                     {\"protected_from_deletion\": true}}]}";
-        import_definitions(&fake.state(), text.as_bytes()).await.unwrap();
+        fake.state().import_definitions(text.as_bytes()).await.unwrap();
         let vhosts = fake.get("/api/definitions").await["vhosts"].take();
         for vhost in vhosts.as_array().unwrap() {
             assert_eq!(vhost["metadata"]["protected_from_deletion"] == true, vhost["name"] == "v");

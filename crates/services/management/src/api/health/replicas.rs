@@ -20,7 +20,7 @@ fn queues(app: &App, keep: impl Fn(&QueueMeta, &ReplicaSetView) -> bool) -> Vec<
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
         all.filter(|queue| topology.is_committed(queue.id)).cloned().collect()
     });
-    queues.retain(|queue| app.cluster.copies(queue.id).is_some_and(|copies| keep(queue, &copies)));
+    queues.retain(|queue| app.admin.replicas(queue.id).is_some_and(|copies| keep(queue, &copies)));
     queues
 }
 
@@ -43,7 +43,7 @@ fn report(reason: &str, queues: &[Arc<QueueMeta>]) -> ApiResult {
 
 /// Returns this node and all cluster members, or `None` unless there are at least two.
 fn membership(app: &App) -> Option<(MemberView, Vec<MemberView>)> {
-    let members = app.cluster.members();
+    let members = app.admin.members();
     let own = members.iter().find(|member| member.here).cloned()?;
     (members.len() > 1).then_some((own, members))
 }
@@ -84,7 +84,7 @@ async fn check_with_current_metadata(
     if let Some(response) = check() {
         return response;
     }
-    if !app.cluster.catch_up().await {
+    if !app.admin.catch_up().await {
         return failed("the Raft leader has not confirmed that this node's metadata is current");
     }
     check().unwrap_or_else(ok)
@@ -119,10 +119,12 @@ fn quorum_failure(app: &App, own: &MemberView, members: &[MemberView]) -> Option
 
 /// Fails with the queues of MQTT sessions that the broker has yet to make quorum queues.
 fn unconverted_sessions(app: &App) -> Option<ApiResult> {
-    let mqtt = crate::mqtt::view(app).filter(|_| app.cluster.feature_level() >= FEATURE_LEVEL)?;
+    if app.admin.feature_level() < FEATURE_LEVEL {
+        return None;
+    }
     let waiting: Vec<_> = app.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
-        let waiting = all.filter(|queue| mqtt.awaits_conversion(queue, topology));
+        let waiting = all.filter(|queue| app.admin.mqtt_awaits_conversion(queue, topology));
         waiting.take(LISTED_MAX).cloned().collect()
     });
     failure_for("There are MQTT sessions whose queues are not replicated yet", &waiting)
@@ -142,7 +144,7 @@ fn mirror_failure(app: &App, own: &MemberView, _: &[MemberView]) -> Option<ApiRe
 /// must not go on before that has ended.
 fn restoring(app: &App, is_checked: fn(QueueKind) -> bool) -> Option<ApiResult> {
     let restoring = queues(app, |queue, _| {
-        let redundancy = app.cluster.redundancy(queue.id);
+        let redundancy = app.admin.redundancy(queue.id);
         is_checked(queue.kind) && redundancy.is_some_and(|found| found.is_restoring)
     });
     failure_for("There are queues whose replicas are being restored", &restoring)

@@ -44,7 +44,7 @@ pub(in crate::api) async fn restart(request: Request) -> ApiResult {
 }
 
 fn defined(app: &App) -> Vec<LinkId> {
-    app.propose.links().map(|links| links.defined()).unwrap_or_default()
+    app.admin.defined_links()
 }
 
 fn to_json(app: &App, link: &LinkView, status: LinkStatus) -> Value {

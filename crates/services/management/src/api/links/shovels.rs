@@ -6,7 +6,7 @@ use crate::api::{ApiResult, App, Request, no_content};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::links::{Phase, local_links};
+use crate::links::Phase;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use leveret_api::{LinkStatus, NumberOrWord, Parameter, Shovel};
@@ -49,10 +49,10 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
     app.check_vhost_access(caller, &vhost)?;
     let may_be_static = may_be_static(app, caller, &vhost, &name);
-    if may_be_static && local_links(app).iter().any(|link| is_static(&link.id, &name)) {
+    if may_be_static && app.admin.links().iter().any(|link| is_static(&link.id, &name)) {
         return Err(ApiError::bad_request(format!(
             "shovel '{name}' is static; remove it from the configuration of {} and send SIGHUP",
-            app.node.name()
+            app.admin.node_name()
         )));
     }
     // A peer asks only whether the shovel is static here.

@@ -9,8 +9,8 @@ pub(super) const MOVING: &str =
 
 /// Returns the reason why no link can run, as far as this node can tell.
 pub(super) fn obstacle(app: &App) -> Option<String> {
-    let is_level_0 = app.cluster.feature_level() == 0 && !app.cluster.members().is_empty();
-    is_level_0.then(|| LinkState::NEEDS_LEVEL_1.to_owned()).or_else(|| app.cluster.isolation())
+    let is_level_0 = app.admin.feature_level() == 0 && !app.admin.members().is_empty();
+    is_level_0.then(|| LinkState::NEEDS_LEVEL_1.to_owned()).or_else(|| app.admin.isolation())
 }
 
 /// Returns the state of an unreported link, given the result of [`obstacle`].

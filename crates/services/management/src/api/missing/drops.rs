@@ -4,7 +4,8 @@
 //! them, and removes the messages that the caller may not read: only it can ask the caller's
 //! backend.
 
-use super::{check_each, find_whereabouts, may_read};
+use super::{check_each, may_read};
+use crate::admin::Feature;
 use crate::api::{ApiResult, App, Request, exchange_name, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -87,10 +88,10 @@ pub(super) async fn of_this_node(
     app: &App,
     query: DropQuery,
 ) -> Result<Vec<api::DropGroup>, ApiError> {
-    let (whereabouts, node) = (find_whereabouts(app)?, app.node.name().to_owned());
-    let work = move || {
-        Ok(whereabouts.recent_drops(&query).iter().map(|group| to_api(group, &node)).collect())
-    };
+    let admin = Arc::clone(app.admin_for(Feature::Search)?);
+    let node = admin.node_name().to_owned();
+    let work =
+        move || Ok(admin.recent_drops(&query).iter().map(|group| to_api(group, &node)).collect());
     LISTING.run(work).await
 }
 

@@ -5,7 +5,8 @@
 //! state and a client cancels by stopping.
 
 use super::holders::name_holders;
-use super::{check_each, drops, find_whereabouts, may_read};
+use super::{check_each, drops, may_read};
+use crate::admin::{Admin, Feature};
 use crate::api::workbench::{SCAN_MS, SCANNING, death_to_api};
 use crate::api::{ApiResult, App, Request, reply};
 use crate::caller::Caller;
@@ -17,9 +18,7 @@ use leveret_api::{self as api, SearchParameters};
 use leveret_model::auth::Resource;
 use leveret_model::browse::{BrowsedMessage, Cursor};
 use leveret_model::limits::NAME_BYTES_MAX;
-use leveret_model::view::{
-    DropQuery, LeaderView, MessageState, Properties, Scan, Whereabouts, WorkbenchError,
-};
+use leveret_model::view::{DropQuery, LeaderView, MessageState, Properties, Scan, WorkbenchError};
 use leveret_model::{QueueId, QueueMeta, Seq, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -99,7 +98,7 @@ async fn sort_out(
     let readable = check_each(caller, &queues, is_readable).await;
     let (mut led_here, mut left_out) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for (queue, is_readable) in queues.into_iter().zip(readable) {
-        let why = match app.cluster.leader(queue.id) {
+        let why = match app.admin.leader(queue.id) {
             _ if !is_readable => ("not_permitted", "you lack the read permission"),
             _ if queue.exclusive_owner.is_some() => ("exclusive", "they are exclusive"),
             LeaderView::Nobody => ("no_leader", "they have no leader"),
@@ -122,17 +121,17 @@ async fn search_here(
     mut queues: Vec<Arc<QueueMeta>>,
     from: Option<&Places>,
 ) -> Result<api::MessageSearch, ApiError> {
-    let node = app.node.name().to_owned();
+    let node = app.admin.node_name().to_owned();
     let Some(place) = from.map_or_else(|| Some(Place::default()), |it| it.get(&node).cloned())
     else {
         return Ok(api::MessageSearch::default());
     };
-    let (whereabouts, clock, wanted) = (find_whereabouts(app)?, Arc::clone(app), id.to_owned());
+    let admin = Arc::clone(app.admin_for(Feature::Search)?);
+    let wanted = id.to_owned();
     let work = move || {
         sort::by(&mut queues, |a, b| rank(a).cmp(&rank(b)));
         let ranked = Vec::from_iter(queues.iter().map(|queue| (rank(queue), queue.id)));
-        let (mut search, next) =
-            Step::new(&*whereabouts, &wanted, &|| clock.propose.now()).run(&ranked, &place);
+        let (mut search, next) = Step::new(&*admin, &wanted, &|| admin.now()).run(&ranked, &place);
         search.next = next.map(|place| encode(&Places::from([(node, place)])));
         Ok(search)
     };
@@ -176,7 +175,7 @@ fn rank(queue: &QueueMeta) -> (bool, &str) {
 
 /// One node's part of one step.
 struct Step<'a> {
-    whereabouts: &'a dyn Whereabouts,
+    admin: &'a dyn Admin,
     id: &'a [u8],
     now: &'a dyn Fn() -> Timestamp,
     deadline: Timestamp,
@@ -184,9 +183,9 @@ struct Step<'a> {
 }
 
 impl<'a> Step<'a> {
-    fn new(whereabouts: &'a dyn Whereabouts, id: &'a str, now: &'a dyn Fn() -> Timestamp) -> Self {
+    fn new(admin: &'a dyn Admin, id: &'a str, now: &'a dyn Fn() -> Timestamp) -> Self {
         let (deadline, search) = (now().plus(SCAN_MS), api::MessageSearch::default());
-        Self { whereabouts, id: id.as_bytes(), now, deadline, search }
+        Self { admin, id: id.as_bytes(), now, deadline, search }
     }
 
     /// Searches the sorted queues from `from` on, and returns where it has stopped.
@@ -234,16 +233,15 @@ impl<'a> Step<'a> {
     ) -> Result<Option<(String, Vec<u64>)>, WorkbenchError> {
         let from = begun.and_then(|(cursor, _)| Cursor::parse(cursor));
         let until = begun.map(|(_, ends)| Vec::from_iter(ends.iter().copied().map(Seq)));
-        let (scan, whereabouts) =
-            (Scan { queue, from, until, ..Scan::default() }, self.whereabouts);
-        let scanned = whereabouts.scan_stored(&scan, &mut |message| {
+        let (scan, admin) = (Scan { queue, from, until, ..Scan::default() }, self.admin);
+        let scanned = admin.scan_stored(&scan, &mut |message| {
             if self.is_over() {
                 return ControlFlow::Break(());
             }
             self.search.messages_searched += 1;
             let properties = Properties::new(message.record.properties());
             if [properties.message_id(), properties.correlation_id()].contains(&Some(self.id))
-                && let Some(state) = whereabouts.state_of(queue, message.cursor.seq)
+                && let Some(state) = admin.message_state(queue, message.cursor.seq)
             {
                 self.search.found.push(to_api(name, message, state));
             }
@@ -301,44 +299,35 @@ fn decode(text: &str) -> Result<Places, ApiError> {
 mod tests {
     use super::*;
     use crate::api::workbench::filter::tests::with_message;
+    use crate::testing::Fake;
     use leveret_model::browse::Era;
-    use leveret_model::view::{DropGroup, QueueOutline, Scanned, Visitor};
+    use leveret_model::view::{QueueOutline, Scanned, Visitor};
     use leveret_model::{QueueCounts, Table};
     use std::cell::Cell;
 
     /// Queue `n` has `n` messages with the id `m1`, but queue 1 has no leader here.
-    struct Queues;
-
-    impl Whereabouts for Queues {
-        fn recent_drops(&self, _: &DropQuery) -> Vec<DropGroup> {
-            Vec::new()
+    fn scan_stored(scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
+        if scan.queue.0 == 1 {
+            return Err(WorkbenchError::NotLeader);
         }
-
-        fn scan_stored(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
-            if scan.queue.0 == 1 {
-                return Err(WorkbenchError::NotLeader);
-            }
-            let (era, first) = (Era::default(), scan.from.map_or(0, |from| from.seq.0));
-            let mut positions = (first..scan.queue.0).map(|at| Cursor { era, seq: Seq(at) });
-            let next = with_message(&Table::new(), |it| positions.find(|_| visit(it).is_break()));
-            let outline = QueueOutline { era, counts: QueueCounts::default(), ends: Vec::new() };
-            Ok(Scanned { outline, n_visited: 0, next })
-        }
-
-        fn state_of(&self, _: QueueId, _: Seq) -> Option<MessageState> {
-            Some(MessageState::Ready)
-        }
+        let (era, first) = (Era::default(), scan.from.map_or(0, |from| from.seq.0));
+        let mut positions = (first..scan.queue.0).map(|at| Cursor { era, seq: Seq(at) });
+        let next = with_message(&Table::new(), |it| positions.find(|_| visit(it).is_break()));
+        let outline = QueueOutline { era, counts: QueueCounts::default(), ends: Vec::new() };
+        Ok(Scanned { outline, n_visited: 0, next })
     }
 
     /// Returns the steps of a whole search in which each look at the clock takes `ms`.
     fn steps(id: &str, ms: u64) -> Vec<api::MessageSearch> {
         let queues = [("a", 150), ("b", 1), ("c", 0), ("d", 70)];
         let queues = queues.map(|(name, n)| ((false, name), QueueId(n)));
+        let fake = Fake::new();
+        *fake.scan.lock().unwrap() = scan_stored;
         let time = Cell::new(Timestamp(0));
         let now = || time.replace(time.get().plus(ms));
         let (mut steps, mut next) = (Vec::new(), Some(Place::default()));
         while let Some(place) = next {
-            let (step, rest) = Step::new(&Queues, id, &now).run(&queues, &place);
+            let (step, rest) = Step::new(&*fake, id, &now).run(&queues, &place);
             next = rest.map(|place| {
                 decode(&encode(&[(String::new(), place)].into())).unwrap()[""].clone()
             });

@@ -4,15 +4,15 @@
 //! from all nodes.
 
 use super::{
-    Detail, Search, check_subscribe, enabled_view, message_to_api, open_store, page_size, refused,
-    synchronise,
+    Detail, Search, check_subscribe, message_to_api, open_store, page_size, refused, synchronise,
 };
+use crate::admin::MqttStore;
 use crate::aggregate::PeerResults;
 use crate::api::{ApiResult, App, Request, connection_details, no_content, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::LISTING;
-use crate::mqtt::{self, MqttStore, QUEUE_SUFFIXES};
+use crate::mqtt::{self, QUEUE_SUFFIXES};
 use crate::sort;
 use leveret_api::{
     MqttClient, MqttClientPage, MqttClientParameters, MqttConnection, MqttSubscription, MqttWill,
@@ -183,7 +183,7 @@ impl Scope {
             if is_in_scope && (caller.is_monitor() || caller.owns(&view.user)) {
                 let connection = MqttConnection {
                     name: connection_details(&view).name,
-                    node: app.node.name().to_owned(),
+                    node: app.admin.node_name().to_owned(),
                     user: view.user.to_string(),
                     protocol: protocol.to_owned(),
                     connected_at: view.connected_at.0,
@@ -193,7 +193,7 @@ impl Scope {
             }
         }
         for queue in self.queues(app).into_iter().chain(self.shared_queues(app)) {
-            let Some(figures) = app.registry.queue_figures(queue.id) else { continue };
+            let Some(figures) = app.admin.queue_metrics(queue.id) else { continue };
             let backlog = Backlog { ready: figures.counts.ready, unacked: figures.counts.unacked };
             part.queues.insert(Arc::clone(&queue.name), backlog);
         }
@@ -310,10 +310,13 @@ impl Client {
         vhost: &str,
         store: &dyn MqttStore,
     ) -> Result<MqttClient, ApiError> {
-        let (view, session) = (enabled_view(app)?, self.session.as_ref());
+        let session = self.session.as_ref();
         let mut subscriptions: Vec<_> = app.read(|topology| {
             let Some(vhost) = topology.vhost(vhost) else { return Vec::new() };
-            self.queues.iter().flat_map(|queue| view.subscriptions(vhost, &queue.name)).collect()
+            self.queues
+                .iter()
+                .flat_map(|queue| app.admin.mqtt_subscriptions(vhost, &queue.name))
+                .collect()
         });
         subscriptions.extend(session.iter().flat_map(|session| &session.shares).cloned());
         let offline = session.filter(|_| self.state() == OFFLINE);

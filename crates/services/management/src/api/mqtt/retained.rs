@@ -3,13 +3,13 @@
 //! Every request has a filter, and sees the messages that a subscription to it would get.
 
 use super::{
-    ALL_TOPICS, Detail, Search, check_keys, check_subscribe, enabled_view, message_to_api,
-    open_store, page_size, synchronise,
+    ALL_TOPICS, Detail, Search, check_keys, check_subscribe, message_to_api, open_store, page_size,
+    synchronise,
 };
+use crate::admin::MqttStore;
 use crate::api::{ApiResult, Request, reply};
 use crate::error::ApiError;
 use crate::list::LISTING;
-use crate::mqtt::MqttStore;
 use leveret_api::{
     MqttDeleted, MqttRetainedPage, MqttRetainedParameters, MqttTopicNode, MqttTopicPage,
 };
@@ -39,12 +39,13 @@ pub(in crate::api) async fn tree(request: Request) -> ApiResult {
 pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     let [vhost, filter] = request.path();
     let Request { app, caller, .. } = &request;
-    let (store, view) = (open_store(app, caller, &vhost).await?, enabled_view(app)?);
+    let store = open_store(app, caller, &vhost).await?;
     if has_wildcard(&filter) {
         check_subscribe(app, caller, &vhost, &filter).await?;
         check_keys(app, caller, &vhost, Permission::Write, &[]).await?;
     } else {
-        check_keys(app, caller, &vhost, Permission::Write, &[view.topic_key(&filter)]).await?;
+        check_keys(app, caller, &vhost, Permission::Write, &[app.admin.mqtt_topic_key(&filter)])
+            .await?;
     }
     synchronise(&*store).await?;
     let mut query = Query::all(Arc::clone(&store), filter, DELETED_PER_STEP);
@@ -54,7 +55,7 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
         let Topics { names, next } = LISTING.finish(move || step.topics()).await;
         let mut permitted = Vec::new();
         for topic in names {
-            let keys = [view.topic_key(&topic)];
+            let keys = [app.admin.mqtt_topic_key(&topic)];
             match check_keys(app, caller, &vhost, Permission::Write, &keys).await {
                 Ok(()) => permitted.push(topic),
                 Err(_) => result.refused += 1,

@@ -34,7 +34,7 @@ pub(in crate::api) async fn end(request: Request) -> ApiResult {
     let Request { app, caller, .. } = &request;
     caller.authorize(|| queues::check(app, caller, &vhost, &name, Permission::Configure)).await?;
     // The change may have been made through another node a moment ago.
-    app.cluster.catch_up().await;
+    app.admin.catch_up().await;
     let queue = queues::find(app, caller, &vhost, &name)?;
     if let Some(change) = app.read(|topology| topology.end_of_former_arguments(&queue)) {
         app.propose(caller, change).await?;
@@ -48,7 +48,6 @@ pub(in crate::api) fn note_declare(app: &App, client: Option<&Client>, declare: 
         topology.former_match(declare).map(|(queue, former)| (queue.id, former.replaced_at))
     });
     let Some((queue, replaced_at)) = found else { return };
-    let Some(support) = app.propose.queue_changes() else { return };
     let host = match client {
         Some(Client::Network(address)) => address.ip().to_canonical().to_string(),
         // The node that has forwarded the request lists its client.
@@ -62,9 +61,9 @@ pub(in crate::api) fn note_declare(app: &App, client: Option<&Client>, declare: 
         connection_name: None,
         protocol: "HTTP",
         n_declares: 1,
-        last_at: app.propose.now(),
+        last_at: app.admin.now(),
     };
-    support.note_former_client(queue, client);
+    app.admin.note_former_client(queue, client);
 }
 
 /// Returns the number of a queue's sets of former arguments, if it has any.
@@ -75,8 +74,7 @@ pub(in crate::api) fn count(app: &App, queue: &QueueMeta) -> Option<u64> {
 
 fn on_this_node(app: &App, caller: &Caller, queue: &QueueMeta) -> Vec<FormerArguments> {
     let history = app.read(|topology| topology.history_of(queue).cloned()).unwrap_or_default();
-    let support = app.propose.queue_changes();
-    let clients = support.map(|support| support.former_clients(queue.id)).unwrap_or_default();
+    let clients = app.admin.former_clients(queue.id);
     let mut all = Vec::new();
     for former in history.former {
         let own = clients.iter().filter(|client| client.replaced_at == former.replaced_at);
@@ -98,7 +96,7 @@ fn to_api(app: &App, caller: &Caller, client: &ClientView) -> FormerClient {
         peer_host: is_visible.then(|| client.host.to_string()),
         user_provided_name: name.map(str::to_owned),
         protocol: client.protocol.to_owned(),
-        node: app.node.name().to_owned(),
+        node: app.admin.node_name().to_owned(),
         declares: client.n_declares,
         last_declared_at: client.last_at.0,
     }

@@ -1,7 +1,8 @@
 //! Routes the messages that a change would remove, to see whether they would reach a queue.
 
+use crate::admin::Feature;
 use crate::api::App;
-use crate::api::workbench::{SCANNING, find_workbench};
+use crate::api::workbench::SCANNING;
 use crate::error::ApiError;
 use leveret_api::QueueChangeReport;
 use leveret_model::dead_letter::LetterFate;
@@ -63,12 +64,12 @@ pub(super) async fn check(
 }
 
 fn route(app: &App, after: &QueueMeta, impact: &ChangeImpact) -> Result<Routes, ApiError> {
-    let now = app.propose.now();
-    let format = if app.cluster.feature_level() >= 4 { QueueFormat::V4 } else { QueueFormat::V3 };
+    let now = app.admin.now();
+    let format = if app.admin.feature_level() >= 4 { QueueFormat::V4 } else { QueueFormat::V3 };
     let ttl = if impact.n_expiring > 0 { after.settings.message_ttl } else { None };
     let mut routes = Routes::default();
     let scan = Scan { queue: after.id, ..Scan::default() };
-    find_workbench(app)?.scan(&scan, &mut |message| {
+    app.admin_for(Feature::Workbench)?.scan(&scan, &mut |message| {
         let ready_at = message.delayed_until.unwrap_or(now);
         let expires = ttl.is_some_and(|ttl| message.arrived.start().plus(ttl) <= ready_at);
         if expires || routes.n_checked < impact.n_excess {
@@ -80,7 +81,7 @@ fn route(app: &App, after: &QueueMeta, impact: &ChangeImpact) -> Result<Routes, 
             routes.n_uncertain += u64::from(fate == LetterFate::Uncertain);
         }
         let is_complete = routes.n_checked >= impact.n_removed();
-        routes.is_partial = !is_complete && app.propose.now().since(now) >= SEARCH_MS_MAX;
+        routes.is_partial = !is_complete && app.admin.now().since(now) >= SEARCH_MS_MAX;
         if is_complete || routes.is_partial {
             ControlFlow::Break(())
         } else {

@@ -157,8 +157,8 @@ fn affected_consumer(conflict: &ConsumerConflict) -> AffectedConsumer {
 
 /// Compares a queue's replicas with those that its new type asks for.
 fn affected_replicas(app: &App, after: &QueueMeta) -> Option<AffectedReplicas> {
-    let present = app.cluster.copies(after.id)?.copies;
-    let mut nodes = app.cluster.members();
+    let present = app.admin.replicas(after.id)?.copies;
+    let mut nodes = app.admin.members();
     nodes.retain(|member| !member.witness);
     if nodes.is_empty() {
         return None;

@@ -61,7 +61,7 @@ impl<'a> KeyHolder<'a> {
         };
         let verify = |header: &str| {
             let token = parts.headers.get(header)?.to_str().ok()?;
-            let now = app.propose.now();
+            let now = app.admin.now();
             let verified = app.read(|topology| keys.all.verify(token, topology, now));
             Some(SasKeys::authenticate(token, verified, |user, is_valid| {
                 (keys.screen)(&LoginRequest { user, ..unnamed }, is_valid)
@@ -74,7 +74,7 @@ impl<'a> KeyHolder<'a> {
             return Err(not_covered(path));
         }
         let login = LoginRequest { user: &grant.user, ..unnamed };
-        let user = app.propose.authenticate(&login).await.map_err(|error| refused(&error))?;
+        let user = app.admin.authenticate(&login).await.map_err(|error| refused(&error))?;
         let caller = Caller::of(user, &parts.extensions);
         let may_enter = || app.read(|topology| topology.check_vhost(caller.user(), &grant.vhost));
         caller

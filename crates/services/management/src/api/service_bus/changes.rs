@@ -1,5 +1,6 @@
 //! Turns a request into a plan of topology commands, and proposes them.
 
+use crate::state::Management;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -11,7 +12,6 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::failure::Failure;
 use super::resource::Resource;
-use crate::State;
 
 /// The feature level from which an entity is created by one command.
 const ATOMIC_CREATION_LEVEL: u8 = 3;
@@ -83,7 +83,7 @@ pub(super) async fn wait_for_turn(vhost: &str) -> MutexGuard<'static, ()> {
 
 /// Runs `plan` on the current state of a vhost.
 pub(super) fn plan<T>(
-    state: &State,
+    state: &Management,
     vhost: &str,
     user: &Arc<str>,
     plan: impl FnOnce(&Planner<'_>) -> Result<T, Error>,
@@ -98,19 +98,19 @@ pub(super) fn plan<T>(
 /// Proposes a plan's creation, or else its commands in order, and returns the outcome of the last.
 /// If one is refused, the queues that the earlier ones have created are deleted.
 pub(super) async fn execute(
-    state: &State,
+    state: &Management,
     vhost: &str,
     user: &Arc<str>,
     steps: EntityPlan,
 ) -> Result<Outcome, Failure> {
     if let Some(creation) = steps.creation
-        && state.cluster.feature_level() >= ATOMIC_CREATION_LEVEL
+        && state.admin.feature_level() >= ATOMIC_CREATION_LEVEL
     {
-        return Ok(state.propose.propose_command(creation).await?);
+        return Ok(state.admin.propose(creation).await?);
     }
     let (mut last, mut created) = (Outcome::Done, Vec::new());
     for command in steps.commands {
-        last = match state.propose.propose_command(command).await.map_err(Failure::from) {
+        last = match state.admin.propose(command).await.map_err(Failure::from) {
             Ok(outcome) => outcome,
             // The command may still be committed, and its queue then needs the earlier ones.
             Err(failure) if failure.status == StatusCode::SERVICE_UNAVAILABLE => {
@@ -119,7 +119,7 @@ pub(super) async fn execute(
             Err(refusal) => {
                 let undo = plan(state, vhost, user, |planner| Ok(planner.roll_back(&created)))?;
                 for command in undo.commands {
-                    state.propose.propose_command(command).await?;
+                    state.admin.propose(command).await?;
                 }
                 return Err(refusal);
             }

@@ -39,6 +39,6 @@ pub(super) async fn figures(app: &App, queue: &QueueMeta) -> Option<Queue> {
         [&queue.vhost, &queue.name].map(|it| utf8_percent_encode(it, NON_ALPHANUMERIC));
     let (method, path) = ("GET".to_owned(), format!("/api/queues/{vhost}/{name}"));
     let request = PeerRequest { method, path, headers: Vec::new(), body: Vec::new() };
-    let response = app.cluster.ask(&node, request).await.ok()?;
+    let response = app.admin.ask_peer(&node, request).await.ok()?;
     serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)
 }

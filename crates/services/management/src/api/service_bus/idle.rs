@@ -15,20 +15,20 @@ use tracing::{info, warn};
 use super::idle_topics::TopicWatch;
 use super::import::USER;
 use super::{changes, counts};
-use crate::State;
 use crate::api::App;
+use crate::state::Management;
 
 /// The time between two looks at the entities.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Deletes idle entities until it is dropped.
-pub async fn delete_idle_entities(state: State) {
+pub async fn delete_idle_entities(state: Management) {
     let (app, mut watch) = (Arc::new(state), IdleWatch::default());
     let mut topics = TopicWatch::default();
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        watch.sweep(&app, app.propose.now()).await;
-        topics.sweep(&app, app.propose.now()).await;
+        watch.sweep(&app, app.admin.now()).await;
+        topics.sweep(&app, app.admin.now()).await;
     }
 }
 
@@ -75,22 +75,22 @@ impl IdleWatch {
 impl Activity {
     /// Returns `None` if the entity is in use, has dead letters, or is led by another node.
     async fn of(app: &App, entity: Expiring) -> Option<Self> {
-        app.registry.unused_since(entity.queue.id)?;
+        app.admin.unused_since(entity.queue.id)?;
         if let Some(letters) = &entity.dead_letters {
             let shown = counts::figures(app, letters).await?;
             if shown.messages != Some(0) || shown.consumers != Some(0) {
                 return None;
             }
         }
-        let last_use = app.registry.unused_since(entity.queue.id)?;
-        let figures = app.registry.queue_figures(entity.queue.id)?;
+        let last_use = app.admin.unused_since(entity.queue.id)?;
+        let figures = app.admin.queue_metrics(entity.queue.id)?;
         let n_sent = match entity.role {
             Role::Queue => figures.stats.published,
             Role::DeadLetters if figures.counts.ready + figures.counts.delayed > 0 => return None,
             Role::DeadLetters | Role::Subscription => 0,
         };
         let letters = entity.dead_letters.as_ref();
-        let last_use_of_letters = letters.and_then(|queue| app.registry.unused_since(queue.id));
+        let last_use_of_letters = letters.and_then(|queue| app.admin.unused_since(queue.id));
         Some(Self { entity, last_use, last_use_of_letters, n_sent })
     }
 }
@@ -106,19 +106,19 @@ async fn delete(app: &App, activity: &Activity) -> Result<(), BrokerError> {
     if Activity::of(app, entity).await.as_ref() != Some(activity) {
         return Ok(());
     }
-    let figures = app.registry.queue_figures(*id);
+    let figures = app.admin.queue_metrics(*id);
     let is_empty = figures.is_some_and(|queue| queue.counts.ready + queue.counts.delayed == 0);
     let if_empty = is_empty && *role != Role::Subscription;
     let user = Arc::from(USER);
     let only = DeleteConditions { if_unused: true, if_empty };
-    let n_messages = app.propose.delete_queue(vhost, name, only, &user).await?;
+    let n_messages = app.admin.delete_queue(vhost, name, only, &user).await?;
     info!(%vhost, %name, n_messages, "Service Bus entity deleted after its AutoDeleteOnIdle");
     // Meanwhile a dead letter may have arrived, or another node may have created the entity again.
     if let Some(letters) = dead_letters
         && app.read(|topology| topology.queue(vhost, name).is_none())
     {
         let only = DeleteConditions { if_unused: true, if_empty: true };
-        app.propose.delete_queue(vhost, &letters.name, only, &user).await?;
+        app.admin.delete_queue(vhost, &letters.name, only, &user).await?;
     }
     Ok(())
 }

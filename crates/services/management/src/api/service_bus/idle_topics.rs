@@ -46,7 +46,7 @@ impl TopicWatch {
             return;
         }
         let mut sent_here = HashMap::new();
-        for totals in app.registry.exchange_totals() {
+        for totals in app.admin.exchange_totals() {
             sent_here
                 .insert(TopicName { vhost: totals.vhost, name: totals.exchange }, totals.published);
         }
@@ -81,11 +81,11 @@ async fn count_sends_of_peers(app: &App, topic: &Exchange) -> Option<Vec<u64>> {
         [&topic.vhost, &topic.name].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
     let path = format!("/api/exchanges/{vhost}/{name}?columns=message_stats");
     let mut counts = Vec::new();
-    for peer in app.cluster.members().into_iter().filter(|member| !member.here && !member.witness) {
+    for peer in app.admin.members().into_iter().filter(|member| !member.here && !member.witness) {
         let (method, path) = ("GET".to_owned(), path.clone());
         let headers = vec![(LOCAL_ONLY, "own".to_owned())];
         let request = PeerRequest { method, path, headers, body: Vec::new() };
-        let response = app.cluster.ask(&peer.name, request).await.ok();
+        let response = app.admin.ask_peer(&peer.name, request).await.ok();
         let body = response.filter(|response| response.status == 200)?.body;
         let shown: serde_json::Value = serde_json::from_slice(&body).ok()?;
         counts.push(shown["message_stats"]["publish_in"].as_u64().unwrap_or(0));
@@ -120,7 +120,7 @@ async fn delete(app: &App, entity: &ExpiringTopic) -> Result<(), BrokerError> {
         name: Arc::clone(name),
         if_unused: true,
     };
-    app.propose.propose_command(TopologyCommand::from(command).by(&USER.into())).await?;
+    app.admin.propose(TopologyCommand::from(command).by(&USER.into())).await?;
     info!(%vhost, %name, "Service Bus topic deleted after its AutoDeleteOnIdle");
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Creates or updates the entities of an emulator's `Config.json`. No entity is deleted, and
 //! repeating an import changes nothing.
 
+use crate::state::Management;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -11,7 +12,6 @@ use leveret_service_bus::{
 
 use super::changes;
 use super::failure::Failure;
-use crate::State;
 
 /// The user to whom events attribute the changes.
 // rabbitmq: the name for an import of definitions at the start
@@ -31,14 +31,14 @@ pub struct ImportError {
 /// # Errors
 /// An entity is refused. Those before it remain.
 pub async fn import_entities(
-    state: &State,
+    state: &Management,
     vhost: &str,
     entities: &[Declaration],
 ) -> Result<(), ImportError> {
     let import = Import { state, vhost, user: USER.into() };
     let mut entities = entities.to_vec();
     for entity in &mut entities {
-        entity.description.times = Times::at(state.propose.now());
+        entity.description.times = Times::at(state.admin.now());
     }
     for entity in &entities {
         import.step(entity, |planner| create(planner, entity)).await?;
@@ -56,7 +56,7 @@ pub async fn import_entities(
 }
 
 struct Import<'a> {
-    state: &'a State,
+    state: &'a Management,
     vhost: &'a str,
     user: Arc<str>,
 }

@@ -56,7 +56,7 @@ pub(super) async fn send(
     let mut messages = Vec::new();
     for message in rest_message::read(headers, &body)? {
         let RestMessage { properties, mut sections, body, has_session, due } = message;
-        let now = app.propose.now();
+        let now = app.admin.now();
         if let Some(due) = due.filter(|due| *due > now) {
             sections = with_schedule(&sections, &entity, due, now)?;
         }
@@ -73,7 +73,7 @@ pub(super) async fn send(
         };
         messages.push((publish, sections));
     }
-    match app.propose.publish_extended(messages).await.map_err(refused)? {
+    match app.admin.publish_extended(messages).await.map_err(refused)? {
         AdminPublishOutcome::Unroutable if exchange.is_empty() => Err(gone(&routing_key)),
         // A topic accepts a message that no rule matches.
         AdminPublishOutcome::Routed | AdminPublishOutcome::Unroutable => Ok(()),

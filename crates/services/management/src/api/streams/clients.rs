@@ -2,7 +2,8 @@
 //! connections, and users without the `monitoring` tag see only theirs.
 // rabbitmq: rabbitmq_stream_management
 
-use super::{streams_of, vhost_in_path};
+use super::vhost_in_path;
+use crate::admin::Feature;
 use crate::api::{ApiResult, App, Request, connections};
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -82,7 +83,7 @@ pub(in crate::api) async fn consumers_of(request: Request) -> ApiResult {
 
 /// Returns the vhost of a list, if it has one. Tools take a 404 to mean that the plugin is off.
 fn scope(request: &Request) -> Result<Option<String>, ApiError> {
-    let listeners = request.app.node.listeners();
+    let listeners = request.app.admin.listeners();
     let is_enabled = listeners.iter().any(|listener| listener.protocol.starts_with(PROTOCOL));
     if !is_enabled && !request.head.local_only {
         return Err(ApiError::not_found());
@@ -91,7 +92,7 @@ fn scope(request: &Request) -> Result<Option<String>, ApiError> {
 }
 
 fn is_wanted(app: &App, connection: &ConnectionView, vhost: Option<&str>) -> bool {
-    app.registry.protocol_of(connection.id) == Some(PROTOCOL)
+    app.admin.protocol_of(connection.id) == Some(PROTOCOL)
         && vhost.is_none_or(|vhost| *connection.vhost == *vhost)
 }
 
@@ -103,10 +104,10 @@ fn find(request: &Request) -> Result<ConnectionView, ApiError> {
 }
 
 async fn survey_one(app: &App, connection: ConnectionView) -> Result<Surveyed, ApiError> {
-    let answer = streams_of(app)?.clients(connection.id).await;
+    let answer = app.admin_for(Feature::Streams)?.stream_clients(connection.id).await;
     match answer {
         Some(clients) => Ok(Surveyed { connection, clients }),
-        None if app.registry.protocol_of(connection.id).is_none() => Err(ApiError::not_found()),
+        None if app.admin.protocol_of(connection.id).is_none() => Err(ApiError::not_found()),
         None => Err(ApiError::unavailable("the connection did not answer in time; try again")),
     }
 }
@@ -117,10 +118,11 @@ async fn survey_all(
     caller: &Caller,
     vhost: Option<String>,
 ) -> Result<Vec<Surveyed>, ApiError> {
-    let (streams, mut pending) = (streams_of(app)?, JoinSet::new());
+    let admin = app.admin_for(Feature::Streams)?;
+    let mut pending = JoinSet::new();
     for connection in connections::visible(app, caller) {
         if is_wanted(app, &connection, vhost.as_deref()) {
-            let clients = streams.clients(connection.id);
+            let clients = admin.stream_clients(connection.id);
             pending.spawn(async move { Some(Surveyed { connection, clients: clients.await? }) });
         }
     }
@@ -189,7 +191,8 @@ async fn consumers_to_api(app: &App, all: &[Surveyed]) -> Result<Vec<StreamConsu
 async fn ends_of(app: &App, streams: HashSet<QueueId>) -> Result<HashMap<QueueId, u64>, ApiError> {
     let mut pending = JoinSet::new();
     for stream in streams {
-        let answer = streams_of(app)?.ask(stream, StreamCall::Stats, STATS_TIMEOUT);
+        let answer =
+            app.admin_for(Feature::Streams)?.ask_stream(stream, StreamCall::Stats, STATS_TIMEOUT);
         pending.spawn(async move {
             let Ok(StreamAnswer::Stats(stats)) = answer.await else { return None };
             Some((stream, stats.end))
@@ -204,7 +207,7 @@ async fn positions_of(app: &App, all: &[Surveyed]) -> Result<HashMap<ConsumerId,
     for view in all.iter().flat_map(|it| &it.clients.consumers) {
         let Some(consumer) = view.filtered_consumer else { continue };
         let call = StreamCall::QueryPosition { consumer };
-        let answer = streams_of(app)?.ask(view.stream, call, STATS_TIMEOUT);
+        let answer = app.admin_for(Feature::Streams)?.ask_stream(view.stream, call, STATS_TIMEOUT);
         pending.spawn(async move {
             let Ok(StreamAnswer::Position(offset)) = answer.await else { return None };
             Some((consumer, offset))
@@ -223,7 +226,7 @@ fn details(app: &App, connection: &ConnectionView) -> StreamConnectionDetails {
     let details = connections::details(connection);
     StreamConnectionDetails {
         name: details.name,
-        node: app.node.name().to_owned(),
+        node: app.admin.node_name().to_owned(),
         peer_host: details.peer_host,
         peer_port: details.peer_port,
         user: connection.user.to_string(),

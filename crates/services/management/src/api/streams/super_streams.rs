@@ -1,6 +1,6 @@
 //! Creates, lists and deletes super streams.
 
-use super::streams_of;
+use crate::admin::Feature;
 use crate::api::{ApiResult, Request, no_content, reply};
 use crate::body::Fields;
 use crate::error::ApiError;
@@ -19,7 +19,7 @@ pub(in crate::api) async fn put(request: Request) -> ApiResult {
         || app.read(|it| it.check(caller.user(), &vhost, Permission::Configure, exchange));
     caller.authorize(permitted).await?;
     let fields = body.fields().await?;
-    let partitions_max = streams_of(&app)?.partitions_max();
+    let partitions_max = app.admin_for(Feature::Streams)?.partitions_max();
     let spec = SuperStreamSpec {
         partitions: partitions(&name, &fields, partitions_max)?,
         arguments: arguments(&fields)?,
@@ -80,7 +80,7 @@ pub(in crate::api) async fn delete(request: Request) -> ApiResult {
     let deletion = caller.authorize(deletion).await?;
     for stream in &deletion.streams {
         let always = DeleteConditions::default();
-        app.propose.delete_queue(&vhost, &stream.name, always, caller.name()).await?;
+        app.admin.delete_queue(&vhost, &stream.name, always, caller.name()).await?;
     }
     app.propose(caller, deletion.exchange).await?;
     no_content()

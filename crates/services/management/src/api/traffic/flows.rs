@@ -2,6 +2,7 @@
 // rabbitmq: management.rates_mode = detailed
 
 use super::{exchange_target, may_see, queue_target};
+use crate::admin::Feature;
 use crate::aggregate::{PeerResults, RequestHead};
 use crate::api::connections::host_and_port;
 use crate::api::sessions;
@@ -43,7 +44,7 @@ pub(in crate::api) async fn of_queue(
     queue: &QueueMeta,
 ) -> QueueFlows {
     let is_wanted = query.selects("incoming") || query.selects("deliveries");
-    if !is_wanted || app.registry.traffic().is_none() {
+    if !is_wanted || !app.admin.supports(Feature::Traffic) {
         return QueueFlows::default();
     }
     let path = head.path().replacen("/api", "/api/leveret", 1);
@@ -112,10 +113,10 @@ pub(in crate::api) fn of_channel(
     vhost: &Arc<str>,
     channel: ChannelKey,
 ) -> (Vec<ExchangeFlow>, Vec<QueueFlow>) {
-    let flows = app.registry.traffic().map(|it| it.flows_on(channel, app.propose.now()));
+    let flows = app.admin.flows_on(channel, app.admin.now());
     let (mut publishes, mut deliveries) = (Vec::new(), Vec::new());
     app.read(|topology| {
-        for flow in flows.iter().flatten() {
+        for flow in &flows {
             let stats = stats::of_flow(flow);
             match &flow.object {
                 Object::Exchange(name) => {
@@ -142,8 +143,7 @@ fn queue_name(topology: &Topology, id: QueueId) -> Option<QueueName> {
 
 /// Returns this node's busiest routes into or out of `target`.
 fn routes(app: &App, target: &Target) -> Vec<RouteView> {
-    let Some(traffic) = app.registry.traffic() else { return Vec::new() };
-    let mut routes = traffic.routes(target, app.propose.now());
+    let mut routes = app.admin.routes(target, app.admin.now());
     sort::by(&mut routes, |a, b| b.rate.total_cmp(&a.rate).then(b.n_messages.cmp(&a.n_messages)));
     routes.truncate(ENTRIES_MAX);
     routes
@@ -151,8 +151,7 @@ fn routes(app: &App, target: &Target) -> Vec<RouteView> {
 
 /// Returns this node's busiest channels that use `target` and that the caller may see.
 fn channels(app: &App, caller: &Caller, target: &Target) -> Vec<ChannelFlow> {
-    let Some(traffic) = app.registry.traffic() else { return Vec::new() };
-    let mut flows = traffic.flows_of(target, app.propose.now());
+    let mut flows = app.admin.flows_of(target, app.admin.now());
     flows.retain(|flow| may_see(caller, &flow.user));
     let moved = |stats: &leveret_model::view::MessageStats| {
         stats.publish + stats.deliver + stats.deliver_no_ack + stats.get + stats.get_no_ack
@@ -171,7 +170,7 @@ fn channel_to_api(app: &App, flow: &FlowView) -> ChannelFlow {
     let channel_details = ChannelDetails {
         name: (!is_session).then(|| format!("{connection} ({number})")),
         number: sessions::channel_number(app, flow.channel.connection, number),
-        node: Some(app.node.name().to_owned()),
+        node: Some(app.admin.node_name().to_owned()),
         connection_name: Some(connection),
         peer_host: Some(peer_host),
         peer_port: Some(peer_port),

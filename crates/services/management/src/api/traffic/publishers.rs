@@ -1,7 +1,8 @@
 //! `/leveret/queues/V/Q/publishers` and `/leveret/exchanges/V/X/publishers`: ranks the publishers
 //! of all nodes by their recent rate.
 
-use super::{HIDDEN, exchange_target, missing_nodes, queue_target, source_to_api, traffic};
+use super::{HIDDEN, exchange_target, missing_nodes, queue_target, source_to_api};
+use crate::admin::Feature;
 use crate::aggregate::RequestHead;
 use crate::api::{ApiResult, App, Request, exchanges, queues, reply};
 use crate::caller::Caller;
@@ -49,7 +50,7 @@ async fn reply_top(
     }
     let mut peers =
         app.gather(caller, &head.with_query(format!("count={COUNT_MAX}&by={by}"))).await;
-    let own = traffic(app)?.publishers(target, app.propose.now());
+    let own = app.admin_for(Feature::Traffic)?.publishers(target, app.admin.now());
     let mut all: Vec<_> = own.into_iter().map(|it| to_api(app, caller, it)).collect();
     let waiting: HashSet<_> =
         memory_budget::waiting_details(app).into_iter().map(|details| details.name).collect();
@@ -90,7 +91,7 @@ fn to_api(app: &App, caller: &Caller, view: PublisherView) -> TopPublisher {
         open_connections: view.connections.len() as u64,
         connections: view.connections,
         peer_hosts: Vec::from_iter((!view.host.is_empty()).then(|| view.host.to_string())),
-        nodes: vec![app.node.name().to_owned()],
+        nodes: vec![app.admin.node_name().to_owned()],
         ..counted
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A watcher has no state in the broker. Its cursor holds its position in the tail of each node.
 
-use super::{exchange_target, missing_nodes, queue_target, source_to_api, traffic};
+use super::{exchange_target, missing_nodes, queue_target, source_to_api};
+use crate::admin::Feature;
 use crate::aggregate::RequestHead;
 use crate::api::messages::{self, Encoding};
 use crate::api::{ApiResult, App, Request, exchanges, reply};
@@ -76,8 +77,8 @@ async fn poll_target(
     target: &Target,
     query: &TailParameters,
 ) -> Result<TailPage, ApiError> {
-    let traffic = traffic(app)?;
-    poll(app, caller, head, query, |from| traffic.tail(target, from, app.propose.now())).await
+    let admin = app.admin_for(Feature::Traffic)?;
+    poll(app, caller, head, query, |from| admin.tail(target, from, app.admin.now())).await
 }
 
 /// Polls a tail on all nodes. `poll_own` does so on this one.
@@ -90,7 +91,7 @@ pub(in crate::api) async fn poll(
 ) -> Result<TailPage, ApiError> {
     let encoding = messages::encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     let mut cursor = decode(query.cursor.as_deref().unwrap_or_default())?;
-    let node = app.node.name();
+    let node = app.admin.node_name();
     let from = cursor.get(node).map(|&(tail, n_seen)| TailPosition { tail, n_seen });
     let own = poll_own(from).map_err(|error| ApiError::unavailable(error.to_string()))?;
     let mut peers = app.gather(caller, head).await;
@@ -133,7 +134,7 @@ fn to_api(
     TailedMessage {
         time: tailed.at.0,
         published_at: rfc3339(tailed.at),
-        node: app.node.name().to_owned(),
+        node: app.admin.node_name().to_owned(),
         publisher: source_to_api(caller, &tailed.source),
         properties_omitted: tailed.lacks_properties,
         message: Message { message_count: None, ..messages::to_api(&tailed.message, encoding) },

@@ -1,6 +1,7 @@
 //! `/leveret/queues/V/Q/messages/ID/replay`: edits one message and sends it to a queue.
 
-use super::{check_not_stream, find_workbench, parse_id, read_one};
+use super::{check_not_stream, parse_id, read_one};
+use crate::admin::Feature;
 use crate::api::messages::{self, properties};
 use crate::api::{ApiResult, App, Request, queues, redrives, reply};
 use crate::body::Fields;
@@ -39,7 +40,7 @@ pub(in crate::api) async fn post(request: Request) -> ApiResult {
     let (user, to) = (Arc::clone(caller.user()), to.map(Arc::from));
     let keeps_original = fields.flag("keep")?;
     let replay = Replay { user, source, id, to, properties, body, keeps_original };
-    let replayed = find_workbench(&app)?.replay(replay).await?;
+    let replayed = app.admin_for(Feature::Workbench)?.replay(replay).await?;
     reply(Replayed { queue: replayed.queue.to_string(), removed: replayed.is_removed })
 }
 
@@ -47,7 +48,7 @@ fn edited_body(app: &App, fields: &Fields) -> Result<Option<Vec<u8>>, ApiError> 
     let Some(payload) = fields.text("payload")? else { return Ok(None) };
     let encoding = fields.text("payload_encoding")?.unwrap_or("string");
     let (body, bytes_max) =
-        (messages::decode_payload(payload, encoding)?, app.propose.message_bytes_max());
+        (messages::decode_payload(payload, encoding)?, app.admin.message_bytes_max());
     if bytes_max != 0 && body.len() > bytes_max {
         let reason = format!("the payload exceeds amqp.max_message_size ({bytes_max} bytes)");
         return Err(ApiError::bad_request(reason));
