@@ -2,35 +2,22 @@
 //!
 //! The node that receives a request sends it to every peer, marked as local-only, and merges their
 //! partial results with its own. A standalone broker has no peers to query.
-//!
-//! The user's name is passed in a header. The peer trusts it because the connection between nodes
-//! is authenticated.
 
-use crate::Client;
-use crate::caller::{Caller, forwarded_scopes, forwarded_tags};
+use crate::caller::{Caller, forwarded};
+use crate::client::Client;
 use crate::error::ApiError;
 use crate::state::Management;
 use crate::{download, sort};
 use axum::body::Bytes;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leveret_model::view::{MemberView, PeerRequest, PeerResponse};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
-
-/// The header with the percent-encoded name of the user that a node acts for.
-const USER: &str = "leveret-user";
-
-/// The header with the user's percent-encoded token scopes, if the user logged in with a token.
-const SCOPES: &str = "leveret-scopes";
-
-/// The header with the user's tags, if the user is an internal one.
-const TAGS: &str = "leveret-tags";
 
 /// The header that requests only the receiving node's own data, without aggregation.
 pub(crate) const LOCAL_ONLY: &str = "leveret-part";
@@ -47,30 +34,6 @@ pub(crate) struct RequestHead {
     reason: Option<String>,
     /// Whether a peer or the CLI requested only this node's data.
     pub(crate) local_only: bool,
-}
-
-/// Returns the name of the user that the sending node acts for.
-pub(crate) fn user_of(headers: &HeaderMap) -> Option<String> {
-    decoded(headers, USER)
-}
-
-/// Returns that user's token scopes, which replace stored permissions.
-pub(crate) fn scopes_of(headers: &HeaderMap) -> Option<String> {
-    decoded(headers, SCOPES)
-}
-
-/// Returns that user's tags, separated by spaces.
-pub(crate) fn tags_of(headers: &HeaderMap) -> Option<String> {
-    decoded(headers, TAGS)
-}
-
-fn decoded(headers: &HeaderMap, name: &str) -> Option<String> {
-    let value = headers.get(name)?.to_str().ok()?;
-    percent_decode_str(value).decode_utf8().ok().map(Into::into)
-}
-
-fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 impl RequestHead {
@@ -119,16 +82,7 @@ impl RequestHead {
     }
 
     fn to_peer_request(&self, caller: &Caller, part: bool, body: Vec<u8>) -> PeerRequest {
-        let mut headers = Vec::new();
-        if !caller.user().operator {
-            headers.push((USER, encoded(caller.name())));
-        }
-        if let Some(scopes) = forwarded_scopes(caller.user()) {
-            headers.push((SCOPES, encoded(&scopes)));
-        } else if !caller.user().operator {
-            let tags: Vec<_> = forwarded_tags(caller.user()).collect();
-            headers.push((TAGS, encoded(&tags.join(" "))));
-        }
+        let mut headers = forwarded::headers(caller.user());
         if part {
             headers.push((LOCAL_ONLY, "own".to_owned()));
         }

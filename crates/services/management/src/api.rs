@@ -2,6 +2,7 @@
 //! argument of handlers, and each other submodule the handlers of one resource.
 
 mod bindings;
+mod connection_names;
 mod connections;
 mod definitions;
 mod delayed;
@@ -12,7 +13,9 @@ mod holders;
 mod limits;
 mod link_owners;
 mod links;
+mod lookup;
 mod maintenance;
+pub(crate) mod memory_budget;
 mod messages;
 mod missing;
 mod mqtt;
@@ -70,7 +73,6 @@ type App = Arc<Management>;
 /// The return type of handlers.
 type ApiResult = Result<Response, ApiError>;
 
-pub(crate) use connections::details as connection_details;
 pub(crate) use definitions::import_bytes as import_definitions;
 pub use definitions::{dry_run_definitions, examine_definitions};
 pub use messages::{extended_message_json, message_json};

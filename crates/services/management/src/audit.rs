@@ -4,9 +4,9 @@
 //! Bodies are never logged, because they can contain passwords. Read-only requests are logged only
 //! if their login fails.
 
-use crate::Client;
 use crate::budget::REQUESTER;
-use crate::caller::{AuthenticatedUser, credentials};
+use crate::caller::credentials;
+use crate::client::{AuthenticatedUser, Client};
 use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, Method, StatusCode};

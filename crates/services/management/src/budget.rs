@@ -9,7 +9,7 @@
 mod share;
 
 use self::share::Shares;
-use crate::caller::AuthenticatedUser;
+use crate::client::AuthenticatedUser;
 use crate::error::ApiError;
 use crate::task::run_blocking;
 use axum::body::Bytes;

@@ -1,11 +1,9 @@
 //! Authenticates HTTP requests and authorises them by user tag and vhost permissions.
 
 mod backend;
+pub(crate) mod forwarded;
 
-pub(crate) use backend::{forwarded_scopes, forwarded_tags};
-
-use crate::Client;
-use crate::aggregate;
+use crate::client::{AuthenticatedUser, Client};
 use crate::error::ApiError;
 use crate::state::Management;
 use axum::extract::{self, Request};
@@ -20,7 +18,7 @@ use leveret_api::openapi::Access;
 use leveret_model::AuthError;
 use leveret_model::auth::{Credentials, Grant, LoginError, LoginProtocol, LoginRequest, User};
 use leveret_model::topology::Topology;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 const ADMINISTRATOR: &str = "administrator";
 const MONITORING: &str = "monitoring";
@@ -33,22 +31,6 @@ const API_TAGS: [&str; 4] = [ADMINISTRATOR, MONITORING, POLICYMAKER, MANAGEMENT]
 /// The request extension of a listener that accepts only bearer tokens.
 #[derive(Clone, Copy)]
 pub(crate) struct TokensOnly;
-
-/// A slot for the authenticated user, which may differ from the name that the request claims. The
-/// audit middleware puts it into the request extensions, and [`Caller`] fills it.
-#[derive(Clone, Default)]
-pub(crate) struct AuthenticatedUser(Arc<OnceLock<Arc<User>>>);
-
-impl AuthenticatedUser {
-    #[cfg(test)]
-    pub(crate) fn of(user: User) -> Self {
-        Self(Arc::new(Arc::new(user).into()))
-    }
-
-    pub(crate) fn user(&self) -> Option<&User> {
-        self.0.get().map(|user| &**user)
-    }
-}
 
 /// The user of a request.
 pub(crate) struct Caller {
@@ -87,7 +69,7 @@ impl Caller {
     async fn authenticate(parts: &Parts, state: &Management) -> Result<Self, ApiError> {
         let user = match parts.extensions.get() {
             Some(Client::Trusted) => Arc::new(User::operator()),
-            Some(Client::Node(_)) => forwarded_user(state, &parts.headers)?,
+            Some(Client::Node(_)) => forwarded::user(state, &parts.headers)?,
             _ => {
                 let (name, password) = credentials(&parts.headers)?;
                 let header = parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes());
@@ -143,8 +125,8 @@ impl Caller {
 
     /// Makes an authenticated user a caller whatever its tags, and records it for the audit log.
     pub(crate) fn of(user: Arc<User>, extensions: &Extensions) -> Self {
-        if let Some(AuthenticatedUser(slot)) = extensions.get() {
-            slot.get_or_init(|| Arc::clone(&user));
+        if let Some(slot) = extensions.get::<AuthenticatedUser>() {
+            slot.set(&user);
         }
         Self { user }
     }
@@ -155,23 +137,6 @@ impl Caller {
         caller.require(Access::Management)?;
         Ok(caller)
     }
-}
-
-/// Returns the user that a peer has already authenticated and names in the request headers.
-fn forwarded_user(state: &Management, headers: &HeaderMap) -> Result<Arc<User>, ApiError> {
-    let Some(name) = aggregate::user_of(headers) else { return Ok(Arc::new(User::operator())) };
-    if let Some(scopes) = aggregate::scopes_of(headers) {
-        // A token user is unrelated to an internal user of the same name.
-        let (grant, tags) = Grant::from_scopes(scopes.split_whitespace(), None);
-        return Ok(Arc::new(User::from_token(name.into(), tags, grant)));
-    }
-    let user = state.read(|topology| topology.user(&name).cloned());
-    let mut user = user.ok_or_else(|| ApiError::login_failed("Not_Authorized"))?;
-    // The backend that authenticated the user may have added tags.
-    if let Some(tags) = aggregate::tags_of(headers) {
-        Arc::make_mut(&mut user).tags = tags.split_whitespace().map(Arc::from).collect();
-    }
-    Ok(user)
 }
 
 /// Returns the user name and password from the `Authorization` header. A bearer token is returned

@@ -25,6 +25,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The interval between sampling rounds, equal to RabbitMQ's default statistics interval.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The unit in which the history is stored and sent to peers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

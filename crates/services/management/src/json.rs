@@ -5,7 +5,6 @@ pub(crate) use leveret_model::json::{
     to_table,
 };
 
-use crate::list::write_json;
 use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
@@ -23,4 +22,13 @@ pub(crate) fn response(value: &impl Serialize) -> Response {
 /// Converts names or tags to strings.
 pub(crate) fn strings<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
     items.into_iter().map(|item| item.to_string()).collect()
+}
+
+/// Appends a value as JSON text.
+#[expect(
+    clippy::expect_used,
+    reason = "the API's types have string keys, and a Vec takes any write"
+)]
+pub(crate) fn write_json(value: &impl Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("valid JSON");
 }

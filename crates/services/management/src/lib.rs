@@ -10,6 +10,41 @@
 //!          ◀─ list (filter, sort, page, stream) ◀────┘
 //! ```
 //!
+//! A module imports only from the modules below it in this table; `cargo xtask tidy` checks that.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `api` | the routes and handlers of the HTTP API |
+//! | `metrics` | the Prometheus endpoint |
+//! | `sign_on` | the web UI's OAuth 2 login |
+//! | `web_ui` | serves the web UI's files |
+//! | `explain` | the reasons why a queue does not move |
+//! | `list` | filters, sorts, pages and streams lists |
+//! | `aggregate` | forwards requests to peers, and merges their responses |
+//! | `audit` | logs the requests that change the broker |
+//! | `caller` | authenticates and authorises a request |
+//! | `memory` | the memory use by category |
+//! | `mqtt` | recognises MQTT's queues and connections |
+//! | `stream_groups` | the groups of a stream, and their lag |
+//! | `state` | `Management`, which all handlers share |
+//! | `samples` | recent samples, from which rates are computed |
+//! | `history` | the timeline and the week's charts |
+//! | `counters` | the order of the values in a sample |
+//! | `admin` | `Admin`, the interface to the broker |
+//! | `body` | reads request bodies |
+//! | `download` | sends a response body in pieces |
+//! | `filter` | matches names against a caller's patterns |
+//! | `budget` | bounds the memory and threads of requests |
+//! | `client` | the origin and the user of a request |
+//! | `hashing` | hashes new passwords |
+//! | `error` | the error responses |
+//! | `json` | JSON conversions and responses |
+//! | `links` | the names of the states of links |
+//! | `legacy` | older stored forms in input |
+//! | `sort` | sorts slices |
+//! | `task` | runs work on blocking threads |
+//! | `timestamp` | formats timestamps |
+//!
 //! Start reading at `Management::router`. Each file in `api/` handles one resource.
 
 #![forbid(unsafe_code)]
@@ -22,6 +57,7 @@ mod audit;
 mod body;
 mod budget;
 mod caller;
+mod client;
 mod counters;
 mod download;
 mod error;
@@ -35,7 +71,6 @@ mod legacy;
 mod links;
 mod list;
 mod memory;
-mod memory_budget;
 mod metrics;
 mod mqtt;
 mod renamed;
@@ -63,64 +98,21 @@ pub use api::{WARNING, dry_run_definitions, examine_definitions, message_json};
 pub use audit::redact_path;
 #[doc(hidden)]
 pub use budget::{fetch_bytes_max, scale_to_memory};
+pub use client::Client;
 pub use hashing::PasswordHasher;
+pub use history::SAMPLE_INTERVAL;
 pub use leveret_api::{DefinitionNote, PLUGINS};
 pub use leveret_model::json::redact_parameters;
 pub use leveret_text::decode_text;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]
 pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
 pub use renamed::{State, for_monitors_only, import_definitions, metrics_router, router};
-pub use samples::{SAMPLE_INTERVAL, Samples};
+pub use samples::Samples;
 #[doc(hidden)]
 pub use state::{Management, UnreportedLinks};
 
 use axum::Router;
-use std::net::SocketAddr;
 use std::sync::Arc;
-
-/// The origin of a request, which the server puts into the request extensions. A request without
-/// one is treated as remote.
-#[derive(Clone, Copy, Debug)]
-pub enum Client {
-    /// A network client, which authenticates with a user name and password.
-    Network(SocketAddr),
-    /// A client of the Unix socket in the data directory. Only the broker's OS account can open
-    /// that socket, and it can already modify the directory, so it has full access.
-    Trusted,
-    /// An authenticated cluster peer, with its node number. The request headers name the user that
-    /// it acts for.
-    Node(u64),
-}
-
-impl Client {
-    /// Returns the client's IP address, or an empty string for the Unix socket and for peers.
-    #[must_use]
-    pub fn address(&self) -> String {
-        match self {
-            Self::Network(address) => address.ip().to_canonical().to_string(),
-            Self::Trusted | Self::Node(_) => String::new(),
-        }
-    }
-
-    /// Returns whether the client counts as local.
-    #[must_use]
-    pub fn is_loopback(&self) -> bool {
-        match self {
-            Self::Network(address) => address.ip().to_canonical().is_loopback(),
-            Self::Trusted | Self::Node(_) => true,
-        }
-    }
-}
-
-impl std::fmt::Display for Client {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Network(address) => address.fmt(f),
-            Self::Node(number) => write!(f, "node {number}"),
-            Self::Trusted => f.write_str("local control socket"),
-        }
-    }
-}
 
 /// Makes a metrics router report each queue, channel and connection at its main path too.
 pub fn with_per_object_metrics(router: Router) -> Router {

@@ -6,7 +6,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use rows::{Key, PeerStats, Row, Rows, write_json};
+pub(crate) use rows::{Key, PeerStats, Row, Rows};
 pub(crate) use stream::{JsonObject, JsonStream, LISTING, Pieces};
 
 use crate::aggregate::PeerResults;

@@ -5,8 +5,9 @@ mod adapter;
 #[cfg(test)]
 mod tests;
 
+use crate::history::SAMPLE_INTERVAL;
 use crate::samples::Round;
-use crate::{Management, PasswordHasher, SAMPLE_INTERVAL, Samples, dry_run_definitions};
+use crate::{Management, PasswordHasher, Samples, dry_run_definitions};
 use axum::Router;
 use leveret_model::Timestamp;
 use leveret_model::topology::Topology;

@@ -20,10 +20,6 @@ use peaks::Peaks;
 use std::cell::LazyCell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
-
-/// The interval between sampling rounds, equal to RabbitMQ's default statistics interval.
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Number of rounds whose time is retained: a rate is the change between the last two.
 const ROUNDS_MAX: usize = 2;

@@ -3,7 +3,7 @@
 //! A binding is identified by its `properties_key`: the routing key, followed by a hash of the
 //! arguments if there are any.
 
-use super::{ApiResult, App, Request, no_content};
+use super::{ApiResult, App, Request, lookup, no_content};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
@@ -254,7 +254,7 @@ fn check_ends(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
     match &spec.destination {
         Destination::Exchange(name) => exchange(name),
         Destination::Queue(name) => match topology.queue(vhost, name) {
-            Some(queue) => super::queues::check_not_exclusive(queue),
+            Some(queue) => lookup::check_not_exclusive(queue),
             None => Err(ApiError::missing(format!("no queue '{name}' in vhost '{vhost}'"))),
         },
     }

@@ -1,6 +1,7 @@
 //! `/connections`, `/channels` and `/consumers`. Users without the `monitoring` tag see only their
 //! own.
 
+use super::connection_names::{client_name, details, host_and_port, name};
 use super::{ApiResult, App, Request, no_content, sessions, stats};
 use crate::aggregate::RequestHead;
 use crate::caller::Caller;
@@ -32,33 +33,6 @@ const CONNECTIONS: &str = "/api/connections";
 
 /// The path at which a peer lists the consumers of its queues.
 const CONSUMERS: &str = "/api/consumers";
-
-fn name(connection: &ConnectionView) -> String {
-    format!("{} -> {}", connection.peer, connection.local)
-}
-
-/// Splits a socket address into host (without IPv6 brackets) and port.
-pub(super) fn host_and_port(address: &str) -> (String, u16) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
-    (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(0))
-}
-
-/// Returns the short form of a connection that other objects embed.
-pub(crate) fn details(connection: &ConnectionView) -> ConnectionDetails {
-    let (peer_host, peer_port) = host_and_port(&connection.peer);
-    ConnectionDetails {
-        name: name(connection),
-        peer_host,
-        peer_port,
-        user_provided_name: client_name(connection),
-    }
-}
-
-/// Returns the client-provided connection name, if any. RabbitMQ includes it only in connection
-/// lists.
-fn client_name(connection: &ConnectionView) -> Option<String> {
-    connection.user_provided_name.as_deref().map(str::to_owned)
-}
 
 /// Converts a connection. Without TLS, each TLS field is `without_tls`.
 fn to_api(

@@ -1,7 +1,7 @@
 //! `/leveret/exchanges/VHOST/NAME/delayed`: lists and cancels the pending messages of a delayed
 //! message exchange. RabbitMQ's plugin can do neither.
 
-use super::{ApiResult, App, Request, messages, no_content};
+use super::{ApiResult, App, Request, lookup, messages, no_content};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::timestamp::rfc3339;
@@ -22,7 +22,7 @@ pub(super) async fn list(request: Request) -> ApiResult {
     let Request { app, caller, head, query, .. } = request;
     let queue =
         caller.authorize(|| delay_queue(&app, &caller, &vhost, &name, Permission::Read)).await?;
-    if let Some(node) = super::queues::remote_leader(&app, &queue) {
+    if let Some(node) = lookup::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &head, Vec::new()).await;
     }
     query
@@ -38,7 +38,7 @@ pub(super) async fn cancel(request: Request) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
     let queue =
         caller.authorize(|| delay_queue(app, caller, &vhost, &name, Permission::Write)).await?;
-    if let Some(node) = super::queues::remote_leader(app, &queue) {
+    if let Some(node) = lookup::remote_leader(app, &queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
     if app.admin.cancel_delayed(queue.id, id) {
@@ -69,7 +69,7 @@ fn delay_queue(
     match delays {
         None => missing("does not exist"),
         Some(false) => missing("is not of type x-delayed-message"),
-        Some(true) => super::queues::find(app, caller, vhost, &delay::queue_name(exchange)),
+        Some(true) => lookup::queue(app, caller, vhost, &delay::queue_name(exchange)),
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::health::failed;
 use super::queue_actions::CLASSIC;
-use super::{ApiResult, App, Request, holders, queues, replicas, reply};
+use super::{ApiResult, App, Request, holders, lookup, replicas, reply};
 use crate::explain::{self, Facts, Leader, LeaderFacts};
 use leveret_api::{NumberOrWord, ReplicaStatus, read_list};
 use leveret_model::QueueKind;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(super) async fn quorum_status(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, .. } = &request;
-    let queue = queues::find(app, caller, &vhost, &name)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
     match queue.kind {
         QueueKind::Classic => return failed(CLASSIC),
         QueueKind::Stream => return failed("not_quorum_queue"),
@@ -77,7 +77,7 @@ fn status_row(
 pub(super) async fn explanation(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, .. } = &request;
-    let queue = queues::find(app, caller, &vhost, &name)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
     let holders = async {
         // The node that merges the parts asks for the holders itself.
         if head.local_only {

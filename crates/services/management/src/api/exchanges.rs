@@ -1,6 +1,6 @@
 //! `/exchanges`. Declaring and deleting require the same permissions as over AMQP.
 
-use super::{ApiResult, App, Request, exchange_name, stats};
+use super::{ApiResult, App, Request, exchange_name, lookup, stats};
 use crate::aggregate::{PeerResults, RequestHead};
 use crate::body::Fields;
 use crate::caller::Caller;
@@ -97,23 +97,10 @@ pub(super) async fn list_in(request: Request) -> ApiResult {
     reply_list(request, Some(vhost)).await
 }
 
-/// Returns the exchange, or 404 if it does not exist or the caller may not see it.
-pub(super) fn find(
-    app: &App,
-    caller: &Caller,
-    vhost: &str,
-    segment: &str,
-) -> Result<Arc<Exchange>, ApiError> {
-    let found = app.read_vhost(caller, vhost, |topology| {
-        topology.vhost(vhost).and_then(|v| v.exchange(exchange_name(segment)).cloned())
-    })?;
-    found.ok_or_else(ApiError::not_found)
-}
-
 pub(super) async fn one(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, query, .. } = &request;
-    let exchange = find(app, caller, &vhost, &name)?;
+    let exchange = lookup::exchange(app, caller, &vhost, &name)?;
     let peers = gather(app, caller, head, query).await;
     let mut totals = app.admin.exchange_totals().into_iter();
     let totals = totals.find(|t| t.vhost == exchange.vhost && t.exchange == exchange.name);
@@ -192,7 +179,7 @@ pub(super) async fn delete(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let only: DeleteParameters = request.parse_query()?;
     let Request { app, caller, .. } = &request;
-    let exchange = find(app, caller, &vhost, &name)?;
+    let exchange = lookup::exchange(app, caller, &vhost, &name)?;
     caller.authorize(|| check(app, caller, &vhost, &exchange.name)).await?;
     app.remove(
         caller,

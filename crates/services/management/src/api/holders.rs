@@ -1,7 +1,7 @@
 //! Routes below `/leveret/queues/V/Q` that show who holds a queue's unacknowledged messages, and
 //! release them: `consumers` and `unacked`. Each node reports the holders among its own clients.
 
-use super::{ApiResult, App, Request, connections, messages, queues, reply};
+use super::{ApiResult, App, Request, connection_names, lookup, messages, reply};
 use crate::aggregate::{PeerResults, RequestHead};
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -27,7 +27,7 @@ const MESSAGES_MAX: usize = 1000;
 pub(super) async fn list(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, .. } = &request;
-    let queue = queues::find(app, caller, &vhost, &name)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
     let (list, peers) = of_queue(app, caller, head, &queue).await;
     Ok(peers.mark_missing(reply(list)?))
 }
@@ -77,7 +77,7 @@ pub(super) async fn survey(
     let visible = all.iter().filter(|it| caller.is_monitor() || caller.owns(&it.user));
     let visible: HashMap<_, _> = visible.map(|connection| (connection.id, connection)).collect();
     let to_api = |(queue, view): (Arc<QueueMeta>, HolderView)| {
-        let connection = visible.get(&view.id.connection).map(|it| connections::details(it));
+        let connection = visible.get(&view.id.connection).map(|it| connection_names::details(it));
         let kind = match (view.id.consumer, &view.tag) {
             (None, _) => "get",
             (Some(_), None) => "cancelled",
@@ -122,7 +122,7 @@ pub(super) async fn unacked(request: Request) -> ApiResult {
         let reason = format!("count must be between 1 and {MESSAGES_MAX}, got {count}");
         return Err(ApiError::bad_request(reason));
     }
-    if let Some(node) = queues::remote_leader(app, &queue).filter(|_| !head.local_only) {
+    if let Some(node) = lookup::remote_leader(app, &queue).filter(|_| !head.local_only) {
         return app.forward_to_leader(&node, caller, head).await;
     }
     let own = survey(app, caller, Survey { queue: Some(queue.id), n_deliveries: count });
@@ -183,15 +183,17 @@ fn add_content(app: &App, queue: &QueueMeta, message: &mut UnackedMessage) {
 pub(super) async fn release(request: Request) -> ApiResult {
     let [vhost, name, id] = request.path();
     let Request { app, caller, head, .. } = &request;
-    let queue = queues::find(app, caller, &vhost, &name)?;
-    caller.authorize(|| queues::check(app, caller, &vhost, &name, Permission::Read)).await?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
+    caller
+        .authorize(|| lookup::check_permission(app, caller, &vhost, &name, Permission::Read))
+        .await?;
     let ReleaseParameters { force } = request.parse_query()?;
     if queue.kind == QueueKind::Stream {
         return Err(ApiError::bad_request("a stream's readers keep no messages from each other"));
     }
     if !head.local_only {
-        queues::check_leader(app, &queue)?;
-        if let Some(node) = queues::remote_leader(app, &queue) {
+        lookup::check_leader(app, &queue)?;
+        if let Some(node) = lookup::remote_leader(app, &queue) {
             return app.forward_to_leader(&node, caller, head).await;
         }
     }

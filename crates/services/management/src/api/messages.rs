@@ -2,7 +2,7 @@
 //! (`/exchanges/V/X/publish`) messages over HTTP.
 
 use self::list::MessageList;
-use super::{ApiResult, App, Request, exchange_name, queues, reply};
+use super::{ApiResult, App, Request, exchange_name, lookup, reply};
 use crate::body::Fields;
 use crate::budget::{MemoryBudget, Reservation, fetch_bytes_max};
 use crate::caller::Caller;
@@ -55,7 +55,7 @@ pub(super) async fn get(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, body, .. } = request;
     check_vhost(&app, &caller, &vhost)?;
-    let queue = queues::find(&app, &caller, &vhost, &name)
+    let queue = lookup::queue(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
     app.read(|topology| caller.check_can_connect(topology, &vhost))?;
     let source = Resource::Queue(&name);
@@ -139,10 +139,10 @@ pub(super) async fn peek(request: Request) -> ApiResult {
     let Request { app, caller, head, .. } = request;
     let queue = find_readable(&app, &caller, &vhost, &name).await?;
     let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
-    if let Some(node) = queues::remote_leader(&app, &queue) {
+    if let Some(node) = lookup::remote_leader(&app, &queue) {
         return app.forward_download(&node, &caller, &head).await;
     }
-    queues::check_leader(&app, &queue)?;
+    lookup::check_leader(&app, &queue)?;
     let keep_bytes = query.truncate.unwrap_or(usize::MAX);
     let wanted = AdminPeek { queue: queue.id, count: query.count.min(PEEK_COUNT_MAX), keep_bytes };
     let mut reservation = FETCHED.reserve(fetch_bytes_max()).await?;
@@ -160,13 +160,13 @@ pub(super) async fn find_readable(
     vhost: &str,
     name: &str,
 ) -> Result<Arc<QueueMeta>, ApiError> {
-    let queue = queues::find(app, caller, vhost, name)?;
+    let queue = lookup::queue(app, caller, vhost, name)?;
     // Nothing is removed, so read permission on its exchange is enough for a backing queue.
     let source = Resource::Queue(name);
     let source = source.owning_exchange().map_or(source, Resource::Exchange);
     let user = caller.user();
     caller.authorize(|| app.read(|it| it.check(user, vhost, Permission::Read, source))).await?;
-    queues::check_not_exclusive(&queue)?;
+    lookup::check_not_exclusive(&queue)?;
     Ok(queue)
 }
 
@@ -252,7 +252,7 @@ pub(super) async fn publish(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, body, .. } = request;
     check_vhost(&app, &caller, &vhost)?;
-    let exchange = super::exchanges::find(&app, &caller, &vhost, exchange_name(&name))
+    let exchange = lookup::exchange(&app, &caller, &vhost, exchange_name(&name))
         .map_err(|error| error.or_missing("exchange_not_found"))?;
     app.read(|topology| caller.check_can_connect(topology, &vhost))?;
     let target = Resource::Exchange(&exchange.name);

@@ -1,6 +1,6 @@
 //! Broker-wide resources: `/overview`, `/nodes`, the cluster name and the version.
 
-use super::{ApiResult, App, Request, no_content, reply, stats};
+use super::{ApiResult, App, Request, connection_names, no_content, reply, stats};
 use crate::admin::Admin;
 use crate::aggregate;
 use crate::caller::Caller;
@@ -356,7 +356,7 @@ fn node(app: &App, query: &ListQuery) -> Node {
         disk_free_limit: resources.disk_limit,
         disk_free_alarm: alarms.contains(&Alarm::Disk),
         leveret_peer_alarms: super::health::peer_alarms(app),
-        leveret_memory_budget: crate::memory_budget::stats_with_names(app),
+        leveret_memory_budget: super::memory_budget::stats_with_names(app),
         rates_mode: "basic".to_owned(),
         uptime: node.uptime_ms(),
         processors: resources.processors,
@@ -405,7 +405,7 @@ fn insert_cluster(app: &App, n_led: u64, value: &mut Node) {
     });
     value.partitions = json::strings(partitioned.map(|member| &member.name));
     let connection = |member: &MemberView| {
-        let (peer_addr, peer_port) = super::connections::host_and_port(&member.address);
+        let (peer_addr, peer_port) = connection_names::host_and_port(&member.address);
         let timing = app.admin.link_timing(member.number);
         PeerConnection {
             name: member.name.to_string(),

@@ -1,6 +1,6 @@
 //! `/leveret/queues/V/Q/pause`: pauses and resumes the deliveries of a queue.
 
-use super::{ApiResult, App, Request, no_content, queues, reply};
+use super::{ApiResult, App, Request, lookup, no_content, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::explain::troubles::pause_warning;
@@ -48,12 +48,14 @@ async fn find_pausable(
     vhost: &str,
     name: &str,
 ) -> Result<Arc<QueueMeta>, ApiError> {
-    let queue = queues::find(app, caller, vhost, name)?;
-    caller.authorize(|| queues::check(app, caller, vhost, name, Permission::Configure)).await?;
+    let queue = lookup::queue(app, caller, vhost, name)?;
+    caller
+        .authorize(|| lookup::check_permission(app, caller, vhost, name, Permission::Configure))
+        .await?;
     if queue.is_state_stream() {
         return Err(ApiError::bad_request("a pause of this stream would lock out MQTT clients"));
     }
-    queues::check_not_exclusive(&queue)?;
+    lookup::check_not_exclusive(&queue)?;
     if queue.is_backing_queue() {
         return Err(ApiError::bad_request(
             "the queue belongs to an exchange, and has no consumers",
@@ -67,6 +69,6 @@ fn sole_keeper(app: &App, queue: &QueueMeta) -> Result<Option<Arc<str>>, ApiErro
     if app.read(|topology| topology.is_committed(queue.id)) {
         return Ok(None);
     }
-    queues::check_leader(app, queue)?;
-    Ok(queues::remote_leader(app, queue))
+    lookup::check_leader(app, queue)?;
+    Ok(lookup::remote_leader(app, queue))
 }

@@ -4,7 +4,7 @@
 //! - `/queues/quorum/...` adds and removes the replicas of quorum queues.
 //! - `/leveret/...` transfers leadership and promotes replicas.
 
-use super::{ApiResult, App, Request, no_content, reply};
+use super::{ApiResult, App, Request, lookup, no_content, reply};
 use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -19,7 +19,7 @@ pub(super) async fn act(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, body, .. } = request;
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
-    let queue = super::queues::find(&app, &caller, &vhost, &name)
+    let queue = lookup::queue(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
     let fields = body.fields().await?;
     let change = match fields.required_text("action")? {
@@ -43,7 +43,7 @@ async fn change(
     fields: &Fields,
     change: impl FnOnce(QueueId, Arc<str>) -> ReplicaChange,
 ) -> ApiResult {
-    let queue = super::queues::find(app, caller, vhost, name)?;
+    let queue = lookup::queue(app, caller, vhost, name)?;
     app.admin.change_replicas(change(queue.id, fields.required_text("node")?.into())).await?;
     no_content()
 }
@@ -58,7 +58,7 @@ fn find_replicated(
     caller: &Caller,
     (vhost, name): (&str, &str),
 ) -> Result<Arc<QueueMeta>, ApiError> {
-    let queue = super::queues::find(app, caller, vhost, name)?;
+    let queue = lookup::queue(app, caller, vhost, name)?;
     // rabbitmq: quorum queues, add_member
     match queue.kind {
         QueueKind::Classic => Err(ApiError::unavailable(CLASSIC)),

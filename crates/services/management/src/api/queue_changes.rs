@@ -5,7 +5,7 @@ mod letters;
 mod report;
 mod request;
 
-use super::{ApiResult, App, Request, queues, reply};
+use super::{ApiResult, App, Request, lookup, reply};
 use crate::admin::Feature;
 use crate::aggregate::RequestHead;
 use crate::caller::Caller;
@@ -29,9 +29,11 @@ pub(super) async fn patch(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let parameters = request.parse_query()?;
     let Request { app, caller, head, body, .. } = request;
-    caller.authorize(|| queues::check(&app, &caller, &vhost, &name, Permission::Configure)).await?;
+    caller
+        .authorize(|| lookup::check_permission(&app, &caller, &vhost, &name, Permission::Configure))
+        .await?;
     let fields = body.fields().await?;
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
+    let queue = lookup::queue(&app, &caller, &vhost, &name)?;
     let wanted = ChangeRequest::parse(&fields, &parameters, &queue)?;
     let edit = Edit { app: &app, caller: &caller, queue: &queue, wanted: &wanted };
 
@@ -45,8 +47,8 @@ pub(super) async fn patch(request: Request) -> ApiResult {
     caller
         .authorize(|| app.read(|topology| topology.authorise_queue_change(user, &change)))
         .await?;
-    queues::check_leader(&app, &queue)?;
-    match queues::remote_leader(&app, &queue) {
+    lookup::check_leader(&app, &queue)?;
+    match lookup::remote_leader(&app, &queue) {
         Some(node) => edit.forward(&node, &head, fields.to_bytes()).await,
         None => edit.run(change).await,
     }

@@ -1,17 +1,17 @@
 //! `/queues`: lists, declares, deletes and purges queues.
 
 use super::exchanges::check_node;
-use super::{ApiResult, App, Request, no_content, stats};
+use super::{ApiResult, App, Request, connection_names, lookup, no_content, stats};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
 use crate::history::Scope;
 use crate::json;
-use crate::list::{ListQuery, Row, Rows, write_json};
+use crate::json::write_json;
+use crate::list::{ListQuery, Row, Rows};
 use crate::samples::Subject;
 use leveret_api::{DeleteParameters, Details, NumberOrWord, Object, Queue, QueueListParameters};
-use leveret_model::auth::Resource;
 use leveret_model::command::{Command, QueueDeclare};
 use leveret_model::names::strip;
 use leveret_model::policy::effective_definition;
@@ -143,7 +143,7 @@ fn insert_residence(app: &App, value: &mut Queue, queue: &QueueMeta, queue_stats
 fn insert_owner(app: &App, value: &mut Queue, queue: &QueueMeta) {
     let Some(owner) = queue.exclusive_owner else { return };
     if let Some(connection) = app.admin.connections().into_iter().find(|c| c.id == owner) {
-        value.owner_pid_details = Some(super::connections::details(&connection));
+        value.owner_pid_details = Some(connection_names::details(&connection));
     }
 }
 
@@ -217,24 +217,6 @@ async fn reply_list(
     query.reply_with(peers, rows).await
 }
 
-/// Returns the queue's leader if that is another node.
-pub(super) fn remote_leader(app: &App, queue: &QueueMeta) -> Option<Arc<str>> {
-    match app.admin.leader(queue.id) {
-        LeaderView::There(node) => Some(node),
-        LeaderView::Here | LeaderView::Nobody => None,
-    }
-}
-
-/// Fails with 503 if the queue has no leader.
-pub(super) fn check_leader(app: &App, queue: &QueueMeta) -> Result<(), ApiError> {
-    if app.admin.leader(queue.id) != LeaderView::Nobody {
-        return Ok(());
-    }
-    let copies = app.admin.replicas(queue.id).unwrap_or_default().copies;
-    let node = copies.first().map_or_else(|| "?".into(), |replica| Arc::clone(&replica.node));
-    Err(leveret_model::BrokerError::HomeNodeDown { queue: queue.resource(), node }.into())
-}
-
 pub(super) async fn list(request: Request) -> ApiResult {
     reply_list(request, |topology, caller| {
         let visible =
@@ -263,24 +245,11 @@ pub(super) async fn of_user(request: Request) -> ApiResult {
     .await
 }
 
-/// Returns the queue, or 404 if it does not exist or the caller may not see it.
-pub(super) fn find(
-    app: &App,
-    caller: &Caller,
-    vhost: &str,
-    name: &str,
-) -> Result<Arc<QueueMeta>, ApiError> {
-    let found = app.read_vhost(caller, vhost, |topology| {
-        topology.vhost(vhost).and_then(|v| v.queue(name).cloned())
-    })?;
-    found.ok_or_else(ApiError::not_found)
-}
-
 pub(super) async fn one(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, query, .. } = &request;
-    let queue = find(app, caller, &vhost, &name)?;
-    if let Some(node) = remote_leader(app, &queue)
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
+    if let Some(node) = lookup::remote_leader(app, &queue)
         && let Ok(response) = app.forward(&node, caller, head, Vec::new()).await
     {
         return Ok(response);
@@ -327,7 +296,8 @@ pub(super) async fn put(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, body, parts, .. } = request;
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
-    let permitted = || check(&app, &caller, &vhost, &strip(&name), Permission::Configure);
+    let permitted =
+        || lookup::check_permission(&app, &caller, &vhost, &strip(&name), Permission::Configure);
     caller.authorize(permitted).await?;
     let fields = body.fields().await?;
     fields.reject_null_arguments()?;
@@ -347,46 +317,25 @@ pub(super) async fn put(request: Request) -> ApiResult {
     app.put(&caller, Command::DeclareQueue(declare)).await
 }
 
-pub(super) fn check(
-    app: &App,
-    caller: &Caller,
-    vhost: &str,
-    name: &str,
-    permission: Permission,
-) -> Result<(), ApiError> {
-    app.read(|topology| {
-        caller.check_objects_visible(topology, vhost)?;
-        topology
-            .check(caller.user(), vhost, permission, Resource::Queue(name))
-            .map_err(ApiError::from)
-    })
-}
-
-/// Fails if the queue is exclusive, because only its owning connection may use it.
-pub(super) fn check_not_exclusive(queue: &QueueMeta) -> Result<(), ApiError> {
-    if queue.exclusive_owner.is_none() {
-        return Ok(());
-    }
-    Err(leveret_model::BrokerError::ResourceLocked(queue.resource()).into())
-}
-
 pub(super) async fn delete(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let only: DeleteParameters = request.parse_query()?;
     let Request { app, caller, head, .. } = &request;
-    let queue = find(app, caller, &vhost, &name)?;
-    caller.authorize(|| check(app, caller, &vhost, &name, Permission::Configure)).await?;
-    check_not_exclusive(&queue)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
+    caller
+        .authorize(|| lookup::check_permission(app, caller, &vhost, &name, Permission::Configure))
+        .await?;
+    lookup::check_not_exclusive(&queue)?;
     let only = DeleteConditions { if_unused: only.if_unused, if_empty: only.if_empty };
     if queue.is_purged_by_delete(only) {
         return purge_at_leader(request, &queue).await;
     }
     let only = queue.check_delete(only)?;
-    if let Some(node) = remote_leader(app, &queue) {
+    if let Some(node) = lookup::remote_leader(app, &queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
     if only != DeleteConditions::default() {
-        check_leader(app, &queue)?;
+        lookup::check_leader(app, &queue)?;
     }
     app.admin.delete_queue(&vhost, &name, only, caller.name()).await?;
     no_content()
@@ -395,16 +344,18 @@ pub(super) async fn delete(request: Request) -> ApiResult {
 pub(super) async fn purge(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, .. } = &request;
-    let queue = find(app, caller, &vhost, &name)?;
-    caller.authorize(|| check(app, caller, &vhost, &name, Permission::Read)).await?;
-    check_not_exclusive(&queue)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
+    caller
+        .authorize(|| lookup::check_permission(app, caller, &vhost, &name, Permission::Read))
+        .await?;
+    lookup::check_not_exclusive(&queue)?;
     purge_at_leader(request, &queue).await
 }
 
 async fn purge_at_leader(request: Request, queue: &Arc<QueueMeta>) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
-    check_leader(app, queue)?;
-    if let Some(node) = remote_leader(app, queue) {
+    lookup::check_leader(app, queue)?;
+    if let Some(node) = lookup::remote_leader(app, queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
     let n_purged = app.admin.purge_queue(&queue.vhost, &queue.name).await?;

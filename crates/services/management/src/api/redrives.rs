@@ -6,7 +6,7 @@
 use super::messages::saved::read_sections;
 use super::workbench::filter::{Filter, check_reason};
 use super::workbench::{check_not_stream, parse_ids};
-use super::{ApiResult, App, Request, no_content, reply};
+use super::{ApiResult, App, Request, lookup, no_content, reply};
 use crate::admin::Feature;
 use crate::aggregate;
 use crate::body::{Document, Fields};
@@ -108,12 +108,12 @@ pub(super) async fn start(request: Request) -> ApiResult {
     let Request { app, caller, head, body, .. } = request;
     let fields = body.fields().await?;
     let (wanted, scope) = caller.authorize(|| parse_redrive(&app, &caller, &fields)).await?;
-    let queue = super::queues::find(&app, &caller, &wanted.vhost, &wanted.queue)?;
+    let queue = lookup::queue(&app, &caller, &wanted.vhost, &wanted.queue)?;
     check_not_stream(&queue)?;
-    if let Some(node) = super::queues::remote_leader(&app, &queue) {
+    if let Some(node) = lookup::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &head, fields.to_bytes()).await;
     }
-    super::queues::check_leader(&app, &queue)?;
+    lookup::check_leader(&app, &queue)?;
     let note = job_note(&wanted, fields.text("action")?, app.admin.now());
     let is_plain = SCOPE_FIELDS.iter().all(|key| fields.get(key).is_none());
     let admin = if is_plain { &app.admin } else { app.admin_for(Feature::Workbench)? };
@@ -179,7 +179,7 @@ pub(super) fn check_access(
         write.and(read)?;
         caller.check_can_connect(topology, vhost)?;
         if let Some(source) = topology.queue(vhost, queue) {
-            super::queues::check_not_exclusive(source)?;
+            lookup::check_not_exclusive(source)?;
         }
         to.and_then(|to| topology.queue(vhost, to)).map_or(Ok(()), |to| check_target(to))
     })
@@ -250,7 +250,7 @@ fn check_target(queue: &QueueMeta) -> Result<(), ApiError> {
     if queue.is_backing_queue() {
         return Err(BrokerError::ReservedName(queue.resource()).into());
     }
-    super::queues::check_not_exclusive(queue)
+    lookup::check_not_exclusive(queue)
 }
 
 fn to_api(app: &App, view: &RedriveView) -> api::Redrive {
@@ -321,7 +321,7 @@ fn failure_to_api(failure: &RedriveFailure, id: Option<&MessageId>) -> api::Redr
 pub(super) async fn put(request: Request) -> ApiResult {
     let [vhost, queue] = request.path();
     let Request { app, caller, body, .. } = request;
-    let target = super::queues::find(&app, &caller, &vhost, &queue)
+    let target = lookup::queue(&app, &caller, &vhost, &queue)
         .map_err(|error| error.or_missing("queue_not_found"))?;
     check_target(&target)?;
     let largest_message = (app.admin.message_bytes_max() + PUT_OVERHEAD_BYTES).div_ceil(3) * 4;

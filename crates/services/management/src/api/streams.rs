@@ -4,7 +4,7 @@
 pub(super) mod clients;
 pub(super) mod super_streams;
 
-use super::{ApiResult, App, Request, connections, no_content, queues, redrives, reply};
+use super::{ApiResult, App, Request, connections, lookup, no_content, redrives, reply};
 use crate::admin::Feature;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -217,7 +217,7 @@ fn vhost_in_path(request: &Request) -> Result<Option<String>, ApiError> {
 /// Returns the stream that the path names.
 fn find(request: &Request) -> Result<Arc<QueueMeta>, ApiError> {
     let [vhost, name] = request.path();
-    let queue = queues::find(&request.app, &request.caller, &vhost, &name)?;
+    let queue = lookup::queue(&request.app, &request.caller, &vhost, &name)?;
     if queue.kind != QueueKind::Stream {
         return Err(ApiError::bad_request(StreamError::NotAStream.to_string()));
     }
@@ -230,11 +230,15 @@ async fn authorize(
     stream: &QueueMeta,
     permission: Permission,
 ) -> Result<(), ApiError> {
-    caller.authorize(|| queues::check(app, caller, &stream.vhost, &stream.name, permission)).await
+    caller
+        .authorize(|| {
+            lookup::check_permission(app, caller, &stream.vhost, &stream.name, permission)
+        })
+        .await
 }
 
 async fn ask(app: &App, stream: &QueueMeta, call: StreamCall) -> Result<StreamAnswer, ApiError> {
-    queues::check_leader(app, stream)?;
+    lookup::check_leader(app, stream)?;
     let answer = app.admin_for(Feature::Streams)?.ask_stream(stream.id, call, LEADER_TIMEOUT).await;
     answer.map_err(|error| match error {
         LookupError::QueueDeleted => ApiError::not_found(),

@@ -15,13 +15,13 @@ use self::summary::Summary;
 use super::messages::amqp10::Amqp10Form;
 use super::messages::list::PageText;
 use super::messages::{self, Encoding, FETCHED, compressed};
-use super::{ApiResult, App, Request, queues};
+use super::{ApiResult, App, Request, lookup};
 use crate::admin::{Admin, Feature};
 use crate::aggregate::RequestHead;
 use crate::budget::{Workers, fetch_bytes_max};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::list::write_json;
+use crate::json::write_json;
 use axum::body::Bytes;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -71,7 +71,7 @@ async fn page(
     query: BrowseParameters,
 ) -> ApiResult {
     let queue = messages::find_readable(app, caller, vhost, name).await?;
-    if let Some(node) = queues::remote_leader(app, &queue) {
+    if let Some(node) = lookup::remote_leader(app, &queue) {
         return app.forward_download(&node, caller, head).await;
     }
     let count = query.count.unwrap_or(PAGE_MESSAGES_DEFAULT);
@@ -102,7 +102,7 @@ pub(super) async fn summary(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, .. } = &request;
     let queue = messages::find_readable(app, caller, &vhost, &name).await?;
-    if let Some(node) = queues::remote_leader(app, &queue) {
+    if let Some(node) = lookup::remote_leader(app, &queue) {
         return app.forward(&node, caller, head, Vec::new()).await;
     }
     let scanner = Scanner::new(app, &queue, &request.parse_query()?)?;
@@ -122,7 +122,7 @@ pub(super) async fn one(request: Request) -> ApiResult {
     let Request { app, caller, head, .. } = &request;
     let queue = messages::find_readable(app, caller, &vhost, &name).await?;
     let query: BrowseParameters = request.parse_query()?;
-    if let Some(node) = queues::remote_leader(app, &queue) {
+    if let Some(node) = lookup::remote_leader(app, &queue) {
         return app.forward_download(&node, caller, head).await;
     }
     let id = parse_id(&id)?;
@@ -162,7 +162,7 @@ struct Scanner {
 
 impl Scanner {
     fn new(app: &App, queue: &QueueMeta, query: &BrowseParameters) -> Result<Self, ApiError> {
-        queues::check_leader(app, queue)?;
+        lookup::check_leader(app, queue)?;
         let filter = query.filter.as_deref().filter(|text| !text.is_empty());
         let filter = filter.map(|text| Filter::parse_text(text, app.admin.now())).transpose()?;
         let invalid = |key| ApiError::bad_request(format!("{key} is not from an earlier response"));

@@ -59,7 +59,7 @@ pub(super) async fn prefetch_vhosts(
 ///
 /// A peer cannot ask an external backend, which may need the password. It gets the tags and the
 /// permissions that were granted for this request, so a handler must check before it forwards.
-pub(crate) fn forwarded_scopes(user: &User) -> Option<String> {
+pub(super) fn forwarded_scopes(user: &User) -> Option<String> {
     let Some(decisions) = user.decisions() else {
         return user.grant.as_ref().map(|grant| grant.text().to_owned());
     };
@@ -77,6 +77,6 @@ pub(crate) fn forwarded_scopes(user: &User) -> Option<String> {
 }
 
 /// Returns the user's tags that have a meaning in this API.
-pub(crate) fn forwarded_tags(user: &User) -> impl Iterator<Item = &'static str> {
+pub(super) fn forwarded_tags(user: &User) -> impl Iterator<Item = &'static str> {
     super::API_TAGS.into_iter().filter(|tag| user.has_tag(tag))
 }

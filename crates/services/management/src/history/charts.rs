@@ -2,7 +2,7 @@
 
 use super::Record;
 use super::period::{COARSE_MS, FINE_MS, Figures, Period, Row, peaks_by_name};
-use crate::samples::SAMPLE_INTERVAL;
+use crate::history::SAMPLE_INTERVAL;
 use crate::sort;
 use leveret_api::{BusyQueue, History, HistoryPoint};
 use leveret_model::Timestamp;

@@ -3,6 +3,7 @@
 //! reduced to columns.
 
 use crate::aggregate;
+use crate::json::write_json;
 use axum::body::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -35,15 +36,6 @@ pub(crate) trait Row: Send + Sync {
     fn write(&self, out: &mut Vec<u8>) {
         write_json(&self.to_json(), out);
     }
-}
-
-/// Appends a value as JSON text.
-#[expect(
-    clippy::expect_used,
-    reason = "the API's types have string keys, and a Vec takes any write"
-)]
-pub(crate) fn write_json(value: &impl Serialize, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, value).expect("valid JSON");
 }
 
 /// The fields that identify an item.

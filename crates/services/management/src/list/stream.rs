@@ -2,8 +2,9 @@
 
 use super::Rows;
 use super::columns::Columns;
-use super::rows::{Row, write_json};
+use super::rows::Row;
 use crate::budget::{Reservation, Workers};
+use crate::json::write_json;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};

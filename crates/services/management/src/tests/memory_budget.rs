@@ -1,7 +1,7 @@
 //! Tests of the memory budget in the nodes, the connections and the metrics.
 
 use super::*;
-use crate::memory_budget::WAITING_NAMED_MAX;
+use crate::api::memory_budget::WAITING_NAMED_MAX;
 
 const WORKER: &str = "/api/connections/127.0.0.1:5555%20-%3E%20127.0.0.1:5672";
 

@@ -9,12 +9,13 @@ use super::Finding;
 
 /// The source directories whose `lib.rs` lists the modules, highest first, in the first column of a
 /// table.
-pub(super) const ORDERED_CRATES: [&str; 5] = [
+pub(super) const ORDERED_CRATES: [&str; 6] = [
     "crates/engine/src/",
     "crates/model/src/",
     "crates/node/src/",
     "crates/server/src/",
     "crates/services/config/src/",
+    "crates/services/management/src/",
 ];
 
 /// The import order of one crate's modules.

@@ -1,7 +1,8 @@
 //! Writes the messages of a get, a peek or a scan as JSON, each payload piece by piece.
 
 use super::{Encoding, compressed, to_api};
-use crate::list::{Pieces, write_json};
+use crate::json::write_json;
+use crate::list::Pieces;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_model::view::payload::{COPIED_BYTES_MAX, Payload, StreamedMessage};

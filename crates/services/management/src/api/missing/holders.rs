@@ -5,7 +5,7 @@
 
 use crate::aggregate::RequestHead;
 use crate::api::holders::survey;
-use crate::api::{App, queues};
+use crate::api::{App, lookup};
 use crate::caller::Caller;
 use leveret_api::{FoundMessage, UnackedList, read};
 use leveret_model::QueueMeta;
@@ -29,7 +29,7 @@ pub(super) async fn name_holders(
     found: &mut [FoundMessage],
 ) {
     for name in queues_to_ask(found) {
-        let Ok(queue) = queues::find(app, caller, vhost, &name) else { continue };
+        let Ok(queue) = lookup::queue(app, caller, vhost, &name) else { continue };
         let tags = tags_by_position(app, caller, head, &queue).await;
         for message in found.iter_mut().filter(|it| it.queue == name && lacks_holder(it)) {
             let cursor = Cursor::parse(&message.id);

@@ -5,7 +5,7 @@
 
 use crate::api::messages::properties;
 use crate::api::workbench::SCANNING;
-use crate::api::{ApiResult, Request, exchanges, reply};
+use crate::api::{ApiResult, Request, lookup, reply};
 use crate::error::ApiError;
 use crate::json;
 use leveret_api::{self as api, RouteParameters};
@@ -23,7 +23,7 @@ const KEYS_MAX: usize = 100;
 
 pub(in crate::api) async fn get(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
-    let exchange = exchanges::find(&request.app, &request.caller, &vhost, &name)?;
+    let exchange = lookup::exchange(&request.app, &request.caller, &vhost, &name)?;
     let query = request.parse_query()?;
     let work = move || {
         let properties = encode_properties(&query)?;

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::admin::MqttStore;
 use crate::aggregate::PeerResults;
-use crate::api::{ApiResult, App, Request, connection_details, no_content, reply};
+use crate::api::{ApiResult, App, Request, connection_names, no_content, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::LISTING;
@@ -182,7 +182,7 @@ impl Scope {
                 && self.client_id.as_ref().is_none_or(|wanted| wanted == client_id);
             if is_in_scope && (caller.is_monitor() || caller.owns(&view.user)) {
                 let connection = MqttConnection {
-                    name: connection_details(&view).name,
+                    name: connection_names::name(&view),
                     node: app.admin.node_name().to_owned(),
                     user: view.user.to_string(),
                     protocol: protocol.to_owned(),

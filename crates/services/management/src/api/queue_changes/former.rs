@@ -1,9 +1,10 @@
 //! `/queues/V/Q/former-arguments`: the earlier arguments that a changed queue accepts in a declare.
 //! Each node reports the clients that have declared them through it.
 
-use crate::api::{ApiResult, App, Request, no_content, queues, reply};
+use crate::api::{ApiResult, App, Request, lookup, no_content, reply};
 use crate::caller::Caller;
-use crate::{Client, json, sort};
+use crate::client::Client;
+use crate::{json, sort};
 use leveret_api::{FormerArguments, FormerArgumentsList, FormerClient, read};
 use leveret_model::view::changes::FormerClient as ClientView;
 use leveret_model::{Permission, QueueDeclare, QueueMeta};
@@ -11,7 +12,7 @@ use leveret_model::{Permission, QueueDeclare, QueueMeta};
 pub(in crate::api) async fn list(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, .. } = &request;
-    let queue = queues::find(app, caller, &vhost, &name)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
     let mut former = on_this_node(app, caller, &queue);
     if former.is_empty() {
         return reply(FormerArgumentsList::default());
@@ -32,10 +33,12 @@ pub(in crate::api) async fn list(request: Request) -> ApiResult {
 pub(in crate::api) async fn end(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, .. } = &request;
-    caller.authorize(|| queues::check(app, caller, &vhost, &name, Permission::Configure)).await?;
+    caller
+        .authorize(|| lookup::check_permission(app, caller, &vhost, &name, Permission::Configure))
+        .await?;
     // The change may have been made through another node a moment ago.
     app.admin.catch_up().await;
-    let queue = queues::find(app, caller, &vhost, &name)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
     if let Some(change) = app.read(|topology| topology.end_of_former_arguments(&queue)) {
         app.propose(caller, change).await?;
     }

@@ -15,9 +15,9 @@ use leveret_service_bus::{
 use super::changes;
 use super::failure::Failure;
 use super::resource;
-use crate::Client;
 use crate::api::App;
 use crate::caller::Caller;
+use crate::client::Client;
 
 /// The headers with the tokens for the targets of forwarding.
 const SUPPLEMENTARY: [&str; 2] =

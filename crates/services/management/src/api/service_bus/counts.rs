@@ -6,7 +6,7 @@ use leveret_model::view::PeerRequest;
 use leveret_service_bus::atom::Counts;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::api::{App, queues};
+use crate::api::{App, lookup, queues};
 use crate::list::ListQuery;
 
 /// Returns the counts, or `None` if a leader cannot be asked.
@@ -32,7 +32,7 @@ pub(super) async fn of(
 
 /// Returns a queue as its leader shows it in the management API.
 pub(super) async fn figures(app: &App, queue: &QueueMeta) -> Option<Queue> {
-    let Some(node) = queues::remote_leader(app, queue) else {
+    let Some(node) = lookup::remote_leader(app, queue) else {
         return Some(queues::to_api(app, queue, &ListQuery::default()));
     };
     let [vhost, name] =

@@ -4,7 +4,7 @@
 
 use super::vhost_in_path;
 use crate::admin::Feature;
-use crate::api::{ApiResult, App, Request, connections};
+use crate::api::{ApiResult, App, Request, connection_names, connections};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::{Key, Rows};
@@ -223,7 +223,7 @@ fn name_of(app: &App, stream: QueueId) -> Option<QueueName> {
 }
 
 fn details(app: &App, connection: &ConnectionView) -> StreamConnectionDetails {
-    let details = connections::details(connection);
+    let details = connection_names::details(connection);
     StreamConnectionDetails {
         name: details.name,
         node: app.admin.node_name().to_owned(),

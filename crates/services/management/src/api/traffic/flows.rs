@@ -4,9 +4,9 @@
 use super::{exchange_target, may_see, queue_target};
 use crate::admin::Feature;
 use crate::aggregate::{PeerResults, RequestHead};
-use crate::api::connections::host_and_port;
-use crate::api::sessions;
-use crate::api::{ApiResult, App, Request, queues, reply, stats};
+use crate::api::connection_names::host_and_port;
+use crate::api::{ApiResult, App, Request, reply, stats};
+use crate::api::{lookup, sessions};
 use crate::caller::Caller;
 use crate::list::ListQuery;
 use crate::sort;
@@ -30,7 +30,7 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(in crate::api) async fn queue_only(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let Request { app, caller, head, .. } = &request;
-    let queue = queues::find(app, caller, &vhost, &name)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
     let mut peers = app.gather(caller, head).await;
     let flows = merge_queue(app, caller, &queue, &mut peers);
     Ok(peers.mark_missing(reply(flows)?))

@@ -4,10 +4,10 @@
 use super::{HIDDEN, exchange_target, missing_nodes, queue_target, source_to_api};
 use crate::admin::Feature;
 use crate::aggregate::RequestHead;
-use crate::api::{ApiResult, App, Request, exchanges, queues, reply};
+use crate::api::{ApiResult, App, Request, lookup, memory_budget, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::{memory_budget, sort};
+use crate::sort;
 use leveret_api::{MessageSource, PublisherParameters, TopPublisher, TopPublishers, read};
 use leveret_model::view::traffic::{PublisherView, Target};
 use std::collections::{BTreeMap, HashSet};
@@ -25,7 +25,7 @@ pub(in crate::api) async fn of_queue(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let query: PublisherParameters = request.parse_query()?;
     let Request { app, caller, head, .. } = &request;
-    let queue = queues::find(app, caller, &vhost, &name)?;
+    let queue = lookup::queue(app, caller, &vhost, &name)?;
     reply_top(app, caller, head, &queue_target(&queue), &query).await
 }
 
@@ -33,7 +33,7 @@ pub(in crate::api) async fn of_exchange(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let query: PublisherParameters = request.parse_query()?;
     let Request { app, caller, head, .. } = &request;
-    let exchange = exchanges::find(app, caller, &vhost, &name)?;
+    let exchange = lookup::exchange(app, caller, &vhost, &name)?;
     reply_top(app, caller, head, &exchange_target(&exchange), &query).await
 }
 

@@ -6,7 +6,7 @@ use super::{exchange_target, missing_nodes, queue_target, source_to_api};
 use crate::admin::Feature;
 use crate::aggregate::RequestHead;
 use crate::api::messages::{self, Encoding};
-use crate::api::{ApiResult, App, Request, exchanges, reply};
+use crate::api::{ApiResult, App, Request, lookup, reply};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::sort;
@@ -34,7 +34,7 @@ pub(in crate::api) async fn of_exchange(request: Request) -> ApiResult {
     let [vhost, name] = request.path();
     let query: TailParameters = request.parse_query()?;
     let Request { app, caller, head, .. } = &request;
-    let exchange = exchanges::find(app, caller, &vhost, &name)?;
+    let exchange = lookup::exchange(app, caller, &vhost, &name)?;
     // Nothing can be bound to it, so no permission lets a user read all of its messages.
     if exchange.name.is_empty() {
         return Err(ApiError::bad_request(

@@ -3,7 +3,7 @@
 use super::{check_not_stream, parse_id, read_one};
 use crate::admin::Feature;
 use crate::api::messages::{self, properties};
-use crate::api::{ApiResult, App, Request, queues, redrives, reply};
+use crate::api::{ApiResult, App, Request, lookup, redrives, reply};
 use crate::body::Fields;
 use crate::error::ApiError;
 use leveret_api::Replayed;
@@ -18,7 +18,7 @@ pub(in crate::api) async fn post(request: Request) -> ApiResult {
     let Request { app, caller, head, body, .. } = request;
     let check = |to| redrives::check_access(&app, &caller, (&vhost, &name), to, true);
     caller.authorize(|| check(None)).await?;
-    let source = queues::find(&app, &caller, &vhost, &name)?;
+    let source = lookup::queue(&app, &caller, &vhost, &name)?;
     check_not_stream(&source)?;
     let (id, fields) = (parse_id(&id)?, body.fields().await?);
     redrives::check_known(&fields, &FIELDS)?;
@@ -28,7 +28,7 @@ pub(in crate::api) async fn post(request: Request) -> ApiResult {
         return Err(ApiError::bad_request(format!("no queue '{to}' in vhost '{vhost}'")));
     }
     caller.authorize(|| check(to)).await?;
-    if let Some(node) = queues::remote_leader(&app, &source) {
+    if let Some(node) = lookup::remote_leader(&app, &source) {
         return app.forward(&node, &caller, &head, fields.to_bytes()).await;
     }
     let original = read_one(&app, &source, id, |it| it.record.properties().to_vec()).await?;
