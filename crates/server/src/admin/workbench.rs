@@ -2,10 +2,8 @@
 //!
 //! A job scans for its next batch on a blocking thread, and `worker` acts on the batch.
 
-mod replay_slots;
 mod worker;
 
-use self::replay_slots::ReplaySlots;
 use crate::clock::Clock;
 use leveret_engine::view::{
     JobDetails, JobScope, Redrive, RedriveView, Replay, Replayed, Scan, Scanned, Visitor,
@@ -14,6 +12,8 @@ use leveret_engine::view::{
 use leveret_node::Node;
 use leveret_node::workbench::Jobs;
 use leveret_store::MessageStore;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
@@ -98,5 +98,34 @@ impl Broker {
     fn store(&self) -> Result<Arc<dyn MessageStore>, WorkbenchError> {
         let stopped = || WorkbenchError::Unavailable("the broker is shutting down".to_owned());
         self.store.upgrade().ok_or_else(stopped)
+    }
+}
+
+/// The maximum number of concurrent replays in one vhost. Further ones wait.
+const REPLAYS_MAX: usize = 8;
+
+/// The slots of each vhost that has a replay.
+#[derive(Default)]
+struct ReplaySlots(Mutex<HashMap<Arc<str>, Arc<Semaphore>>>);
+
+impl ReplaySlots {
+    fn of(&self, vhost: &Arc<str>) -> Arc<Semaphore> {
+        let mut by_vhost = self.0.lock();
+        by_vhost.retain(|_, slots| Arc::strong_count(slots) > 1);
+        let new = || Arc::new(Semaphore::new(REPLAYS_MAX));
+        Arc::clone(by_vhost.entry(Arc::clone(vhost)).or_insert_with(new))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_vhost_has_its_own_replay_slots() {
+        let slots = ReplaySlots::default();
+        let take = |vhost: &str| slots.of(&vhost.into()).try_acquire_owned().ok();
+        let held = Vec::from_iter(std::iter::from_fn(|| take("a")).take(99));
+        assert_eq!((held.len(), take("b").is_some()), (REPLAYS_MAX, true));
     }
 }

@@ -6,14 +6,13 @@
 //! The requests of a user who is not an administrator first wait for each other, so that they hold
 //! at most half of any memory, and queue for at most one round of the threads.
 
-mod share;
-
-use self::share::Shares;
 use crate::client::AuthenticatedUser;
 use crate::error::ApiError;
 use crate::task::run_blocking;
 use axum::body::Bytes;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -195,6 +194,34 @@ pub(crate) async fn policy_turn(vhost: &str) -> Result<Option<OwnedSemaphorePerm
 
 pub(crate) fn busy() -> ApiError {
     ApiError::unavailable("too many large requests are in progress; retry later")
+}
+
+/// Bounds the part of a resource that one user or vhost holds or waits for. Each name has a
+/// semaphore, which exists while it is in use.
+struct Shares {
+    size: u32,
+    by_name: Mutex<BTreeMap<Arc<str>, Weak<Semaphore>>>,
+}
+
+impl Shares {
+    const fn new(size: u32) -> Self {
+        Self { size, by_name: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// Waits for `n` units of the share of `name`, or for all of it if `n` is more.
+    async fn acquire(&self, name: &Arc<str>, n: u32) -> Option<OwnedSemaphorePermit> {
+        self.of(name).acquire_many_owned(n.min(self.size)).await.ok()
+    }
+
+    fn of(&self, name: &Arc<str>) -> Arc<Semaphore> {
+        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        by_name.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            by_name.retain(|_, share| share.strong_count() > 0);
+            let share = Arc::new(Semaphore::new(self.size as usize));
+            by_name.insert(Arc::clone(name), Arc::downgrade(&share));
+            share
+        })
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 pub(super) mod federation;
 mod merge;
 pub(super) mod shovels;
-mod unreported;
 
 use super::{ApiResult, App, Request, no_content};
 use crate::aggregate::RequestHead;
@@ -24,7 +23,6 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use std::collections::HashSet;
 use std::sync::PoisonError;
-use unreported::MOVING;
 
 /// One of the two lists of links.
 struct Listing {
@@ -85,13 +83,13 @@ impl Listing {
     /// Adds a row for each wanted link that has none.
     fn add_unreported(&self, app: &App, merged: &mut Merged, is_wanted: impl Fn(&LinkId) -> bool) {
         let node = if app.admin.members().is_empty() { app.admin.node_name() } else { "" };
-        let (obstacle, now) = (unreported::obstacle(app), app.admin.now());
+        let (obstacle, now) = (link_obstacle(app), app.admin.now());
         let defined = (self.defined)(app);
         let mut seen = app.unreported_links.lock().unwrap_or_else(PoisonError::into_inner);
         let is_defined: HashSet<_> = defined.iter().collect();
         seen.retain(|id, _| !self.kinds.contains(&id.kind) || is_defined.contains(id));
         for id in defined.iter().filter(|id| is_wanted(id)) {
-            let state = unreported::state(app, id, obstacle.as_deref());
+            let state = unreported_state(app, id, obstacle.as_deref());
             let earlier = seen.remove(id).filter(|(old, _)| *old == state);
             let since = earlier.map_or(now, |(_, since)| since);
             let (counts, fields) = (LinkCounts::default(), Vec::new());
@@ -173,7 +171,7 @@ async fn restart(
     if let Some(response) = app.broadcast_find(caller, head).await {
         return Ok(response);
     }
-    Err(match unreported::state(app, &id, unreported::obstacle(app).as_deref()) {
+    Err(match unreported_state(app, &id, link_obstacle(app).as_deref()) {
         LinkState::Stopped(reason) => stopped(&reason),
         _ => ApiError::unavailable(format!("{MOVING}; try again")),
     })
@@ -181,4 +179,34 @@ async fn restart(
 
 fn stopped(reason: &str) -> ApiError {
     ApiError::bad_request(format!("the link is stopped: {reason}"))
+}
+
+/// The reason of an unreported link that nothing keeps from running.
+const MOVING: &str = "no node reports this link; it is starting or moving to another node";
+
+/// Returns the reason why no link can run, as far as this node can tell.
+fn link_obstacle(app: &App) -> Option<String> {
+    let is_level_0 = app.admin.feature_level() == 0 && !app.admin.members().is_empty();
+    is_level_0.then(|| LinkState::NEEDS_LEVEL_1.to_owned()).or_else(|| app.admin.isolation())
+}
+
+/// Returns the state of an unreported link, given the result of [`link_obstacle`].
+fn unreported_state(app: &App, id: &LinkId, obstacle: Option<&str>) -> LinkState {
+    let (component, name) = match id.kind {
+        LinkKind::DynamicShovel | LinkKind::StaticShovel => ("shovel", &id.name),
+        _ => ("federation-upstream", &id.upstream),
+    };
+    let lacks_owner = app.read(|topology| {
+        topology.vhost(&id.vhost).is_some_and(|vhost| {
+            vhost.parameter(component, name).is_some() && vhost.ownership(component, name).is_none()
+        })
+    });
+    match (obstacle, lacks_owner.then(|| id.not_started())) {
+        (None, None) => LinkState::Starting,
+        (Some(obstacle), None) => LinkState::Stopped(obstacle.into()),
+        (None, Some(remedy)) => LinkState::Stopped(remedy.into()),
+        (Some(obstacle), Some(remedy)) => {
+            LinkState::Stopped(format!("{obstacle}; also, {remedy}").into())
+        }
+    }
 }
