@@ -31,7 +31,7 @@ use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
 use crate::auth::Authenticator;
 use crate::state::{
-    ConnectionHandle, DeliveredByKind, NodeState, Peers, add_delivered, is_state_stream,
+    ConnectionHandle, DeliveredByKind, NodeState, Peers, QueueCell, add_delivered, is_state_stream,
 };
 use crate::stats::{Counters, Stats};
 
@@ -112,7 +112,7 @@ impl NodeViews {
     /// Returns the metrics of a queue, or `None` if it does not exist or this node does not lead
     /// it.
     pub fn queue_metrics(&self, id: QueueId) -> Option<QueueMetrics> {
-        let cell = self.state.queues().get(id).filter(|_| self.peers.leads(id))?;
+        let cell = led_queue(&self.state, id)?;
         let queue = cell.queue.lock();
         let single = queue.settings().single_active_consumer;
         let tag = |wanted: bool, exclusive: bool| {
@@ -355,7 +355,7 @@ impl NodeViews {
     /// Returns the state of a queue's limits and consumers, or `None` if it does not exist or this
     /// node does not lead it.
     pub fn queue_flow(&self, id: QueueId) -> Option<QueueFlow> {
-        Some(self.state.queues().get(id).filter(|_| self.peers.leads(id))?.queue.lock().flow())
+        Some(led_queue(&self.state, id)?.queue.lock().flow())
     }
 
     /// Returns the data that waits for this node's disk and for its peers.
@@ -390,8 +390,8 @@ impl NodeViews {
     pub fn protocol_totals(&self) -> Vec<ProtocolTotals> {
         let mut publishers = HashMap::<_, u64>::new();
         for handle in self.state.connections().all() {
-            let details = handle.details();
-            let channels = details.iter().flat_map(|details| &details.channels);
+            let Some(details) = handle.details() else { continue };
+            let channels = details.channels.iter();
             *publishers.entry(without_transport(handle.protocol())).or_default() +=
                 channels.filter(|channel| channel.counters.publish > 0).count() as u64;
         }
@@ -412,6 +412,12 @@ impl NodeViews {
         });
         totals.collect()
     }
+}
+
+/// Returns a queue if this node leads it.
+fn led_queue(state: &NodeState, id: QueueId) -> Option<Arc<QueueCell>> {
+    let cell = state.queues().get(id)?;
+    state.peers().leads(id).then_some(cell)
 }
 
 fn connection_view(handle: &ConnectionHandle) -> Option<ConnectionView> {

@@ -220,9 +220,12 @@ impl DropLog {
 
     /// Writes a line, for unroutable messages with the keys that were sampled since the last one.
     fn log(&self, cause: DropCause, line: &Line) {
-        let keys = line.place.as_ref().filter(|_| is_unroutable(cause)).map(|(vhost, site)| {
-            self.recent.lock().take_new_keys((vhost, site), cause, LOGGED_KEYS_MAX)
-        });
+        let keys = match &line.place {
+            Some((vhost, site)) if is_unroutable(cause) => {
+                Some(self.recent.lock().take_new_keys((vhost, site), cause, LOGGED_KEYS_MAX))
+            }
+            _ => None,
+        };
         write_line(cause, line, &keys.unwrap_or_default());
     }
 }

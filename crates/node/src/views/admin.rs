@@ -8,7 +8,7 @@ use leveret_engine::{
     with_returns,
 };
 
-use super::QueueBrowser;
+use super::{QueueBrowser, led_queue};
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, Peers, Removal, Turn};
@@ -78,7 +78,7 @@ impl QueueAdmin {
         n: u32,
         now: Timestamp,
     ) -> PeekedPage {
-        let Some(cell) = self.state.queues().get(queue).filter(|_| self.peers.leads(queue)) else {
+        let Some(cell) = led_queue(&self.state, queue) else {
             return PeekedPage::default();
         };
         let mut turn = Turn::new(now);
@@ -129,7 +129,7 @@ impl QueueAdmin {
 
     /// Removes a delayed message from its queue. Returns whether it was still waiting there.
     pub(crate) fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
-        let Some(cell) = self.state.queues().get(queue).filter(|_| self.peers.leads(queue)) else {
+        let Some(cell) = led_queue(&self.state, queue) else {
             return false;
         };
         let mut turn = Turn::new(now);

@@ -35,8 +35,11 @@ impl QueueChanges<'_> {
         let is_led = self.state.peers().leads(after.id);
         let settings = after.effective_settings(self.state.queues().rules());
         let queue = cell.queue.lock();
-        let impact = || queue.impact_of(&settings, ttl.filter(|_| retimes), now);
-        (is_led && queue.is_leader()).then(impact)
+        if !is_led || !queue.is_leader() {
+            return None;
+        }
+        let new_ttl = if retimes { ttl } else { None };
+        Some(queue.impact_of(&settings, new_ttl, now))
     }
 
     /// Makes a queue store all its messages, as a quorum queue does. Call it again until it is

@@ -1,6 +1,7 @@
 //! [`UnackedDeliveries`]: asks this node's connections who holds which messages, and its queues
 //! what keeps going wrong. Nothing is collected until an operator asks.
 
+use super::led_queue;
 use leveret_engine::view::Properties;
 use leveret_engine::view::holders::{HolderId, HolderView, MessageOutline, Survey, Troubles};
 use leveret_engine::{Queue, QueueId, Seq, Timestamp};
@@ -27,9 +28,8 @@ impl UnackedDeliveries<'_> {
         answer: impl FnOnce(Vec<HolderView>) + Clone + Send + Sync + 'static,
     ) {
         for handle in self.state.connections().all() {
-            let details = handle.details();
-            let mut channels = details.iter().flat_map(|details| &details.channels);
-            if channels.any(|channel| is_concerned(channel, survey)) {
+            let Some(details) = handle.details() else { continue };
+            if details.channels.iter().any(|channel| is_concerned(channel, survey)) {
                 handle.mailbox.ask(Errand::Survey(survey, Box::new(answer.clone())));
             }
         }
@@ -72,7 +72,7 @@ impl UnackedDeliveries<'_> {
     }
 
     fn with_led_queue<R>(&self, id: QueueId, read: impl FnOnce(&Queue) -> Option<R>) -> Option<R> {
-        let cell = self.state.queues().get(id).filter(|_| self.state.peers().leads(id))?;
+        let cell = led_queue(self.state, id)?;
         read(&cell.queue.lock())
     }
 }

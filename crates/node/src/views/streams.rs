@@ -8,7 +8,7 @@ use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, Tracking};
 use leveret_engine::view::streams::{ErrorCounts, StreamClients};
 use leveret_engine::{ConnectionId, QueueId, Timestamp};
 
-use super::NodeViews;
+use super::{NodeViews, led_queue};
 use crate::proxy::OriginProxy;
 use crate::state::{Errand, NodeState};
 
@@ -51,7 +51,7 @@ impl<'a> StreamAdmin<'a> {
     /// Returns the tracking of a stream, or `None` unless this node leads it.
     #[must_use]
     pub fn tracking(&self, stream: QueueId, now: Timestamp) -> Option<Tracking> {
-        let cell = self.state.queues().get(stream).filter(|_| self.state.peers().leads(stream))?;
+        let cell = led_queue(self.state, stream)?;
         cell.queue.lock().tracking(now)
     }
 

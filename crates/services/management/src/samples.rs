@@ -174,7 +174,7 @@ impl Samples {
             deletions.into_iter().filter(|(vhost, _)| of.is_in(vhost)).map(|(_, at)| at).max()
         });
         // While a node was down, the others have counted its replicated queues.
-        let stopped = self.stopped.get().copied().flatten().filter(|_| node.is_some());
+        let stopped = if node.is_some() { self.stopped.get().copied().flatten() } else { None };
         let end = stopped.map_or(started, |stopped| started.min(stopped + 1));
         for ((total, ready), unacked) in samples.filter(|(_, it)| it.timestamp < end) {
             let at = total.timestamp;

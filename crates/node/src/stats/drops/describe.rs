@@ -20,7 +20,8 @@ pub(super) fn describe(
     let properties = Properties::new(record.properties());
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     // A route test needs the headers to repeat the mistake.
-    let headers = properties.headers().filter(|_| is_unroutable(cause)).map(|it| it.as_bytes());
+    let headers =
+        if is_unroutable(cause) { properties.headers().map(|it| it.as_bytes()) } else { None };
     // A batch also makes a queue drop the older messages of other publishers.
     let is_on_arrival =
         matches!(cause, DropCause::Unroutable | DropCause::Refused | DropCause::Duplicate);
@@ -34,7 +35,7 @@ pub(super) fn describe(
         app_id: properties.app_id().map(text),
         headers: headers.filter(|bytes| bytes.len() <= HEADER_BYTES_MAX).map(<[u8]>::to_vec),
         body_bytes: record.body_len() as u64,
-        publisher: publisher.filter(|_| is_on_arrival).and_then(client_of),
+        publisher: if is_on_arrival { publisher.and_then(client_of) } else { None },
     }
 }
 

@@ -79,7 +79,9 @@ impl Worker<'_> {
             if is_last {
                 break;
             }
-            if let Some(rate) = rate.filter(|_| n > 0) {
+            if n > 0
+                && let Some(rate) = rate
+            {
                 let due = started.plus(n * 1000 / u64::from(rate).max(1));
                 tokio::time::sleep_until(clock.instant(due)).await;
             }

@@ -53,8 +53,9 @@ pub(super) fn check_or_update(path: &Path, current: &str, expected: &str) {
 
 /// Returns compact JSON with line breaks between the fields, so that changes have a small diff.
 fn to_lines(value: &Value, depth: usize) -> String {
-    let Some(fields) = value.as_object().filter(|_| depth > 0) else {
-        return value.to_string();
+    let fields = match value {
+        Value::Object(fields) if depth > 0 => fields,
+        _ => return value.to_string(),
     };
     let mut lines = Vec::new();
     for (key, field) in fields {

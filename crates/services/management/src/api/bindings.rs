@@ -115,7 +115,7 @@ async fn reply_with(
         None => Ok(false),
     })?;
     let select = move |topology: &Topology| {
-        let found = topology.vhost(&vhost).filter(|_| exists);
+        let found = if exists { topology.vhost(&vhost) } else { None };
         found.map(|vhost| rows(vhost, pick(vhost))).unwrap_or_default()
     };
     query.reply(move |_| app.read(select)).await

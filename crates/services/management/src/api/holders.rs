@@ -122,7 +122,9 @@ pub(super) async fn unacked(request: Request) -> ApiResult {
         let reason = format!("count must be between 1 and {MESSAGES_MAX}, got {count}");
         return Err(ApiError::bad_request(reason));
     }
-    if let Some(node) = lookup::remote_leader(app, &queue).filter(|_| !head.local_only) {
+    if !head.local_only
+        && let Some(node) = lookup::remote_leader(app, &queue)
+    {
         return app.forward_to_leader(&node, caller, head).await;
     }
     let own = survey(app, caller, Survey { queue: Some(queue.id), n_deliveries: count });

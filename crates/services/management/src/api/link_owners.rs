@@ -78,13 +78,14 @@ pub(super) async fn for_put(
     }
     let value = legacy::link_value(&value);
     let user = caller.user();
-    let vhosts = uris::local_vhosts(parameter.component, parameter.vhost, &value);
-    for vhost in vhosts.iter().filter(|_| !user.operator) {
-        let check = || app.read(|topology| topology.check_vhost(user, vhost));
-        if caller.authorize(check).await.is_err() {
-            // rabbitmq: rabbit_shovel_util validate_params_user
-            let text = format!("user \"{}\" may not connect to vhost \"{vhost}\"", user.name);
-            return Err(BrokerError::Validation(text.into()).into());
+    if !user.operator {
+        for vhost in &uris::local_vhosts(parameter.component, parameter.vhost, &value) {
+            let check = || app.read(|topology| topology.check_vhost(user, vhost));
+            if caller.authorize(check).await.is_err() {
+                // rabbitmq: rabbit_shovel_util validate_params_user
+                let text = format!("user \"{}\" may not connect to vhost \"{vhost}\"", user.name);
+                return Err(BrokerError::Validation(text.into()).into());
+            }
         }
     }
     let author = Author::new(app, app.read(|topology| Owner::of(user, topology)));

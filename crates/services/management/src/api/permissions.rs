@@ -148,8 +148,8 @@ pub(super) async fn topics_of(request: Request) -> ApiResult {
 /// Returns whether the user has any topic permission in the vhost.
 fn has_topics(app: &App, vhost: &str, user: &str) -> bool {
     app.read(|topology| {
-        let mut all = topology.vhost(vhost).into_iter().flat_map(|it| it.topic_permissions());
-        all.any(|permission| *permission.spec.user == *user)
+        let Some(vhost) = topology.vhost(vhost) else { return false };
+        vhost.topic_permissions().any(|permission| *permission.spec.user == *user)
     })
 }
 

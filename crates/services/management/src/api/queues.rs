@@ -53,7 +53,9 @@ pub(super) fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
         "paused".clone_into(&mut value.state);
     }
     if query.without_stats {
-        if let Some(queue_stats) = queue_stats.filter(|_| query.with_totals) {
+        if query.with_totals
+            && let Some(queue_stats) = queue_stats
+        {
             insert_totals(&mut value, &queue_stats.counts);
         }
         return value;
@@ -230,7 +232,8 @@ pub(super) async fn list_in(request: Request) -> ApiResult {
     let [vhost] = request.path();
     request.app.check_vhost_access(&request.caller, &vhost)?;
     reply_list(request, move |topology, _| {
-        topology.vhost(&vhost).into_iter().flat_map(|v| v.queues()).cloned().collect()
+        let Some(vhost) = topology.vhost(&vhost) else { return Vec::new() };
+        vhost.queues().cloned().collect()
     })
     .await
 }

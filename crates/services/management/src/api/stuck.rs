@@ -53,8 +53,10 @@ pub(super) async fn list(request: Request) -> ApiResult {
 fn of_queues(app: &App, queues: &[(Arc<QueueMeta>, Option<Pause>)]) -> Vec<StuckQueue> {
     let mut rows = Vec::new();
     for (queue, pause) in queues {
-        let mut found =
-            Vec::from_iter(pause.iter().map(|it| troubles::paused(it, &queue.settings)));
+        let mut found = Vec::new();
+        if let Some(pause) = &pause {
+            found.push(troubles::paused(pause, &queue.settings));
+        }
         if let Some(seen) = app.admin.queue_troubles(queue.id) {
             let figures = seen.released.as_ref().and_then(|_| app.admin.queue_metrics(queue.id));
             let n_ready = figures.map_or(0, |it| it.counts.ready);

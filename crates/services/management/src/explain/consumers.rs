@@ -120,7 +120,9 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
         )),
         _ => {}
     }
-    if let Some(first) = without_credit.first().filter(|_| open.is_empty()) {
+    if open.is_empty()
+        && let Some(first) = without_credit.first()
+    {
         findings.push(Cause::PrefetchFull.finding(
             format!(
                 "The queue has {ready}, but the client has granted no further credit to {}.",
@@ -132,7 +134,10 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
     }
     let n_waiting = (flow.consumers.len() - active.len()) as u64;
     // In a stream, members that wait for their turn are normal.
-    if let Some(first) = active.first().filter(|_| n_waiting > 0 && !is_stream) {
+    if n_waiting > 0
+        && !is_stream
+        && let Some(first) = active.first()
+    {
         findings.push(Cause::SingleActiveConsumer.finding(
             format!(
                 "Only the single active consumer '{}' gets messages, with {} in reserve.",

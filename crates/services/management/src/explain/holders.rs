@@ -57,7 +57,7 @@ pub(crate) fn assess(view: &HolderView, now: Timestamp) -> Holder {
         last_ack_age_ms: last_ack_ms,
         requeues: progress.n_requeued,
         requeue_rate: rate(progress.n_recently_requeued),
-        silent_ms: age(last_sign).filter(|_| view.n_unacked > 0).unwrap_or(0),
+        silent_ms: if view.n_unacked > 0 { age(last_sign).unwrap_or(0) } else { 0 },
         pace_ms: if is_pace_current { progress.pace_ms } else { 0 },
         ..Holder::default()
     }
@@ -97,7 +97,9 @@ pub(crate) fn add_findings(explanation: &mut Explanation, holders: &[Holder]) {
     sort::by_key(&mut found, |finding| finding.cause);
     let n_further = found.len().saturating_sub(NAMED_MAX) as u64;
     found.truncate(NAMED_MAX);
-    if let Some(last) = found.last_mut().filter(|_| n_further > 0) {
+    if n_further > 0
+        && let Some(last) = found.last_mut()
+    {
         last.problem += &format!(" The list leaves out {}.", count(n_further, "further consumer"));
     }
     if has_loop || has_released || !found.is_empty() {

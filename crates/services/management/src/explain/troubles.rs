@@ -46,13 +46,19 @@ pub(crate) fn of_consumers(
     n_ready: u64,
     is_stream: bool,
 ) -> impl Iterator<Item = Finding> {
-    let released = troubles.released.as_ref().filter(|_| n_ready > 0).map(|tag| {
-        Cause::ConsumerReleased.finding(
+    let mut findings = Vec::new();
+    if let Some(found) = &troubles.requeue_loop {
+        findings.push(requeue_loop(found, is_stream));
+    }
+    if n_ready > 0
+        && let Some(tag) = &troubles.released
+    {
+        findings.push(Cause::ConsumerReleased.finding(
             format!("Consumer '{tag}' gets nothing since an operator released its messages."),
             "Restart it. It is also served again once it settles one of those messages.",
-        )
-    });
-    troubles.requeue_loop.as_ref().map(|it| requeue_loop(it, is_stream)).into_iter().chain(released)
+        ));
+    }
+    findings.into_iter()
 }
 
 fn requeue_loop(found: &RequeueLoop, is_stream: bool) -> Finding {

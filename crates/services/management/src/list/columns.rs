@@ -69,7 +69,10 @@ fn select(value: Value, paths: &[Option<&str>]) -> Value {
 
 /// Returns the rest of `path` if its first segment is `name`.
 fn below<'a>(path: &'a str, name: &str) -> Option<Option<&'a str>> {
-    match path.strip_prefix(name).filter(|_| !name.contains('.'))? {
+    if name.contains('.') {
+        return None;
+    }
+    match path.strip_prefix(name)? {
         "" => Some(None),
         rest => rest.strip_prefix('.').map(Some),
     }

@@ -53,7 +53,9 @@ impl Peaks {
 fn figures(now: &[u64], before: Option<&[u64]>, elapsed_ms: u64) -> Figures {
     let mut values = [0; 2 + RATES_AT.len()];
     values[..2].copy_from_slice(&now[LENGTHS_AT + 1..LENGTHS_AT + 3]);
-    if let Some(before) = before.filter(|_| elapsed_ms > 0) {
+    if elapsed_ms > 0
+        && let Some(before) = before
+    {
         for (value, at) in values[2..].iter_mut().zip(RATES_AT) {
             let added = now[at].saturating_sub(before.get(at).copied().unwrap_or(0));
             *value = added.saturating_mul(60_000) / elapsed_ms;

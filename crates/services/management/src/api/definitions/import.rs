@@ -163,7 +163,7 @@ fn with_links_last(mut sections: Vec<Section>, has_upstreams: bool) -> Vec<Secti
     let shovels = extract("parameters (shovels)", |it| link_component(it) == Some(SHOVEL));
     let upstreams = extract("parameters (upstreams)", is_link);
     let starts_links = |section: &Section| section.rounds.iter().flatten().any(federates);
-    let at = sections.iter().position(starts_links).filter(|_| has_upstreams);
+    let at = if has_upstreams { sections.iter().position(starts_links) } else { None };
     let policies = at.map(|at| sections.remove(at));
     sections.extend([upstreams, policies, shovels].into_iter().flatten());
     sections

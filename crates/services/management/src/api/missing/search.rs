@@ -50,7 +50,8 @@ pub(in crate::api) async fn get(request: Request) -> ApiResult {
     let [vhost, id] = request.path();
     let Request { app, caller, head, .. } = &request;
     let all = app.read_vhost(caller, &vhost, |topology| {
-        Vec::from_iter(topology.vhost(&vhost).into_iter().flat_map(|it| it.queues()).cloned())
+        let Some(vhost) = topology.vhost(&vhost) else { return Vec::new() };
+        vhost.queues().cloned().collect()
     })?;
     if id.len() > NAME_BYTES_MAX {
         return Err(ApiError::bad_request(format!("an id has at most {NAME_BYTES_MAX} bytes")));
@@ -202,7 +203,8 @@ impl<'a> Step<'a> {
                 next = place(None);
                 break;
             }
-            match self.scan(queue, name, from.scan.as_ref().filter(|_| rank == first)) {
+            let begun = if rank == first { from.scan.as_ref() } else { None };
+            match self.scan(queue, name, begun) {
                 Ok(None) => self.search.queues_searched += 1,
                 Ok(rest) => {
                     next = place(rest);

@@ -318,8 +318,10 @@ impl Client {
                 .flat_map(|queue| app.admin.mqtt_subscriptions(vhost, &queue.name))
                 .collect()
         });
-        subscriptions.extend(session.iter().flat_map(|session| &session.shares).cloned());
-        let offline = session.filter(|_| self.state() == OFFLINE);
+        if let Some(session) = session {
+            subscriptions.extend(session.shares.iter().cloned());
+        }
+        let offline = if self.state() == OFFLINE { session } else { None };
         Ok(MqttClient {
             client_id: self.id.to_string(),
             state: self.state().to_owned(),

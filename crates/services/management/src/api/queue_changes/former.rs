@@ -93,7 +93,7 @@ fn on_this_node(app: &App, caller: &Caller, queue: &QueueMeta) -> Vec<FormerArgu
 
 fn to_api(app: &App, caller: &Caller, client: &ClientView) -> FormerClient {
     let is_visible = caller.is_monitor() || caller.owns(&client.user);
-    let name = client.connection_name.as_deref().filter(|_| is_visible);
+    let name = if is_visible { client.connection_name.as_deref() } else { None };
     FormerClient {
         user: client.user.to_string(),
         peer_host: is_visible.then(|| client.host.to_string()),

@@ -131,7 +131,7 @@ impl<'a> KeyHolder<'a> {
         let current = changes::current(vhost, resource);
         let is_hidden = self.open_rules(name, &current).is_none();
         let sealed = self.keys.seal(authorization, name, &self.grant);
-        description.sealed_rules = sealed.or_else(|| current.sealed_rules.filter(|_| is_hidden));
+        description.sealed_rules = if is_hidden { sealed.or(current.sealed_rules) } else { sealed };
     }
 
     /// Checks that the user may publish to an exchange.

@@ -40,5 +40,8 @@ pub(super) async fn figures(app: &App, queue: &QueueMeta) -> Option<Queue> {
     let (method, path) = ("GET".to_owned(), format!("/api/queues/{vhost}/{name}"));
     let request = PeerRequest { method, path, headers: Vec::new(), body: Vec::new() };
     let response = app.admin.ask_peer(&node, request).await.ok()?;
-    serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)
+    if response.status != 200 {
+        return None;
+    }
+    serde_json::from_slice(&response.body).ok()
 }

@@ -189,7 +189,7 @@ fn find(
 }
 
 fn of_queue(vhost: &Vhost, kind: Kind, queue: &Arc<QueueMeta>) -> Found {
-    let own_name = queue.name.rsplit('/').next().filter(|_| kind == Kind::Subscription);
+    let own_name = if kind == Kind::Subscription { queue.name.rsplit('/').next() } else { None };
     let dead_letters = vhost.queue(&dead_letter_queue(&queue.name)).cloned();
     let description = Description::of_queue(queue, vhost);
     Found {
