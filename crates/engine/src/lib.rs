@@ -111,6 +111,8 @@ pub use wire::Corrupt;
 
 // Events, tracing and management views.
 #[doc(hidden)]
+pub use leveret_model::counter;
+#[doc(hidden)]
 pub use leveret_model::timeline;
 pub use leveret_model::{event, view};
 

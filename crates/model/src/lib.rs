@@ -51,6 +51,7 @@
 //! | `trace_context` | W3C trace context and sampling |
 //! | [`format`] | the versions of a queue's stored form |
 //! | [`wire`] | reads and writes the integers of stored formats |
+//! | `counter` | the table of a node's event counters |
 //! | `slab` | values in reusable slots |
 //! | `future` | the boxed future of the traits |
 //! | [`limits`] | the limits and their defaults |
@@ -142,6 +143,8 @@ pub use record::{BODY_BY_REFERENCE, Body, NewRecord, Record};
 pub use wire::Corrupt;
 
 // Events, tracing and management views.
+#[doc(hidden)]
+pub mod counter;
 pub mod event;
 pub mod json;
 pub mod timeline;

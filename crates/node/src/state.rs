@@ -49,6 +49,7 @@ use self::memory_grants::MemoryGrants;
 use self::shortage::Shortage;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::calls::ProxyNotice;
+use leveret_engine::counter::Counters;
 use leveret_engine::drops::{DropCause, DroppedRuns};
 use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::timeline::Inbox;
@@ -159,6 +160,7 @@ pub(crate) struct NodeState {
     ids: Ids,
     link_watch: LinkWatch,
     timeline: Arc<Inbox>,
+    counters: Counters,
     /// The runner for work that must not stall the other tasks of its thread.
     blocking_runner: OnceLock<fn(&mut dyn FnMut())>,
     spool_directory: OnceLock<PathBuf>,
@@ -216,6 +218,7 @@ impl NodeState {
             ids: Ids::new(membership),
             link_watch: LinkWatch::default(),
             timeline: Arc::default(),
+            counters: Counters::default(),
             lease: NodeLease::default(),
             n_interruptions: AtomicU64::new(0),
             disk: DiskProgress::default(),
@@ -420,6 +423,10 @@ impl NodeState {
     #[inline]
     pub(crate) fn ids(&self) -> &Ids {
         &self.ids
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.counters
     }
 
     /// Returns the inbox of the timeline. Its lock is the last in the lock order.

@@ -13,7 +13,6 @@ mod stages;
 mod tails;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::Timestamp;
 
@@ -48,7 +47,6 @@ pub(crate) struct Stats {
     spans: Arc<SpanTable>,
     stages: Arc<StageTimes>,
     tails: Tails,
-    visibility_timeouts: AtomicU64,
 }
 
 impl Stats {
@@ -59,7 +57,6 @@ impl Stats {
         let exchanges = Arc::<ExchangeStats>::default();
         let spans = SpanTable::new(state);
         let stages = Arc::<StageTimes>::default();
-        let visibility_timeouts = AtomicU64::new(0);
         Arc::new(Self {
             connections,
             deaths,
@@ -71,7 +68,6 @@ impl Stats {
             spans,
             stages,
             tails: Tails::default(),
-            visibility_timeouts,
         })
     }
 
@@ -123,13 +119,5 @@ impl Stats {
 
     pub(crate) fn stages(&self) -> &StageTimes {
         &self.stages
-    }
-
-    pub(crate) fn add_visibility_timeouts(&self, n: u64) {
-        self.visibility_timeouts.fetch_add(n, Ordering::Relaxed);
-    }
-
-    pub(crate) fn visibility_timeouts(&self) -> u64 {
-        self.visibility_timeouts.load(Ordering::Relaxed)
     }
 }

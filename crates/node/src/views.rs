@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use leveret_engine::auth::LoginCounts;
+use leveret_engine::counter::Counter;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::queue::membership::MEMBER_ARGUMENT;
 use leveret_engine::timeline::Inbox;
@@ -316,10 +317,9 @@ impl NodeViews {
         self.stats.deaths().all()
     }
 
-    /// Returns the number of deliveries to this node's clients that exceeded their visibility
-    /// timeout.
-    pub fn visibility_timeouts(&self) -> u64 {
-        self.stats.visibility_timeouts()
+    /// Returns the total of one of this node's event counters.
+    pub fn counter(&self, counter: Counter) -> u64 {
+        self.state.counters().get(counter)
     }
 
     /// Returns the number of messages that this node has permanently dropped, for every cause.

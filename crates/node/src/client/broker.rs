@@ -13,6 +13,7 @@ use bytes::Bytes;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::auth::{LoginClient, LoginRequest, LoginResult};
+use leveret_engine::counter::Counter;
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::lookup::{Demand, Found, LookupError};
@@ -419,7 +420,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn count_visibility_timeouts(&mut self, n: u64) {
-        self.services.stats.add_visibility_timeouts(n);
+        self.services.state.counters().add(Counter::VisibilityTimeouts, n);
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use leveret_engine::auth::LoginCounts;
+use leveret_engine::counter::Counter;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::timeline::Inbox;
 use leveret_engine::view::{
@@ -85,7 +86,7 @@ impl Registry for Node {
     }
 
     fn visibility_timeouts(&self) -> u64 {
-        self.views().visibility_timeouts()
+        self.views().counter(Counter::VisibilityTimeouts)
     }
 
     fn drops(&self) -> Vec<DropTotal> {

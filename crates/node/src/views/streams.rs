@@ -60,10 +60,4 @@ impl<'a> StreamAdmin<'a> {
     pub fn errors(&self) -> &'a Arc<ErrorCounts> {
         self.errors
     }
-
-    /// Returns how many offsets of this node's clients were not stored.
-    #[must_use]
-    pub fn n_refused_stores(&self) -> u64 {
-        self.origin.lookups().n_refused_stores()
-    }
 }

@@ -15,6 +15,7 @@ use leveret_api::MemoryBudgetStats;
 use leveret_config::Config;
 use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::command::Outcome;
+use leveret_engine::counter::Counter;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::queue::lookup::LookupError;
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, Tracking};
@@ -355,8 +356,8 @@ impl Admin for ServerAdmin {
         self.node.views().drops()
     }
 
-    fn visibility_timeouts(&self) -> u64 {
-        self.node.views().visibility_timeouts()
+    fn counter(&self, counter: Counter) -> u64 {
+        self.node.views().counter(counter)
     }
 
     fn stage_times(&self, stage: Stage) -> Distribution {
@@ -521,10 +522,6 @@ impl Admin for ServerAdmin {
 
     fn n_stream_errors(&self, code: u16) -> u64 {
         self.node.streams().errors().get(code)
-    }
-
-    fn n_refused_stores(&self) -> u64 {
-        self.node.streams().n_refused_stores()
     }
 
     // MQTT.

@@ -44,6 +44,8 @@ pub struct Node {
     pub disk_free_alarm: bool,
     /// The alarms on other nodes that block this node's publishers.
     pub leveret_peer_alarms: Vec<NodeAlarm>,
+    /// Event counters. The key `NAME` has the value of the metric `leveret_NAME_total`.
+    pub leveret_counters: BTreeMap<String, u64>,
     /// Absent on a node of 0.3.0 or earlier.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leveret_memory_budget: Option<MemoryBudgetStats>,

@@ -3,6 +3,7 @@
 use leveret_api::MemoryBudgetStats;
 use leveret_model::auth::{LoginRequest, LoginResult};
 use leveret_model::command::Outcome;
+use leveret_model::counter::Counter;
 use leveret_model::drops::DropTotal;
 use leveret_model::queue::lookup::LookupError;
 use leveret_model::queue::tracking::{StreamAnswer, StreamCall, Tracking};
@@ -221,9 +222,8 @@ pub trait Admin: Send + Sync {
     fn deaths(&self) -> Vec<DeathCount>;
     /// Returns the number of messages that this node has permanently dropped, for every cause.
     fn drops(&self) -> Vec<DropTotal>;
-    /// Returns the number of deliveries to this node's clients that exceeded their visibility
-    /// timeout.
-    fn visibility_timeouts(&self) -> u64;
+    /// Returns the total of one of this node's event counters.
+    fn counter(&self, counter: Counter) -> u64;
     /// Returns the latency distribution of a stage, in seconds. Each queue samples one message at a
     /// time.
     fn stage_times(&self, stage: Stage) -> Distribution;
@@ -344,8 +344,6 @@ pub trait Admin: Send + Sync {
     fn partitions_max(&self) -> usize;
     /// Returns how often this node has sent a response code of the stream protocol.
     fn n_stream_errors(&self, code: u16) -> u64;
-    /// Returns how many offsets of this node's clients were not stored. They are not told.
-    fn n_refused_stores(&self) -> u64;
 
     // MQTT.
 

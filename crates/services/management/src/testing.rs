@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_model::auth::{
     Credentials, HashAlgorithm, LoginRequest, PasswordHash, PeerAddress, SALT_BYTES, User,
 };
+use leveret_model::counter::Counters;
 use leveret_model::queue::tracking::Tracking;
 use leveret_model::timeline::Inbox;
 use leveret_model::topology::{Topology, TopologyConfig, default_commands};
@@ -55,6 +56,7 @@ pub(crate) struct Fake {
     pub(crate) scan: Mutex<ScanStored>,
     pub(crate) unreported_links: Arc<UnreportedLinks>,
     pub(crate) samples: Arc<Samples>,
+    pub(crate) counters: Counters,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) cluster: Mutex<Arc<dyn FakeCluster>>,
 }
@@ -88,6 +90,7 @@ impl Fake {
             scan: Mutex::new(|_, _| Err(WorkbenchError::QueueGone)),
             unreported_links: Arc::default(),
             samples: Arc::default(),
+            counters: Counters::default(),
             inbox: Arc::default(),
             cluster: Mutex::new(Arc::new(Standalone)),
         })

@@ -8,11 +8,11 @@ mod writes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::ids::{Epoch, Incarnation};
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::wire::calls::{ProxyCall, ProxyNotice};
+use leveret_engine::counter::Counter;
 use leveret_engine::limits::STREAM_REFERENCE_BYTES_MAX;
 use leveret_engine::queue::lookup::{Demand, Found, Lookup, LookupError, OpenLookup, Progress};
 use leveret_engine::queue::storage::ops::OpIndex;
@@ -67,7 +67,6 @@ pub(crate) struct Lookups {
     write_order: ReentrantMutex<()>,
     /// A leaf lock.
     inner: Mutex<Inner>,
-    n_refused_stores: AtomicU64,
 }
 
 #[derive(Default)]
@@ -115,10 +114,10 @@ impl Lookups {
         locks: &Arc<LockKeeper>,
         publishes: &Arc<PublishForwarder>,
     ) -> Self {
-        let (armed, write_order, inner, n_refused_stores) = Default::default();
+        let (armed, write_order, inner) = Default::default();
         let (state, leader, locks) = (Arc::clone(state), Arc::clone(leader), Arc::clone(locks));
         let publishes = Arc::clone(publishes);
-        Self { state, leader, locks, publishes, armed, write_order, inner, n_refused_stores }
+        Self { state, leader, locks, publishes, armed, write_order, inner }
     }
 
     /// Starts a lookup. It goes on even if its connection closes.
@@ -174,11 +173,6 @@ impl Lookups {
         let work = Work::Lookup(OpenLookup::new(Lookup::Stream(call)));
         self.open(Asker::Node(answer), queue, work, &mut turn);
         self.state.finish(&mut turn);
-    }
-
-    /// Returns how many offsets of this node's clients could not be stored.
-    pub(crate) fn n_refused_stores(&self) -> u64 {
-        self.n_refused_stores.load(Ordering::Relaxed)
     }
 
     /// Like [`Self::start`], for a request to renew or settle a lock.
@@ -483,7 +477,7 @@ impl Lookups {
     /// Counts a failed store, of which its client is not told. Ever fewer of them are logged.
     fn note_refused_store(&self, queue: QueueId, reference: &str, error: LookupError) {
         let Some(meta) = self.state.queue_meta(queue) else { return };
-        let total = self.n_refused_stores.fetch_add(1, Ordering::Relaxed) + 1;
+        let total = self.state.counters().add(Counter::StreamOffsetsRefused, 1);
         if total.is_power_of_two() {
             let (vhost, stream, reason) = (&*meta.vhost, &*meta.name, error.to_string());
             let reference = &reference[..reference.floor_char_boundary(STREAM_REFERENCE_BYTES_MAX)];

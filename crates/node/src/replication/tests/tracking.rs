@@ -2,6 +2,7 @@
 //! failovers.
 
 use leveret_cluster::metadata::{FeatureLevel, NodeRole};
+use leveret_engine::counter::Counter;
 use leveret_engine::limits::{GROUP_HANDOVER_MS, STREAM_OFFSETS_MAX};
 use leveret_engine::queue::lookup::{Found, Lookup};
 use leveret_engine::queue::tracking::{StreamAnswer, StreamCall, StreamError};
@@ -157,7 +158,7 @@ fn latest_store_outlasts_its_connection_and_precedes_a_query_after_a_failover() 
     (0..10_000).rev().for_each(|offset| client.look_up(queue, Lookup::Stream(store(offset))));
     client.leave();
     assert_eq!(stored(&mut world, 1, queue), Some(0));
-    assert_eq!(world.node(1).unwrap().origin().lookups().n_refused_stores(), 0);
+    assert_eq!(world.node(1).unwrap().views().counter(Counter::StreamOffsetsRefused), 0);
 }
 
 #[test]
@@ -173,7 +174,7 @@ fn store_beyond_the_limit_is_counted() {
         }
     }
     assert_eq!(ask_stream(&mut world, 0, queue, store(1)), Err(StreamError::TooManyOffsets.into()));
-    assert_eq!(world.node(0).unwrap().origin().lookups().n_refused_stores(), 1);
+    assert_eq!(world.node(0).unwrap().views().counter(Counter::StreamOffsetsRefused), 1);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use leveret_api::{
     UnreachableNode, WebContext, read, to_json,
 };
 use leveret_model::command::Command;
+use leveret_model::counter::COUNTERS;
 use leveret_model::exchange::ExchangeKind;
 use leveret_model::topology::Vhost;
 use leveret_model::view::{Alarm, MemberState, MemberView};
@@ -339,6 +340,7 @@ fn node(app: &App, query: &ListQuery) -> Node {
     let totals = &app.admin.totals();
     let resources = node.resources();
     let alarms = node.alarms();
+    let counters = COUNTERS.iter().map(|row| (row.field.to_owned(), node.counter(row.counter)));
     let mut value = Node {
         name: node.node_name().to_owned(),
         kind: "disc".to_owned(),
@@ -355,6 +357,7 @@ fn node(app: &App, query: &ListQuery) -> Node {
         disk_free: resources.disk_free,
         disk_free_limit: resources.disk_limit,
         disk_free_alarm: alarms.contains(&Alarm::Disk),
+        leveret_counters: counters.collect(),
         leveret_peer_alarms: super::health::peer_alarms(app),
         leveret_memory_budget: super::memory_budget::stats_with_names(app),
         rates_mode: "basic".to_owned(),

@@ -6,6 +6,7 @@ use super::scrape::Scrape;
 use super::{OLDEST_MESSAGE_AGE, age_seconds};
 use crate::state::Management;
 use leveret_model::Stage;
+use leveret_model::counter::COUNTERS;
 use leveret_model::drops::{DropCause, DropTotal};
 use leveret_model::view::{CertificateView, StoreView, Totals};
 use std::collections::BTreeMap;
@@ -33,8 +34,9 @@ pub(super) fn collect(state: &Management, totals: &Totals, scrape: &mut Scrape<'
     let help = "1 if this node is in maintenance mode, otherwise 0";
     scrape.gauge("leveret_maintenance", help, u64::from(state.admin.is_in_maintenance()));
     drops(&state.admin.drops(), scrape);
-    let help = "Deliveries to this node's clients that were requeued by a visibility timeout";
-    scrape.counter("leveret_visibility_timeouts_total", help, state.admin.visibility_timeouts());
+    for row in COUNTERS {
+        scrape.counter(row.metric, row.help, state.admin.counter(row.counter));
+    }
     certificates(&state.admin.certificates(), scrape);
     if let Some(view) = state.admin.store_stats() {
         store(&view, scrape);

@@ -103,13 +103,8 @@ fn add_groups<I: Iterator<Item = StreamGroup>>(
     }
 }
 
-/// Adds the counter of refused offsets, and those that RabbitMQ's stream dashboard queries.
+/// Adds the counters that RabbitMQ's stream dashboard queries.
 pub(super) fn errors(state: &Management, scrape: &mut Scrape<'_>) {
-    scrape.counter(
-        "leveret_stream_offsets_refused_total",
-        "Offsets that this node's stream clients sent and that were not stored",
-        state.admin.n_refused_stores(),
-    );
     for (error, code) in ERRORS {
         let help = "Total number of errors of the stream protocol";
         let count = state.admin.n_stream_errors(code);

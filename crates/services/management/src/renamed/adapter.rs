@@ -6,6 +6,7 @@ use axum::body::Bytes;
 use leveret_api::MemoryBudgetStats;
 use leveret_model::auth::{LoginRequest, LoginResult};
 use leveret_model::command::Outcome;
+use leveret_model::counter::Counter;
 use leveret_model::drops::DropTotal;
 use leveret_model::queue::lookup::LookupError;
 use leveret_model::queue::tracking::{StreamAnswer, StreamCall, Tracking};
@@ -305,8 +306,8 @@ impl Admin for Adapter {
         self.registry.drops()
     }
 
-    fn visibility_timeouts(&self) -> u64 {
-        self.registry.visibility_timeouts()
+    fn counter(&self, counter: Counter) -> u64 {
+        if counter == Counter::VisibilityTimeouts { self.registry.visibility_timeouts() } else { 0 }
     }
 
     fn stage_times(&self, stage: Stage) -> Distribution {
@@ -481,10 +482,6 @@ impl Admin for Adapter {
     }
 
     fn n_stream_errors(&self, _code: u16) -> u64 {
-        0
-    }
-
-    fn n_refused_stores(&self) -> u64 {
         0
     }
 

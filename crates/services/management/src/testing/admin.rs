@@ -6,6 +6,7 @@ use axum::body::Bytes;
 use leveret_api::MemoryBudgetStats;
 use leveret_model::auth::{LoginRequest, LoginResult};
 use leveret_model::command::Outcome;
+use leveret_model::counter::Counter;
 use leveret_model::drops::{DropCause, DropTotal};
 use leveret_model::queue::lookup::LookupError;
 use leveret_model::queue::tracking::{StreamAnswer, StreamCall, Tracking};
@@ -374,8 +375,8 @@ impl Admin for Fake {
         vec![total(DropCause::Expired, 3, 0), total(DropCause::NodeLost, 0, 1)]
     }
 
-    fn visibility_timeouts(&self) -> u64 {
-        0
+    fn counter(&self, counter: Counter) -> u64 {
+        self.counters.get(counter)
     }
 
     fn stage_times(&self, stage: Stage) -> Distribution {
@@ -568,10 +569,6 @@ impl Admin for Fake {
     }
 
     fn n_stream_errors(&self, _code: u16) -> u64 {
-        0
-    }
-
-    fn n_refused_stores(&self) -> u64 {
         0
     }
 

@@ -6,6 +6,7 @@ use crate::testing::{Fake, FakeCluster, send};
 use axum::body::Body;
 use axum::http::Request;
 use leveret_model::QueueId;
+use leveret_model::counter::COUNTERS;
 use leveret_model::view::{
     BoxFuture, Drained, LinkTiming, MemberState, MemberView, PeerRequest, PeerRequestError,
     PeerResponse, Redundancy, ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView,
@@ -421,5 +422,17 @@ async fn witness_is_not_in_service() {
         for check in ["is-in-service", "ready-to-serve-clients"] {
             expect(&fake, "GET", &format!("/api/health/checks/{check}"), None, status).await;
         }
+    }
+}
+
+#[tokio::test]
+async fn each_counter_of_the_table_is_a_metric_and_a_field_of_the_node() {
+    let fake = Fake::new();
+    for (n, row) in (1..).zip(COUNTERS) {
+        fake.counters.add(row.counter, n);
+        assert_eq!(fake.get("/api/nodes").await[0]["leveret_counters"][row.field], n);
+        let text = fake.scrape("/metrics").await;
+        assert!(text.contains(&format!("# HELP {} {}\n", row.metric, row.help)), "{text}");
+        assert!(text.contains(&format!("\n{} {n}\n", row.metric)), "{text}");
     }
 }
